@@ -10,7 +10,8 @@ use ashlar_client::volume::client_token;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, is_broken,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
+    is_broken,
 };
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::deadline::BoundedChannel;
@@ -95,7 +96,7 @@ impl ZoneApi {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let each = EachWithin::AtMost(ANSWER_WITHIN);
+        let each = PerMemberTimeout::AtMost(ANSWER_WITHIN);
         self.call_with(CallLimits { within, each }, call).await
     }
 
@@ -116,7 +117,7 @@ impl ZoneApi {
         &mut self,
         within: Duration,
     ) -> anyhow::Result<v1::GetStatusResponse> {
-        let each = EachWithin::AtMost(ANSWER_WITHIN);
+        let each = PerMemberTimeout::AtMost(ANSWER_WITHIN);
         self.status_with(CallLimits { within, each }).await
     }
 
@@ -125,7 +126,8 @@ impl ZoneApi {
     /// # Errors
     /// If no member answers promptly.
     pub(crate) async fn look(&mut self) -> anyhow::Result<v1::GetStatusResponse> {
-        self.status_with(CallLimits { within: LOOK_WITHIN, each: EachWithin::HalfOfRest }).await
+        self.status_with(CallLimits { within: LOOK_WITHIN, each: PerMemberTimeout::HalfOfRest })
+            .await
     }
 
     async fn status_with(&mut self, limits: CallLimits) -> anyhow::Result<v1::GetStatusResponse> {

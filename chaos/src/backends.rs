@@ -106,7 +106,7 @@ pub trait Backend: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// If a tool fails.
-    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool>;
+    fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool>;
 
     /// Heals the fault; does nothing if there is none.
     ///

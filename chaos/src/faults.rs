@@ -19,7 +19,7 @@ pub use jump::ClockJump;
 pub use kinds::{Direction, DiskFault, Fault, FaultNetwork, Packets, ProcessFault, Resource};
 
 /// Time allowed for a fault to take effect: a graceful stop in a container may take 20 s.
-const STRIKES_WITHIN: Duration = Duration::from_secs(30);
+const TAKES_EFFECT_WITHIN: Duration = Duration::from_secs(30);
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -119,11 +119,11 @@ impl Faults {
     }
 
     /// Whether a fault has taken effect.
-    fn has_struck(&self, id: u64, injury: &ProcessFault) -> anyhow::Result<bool> {
+    fn has_taken_effect(&self, id: u64, injury: &ProcessFault) -> anyhow::Result<bool> {
         // Hold the lock throughout: verifying may inject too, e.g. refill a disk that has free space again.
         let state = self.state();
         ensure!(state.open.contains_key(&id), "`{injury}` has ended");
-        self.backend.has_struck(injury)
+        self.backend.has_taken_effect(injury)
     }
 
     /// Heals one fault; does nothing if it is healed.
@@ -176,10 +176,10 @@ impl FaultGuard {
     /// # Errors
     /// On timeout, if the fault is healed meanwhile, or if the backend cannot tell.
     pub fn verify(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + STRIKES_WITHIN;
-        while !self.faults.has_struck(self.id, &self.injury)? {
+        let deadline = Instant::now() + TAKES_EFFECT_WITHIN;
+        while !self.faults.has_taken_effect(self.id, &self.injury)? {
             if Instant::now() >= deadline {
-                bail!("`{}` had no effect within {} s", self.injury, STRIKES_WITHIN.as_secs());
+                bail!("`{}` had no effect within {} s", self.injury, TAKES_EFFECT_WITHIN.as_secs());
             }
             std::thread::sleep(CHECK_INTERVAL);
         }

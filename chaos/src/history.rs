@@ -39,7 +39,7 @@ pub struct LinearizabilityViolation {
 
 /// Checks completed requests; returns every read that violates linearizability.
 #[must_use]
-pub fn judge(events: &[HistoryEvent]) -> Vec<LinearizabilityViolation> {
+pub fn check(events: &[HistoryEvent]) -> Vec<LinearizabilityViolation> {
     let mut by_block: BTreeMap<u64, Vec<HistoryEvent>> = BTreeMap::new();
     for event in events {
         by_block.entry(event.block).or_default().push(*event);
@@ -100,7 +100,7 @@ mod tests {
                 ended: at(*ended),
             })
             .collect();
-        judge(&events).len()
+        check(&events).len()
     }
 
     #[test]

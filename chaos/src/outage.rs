@@ -14,7 +14,7 @@ use crate::backends::ProcessRole;
 use crate::record::is_in_doubt;
 use crate::replicas::{not_compared, replicas_equal};
 use crate::report::{Injection, RunReport};
-use crate::run::{ChaosError, END_WITHIN, ScenarioRun, report_load, unfit};
+use crate::run::{ChaosError, END_WITHIN, ScenarioRun, report_load, unsuitable};
 use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Outage};
 use crate::storm::some_nodes;
 use crate::verdict::{CheckResult, RunEvidence, check, seconds};
@@ -109,7 +109,7 @@ struct OutageSetup {
 #[derive(Debug)]
 struct OutageTimeline {
     lasted: Duration,
-    strikes: Vec<Injection>,
+    injections: Vec<Injection>,
     whole_after: Option<Duration>,
     seen: Vec<ZoneSample>,
 }
@@ -118,7 +118,7 @@ impl ScenarioRun<'_> {
     /// The whole run, up to its verdict.
     pub(crate) async fn outage(&self, limits: &Outage) -> Result<RunReport, ChaosError> {
         let scene = Box::pin(self.set_up(limits)).await?;
-        let course = Box::pin(self.strike(limits, &scene)).await?;
+        let course = Box::pin(self.inject(limits, &scene)).await?;
         Box::pin(self.conclude(limits, scene, course)).await
     }
 
@@ -128,7 +128,7 @@ impl ScenarioRun<'_> {
         let (region, zone) = (self.place.region, self.place.zone);
         let other = region.zones().into_iter().find(|other| limits.neighbour && other != zone);
         if limits.neighbour && other.is_none() {
-            return Err(unfit(self.scenario, "it has no second zone".to_owned()));
+            return Err(unsuitable(self.scenario, "it has no second zone".to_owned()));
         }
         let volumes = Box::pin(self.fill(&mut api, limits, other.as_deref())).await?;
         let promised_percent = fill::promised_percent(&api.status(ANSWER_WITHIN).await?);
@@ -166,9 +166,9 @@ impl ScenarioRun<'_> {
     ) -> Result<Volumes, ChaosError> {
         let status = api.status(ANSWER_WITHIN).await?;
         let missing = fill::missing(&status, limits.promised_percent, IN_USE);
-        let missing = missing.map_err(|why| unfit(self.scenario, why))?;
+        let missing = missing.map_err(|why| unsuitable(self.scenario, why))?;
         let planned = api.plan_volume(CHUNK_BYTES, CHUNK_BYTES, ANSWER_WITHIN).await;
-        planned.map_err(|error| unfit(self.scenario, format!("{error:#}")))?;
+        planned.map_err(|error| unsuitable(self.scenario, format!("{error:#}")))?;
         let (region, faults) = (self.place.region, self.place.faults);
         let wanted = |zone: &str, what: &str, count: u64, chunks: u64| -> Vec<VolumeSpec> {
             let one = |number| VolumeSpec {
@@ -233,7 +233,7 @@ impl ScenarioRun<'_> {
     }
 
     /// Executes the steps, and watches until the zone's settling time has passed.
-    async fn strike(
+    async fn inject(
         &self,
         limits: &Outage,
         scene: &OutageSetup,
@@ -250,7 +250,7 @@ impl ScenarioRun<'_> {
             self.say("waiting until every chunk has all its replicas");
             let whole_after = storm.whole_after().await;
             self.say("watching the zone settle");
-            let (_, healed) = span_of(&storm.strikes, began);
+            let (_, healed) = span_of(&storm.injections, began);
             let later = LATER.min(limits.settled_after);
             sleep_until((healed + limits.settled_after + later).into()).await;
             whole_after
@@ -259,8 +259,8 @@ impl ScenarioRun<'_> {
             whole_after = work => whole_after,
             never = report_load(load, self.notice) => match never {},
         };
-        let strikes = std::mem::take(&mut storm.strikes);
-        Ok(OutageTimeline { lasted: began.elapsed(), strikes, whole_after, seen: looks.seen() })
+        let injections = std::mem::take(&mut storm.injections);
+        Ok(OutageTimeline { lasted: began.elapsed(), injections, whole_after, seen: looks.seen() })
     }
 
     /// Reads and compares everything, and produces the verdict.
@@ -280,7 +280,7 @@ impl ScenarioRun<'_> {
             neighbour,
             ..
         } = scene;
-        let (struck, healed) = span_of(&course.strikes, began);
+        let (struck, healed) = span_of(&course.injections, began);
         self.say("reading every block");
         let neighbour = match neighbour {
             Some(neighbour) => Some(Box::pin(neighbour.end()).await),
@@ -304,7 +304,7 @@ impl ScenarioRun<'_> {
             began,
             struck,
             healed,
-            struck_nodes: self.struck().into_values().collect(),
+            affected_nodes: self.struck().into_values().collect(),
             kills: self.scenario.steps.iter().any(|step| ends_process(step.fault)),
             nodes: self.place.region.nodes(self.place.zone).count(),
             promised_percent,
@@ -315,14 +315,22 @@ impl ScenarioRun<'_> {
         };
         let (stall, stall_without_copy) = stalls(&outcome, &facts.volumes);
         let LoadOutcome { events, errors, last } = outcome;
-        let (strikes, whole_after) = (course.strikes, course.whole_after);
+        let (injections, whole_after) = (course.injections, course.whole_after);
         let neighbours = None;
-        let evidence =
-            RunEvidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };
+        let evidence = RunEvidence {
+            injections,
+            events,
+            errors,
+            last,
+            stall,
+            whole_after,
+            replicas,
+            neighbours,
+        };
         let mut report = self.report(evidence, began, course.lasted);
         amend(&mut report.checks, &lost, volumes.idle.len(), stall_without_copy);
         let mut outage = facts.report();
-        report.checks.extend(facts.judge(&outage));
+        report.checks.extend(facts.check(&outage));
         report.passed = report.checks.iter().all(|check| check.passed);
         if limits.april {
             let has_lost = |check: &CheckResult| check.name == "nothing-lost" && !check.passed;
@@ -359,10 +367,10 @@ fn amend(checks: &mut [CheckResult], lost: &[String], idle: usize, stall_without
 }
 
 /// When the first fault began, and when the last one was healed.
-fn span_of(strikes: &[Injection], began: Instant) -> (Instant, Instant) {
+fn span_of(injections: &[Injection], began: Instant) -> (Instant, Instant) {
     let at = |seconds: f64| began + Duration::try_from_secs_f64(seconds).unwrap_or_default();
-    let first = strikes.iter().map(|strike| strike.from_seconds).fold(f64::MAX, f64::min);
-    let last = strikes.iter().map(|strike| strike.to_seconds).fold(0.0, f64::max);
+    let first = injections.iter().map(|injection| injection.from_seconds).fold(f64::MAX, f64::min);
+    let last = injections.iter().map(|injection| injection.to_seconds).fold(0.0, f64::max);
     (at(first), at(last))
 }
 
@@ -412,12 +420,12 @@ mod tests {
     #[test]
     fn the_span_of_the_faults_is_from_the_first_to_the_last() {
         let began = Instant::now();
-        let strike = |from_seconds, to_seconds| Injection {
+        let injection = |from_seconds, to_seconds| Injection {
             from_seconds,
             to_seconds,
             ..Injection::default()
         };
-        let (first, last) = span_of(&[strike(2.0, 9.0), strike(1.0, 3.0)], began);
+        let (first, last) = span_of(&[injection(2.0, 9.0), injection(1.0, 3.0)], began);
         let seconds = |at: Instant| at.duration_since(began).as_secs();
         assert_eq!((seconds(first), seconds(last)), (1, 9));
         assert_eq!(span_of(&[], began), (began, began));

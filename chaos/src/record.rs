@@ -27,7 +27,7 @@ pub(crate) struct RunRecord {
     /// The tasks must stop.
     pub(crate) stopped: bool,
     /// A disk is full, so writes that allocate space should exercise it.
-    pub(crate) needs_room: bool,
+    pub(crate) needs_space: bool,
     /// How often the last active node fault was healed.
     pub(crate) healed: u32,
 }

@@ -61,7 +61,7 @@ pub enum ReplayError {
     NotJson(serde_json::Error),
     /// A field is missing or malformed.
     #[error("{run}: {error}")]
-    Unfit {
+    Unsuitable {
         /// Which run of the report.
         run: String,
         /// The error, which names the field.
@@ -112,7 +112,7 @@ pub fn read_report(text: &str) -> Result<Vec<Rerun>, ReplayError> {
 
 fn rerun(run: &str, report: &Value) -> Result<Rerun, ReplayError> {
     let before = EarlierRun::deserialize(report);
-    let before = before.map_err(|error| ReplayError::Unfit { run: run.to_owned(), error })?;
+    let before = before.map_err(|error| ReplayError::Unsuitable { run: run.to_owned(), error })?;
     let plan = &before.plan;
     let scenario = Scenario::parse(&before.scenario, &plan.scenario)?;
     let options = RunOptions {

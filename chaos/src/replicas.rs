@@ -24,7 +24,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 pub async fn replicas_equal(endpoints: &[String], volume: &str) -> CheckResult {
     match compare_all(endpoints, volume, COMPARED_WITHIN).await {
         Ok(Comparison { replicas: 0, .. }) => not_compared("the volume has no replica"),
-        Ok(comparison) => judge(&comparison),
+        Ok(comparison) => check_comparison(&comparison),
         Err(error) => not_compared(&error.to_string()),
     }
 }
@@ -53,10 +53,10 @@ pub(crate) async fn equal_after_load(
 /// Replicas that could not be compared may differ, so the check fails.
 pub(crate) fn not_compared(why: &str) -> CheckResult {
     let found = format!("not compared: {why}");
-    CheckResult { passed: false, found, ..judge(&Comparison::default()) }
+    CheckResult { passed: false, found, ..check_comparison(&Comparison::default()) }
 }
 
-fn judge(comparison: &Comparison) -> CheckResult {
+fn check_comparison(comparison: &Comparison) -> CheckResult {
     let Comparison { chunks, replicas, differences } = comparison;
     let problems: Vec<String> = differences.iter().map(ToString::to_string).collect();
     let promise = "all replicas are byte-identical".to_owned();
@@ -73,7 +73,8 @@ mod tests {
         let none = not_compared("node-2 has an earlier release");
         assert_eq!((none.name, none.passed), ("replicas-equal", false));
         assert_eq!(none.found, "not compared: node-2 has an earlier release");
-        let all = judge(&Comparison { chunks: 4, replicas: 12, differences: Vec::new() });
+        let all =
+            check_comparison(&Comparison { chunks: 4, replicas: 12, differences: Vec::new() });
         assert_eq!((all.name, all.passed), ("replicas-equal", true));
         assert_eq!(all.found, "12 replicas of 4 chunks are equal");
     }

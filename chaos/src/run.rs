@@ -26,7 +26,7 @@ use crate::scenario::Scenario;
 use crate::side::SideLoads;
 use crate::storm::FaultSchedule;
 use crate::undo::UndoFile;
-use crate::verdict::{self, RunEvidence, judge};
+use crate::verdict::{self, RunEvidence, check_run};
 use crate::workload::{CHUNK_BYTES, LoadResults, VOLUME_BYTES, VerifiedLoad};
 
 /// Time allowed for the first answer of the control plane.
@@ -111,7 +111,7 @@ pub enum ChaosError {
     },
     /// The zone does not meet the scenario's requirements.
     #[error("the scenario {scenario} does not fit this region: {why}")]
-    Unfit {
+    Unsuitable {
         /// Name of the scenario.
         scenario: String,
         /// What is missing.
@@ -219,7 +219,7 @@ pub(crate) async fn run_at(
         creating: &creating,
     };
     let outcome = tokio::select! {
-        outcome = Box::pin(run.judged()) => outcome,
+        outcome = Box::pin(run.checked_report()) => outcome,
         () = stopped(stop, &creating) => Err(ChaosError::Stopped),
     };
     notice(RunNotice::Event("cleaning up".to_owned()));
@@ -259,7 +259,7 @@ pub(crate) fn zone_of(
         let needs: Vec<String> = backends.iter().map(BackendKind::to_string).collect();
         let needs = needs.join(", ");
         if scenario.outage.is_some() {
-            return Err(unfit(
+            return Err(unsuitable(
                 scenario,
                 format!("it needs the networks of one of these backends: {needs}"),
             ));
@@ -270,7 +270,7 @@ pub(crate) fn zone_of(
     let nodes = region.nodes(&zone).count();
     if nodes < scenario.nodes_min {
         let why = format!("zone {zone} has {nodes} nodes, and {} are needed", scenario.nodes_min);
-        return Err(unfit(scenario, why));
+        return Err(unsuitable(scenario, why));
     }
     for equipment in scenario.needs() {
         region.check(&zone, equipment).map_err(|why| {
@@ -282,8 +282,8 @@ pub(crate) fn zone_of(
 }
 
 /// The error for a region that does not meet the scenario's requirements.
-pub(crate) fn unfit(scenario: &Scenario, why: String) -> ChaosError {
-    ChaosError::Unfit { scenario: scenario.name.clone(), why, region: scenario.region() }
+pub(crate) fn unsuitable(scenario: &Scenario, why: String) -> ChaosError {
+    ChaosError::Unsuitable { scenario: scenario.name.clone(), why, region: scenario.region() }
 }
 
 /// The zone that is named, or the first one.
@@ -414,12 +414,12 @@ impl ScenarioRun<'_> {
             volume,
             began,
             notice: self.notice,
-            strikes: Vec::new(),
+            injections: Vec::new(),
         }
     }
 
     /// The whole run, up to its verdict.
-    async fn judged(&self) -> Result<RunReport, ChaosError> {
+    async fn checked_report(&self) -> Result<RunReport, ChaosError> {
         if let Some(outage) = &self.scenario.outage {
             return Box::pin(self.outage(outage)).await;
         }
@@ -442,7 +442,7 @@ impl ScenarioRun<'_> {
             whole_after = work => whole_after,
             never = report_load(workload.shared(), self.notice) => match never {},
         };
-        let (lasted, strikes) = (began.elapsed(), std::mem::take(&mut storm.strikes));
+        let (lasted, injections) = (began.elapsed(), std::mem::take(&mut storm.injections));
         self.say("reading every block");
         workload.stop(END_WITHIN).await;
         let side_loads = side_loads.end(self.stall_max()).await;
@@ -465,8 +465,16 @@ impl ScenarioRun<'_> {
         {
             tracing::warn!("deleting the volume while it is still attached: {error}");
         }
-        let evidence =
-            RunEvidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };
+        let evidence = RunEvidence {
+            injections,
+            events,
+            errors,
+            last,
+            stall,
+            whole_after,
+            replicas,
+            neighbours,
+        };
         let mut report = self.report(evidence, began, lasted);
         let seen = looks.seen();
         let chunks = seen.first().map_or(0, |first| first.chunks);
@@ -485,7 +493,7 @@ impl ScenarioRun<'_> {
         began: Instant,
         lasted: Duration,
     ) -> RunReport {
-        let checks = judge(&evidence, self.stall_max(), self.scenario.whole_within);
+        let checks = check_run(&evidence, self.stall_max(), self.scenario.whole_within);
         RunReport {
             scenario: self.scenario.name.clone(),
             about: self.scenario.about.clone(),
@@ -497,7 +505,7 @@ impl ScenarioRun<'_> {
             longest_millis: evidence.stall.as_secs_f64() * 1e3,
             checks,
             timeline: timeline(&evidence.events, began, lasted),
-            faults: evidence.strikes,
+            faults: evidence.injections,
             outage: None,
             plan: RunPlan::of(self.scenario, self.options, self.seed),
         }

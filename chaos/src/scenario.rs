@@ -242,11 +242,12 @@ mod tests {
              every = \"4s\"\n[[step]]\nat = \"5s\"\nfault = \"pause\"\nof = \"node:2\"\nfor = \"1s\"\n",
         );
         let scenario = scenario.unwrap();
-        let strikes = scenario.schedule();
-        let strikes: Vec<_> = strikes.iter().map(|(at, _, step)| (at.as_secs(), step.of)).collect();
+        let injections = scenario.schedule();
+        let injections: Vec<_> =
+            injections.iter().map(|(at, _, step)| (at.as_secs(), step.of)).collect();
         let wanted =
             [(3, FaultTarget::Primary), (5, FaultTarget::Node(2)), (7, FaultTarget::Primary)];
-        assert_eq!(strikes, wanted);
+        assert_eq!(injections, wanted);
         let later = scenario.later(Duration::from_secs(10));
         let later: Vec<u64> = later.schedule().iter().map(|(at, ..)| at.as_secs()).collect();
         assert_eq!(later, [13, 15, 17]);

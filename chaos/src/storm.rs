@@ -57,7 +57,7 @@ pub(crate) struct FaultSchedule<'a> {
     pub(crate) began: Instant,
     pub(crate) notice: &'a dyn Fn(RunNotice),
     /// What was injected.
-    pub(crate) strikes: Vec<Injection>,
+    pub(crate) injections: Vec<Injection>,
 }
 
 /// An active fault.
@@ -66,7 +66,7 @@ struct ActiveFault {
     /// Position of its step in the file.
     step: usize,
     /// Its position among the injections.
-    strike: usize,
+    injection: usize,
     is_of_node: bool,
     /// The process, if it was restarted with this fault and must work with it.
     restarted: Option<RegionProcess>,
@@ -74,7 +74,7 @@ struct ActiveFault {
 }
 
 /// The processes that had a role when a step was injected.
-struct StruckTarget {
+struct AffectedTarget {
     at: Duration,
     /// Position of the step in the file.
     step: usize,
@@ -82,7 +82,7 @@ struct StruckTarget {
     targets: Vec<RegionProcess>,
 }
 
-impl StruckTarget {
+impl AffectedTarget {
     /// Whether a step reuses these targets: another step at the same time, whatever the first one changed, or a
     /// repetition that keeps its target.
     fn is_for(&self, at: Duration, number: usize, step: &FaultStep) -> bool {
@@ -102,7 +102,7 @@ impl FaultSchedule<'_> {
         }
         if let Err(error) = outcome {
             let at = self.began.elapsed().as_secs_f64();
-            self.strikes.push(Injection {
+            self.injections.push(Injection {
                 fault: "the remaining steps".to_owned(),
                 role: String::new(),
                 from_seconds: at,
@@ -132,11 +132,11 @@ impl FaultSchedule<'_> {
     async fn recover(
         &mut self,
         at: Duration,
-        found: &[StruckTarget],
+        found: &[AffectedTarget],
         open: &mut Vec<ActiveFault>,
     ) -> anyhow::Result<()> {
         let steps = &self.scenario.steps;
-        let is_over = |found: &StruckTarget| {
+        let is_over = |found: &AffectedTarget| {
             let lasts = steps.get(found.step).map_or(Duration::ZERO, |step| step.lasts);
             found.at.saturating_add(lasts) < at
         };
@@ -150,7 +150,7 @@ impl FaultSchedule<'_> {
     async fn round(&mut self) -> anyhow::Result<()> {
         let (scenario, mut began) = (self.scenario, Instant::now());
         let mut open: Vec<ActiveFault> = Vec::new();
-        let mut found: Vec<StruckTarget> = Vec::new();
+        let mut found: Vec<AffectedTarget> = Vec::new();
         for (at, number, step) in scenario.schedule() {
             self.heal(&mut open, Some(began + at)).await;
             sleep_until((began + at).into()).await;
@@ -170,7 +170,7 @@ impl FaultSchedule<'_> {
                     self.find(step.of, &mut open).await?
                 }
             };
-            found.push(StruckTarget { at, step: number, of: step.of, targets: targets.clone() });
+            found.push(AffectedTarget { at, step: number, of: step.of, targets: targets.clone() });
             let peer = match step.with {
                 Some(with) => self.find(with, &mut open).await?.pop(),
                 None => None,
@@ -218,7 +218,7 @@ impl FaultSchedule<'_> {
     async fn heal(&mut self, open: &mut Vec<ActiveFault>, limit: Option<Instant>) {
         open.sort_by_key(|fault| Reverse(fault.until));
         let is_due = |fault: &mut ActiveFault| limit.is_none_or(|limit| fault.until <= limit);
-        while let Some(ActiveFault { until, strike, is_of_node, restarted, injected, .. }) =
+        while let Some(ActiveFault { until, injection, is_of_node, restarted, injected, .. }) =
             open.pop_if(is_due)
         {
             sleep_until(until.into()).await;
@@ -231,12 +231,12 @@ impl FaultSchedule<'_> {
                 self.load.lock().healed += 1;
             }
             let at = self.began.elapsed().as_secs_f64();
-            let Some(strike) = self.strikes.get_mut(strike) else { continue };
-            strike.to_seconds = at;
+            let Some(injection) = self.injections.get_mut(injection) else { continue };
+            injection.to_seconds = at;
             if let Err(error) = outcome {
-                strike.problem = Some(format!("{error:#}"));
+                injection.problem = Some(format!("{error:#}"));
             }
-            (self.notice)(RunNotice::Event(format!("{at:5.1} s  healed: {}", strike.fault)));
+            (self.notice)(RunNotice::Event(format!("{at:5.1} s  healed: {}", injection.fault)));
         }
     }
 
@@ -265,7 +265,7 @@ impl FaultSchedule<'_> {
         }
         let mut open = Vec::new();
         for injury in injuries {
-            let strike = self.record(injury.to_string(), step, None);
+            let injection = self.record(injury.to_string(), step, None);
             let in_use = self.load.is_active();
             let faults = self.faults.clone();
             let outcome = blocking(move || inject_and_verify(&faults, injury)).await;
@@ -273,14 +273,14 @@ impl FaultSchedule<'_> {
                 Ok(injected) => {
                     let is_of_node = matches!(target.role, ProcessRole::Node(_));
                     if step.fault == FaultVerb::DiskFull && is_of_node {
-                        self.load.lock().needs_room = true;
+                        self.load.lock().needs_space = true;
                     }
                     let until = Instant::now() + step.lasts;
                     let restarted = step.fault.restarts_with_it().then(|| target.clone());
                     open.push(ActiveFault {
                         until,
                         step: number,
-                        strike,
+                        injection,
                         is_of_node,
                         restarted,
                         injected,
@@ -291,8 +291,8 @@ impl FaultSchedule<'_> {
                 }
                 Err(error) => Some(format!("{error:#}")),
             };
-            if let Some(strike) = self.strikes.get_mut(strike) {
-                strike.problem = problem;
+            if let Some(injection) = self.injections.get_mut(injection) {
+                injection.problem = problem;
             }
         }
         open
@@ -302,9 +302,9 @@ impl FaultSchedule<'_> {
     fn record(&mut self, fault: String, step: &FaultStep, problem: Option<String>) -> usize {
         let (at, role) = (self.began.elapsed().as_secs_f64(), step.of.to_string());
         (self.notice)(RunNotice::Event(format!("{at:5.1} s  {fault} ({role})")));
-        let strike = Injection { fault, role, from_seconds: at, to_seconds: at, problem };
-        self.strikes.push(strike);
-        self.strikes.len() - 1
+        let injection = Injection { fault, role, from_seconds: at, to_seconds: at, problem };
+        self.injections.push(injection);
+        self.injections.len() - 1
     }
 
     /// The processes that have a role now.
@@ -429,11 +429,11 @@ mod tests {
 
     /// Executes steps against a node 1 and a control plane that never answers, until this many faults were healed in
     /// time; returns the injections.
-    async fn strikes(fake: FakeBackend, steps: &str, healed_max: usize) -> Vec<Injection> {
-        strikes_of(false, fake, steps, healed_max).await
+    async fn injections(fake: FakeBackend, steps: &str, healed_max: usize) -> Vec<Injection> {
+        injections_of(false, fake, steps, healed_max).await
     }
 
-    async fn strikes_of(
+    async fn injections_of(
         is_drill: bool,
         fake: FakeBackend,
         steps: &str,
@@ -478,23 +478,23 @@ mod tests {
             volume: String::new(),
             began: Instant::now(),
             notice: &count,
-            strikes: Vec::new(),
+            injections: Vec::new(),
         };
         tokio::select! {
             () = storm.run(Duration::ZERO) => {}
             () = enough.notified() => {}
         }
-        std::mem::take(&mut storm.strikes)
+        std::mem::take(&mut storm.injections)
     }
 
     #[tokio::test]
     async fn a_fault_ends_in_time_while_the_next_target_is_looked_up() {
         let steps = "[[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"300ms\"\n\
                      [[step]]\nat = \"100ms\"\nfault = \"kill\"\nof = \"leader\"\nfor = \"1s\"\n";
-        let strikes = strikes(FakeBackend::new(false), steps, 1).await;
-        let lasted = strikes[0].to_seconds - strikes[0].from_seconds;
-        assert!(lasted >= 0.3, "it was not healed: {strikes:?}");
-        assert_eq!(strikes[0].problem, None, "the load had only paused");
+        let injections = injections(FakeBackend::new(false), steps, 1).await;
+        let lasted = injections[0].to_seconds - injections[0].from_seconds;
+        assert!(lasted >= 0.3, "it was not healed: {injections:?}");
+        assert_eq!(injections[0].problem, None, "the load had only paused");
     }
 
     #[tokio::test]
@@ -503,18 +503,21 @@ mod tests {
                      times = 2\nevery = \"250ms\"\n";
         let slow = FakeBackend::new(false).with_pause(Duration::from_millis(200));
         let load = slow.load.clone();
-        let strikes = strikes(slow, steps, 2).await;
-        assert_eq!(strikes.len(), 2);
+        let injections = injections(slow, steps, 2).await;
+        assert_eq!(injections.len(), 2);
         assert_eq!(load.lock().healed, 2, "the idle client reads after each fault");
-        let not_hit = |strike: &Injection| strike.to_seconds - strike.from_seconds < 0.2;
-        assert!(!strikes.iter().any(not_hit), "{strikes:?}");
+        let not_hit = |injection: &Injection| injection.to_seconds - injection.from_seconds < 0.2;
+        assert!(!injections.iter().any(not_hit), "{injections:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_is_not_seen_working_as_the_other_release_is_a_problem() {
         let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"3s\"\n";
-        let strikes = strikes(FakeBackend::new(false), steps, 1).await;
-        assert!(strikes[0].problem.as_ref().unwrap().contains("has not joined"), "{strikes:?}");
+        let injections = injections(FakeBackend::new(false), steps, 1).await;
+        assert!(
+            injections[0].problem.as_ref().unwrap().contains("has not joined"),
+            "{injections:?}"
+        );
     }
 
     #[tokio::test]
@@ -523,8 +526,9 @@ mod tests {
                      [[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"100ms\"\n\
                      [[step]]\nat = \"300ms\"\nfault = \"pause\"\nof = \"nodes\"\nfor = \"100ms\"\n";
         for (is_drill, second) in [(false, "pause node-1"), (true, "the remaining steps")] {
-            let struck = strikes_of(is_drill, FakeBackend::new(false), steps, usize::MAX).await;
-            let struck: Vec<&str> = struck.iter().map(|strike| strike.fault.as_str()).collect();
+            let struck = injections_of(is_drill, FakeBackend::new(false), steps, usize::MAX).await;
+            let struck: Vec<&str> =
+                struck.iter().map(|injection| injection.fault.as_str()).collect();
             assert_eq!(struck, ["kill node-1", second]);
         }
     }
@@ -535,7 +539,7 @@ mod tests {
             let scenario = Scenario::named(name).unwrap();
             let schedule = scenario.schedule();
             let [(at, number, first), (then, next, second)] = [schedule[0], schedule[1]];
-            let found = StruckTarget { at, step: number, of: first.of, targets: Vec::new() };
+            let found = AffectedTarget { at, step: number, of: first.of, targets: Vec::new() };
             found.is_for(then, next, second)
         };
         assert!(is_shared("secondary-vanishes") && is_shared("mirror-over-a-slow-network"));

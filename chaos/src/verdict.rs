@@ -30,7 +30,7 @@ pub struct CheckResult {
 #[derive(Debug)]
 pub(crate) struct RunEvidence {
     /// All faults.
-    pub(crate) strikes: Vec<Injection>,
+    pub(crate) injections: Vec<Injection>,
     /// All requests, with the final reads.
     pub(crate) events: Vec<HistoryEvent>,
     /// Damaged blocks and failed requests.
@@ -48,13 +48,13 @@ pub(crate) struct RunEvidence {
 }
 
 /// Checks a run with the limits of its scenario.
-pub(crate) fn judge(
+pub(crate) fn check_run(
     evidence: &RunEvidence,
     stall_max: Duration,
     whole_within: Duration,
 ) -> Vec<CheckResult> {
     let mut checks = vec![
-        check_faults_took_effect(&evidence.strikes),
+        check_faults_took_effect(&evidence.injections),
         check_no_lost_writes(&evidence.events, &evidence.last),
         check_linearizable(&evidence.events),
         check(
@@ -129,16 +129,18 @@ fn named(problems: &[String]) -> String {
 }
 
 /// A run whose faults had no effect proves nothing.
-fn check_faults_took_effect(strikes: &[Injection]) -> CheckResult {
-    let mut problems: Vec<String> = strikes
+fn check_faults_took_effect(injections: &[Injection]) -> CheckResult {
+    let mut problems: Vec<String> = injections
         .iter()
-        .filter_map(|strike| Some(format!("{}: {}", strike.fault, strike.problem.as_ref()?)))
+        .filter_map(|injection| {
+            Some(format!("{}: {}", injection.fault, injection.problem.as_ref()?))
+        })
         .collect();
-    if strikes.is_empty() {
+    if injections.is_empty() {
         problems.push("no fault was injected".to_owned());
     }
     let promise = "every fault is injected into a process that is in use".to_owned();
-    check("faults-struck", promise, &problems, format!("{} faults", strikes.len()))
+    check("faults-struck", promise, &problems, format!("{} faults", injections.len()))
 }
 
 /// Every block holds its last acknowledged write at the end, or a later one.
@@ -166,7 +168,7 @@ pub(crate) fn check_no_lost_writes(
 }
 
 fn check_linearizable(events: &[HistoryEvent]) -> CheckResult {
-    let violations = history::judge(events);
+    let violations = history::check(events);
     let describe = |violation: &history::LinearizabilityViolation| {
         let history::LinearizabilityViolation { block, returned, floor, ceiling } = violation;
         format!("a read of block {block} returned version {returned}, not {floor} to {ceiling}")
@@ -203,7 +205,7 @@ mod tests {
             ended: at(ended),
         };
         RunEvidence {
-            strikes: vec![Injection { fault: "kill node-1".to_owned(), ..Injection::default() }],
+            injections: vec![Injection { fault: "kill node-1".to_owned(), ..Injection::default() }],
             events: vec![event(true, 1, 0, 5), event(true, 2, 6, 900), event(false, 2, 901, 905)],
             errors: Vec::new(),
             last: BTreeMap::from([(3, 2)]),
@@ -215,7 +217,7 @@ mod tests {
     }
 
     fn failed(evidence: &RunEvidence) -> Vec<&'static str> {
-        let checks = judge(evidence, Duration::from_secs(5), Duration::from_secs(60));
+        let checks = check_run(evidence, Duration::from_secs(5), Duration::from_secs(60));
         checks.iter().filter(|check| !check.passed).map(|check| check.name).collect()
     }
 
@@ -244,9 +246,9 @@ mod tests {
         assert_eq!(failed(&RunEvidence { whole_after: None, ..good() }), ["whole-again"]);
         let different = RunEvidence { replicas: not_compared("node-1 is silent"), ..good() };
         assert_eq!(failed(&different), ["replicas-equal"]);
-        assert_eq!(failed(&RunEvidence { strikes: Vec::new(), ..good() }), ["faults-struck"]);
+        assert_eq!(failed(&RunEvidence { injections: Vec::new(), ..good() }), ["faults-struck"]);
         let mut missed = good();
-        missed.strikes[0].problem = Some("it did not run".to_owned());
+        missed.injections[0].problem = Some("it did not run".to_owned());
         assert_eq!(failed(&missed), ["faults-struck"]);
         let silent = RunEvidence { neighbours: Some(NeighbourCalls::default()), ..good() };
         assert_eq!(failed(&silent), ["other-zones"]);

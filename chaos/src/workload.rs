@@ -228,8 +228,8 @@ async fn write_once(volume: Arc<Volume>, shared: SharedRecord, pace: Duration) {
     let mut usual = (BLOCKS..BLOCKS_ALL).filter(|block| !opens_part(*block));
     let mut apart = (BLOCKS..BLOCKS_ALL).filter(|block| opens_part(*block));
     loop {
-        let needs_room = shared.lock().needs_room;
-        let first = if needs_room { apart.next() } else { None };
+        let needs_space = shared.lock().needs_space;
+        let first = if needs_space { apart.next() } else { None };
         let Some(block) = first.or_else(|| usual.next()) else { return };
         // The version tells blocks apart whose stamps have the same number.
         if !write_block(&volume, &shared, ONCE, block, block).await {

@@ -274,7 +274,7 @@ impl RegionArgs {
             ChaosError::Unequipped { equipment: Capabilities::Access, .. } => {
                 failed(FailureKind::Usage).try_next("run it as root on the host of the Docker engine")
             }
-            ChaosError::Unfit { region, .. } => failed(FailureKind::Conflict).try_next(format!(
+            ChaosError::Unsuitable { region, .. } => failed(FailureKind::Conflict).try_next(format!(
                 "`ashlar dev {region} --dir FOLDER` starts a suitable region; use the same --dir here"
             )),
             ChaosError::NoZone(_) => failed(FailureKind::NotFound).try_next("ashlar zone list"),

@@ -10,7 +10,8 @@ use std::time::Duration;
 use ashlar_client::control::ControlError;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, is_broken,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
+    is_broken,
 };
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::deadline::BoundedChannel;
@@ -161,7 +162,7 @@ impl ZoneClient {
         let members = self.endpoints.iter().map(member).collect::<Result<Vec<_>, _>>();
         let members = members
             .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
-        let limits = CallLimits { within, each: EachWithin::HalfOfRest };
+        let limits = CallLimits { within, each: PerMemberTimeout::HalfOfRest };
         // The last transient error. On timeout it is more informative than "no member answered".
         let mut passing = None;
         let may_ask_next = |failed: &FailedTry<'_>| {
@@ -180,13 +181,19 @@ impl ZoneClient {
                 None => {
                     let kind =
                         if timed_out { FailureKind::Timeout } else { FailureKind::Unavailable };
-                    self.nobody(what, kind, within, last)
+                    self.no_member_answered(what, kind, within, last)
                 }
             },
         })
     }
 
-    fn nobody(&self, what: &str, kind: FailureKind, within: Duration, last: String) -> Failure {
+    fn no_member_answered(
+        &self,
+        what: &str,
+        kind: FailureKind,
+        within: Duration,
+        last: String,
+    ) -> Failure {
         let failure = Failure::new(kind, what.to_owned()).because(format!(
             "no member of the control plane answered within {} s at {}",
             within.as_secs(),
@@ -387,7 +394,8 @@ mod tests {
         }
         let said = |text| {
             let zone = read(text).unwrap();
-            zone.nobody("ask", FailureKind::Unavailable, Duration::ZERO, String::new()).to_string()
+            zone.no_member_answered("ask", FailureKind::Unavailable, Duration::ZERO, String::new())
+                .to_string()
         };
         assert!(said("a:1,b").contains("http://b has no port"));
         assert!(!said("a:1,[::1]:2").contains("no port"));

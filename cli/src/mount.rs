@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use ashlar_client::daemon::{DaemonReport, DaemonStatus};
-use ashlar_client::mount::{self, FileSystem, Make, MountFailure, Unmounted};
+use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure, Unmounted};
 use ashlar_client::{daemon, holder};
 use serde::{Deserialize, Serialize};
 
@@ -103,11 +103,11 @@ pub(crate) fn mount(
         let failure = Failure::new(FailureKind::Conflict, what())
             .because("it is attached without a FUSE file (--no-fuse), which a mount needs")
             .try_next(format!("ashlar detach {}, then mount it", arguments.volume));
-        return Err(made.take_back(arguments, global, failure, None));
+        return Err(made.roll_back(arguments, global, failure, None));
     };
     clear_dead(&what(), &arguments.folder)
-        .map_err(|failure| made.take_back(arguments, global, failure, None))?;
-    let make = arguments.mkfs.map(|wanted| Make {
+        .map_err(|failure| made.roll_back(arguments, global, failure, None))?;
+    let make = arguments.mkfs.map(|wanted| MkfsOptions {
         file_system: match wanted {
             MakeFileSystem::Ext4 => FileSystem::Ext4,
             MakeFileSystem::Xfs => FileSystem::Xfs,
@@ -122,7 +122,7 @@ pub(crate) fn mount(
     };
     let mounted = mounted.map_err(|error| {
         let failure = name_users(from_mount(&what(), &error), &error);
-        advise(made.take_back(arguments, global, failure, Some(&error)), &error, arguments)
+        advise(made.roll_back(arguments, global, failure, Some(&error)), &error, arguments)
     })?;
     output.show(&MountedView {
         volume: arguments.volume.clone(),
@@ -165,7 +165,7 @@ impl CreatedByMount {
     /// Detaches the volume and removes the folder, if this command attached or created them. Once a format has begun,
     /// the volume stays attached so that the format can be resumed. `error` is the mount's error, if the mount was
     /// attempted.
-    fn take_back(
+    fn roll_back(
         &self,
         arguments: &MountArgs,
         global: &GlobalArgs,
@@ -411,7 +411,7 @@ fn from_mount(what: &str, error: &MountFailure) -> Failure {
         | MountFailure::Sync { .. }
         | MountFailure::LastWrites { .. }
         | MountFailure::Wiped { .. }
-        | MountFailure::NoRoom { .. }
+        | MountFailure::NoSpace { .. }
         | MountFailure::NoProgram { .. }
         | MountFailure::Program { .. }
         | MountFailure::Mount { .. }

@@ -22,14 +22,14 @@ use drain::DrainView;
 use network_use::NetworkUses;
 use reuse::QuarantineView;
 
-pub(crate) mod away;
 mod balance;
 mod drain;
 pub(crate) mod network_use;
 pub(crate) mod networks;
 mod remove;
 mod reuse;
-pub(crate) mod room;
+pub(crate) mod space;
+pub(crate) mod unavailable;
 mod wait;
 mod watch;
 
@@ -323,7 +323,7 @@ impl From<&v1::Node> for NodeView {
             replication_address: node.replication_address.clone(),
             capacity_bytes: node.capacity_bytes,
             used_bytes: node.used_bytes,
-            free_bytes: room::free_bytes(node),
+            free_bytes: space::free_bytes(node),
             headroom_bytes: node.headroom_bytes,
             replicas: node.replicas,
             primaries: node.primaries,

@@ -9,7 +9,7 @@ use crate::connect::ZoneClient;
 use crate::consistency::{self, RevisionView};
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
-use crate::node::room::COPIES_USUAL;
+use crate::node::space::COPIES_USUAL;
 use crate::render::{Renderer, Show, columns};
 use crate::{completion, process, size};
 

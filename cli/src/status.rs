@@ -18,10 +18,10 @@ use crate::doctor::health;
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::node::NodeView;
-use crate::node::away::AwayNode;
 use crate::node::network_use;
 use crate::node::networks::PoorNetworkView;
-use crate::node::room::{self, COPIES_USUAL, FullStores};
+use crate::node::space::{self, COPIES_USUAL, FullStores};
+use crate::node::unavailable::AwayNode;
 use crate::remirror::limit::LimitView;
 use crate::remirror::summary::RemainingWork;
 use crate::render::{Renderer, Show, columns, counted};
@@ -238,7 +238,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
         // A follower sees no heartbeats or free space for any node.
         let told: &[v1::Node] =
             if health::knows_nodes(answer) { answer.nodes.as_slice() } else { &[] };
-        let room = || room::largest_volume(told, COPIES_USUAL);
+        let room = || space::largest_volume(told, COPIES_USUAL);
         Self {
             zone: answer.zone.clone(),
             health,
@@ -253,7 +253,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             poor_networks: PoorNetworkView::all(answer),
             busiest: network_use::busiest(told),
             new_volume_bytes_max: health::knows_nodes(answer).then(room),
-            headroom_bytes: room::headroom_bytes(told),
+            headroom_bytes: space::headroom_bytes(told),
             full: FullStores::of(told),
             chunks: answer.chunks.as_ref().map(ChunksView::from).unwrap_or_default(),
             volumes: answer
@@ -362,7 +362,7 @@ impl StatusView {
             return (all > 0).then(table).into_iter().collect();
         }
         let (well, ill): (Vec<&VolumeView>, Vec<&VolumeView>) =
-            self.volumes.iter().partition(|volume| volume.is_well());
+            self.volumes.iter().partition(|volume| volume.is_healthy());
         let shown = ill.len().max(VOLUMES_SHOWN_MAX);
         let rows = ill.into_iter().chain(well).take(shown).map(VolumeView::row);
         let mut parts = vec![columns(VolumeView::HEADER, rows)];

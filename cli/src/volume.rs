@@ -17,7 +17,7 @@ use crate::connect::{ZoneClient, client_token, unix_millis};
 use crate::consistency::{self, ReadOptions, RevisionView};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
-use crate::node::room::COPIES_USUAL;
+use crate::node::space::COPIES_USUAL;
 use crate::render::{Renderer, Show, columns, counted, date};
 use crate::stuck::StuckChunks;
 use crate::transfer::{export, import};
@@ -512,7 +512,7 @@ impl VolumeView {
     }
 
     /// Whether the volume is healthy, so that a long list can omit it.
-    pub(crate) fn is_well(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         matches!(self.copies(), "whole" | "unknown")
             && self.chunks_at_risk == 0
             && self.waits_sentence().is_none()

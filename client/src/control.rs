@@ -5,7 +5,8 @@ use ashlar_client_core::WaitPolicy;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, is_broken,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
+    is_broken,
 };
 use ashlar_proto::connector::{Connector, TcpConnector};
 use ashlar_proto::convert::ConvertError;
@@ -384,7 +385,7 @@ impl ControlPlane {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let limits = CallLimits { within, each: EachWithin::AtMost(each_within) };
+        let limits = CallLimits { within, each: PerMemberTimeout::AtMost(each_within) };
         let known = self.members();
         // An endpoint that is not a known member may belong to another cluster, so its "no such volume" is not
         // authoritative.

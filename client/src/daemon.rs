@@ -348,9 +348,9 @@ impl Daemon {
         let stop_exports = CancellationToken::new();
         let nbd = listeners.serve(volume.device(), &nbd_clients, &stop_exports);
         let (ask, asked) = mpsc::channel(16);
-        let (socket, moments) = (config.state_dir.join(CONTROL_SOCKET), volume.moments());
+        let (socket, copy_starter) = (config.state_dir.join(CONTROL_SOCKET), volume.copy_starter());
         let control = spawn_named("client-control-listen", async move {
-            if let Err(error) = control_socket::serve(&socket, ask, moments).await {
+            if let Err(error) = control_socket::serve(&socket, ask, copy_starter).await {
                 tracing::error!(%error, "cannot serve the control socket");
             }
         });

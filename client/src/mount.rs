@@ -27,11 +27,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-pub use elsewhere::Elsewhere;
+pub use elsewhere::ForeignMount;
 pub use error::MountError;
 pub use failure::MountFailure;
 pub use filesystem::FileSystem;
-pub use format::Make;
+pub use format::MkfsOptions;
 pub(crate) use image::FILES as FORMAT_FILES;
 pub use namespace::isolate;
 pub(crate) use namespace::{open_outside, outside};
@@ -105,7 +105,7 @@ pub fn mount(
     let kind = mkfs.map_or("ext4 or xfs", FileSystem::name);
     let other =
         |cause| MountError::Mount { kind, device: file.to_owned(), dir: dir.to_owned(), cause };
-    mount_within(TURN_WITHIN, file, dir, mkfs.map(Make::from), read_only)
+    mount_within(TURN_WITHIN, file, dir, mkfs.map(MkfsOptions::from), read_only)
         .map_err(|failure| MountError::from_failure(failure, other))
 }
 
@@ -118,7 +118,7 @@ pub fn mount_within(
     turn_within: Duration,
     file: &Path,
     dir: &Path,
-    make: Option<Make>,
+    make: Option<MkfsOptions>,
     read_only: bool,
 ) -> Result<Mounted, MountFailure> {
     mount_part(turn_within, file, dir, None, make, read_only)
@@ -144,7 +144,7 @@ fn mount_part(
     file: &Path,
     dir: &Path,
     partition: Option<u32>,
-    make: Option<Make>,
+    make: Option<MkfsOptions>,
     read_only: bool,
 ) -> Result<Mounted, MountFailure> {
     if !nix::unistd::geteuid().is_root() {
@@ -301,7 +301,7 @@ pub fn mounts_of(file: &Path) -> Vec<PathBuf> {
 
 /// Mount points of a volume's file in other mount namespaces, as far as this process may see them.
 #[must_use]
-pub fn mounts_elsewhere(file: &Path) -> Vec<Elsewhere> {
+pub fn mounts_elsewhere(file: &Path) -> Vec<ForeignMount> {
     loopdev::devices_over(file).iter().flat_map(|device| elsewhere::mounts_of(device)).collect()
 }
 

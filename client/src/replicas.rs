@@ -11,7 +11,7 @@ use crate::control::{Attached, ControlError, ControlPlane};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::data::{
-    DataMessage, HelloRefusal, INSPECT_PROTOCOL_VERSION, NotReady, Refusal, Stamp,
+    DataMessage, HelloRefusal, INSPECT_PROTOCOL_VERSION, NotReady, Refusal, RequestFence,
 };
 use ashlar_types::{BlockRange, ChunkConfig, NodeId, ReplicaId, RequestId, SessionId};
 use bytes::BytesMut;
@@ -161,7 +161,7 @@ async fn compare_chunk(
 /// A connection over which one replica is read.
 struct ReplicaReader {
     node: NodeId,
-    stamp: Stamp,
+    stamp: RequestFence,
     stream: TcpStream,
     /// What has arrived and is not parsed yet.
     input: BytesMut,
@@ -178,7 +178,7 @@ impl ReplicaReader {
         let node = replica.node;
         match connect(node, SESSION, address, identity.clone()).await {
             Ok((stream, input)) => {
-                let stamp = Stamp {
+                let stamp = RequestFence {
                     chunk: config.chunk,
                     epoch: config.epoch,
                     generation: identity.generation,

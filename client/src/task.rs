@@ -20,8 +20,8 @@ use ashlar_proto::frame::{FrameQueue, push_message};
 use ashlar_proto::reason::Reason;
 use ashlar_types::{ChunkConfig, NodeId, SessionId, Time};
 use point_in_time::CopyInProgress;
-pub(crate) use point_in_time::{CopyError, CopyStarter, MomentReader};
-use poll::{VolumeNews, poll_control_plane};
+pub(crate) use point_in_time::{CopyError, CopyStarter, PointInTimeReader};
+use poll::{PollUpdate, poll_control_plane};
 use requests::OpenRequests;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -57,7 +57,7 @@ pub(crate) enum TaskRequest {
     /// End now: what is in progress fails. Answered when the task has ended.
     GiveUp(oneshot::Sender<()>),
     /// Start a point-in-time copy while writes continue.
-    Copy(oneshot::Sender<Result<MomentReader, CopyError>>),
+    Copy(oneshot::Sender<Result<PointInTimeReader, CopyError>>),
     /// Abort the copy and release its held writes: the volume is about to be closed.
     EndCopy,
 }
@@ -483,11 +483,11 @@ impl Running {
     }
 
     /// The control plane has other members, or the volume has grown.
-    fn on_poll_update(&mut self, news: &VolumeNews) {
+    fn on_poll_update(&mut self, news: &PollUpdate) {
         match news {
-            VolumeNews::Members(members) if self.task.control.learn(members) => self.publish(),
-            VolumeNews::Members(_) => {}
-            VolumeNews::Larger => self.refresh_map(),
+            PollUpdate::Members(members) if self.task.control.learn(members) => self.publish(),
+            PollUpdate::Members(_) => {}
+            PollUpdate::Larger => self.refresh_map(),
         }
     }
 

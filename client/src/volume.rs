@@ -261,7 +261,7 @@ impl Volume {
     }
 
     /// A handle for starting point-in-time copies of the volume.
-    pub(crate) fn moments(&self) -> CopyStarter {
+    pub(crate) fn copy_starter(&self) -> CopyStarter {
         CopyStarter { asks: self.asks.clone(), is_reader: self.generation.is_readers() }
     }
 

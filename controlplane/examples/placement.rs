@@ -5,10 +5,10 @@
 
 use anyhow::Context;
 use ashlar_controlplane_core::command::{ErrorAfter, NodeRecord, ZoneAction, ZoneCommand};
+use ashlar_controlplane_core::liveness::{Verdict, evaluate_nodes};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::place::{WantedReplica, ZoneSpace, place_volume};
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_controlplane_core::verdict::{Verdict, evaluate_nodes};
 use ashlar_types::message::cluster::{Heartbeat, ScrubState, StoreState};
 use ashlar_types::{Geometry, NodeId, StartNumber, StoreId, Time, VolumeId, ZoneId};
 use std::collections::BTreeSet;

@@ -115,7 +115,7 @@ impl LocalCalls {
             }
             let address =
                 known.leader.and_then(|id| self.member.members().addresses.get(&id).cloned());
-            let way = address.and_then(|address| self.way_to(&address));
+            let way = address.and_then(|address| self.channel_to(&address));
             let left = until.saturating_duration_since(Instant::now());
             if let Some(channel) = way {
                 match timeout(left, watch.clone().open(channel, Hop::Leader)).await {
@@ -132,7 +132,7 @@ impl LocalCalls {
     }
 
     /// The cached connection to a member.
-    fn way_to(&self, address: &str) -> Option<Channel> {
+    fn channel_to(&self, address: &str) -> Option<Channel> {
         let mut others = self.others.lock().ok()?;
         if let Some(channel) = others.get(address) {
             return Some(channel.clone());
@@ -152,7 +152,7 @@ impl LocalCalls {
         request: &Request,
         until: Instant,
     ) -> Option<Result<Reply, Status>> {
-        let channel = self.way_to(error.metadata.get("leader_address")?)?;
+        let channel = self.channel_to(error.metadata.get("leader_address")?)?;
         let left = until.saturating_duration_since(Instant::now());
         Some(send(channel, request.clone(), left, Hop::Leader).await)
     }

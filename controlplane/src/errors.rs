@@ -384,9 +384,9 @@ pub(crate) fn not_salvaged(one: &ChunkPlan) -> ApiError {
                 .with("node", names)
                 .with("store", first.map(|r| r.store.to_string()).unwrap_or_default())
         }
-        SalvageStep::NoCandidate { unfit } => {
+        SalvageStep::NoCandidate { unusable } => {
             let causes: Vec<String> =
-                unfit.iter().map(|(replica, why)| format!("{}: {why}", replica.node)).collect();
+                unusable.iter().map(|(replica, why)| format!("{}: {why}", replica.node)).collect();
             let causes = match causes.as_slice() {
                 [] => "it has no stale replica".to_owned(),
                 causes => causes.join("; "),
@@ -394,7 +394,7 @@ pub(crate) fn not_salvaged(one: &ChunkPlan) -> ApiError {
             let text = format!("chunk {index}: no replica can take over: {causes}{others}");
             let mut error = ApiError::field(Reason::NoSalvageCandidate, "from_node", text)
                 .with("chunk", chunk.to_string());
-            for (replica, why) in unfit {
+            for (replica, why) in unusable {
                 error = error.with(&replica.node.to_string(), why.to_string());
             }
             error
@@ -541,7 +541,7 @@ mod tests {
             wanted: 5,
             candidates,
             headroom_bytes,
-            giving_back: Vec::new(),
+            reclaiming_nodes: Vec::new(),
         }
     }
 

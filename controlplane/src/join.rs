@@ -15,7 +15,8 @@ use crate::server::ServerError;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::LogError;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, root_cause,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
+    root_cause,
 };
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -100,7 +101,8 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, Se
         }
         may_ask_next
     };
-    let limits = CallLimits { within: Duration::MAX, each: EachWithin::AtMost(ANSWER_WITHIN) };
+    let limits =
+        CallLimits { within: Duration::MAX, each: PerMemberTimeout::AtMost(ANSWER_WITHIN) };
     let answer = client(&checked.join)?
         .call(limits, may_ask_next, |channel| {
             let (mut client, request) = (ClusterServiceClient::new(channel), request.clone());

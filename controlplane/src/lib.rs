@@ -40,13 +40,13 @@ mod raft_thread;
 mod region;
 mod rescue;
 mod routes;
-mod seam;
 pub mod server;
+mod sync;
 mod watch;
 
 pub use ashlar_proto as proto;
 pub use config::{MemberConfigError, MemberSettings, MemberTiming, PlacementRules};
-pub use machine::Drive;
+pub use machine::MemberExecutor;
 pub use rescue::rescue;
 pub use server::{MemberEnvironment, ServerError, run, run_blocking, serve};
 

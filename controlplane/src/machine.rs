@@ -2,7 +2,7 @@
 //!
 //! Raft has its own thread ([`RaftThread`]), so that the member's work never delays a heartbeat.
 //!
-//! This is a thread because the member blocks on disk writes. With in-memory disks, a task is enough ([`Drive`]). All
+//! This is a thread because the member blocks on disk writes. With in-memory disks, a task is enough ([`MemberExecutor`]). All
 //! queues to and from the member are bounded. When one is full, calls are rejected, Raft messages are dropped (Raft
 //! tolerates loss) and nodes wait; the stream of a node that does not read is closed (the node then reconnects).
 
@@ -11,7 +11,7 @@ use crate::member::{
     CallId, Member, MemberAddresses, MemberError, MemberInput, MemberOutput, MemberReply,
     NODE_QUEUE, Now, PublishedZone, RaftInput, Reply, Request, SessionKey, TICK_MILLIS,
 };
-use crate::notice::Notice;
+use crate::notice::RaftWakeup;
 use crate::probe::Probe;
 use crate::raft_thread::{PeerQueues, RaftThread};
 use ashlar_env::clock::{Clock, SystemClock};
@@ -50,7 +50,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What runs the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drive {
+pub enum MemberExecutor {
     /// A thread of its own.
     Thread,
     /// An async task: the member must never block.
@@ -205,7 +205,7 @@ impl MemberHandle {
     }
 
     /// Returns once the member is stalled.
-    pub(crate) async fn stands_still(&self) {
+    pub(crate) async fn wait_until_stalled(&self) {
         let (mut last, mut looks) = (self.turns.load(Ordering::Relaxed), 0);
         // A pause of the whole process counts as one poll.
         while looks <= STALLED_AFTER_POLLS {
@@ -238,7 +238,7 @@ fn now() -> Now {
 pub(crate) fn start(
     member: Member,
     ways: OutputChannels,
-    drive: Drive,
+    executor: MemberExecutor,
 ) -> std::io::Result<(MemberHandle, oneshot::Receiver<Result<(), MemberError>>)> {
     let (to_member, events) = mpsc::channel(INPUTS_MAX);
     let (from_nodes, of_nodes) = mpsc::channel(NODE_MESSAGES_MAX);
@@ -249,10 +249,10 @@ pub(crate) fn start(
     let (published_out, published_zones) = watch::channel(None);
     let (ended, end) = oneshot::channel();
     let peers = PeerQueues::default();
-    let notice = Arc::new(Notice::new());
-    let (raft_thread, raft) = match drive {
-        Drive::Task => (None, None),
-        Drive::Thread => {
+    let notice = Arc::new(RaftWakeup::new());
+    let (raft_thread, raft) = match executor {
+        MemberExecutor::Task => (None, None),
+        MemberExecutor::Thread => {
             let wake = wake(to_member.downgrade(), Arc::clone(&notice));
             let (thread, raft) = RaftThread::start(member.shared_raft(), peers.clone(), wake)?;
             (Some(thread), Some(raft))
@@ -286,12 +286,12 @@ pub(crate) fn start(
         // The receiver is gone only if the server has stopped before.
         ended.send(result).ok();
     };
-    match drive {
-        Drive::Thread => {
+    match executor {
+        MemberExecutor::Thread => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
             spawn_thread("zone-member", move || runtime.block_on(life))?;
         }
-        Drive::Task => drop(spawn_named("zone-member", life)),
+        MemberExecutor::Task => drop(spawn_named("zone-member", life)),
     }
     let numbers = Arc::new(AtomicU64::new(1));
     let handle = MemberHandle {
@@ -308,7 +308,7 @@ pub(crate) fn start(
 }
 
 /// Wakes the member to collect Raft's output, unless a wake-up is pending.
-fn wake(events: mpsc::WeakSender<MemberEvent>, notice: Arc<Notice>) -> impl Fn() {
+fn wake(events: mpsc::WeakSender<MemberEvent>, notice: Arc<RaftWakeup>) -> impl Fn() {
     move || {
         // If its queue is full, the member collects the output on its next tick at the latest.
         notice.notify(|| {
@@ -353,7 +353,7 @@ struct MemberLoop {
     ways: OutputChannels,
     peers: PeerQueues,
     /// Whether [`MemberEvent::Raft`] is in the queue.
-    notice: Arc<Notice>,
+    notice: Arc<RaftWakeup>,
     told: watch::Sender<Leadership>,
     told_members: watch::Sender<Arc<MemberAddresses>>,
     published_out: watch::Sender<Option<Arc<PublishedZone>>>,

@@ -52,7 +52,7 @@ impl v1::node_service_server::NodeService for NodeReceiver {
             tokio::select! {
                 () = listen(&mut stream, session, &member) => {}
                 () = stop.cancelled() => {}
-                () = member.stands_still() => {
+                () = member.wait_until_stalled() => {
                     tracing::warn!("node stream closed: this member is stalled");
                     left.cancel();
                 }

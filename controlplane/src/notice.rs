@@ -1,15 +1,15 @@
 //! A wake-up for the member when Raft has output for it. At most one is in the member's queue.
 
-use crate::seam::{AtomicBool, Ordering};
+use crate::sync::{AtomicBool, Ordering};
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Notice {
+pub(crate) struct RaftWakeup {
     /// A wake-up is queued, or about to be.
     waits: AtomicBool,
 }
 
-impl Notice {
+impl RaftWakeup {
     pub(crate) const fn new() -> Self {
         Self { waits: AtomicBool::new(false) }
     }

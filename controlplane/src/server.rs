@@ -5,7 +5,7 @@
 
 use crate::config::{CheckedConfig, MemberConfigError, MemberSettings};
 use crate::join;
-use crate::machine::{self, Dial, Drive, Leadership, MemberHandle, OutputChannels};
+use crate::machine::{self, Dial, Leadership, MemberExecutor, MemberHandle, OutputChannels};
 use crate::member::{Member, MemberDisks, MemberError, RescueError};
 use crate::nodes::NodeReceiver;
 use crate::peers::{self, MemberPair, RaftReceiver};
@@ -117,7 +117,7 @@ pub struct MemberEnvironment {
     /// Connects to other members, other zones and nodes.
     pub reach: Arc<dyn Connector>,
     /// What runs the member itself.
-    pub drive: Drive,
+    pub executor: MemberExecutor,
     /// Members of each zone of the region, `ip:port`; empty: there is one.
     pub zones: BTreeMap<ZoneId, Vec<String>>,
 }
@@ -179,12 +179,12 @@ pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<
     };
     join::started(&checked)?;
     tracing::info!(listen = %address, "opened the member's storage");
-    let ground = MemberEnvironment {
+    let environment = MemberEnvironment {
         reach: Arc::new(TcpConnector),
-        drive: Drive::Thread,
+        executor: MemberExecutor::Thread,
         zones: checked.zones,
     };
-    serve(member, ground, accepted(listener), shutdown).await
+    serve(member, environment, accepted(listener), shutdown).await
 }
 
 /// Incoming connections, with Nagle's algorithm disabled: otherwise a reply written in several parts would wait about
@@ -206,7 +206,7 @@ fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<TcpStream>> 
 /// Why it had to stop.
 pub async fn serve<C>(
     member: Member,
-    ground: MemberEnvironment,
+    environment: MemberEnvironment,
     incoming: impl Stream<Item = io::Result<C>> + Send + 'static,
     shutdown: CancellationToken,
 ) -> Result<(), ServerError>
@@ -219,14 +219,14 @@ where
     let (dials, to_dial) = mpsc::channel(DIAL_QUEUE);
     let ways = OutputChannels { me, dials, probes };
     let (handle, ended) =
-        machine::start(member, ways, ground.drive).map_err(ServerError::Thread)?;
-    let reach = Arc::clone(&ground.reach);
+        machine::start(member, ways, environment.executor).map_err(ServerError::Thread)?;
+    let reach = Arc::clone(&environment.reach);
     drop(spawn_named("raft-peers", dial_peers((zone, me), to_dial, reach, handle.clone())));
-    let reach = Arc::clone(&ground.reach);
+    let reach = Arc::clone(&environment.reach);
     drop(spawn_named("probes", probe::run(to_probe, reach, handle.clone())));
 
     let stop = CancellationToken::new();
-    let server = services((zone, me), &ground, &handle, &stop, incoming)?;
+    let server = services((zone, me), &environment, &handle, &stop, incoming)?;
     let server = spawn_named("grpc", server);
     let mut ended = ended;
     let failed = tokio::select! {
@@ -305,7 +305,7 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ServerError> {
 /// All services on one listener, until `stop`.
 fn services<C, I>(
     (zone, me): (ZoneId, u64),
-    ground: &MemberEnvironment,
+    environment: &MemberEnvironment,
     handle: &MemberHandle,
     stop: &CancellationToken,
     incoming: I,
@@ -314,7 +314,7 @@ where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     I: Stream<Item = io::Result<C>> + Send + 'static,
 {
-    let gateway = Gateway::new(zone, handle.clone(), &ground.zones, &ground.reach, stop)?;
+    let gateway = Gateway::new(zone, handle.clone(), &environment.zones, &environment.reach, stop)?;
     let nodes = NodeReceiver { member: handle.clone(), stop: stop.clone() };
     let raft = RaftReceiver { zone, me, member: handle.clone(), stop: stop.clone() };
     let (reporter, health) = health_reporter();

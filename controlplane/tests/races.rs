@@ -11,8 +11,8 @@ mod gate;
 #[path = "../src/notice.rs"]
 mod notice;
 
-/// The seam of these sources: see `src/seam.rs`.
-mod seam {
+/// The seam of these sources: see `src/sync.rs`.
+mod sync {
     pub(crate) use shuttle::sync::atomic::{AtomicBool, Ordering};
     pub(crate) use shuttle::sync::{Mutex, MutexGuard};
     pub(crate) use std::sync::PoisonError;
@@ -21,7 +21,7 @@ mod seam {
 use ashlar_controlplane_core::bulkhead::{BulkheadLimits, CallOutcome};
 use ashlar_types::backoff::BackoffPolicy;
 use gate::{ZoneGate, now};
-use notice::Notice;
+use notice::RaftWakeup;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn gate() -> ZoneGate {
         waiting_max: 3,
         failures_to_open: 3,
         open: BackoffPolicy { first: long, max: long },
-        patience: long,
+        cancel_timeout: long,
         retries_stored_max: 2,
     })
 }
@@ -84,7 +84,7 @@ fn every_place_comes_back() {
 /// seeing the last update.
 fn no_notice_is_lost() {
     const NEWS: usize = 3;
-    let (notice, news) = (Arc::new(Notice::new()), Arc::new(AtomicUsize::new(0)));
+    let (notice, news) = (Arc::new(RaftWakeup::new()), Arc::new(AtomicUsize::new(0)));
     let (sender, notices) = shuttle::sync::mpsc::channel();
     let raft = shuttle::thread::spawn({
         let (notice, news) = (notice.clone(), news.clone());

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, Disk, DiskFile, IO_ALIGN, OpenHow};
+use ashlar_env::disk::{AlignedBuf, Disk, DiskFile, DiskOpenOptions, IO_ALIGN};
 
 use crate::format::{self, HEADER_LEN, RECORD_HEAD, RecordHead, RecordKind, SegmentHeader};
 use crate::segment::{Segment, Segments, segment_name, segment_number};
@@ -24,7 +24,7 @@ pub(crate) fn open(
     let mut open = VecDeque::new();
     let mut torn = false;
     for number in numbers {
-        let file = disk.open(&segment_name(number), OpenHow::EXISTING.direct())?;
+        let file = disk.open(&segment_name(number), DiskOpenOptions::EXISTING.direct())?;
         let content = read_whole(number, &*file)?;
         let (header, crc) = format::read_header(number, &content)?;
         if as_u64(content.len()) < header.size {

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ashlar_env::disk::{Disk, DiskError, DiskFile, OpenHow, write_zeros};
+use ashlar_env::disk::{Disk, DiskError, DiskFile, DiskOpenOptions, write_zeros};
 
 use crate::format::{self, HEADER_LEN, SegmentHeader};
 use crate::{Base, LogError, LogOptions, as_u64};
@@ -138,13 +138,13 @@ fn new_segment(
         Some(name) => name,
         None => {
             let name = spare_name(0);
-            disk.open(&name, OpenHow::CREATE)?;
+            disk.open(&name, DiskOpenOptions::CREATE)?;
             name
         }
     };
     // Once the file is overwritten, a crash must not restore its old segment name.
     disk.sync_dir()?;
-    let file = disk.open(&spare, OpenHow::EXISTING.direct())?;
+    let file = disk.open(&spare, DiskOpenOptions::EXISTING.direct())?;
     fill_up(&*file, options.segment_bytes)?;
     let (base, size) = (base.clone(), options.segment_bytes);
     let header = SegmentHeader { number, size, previous_end, previous_crc, base };
@@ -155,7 +155,7 @@ fn new_segment(
     disk.rename(&spare, &name)?;
     disk.sync_dir()?;
     // Reopen it so that errors name the segment.
-    let file = disk.open(&name, OpenHow::EXISTING.direct())?;
+    let file = disk.open(&name, DiskOpenOptions::EXISTING.direct())?;
     Ok((Segment { number, size, file }, crc))
 }
 

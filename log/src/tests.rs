@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ashlar_env::disk::OpenHow;
+use ashlar_env::disk::DiskOpenOptions;
 use ashlar_env::disk::mem::{FaultOn, MemDisk};
 use ashlar_env::rng::SeededRng;
 use proptest::prelude::*;
@@ -231,7 +231,7 @@ fn a_missing_or_cut_segment_is_an_error() {
     assert!(matches!(opened, Err(LogError::Damaged { .. })), "{opened:?}");
 
     let disk = groups(2);
-    let file = disk.open(&segment::segment_name(1), OpenHow::EXISTING).unwrap();
+    let file = disk.open(&segment::segment_name(1), DiskOpenOptions::EXISTING).unwrap();
     file.truncate(8192).unwrap();
     let opened = open(&disk).map(|_| ());
     assert!(matches!(opened, Err(LogError::Damaged { .. })), "{opened:?}");

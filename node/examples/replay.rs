@@ -14,12 +14,12 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use ashlar_env::disk::{Disk, DiskError, DiskFile, EngineChoice, OpenHow, RealDisk};
+use ashlar_env::disk::{Disk, DiskError, DiskFile, DiskOpenOptions, EngineChoice, RealDisk};
 use ashlar_env::rng::SeededRng;
 use ashlar_node::store::{Events, OpenedStore, Owner, Store, StoreEvent, StoreOptions};
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, Sums, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, VolumeId,
 };
 use bytes::Bytes;
 
@@ -74,7 +74,7 @@ fn fill(folder: &Path, options: StoreOptions) -> anyhow::Result<()> {
     let disk = Arc::new(StuckDisk(Arc::new(RealDisk::open(folder)?)));
     let (opened, events) = open(disk, options)?;
     let block = Bytes::from(vec![0x5a; BLOCK_SIZE]);
-    let sums = Sums::Full(vec![crc32c::crc32c(&block)]);
+    let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block)]);
     let zone = "bench".parse()?;
     let (mut seq, mut durable) = (0, 0);
     loop {
@@ -109,7 +109,7 @@ fn fill(folder: &Path, options: StoreOptions) -> anyhow::Result<()> {
 struct StuckDisk(Arc<RealDisk>);
 
 impl Disk for StuckDisk {
-    fn open(&self, name: &str, how: OpenHow) -> Result<Arc<dyn DiskFile>, DiskError> {
+    fn open(&self, name: &str, how: DiskOpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {
         let file = self.0.open(name, how)?;
         Ok(if name == "data" && !how.creates() { Arc::new(StuckFile(file)) } else { file })
     }

@@ -19,7 +19,7 @@ use ashlar_node::store::{
 };
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, Sums, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, VolumeId,
 };
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
@@ -97,7 +97,11 @@ impl StoreBench {
         self.seq += 1;
         let (chunk, block) = place(n);
         let range = BlockRange::new(block, 1);
-        let data = BlockData { range, sums: Sums::Full(vec![self.sum]), data: self.block.clone() };
+        let data = BlockData {
+            range,
+            sums: BlockChecksums::Full(vec![self.sum]),
+            data: self.block.clone(),
+        };
         (JournalSeq(self.seq), Record::Fill { chunk, data })
     }
 
@@ -175,7 +179,7 @@ impl StoreBench {
                 self.seq += 1;
                 let (chunk, block) = place(self.rng.below(self.blocks));
                 let range = BlockRange::new(block / request * request, request);
-                let sums = Sums::Full(vec![self.sum; count]);
+                let sums = BlockChecksums::Full(vec![self.sum; count]);
                 let data = BlockData { range, sums, data: bytes.clone() };
                 records.push((JournalSeq(self.seq), Record::Fill { chunk, data }));
             }

@@ -11,7 +11,7 @@ use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_env::tcp::SentPackets;
 use ashlar_node_core::{
-    BeatCore, BeatEffect, BeatInput, BeatNews, BeatOrder, Endpoint, NodeIdentity, NodeInput,
+    BeatCore, BeatEffect, BeatEvent, BeatInput, BeatOrder, Endpoint, NodeIdentity, NodeInput,
     NodeTiming,
 };
 use ashlar_types::message::cluster::PeerAddress;
@@ -86,7 +86,7 @@ impl BeatOrders {
 #[derive(Debug)]
 pub(crate) struct BeatsEnd {
     pub(crate) orders: BeatOrders,
-    pub(crate) news: BoundedReceiver<BeatNews>,
+    pub(crate) news: BoundedReceiver<BeatEvent>,
 }
 
 /// The running thread. It ends when the [`BeatsEnd`] is dropped.
@@ -140,7 +140,7 @@ struct Beats {
     core: BeatCore,
     table: ConnectionTable,
     net: NetContext,
-    tells: BoundedSender<BeatNews>,
+    tells: BoundedSender<BeatEvent>,
     /// Counts ticks, up to [`PAD_EVERY`].
     turn: u32,
     inputs: Vec<BeatInput>,
@@ -278,12 +278,12 @@ impl Beats {
 
 /// An answer lists all exceptions, and each heartbeat or measurement supersedes the last, so these may be dropped. The
 /// confirmation that an exception is in force is sent only once.
-const fn drop_policy_of(news: &BeatNews) -> DropPolicy {
+const fn drop_policy_of(news: &BeatEvent) -> DropPolicy {
     match news {
-        BeatNews::Heard { .. } | BeatNews::Answered { .. } | BeatNews::Measured { .. } => {
+        BeatEvent::Heard { .. } | BeatEvent::Answered { .. } | BeatEvent::Measured { .. } => {
             DropPolicy::Allowed
         }
-        BeatNews::Excepted { .. } => DropPolicy::Never,
+        BeatEvent::Excepted { .. } => DropPolicy::Never,
     }
 }
 

@@ -19,12 +19,12 @@ mod log_line;
 mod net;
 mod revoked;
 mod ring_reads;
-mod seam;
 mod server;
 mod startup_gate;
 mod store_events;
 mod store_queue;
 mod stores;
+mod sync;
 mod task;
 
 /// The stream to the control plane on its own, without a store or a machine.

@@ -360,8 +360,8 @@ impl Storage for Store {
         Self::space(self)
     }
 
-    fn give_back(&mut self) {
-        Self::give_back(self);
+    fn release_space(&mut self) {
+        Self::release_space(self);
     }
 
     fn reserve_for_writes(&mut self, slots: usize) {

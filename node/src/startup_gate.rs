@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_opens_a_door_that_was_shut() {
+    async fn nothing_opens_a_gate_that_was_shut() {
         let (control, startup_gate) = channel(true, Duration::ZERO);
         control.shut();
         control.open();

@@ -4,8 +4,8 @@
 //! A later durable position replaces an earlier one; the number of reads is limited by the core's
 //! requests.
 
-use crate::seam::{Mutex, PoisonError};
 use crate::store::{ReadDone, StoreEvent, StoreFailure};
+use crate::sync::{Mutex, PoisonError};
 use ashlar_node_core::JournalSeq;
 use std::collections::BTreeMap;
 use tokio::sync::Notify;
@@ -28,7 +28,7 @@ pub(crate) struct MergedEvents {
 pub(crate) struct StoreEvents {
     /// By index of the store in this process.
     events: Mutex<BTreeMap<usize, MergedEvents>>,
-    came: Notify,
+    notified: Notify,
 }
 
 impl StoreEvents {
@@ -46,7 +46,7 @@ impl StoreEvents {
             }
         }
         drop(all);
-        self.came.notify_one();
+        self.notified.notify_one();
     }
 
     /// Takes all events.
@@ -56,8 +56,8 @@ impl StoreEvents {
     }
 
     /// Waits until an event has been added since the last wait.
-    pub(crate) async fn came(&self) {
-        self.came.notified().await;
+    pub(crate) async fn notified(&self) {
+        self.notified.notified().await;
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
             }
         });
         store_events.put(0, StoreEvent::Durable(JournalSeq(20)));
-        store_events.came().await;
+        store_events.notified().await;
         let durable = store_events.take().into_values().map(|events| events.durable);
         assert!(durable.eq([Some(JournalSeq(20)), Some(JournalSeq(9))]));
         assert!(store_events.take().is_empty());

@@ -162,7 +162,7 @@ impl<S: Storage> StoreQueue<S> {
     pub(crate) fn on_tick(&mut self, inputs: &mut Vec<NodeInput>) {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(RECLAIM_INTERVAL_TICKS) {
-            self.store.give_back();
+            self.store.release_space();
             self.store.check_files();
         }
         self.full.ticks += u32::from(self.full.is_logged);

@@ -22,7 +22,7 @@ use crate::store_events::{MergedEvents, StoreEvents};
 use crate::store_queue::{StoreQueue, take_reads};
 use ashlar_env::clock::Clock;
 use ashlar_env::task::spawn_thread;
-use ashlar_node_core::{Alarm, BeatNews, DataCore, NodeEffect, NodeInput, NodeOutbox};
+use ashlar_node_core::{Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOutbox};
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
 use ashlar_types::{StoreId, Time};
@@ -72,7 +72,7 @@ pub(crate) trait Storage: Send + fmt::Debug {
     fn space(&self) -> StoreUsage;
 
     /// Reclaims the space of erased and trimmed data, if there is any.
-    fn give_back(&mut self);
+    fn release_space(&mut self);
 
     /// Reserves this many slots for writes that already have a position when the file system fills up.
     fn reserve_for_writes(&mut self, _slots: usize) {}
@@ -103,7 +103,7 @@ pub(crate) struct EventSources {
     pub(crate) net: mpsc::Receiver<NetEvent>,
     pub(crate) control: mpsc::Receiver<ControlEvent>,
     pub(crate) store: Arc<StoreEvents>,
-    pub(crate) beats: BoundedReceiver<BeatNews>,
+    pub(crate) beats: BoundedReceiver<BeatEvent>,
 }
 
 /// What the machine is connected to, except for its stores.
@@ -211,7 +211,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     }
                     _ = sources.net.recv_many(&mut events, crate::net::EVENTS_MAX) => {}
                     () = sources.beats.woken() => {}
-                    () = sources.store.came() => {}
+                    () = sources.store.notified() => {}
                     Some(event) = sources.control.recv() => self.on_control(event),
                     () = self.control.room() => self.control.flush(),
                     _ = ticks.tick() => {}

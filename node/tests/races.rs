@@ -23,8 +23,8 @@ mod store;
 #[path = "../src/store_events.rs"]
 mod store_events;
 
-/// The seam of these sources: see `src/seam.rs`.
-mod seam {
+/// The seam of these sources: see `src/sync.rs`.
+mod sync {
     pub(crate) use shuttle::sync::atomic::{AtomicBool, Ordering};
     pub(crate) use shuttle::sync::{Condvar, Mutex, MutexGuard};
     pub(crate) use shuttle::thread::JoinHandle;
@@ -39,18 +39,18 @@ mod seam {
 }
 
 use ashlar_env::disk::mem::{FaultOn, MemDisk};
-use ashlar_env::disk::{Disk, EngineChoice, OpenHow};
+use ashlar_env::disk::{Disk, DiskOpenOptions, EngineChoice};
 use ashlar_env::rng::SeededRng;
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation,
-    Incarnation, NodeId, ReplicaId, StartNumber, StoreId, Sums, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch,
+    Generation, Incarnation, NodeId, ReplicaId, StartNumber, StoreId, VolumeId,
 };
 use bytes::Bytes;
-use seam::{Condvar, Mutex};
 use std::sync::Arc;
 use store::{OpenedStore, Owner, ReadRequest, Store, StoreEvent, StoreOptions, StoreUsage};
 use store_events::StoreEvents;
+use sync::{Condvar, Mutex};
 
 const OPTIONS: StoreOptions = StoreOptions {
     journal_bytes: 256 << 10,
@@ -67,7 +67,7 @@ fn chunk() -> ChunkId {
 fn fill(first: u32, count: u32, mark: u8) -> Record {
     let bytes = vec![mark; BLOCK_SIZE * usize::try_from(count).unwrap()];
     let sum = crc32c::crc32c(&[mark; BLOCK_SIZE]);
-    let sums = Sums::Full((0..count).map(|_| sum).collect());
+    let sums = BlockChecksums::Full((0..count).map(|_| sum).collect());
     let data = BlockData { range: BlockRange::new(first, count), sums, data: Bytes::from(bytes) };
     Record::Fill { chunk: chunk(), data }
 }
@@ -274,7 +274,7 @@ fn the_end_finishes_what_was_handed_over(made: &MemDisk) {
 /// timeout ever fires here.
 fn a_store_without_space_for_its_state_ends(made: &MemDisk) {
     let disk = made.fork();
-    let size = |name: &String| disk.open(name, OpenHow::EXISTING).unwrap().size().unwrap();
+    let size = |name: &String| disk.open(name, DiskOpenOptions::EXISTING).unwrap().size().unwrap();
     let used = disk.list().unwrap().iter().map(size).sum();
     disk.set_capacity(Some(used));
     let (opened, ear) = open(&disk);
@@ -320,7 +320,7 @@ fn no_mail_is_lost() {
     let mut durable = [0; 2];
     shuttle::future::block_on(async {
         while durable != [2, 2] {
-            store_events.came().await;
+            store_events.notified().await;
             for (store, mail) in store_events.take() {
                 let known = durable.get_mut(store).unwrap();
                 *known = mail.durable.map_or(*known, |JournalSeq(seq)| seq.max(*known));

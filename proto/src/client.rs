@@ -65,12 +65,12 @@ pub struct CallLimits {
     /// Overall timeout; [`Duration::MAX`] retries until a member answers.
     pub within: Duration,
     /// Timeout per member, before the next is tried.
-    pub each: EachWithin,
+    pub each: PerMemberTimeout,
 }
 
 /// The timeout for one member.
 #[derive(Clone, Copy, Debug)]
-pub enum EachWithin {
+pub enum PerMemberTimeout {
     /// A fixed upper limit.
     AtMost(Duration),
     /// Half of the remaining time, or all of it for the last member of a round, so that a hung member does not use up
@@ -182,13 +182,13 @@ impl ControlPlaneClient {
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let time = TimeLeft { began: Instant::now(), within: Duration::MAX };
-        self.call_round(time, EachWithin::AtMost(each_within), &mut may_ask_next, &call).await
+        self.call_round(time, PerMemberTimeout::AtMost(each_within), &mut may_ask_next, &call).await
     }
 
     async fn call_round<T, F, R>(
         &mut self,
         time: TimeLeft,
-        each: EachWithin,
+        each: PerMemberTimeout,
         may_ask_next: &mut impl FnMut(&FailedTry<'_>) -> bool,
         call: &F,
     ) -> Result<T, CallError>
@@ -202,9 +202,9 @@ impl ControlPlaneClient {
         for (turn, (index, MemberChannel { address, channel })) in in_turn.enumerate() {
             let left = time.left();
             let limit = match each {
-                EachWithin::AtMost(most) => left.min(most),
-                EachWithin::HalfOfRest if turn + 1 < count => left / 2,
-                EachWithin::HalfOfRest => left,
+                PerMemberTimeout::AtMost(most) => left.min(most),
+                PerMemberTimeout::HalfOfRest if turn + 1 < count => left / 2,
+                PerMemberTimeout::HalfOfRest => left,
             };
             let answer = timeout(limit, call(DefaultDeadline(limit).on(channel.clone()))).await;
             let error = match answer {
@@ -302,7 +302,7 @@ mod tests {
         let member = MemberChannel::at("127.0.0.1:1", &TcpConnector, SOON).unwrap();
         // The wait after the first round leaves a tenth of the time.
         let mut client = ControlPlaneClient::new(vec![member], || 90_000_000);
-        let limits = CallLimits { within: SOON, each: EachWithin::HalfOfRest };
+        let limits = CallLimits { within: SOON, each: PerMemberTimeout::HalfOfRest };
         let calls = AtomicUsize::new(0);
         let refused_once = |_channel| {
             let is_first = calls.fetch_add(1, Ordering::Relaxed) == 0;
@@ -319,7 +319,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_ends_a_call_and_so_does_its_deadline() {
-        let limits = CallLimits { within: SOON, each: EachWithin::HalfOfRest };
+        let limits = CallLimits { within: SOON, each: PerMemberTimeout::HalfOfRest };
         let refuse = |_channel| async { Err::<Response<()>, _>(Status::not_found("no volume")) };
         let outcome = client().call(limits, |_failed| false, refuse).await;
         assert!(matches!(outcome, Err(CallError::Refused(_))));
@@ -333,7 +333,7 @@ mod tests {
     #[tokio::test]
     async fn a_call_that_stood_still_until_its_deadline_says_what_was_wrong_before() {
         let within = ROUND_MIN * 2;
-        let limits = CallLimits { within, each: EachWithin::HalfOfRest };
+        let limits = CallLimits { within, each: PerMemberTimeout::HalfOfRest };
         let calls = AtomicUsize::new(0);
         // No member would answer another round.
         let refuse_once = |_channel| {

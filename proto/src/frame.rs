@@ -21,7 +21,7 @@ mod input;
 mod message;
 mod queue;
 
-use ashlar_types::blocks::{BLOCK_SIZE, BlockData, BlockDataError, Sums};
+use ashlar_types::blocks::{BLOCK_SIZE, BlockChecksums, BlockData, BlockDataError};
 use ashlar_types::codec::{CodecError, Reader, Wire};
 use ashlar_types::limit::IO_BYTES_MAX;
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply};
@@ -164,9 +164,11 @@ fn verified(data: BlockData) -> Result<BlockData, FrameError> {
     let wrong = match &data.sums {
         // A range of holes has nothing to verify. Iterating over it would let a frame of 41 bytes, with
         // any length that its sender claims, keep a thread busy for minutes, even before the hello.
-        Sums::Holes => None,
-        Sums::Full(sums) => sums.iter().position(is_wrong),
-        Sums::Mixed(sums) => sums.iter().position(|sum| sum.as_ref().is_some_and(&mut is_wrong)),
+        BlockChecksums::Holes => None,
+        BlockChecksums::Full(sums) => sums.iter().position(is_wrong),
+        BlockChecksums::Mixed(sums) => {
+            sums.iter().position(|sum| sum.as_ref().is_some_and(&mut is_wrong))
+        }
     };
     drop(found);
     if let Some(block) = wrong.and_then(|nth| data.range.blocks().nth(nth)) {

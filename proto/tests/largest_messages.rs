@@ -6,8 +6,8 @@ use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX, UNCOMMITTED_RANGES_MAX};
 use ashlar_types::message::data::{DataMessage, History, Uncommitted};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, Epoch, Lsn, RequestId, StartNumber,
-    Sums, Term, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, Epoch, Lsn, RequestId,
+    StartNumber, Term, VolumeId,
 };
 use bytes::{Bytes, BytesMut};
 use std::io::IoSlice;
@@ -49,7 +49,7 @@ fn the_largest_messages_are_frames() {
     arrives(&DataMessage::BlockStatusReply { id: RequestId(1), range, written });
     let block = vec![7; BLOCK_SIZE];
     let data = Bytes::from(block.repeat(IO_BLOCKS_MAX as usize));
-    let sums = Sums::Full(vec![crc32c::crc32c(&block); IO_BLOCKS_MAX as usize]);
+    let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block); IO_BLOCKS_MAX as usize]);
     let data = BlockData { range: BlockRange::new(0, IO_BLOCKS_MAX), sums, data };
     arrives(&DataMessage::Mirror { chunk, epoch, lsn, committed: lsn, data });
 }

@@ -150,7 +150,7 @@ impl April {
     }
 
     /// Capacity of each node.
-    pub(crate) fn room_bytes(self) -> u64 {
+    pub(crate) fn capacity_bytes(self) -> u64 {
         let promised = (u64::from(self.volumes) + MORE_CHUNKS) * COPIES * CHUNK_BYTES_FLOOR;
         promised * 100 / PROMISED_PERCENT / u64::from(self.nodes.max(1))
     }
@@ -299,7 +299,7 @@ mod tests {
             let (used, idle) = april.used_and_idle();
             let chunks = u64::from(used + idle + OF_EVERY_ZONE) + MORE_CHUNKS;
             let promised = chunks * COPIES * CHUNK_BYTES_FLOOR;
-            let percent = promised * 100 / (april.room_bytes() * u64::from(nodes));
+            let percent = promised * 100 / (april.capacity_bytes() * u64::from(nodes));
             assert_eq!((used + idle + OF_EVERY_ZONE, percent), (volumes, 85));
         }
     }

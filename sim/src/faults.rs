@@ -225,7 +225,7 @@ pub(crate) fn both_ways(a: SimHost, b: SimHost, network: Network) -> Vec<SimWire
 }
 
 impl World {
-    pub(crate) fn strike(&mut self, fault: SimFault) {
+    pub(crate) fn inject(&mut self, fault: SimFault) {
         match fault {
             SimFault::Draw => self.draw_fault(),
             SimFault::Drawn { kind } => self.inject_random_fault(kind),
@@ -243,9 +243,9 @@ impl World {
             }
             SimFault::Part { apart, client, length } => {
                 let wires = self.wires_between(&apart, client);
-                self.strike(SimFault::Cut { wires, length });
+                self.inject(SimFault::Cut { wires, length });
             }
-            SimFault::TurnAway { node, length } => self.turn_away(node, length),
+            SimFault::TurnAway { node, length } => self.refuse_connections(node, length),
             SimFault::LateReads { node, length } => {
                 if let Some(known) = self.nodes.get_mut(&node) {
                     known.reads_late_until = self.now + length;
@@ -299,12 +299,12 @@ impl World {
     fn crash_all(&mut self, away_max: Duration) {
         for member in self.control.ids() {
             let away = self.draw_fault_time(away_max);
-            self.strike(SimFault::CrashMember { member, away });
+            self.inject(SimFault::CrashMember { member, away });
         }
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in all {
             let away = self.draw_fault_time(away_max);
-            self.strike(SimFault::Crash { node, away });
+            self.inject(SimFault::Crash { node, away });
         }
     }
 
@@ -317,7 +317,7 @@ impl World {
             }
             self.tally.note("processes ended by a failed sync");
         }
-        self.strike(SimFault::Crash { node, away });
+        self.inject(SimFault::Crash { node, away });
     }
 
     /// A node's process exits, and is restarted after a while.
@@ -396,8 +396,8 @@ impl World {
     }
 
     /// Makes a live node appear dead immediately.
-    fn turn_away(&mut self, node: NodeId, length: Duration) {
-        self.net.turn_away(SimHost::Node(node), self.now + length);
+    fn refuse_connections(&mut self, node: NodeId, length: Duration) {
+        self.net.refuse_connections(SimHost::Node(node), self.now + length);
         let mut wires = self.wires_to_servers(node);
         // Clients notice at once. The observer, on its own host, still reaches the node.
         for client in 0..self.clients.len() {
@@ -405,7 +405,7 @@ impl World {
             wires.extend([wire, wire.back()]);
             self.notice_later(wire);
         }
-        self.strike(SimFault::Cut { wires, length });
+        self.inject(SimFault::Cut { wires, length });
     }
 
     fn inject_machine_fault(&mut self, fault: SimFault) {

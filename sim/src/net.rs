@@ -132,7 +132,10 @@ impl Impairment {
     /// Extra delay of a message from TCP retransmissions, and their number. Draws no random numbers on lossless wires.
     fn late_by_loss(self, rng: &mut dyn Rng) -> (Duration, u32) {
         let (mut late, mut wait, mut times) = (Duration::ZERO, RESENT_AFTER, 0);
-        while self.resent_one_in > 0 && wait < PATIENCE && rng.chance(1, self.resent_one_in) {
+        while self.resent_one_in > 0
+            && wait < CONNECTION_TIMEOUT
+            && rng.chance(1, self.resent_one_in)
+        {
             late += wait;
             wait *= 2;
             times += 1;
@@ -142,7 +145,7 @@ impl Impairment {
 }
 
 /// TCP's timeout: how long a connection waits for an acknowledgement.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial TCP retransmission timeout; it doubles with each retry.
 const RESENT_AFTER: Duration = Duration::from_millis(200);
 
@@ -329,7 +332,7 @@ impl SimNet {
     }
 
     /// Lets a host's machine refuse connections until then, where wires are cut.
-    pub(crate) fn turn_away(&mut self, host: SimHost, until: Time) {
+    pub(crate) fn refuse_connections(&mut self, host: SimHost, until: Time) {
         self.turning_away.insert(host, until);
     }
 
@@ -403,9 +406,9 @@ impl SimNet {
             return DeliveryOutcome::Broken;
         }
         let connection = link.connection;
-        if clog.is_some_and(|clog| clog.breaks && clog.until > now + PATIENCE) {
+        if clog.is_some_and(|clog| clog.breaks && clog.until > now + CONNECTION_TIMEOUT) {
             link.dying = true;
-            return DeliveryOutcome::Stuck { connection, gives_up: now + PATIENCE };
+            return DeliveryOutcome::Stuck { connection, gives_up: now + CONNECTION_TIMEOUT };
         }
         let sent = clog.map_or(sent, |clog| clog.until.max(sent));
         let last = match lane {

@@ -14,8 +14,8 @@ use ashlar_node_core::{
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::data::Network;
 use ashlar_types::{
-    BlockData, BlockRange, ChunkId, Lsn, NodeId, ReplicaId, StartNumber, StoreId, Sums, Time,
-    ZoneId,
+    BlockChecksums, BlockData, BlockRange, ChunkId, Lsn, NodeId, ReplicaId, StartNumber, StoreId,
+    Time, ZoneId,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -124,9 +124,9 @@ pub(crate) type WriteMark = (BlockRange, u64);
 pub(crate) fn mark_of(data: &BlockData) -> WriteMark {
     let mix = |sum: &u32, mixed: u64| (mixed ^ u64::from(*sum)).wrapping_mul(0x0100_0000_01b3);
     let digest = match &data.sums {
-        Sums::Holes => 0,
-        Sums::Full(sums) => sums.iter().fold(1, |mixed, sum| mix(sum, mixed)),
-        Sums::Mixed(sums) => sums.iter().flatten().fold(2, |mixed, sum| mix(sum, mixed)),
+        BlockChecksums::Holes => 0,
+        BlockChecksums::Full(sums) => sums.iter().fold(1, |mixed, sum| mix(sum, mixed)),
+        BlockChecksums::Mixed(sums) => sums.iter().flatten().fold(2, |mixed, sum| mix(sum, mixed)),
     };
     (data.range, digest)
 }

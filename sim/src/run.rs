@@ -486,15 +486,15 @@ pub(crate) fn build(options: &SimOptions, zone: ZoneId, lines: Lines) -> World {
 }
 
 impl World {
-    /// Schedules the faults of a scenario, a pair or a swarm; none unless `strike` is set, as they then target another
+    /// Schedules the faults of a scenario, a pair or a swarm; none unless `with_faults` is set, as they then target another
     /// zone.
-    pub(crate) fn begin_faults(&mut self, options: &SimOptions, strike: bool) {
+    pub(crate) fn begin_faults(&mut self, options: &SimOptions, with_faults: bool) {
         self.former.expected = options.scenario.is_some()
             || options.pair.is_some()
             || self.swarm.kinds.contains(FaultKind::Reattach)
             || self.swarm.kinds.contains(FaultKind::Salvage);
         match options.scenario {
-            _ if !strike => {}
+            _ if !with_faults => {}
             _ if options.pair.is_some() => {
                 let kinds = options.pair.into_iter().flat_map(|(a, b)| [a, b]);
                 self.expect_lines_of(kinds.fold(Kinds::NONE, Kinds::with));

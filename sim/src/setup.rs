@@ -54,10 +54,10 @@ impl World {
 
     fn set_up(&mut self, options: &SimOptions) -> Result<(), String> {
         // Waits for all nodes: otherwise the first ones would get all replicas.
-        let patience = self.now + Duration::from_secs(2);
+        let wait_until = self.now + Duration::from_secs(2);
         let registered = |world: &Self| world.control.state().map_or(0, |s| s.nodes().count());
         let there = self.nodes.len() - self.late.len();
-        while registered(self) < there && self.step(patience) {}
+        while registered(self) < there && self.step(wait_until) {}
         let (chunks, chunk_bytes) =
             options.scenario.map_or((3, self.swarm.chunk_bytes()), |scenario| {
                 (scenario.chunks, scenario.chunk_bytes)
@@ -125,8 +125,8 @@ impl World {
             self.control.ask_leader();
             let call = self.call(request.clone());
             self.control.awaited = Some(call);
-            let patience = self.now + Duration::from_millis(500);
-            while self.control.answers.is_empty() && self.step(patience) {}
+            let wait_until = self.now + Duration::from_millis(500);
+            while self.control.answers.is_empty() && self.step(wait_until) {}
             match self.control.answers.pop() {
                 Some(Ok(reply)) => return Ok(reply),
                 Some(Err(error)) => last = error.to_string(),

@@ -23,7 +23,7 @@ impl Tally {
     }
 
     /// Counts a fault.
-    pub(crate) fn struck(&mut self, fault: &'static str) {
+    pub(crate) fn count_injection(&mut self, fault: &'static str) {
         self.note(fault);
         self.faults += 1;
     }

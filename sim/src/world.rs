@@ -24,7 +24,7 @@ use crate::faults::swarm::Swarm;
 use crate::net::{SimHost, SimNet, SimWire};
 use crate::node::store::SimStore;
 use crate::node::{ReadFault, SimNode};
-use crate::operator::balance::ROOM_USUAL;
+use crate::operator::balance::CAPACITY_USUAL;
 use crate::operator::drain::Drains;
 use crate::operator::former::FormerClient;
 use crate::operator::grow::GrowthRequests;
@@ -42,7 +42,7 @@ use ashlar_node_core as node;
 use ashlar_node_core::{Endpoint, JournalSeq, ReadTicket, Record};
 use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, Network};
-use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StoreId, Sums, Time};
+use ashlar_types::{BlockChecksums, BlockData, BlockRange, ChunkId, NodeId, StoreId, Time};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,7 +58,7 @@ const LATE_READ_MAX: Duration = Duration::from_secs(6);
 /// Keeps which blocks have data, without the data.
 fn block_status_of(content: &BlockData) -> BlockData {
     let mark = |(_, there): (u32, Option<_>)| there.map(|_| 0);
-    let sums = Sums::Mixed(content.iter().map(mark).collect());
+    let sums = BlockChecksums::Mixed(content.iter().map(mark).collect());
     BlockData { range: content.range, sums, data: Bytes::new() }
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct World {
     /// Stores of each.
     pub(crate) stores_each: u32,
     /// Capacity of each store.
-    pub(crate) room_bytes: u64,
+    pub(crate) capacity_bytes: u64,
     /// Nodes that have not joined yet.
     pub(crate) late: BTreeSet<NodeId>,
     pub(crate) control: SimControl,
@@ -144,8 +144,8 @@ impl World {
         net: SimNet,
         control: SimControl,
     ) -> Self {
-        let room_bytes = options.scenario.and_then(|scenario| scenario.room_bytes);
-        let room_bytes = options.april.map(April::room_bytes).or(room_bytes);
+        let capacity_bytes = options.scenario.and_then(|scenario| scenario.capacity_bytes);
+        let capacity_bytes = options.april.map(April::capacity_bytes).or(capacity_bytes);
         let protections = options.april.map_or(Protections::ALL, |april| april.protections);
         Self {
             now: Time::ZERO,
@@ -158,7 +158,7 @@ impl World {
             nodes: BTreeMap::new(),
             racks: options.racks,
             stores_each: options.stores,
-            room_bytes: room_bytes.unwrap_or(ROOM_USUAL),
+            capacity_bytes: capacity_bytes.unwrap_or(CAPACITY_USUAL),
             late: options.late_nodes().collect(),
             control,
             clients: SimClients::default(),
@@ -306,7 +306,7 @@ impl World {
             SimEvent::RenewAgain => self.renew_again(),
             SimEvent::GivenUp { wire, connection } => self.given_up(wire, connection),
             SimEvent::Control(event) => self.control_event(event),
-            SimEvent::Fault(fault) => self.strike(fault),
+            SimEvent::Fault(fault) => self.inject(fault),
             SimEvent::Resume { host, number } => self.resume(host, number),
         }
     }
@@ -562,7 +562,7 @@ impl World {
 
     /// Journals a record of a node.
     fn persist(&mut self, id: NodeId, store: StoreId, seq: JournalSeq, record: Record) {
-        self.note_room(id, store, &record);
+        self.note_space(id, store, &record);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let record = match record {
             Record::Fill { chunk, data } if self.bug == InjectedBug::ForgetCopies => {
@@ -583,7 +583,7 @@ impl World {
         let Some(known) = node.store_mut(store) else { return };
         if !known.must_wait(now, &record) {
             self.append(id, store, seq, record);
-        } else if known.wait_for_room(seq, record) {
+        } else if known.wait_for_space(seq, record) {
             self.tally.note("writes waited for space");
             self.node_logs(id, node::LogLine::Full, "");
         }

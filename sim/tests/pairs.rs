@@ -11,7 +11,7 @@ fn step() -> usize {
 
 #[test]
 fn every_pair_of_faults_within_a_second_is_survived() {
-    let kinds = FaultKind::striking();
+    let kinds = FaultKind::injectable();
     assert!(kinds.clone().count() >= 20);
     let pairs = kinds.clone().flat_map(|first| kinds.clone().map(move |second| (first, second)));
     let mut failures = Vec::new();

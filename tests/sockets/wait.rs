@@ -9,7 +9,7 @@ use tonic::{Response, Status};
 
 /// Longest wait for anything. An operation of milliseconds may need a dozen flushes in a row, each of which takes a
 /// second on a loaded host.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A test that takes longer is considered hung.
 pub(crate) static TEST_TIME_MAX: LazyLock<Duration> =
@@ -50,7 +50,7 @@ pub(crate) fn within<T>(time: Duration, mut look: impl FnMut() -> Option<T>) -> 
 
 /// The same, but fails on timeout.
 pub(crate) fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    within(PATIENCE, look).unwrap_or_else(|| panic!("waited too long for {what}"))
+    within(TIMEOUT, look).unwrap_or_else(|| panic!("waited too long for {what}"))
 }
 
 /// The same in a task.
@@ -63,7 +63,7 @@ pub(crate) async fn awaited<T>(what: &str, look: impl AsyncFn() -> Option<T>) ->
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("never: {what}"))
+    tokio::time::timeout(TIMEOUT, found).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 /// Retries a call while it is refused for a transient reason: on a busy host any member may be silent for a moment.

@@ -12,7 +12,7 @@ use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{binary, needs, wait};
 
 /// How long a process may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Exit code and standard error of a command that has no cluster to talk to.
 fn alone(arguments: &[&str]) -> (i32, String) {
@@ -157,7 +157,7 @@ fn a_log_that_cannot_be_written_ends_no_process() {
     // It has logged a lot by the time it connects.
     let (called, calls) = std::sync::mpsc::channel();
     std::thread::spawn(move || called.send(listener.accept().is_ok()));
-    let has_called = calls.recv_timeout(PATIENCE);
+    let has_called = calls.recv_timeout(TIMEOUT);
     daemon.kill().unwrap();
     assert_eq!(daemon.wait().unwrap().signal(), Some(libc::SIGKILL));
     assert_eq!(has_called, Ok(true));
@@ -203,7 +203,7 @@ fn bash_offers(cluster: &Cluster, line: &[&str]) -> Vec<String> {
 
 /// The same once it offers something: it waits a second at most for the control plane, and offers nothing then.
 fn bash_offers_soon(cluster: &Cluster, line: &[&str]) -> Vec<String> {
-    wait::until(&format!("completions of {line:?}"), PATIENCE, || {
+    wait::until(&format!("completions of {line:?}"), TIMEOUT, || {
         Some(bash_offers(cluster, line)).filter(|offers| !offers.is_empty())
     })
 }

@@ -103,11 +103,11 @@ impl Scene {
         let holder = self.holder();
         self.cluster.must(&["umount", self.place.to_str().unwrap()]);
         self.cluster.must(&["detach", self.volume]);
-        self.judge_gone(holder, device);
+        self.check_gone(holder, device);
         self.cluster.stop();
     }
 
-    fn judge_gone(&self, holder: u32, device: &str) {
+    fn check_gone(&self, holder: u32, device: &str) {
         assert!(!is_mounted(&self.place) && !is_mounted(&self.folder().join("fuse")));
         // It may still be exiting.
         wait::until("the holder to be gone", WITHIN, || {
@@ -303,7 +303,7 @@ fn keep(place: &Path) {
 
 /// The mount of an ended attachment stays in place until it is unmounted, so that nothing writes to the folder under
 /// it. The volume itself is unchanged.
-fn judge_over(scene: &Scene, mut writer: Child) {
+fn check_over(scene: &Scene, mut writer: Child) {
     let ended = wait::until("the writer to be told", WITHIN, || writer.try_wait().unwrap());
     assert!(!ended.success(), "{ended}");
     assert!(is_mounted(&scene.place));
@@ -335,7 +335,7 @@ fn a_mount_never_goes_on_with_another_attachment() {
     // The next daemon knows nothing of the attachment, and attaches the volume again.
     fs::remove_file(scene.folder().join("attachment.json")).unwrap();
     let daemon = Supervised::start(&scene, &["--force"]);
-    judge_over(&scene, writer);
+    check_over(&scene, writer);
     daemon.end();
     scene.cluster.stop();
 }
@@ -359,7 +359,7 @@ fn an_attachment_that_is_over_has_no_further_daemon() {
     assert_eq!(scene.daemon(), None);
     let shown = scene.cluster.must(&["volume", "show", "ext4", "-o", "json"]);
     assert!(shown.contains("available"), "it was not attached again: {shown}");
-    judge_over(&scene, writer);
+    check_over(&scene, writer);
     scene.cluster.stop();
 }
 
@@ -377,7 +377,7 @@ fn a_dead_daemon_and_its_mount_are_detached_by_force() {
     scene.cluster.must(&["detach", "ext4", "--force"]);
     let ended = wait::until("the writer to be told", WITHIN, || writer.try_wait().unwrap());
     assert!(!ended.success(), "{ended}");
-    scene.judge_gone(holder, device(&mounted));
+    scene.check_gone(holder, device(&mounted));
     scene.cluster.stop();
 }
 
@@ -423,6 +423,6 @@ fn a_daemon_that_stands_still_is_detached_by_force() {
     wait::until("the daemon to be gone", WITHIN, || {
         fs::read_link(format!("/proc/{daemon}/exe")).is_err().then_some(())
     });
-    scene.judge_gone(holder, device(&mounted));
+    scene.check_gone(holder, device(&mounted));
     scene.cluster.stop();
 }

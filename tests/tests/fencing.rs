@@ -88,7 +88,7 @@ impl Scene {
     }
 
     /// The first client got an error, and none of the second client's data was overwritten.
-    fn judge(mut self, file: &Path) {
+    fn check(mut self, file: &Path) {
         wait::until("the first client to be told", WITHIN, || self.writer.try_wait().unwrap());
         self.cluster.wait_whole(WITHIN);
         let mut content = vec![0; BYTES];
@@ -116,7 +116,7 @@ impl Drop for Scene {
 fn a_client_that_is_awake() {
     let Some(scene) = Scene::start() else { return };
     let file = scene.take();
-    scene.judge(&file);
+    scene.check(&file);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_client_that_sleeps_through_it() {
     scene.daemon_gets(Signal::SIGSTOP);
     let file = scene.take();
     scene.daemon_gets(Signal::SIGCONT);
-    scene.judge(&file);
+    scene.check(&file);
 }
 
 #[test]
@@ -139,5 +139,5 @@ fn a_client_whose_primary_sleeps_through_it_and_through_its_own_replacement() {
     // Both resume together: the client's requests are queued in the former primary's socket.
     scene.cluster.signal(&former, Signal::SIGCONT);
     scene.daemon_gets(Signal::SIGCONT);
-    scene.judge(&file);
+    scene.check(&file);
 }

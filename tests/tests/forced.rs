@@ -91,7 +91,7 @@ impl Scene {
     }
 
     /// Nothing of the volume is left on this host, and its writer got an error.
-    fn judge_gone(&mut self) {
+    fn check_gone(&mut self) {
         let status =
             wait::until("the writer to end", FORCED_WITHIN, || self.writer.try_wait().unwrap());
         let mut said = String::new();
@@ -109,7 +109,7 @@ impl Scene {
     }
 
     /// With its nodes back, the volume is attached again with all acknowledged writes.
-    fn judge_kept(mut self) {
+    fn check_kept(mut self) {
         STOPPED.iter().for_each(|node| self.cluster.signal(node, Signal::SIGCONT));
         self.cluster.wait_whole(WITHIN);
         let place = self.folder.to_str().unwrap().to_owned();
@@ -174,8 +174,8 @@ fn a_stuck_mount_is_detached_by_force() {
     assert!(is_mounted(&scene.folder), "a refused unmount changes nothing");
     refused(&scene.cluster, &["detach", "stuck"]);
     forced(&scene.cluster, &["detach", "stuck", "--force"]);
-    scene.judge_gone();
-    scene.judge_kept();
+    scene.check_gone();
+    scene.check_kept();
 }
 
 #[test]
@@ -183,8 +183,8 @@ fn a_stuck_mount_is_unmounted_by_force() {
     let Some(mut scene) = Scene::mounted() else { return };
     let place = scene.folder.to_str().unwrap().to_owned();
     forced(&scene.cluster, &["umount", &place, "--force"]);
-    scene.judge_gone();
-    scene.judge_kept();
+    scene.check_gone();
+    scene.check_kept();
 }
 
 #[test]
@@ -192,8 +192,8 @@ fn a_daemon_that_is_ending_while_its_volume_is_stuck_is_ended_by_force() {
     let Some(mut scene) = Scene::mounted() else { return };
     kill(scene.daemon.0.unwrap(), Signal::SIGTERM).unwrap();
     forced(&scene.cluster, &["detach", "stuck", "--force"]);
-    scene.judge_gone();
-    scene.judge_kept();
+    scene.check_gone();
+    scene.check_kept();
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn a_guest_passes_the_tests_that_hosts_skip() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let image = folder.path().join("image");
     write_image(&image, &packages);
-    judge(&machine::run(&packages.kernel(), &image, WITHIN));
+    check(&machine::run(&packages.kernel(), &image, WITHIN));
 }
 
 fn write_image(at: &Path, packages: &Packages) {
@@ -110,7 +110,7 @@ fn said(command: &[&str]) -> String {
 }
 
 /// Every test must have run and passed; the guest's own output is printed above.
-fn judge(lines: &[String]) {
+fn check(lines: &[String]) {
     let wrong: Vec<&str> = TESTS
         .iter()
         .copied()

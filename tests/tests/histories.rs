@@ -158,7 +158,7 @@ impl Scene {
     }
 
     /// The history is linearizable, and at its end every block holds its last write.
-    fn judge(self, what: &str) {
+    fn check(self, what: &str) {
         let Self { seed, mut cluster, workers, faults } = self;
         let mut events = workers.finish();
         let file = open(&cluster.fuse_file("blocks"));
@@ -176,7 +176,7 @@ impl Scene {
             });
         }
         drop(file);
-        let violations = history::judge(&events);
+        let violations = history::check(&events);
         assert!(violations.is_empty(), "seed {seed}: {violations:?}; {faults:?}");
         assert_is_noticed(&events, seed);
         let reads = events.iter().filter(|event| !event.write).count();
@@ -203,7 +203,7 @@ fn assert_is_noticed(events: &[HistoryEvent], seed: u64) {
     let falsified = |at: usize, version: u64| {
         let mut events = events.to_vec();
         events[at].version = version;
-        history::judge(&events)
+        history::check(&events)
     };
     let settled = |read: &HistoryEvent| {
         let before = |e: &&HistoryEvent| e.block == read.block && e.ended < read.began;
@@ -224,7 +224,7 @@ fn assert_is_noticed(events: &[HistoryEvent], seed: u64) {
         let sees = !event.write && event.block == write.block && event.version == write.version;
         HistoryEvent { version: event.version - u64::from(sees), ..*event }
     });
-    let found = history::judge(&unseen.collect::<Vec<_>>());
+    let found = history::check(&unseen.collect::<Vec<_>>());
     assert!(found.iter().any(|v| v.block == write.block), "a lost write passed");
 }
 
@@ -242,7 +242,7 @@ fn histories_under_kills_and_stops_are_linearizable() {
             scene.cluster.wait_whole(WITHIN);
         }
     }
-    scene.judge("histories");
+    scene.check("histories");
 }
 
 #[test]
@@ -259,5 +259,5 @@ fn kills_in_a_loop_tear_no_block_and_lose_none() {
             format!("{name} killed")
         });
     }
-    scene.judge("kills in a loop");
+    scene.check("kills in a loop");
 }

@@ -32,7 +32,7 @@ use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{sized, wait};
 use ashlar_types::Generation;
-use kinds::{After, Bait, Door, Kind, NodePorts, World};
+use kinds::{After, Bait, Kind, NodePorts, TargetSocket, World};
 use nix::unistd::Pid;
 use rng::Rng;
 use serde_json::Value;
@@ -74,19 +74,19 @@ fn tcp(address: &str) -> Box<dyn Connection> {
     Box::new(stream)
 }
 
-fn connect(door: Door, rng: &mut Rng, world: &World) -> Box<dyn Connection> {
+fn connect(target: TargetSocket, rng: &mut Rng, world: &World) -> Box<dyn Connection> {
     let node = &world.nodes[rng.below(world.nodes.len())];
-    match door {
-        Door::Nbd => {
+    match target {
+        TargetSocket::Nbd => {
             let stream = UnixStream::connect(&world.socket).unwrap();
             stream.set_read_timeout(Some(ENDED_WITHIN)).unwrap();
             stream.set_write_timeout(Some(ENDED_WITHIN)).unwrap();
             Box::new(stream)
         }
-        Door::Primary => tcp(&node.primary),
-        Door::Replication => tcp(&node.replication),
-        Door::Data => tcp(rng.one(&[&node.primary, &node.replication])),
-        Door::Member => tcp(&world.members[rng.below(world.members.len())]),
+        TargetSocket::Primary => tcp(&node.primary),
+        TargetSocket::Replication => tcp(&node.replication),
+        TargetSocket::Data => tcp(rng.one(&[&node.primary, &node.replication])),
+        TargetSocket::Member => tcp(&world.members[rng.below(world.members.len())]),
     }
 }
 
@@ -100,7 +100,7 @@ fn send(kind: &Kind, rng: &mut Rng, world: &World) -> Result<(), String> {
     let bytes = (kind.make)(rng, world);
     let mut connection = loop {
         let began = Instant::now();
-        let mut connection = connect(kind.door, rng, world);
+        let mut connection = connect(kind.target, rng, world);
         let written = connection.write_all(&bytes);
         if written.as_ref().is_err_and(is_late) {
             return Err("the bytes are neither taken nor refused".to_owned());
@@ -117,7 +117,7 @@ fn send(kind: &Kind, rng: &mut Rng, world: &World) -> Result<(), String> {
     }
     let mut answer = Vec::new();
     match connection.read_to_end(&mut answer) {
-        Ok(_) => (kind.judge)(&answer),
+        Ok(_) => (kind.check)(&answer),
         Err(error) if is_late(&error) => Err(format!("still open, after {} bytes", answer.len())),
         // Closed with some of our bytes unread, so earlier replies may have been lost.
         Err(_) => Ok(()),

@@ -21,10 +21,11 @@ use ashlar_proto::v1::{AttachVolumeRequest, VolumeMap};
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{sized, wait};
 use ashlar_types::message::data::{
-    DATA_PROTOCOL_VERSION, DataMessage, Hello, HelloReply, HelloRole, Refusal, Stamp,
+    DATA_PROTOCOL_VERSION, DataMessage, Hello, HelloReply, HelloRole, Refusal, RequestFence,
 };
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, Generation, NodeId, RequestId, SessionId, Sums,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, Generation, NodeId, RequestId,
+    SessionId,
 };
 use bytes::{Bytes, BytesMut};
 use nix::sys::signal::Signal;
@@ -129,17 +130,17 @@ impl Client {
         }
     }
 
-    fn stamp(&mut self, config: &ChunkConfig) -> (RequestId, Stamp) {
+    fn stamp(&mut self, config: &ChunkConfig) -> (RequestId, RequestFence) {
         self.last += 1;
         let (generation, session) = (self.generation, self.session);
-        let stamp = Stamp { chunk: config.chunk, epoch: config.epoch, generation, session };
+        let stamp = RequestFence { chunk: config.chunk, epoch: config.epoch, generation, session };
         (RequestId(self.last), stamp)
     }
 
     fn send_write(&mut self, config: &ChunkConfig, byte: u8) {
         let (id, stamp) = self.stamp(config);
         let data = vec![byte; BLOCK_SIZE];
-        let sums = Sums::Full(vec![crc32c::crc32c(&data)]);
+        let sums = BlockChecksums::Full(vec![crc32c::crc32c(&data)]);
         let data = BlockData { range: BlockRange::new(0, 1), sums, data: Bytes::from(data) };
         self.send(&Frame::Message(DataMessage::Write { id, stamp, data }));
     }

@@ -80,7 +80,7 @@ impl fmt::Display for BlockRange {
 
 /// CRC32C of each block of a range; a hole is a block that reads as zero and has no stored bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sums {
+pub enum BlockChecksums {
     /// Every block is a hole: a trim, a write of zeroes, or a range that was never written.
     Holes,
     /// Every block has data, one checksum each.
@@ -97,7 +97,7 @@ pub struct BlockData {
     /// Its blocks within the chunk.
     pub range: BlockRange,
     /// A checksum for each block that is not a hole.
-    pub sums: Sums,
+    pub sums: BlockChecksums,
     /// The bytes of the blocks that are not holes.
     pub data: Bytes,
 }
@@ -120,14 +120,14 @@ impl BlockData {
     /// A range of holes: it reads as zero and carries no bytes.
     #[must_use]
     pub const fn holes(range: BlockRange) -> Self {
-        Self { range, sums: Sums::Holes, data: Bytes::new() }
+        Self { range, sums: BlockChecksums::Holes, data: Bytes::new() }
     }
 
     /// The runs of blocks that have data, in order.
     #[must_use]
     pub fn written(&self) -> Vec<BlockRange> {
-        let Sums::Mixed(sums) = &self.sums else {
-            let all = matches!(self.sums, Sums::Full(_)).then_some(self.range);
+        let BlockChecksums::Mixed(sums) = &self.sums else {
+            let all = matches!(self.sums, BlockChecksums::Full(_)).then_some(self.range);
             return all.into_iter().collect();
         };
         let mut runs: Vec<BlockRange> = Vec::new();
@@ -144,9 +144,9 @@ impl BlockData {
     #[must_use]
     pub fn data_blocks(&self) -> usize {
         match &self.sums {
-            Sums::Holes => 0,
-            Sums::Full(sums) => sums.len(),
-            Sums::Mixed(sums) => sums.iter().flatten().count(),
+            BlockChecksums::Holes => 0,
+            BlockChecksums::Full(sums) => sums.len(),
+            BlockChecksums::Mixed(sums) => sums.iter().flatten().count(),
         }
     }
 
@@ -157,15 +157,15 @@ impl BlockData {
         let (skipped, count) = ((range.first - self.range.first) as usize, range.count as usize);
         let data_blocks = |sums: &[Option<u32>]| sums.iter().flatten().count() * BLOCK_SIZE;
         let (sums, from, bytes) = match &self.sums {
-            Sums::Holes => return Some(Self::holes(range)),
-            Sums::Full(sums) => {
+            BlockChecksums::Holes => return Some(Self::holes(range)),
+            BlockChecksums::Full(sums) => {
                 let part = sums.get(skipped..skipped + count)?;
-                (Sums::Full(part.to_vec()), skipped * BLOCK_SIZE, count * BLOCK_SIZE)
+                (BlockChecksums::Full(part.to_vec()), skipped * BLOCK_SIZE, count * BLOCK_SIZE)
             }
-            Sums::Mixed(sums) => {
+            BlockChecksums::Mixed(sums) => {
                 let part = sums.get(skipped..skipped + count)?;
                 let from = data_blocks(sums.get(..skipped)?);
-                (Sums::Mixed(part.to_vec()), from, data_blocks(part))
+                (BlockChecksums::Mixed(part.to_vec()), from, data_blocks(part))
             }
         };
         let is_there = from + bytes <= self.data.len();
@@ -183,9 +183,9 @@ impl BlockData {
             return Err(BlockDataError::Range);
         }
         let listed = match &self.sums {
-            Sums::Holes => count,
-            Sums::Full(sums) => sums.len(),
-            Sums::Mixed(sums) => sums.len(),
+            BlockChecksums::Holes => count,
+            BlockChecksums::Full(sums) => sums.len(),
+            BlockChecksums::Mixed(sums) => sums.len(),
         };
         if listed != count || self.data.len() != self.data_blocks() * BLOCK_SIZE {
             return Err(BlockDataError::Length);
@@ -202,9 +202,9 @@ impl BlockData {
         let mut offset = 0_usize;
         self.range.blocks().enumerate().map_while(move |(i, block)| {
             let sum = match &self.sums {
-                Sums::Holes => None,
-                Sums::Full(sums) => Some(*sums.get(i)?),
-                Sums::Mixed(sums) => *sums.get(i)?,
+                BlockChecksums::Holes => None,
+                BlockChecksums::Full(sums) => Some(*sums.get(i)?),
+                BlockChecksums::Mixed(sums) => *sums.get(i)?,
             };
             let Some(sum) = sum else { return Some((block, None)) };
             let end = offset + BLOCK_SIZE;
@@ -244,11 +244,14 @@ mod tests {
         let range = BlockRange::new(10, 4);
         let bytes = |fill: u8| vec![fill; BLOCK_SIZE];
         let data = Bytes::from([bytes(1), bytes(3)].concat());
-        let mixed =
-            BlockData { range, sums: Sums::Mixed(vec![None, Some(1), None, Some(3)]), data };
+        let mixed = BlockData {
+            range,
+            sums: BlockChecksums::Mixed(vec![None, Some(1), None, Some(3)]),
+            data,
+        };
         let full = BlockData {
             range,
-            sums: Sums::Full(vec![0, 1, 2, 3]),
+            sums: BlockChecksums::Full(vec![0, 1, 2, 3]),
             data: Bytes::from([bytes(0), bytes(1), bytes(2), bytes(3)].concat()),
         };
         for whole in [mixed, full, BlockData::holes(range)] {
@@ -267,14 +270,14 @@ mod tests {
         let range = BlockRange::new(0, 2);
         let good = BlockData {
             range,
-            sums: Sums::Mixed(vec![None, Some(7)]),
+            sums: BlockChecksums::Mixed(vec![None, Some(7)]),
             data: Bytes::from(vec![1; BLOCK_SIZE]),
         };
         assert_eq!(good.check(), Ok(()));
         assert_eq!(good.iter().count(), 2);
         let short = BlockData { data: Bytes::new(), ..good.clone() };
         assert_eq!(short.check(), Err(BlockDataError::Length));
-        let few = BlockData { sums: Sums::Full(vec![1]), ..good };
+        let few = BlockData { sums: BlockChecksums::Full(vec![1]), ..good };
         assert_eq!(few.check(), Err(BlockDataError::Length));
         assert_eq!(
             BlockData::holes(BlockRange::new(u32::MAX, 2)).check(),

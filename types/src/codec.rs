@@ -5,7 +5,7 @@
 //! Decoding checks every length against the bytes left, so that no input makes it allocate more than
 //! a small multiple of its own size.
 
-use crate::blocks::{BlockRange, Sums};
+use crate::blocks::{BlockChecksums, BlockRange};
 use crate::config::{ChunkConfig, StaleInfo};
 use crate::epoch::{Epoch, Generation, Lsn, SessionId, StartNumber, Term};
 use crate::geometry::Geometry;
@@ -13,8 +13,8 @@ use crate::id::{
     ChunkId, ChunkIndex, Incarnation, NodeId, ReplicaId, RequestId, StoreId, VolumeId, ZoneId,
 };
 use crate::message::data::{
-    HelloRefusal, History, Lane, Network, NotReady, PeerRefusal, Refusal, Stamp, TokenRefusal,
-    Uncommitted,
+    HelloRefusal, History, Lane, Network, NotReady, PeerRefusal, Refusal, RequestFence,
+    TokenRefusal, Uncommitted,
 };
 use crate::time::Time;
 use alloc::boxed::Box;
@@ -277,7 +277,7 @@ wire_newtype!(Epoch, Generation, SessionId, StartNumber);
 
 mod structs {
     use super::{
-        BlockRange, ChunkConfig, ChunkId, History, Lsn, ReplicaId, StaleInfo, Stamp, Term,
+        BlockRange, ChunkConfig, ChunkId, History, Lsn, ReplicaId, RequestFence, StaleInfo, Term,
         Uncommitted, VolumeId,
     };
     wire_struct! {
@@ -292,13 +292,13 @@ mod structs {
             chunk, blocks, epoch, elected, generation, primary, in_sync, learners, stale,
             copies_wanted, copies_min,
         }
-        Stamp { chunk, epoch, generation, session }
+        RequestFence { chunk, epoch, generation, session }
         Uncommitted { lsn, range }
         History { last, committed, uncommitted }
     }
 }
 
-impl Wire for Sums {
+impl Wire for BlockChecksums {
     fn put(&self, out: &mut impl BufMut) {
         match self {
             Self::Holes => out.put_u8(0),

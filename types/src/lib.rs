@@ -20,7 +20,7 @@ pub mod pace;
 pub mod setting;
 pub mod time;
 
-pub use blocks::{BLOCK_SIZE, BlockData, BlockDataError, BlockRange, Sums};
+pub use blocks::{BLOCK_SIZE, BlockChecksums, BlockData, BlockDataError, BlockRange};
 pub use byte_size::ByteSize;
 pub use config::{ChunkConfig, ConfigError, StaleInfo};
 pub use epoch::{ControlTerm, Epoch, Generation, Lsn, SessionId, StartNumber, Term};

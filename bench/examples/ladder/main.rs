@@ -15,7 +15,9 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use ashlar_env::disk::AlignedBuf;
 use ashlar_types::limit::IO_BYTES_MAX;
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, Sums, VolumeId};
+use ashlar_types::{
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, VolumeId,
+};
 use bytes::Bytes;
 use nix::time::ClockId;
 
@@ -88,7 +90,7 @@ impl WriteLoad {
         let data = data.slice(skipped..skipped + self.bytes);
         let sums: Vec<u32> = data.chunks(BLOCK_SIZE).map(crc32c::crc32c).collect();
         let range = BlockRange::new(0, u32::try_from(sums.len()).unwrap_or(u32::MAX));
-        BlockData { range, sums: Sums::Full(sums), data }
+        BlockData { range, sums: BlockChecksums::Full(sums), data }
     }
 }
 

@@ -14,7 +14,7 @@ use anyhow::Context;
 use serde_json::Value;
 
 use super::delay::Delays;
-use super::disk::DiskFaults;
+use super::disk::DiskFaultInjector;
 use super::port::Port;
 use super::{
     Backend, BackendKind, Capabilities, ProcessRole, RegionProcess, RunningRegion, clock, command,
@@ -48,7 +48,7 @@ pub struct ComposeBackend {
     /// Where network faults were injected. A restarted container has new interfaces, without the faults.
     ports: Mutex<Vec<(ProcessFault, Port)>>,
     delays: Delays,
-    disks: DiskFaults,
+    disks: DiskFaultInjector,
 }
 
 /// The region of the compose file in the current folder; `None` if it has no containers. `undo` is
@@ -217,7 +217,7 @@ impl Backend for ComposeBackend {
         }
     }
 
-    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
+    fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         match injury.fault {
             Fault::Kill | Fault::Stop => Ok(!has(&self.look(&injury.process)?, "Running")),
             Fault::Pause => Ok(has(&self.look(&injury.process)?, "Paused")),
@@ -228,7 +228,7 @@ impl Backend for ComposeBackend {
             | Fault::Loss { network, .. }
             | Fault::Rate { network, .. }
             | Fault::Delay { network, .. } => {
-                self.port_of(injury, network)?.has_struck(injury.fault, &self.delays)
+                self.port_of(injury, network)?.has_taken_effect(injury.fault, &self.delays)
             }
             Fault::Limit { resource, .. } => {
                 limits::is_short_of(|| self.find_pid(&injury.process), resource)
@@ -276,7 +276,7 @@ impl Backend for ComposeBackend {
             | Fault::Rate { network, .. }
             | Fault::Delay { network, .. } => self.heal_port(injury, network),
             Fault::Limit { resource, before } => {
-                limits::give_back(|| self.find_pid(&injury.process), resource, before)
+                limits::restore(|| self.find_pid(&injury.process), resource, before)
             }
         }
     }

@@ -116,9 +116,9 @@ impl Delays {
     }
 
     /// Whether a packet was delayed; for a partial delay, whether one was reordered.
-    pub(super) fn has_struck(&self, arrivals: &InboundPackets) -> bool {
+    pub(super) fn has_taken_effect(&self, arrivals: &InboundPackets) -> bool {
         let running = self.running();
-        running.get(arrivals).is_some_and(|holder| holder.has_struck.load(Ordering::Relaxed))
+        running.get(arrivals).is_some_and(|holder| holder.has_taken_effect.load(Ordering::Relaxed))
     }
 
     /// Releases all packets immediately.
@@ -134,19 +134,19 @@ impl Delays {
 #[derive(Debug)]
 struct DelayThread {
     is_over: Arc<AtomicBool>,
-    has_struck: Arc<AtomicBool>,
+    has_taken_effect: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl DelayThread {
     fn start(queue: NetfilterQueue, delay: Delay) -> anyhow::Result<Self> {
-        let [is_over, has_struck]: [Arc<AtomicBool>; 2] = Default::default();
+        let [is_over, has_taken_effect]: [Arc<AtomicBool>; 2] = Default::default();
         let held = HeldPackets {
             queue,
             delay,
             rng: SeededRng::system(),
             waiting: VecDeque::new(),
-            has_struck: has_struck.clone(),
+            has_taken_effect: has_taken_effect.clone(),
         };
         let over = is_over.clone();
         let thread = spawn_thread("chaos-delay", move || {
@@ -155,7 +155,7 @@ impl DelayThread {
             }
         });
         let thread = Some(thread.context("start the packet delay thread")?);
-        Ok(Self { is_over, has_struck, thread })
+        Ok(Self { is_over, has_taken_effect, thread })
     }
 }
 
@@ -176,7 +176,7 @@ struct HeldPackets {
     rng: SeededRng,
     /// Release time and id of each packet. Sorted, since all have the same delay.
     waiting: VecDeque<(Instant, u32)>,
-    has_struck: Arc<AtomicBool>,
+    has_taken_effect: Arc<AtomicBool>,
 }
 
 impl HeldPackets {
@@ -185,7 +185,7 @@ impl HeldPackets {
             let now = Instant::now();
             self.release_packets(|due| due <= now)?;
             if let Some(id) = self.queue.next()? {
-                self.judge(id, now)?;
+                self.set_verdict(id, now)?;
                 continue;
             }
             let left = |(due, _): &(Instant, u32)| due.saturating_duration_since(now);
@@ -200,7 +200,7 @@ impl HeldPackets {
     }
 
     /// Delays a new packet, or lets it overtake the others.
-    fn judge(&mut self, id: u32, now: Instant) -> io::Result<()> {
+    fn set_verdict(&mut self, id: u32, now: Instant) -> io::Result<()> {
         if self.rng.chance(self.delay.percent.into(), 100) {
             let due = now + Duration::from_millis(self.delay.millis.into());
             self.waiting.push_back((due, id));
@@ -208,7 +208,7 @@ impl HeldPackets {
         }
         self.queue.release_packets(id)?;
         if !self.waiting.is_empty() {
-            self.has_struck.store(true, Ordering::Relaxed);
+            self.has_taken_effect.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -221,7 +221,7 @@ impl HeldPackets {
             self.waiting.pop_front();
             self.queue.release_packets(id)?;
             if self.delay.percent >= 100 {
-                self.has_struck.store(true, Ordering::Relaxed);
+                self.has_taken_effect.store(true, Ordering::Relaxed);
             }
         }
         Ok(())
@@ -293,7 +293,7 @@ mod tests {
         delays.begin(&arrivals, Delay { millis: 600_000, percent: 100 }).unwrap();
         alone.socket.send(&[1]).unwrap();
         assert_eq!(alone.receive(Duration::from_millis(300)), None, "the packet was not delayed");
-        assert!(!delays.has_struck(&arrivals), "the packet has not arrived yet");
+        assert!(!delays.has_taken_effect(&arrivals), "the packet has not arrived yet");
         // The kernel closes the queue of a killed process too. The rules stay.
         delays.running().clear();
         assert_eq!(alone.receive(LONG), Some(1));
@@ -319,7 +319,7 @@ mod tests {
         assert!(!order.is_sorted(), "{order:?}");
         order.sort_unstable();
         assert!(order.into_iter().eq(0..100), "a packet was lost or duplicated");
-        assert!(delays.has_struck(&arrivals));
+        assert!(delays.has_taken_effect(&arrivals));
         delays.end(&arrivals).unwrap();
     }
 

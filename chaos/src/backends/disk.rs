@@ -23,7 +23,7 @@ mod foreign;
 mod freeze;
 mod server;
 
-pub(super) use faults::DiskFaults;
+pub(super) use faults::DiskFaultInjector;
 pub use server::serve_disk;
 
 /// Offset of the ext4 UUID in an image.

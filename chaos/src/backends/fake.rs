@@ -59,7 +59,7 @@ impl Backend for FakeBackend {
         if self.refuses { bail!("half done") } else { Ok(()) }
     }
 
-    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
+    fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         self.runs(&injury.process).map(|runs| !runs)
     }
 

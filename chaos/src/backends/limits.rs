@@ -35,7 +35,7 @@ pub(super) fn is_short_of(
 }
 
 /// Restores the previous limit. A restarted process already has its own.
-pub(super) fn give_back(
+pub(super) fn restore(
     find: impl Fn() -> anyhow::Result<Option<Pid>>,
     resource: Resource,
     soft: Option<u64>,

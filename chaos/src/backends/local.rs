@@ -15,7 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
 use super::delay::Delays;
-use super::disk::{DiskFaults, FaultyDisk};
+use super::disk::{DiskFaultInjector, FaultyDisk};
 use super::port::Port;
 use super::start::StartOptions;
 use super::veth::{Interface, VethPair};
@@ -56,14 +56,14 @@ pub struct ProcessFiles {
 pub struct LocalBackend {
     processes: BTreeMap<String, ProcessFiles>,
     delays: Delays,
-    disks: DiskFaults,
+    disks: DiskFaultInjector,
 }
 
 impl LocalBackend {
     /// The region with these processes.
     #[must_use]
     pub fn new(processes: BTreeMap<String, ProcessFiles>) -> Self {
-        Self { processes, delays: Delays::default(), disks: DiskFaults::default() }
+        Self { processes, delays: Delays::default(), disks: DiskFaultInjector::default() }
     }
 
     fn find(&self, name: &str) -> anyhow::Result<&ProcessFiles> {
@@ -110,7 +110,7 @@ impl Backend for LocalBackend {
         }
     }
 
-    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
+    fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         let process = self.find(&injury.process)?;
         match injury.fault {
             Fault::Kill | Fault::Stop => Ok(process.state().is_none()),
@@ -119,12 +119,12 @@ impl Backend for LocalBackend {
             | Fault::Loss { network, .. }
             | Fault::Rate { network, .. }
             | Fault::Delay { network, .. } => {
-                process.port(network)?.has_struck(injury.fault, &self.delays)
+                process.port(network)?.has_taken_effect(injury.fault, &self.delays)
             }
             Fault::Disk(fault) if fault.keeps_process_down() && process.state().is_some() => {
                 Ok(false)
             }
-            Fault::Disk(fault) => self.disks.has_struck(process.disk()?, fault),
+            Fault::Disk(fault) => self.disks.has_taken_effect(process.disk()?, fault),
             Fault::Limit { resource, .. } => {
                 limits::is_short_of(|| Ok(process.pid().ok()), resource)
             }
@@ -164,7 +164,7 @@ impl Backend for LocalBackend {
                 self.disks.end(process.disk()?, fault, restart)
             }
             Fault::Limit { resource, before } => {
-                limits::give_back(|| Ok(process.pid().ok()), resource, before)
+                limits::restore(|| Ok(process.pid().ok()), resource, before)
             }
             // A later `dev` may have started without clocks.
             Fault::Clock(_) => {
@@ -399,7 +399,7 @@ mod tests {
         assert!(local.runs("node-2").is_err());
         local.inject(&injury(Fault::Pause)).unwrap();
         wait_for(WaitPidFlag::WSTOPPED, &child);
-        assert!(local.has_struck(&injury(Fault::Pause)).unwrap());
+        assert!(local.has_taken_effect(&injury(Fault::Pause)).unwrap());
         assert!(!local.runs("node-1").unwrap());
         local.heal(&injury(Fault::Pause)).unwrap();
         wait_for(WaitPidFlag::WCONTINUED, &child);
@@ -413,7 +413,7 @@ mod tests {
 
         local.inject(&injury(Fault::Kill)).unwrap();
         wait_for(WaitPidFlag::WEXITED, &child);
-        assert!(local.has_struck(&injury(Fault::Kill)).unwrap());
+        assert!(local.has_taken_effect(&injury(Fault::Kill)).unwrap());
         child.wait().unwrap();
         assert!(hold.exists());
         assert!(local.inject(&injury(Fault::Kill)).is_err(), "it is not running");
@@ -441,7 +441,7 @@ mod tests {
             let short = local.complete(short).unwrap();
             assert_eq!(short.fault, Fault::Limit { resource, before });
             local.inject(&short).unwrap();
-            assert!(local.has_struck(&short).unwrap());
+            assert!(local.has_taken_effect(&short).unwrap());
             assert_ne!(limit(), before);
             local.heal(&short).unwrap();
             assert_eq!(limit(), before);
@@ -449,7 +449,7 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         let gone = injury(Fault::Limit { resource: Resource::Memory, before: None });
-        assert!(local.has_struck(&gone).unwrap(), "it may have run out of memory and exited");
+        assert!(local.has_taken_effect(&gone).unwrap(), "it may have run out of memory and exited");
         local.heal(&gone).unwrap();
     }
 }

@@ -31,7 +31,7 @@ impl Port {
         }
     }
 
-    pub(super) fn has_struck(&self, fault: Fault, delays: &Delays) -> anyhow::Result<bool> {
+    pub(super) fn has_taken_effect(&self, fault: Fault, delays: &Delays) -> anyhow::Result<bool> {
         match fault {
             Fault::Cut { way: Direction::Both, .. } => Ok(!is_up(&self.link(&["show"])?)),
             Fault::Cut { way, .. } => {
@@ -40,7 +40,7 @@ impl Port {
             }
             Fault::Loss { way, .. } => self.cable.has_lost(way),
             Fault::Rate { way, .. } => self.cable.has_slowed(way),
-            Fault::Delay { .. } => Ok(delays.has_struck(&self.arrivals())),
+            Fault::Delay { .. } => Ok(delays.has_taken_effect(&self.arrivals())),
             other => bail!("{other:?} is not a network fault"),
         }
     }

@@ -83,9 +83,9 @@ pub(crate) struct Rules {
 
 impl Rules {
     /// The first limit that this zone state exceeds.
-    pub(crate) fn judge(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
+    pub(crate) fn check(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
         let stuck = || status.stuck.iter().find_map(|stuck| self.check_stuck_limit(stuck, status));
-        self.check_node_limit(status).or_else(stuck).or_else(|| self.judge_apart(status))
+        self.check_node_limit(status).or_else(stuck).or_else(|| self.check_apart(status))
     }
 
     fn check_node_limit(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
@@ -97,7 +97,7 @@ impl Rules {
         Some(PassedLimit::new(AbortLimit::OtherNode, found))
     }
 
-    fn judge_apart(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
+    fn check_apart(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
         let volume = status.volumes.iter().find(|volume| {
             let chunks = volume.chunks.unwrap_or_default();
             // New chunks get their replicas one after the other.
@@ -203,7 +203,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_chunk_may_be_stuck_for_as_long_as_a_fail_over_takes() {
-        let passed = |volume, millis| rules().judge(&stuck(volume, millis));
+        let passed = |volume, millis| rules().check(&stuck(volume, millis));
         assert_eq!((passed("vol-a-1", 4_000), passed("vol-a-2", 4_000)), (None, None));
         let demo = passed("vol-a-1", 4_100).unwrap();
         let found = "chunk 7 of volume demo has been stuck for 4.1 s: one replica left";
@@ -211,11 +211,11 @@ pub(crate) mod tests {
         assert_eq!(passed("vol-a-2", 4_100).unwrap().limit, AbortLimit::OtherVolume);
         assert_eq!(passed("vol-a-3", 60_000), None, "the drill's own");
         let strict = Rules { stall_max: Duration::from_secs(1), ..rules() };
-        assert!(strict.judge(&stuck("vol-a-1", 1_100)).is_some());
-        assert!(strict.judge(&stuck("vol-a-2", 1_100)).is_none(), "no limit was set for it");
+        assert!(strict.check(&stuck("vol-a-1", 1_100)).is_some());
+        assert!(strict.check(&stuck("vol-a-2", 1_100)).is_none(), "no limit was set for it");
         let mut new = stuck("vol-a-2", 9_000);
         new.volumes[1].state = v1::VolumeState::Creating.into();
-        assert_eq!(rules().judge(&new), None);
+        assert_eq!(rules().check(&new), None);
     }
 
     #[test]
@@ -225,7 +225,7 @@ pub(crate) mod tests {
             let chunks = v1::ChunkCounts { total: 8, whole: 7, degraded: 1, ..Default::default() };
             zone.volumes[volume].chunks = Some(chunks);
             zone.volumes[volume].growing_to_bytes = growing_to_bytes;
-            rules().judge(&zone)
+            rules().check(&zone)
         };
         assert_eq!(lacking(0, 0), None, "the faults explain it");
         assert_eq!(lacking(1, 1 << 30), None);
@@ -239,7 +239,7 @@ pub(crate) mod tests {
         let with = |dead: usize, state: v1::NodeState| {
             let mut zone = zone();
             zone.nodes[dead].state = state.into();
-            rules().judge(&zone)
+            rules().check(&zone)
         };
         assert_eq!(with(0, v1::NodeState::Dead), None);
         assert_eq!(with(2, v1::NodeState::Unknown), None);

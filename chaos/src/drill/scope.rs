@@ -131,10 +131,10 @@ fn nodes_needed(scenario: &Scenario) -> usize {
     let roles = [FaultTarget::Primary, FaultTarget::Secondary, FaultTarget::OtherSecondary];
     let struck = |moment: Duration| {
         let lasting = scenario.steps.iter().filter(|step| lasts_at(step, moment));
-        let is_struck = |role: FaultTarget| {
+        let is_affected = |role: FaultTarget| {
             lasting.clone().any(|step| step.of == role || step.with == Some(role))
         };
-        roles.into_iter().filter(|role| is_struck(*role)).count()
+        roles.into_iter().filter(|role| is_affected(*role)).count()
     };
     scenario.steps.iter().map(|step| struck(step.at)).max().unwrap_or_default()
 }

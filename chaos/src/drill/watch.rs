@@ -102,7 +102,7 @@ async fn watch_zone(
         match look().await {
             Ok(status) => {
                 heard = Instant::now();
-                if let Some(passed) = rules.judge(&status) {
+                if let Some(passed) = rules.check(&status) {
                     return passed;
                 }
             }

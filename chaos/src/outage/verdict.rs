@@ -26,7 +26,7 @@ pub(super) struct OutageEvidence {
     pub(super) struck: Instant,
     pub(super) healed: Instant,
     /// Names of the affected nodes.
-    pub(super) struck_nodes: Vec<String>,
+    pub(super) affected_nodes: Vec<String>,
     /// Whether the faults terminate processes.
     pub(super) kills: bool,
     pub(super) nodes: usize,
@@ -53,7 +53,7 @@ pub(super) struct NeighbourEvidence {
 
 impl OutageEvidence {
     /// The samples since the first fault, and the last one before it.
-    fn since_struck(&self) -> &[ZoneSample] {
+    fn since_injection(&self) -> &[ZoneSample] {
         let first = self.seen.partition_point(|look| look.at < self.struck).saturating_sub(1);
         self.seen.get(first..).unwrap_or_default()
     }
@@ -67,7 +67,7 @@ impl OutageEvidence {
 
     /// The report, without the comparison with 2011.
     pub(super) fn report(&self) -> OutageReport {
-        let work = work(self.since_struck());
+        let work = work(self.since_injection());
         let node = |(node, work): (&u32, &RebuildWork)| NodeWork {
             node: *node,
             searches: work.searches,
@@ -81,7 +81,7 @@ impl OutageEvidence {
         };
         OutageReport {
             nodes: self.nodes,
-            struck: self.struck_nodes.clone(),
+            struck: self.affected_nodes.clone(),
             volumes: self.seen.last().map_or(0, |look| look.volumes),
             promised_percent: self.promised_percent,
             struck_seconds: at(self.struck),
@@ -99,12 +99,12 @@ impl OutageEvidence {
     }
 
     /// One check for each limit.
-    pub(super) fn judge(&self, report: &OutageReport) -> Vec<CheckResult> {
+    pub(super) fn check(&self, report: &OutageReport) -> Vec<CheckResult> {
         let mut checks = vec![
             self.full(),
             self.served_again(),
             self.settles(report),
-            searches(self.since_struck(), self.limits.searches_max),
+            searches(self.since_injection(), self.limits.searches_max),
             self.copies(report),
             self.keeps_running(),
         ];
@@ -126,7 +126,7 @@ impl OutageEvidence {
     fn served_again(&self) -> CheckResult {
         let (max, left) = (self.limits.stuck_max, self.volumes.iter().filter(|v| v.has_one_left()));
         let spared: Vec<&str> = left.map(|volume| volume.id.as_str()).collect();
-        let longest = longest_stuck(self.since_struck(), |id| spared.contains(&id));
+        let longest = longest_stuck(self.since_injection(), |id| spared.contains(&id));
         let without = self.volumes.len() - spared.len();
         let found = match &longest {
             Some((time, id)) if !time.is_zero() => format!("{id} was stuck for {}", seconds(*time)),
@@ -179,9 +179,9 @@ impl OutageEvidence {
     fn keeps_running(&self) -> CheckResult {
         let was_ended = |node: &u32| {
             let name = format!("node-{node}");
-            self.kills && self.struck_nodes.iter().any(|struck| struck.ends_with(&name))
+            self.kills && self.affected_nodes.iter().any(|struck| struck.ends_with(&name))
         };
-        let ended = restarted(self.since_struck()).into_iter().filter(|node| !was_ended(node));
+        let ended = restarted(self.since_injection()).into_iter().filter(|node| !was_ended(node));
         let problems: Vec<String> = ended.map(|node| format!("node-{node} crashed")).collect();
         check("no-crash", "no node crashes".to_owned(), &problems, "none crashed".to_owned())
     }
@@ -265,7 +265,7 @@ mod tests {
             began,
             struck: at(10),
             healed: at(70),
-            struck_nodes: vec!["a-node-1".to_owned()],
+            affected_nodes: vec!["a-node-1".to_owned()],
             kills: false,
             nodes: 12,
             promised_percent: 84.0,
@@ -283,7 +283,7 @@ mod tests {
     }
 
     fn failed(facts: &OutageEvidence) -> Vec<&'static str> {
-        let checks = facts.judge(&facts.report()).into_iter();
+        let checks = facts.check(&facts.report()).into_iter();
         checks.filter(|check| !check.passed).map(|check| check.name).collect()
     }
 

@@ -131,11 +131,11 @@ pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failur
     let file = arguments.report.as_deref();
     let written = file.map_or(Ok(()), |file| write_report(file, &view.0, || view.0.html()));
     shown?;
-    conclude(judge(&view.0, &arguments.place), written)
+    conclude(check(&view.0, &arguments.place), written)
 }
 
 /// An aborted drill and a failed verdict are failures of the command.
-fn judge(report: &DrillReport, place: &RegionArgs) -> Result<(), Failure> {
+fn check(report: &DrillReport, place: &RegionArgs) -> Result<(), Failure> {
     let Some(abort) = &report.aborted else {
         return report.verdict.as_ref().map_or(Ok(()), verdict);
     };

@@ -84,11 +84,11 @@ pub(super) fn run(arguments: &SoakArgs, output: &Renderer) -> Result<(), Failure
     let file = arguments.report.as_deref();
     let written = file.map_or(Ok(()), |file| write_report(file, &view.0, || view.0.html()));
     shown?;
-    conclude(ended.and_then(|()| judge(&view.0, file)), written)
+    conclude(ended.and_then(|()| check(&view.0, file)), written)
 }
 
 /// Only the last round can have failed; if so, the command fails.
-fn judge(report: &SoakReport, file: Option<&Path>) -> Result<(), Failure> {
+fn check(report: &SoakReport, file: Option<&Path>) -> Result<(), Failure> {
     let Some(last) = report.rounds.last() else { return Ok(()) };
     let again = match file.filter(|file| is_data(file)) {
         Some(file) => {

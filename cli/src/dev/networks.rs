@@ -104,7 +104,7 @@ impl DevNetworks {
         let own = IpAddr::V4(ip(self.range, 0, 1));
         // Two clusters can pick the same range if each was created while the other was stopped. Commands for one would
         // reach the other.
-        if way_to(own) == Some(own) {
+        if source_address_for(own) == Some(own) {
             return Err(Failure::new(FailureKind::Conflict, what)
                 .because(format!("another cluster or network already uses {own} on this host"))
                 .try_next("stop the other cluster, or use --dir for a new one"));
@@ -212,11 +212,12 @@ fn address(range: u8, third: u8, last: u8) -> SocketAddr {
 /// Whether this host already uses the range: the local address of its route differs from the one
 /// for an unused address.
 fn is_used(range: u8) -> bool {
-    way_to(ip(range, 0, 1).into()) != way_to(Ipv4Addr::new(192, 0, 2, 1).into())
+    source_address_for(ip(range, 0, 1).into())
+        != source_address_for(Ipv4Addr::new(192, 0, 2, 1).into())
 }
 
 /// The source address of the route to `address`; equal to `address` if that is local.
-fn way_to(address: IpAddr) -> Option<IpAddr> {
+fn source_address_for(address: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     // This sends nothing; it only looks up the route.
     socket.connect((address, 9)).ok()?;

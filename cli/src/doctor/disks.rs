@@ -11,7 +11,7 @@ use ashlar_types::limit::spare_bytes;
 use nix::sys::statfs::{self, FsType, statfs};
 
 use super::DoctorCheck;
-use super::files::{Configs, judge};
+use super::files::{Configs, check};
 use crate::size;
 
 /// File written to time the disk; deleted afterwards.
@@ -71,7 +71,7 @@ pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
         }
     }
     vec![
-        judge(
+        check(
             "DISK_FOLDERS",
             &missing,
             format!("all {} store folders are accessible", stores.len()),
@@ -80,7 +80,7 @@ pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
         ),
         file_systems(&stores),
         check_separate_disks(&stores),
-        room(&stores),
+        check_space(&stores),
         free(&stores),
         synced(&stores, sync_time),
     ]
@@ -124,7 +124,7 @@ fn file_systems(stores: &[CheckedStore<'_>]) -> DoctorCheck {
         .collect();
     let remedy = "use ext4 or xfs on a local disk";
     let fine = "all stores are on local disks".to_owned();
-    judge("DISK_FILE_SYSTEM", &doubts, fine, remedy, DoctorCheck::warning)
+    check("DISK_FILE_SYSTEM", &doubts, fine, remedy, DoctorCheck::warning)
 }
 
 /// Each store should have its own disk: two on one disk fail together, but count as two.
@@ -140,11 +140,11 @@ fn check_separate_disks(stores: &[CheckedStore<'_>]) -> DoctorCheck {
         .collect();
     let remedy = "use one store per disk: several on one disk are not faster, and fail together";
     let fine = "every store of a node has its own file system".to_owned();
-    judge("DISK_STORES_APART", &shared, fine, remedy, DoctorCheck::warning)
+    check("DISK_STORES_APART", &shared, fine, remedy, DoctorCheck::warning)
 }
 
 /// Compares, for each file system, its size with what its stores may use together.
-fn room(stores: &[CheckedStore<'_>]) -> DoctorCheck {
+fn check_space(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let mut offered: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for store in stores {
         let entry = offered.entry(store.place.device).or_insert((0, store.place.total));
@@ -164,7 +164,7 @@ fn room(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let remedy = "lower capacity_bytes: placement uses the configured capacity, so writes would be blocked \
                   when the file system is full";
     let fine = "file systems are large enough for their stores".to_owned();
-    judge("DISK_ROOM", &over, fine, remedy, DoctorCheck::warning)
+    check("DISK_ROOM", &over, fine, remedy, DoctorCheck::warning)
 }
 
 fn free(stores: &[CheckedStore<'_>]) -> DoctorCheck {
@@ -178,7 +178,7 @@ fn free(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let full: Vec<String> = full.into_values().collect();
     let remedy = "free space on the file system; a store that cannot write stops";
     let fine = format!("at least {FREE_MIN_PERCENT} % is free everywhere");
-    judge("DISK_FREE", &full, fine, remedy, DoctorCheck::failure)
+    check("DISK_FREE", &full, fine, remedy, DoctorCheck::failure)
 }
 
 /// Measures, for each file system, the median time of a synced write.
@@ -213,7 +213,7 @@ fn synced(
     }
     let remedy =
         "use a disk with power-loss protection, and make sure that no layer below ignores flushes";
-    judge(
+    check(
         code,
         &faults,
         format!("time of a synced write: {}", fine.join(", ")),
@@ -271,12 +271,12 @@ mod tests {
         let one = store("n", 60, place(1, ext4, 100, 50));
         let both = [one, same];
         assert_eq!(
-            (check_separate_disks(&both).outcome(), room(&both).outcome()),
+            (check_separate_disks(&both).outcome(), check_space(&both).outcome()),
             (Warning, Warning)
         );
         assert_eq!(free(&both).outcome(), Fine);
         let full = [store("n", 60, place(2, ext4, 100, 4))];
-        assert_eq!((room(&full).outcome(), free(&full).outcome()), (Fine, Failure));
+        assert_eq!((check_space(&full).outcome(), free(&full).outcome()), (Fine, Failure));
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub(super) fn read(paths: &[PathBuf], checks: &mut Vec<DoctorCheck>) -> Configs 
             wrong.push(format!("{}: {error}", path.display()));
         }
     }
-    checks.push(judge(
+    checks.push(check(
         code,
         &wrong,
         format!("{} files are valid", paths.len()),
@@ -92,7 +92,7 @@ fn read_one(path: &Path, configs: &mut Configs) -> Result<(), String> {
 type BadCheck = fn(&'static str, &str, String, String) -> DoctorCheck;
 
 /// A check that is ok without faults, and otherwise lists them with the outcome of `bad`.
-pub(super) fn judge(
+pub(super) fn check(
     code: &'static str,
     faults: &[String],
     fine: String,
@@ -126,7 +126,7 @@ fn private(configs: &Configs) -> DoctorCheck {
         public.map(|(name, address)| format!("{name} listens on {address}")).collect();
     let remedy = "listen on private addresses: connections are neither encrypted nor authenticated";
     let fine = "all addresses are loopback or private".to_owned();
-    judge("CONFIG_ADDRESSES_PRIVATE", &public, fine, remedy, DoctorCheck::warning)
+    check("CONFIG_ADDRESSES_PRIVATE", &public, fine, remedy, DoctorCheck::warning)
 }
 
 fn apart(configs: &Configs) -> DoctorCheck {
@@ -142,7 +142,7 @@ fn apart(configs: &Configs) -> DoctorCheck {
     let remedy = "give the replication network its own addresses, preferably on its own interface: \
                   then overload of one network does not delay heartbeats on the other";
     let fine = "primary and replication network use different addresses".to_owned();
-    judge("CONFIG_NETWORKS_DIFFER", &same, fine, remedy, DoctorCheck::warning)
+    check("CONFIG_NETWORKS_DIFFER", &same, fine, remedy, DoctorCheck::warning)
 }
 
 fn unique(configs: &Configs) -> DoctorCheck {
@@ -170,7 +170,7 @@ fn unique(configs: &Configs) -> DoctorCheck {
         .collect();
     let remedy = "give each process its own number, addresses and folders";
     let fine = "numbers, addresses and folders are unique".to_owned();
-    judge("CONFIG_CLAIMED_ONCE", &shared, fine, remedy, DoctorCheck::failure)
+    check("CONFIG_CLAIMED_ONCE", &shared, fine, remedy, DoctorCheck::failure)
 }
 
 fn zone_map(configs: &Configs) -> DoctorCheck {
@@ -198,7 +198,7 @@ fn zone_map(configs: &Configs) -> DoctorCheck {
     let remedy = "use the same `zones` table in the configuration of every member";
     let members = counted(configs.members.len(), "member", "members");
     let fine = format!("{members} with the same map of zones");
-    judge("CONFIG_ZONE_MAP", &differ, fine, remedy, DoctorCheck::failure)
+    check("CONFIG_ZONE_MAP", &differ, fine, remedy, DoctorCheck::failure)
 }
 
 /// Members of a zone must start with the same list of peers, and nodes must name at least one of
@@ -229,7 +229,7 @@ fn members(configs: &Configs) -> DoctorCheck {
     let remedy =
         "use the same `peers` for all members of a zone, and list them in `control` of its nodes";
     let fine = "members have the same peers, and nodes know them".to_owned();
-    judge("CONFIG_MEMBERS", &faults, fine, remedy, DoctorCheck::failure)
+    check("CONFIG_MEMBERS", &faults, fine, remedy, DoctorCheck::failure)
 }
 
 #[cfg(test)]

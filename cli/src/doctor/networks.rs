@@ -8,7 +8,7 @@ use std::net::{IpAddr, TcpListener};
 use nix::ifaddrs::getifaddrs;
 
 use super::DoctorCheck;
-use super::files::{Configs, judge};
+use super::files::{Configs, check};
 
 const FILES: &str = "configuration";
 
@@ -62,7 +62,7 @@ fn here(configs: &Configs) -> DoctorCheck {
     let remedy = "use addresses of this host, or bring up the interface; check the files of other \
                   hosts on those hosts";
     let fine = "this host has all addresses".to_owned();
-    judge("CONFIG_ADDRESSES_HERE", &away, fine, remedy, DoctorCheck::failure)
+    check("CONFIG_ADDRESSES_HERE", &away, fine, remedy, DoctorCheck::failure)
 }
 
 fn interfaces_differ(configs: &Configs, interfaces: &BTreeMap<IpAddr, String>) -> DoctorCheck {
@@ -88,7 +88,7 @@ fn interfaces_differ(configs: &Configs, interfaces: &BTreeMap<IpAddr, String>) -
     let remedy = "put the two networks on different interfaces, so that one cable or one full \
                   queue does not affect both";
     let fine = "the two networks use different interfaces".to_owned();
-    judge(code, &shared, fine, remedy, DoctorCheck::warning)
+    check(code, &shared, fine, remedy, DoctorCheck::warning)
 }
 
 fn frames(
@@ -116,7 +116,7 @@ fn frames(
     let all: Vec<String> = known.iter().map(|(name, mtu)| format!("{name} {mtu}")).collect();
     let remedy = "use the same MTU on all hosts of a network, 1500 or 9000, and test it with ping \
                   -M do -s SIZE";
-    judge(code, &small, all.join(", "), remedy, DoctorCheck::warning)
+    check(code, &small, all.join(", "), remedy, DoctorCheck::warning)
 }
 
 /// An outgoing connection may take a port from this range while its daemon restarts.
@@ -141,7 +141,7 @@ fn ports(configs: &Configs, range: &str) -> DoctorCheck {
          connection may take one while its daemon restarts"
     );
     let fine = format!("no port is in the range for outgoing connections, {first} to {last}");
-    judge(code, &at_risk, fine, &remedy, DoctorCheck::warning)
+    check(code, &at_risk, fine, &remedy, DoctorCheck::warning)
 }
 
 #[cfg(test)]

@@ -145,7 +145,7 @@ fn bare(address: &str) -> &str {
     address.strip_prefix("http://").unwrap_or(address)
 }
 
-fn judge(code: &'static str, faults: &[String], fine: String, remedy: &str) -> DoctorCheck {
+fn check(code: &'static str, faults: &[String], fine: String, remedy: &str) -> DoctorCheck {
     if faults.is_empty() {
         return DoctorCheck::ok(code, REGION, fine);
     }
@@ -163,7 +163,7 @@ fn members_answer(answers: &ZoneReplies) -> DoctorCheck {
         return DoctorCheck::failure(code, REGION, silent.join("; "), remedy);
     }
     let fine = counted(answers.members.len(), "member answers", "members answer");
-    judge(code, &silent, fine, remedy)
+    check(code, &silent, fine, remedy)
 }
 
 /// Whether members reach the other zones.
@@ -178,7 +178,7 @@ fn reach(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
         }
     }
     let remedy = "start a majority of the zone's members, or restore the connection to them";
-    judge("REGION_ZONES_REACHED", &faults, "all members reach all zones".to_owned(), remedy)
+    check("REGION_ZONES_REACHED", &faults, "all members reach all zones".to_owned(), remedy)
 }
 
 /// The zone map is configured per member, so an outdated file may misroute calls.
@@ -214,7 +214,7 @@ fn zone_map(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     }
     let remedy = "use the same `zones` table in the configuration of every member, and restart \
                   them one by one";
-    judge("REGION_ZONE_MAP", &faults, "all members have the same map of zones".to_owned(), remedy)
+    check("REGION_ZONE_MAP", &faults, "all members have the same map of zones".to_owned(), remedy)
 }
 
 /// Compares all clocks, including this host's, and reports the largest difference.
@@ -259,7 +259,7 @@ fn releases(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
         Vec::new()
     };
     let fine = format!("all processes run {}", env!("CARGO_PKG_VERSION"));
-    judge("REGION_RELEASES", &differ, fine, "finish the upgrade so that all run the same release")
+    check("REGION_RELEASES", &differ, fine, "finish the upgrade so that all run the same release")
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use super::DoctorCheck;
 use super::files::{Configs, NamedConfig};
 use super::region::ZoneReplies;
 use crate::connect::unix_millis;
-use crate::node::away::AwayNode;
 use crate::node::networks::PoorNetworkView;
-use crate::node::room::{self, FullStores};
+use crate::node::space::{self, FullStores};
+use crate::node::unavailable::AwayNode;
 use crate::remirror::limit::LimitView;
 use crate::render::counted;
 use crate::size;
@@ -100,7 +100,7 @@ impl CheckedZone {
             self.heartbeats(status),
             self.spare_node(status),
             self.stores(status, configs),
-            self.room(status),
+            self.check_space(status),
             self.headroom(status),
             self.networks(status),
             self.check_networks_healthy(status),
@@ -114,7 +114,7 @@ impl CheckedZone {
     }
 
     /// A check that is ok without faults, and a warning otherwise.
-    fn judge(
+    fn check(
         &self,
         code: &'static str,
         faults: &[String],
@@ -167,7 +167,7 @@ impl CheckedZone {
                 remedies.push(format!("start member-{} at {}", member.id, member.address));
             }
         }
-        self.judge(code, &faults, "all members are healthy", &remedies.join("; "))
+        self.check(code, &faults, "all members are healthy", &remedies.join("; "))
     }
 
     fn check_members_caught_up(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
@@ -180,7 +180,7 @@ impl CheckedZone {
             .map(|member| format!("member-{} is {} entries behind", member.id, behind(member)))
             .collect();
         let remedy = "check its disk and network: it cannot keep up with the zone";
-        self.judge("ZONE_MEMBERS_LEVEL", &faults, "all members are up to date", remedy)
+        self.check("ZONE_MEMBERS_LEVEL", &faults, "all members are up to date", remedy)
     }
 
     fn nodes_up(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
@@ -197,7 +197,7 @@ impl CheckedZone {
                 counted(off, "is drained and shut down", "are drained and shut down")
             ),
         };
-        self.judge("ZONE_NODES_UP", &found, &fine, &next.join("; "))
+        self.check("ZONE_NODES_UP", &found, &fine, &next.join("; "))
     }
 
     /// Whether the nodes configured on this host are the ones registered under their numbers. A node with copied
@@ -224,7 +224,7 @@ impl CheckedZone {
         let remedy = "if its folders were cloned from that node, give it empty ones and a unique number; if only its \
              address has changed, restart it";
         let fine = "no configured node is running at another address";
-        self.judge("ZONE_NODES_HERE", &elsewhere, fine, remedy)
+        self.check("ZONE_NODES_HERE", &elsewhere, fine, remedy)
     }
 
     fn heartbeats(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
@@ -235,7 +235,7 @@ impl CheckedZone {
             .map(|node| format!("{}: {} ms ago", node_name(node.id), node.heartbeat_millis_ago))
             .collect();
         let remedy = "check the node's CPU load and its connection to the control plane";
-        self.judge("ZONE_HEARTBEATS", &late, "all heartbeats are recent", remedy)
+        self.check("ZONE_HEARTBEATS", &late, "all heartbeats are recent", remedy)
     }
 
     /// A lost replica can only be rebuilt if there is one more node than a volume has replicas.
@@ -243,7 +243,7 @@ impl CheckedZone {
         let code = "ZONE_SPARE_NODE";
         let up = status.nodes.iter().filter(|node| is_up(node)).count();
         let wanted = status.volumes.iter().map(|volume| volume.copies_wanted).max();
-        let wanted = usize::try_from(wanted.unwrap_or(room::COPIES_USUAL)).unwrap_or(usize::MAX);
+        let wanted = usize::try_from(wanted.unwrap_or(space::COPIES_USUAL)).unwrap_or(usize::MAX);
         let found = format!(
             "{}, volumes need {}",
             counted(up, "node is up", "nodes are up"),
@@ -284,18 +284,18 @@ impl CheckedZone {
             }
         }
         let remedy = "check the node's log and the disk; replace the disk and restart the node";
-        self.judge("ZONE_STORES", &lost, "all stores are working", remedy)
+        self.check("ZONE_STORES", &lost, "all stores are working", remedy)
     }
 
-    fn room(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
+    fn check_space(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_ROOM";
         match FullStores::of(&status.nodes) {
             Some(full) if full.is_urgent() => {
-                DoctorCheck::failure(code, &self.about, full.found(), room::REMEDY)
+                DoctorCheck::failure(code, &self.about, full.found(), space::REMEDY)
             }
-            Some(full) => DoctorCheck::warning(code, &self.about, full.found(), room::REMEDY),
+            Some(full) => DoctorCheck::warning(code, &self.about, full.found(), space::REMEDY),
             None => {
-                let fine = format!("no store is more than {} % full", room::WARNING_PERCENT);
+                let fine = format!("no store is more than {} % full", space::WARNING_PERCENT);
                 DoctorCheck::ok(code, &self.about, fine)
             }
         }
@@ -339,7 +339,7 @@ impl CheckedZone {
             .map(|node| format!("{} has both on {}", node_name(node.id), node.primary_address))
             .collect();
         let remedy = "give the replication network its own addresses and interface";
-        self.judge("ZONE_NETWORKS_DIFFER", &same, "all nodes use two networks", remedy)
+        self.check("ZONE_NETWORKS_DIFFER", &same, "all nodes use two networks", remedy)
     }
 
     fn check_networks_healthy(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
@@ -347,7 +347,7 @@ impl CheckedZone {
         let next: BTreeSet<&str> = poor.iter().map(PoorNetworkView::next_action).collect();
         let next: Vec<&str> = next.into_iter().collect();
         let fine = "no network is known to be slow or lossy";
-        self.judge("ZONE_NETWORKS", &PoorNetworkView::findings(&poor), fine, &next.join("; "))
+        self.check("ZONE_NETWORKS", &PoorNetworkView::findings(&poor), fine, &next.join("; "))
     }
 
     /// Clients on this host need the primary network; only nodes need the replication network.
@@ -387,7 +387,7 @@ impl CheckedZone {
         let fine = format!("{} of {all} with all replicas", counts.whole);
         let remedy = "restart the missing nodes, or wait until the replicas are rebuilt (`ashlar \
                       volume status`)";
-        self.judge("ZONE_CHUNKS_WHOLE", &faults, &fine, remedy)
+        self.check("ZONE_CHUNKS_WHOLE", &faults, &fine, remedy)
     }
 
     fn stuck(&self, status: &v1::GetStatusResponse, now_millis: u64) -> DoctorCheck {
@@ -476,7 +476,7 @@ impl CheckedZone {
             .collect();
         let remedy =
             "run `ashlar volume status VOLUME` to see which node is missing, or delete the volume";
-        self.judge("ZONE_VOLUMES_MADE", &slow, "no volume is stuck in creation", remedy)
+        self.check("ZONE_VOLUMES_MADE", &slow, "no volume is stuck in creation", remedy)
     }
 
     fn scrub(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
@@ -490,7 +490,7 @@ impl CheckedZone {
             .collect();
         let remedy =
             "set scrub_bytes_per_second above 0 to detect damage in data that is rarely read";
-        self.judge("ZONE_SCRUB", &off, "all stores are scrubbed in the background", remedy)
+        self.check("ZONE_SCRUB", &off, "all stores are scrubbed in the background", remedy)
     }
 }
 

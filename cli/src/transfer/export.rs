@@ -14,7 +14,7 @@ use zstd::zstd_safe::CParameter;
 
 use super::live::{self, LiveExport};
 use super::piece::TransferPiece;
-use super::pieces::Pieces;
+use super::pieces::PieceReader;
 use super::state::{FinishedPiece, TransferState, discard};
 use super::{
     FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, ZSTD_LEVEL, bar, beside, from_file, from_volume,
@@ -247,7 +247,7 @@ fn keep_matching_pieces(
     if let Some(last) = state.done.last()
         && file.exists()
     {
-        let mut pieces = Pieces::of_file(file, form, Some(last.end))?;
+        let mut pieces = PieceReader::of_file(file, form, Some(last.end))?;
         for done in &state.done {
             // An unreadable piece does not match: its frame may be truncated or damaged.
             match pieces.next() {
@@ -398,7 +398,7 @@ pub(super) fn verify(
 ) -> Result<u64, Failure> {
     let failed = |error: io::Error| from_file(what, file, &error);
     let bar = bar(crcs.len() as u64 * PIECE_BYTES, "comparing", format);
-    let mut pieces = Pieces::of_file(file, form, None).map_err(failed)?;
+    let mut pieces = PieceReader::of_file(file, form, None).map_err(failed)?;
     let mut data_bytes = 0;
     for (number, crc) in (0u64..).zip(crcs) {
         let piece = pieces.next().map_err(failed)?.unwrap_or_default();
@@ -430,7 +430,7 @@ mod tests {
         let file = File::create(&path).unwrap();
         file.set_len(total).unwrap();
         file.write_all_at(&[7; 4096], PIECE_BYTES).unwrap();
-        let mut pieces = Pieces::of_file(&path, FileFormat::Raw, None).unwrap();
+        let mut pieces = PieceReader::of_file(&path, FileFormat::Raw, None).unwrap();
         let crcs: Vec<u32> =
             std::iter::from_fn(|| pieces.next().unwrap()).map(|piece| piece.crc()).collect();
         let verified = || verify("export", &path, FileFormat::Raw, &crcs, Format::Json);
@@ -455,7 +455,7 @@ mod tests {
         for piece in &pieces {
             sink.put(piece).unwrap();
         }
-        let mut unpacked = Pieces::of_file(&path, FileFormat::Zstd, None).unwrap();
+        let mut unpacked = PieceReader::of_file(&path, FileFormat::Zstd, None).unwrap();
         for piece in &pieces {
             let again = unpacked.next().unwrap().unwrap();
             assert_eq!((again.len, again.crc()), (piece.len, piece.crc()));

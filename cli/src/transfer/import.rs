@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::image::{self, ForeignFormat};
 use super::piece::TransferPiece;
-use super::pieces::Pieces;
+use super::pieces::PieceReader;
 use super::source::{Source, SourceInfo};
 use super::state::{FinishedPiece, TransferState};
 use super::{
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::connect::{ZoneClient, client_token};
 use crate::failure::{self, Failure, FailureKind};
-use crate::node::room::COPIES_USUAL;
+use crate::node::space::COPIES_USUAL;
 use crate::render::{Format, Renderer, Show};
 use crate::{completion, logging, size};
 
@@ -306,7 +306,7 @@ impl ImportPlan<'_> {
     async fn copy(
         &self,
         volume: &Volume,
-        mut source: Pieces,
+        mut source: PieceReader,
         mut state: Option<&mut TransferState>,
     ) -> Result<(Vec<u32>, u64), Failure> {
         let file = &self.arguments.file;

@@ -22,7 +22,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use super::export::{PieceSink, verify};
 use super::part::{self, PartFile, folder_of};
 use super::piece::TransferPiece;
-use super::pieces::Pieces;
+use super::pieces::PieceReader;
 use super::source::{nameless, temporary_folder};
 use super::{
     FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, bar, from_file, is_pipe, piece_count, piece_len,
@@ -203,7 +203,8 @@ impl LiveExport {
         let thread = spawn_thread("export-regions", move || receiver.run(copy));
         drop(thread.map_err(failed)?);
         let stored = store.try_clone().map_err(failed)?;
-        let mut pieces = Pieces::of_open_file(stored, total, FileFormat::Raw).map_err(failed)?;
+        let mut pieces =
+            PieceReader::of_open_file(stored, total, FileFormat::Raw).map_err(failed)?;
         let bar = bar(total, "exporting", self.format);
         let mut crcs = Vec::new();
         for number in 0..piece_count(total) {
@@ -213,7 +214,7 @@ impl LiveExport {
             let len = piece_len(number, total);
             if let Some(sink) = &mut sink {
                 sink.put(&pieces.next().map_err(failed)?.unwrap_or_default()).map_err(failed)?;
-                give_back(store, number * PIECE_BYTES, len);
+                punch_hole(store, number * PIECE_BYTES, len);
             }
             bar.inc(len);
         }
@@ -223,7 +224,7 @@ impl LiveExport {
 }
 
 /// Punches a hole over content already emitted. Without hole support, the space stays in use until the end.
-fn give_back(store: &File, at: u64, len: u64) {
+fn punch_hole(store: &File, at: u64, len: u64) {
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     if let (Ok(at), Ok(len)) = (i64::try_from(at), i64::try_from(len))
         && let Err(error) = fallocate(store, flags, at, len)

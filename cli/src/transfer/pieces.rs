@@ -15,7 +15,7 @@ use super::{FileFormat, PIECE_BYTES};
 const ZSTD_WINDOW_LOG_MAX: u32 = 31;
 
 /// The source of the pieces.
-pub(super) struct Pieces {
+pub(super) struct PieceReader {
     input: PieceInput,
     /// Number of bytes read so far.
     at: u64,
@@ -32,13 +32,13 @@ enum PieceInput {
     Stream(Box<dyn Read>),
 }
 
-impl std::fmt::Debug for Pieces {
+impl std::fmt::Debug for PieceReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pieces").field("at", &self.at).finish_non_exhaustive()
     }
 }
 
-impl Pieces {
+impl PieceReader {
     /// Reads the file, or its first `end` bytes.
     pub(super) fn of_file(path: &Path, form: FileFormat, end: Option<u64>) -> io::Result<Self> {
         let file = File::open(path)?;
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::FileExt;
 
-    fn all(mut pieces: Pieces) -> Vec<TransferPiece> {
+    fn all(mut pieces: PieceReader) -> Vec<TransferPiece> {
         std::iter::from_fn(|| pieces.next().unwrap()).collect()
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let file = File::create(&raw).unwrap();
         file.set_len(3 * PIECE_BYTES + 5000).unwrap();
         file.write_all_at(b"in the third piece", 2 * PIECE_BYTES + 9000).unwrap();
-        let pieces = all(Pieces::of_file(&raw, FileFormat::Raw, None).unwrap());
+        let pieces = all(PieceReader::of_file(&raw, FileFormat::Raw, None).unwrap());
         let lens: Vec<u64> = pieces.iter().map(|piece| piece.len).collect();
         assert_eq!(lens, [PIECE_BYTES, PIECE_BYTES, PIECE_BYTES, 5000]);
         let data: Vec<u64> = pieces.iter().map(TransferPiece::data_bytes).collect();
@@ -152,20 +152,20 @@ mod tests {
         let packed = folder.path().join("packed");
         let content = std::fs::read(&raw).unwrap();
         std::fs::write(&packed, zstd::bulk::compress(&content, 1).unwrap()).unwrap();
-        assert_eq!(all(Pieces::of_file(&packed, FileFormat::Zstd, None).unwrap()), pieces);
-        let first = all(Pieces::of_file(&raw, FileFormat::Raw, Some(PIECE_BYTES)).unwrap());
+        assert_eq!(all(PieceReader::of_file(&packed, FileFormat::Zstd, None).unwrap()), pieces);
+        let first = all(PieceReader::of_file(&raw, FileFormat::Raw, Some(PIECE_BYTES)).unwrap());
         assert_eq!(first, pieces[..1]);
     }
 
     #[test]
     fn a_look_at_the_beginning_takes_nothing_away() {
-        let mut pieces = Pieces::of_stream(&b"begin and end"[..], FileFormat::Raw).unwrap();
+        let mut pieces = PieceReader::of_stream(&b"begin and end"[..], FileFormat::Raw).unwrap();
         assert_eq!(pieces.head().unwrap(), "begin and end");
         assert_eq!(pieces.head().unwrap(), "begin and end");
         assert_eq!(pieces.next().unwrap().unwrap().to_vec(), b"begin and end");
         assert_eq!((pieces.next().unwrap(), pieces.head().unwrap()), (None, Bytes::new()));
         assert!(pieces.is_at_end().unwrap());
-        let mut zeros = Pieces::of_stream(&[0_u8; 512][..], FileFormat::Raw).unwrap();
+        let mut zeros = PieceReader::of_stream(&[0_u8; 512][..], FileFormat::Raw).unwrap();
         assert!(!zeros.is_at_end().unwrap() && zeros.next().unwrap().is_some());
     }
 }

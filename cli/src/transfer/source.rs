@@ -10,7 +10,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 
 use super::image::{self, ForeignFormat};
-use super::pieces::Pieces;
+use super::pieces::PieceReader;
 use super::{FileFormat, is_pipe};
 
 /// Paths that refer to open descriptors; no state file can be written next to them.
@@ -31,7 +31,7 @@ enum SourceInput {
     /// A file or a block device, and its length.
     Whole(File, u64),
     /// None once it is being read.
-    Stream(Option<Pieces>),
+    Stream(Option<PieceReader>),
 }
 
 /// The size of a content, and its last bytes.
@@ -69,7 +69,7 @@ impl Source {
             SourceInput::Whole(file, len)
         } else {
             let stream = io::Cursor::new(head).chain(file);
-            SourceInput::Stream(Some(Pieces::of_stream(stream, form)?))
+            SourceInput::Stream(Some(PieceReader::of_stream(stream, form)?))
         };
         let is_descriptor = DESCRIPTORS.iter().any(|folder| path.starts_with(folder));
         let has_place = kind.is_file() && !is_pipe(path) && !is_descriptor;
@@ -82,13 +82,13 @@ impl Source {
     }
 
     /// Reads the content from its beginning.
-    pub(super) fn pieces(&mut self) -> io::Result<Pieces> {
+    pub(super) fn pieces(&mut self) -> io::Result<PieceReader> {
         match &mut self.input {
             SourceInput::Whole(file, len) => {
                 // Both descriptors share one file offset.
                 let mut file = file.try_clone()?;
                 file.rewind()?;
-                Pieces::of_open_file(file, *len, self.form)
+                PieceReader::of_open_file(file, *len, self.form)
             }
             SourceInput::Stream(pieces) => {
                 pieces.take().ok_or_else(|| io::Error::other("a stream cannot be read again"))

@@ -109,7 +109,7 @@ impl VolumeCore {
             let counted = parts.get(&index).copied().unwrap_or(0);
             assert!(counted == chunk.parts, "parts of a chunk are miscounted");
             assert!(
-                chunk.lookup.is_none() || self.doubtful.contains(&index),
+                chunk.lookup.is_none() || self.pending_lookups.contains(&index),
                 "a chunk with a primary lookup is not scheduled for retry"
             );
             if let Some(config) = &chunk.config {

@@ -2,7 +2,7 @@
 
 use crate::op::ReadPiece;
 use alloc::vec::Vec;
-use ashlar_types::{BLOCK_SIZE, BlockData, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData};
 use bytes::Bytes;
 
 /// The result of a read; empty for other requests.
@@ -103,9 +103,9 @@ impl Content {
 fn runs(data: &BlockData, each: &mut dyn FnMut(usize, Option<Bytes>)) {
     let count = data.range.count as usize;
     match &data.sums {
-        Sums::Holes => each(count * BLOCK_SIZE, None),
-        Sums::Full(_) => each(count * BLOCK_SIZE, Some(data.data.clone())),
-        Sums::Mixed(sums) => {
+        BlockChecksums::Holes => each(count * BLOCK_SIZE, None),
+        BlockChecksums::Full(_) => each(count * BLOCK_SIZE, Some(data.data.clone())),
+        BlockChecksums::Mixed(sums) => {
             let mut at = 0;
             for run in sums.chunk_by(|a, b| a.is_some() == b.is_some()) {
                 let bytes = run.len() * BLOCK_SIZE;

@@ -53,7 +53,7 @@ mod errno {
 
 /// Attributes of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileFacts {
+pub struct FileAttributes {
     /// Bytes.
     pub size_bytes: u64,
     /// Writes are refused.
@@ -160,7 +160,7 @@ pub fn negotiate(message: &[u8]) -> Result<(Bytes, NegotiatedFeatures), FuseErro
 ///
 /// # Errors
 /// The message is malformed: the connection must be closed.
-pub fn answer<'a>(message: &'a [u8], file: &FileFacts) -> Result<FuseMessage<'a>, FuseError> {
+pub fn answer<'a>(message: &'a [u8], file: &FileAttributes) -> Result<FuseMessage<'a>, FuseError> {
     let (head, body) = request::split(message)?;
     let unique = head.unique;
     let decided = request::parse(head, body).ok_or(errno::INVALID);
@@ -170,7 +170,7 @@ pub fn answer<'a>(message: &'a [u8], file: &FileFacts) -> Result<FuseMessage<'a>
     Ok(FuseMessage { unique, answer })
 }
 
-impl FileFacts {
+impl FileAttributes {
     fn decide<'a>(
         &self,
         unique: u64,

@@ -24,7 +24,7 @@ pub(crate) struct HeldWrites {
     opened: Vec<Range<u64>>,
     /// How many times a waiting part was compared with all others.
     #[cfg(test)]
-    judged: usize,
+    checked: usize,
     /// Disables holding back, to prove that the tests detect it.
     #[cfg(test)]
     pub(crate) broken: bool,
@@ -126,7 +126,7 @@ impl HeldWrites {
             }
             #[cfg(test)]
             {
-                self.judged += 1;
+                self.checked += 1;
             }
             let waits = self.overlaps_remainder(waiting.number, &waiting.bytes)
                 || ahead.iter().any(|other| other.meets(&waiting.bytes));
@@ -247,7 +247,7 @@ mod tests {
             held.begin(1, &(step * 64..(step + 1) * 64));
             held.release(&mut freed);
         }
-        assert_eq!((freed, held.judged), ((0..4_096).collect(), 4_096));
+        assert_eq!((freed, held.checked), ((0..4_096).collect(), 4_096));
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub struct PointInTimeCopy {
     due: Option<Time>,
     /// How many times a held request was compared with all others.
     #[cfg(test)]
-    judged: usize,
+    checked: usize,
 }
 
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl PointInTimeCopy {
             writes: 0,
             due: None,
             #[cfg(test)]
-            judged: 0,
+            checked: 0,
         }
     }
 
@@ -135,7 +135,7 @@ impl PointInTimeCopy {
     fn evaluate(&mut self, request: &Io) -> bool {
         #[cfg(test)]
         {
-            self.judged += 1;
+            self.checked += 1;
         }
         self.must_wait(request)
     }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     /// Submits a request at second `op`; returns whether it proceeds at once.
-    fn goes_on(moment: &mut PointInTimeCopy, op: u64, request: Io) -> bool {
+    fn proceeds(moment: &mut PointInTimeCopy, op: u64, request: Io) -> bool {
         moment.submit(at(op), OpId(op), request).is_some()
     }
 
@@ -243,31 +243,31 @@ mod tests {
     #[test]
     fn a_write_waits_for_its_own_regions_and_for_nothing_else() {
         let mut moment = PointInTimeCopy::new(10 * R);
-        assert!(!goes_on(&mut moment, 1, write(3 * R + 5, 7)));
-        assert!(!goes_on(&mut moment, 2, write(5 * R - 1, 2)));
-        assert!(goes_on(&mut moment, 3, Io::Read { offset: 3 * R, len: 4096 }));
-        assert!(goes_on(&mut moment, 4, write(10 * R, 9)), "the volume has grown since");
+        assert!(!proceeds(&mut moment, 1, write(3 * R + 5, 7)));
+        assert!(!proceeds(&mut moment, 2, write(5 * R - 1, 2)));
+        assert!(proceeds(&mut moment, 3, Io::Read { offset: 3 * R, len: 4096 }));
+        assert!(proceeds(&mut moment, 4, write(10 * R, 9)), "the volume has grown since");
         assert_eq!(moment.wanted(), [3, 5, 4]);
         assert!(copy(&mut moment, 0).is_empty());
         assert!(copy(&mut moment, 4).is_empty());
         assert_eq!(copy(&mut moment, 3), [1]);
         assert_eq!(copy(&mut moment, 5), [2]);
         assert!(moment.wanted().is_empty() && moment.due().is_none());
-        assert!(goes_on(&mut moment, 5, write(3 * R, 3 * R)), "all of it is copied");
-        assert!(!goes_on(&mut moment, 6, write(0, 3 * R)), "the first one alone is");
+        assert!(proceeds(&mut moment, 5, write(3 * R, 3 * R)), "all of it is copied");
+        assert!(!proceeds(&mut moment, 6, write(0, 3 * R)), "the first one alone is");
         assert_eq!(moment.wanted(), [2, 1]);
     }
 
     #[test]
     fn overlapping_writes_and_flushes_stay_in_order() {
         let mut moment = PointInTimeCopy::new(4 * R);
-        assert!(goes_on(&mut moment, 1, Io::Flush));
+        assert!(proceeds(&mut moment, 1, Io::Flush));
         assert!(copy(&mut moment, 0).is_empty());
-        assert!(!goes_on(&mut moment, 2, write(0, R + 1)));
-        assert!(!goes_on(&mut moment, 3, write(10, 1)), "an earlier write over it waits");
-        assert!(goes_on(&mut moment, 4, Io::Read { offset: 10, len: 1 }));
-        assert!(!goes_on(&mut moment, 5, Io::Flush));
-        assert!(!goes_on(&mut moment, 6, Io::Zero { offset: 2 * R, len: R }));
+        assert!(!proceeds(&mut moment, 2, write(0, R + 1)));
+        assert!(!proceeds(&mut moment, 3, write(10, 1)), "an earlier write over it waits");
+        assert!(proceeds(&mut moment, 4, Io::Read { offset: 10, len: 1 }));
+        assert!(!proceeds(&mut moment, 5, Io::Flush));
+        assert!(!proceeds(&mut moment, 6, Io::Zero { offset: 2 * R, len: R }));
         assert_eq!(copy(&mut moment, 1), [2, 3, 5]);
         assert_eq!(copy(&mut moment, 2), [6]);
     }
@@ -275,8 +275,8 @@ mod tests {
     #[test]
     fn a_long_trim_keeps_no_other_write_waiting() {
         let mut moment = PointInTimeCopy::new(1000 * R);
-        assert!(!goes_on(&mut moment, 1, Io::Zero { offset: 0, len: 900 * R }));
-        assert!(!goes_on(&mut moment, 2, write(950 * R, 1)));
+        assert!(!proceeds(&mut moment, 1, Io::Zero { offset: 0, len: 900 * R }));
+        assert!(!proceeds(&mut moment, 2, write(950 * R, 1)));
         let wanted = moment.wanted();
         assert_eq!((wanted.len(), &wanted[..2]), (WANTED_MAX, &[899, 950][..]));
     }
@@ -284,15 +284,15 @@ mod tests {
     #[test]
     fn a_long_trim_ends_no_copy_that_advances_and_keeps_no_flush_waiting() {
         let mut moment = PointInTimeCopy::new(100 * R);
-        assert!(!goes_on(&mut moment, 1, Io::Zero { offset: 0, len: 9 * R }));
-        assert!(goes_on(&mut moment, 2, Io::Flush));
+        assert!(!proceeds(&mut moment, 1, Io::Zero { offset: 0, len: 9 * R }));
+        assert!(proceeds(&mut moment, 2, Io::Flush));
         for second in 2..10 {
             assert!(copy_at(&mut moment, second, second - 2).is_empty());
             assert_eq!(moment.due(), Some(at(second) + HELD_MAX));
         }
         // A request for which the copy makes no progress is stuck, even if others advance.
-        assert!(!goes_on(&mut moment, 10, write(80 * R, 1)));
-        assert!(!goes_on(&mut moment, 11, Io::Zero { offset: 60 * R, len: 10 * R }));
+        assert!(!proceeds(&mut moment, 10, write(80 * R, 1)));
+        assert!(!proceeds(&mut moment, 11, Io::Zero { offset: 60 * R, len: 10 * R }));
         assert_eq!(copy_at(&mut moment, 12, 8), [1]);
         assert!(copy_at(&mut moment, 13, 60).is_empty());
         assert_eq!(moment.due(), Some(at(10) + HELD_MAX));
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn a_trim_waits_for_a_limited_time_however_the_copy_advances_for_it() {
         let mut moment = PointInTimeCopy::new(100 * R);
-        assert!(!goes_on(&mut moment, 1, Io::Zero { offset: 0, len: 90 * R }));
+        assert!(!proceeds(&mut moment, 1, Io::Zero { offset: 0, len: 90 * R }));
         for second in 2..60 {
             assert!(copy_at(&mut moment, second, second).is_empty());
             assert!(moment.due() <= Some(at(1) + TOTAL_MAX), "{second}: {:?}", moment.due());
@@ -313,20 +313,20 @@ mod tests {
         const REGIONS: u64 = 64;
         let mut moment = PointInTimeCopy::new(REGIONS * R);
         for op in 0..4_096 {
-            assert!(!goes_on(&mut moment, op, write(op % REGIONS * R + op / REGIONS, 1)));
+            assert!(!proceeds(&mut moment, op, write(op % REGIONS * R + op / REGIONS, 1)));
         }
         for region in 0..REGIONS {
             let mine: Vec<u64> = (0..4_096).filter(|op| op % REGIONS == region).collect();
             assert_eq!(copy(&mut moment, region), mine);
         }
-        assert_eq!((moment.judged, moment.writes, moment.due()), (4_096, 0, None));
+        assert_eq!((moment.checked, moment.writes, moment.due()), (4_096, 0, None));
     }
 
     #[test]
     fn nothing_is_held_for_ever_and_the_end_releases_everything() {
         let mut moment = PointInTimeCopy::new(4 * R);
-        assert!(!goes_on(&mut moment, 1, write(0, 1)));
-        assert!(!goes_on(&mut moment, 2, write(2 * R, 1)));
+        assert!(!proceeds(&mut moment, 1, write(0, 1)));
+        assert!(!proceeds(&mut moment, 2, write(2 * R, 1)));
         assert_eq!(moment.due(), Some(at(1) + HELD_MAX));
         assert_eq!(copy(&mut moment, 0), [1]);
         assert_eq!(moment.due(), Some(at(2) + HELD_MAX));

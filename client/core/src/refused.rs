@@ -93,7 +93,7 @@ impl VolumeCore {
         else {
             unreachable!("a rejection of a part that is not in flight")
         };
-        self.take_back(slot);
+        self.withdraw(slot);
         if self.is_reported(op) {
             return self.end_part(now, slot, out);
         }

@@ -313,7 +313,7 @@ impl VolumeCore {
         };
         let index = part.chunk;
         // Before adopting the configuration, which would treat the part as in flight.
-        self.take_back(slot);
+        self.withdraw(slot);
         self.adopt_all(now, vec![config], out);
         if self.parts.find(slot).is_none_or(|part| part.state != PartState::Unrouted) {
             return; // Adopting has sent it to the new primary, or ended it.
@@ -327,7 +327,7 @@ impl VolumeCore {
     }
 
     /// Removes a part from the connection or queue that it is in.
-    pub(crate) fn take_back(&mut self, slot: u16) {
+    pub(crate) fn withdraw(&mut self, slot: u16) {
         let part = self.parts.get_mut(slot);
         let before = core::mem::replace(&mut part.state, PartState::Unrouted);
         if let PartState::InFlight { node, bytes, .. } = before {
@@ -338,7 +338,7 @@ impl VolumeCore {
     /// Temporary rejection: retries the part with backoff.
     fn wait(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         let rng = (self.rng)();
-        self.take_back(slot);
+        self.withdraw(slot);
         let part = self.parts.get_mut(slot);
         part.state = PartState::Waiting { until: now + part.backoff.next_wait(rng) };
         let id = part.op;

@@ -15,7 +15,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
-use ashlar_types::message::data::{DataMessage, Stamp};
+use ashlar_types::message::data::{DataMessage, RequestFence};
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, NodeId, RequestId, SessionId, Time};
 use core::time::Duration;
 
@@ -189,7 +189,7 @@ impl VolumeCore {
 
     /// Resends a part to the primary, whatever its state. If its request has already timed out, ends the part instead.
     pub(crate) fn resend_part(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
-        self.take_back(slot);
+        self.withdraw(slot);
         if self.is_reported(self.parts.get(slot).op) {
             self.end_part(now, slot, out);
         } else {
@@ -259,7 +259,7 @@ impl VolumeCore {
             let Some(config) = chunk.and_then(|chunk| chunk.config.as_ref()) else {
                 unreachable!("a part is queued at the primary of a chunk without a configuration")
             };
-            let stamp = Stamp {
+            let stamp = RequestFence {
                 chunk: ChunkId { volume, index: part.chunk },
                 epoch: config.epoch,
                 generation: self.settings.generation,
@@ -319,7 +319,7 @@ impl VolumeCore {
         let backoff =
             Backoff::new(if lost { UNREACHABLE_QUERY_BACKOFF } else { SILENT_QUERY_BACKOFF });
         chunk.lookup = Some(PrimaryLookup { since, next: now, lost, backoff });
-        self.doubtful.insert(index);
+        self.pending_lookups.insert(index);
         self.ask(now, index, out);
     }
 

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use ashlar_types::backoff::Backoff;
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, CHUNK_BYTES_MIN, IO_BLOCKS_MAX, IO_BYTES_MAX};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkIndex, Geometry, GeometryError, Sums, Time,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkIndex, Geometry, GeometryError, Time,
 };
 use bytes::Bytes;
 use core::ops::Range;
@@ -387,7 +387,7 @@ fn write_parts(
 
 /// Adds the block checksums, which are stored on disk. This is the only place that computes checksums of write data.
 pub(crate) fn with_sums(checksum: Checksum, range: BlockRange, data: Bytes) -> BlockData {
-    BlockData { range, sums: Sums::Full(checksum(&data)), data }
+    BlockData { range, sums: BlockChecksums::Full(checksum(&data)), data }
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ impl VolumeCore {
     fn ask_again(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut due: Vec<ChunkIndex> = Vec::new();
         let chunks = &self.chunks;
-        self.doubtful.retain(|index| {
+        self.pending_lookups.retain(|index| {
             let chunk = chunks.get(index.0 as usize);
             let lookup = chunk.filter(|chunk| chunk.parts > 0).and_then(|c| c.lookup.as_ref());
             if lookup.is_some_and(|lookup| lookup.next <= now) {

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
     use alloc::vec;
     use alloc::vec::Vec;
-    use ashlar_types::Sums;
+    use ashlar_types::BlockChecksums;
 
     fn fill_of(block: u32) -> u8 {
         u8::try_from(block).unwrap()
@@ -146,7 +146,11 @@ mod tests {
             let sums = unread.blocks().map(|block| there(block).then_some(0)).collect();
             let bytes = unread.blocks().filter(|block| there(*block));
             let data = bytes.flat_map(|block| vec![fill_of(block); BLOCK_SIZE]).collect::<Vec<_>>();
-            write.take(&BlockData { range: unread, sums: Sums::Mixed(sums), data: data.into() });
+            write.take(&BlockData {
+                range: unread,
+                sums: BlockChecksums::Mixed(sums),
+                data: data.into(),
+            });
         }
         (reads, write.merged())
     }

@@ -59,7 +59,7 @@ pub struct VolumeCore {
     pub(crate) ticket_next: u64,
     pub(crate) map: MapRefresh,
     /// Chunks that may have a primary lookup in progress; checked on every tick.
-    pub(crate) doubtful: BTreeSet<ChunkIndex>,
+    pub(crate) pending_lookups: BTreeSet<ChunkIndex>,
     pub(crate) fenced: Option<Fence>,
     /// When parts in flight were last checked for timeouts and silence.
     pub(crate) looked: Time,
@@ -140,7 +140,7 @@ impl VolumeCore {
             request_next: 1,
             ticket_next: 1,
             map: MapRefresh::default(),
-            doubtful: BTreeSet::new(),
+            pending_lookups: BTreeSet::new(),
             fenced: None,
             looked: Time::ZERO,
             freed: Vec::new(),
@@ -245,7 +245,7 @@ impl VolumeCore {
         Progress {
             oldest: unanswered.next().map(|(id, op)| (*id, op.submitted)),
             allocations: self.allocations.first().copied().zip(self.allocations.last().copied()),
-            is_settled: !self.doubtful.iter().any(is_looked_up),
+            is_settled: !self.pending_lookups.iter().any(is_looked_up),
         }
     }
 
@@ -258,19 +258,19 @@ impl VolumeCore {
         let refused = self.parts.iter().filter(|(_, part)| part.refused_by.is_some());
         let refused =
             refused.filter_map(|(_, part)| Some((part.chunk, self.ops.get(&part.op)?.submitted)));
-        let doubtful: BTreeMap<ChunkIndex, Time> = refused.chain(looked_up).collect();
+        let pending_lookups: BTreeMap<ChunkIndex, Time> = refused.chain(looked_up).collect();
         // A node that could not be queried about such a chunk also counts as down between attempts.
-        let holds_doubtful = |id: NodeId| {
-            let doubtful =
+        let holds_pending_lookups = |id: NodeId| {
+            let pending_lookups =
                 self.chunks.iter().filter(|chunk| chunk.lookup.is_some() && chunk.parts > 0);
-            let mut configs = doubtful.filter_map(|chunk| chunk.config.as_deref());
+            let mut configs = pending_lookups.filter_map(|chunk| chunk.config.as_deref());
             configs.any(|config| config.replicas().any(|replica| replica.node == id))
         };
         let is_down = |(id, node): &(&NodeId, &NodeLink)| match node.link {
             LinkState::Up(_) => false,
             LinkState::Dialling(..) => node.wants_link(),
             LinkState::Down { retry_at } => {
-                node.wants_link() || (retry_at > Time::ZERO && holds_doubtful(**id))
+                node.wants_link() || (retry_at > Time::ZERO && holds_pending_lookups(**id))
             }
         };
         let is_up = |(_, node): &(&NodeId, &NodeLink)| matches!(node.link, LinkState::Up(_));
@@ -279,7 +279,7 @@ impl VolumeCore {
             requests: self.ops.len() + self.flushes.len(),
             parts: self.parts.len(),
             in_flight: self.nodes.values().map(|node| node.in_flight).sum(),
-            doubtful_chunks: doubtful.into_iter().collect(),
+            doubtful_chunks: pending_lookups.into_iter().collect(),
             nodes_up: self.nodes.iter().filter(is_up).map(|(id, _)| *id).collect(),
             nodes_down: self.nodes.iter().filter(is_down).map(|(id, _)| *id).collect(),
             waiting_since: unanswered.map(|op| op.submitted).min(),
@@ -430,7 +430,7 @@ impl VolumeCore {
         }
         self.writes_open.clear();
         self.allocations.clear();
-        self.doubtful.clear();
+        self.pending_lookups.clear();
         self.parts = Slab::new(PARTS_MAX);
         self.held = HeldWrites::default();
         for chunk in &mut self.chunks {

@@ -111,7 +111,7 @@ impl PendingCommand {
 pub(super) async fn serve(
     socket: &Path,
     asked: mpsc::Sender<PendingCommand>,
-    moments: CopyStarter,
+    copy_starter: CopyStarter,
 ) -> io::Result<()> {
     let beginning = socket.with_extension("new");
     match std::fs::remove_file(&beginning) {
@@ -131,9 +131,9 @@ pub(super) async fn serve(
                 continue;
             }
         };
-        let (asked, moments) = (asked.clone(), moments.clone());
+        let (asked, copy_starter) = (asked.clone(), copy_starter.clone());
         spawn_named("client-control", async move {
-            if let Err(error) = answer_one(stream, asked, &moments).await {
+            if let Err(error) = answer_one(stream, asked, &copy_starter).await {
                 tracing::debug!(%error, "a connection to the control socket failed");
             }
         });
@@ -143,7 +143,7 @@ pub(super) async fn serve(
 async fn answer_one(
     mut stream: UnixStream,
     asked: mpsc::Sender<PendingCommand>,
-    moments: &CopyStarter,
+    copy_starter: &CopyStarter,
 ) -> io::Result<()> {
     // Dropping it at the end of this function closes the channel.
     let (_written, written_in) = oneshot::channel::<()>();
@@ -161,7 +161,7 @@ async fn answer_one(
     };
     let whole = tokio::time::timeout(REQUEST_WITHIN, read).await.unwrap_or(Ok(()));
     if whole.is_ok() && copy::is_wanted(&line) {
-        return copy::serve(stream, moments).await;
+        return copy::serve(stream, copy_starter).await;
     }
     let answer = match (whole, serde_json::from_slice::<ControlRequest>(&line)) {
         (Ok(()), Ok(question)) => {

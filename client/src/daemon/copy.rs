@@ -10,7 +10,7 @@
 use super::control_socket::NOT_A_QUESTION;
 use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError};
 use crate::device::{Content, Piece};
-use crate::task::{CopyError, CopyStarter, MomentReader};
+use crate::task::{CopyError, CopyStarter, PointInTimeReader};
 use ashlar_client_core::REGION_BYTES;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -72,9 +72,9 @@ pub(super) fn is_wanted(line: &[u8]) -> bool {
 }
 
 /// Sends a copy until it is complete or the command disconnects.
-pub(super) async fn serve(stream: UnixStream, moments: &CopyStarter) -> io::Result<()> {
+pub(super) async fn serve(stream: UnixStream, copy_starter: &CopyStarter) -> io::Result<()> {
     let (from, mut to) = stream.into_split();
-    let reader = match moments.begin().await {
+    let reader = match copy_starter.begin().await {
         Ok(reader) => reader,
         Err(error) => {
             return to.write_all(&to_line(&CopyLine::Failed(error.to_string()))?).await;
@@ -118,7 +118,7 @@ struct CopySender {
 impl CopySender {
     async fn run(
         &mut self,
-        reader: MomentReader,
+        reader: PointInTimeReader,
         granted: watch::Receiver<u64>,
         to: &mut OwnedWriteHalf,
     ) -> io::Result<()> {
@@ -138,7 +138,7 @@ impl CopySender {
     /// Returns when all regions are copied, or on an error; the last ones may not have been sent yet.
     async fn copy_all(
         &mut self,
-        reader: &MomentReader,
+        reader: &PointInTimeReader,
         mut granted: watch::Receiver<u64>,
         to: &mut OwnedWriteHalf,
     ) -> io::Result<Result<(), CopyError>> {

@@ -186,7 +186,7 @@ async fn wait_settled(mut progress: watch::Receiver<Progress>) -> Result<(), Rec
 }
 
 /// Returns once the volume's oldest pending request has not changed for this long, also if there is none.
-async fn stands_still(mut progress: watch::Receiver<Progress>, within: Duration) {
+async fn wait_until_stalled(mut progress: watch::Receiver<Progress>, within: Duration) {
     loop {
         let known = progress.borrow_and_update().oldest;
         let moves = async { progress.wait_for(|now| now.oldest != known).await.is_ok() };
@@ -205,7 +205,7 @@ async fn unless_stuck<T>(
     tokio::select! {
         biased;
         done = work => Some(done),
-        () = stands_still(progress, FLUSH_WITHIN) => None,
+        () = wait_until_stalled(progress, FLUSH_WITHIN) => None,
         () = tokio::time::sleep(QUIESCE_WITHIN) => None,
     }
 }
@@ -310,7 +310,7 @@ impl Daemon {
         };
         let given_up = || async {
             tokio::select! {
-                () = stands_still(progress.clone(), FLUSH_WITHIN) => {}
+                () = wait_until_stalled(progress.clone(), FLUSH_WITHIN) => {}
                 () = hurry.cancelled() => {}
             }
         };
@@ -324,7 +324,7 @@ impl Daemon {
             return Err(DaemonError::Refused(in_use));
         }
         if let Some(file) = self.fuse.take() {
-            let rested = file.rest_until(stands_still(progress.clone(), FLUSH_WITHIN));
+            let rested = file.rest_until(wait_until_stalled(progress.clone(), FLUSH_WITHIN));
             match self.unless_forced(&mut requests, rested).await {
                 Ok(is_all_answered) => self.hand_over_to_next_daemon(is_all_answered),
                 Err(forced) => return self.handle_forced_stop(forced).await,
@@ -551,7 +551,7 @@ mod tests {
     async fn a_volume_that_answers_one_request_after_another_does_not_stand_still() {
         let (progress, shown) = watch::channel(oldest(1));
         let within = Duration::from_secs(1);
-        let mut still = std::pin::pin!(stands_still(shown, within));
+        let mut still = std::pin::pin!(wait_until_stalled(shown, within));
         for id in 2..20 {
             let waited = tokio::time::timeout(within / 10, &mut still).await;
             assert!(waited.is_err(), "request {id} was answered a moment ago");

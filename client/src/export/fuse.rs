@@ -20,7 +20,7 @@ pub(crate) use kernel::{
 
 use crate::device::BlockDevice;
 use crate::mount::{open_outside, outside};
-use ashlar_client_core::fuse_wire::{self, FileFacts, NegotiatedFeatures};
+use ashlar_client_core::fuse_wire::{self, FileAttributes, NegotiatedFeatures};
 use ashlar_env::syscall::retry_on_eintr;
 use ashlar_env::task::spawn_thread;
 use kernel::Kernel;
@@ -144,7 +144,7 @@ impl FuseFile {
         let stopping = Arc::new(AtomicBool::new(false));
         let (thread, ours) = UnixStream::pair()?;
         let made = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let facts = FileFacts {
+        let facts = FileAttributes {
             size_bytes: device.size_bytes(),
             read_only: device.info.read_only,
             user: nix::unistd::geteuid().as_raw(),

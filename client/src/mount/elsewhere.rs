@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// A mount in another mount namespace, and one process of that namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Elsewhere {
+pub struct ForeignMount {
     /// Mount point, as that process sees it.
     pub dir: PathBuf,
     /// Process id.
@@ -19,7 +19,7 @@ pub struct Elsewhere {
     pub name: String,
 }
 
-impl Elsewhere {
+impl ForeignMount {
     /// Path to it from here, through `/proc/PID/root`.
     pub(super) fn way(&self) -> PathBuf {
         let dir = self.dir.strip_prefix("/").unwrap_or(&self.dir);
@@ -27,7 +27,7 @@ impl Elsewhere {
     }
 }
 
-impl fmt::Display for Elsewhere {
+impl fmt::Display for ForeignMount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { dir, pid, name } = self;
         write!(f, "{} in the mount namespace of process {pid} ({name})", dir.display())
@@ -35,7 +35,7 @@ impl fmt::Display for Elsewhere {
 }
 
 /// Mounts of a device in other mount namespaces, with one process for each namespace.
-pub(super) fn mounts_of(device: &Path) -> Vec<Elsewhere> {
+pub(super) fn mounts_of(device: &Path) -> Vec<ForeignMount> {
     let Some(name) = device.file_name() else { return Vec::new() };
     let number = std::fs::read_to_string(Path::new("/sys/block").join(name).join("dev"));
     let number = number.unwrap_or_default();
@@ -61,7 +61,7 @@ pub(super) fn mounts_of(device: &Path) -> Vec<Elsewhere> {
         let mounts =
             table.lines().filter_map(MountEntry::parse).filter(|mount| mount.number == number);
         let name = read("comm").unwrap_or_default().trim().to_owned();
-        found.extend(mounts.map(|mount| Elsewhere { dir: mount.dir, pid, name: name.clone() }));
+        found.extend(mounts.map(|mount| ForeignMount { dir: mount.dir, pid, name: name.clone() }));
     }
     found
 }

@@ -145,7 +145,7 @@ impl MountError {
             | MountFailure::UsedByNbd { .. }
             | MountFailure::UsersNotSeen(_)
             | MountFailure::NoPartition { .. }
-            | MountFailure::NoRoom { .. }
+            | MountFailure::NoSpace { .. }
             | MountFailure::NoTurn(_) => other(io::Error::other(failure)),
         }
     }

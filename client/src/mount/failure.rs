@@ -1,6 +1,6 @@
 //! Why a volume cannot be mounted or unmounted, in full detail. The released functions convert it (`error.rs`).
 
-use super::{Elsewhere, FileSystem, Partition, partition};
+use super::{FileSystem, ForeignMount, Partition, partition};
 use crate::daemon::connections;
 use std::io;
 use std::path::PathBuf;
@@ -95,7 +95,7 @@ pub enum MountFailure {
     ReadOnlyFormat(FileSystem),
     /// The volume is mounted in another mount namespace, with other options or while it is to be formatted.
     #[error("the volume is mounted on {0}")]
-    MountedElsewhere(Elsewhere),
+    MountedElsewhere(ForeignMount),
     /// NBD clients may write to the volume.
     #[error(
         "NBD clients have the volume open for writing ({}), and two writers would corrupt its file system; disconnect \
@@ -154,7 +154,7 @@ pub enum MountFailure {
         "the new file system is prepared in {}, which needs {needed_mib} MiB of free space and has {free_mib} MiB",
         folder.display()
     )]
-    NoRoom {
+    NoSpace {
         /// The attachment's folder.
         folder: PathBuf,
         /// MiB that are needed.

@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// The file system that a volume is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Make {
+pub struct MkfsOptions {
     /// Its type.
     pub file_system: FileSystem,
     /// Whether existing content is erased. Otherwise a volume must never have been written, or have nothing but
@@ -18,7 +18,7 @@ pub struct Make {
     pub overwrite: bool,
 }
 
-impl From<FileSystem> for Make {
+impl From<FileSystem> for MkfsOptions {
     fn from(file_system: FileSystem) -> Self {
         Self { file_system, overwrite: false }
     }
@@ -27,12 +27,11 @@ impl From<FileSystem> for Make {
 /// Decides which file system is mounted, and whether it must be created first.
 pub(super) fn decide(
     found: DeviceContent,
-    make: Option<Make>,
-) -> Result<(FileSystem, Option<Make>), MountFailure> {
+    make: Option<MkfsOptions>,
+) -> Result<(FileSystem, Option<MkfsOptions>), MountFailure> {
     match (found, make) {
-        (_, Some(make @ Make { overwrite: true, .. })) | (DeviceContent::Nothing, Some(make)) => {
-            Ok((make.file_system, Some(make)))
-        }
+        (_, Some(make @ MkfsOptions { overwrite: true, .. }))
+        | (DeviceContent::Nothing, Some(make)) => Ok((make.file_system, Some(make))),
         (DeviceContent::Mountable(kind), None) => Ok((kind, None)),
         (DeviceContent::Mountable(kind), Some(_)) => {
             Err(MountFailure::HasContent { what: kind.name(), at: kind.mark().0 as u64 })
@@ -48,9 +47,9 @@ pub(super) fn format(
     file: &Path,
     turn: &File,
     device: &HeldLoopDevice,
-    make: Make,
+    make: MkfsOptions,
 ) -> Result<(), MountFailure> {
-    let Make { file_system: kind, overwrite } = make;
+    let MkfsOptions { file_system: kind, overwrite } = make;
     if let Some(place) = elsewhere::mounts_of(device.as_ref()).into_iter().next() {
         return Err(MountFailure::MountedElsewhere(place));
     }

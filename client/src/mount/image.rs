@@ -57,7 +57,7 @@ impl Image {
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Ok(None),
             set => set.map_err(failed)?,
         }
-        check_room(folder, kind, size_bytes)?;
+        check_space(folder, kind, size_bytes)?;
         filesystem::make(kind, FormatTarget::File(&file, folder), turn)?;
         if can_have_name {
             // After a power failure the image must tell which blocks on the volume belong to the format.
@@ -138,7 +138,7 @@ impl Image {
 }
 
 /// Refuses a folder without enough free space for the image, before `mkfs` fills its file system.
-fn check_room(folder: &Path, kind: FileSystem, size_bytes: u64) -> Result<(), MountFailure> {
+fn check_space(folder: &Path, kind: FileSystem, size_bytes: u64) -> Result<(), MountFailure> {
     let failed = |errno: Errno| MountFailure::File { path: folder.to_owned(), cause: errno.into() };
     let room = nix::sys::statvfs::statvfs(folder).map_err(failed)?;
     let free = room.blocks_available().saturating_mul(room.fragment_size());
@@ -147,7 +147,7 @@ fn check_room(folder: &Path, kind: FileSystem, size_bytes: u64) -> Result<(), Mo
         return Ok(());
     }
     let (folder, in_mib) = (folder.to_owned(), |bytes: u64| bytes.div_ceil(1 << 20));
-    Err(MountFailure::NoRoom { folder, needed_mib: in_mib(needed), free_mib: in_mib(free) })
+    Err(MountFailure::NoSpace { folder, needed_mib: in_mib(needed), free_mib: in_mib(free) })
 }
 
 /// Creates an anonymous file; returns whether it can be linked later.

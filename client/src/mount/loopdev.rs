@@ -6,7 +6,7 @@
 //! Direct I/O is required. Without it a loop device costs four times as much, and keeps a second cache that hides
 //! what is durable.
 
-mod over;
+mod lookup;
 
 use super::MountFailure;
 use std::fs::{File, OpenOptions};
@@ -16,7 +16,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-pub(super) use over::{devices_over, is_on_file_system_of, open_loop_devices};
+pub(super) use lookup::{devices_over, is_on_file_system_of, open_loop_devices};
 
 /// Allocates loop devices.
 const CONTROL: &str = "/dev/loop-control";
@@ -114,12 +114,12 @@ pub(super) fn attach(
     part: LoopRange,
     read_only: bool,
 ) -> Result<HeldLoopDevice, MountFailure> {
-    if let Some(held) = over::open_sole_loop_device(file, turn)? {
+    if let Some(held) = lookup::open_sole_loop_device(file, turn)? {
         held.share(part, read_only)?;
         return Ok(held);
     }
     if !read_only {
-        over::refuse_writers(file, turn)?;
+        lookup::refuse_writers(file, turn)?;
     }
     let backing = OpenOptions::new()
         .read(true)
@@ -364,7 +364,7 @@ impl HeldLoopDevice {
     }
 
     /// Detaches the device from its file: at once, or when its last user closes it.
-    pub(super) fn give_back(self) -> Result<ReleasedLoopDevice, MountFailure> {
+    pub(super) fn release(self) -> Result<ReleasedLoopDevice, MountFailure> {
         let Self { device, opened } = self;
         match ioctl(&opened, LOOP_CLR_FD, 0) {
             Err(cause) if cause.raw_os_error() != Some(libc::ENXIO) => {
@@ -377,7 +377,7 @@ impl HeldLoopDevice {
     /// Detaches the device and waits until it is free; returns it if it is still in use after some seconds.
     pub(super) fn free(self) -> Option<PathBuf> {
         let device = self.device.clone();
-        match self.give_back() {
+        match self.release() {
             Ok(given) => wait_free(vec![given], DETACH_WITHIN).pop(),
             Err(error) => {
                 tracing::warn!(%error, "cannot free the loop device");
@@ -391,7 +391,7 @@ impl HeldLoopDevice {
     /// # Errors
     /// It is still in use after some seconds.
     pub(super) fn detach(self) -> Result<(), MountFailure> {
-        let in_use = wait_free(vec![self.give_back()?], DETACH_WITHIN);
+        let in_use = wait_free(vec![self.release()?], DETACH_WITHIN);
         in_use.into_iter().next().map_or(Ok(()), |device| {
             Err(MountFailure::Detach { device, cause: io::ErrorKind::ResourceBusy.into() })
         })

@@ -1,6 +1,6 @@
 //! Unmounts volumes and frees their loop devices: after the last writes, or by force even if they are in use.
 
-use super::elsewhere::{self, Elsewhere};
+use super::elsewhere::{self, ForeignMount};
 use super::loopdev::{self, HeldLoopDevice};
 use super::{MountError, MountFailure, Mounted, filesystem, find, mounts_elsewhere, mounts_of};
 use std::io;
@@ -22,7 +22,7 @@ pub struct Unmounted {
     /// Where else it is mounted.
     pub mounts: Vec<PathBuf>,
     /// The same in other mount namespaces, as far as this process may see.
-    pub elsewhere: Vec<Elsewhere>,
+    pub elsewhere: Vec<ForeignMount>,
     /// The loop device, if it is still in use by a program or by a mount that this process cannot see, such as one
     /// of this container's host. The kernel frees it when that ends.
     pub held: Option<PathBuf>,
@@ -110,7 +110,7 @@ pub fn try_flush(file: &Path) -> Result<(), MountFailure> {
 /// [`try_flush`] that only logs a failure.
 pub fn flush(file: &Path) {
     if let Err(error) = try_flush(file) {
-        tracing::warn!(%error, "mounted file systems are not synced");
+        tracing::warn!(%error, "cannot sync mounted file systems");
     }
 }
 
@@ -130,7 +130,7 @@ fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), M
         let mut dirs = mounts_of(file);
         // All mounts show the same file system, so those here suffice.
         if dirs.is_empty() {
-            dirs.extend(mounts_elsewhere(file).iter().map(Elsewhere::way));
+            dirs.extend(mounts_elsewhere(file).iter().map(ForeignMount::way));
         }
         let synced: Vec<_> = dirs.into_iter().map(|dir| (dir.clone(), sync(&dir))).collect();
         // The processes through which it was reached have ended; others may have it mounted too.
@@ -164,8 +164,8 @@ pub fn abandon(file: &Path) -> Vec<PathBuf> {
             tracing::warn!(dir = %dir.display(), %error, "cannot unmount");
         }
     }
-    let give_back = |held: HeldLoopDevice| held.give_back().inspect_err(warn).ok();
-    loopdev::wait_free(devices.into_iter().filter_map(give_back).collect(), FREE_WITHIN)
+    let release = |held: HeldLoopDevice| held.release().inspect_err(warn).ok();
+    loopdev::wait_free(devices.into_iter().filter_map(release).collect(), FREE_WITHIN)
 }
 
 /// Unmounts everything on a volume's file and frees its loop devices, for example after a command was killed. It is

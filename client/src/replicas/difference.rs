@@ -110,7 +110,7 @@ fn blocks_equal(one: Option<&(u32, Bytes)>, other: Option<&(u32, Bytes)>) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ashlar_types::Sums;
+    use ashlar_types::BlockChecksums;
 
     const RANGE: BlockRange = BlockRange::new(8, 4);
 
@@ -118,7 +118,7 @@ mod tests {
     fn content(bytes: [u8; 4]) -> BlockData {
         let data: Vec<u8> = bytes.iter().flat_map(|byte| [*byte; BLOCK_SIZE]).collect();
         let sums = data.chunks(BLOCK_SIZE).map(crc32c::crc32c).collect();
-        BlockData { range: RANGE, sums: Sums::Full(sums), data: Bytes::from(data) }
+        BlockData { range: RANGE, sums: BlockChecksums::Full(sums), data: Bytes::from(data) }
     }
 
     fn shown(node: u32, content: Option<BlockData>) -> ReplicaRange {

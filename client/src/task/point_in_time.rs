@@ -66,7 +66,7 @@ pub(crate) struct CopyStarter {
 
 impl CopyStarter {
     /// Starts a copy of the volume's current content, for one copier.
-    pub(crate) async fn begin(&self) -> Result<MomentReader, CopyError> {
+    pub(crate) async fn begin(&self) -> Result<PointInTimeReader, CopyError> {
         if self.is_reader {
             return Err(CopyError::Reader);
         }
@@ -80,14 +80,14 @@ impl CopyStarter {
 
 /// Reads the content as of one point in time. While it exists, writes to uncopied regions wait.
 #[derive(Debug)]
-pub(crate) struct MomentReader {
+pub(crate) struct PointInTimeReader {
     /// Size of the volume at that moment.
     pub(crate) size_bytes: u64,
     steps: mpsc::Sender<CopyStep>,
     wanted: watch::Receiver<WantedRegions>,
 }
 
-impl MomentReader {
+impl PointInTimeReader {
     /// Number of regions.
     pub(crate) const fn regions(&self) -> u64 {
         self.size_bytes.div_ceil(REGION_BYTES)
@@ -133,7 +133,7 @@ pub(super) async fn next_step(copy: Option<&mut CopyInProgress>) -> Option<CopyS
 }
 
 impl Running {
-    pub(super) fn begin_copy(&mut self) -> Result<MomentReader, CopyError> {
+    pub(super) fn begin_copy(&mut self) -> Result<PointInTimeReader, CopyError> {
         if self.closing.is_some() {
             return Err(CopyError::Closed);
         }
@@ -149,7 +149,7 @@ impl Running {
         let copy =
             CopyInProgress { moment, steps: steps_in, wanted: wanted_out, is_changed: false };
         self.copy = Some(copy);
-        Ok(MomentReader { size_bytes, steps, wanted })
+        Ok(PointInTimeReader { size_bytes, steps, wanted })
     }
 
     /// Returns a request that need not wait for a copy.

@@ -16,7 +16,7 @@ const MEMBERS_EVERY_TURNS: u32 = 2;
 
 /// What the polling found.
 #[derive(Debug)]
-pub(super) enum VolumeNews {
+pub(super) enum PollUpdate {
     /// Addresses of the control plane's members, of which some are new.
     Members(Vec<String>),
     /// The volume has grown. The map has its size and new chunks.
@@ -28,13 +28,13 @@ pub(super) fn poll_control_plane(
     mut control: ControlPlane,
     (volume, generation): (VolumeId, Generation),
     size: watch::Receiver<u64>,
-    news: mpsc::Sender<VolumeNews>,
+    news: mpsc::Sender<PollUpdate>,
 ) -> Task<()> {
     let ask = async move {
         for turn in 1_u32.. {
             tokio::time::sleep(SIZE_EVERY).await;
             let heard = match control.size_of_attached(volume, generation, MAP_WITHIN).await {
-                Ok(now) if now > *size.borrow() => news.send(VolumeNews::Larger).await,
+                Ok(now) if now > *size.borrow() => news.send(PollUpdate::Larger).await,
                 Ok(_) => Ok(()),
                 Err(error) => {
                     tracing::debug!(%error, "cannot get the size of the volume");
@@ -51,7 +51,7 @@ pub(super) fn poll_control_plane(
             match control.ask_members(volume.zone, MAP_WITHIN).await {
                 Ok(members) => {
                     let is_news = control.learn(&members);
-                    if is_news && news.send(VolumeNews::Members(members)).await.is_err() {
+                    if is_news && news.send(PollUpdate::Members(members)).await.is_err() {
                         return;
                     }
                 }

@@ -15,15 +15,15 @@
 //!   it;
 //! - at most [`BALANCE_MOVES_MAX`] moves are in flight per zone, and [`MOVES_PER_NODE_MAX`] per node.
 //!
-//! Which replica finally leaves is not stored. It is recomputed from the fill levels at that time ([`leaver`]), by the
+//! Which replica finally leaves is not stored. It is recomputed from the fill levels at that time ([`replica_to_release`]), by the
 //! rule that chose the move, so a new leader can finish the move.
 
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind};
+use crate::liveness::{Verdict, Verdicts};
 use crate::moves::{self, MOVES_PER_NODE_MAX};
 use crate::observe::Observations;
-use crate::plan::{LeaderPlan, ProposalJudge};
+use crate::plan::{LeaderPlan, ProposalValidator};
 use crate::state::ZoneState;
-use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::SearchBudget;
@@ -104,7 +104,7 @@ impl FillLevels {
     pub fn expected(&self, state: &ZoneState) -> Self {
         let mut after = self.clone();
         for config in state.configs_with_surplus() {
-            if let Some(node) = leaver(config, None, state, self) {
+            if let Some(node) = replica_to_release(config, None, state, self) {
                 after.take_away(node, state.bytes_of(config.chunk));
             }
         }
@@ -164,7 +164,7 @@ fn rack(node: NodeId, state: &ZoneState) -> Result<&str, NodeId> {
 /// drained node goes first. Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
 /// one on the fullest node leaves; on a tie, the one that joined last. The primary leaves only if its node is fuller
 /// than every other by more than [`GAP_MIN`], because it has to agree and writers wait meanwhile.
-pub(crate) fn leaver(
+pub(crate) fn replica_to_release(
     config: &ChunkConfig,
     also: Option<NodeId>,
     state: &ZoneState,
@@ -184,9 +184,9 @@ pub(crate) fn leaver(
     if let Some(crowding) = secondaries().filter(shares).max_by_key(fullest) {
         return Some(*crowding);
     }
-    let leaver = secondaries().max_by_key(fullest)?;
-    let outweighs = levels.ppm(primary) > levels.ppm(*leaver).saturating_add(GAP_MIN);
-    Some(if outweighs { primary } else { *leaver })
+    let replica_to_release = secondaries().max_by_key(fullest)?;
+    let outweighs = levels.ppm(primary) > levels.ppm(*replica_to_release).saturating_add(GAP_MIN);
+    Some(if outweighs { primary } else { *replica_to_release })
 }
 
 /// Nodes between which replicas may move.
@@ -245,7 +245,7 @@ impl BalanceRound {
     }
 }
 
-impl ProposalJudge<'_> {
+impl ProposalValidator<'_> {
     /// Starts as many balancing moves as the rate limit allows, if nothing is more urgent.
     pub(crate) fn begin_balance(
         &mut self,
@@ -355,7 +355,7 @@ impl ProposalJudge<'_> {
     }
 
     /// The replica that would leave a chunk in exchange for a new one on `to`, if that improves the balance. Rack
-    /// diversity is preserved: if `to` shares a rack, `to` itself would be picked ([`leaver`]).
+    /// diversity is preserved: if `to` shares a rack, `to` itself would be picked ([`replica_to_release`]).
     fn pick_replica_to_replace(
         &self,
         config: &ChunkConfig,
@@ -365,7 +365,7 @@ impl ProposalJudge<'_> {
     ) -> Option<NodeId> {
         let mut then = look.promised.clone();
         then.add(to, bytes);
-        let leaves = leaver(config, Some(to), self.state, &then)?;
+        let leaves = replica_to_release(config, Some(to), self.state, &then)?;
         look.expected.is_better(leaves, to, bytes).then_some(leaves)
     }
 }
@@ -394,7 +394,7 @@ pub fn shares(
     let promised = FillLevels::of(state, seen);
     let mut shares: BTreeMap<NodeId, NodeBalance> = BTreeMap::new();
     for config in state.configs_with_surplus() {
-        let Some(leaves) = leaver(config, None, state, &promised) else { continue };
+        let Some(leaves) = replica_to_release(config, None, state, &promised) else { continue };
         if state.is_draining(leaves) {
             continue;
         }

@@ -45,7 +45,7 @@ pub struct BulkheadLimits {
     /// Backoff between probes.
     pub open: BackoffPolicy,
     /// A running call that its caller cancels after this long counts as a timeout.
-    pub patience: Duration,
+    pub cancel_timeout: Duration,
     /// Initial budget of retries.
     pub retries_stored_max: u32,
 }
@@ -178,7 +178,7 @@ impl Bulkhead {
                 self.waiting.retain(|(waiting, _)| *waiting != call);
                 let began = self.running.remove(&call);
                 // An early cancellation is no evidence about the zone.
-                if began.is_some_and(|began| now.since(began) >= self.limits.patience) {
+                if began.is_some_and(|began| now.since(began) >= self.limits.cancel_timeout) {
                     self.on_outcome(now, rng, CallOutcome::Failed, out);
                 }
             }

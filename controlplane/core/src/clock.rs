@@ -43,13 +43,13 @@ impl CommandClock {
     /// periodically even without a command, so that it can track how long a clock jump has persisted.
     pub fn millis(&mut self, now: Time, wall_millis: u64, state: &ZoneState) -> u64 {
         let zone_millis = state.clock_millis();
-        let wall_millis = self.believed(now, wall_millis, state);
+        let wall_millis = self.trusted_wall_clock(now, wall_millis, state);
         if zone_millis <= wall_millis.saturating_add(AHEAD_MAX_MILLIS) {
             self.ahead = None;
             return wall_millis;
         }
         // The zone clock can be later than that if entries of a former leader were applied meanwhile.
-        let on = |ahead| going_on(now, ahead);
+        let on = |ahead| extrapolate(now, ahead);
         if let Some(millis) = self.ahead.map(on).filter(|millis| *millis >= zone_millis) {
             return millis;
         }
@@ -58,13 +58,13 @@ impl CommandClock {
     }
 
     /// The wall clock, capped at the trusted time while it is far ahead.
-    fn believed(&mut self, now: Time, wall_millis: u64, state: &ZoneState) -> u64 {
+    fn trusted_wall_clock(&mut self, now: Time, wall_millis: u64, state: &ZoneState) -> u64 {
         let zone_millis = state.clock_millis();
         // Nothing is committed yet that could expire.
         if zone_millis == 0 {
             return wall_millis;
         }
-        let seen = going_on(now, *self.began.get_or_insert((now, zone_millis)));
+        let seen = extrapolate(now, *self.began.get_or_insert((now, zone_millis)));
         if wall_millis <= seen.saturating_add(UNSEEN_MAX_MILLIS) {
             self.doubted = None;
             return wall_millis;
@@ -87,7 +87,7 @@ impl CommandClock {
 }
 
 /// The current value of a clock that showed `from` at `since`.
-fn going_on(now: Time, (since, from): (Time, u64)) -> u64 {
+fn extrapolate(now: Time, (since, from): (Time, u64)) -> u64 {
     let passed = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
     from.saturating_add(passed)
 }

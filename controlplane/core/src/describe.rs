@@ -1,9 +1,9 @@
 //! Health of volumes and chunks: whole, degraded or stuck, with the cause (invariant 10).
 
 use crate::index::{StoreContent, chunks_of};
+use crate::liveness::{Verdict, Verdicts};
 use crate::observe::Observations;
 use crate::state::{VolumeRecord, ZoneState};
-use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -278,12 +278,12 @@ fn stuck_chunks_in(
     }
     add(&state.unsettled);
     add(state.blocked());
-    let is_unfit = |chunk: ChunkId| {
+    let is_unusable = |chunk: ChunkId| {
         let config = state.config(chunk);
         config.is_some_and(|config| seen.reports_unusable(chunk, config.primary, config.epoch))
     };
     let in_doubt = seen.primaries_in_doubt(range);
-    let in_doubt = in_doubt.filter(|(c, says)| *says == ReplicaState::Opening || is_unfit(*c));
+    let in_doubt = in_doubt.filter(|(c, says)| *says == ReplicaState::Opening || is_unusable(*c));
     stuck.extend(in_doubt.map(|(chunk, _)| chunk));
     stuck.into_iter().collect()
 }

@@ -8,12 +8,12 @@
 //! would have fewer than `copies_min` in sync without the node, or if no other node has space for a replica.
 
 use crate::apply::{CommandRefusal, CommandResult};
+use crate::liveness::Verdicts;
 use crate::moves;
 use crate::observe::Observations;
 use crate::place::{RejectedNode, WantedReplica, ZoneSpace};
 use crate::stages::{MoveStage, cause, copy_blocked_reason, stage};
 use crate::state::{Key, ZoneState};
-use crate::verdict::Verdicts;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::{ByteSize, ChunkConfig, ChunkId, NodeId, wire_struct};
@@ -267,7 +267,7 @@ pub fn progress(
     for (chunk, config) in looked_at {
         let stage = stage(config, node, state, seen, verdicts, &space);
         with_room += u32::from(stage == MoveStage::Due);
-        without += u32::from(stage == MoveStage::NoRoom);
+        without += u32::from(stage == MoveStage::NoSpace);
         if progress.named.len() < BLOCKED_NAMED_MAX
             && let Some(cause) = cause(stage, config, state, seen, verdicts, &space)
         {

@@ -12,11 +12,11 @@
 use crate::balance::{self, FillLevels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
 use crate::index::{chunks_of, in_turn};
+use crate::liveness::{self, Verdict, Verdicts};
 use crate::observe::{
     IDLE_ELECTIONS_BURST, Observations, SILENT_TIEBREAK_MILLIS, SILENT_VOTE_MILLIS, is_down,
 };
 use crate::state::{VolumeRecord, ZoneState};
-use crate::verdict::{self, Verdict, Verdicts};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::pace::RESTART_AWAITED;
@@ -65,9 +65,9 @@ pub fn elections(
 ) -> Elections {
     let primaries = Primaries::new(now, state, seen, verdicts);
     let step = |config| Some((config, primaries.step(config)?));
-    let in_question = primaries.in_question();
-    let looks = in_question.len();
-    let mut due: Vec<_> = in_question.into_values().filter_map(step).collect();
+    let election_candidates = primaries.election_candidates();
+    let looks = election_candidates.len();
+    let mut due: Vec<_> = election_candidates.into_values().filter_map(step).collect();
     due.sort_by_cached_key(|(config, _)| urgency(config, state, seen, verdicts));
     let mut load: BTreeMap<NodeId, u32> =
         verdicts.keys().map(|node| (*node, state.primaries_on(*node))).collect();
@@ -181,7 +181,7 @@ impl<'a> Primaries<'a> {
     /// Chunks whose primary may have to be replaced: those with a faulty primary, and those with a surplus replica. A
     /// zone has many chunks and nearly all are healthy, so no others are examined. Chunks that must wait anyway are
     /// skipped too.
-    pub(crate) fn in_question(&self) -> BTreeMap<ChunkId, &'a ChunkConfig> {
+    pub(crate) fn election_candidates(&self) -> BTreeMap<ChunkId, &'a ChunkConfig> {
         let (state, seen) = (self.state, self.seen);
         let (mut used, mut quiet) = (Vec::new(), Vec::new());
         let awaited = self.awaited();
@@ -206,7 +206,7 @@ impl<'a> Primaries<'a> {
         due.chain(state.configs_with_spare()).map(|config| (config.chunk, config)).collect()
     }
 
-    fn is_well(&self, node: NodeId) -> bool {
+    fn is_healthy(&self, node: NodeId) -> bool {
         let seems_well = match self.verdicts.get(&node) {
             Some(Verdict::Up { cut }) => !cut,
             Some(Verdict::Dead { .. } | Verdict::Hidden { .. }) => false,
@@ -222,7 +222,7 @@ impl<'a> Primaries<'a> {
     /// A node that leads many chunks and may just be restarting: it keeps its idle primaries. None if a second node is
     /// also faulty, as chunks may then be down to one replica.
     fn awaited(&self) -> Option<NodeId> {
-        let mut unwell = self.verdicts.keys().copied().filter(|node| !self.is_well(*node));
+        let mut unwell = self.verdicts.keys().copied().filter(|node| !self.is_healthy(*node));
         let node = unwell.next().filter(|_| unwell.next().is_none())?;
         // Its stream has ended, or is so new that its peers may not have found it yet.
         let view = self.seen.node(node);
@@ -245,16 +245,16 @@ impl<'a> Primaries<'a> {
     }
 
     /// The given chunks that cannot wait.
-    fn pressing(&self, chunks: &BTreeSet<ChunkId>) -> Vec<ChunkId> {
-        let (mut pressing, mut next) = (Vec::new(), chunks.first());
+    fn urgent_chunks(&self, chunks: &BTreeSet<ChunkId>) -> Vec<ChunkId> {
+        let (mut urgent_chunks, mut next) = (Vec::new(), chunks.first());
         while let Some(ChunkId { volume, .. }) = next {
             let all = chunks_of(*volume);
             next = chunks.range((Bound::Excluded(all.end()), Bound::Unbounded)).next();
             if !self.can_wait(*volume) {
-                pressing.extend(chunks.range(all));
+                urgent_chunks.extend(chunks.range(all));
             }
         }
-        pressing
+        urgent_chunks
     }
 
     /// Chunks whose primary is on a faulty node or store, or reports a fault itself. Returns only ids, which are cheap
@@ -262,14 +262,15 @@ impl<'a> Primaries<'a> {
     fn in_doubt(&self, awaited: Option<NodeId>) -> Vec<ChunkId> {
         let mut chunks = Vec::new();
         for (node, store, held) in self.state.held() {
-            if self.state.is_gone(node, store) || (awaited != Some(node) && !self.is_well(node)) {
+            if self.state.is_gone(node, store) || (awaited != Some(node) && !self.is_healthy(node))
+            {
                 chunks.extend(&held.leads);
             } else if awaited == Some(node) {
-                chunks.extend(self.pressing(&held.leads));
+                chunks.extend(self.urgent_chunks(&held.leads));
             }
         }
-        let unfit = self.seen.primaries_in_doubt(..).filter(|(_, says)| says.is_unfit());
-        chunks.extend(unfit.map(|(chunk, _)| chunk));
+        let unusable = self.seen.primaries_in_doubt(..).filter(|(_, says)| says.is_unusable());
+        chunks.extend(unusable.map(|(chunk, _)| chunk));
         chunks
     }
 
@@ -325,7 +326,7 @@ impl<'a> Primaries<'a> {
         let usable = |node: NodeId| self.verdicts.get(&node).is_some_and(Verdict::is_usable);
         let outweighs = || {
             let levels = self.levels.get_or_init(|| FillLevels::of(state, self.seen));
-            balance::leaver(config, None, state, levels) == Some(primary)
+            balance::replica_to_release(config, None, state, levels) == Some(primary)
         };
         let due = (state.is_draining(primary) || outweighs())
             && usable(primary)
@@ -354,7 +355,7 @@ fn is_alone(now: Time, config: &ChunkConfig, seen: &Observations) -> bool {
     }
     let mut votes = 0;
     for node in config.secondaries().map(|replica| replica.node) {
-        let Some(view) = seen.node(node).filter(|_| verdict::has_vote(now, node, seen)) else {
+        let Some(view) = seen.node(node).filter(|_| liveness::has_vote(now, node, seen)) else {
             continue;
         };
         match view.evidence_about(primary) {

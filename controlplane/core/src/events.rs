@@ -5,9 +5,9 @@
 //! writes, produces no event: a failover takes no longer. A new leader immediately reports all current problems.
 
 use crate::describe::{ChunkHealth, health};
+use crate::liveness::{Verdict, Verdicts};
 use crate::observe::Observations;
 use crate::state::ZoneState;
-use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -24,7 +24,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pending queries and the answers so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Inquiry {
+pub struct RescueQueries {
     begun: bool,
     /// By node: chunks that it is still to be asked about.
     due: BTreeMap<NodeId, BTreeSet<ChunkId>>,
@@ -44,7 +44,7 @@ pub struct Inquiry {
     touched: BTreeSet<ChunkId>,
 }
 
-impl Inquiry {
+impl RescueQueries {
     /// A new leader has asked nothing.
     #[must_use]
     pub const fn new() -> Self {
@@ -229,7 +229,7 @@ impl Inquiry {
 
     fn look(&self, state: &ZoneState, chunk: ChunkId, all_spoken: bool) -> Option<SettledChunk> {
         let newest = self.newest(state, chunk).filter(|known| !state.is_settled(known))?;
-        let (fenced, silent) = self.voices(state, newest);
+        let (fenced, silent) = self.fenced_and_unanswered(state, newest);
         let is_heard = || all_spoken && self.nodes_yet_to_reply(state, chunk).next().is_none();
         let is_sure = silent.is_empty() && (!self.is_in_doubt(chunk, &fenced) || is_heard());
         // Writes are acknowledged by `copies_min` nodes. While fewer are fenced, and all others know nothing
@@ -252,7 +252,7 @@ impl Inquiry {
     #[must_use]
     pub fn waits_for(&self, state: &ZoneState, chunk: ChunkId) -> BTreeSet<NodeId> {
         let Some(config) = self.newest(state, chunk) else { return BTreeSet::new() };
-        let (fenced, silent) = self.voices(state, config);
+        let (fenced, silent) = self.fenced_and_unanswered(state, config);
         let mut nodes: BTreeSet<NodeId> = silent.into_iter().map(|replica| replica.node).collect();
         if self.is_in_doubt(chunk, &fenced) {
             nodes.extend(self.silent_nodes(state));
@@ -287,7 +287,11 @@ impl Inquiry {
     }
 
     /// The in-sync replicas and learners that are fenced, and those that have not answered.
-    fn voices(&self, state: &ZoneState, config: &ChunkConfig) -> (Vec<ReplicaId>, Vec<ReplicaId>) {
+    fn fenced_and_unanswered(
+        &self,
+        state: &ZoneState,
+        config: &ChunkConfig,
+    ) -> (Vec<ReplicaId>, Vec<ReplicaId>) {
         let members = config.in_sync.iter().chain(&config.learners).copied();
         let (fenced, others): (Vec<_>, Vec<_>) =
             members.partition(|replica| state.is_revoked(replica.node, replica.store));

@@ -24,9 +24,9 @@
 //!
 //! Pure and volatile: the leader drives it at every plan.
 
+use crate::liveness::{ACCUSERS_MIN, Verdict, Verdicts};
 use crate::observe::Observations;
 use crate::state::ZoneState;
-use crate::verdict::{ACCUSERS_MIN, Verdict, Verdicts};
 use crate::votes::Ballot;
 use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::message::cluster::SearchBudget;

@@ -19,12 +19,12 @@
 
 use crate::balance::{self, FillLevels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, StoreLocation};
+use crate::liveness::{Verdict, Verdicts};
 use crate::observe::{Observations, SILENT_TIEBREAK_MILLIS, is_down};
 use crate::place::{WantedReplica, ZoneSpace};
-use crate::plan::{LeaderPlan, ProposalJudge, owns};
+use crate::plan::{LeaderPlan, ProposalValidator, owns};
 use crate::stages::{MoveStage, stage};
 use crate::state::ZoneState;
-use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -105,8 +105,12 @@ pub(crate) fn no_target_message(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_
 
 /// The replica that leaves a chunk with a surplus in-sync replica. None while that is the primary, which must first
 /// agree to follow.
-fn leaver(config: &ChunkConfig, state: &ZoneState, levels: &FillLevels) -> Option<ReplicaId> {
-    let node = balance::leaver(config, None, state, levels)?;
+fn replica_to_release(
+    config: &ChunkConfig,
+    state: &ZoneState,
+    levels: &FillLevels,
+) -> Option<ReplicaId> {
+    let node = balance::replica_to_release(config, None, state, levels)?;
     config.secondaries().find(|replica| replica.node == node)
 }
 
@@ -136,7 +140,7 @@ pub(crate) fn release(
         if plan.is_busy(config, seen) {
             continue;
         }
-        let Some(replica) = leaver(config, state, &levels) else { continue };
+        let Some(replica) = replica_to_release(config, state, &levels) else { continue };
         let stays = |other: &&ReplicaId| {
             **other != replica
                 && verdicts.get(&other.node).is_some_and(Verdict::can_follow)
@@ -149,7 +153,7 @@ pub(crate) fn release(
     }
 }
 
-impl<'a> ProposalJudge<'a> {
+impl<'a> ProposalValidator<'a> {
     /// Begins moves away from drained nodes, then out of crowded racks, then for balance, as many as the
     /// budget allows.
     pub(crate) fn begin_moves(&mut self, plan: &mut LeaderPlan) {

@@ -7,9 +7,9 @@
 //!   one with the most of the rest, and so on;
 //! - a node is blamed only if most of its paths are poor, and at least two: a single one may be the other end's fault.
 
+use crate::liveness::has_vote;
 use crate::observe::Observations;
 use crate::state::ZoneState;
-use crate::verdict::has_vote;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{PathState, PoorPath};

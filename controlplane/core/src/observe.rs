@@ -6,14 +6,14 @@
 
 use crate::adoption::Adoption;
 use crate::balance::BALANCE_BACKOFF;
-use crate::inquiry::Inquiry;
+use crate::inquiry::RescueQueries;
+use crate::liveness::has_vote;
 use crate::place::PendingPlacements;
 use crate::proposals::PendingProposals;
 use crate::remirror::RemirrorProgress;
 pub use crate::reports::ReportBody;
 use crate::reports::Reports;
 use crate::state::ZoneState;
-use crate::verdict::has_vote;
 use crate::votes::VoteTally;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -82,7 +82,7 @@ pub struct Observations {
     adoption: Adoption,
     /// Replicas that nodes have erased on order.
     erased: BTreeSet<(ChunkId, ReplicaId)>,
-    /// Chunks whose primary reports that it is unfit or still taking over, with that primary and its reported state.
+    /// Chunks whose primary reports that it is unusable or still taking over, with that primary and its reported state.
     in_doubt: BTreeMap<ChunkId, (ReplicaId, ReplicaState)>,
     proposals: PendingProposals,
     proposed: BTreeMap<ChunkId, (Epoch, Time)>,
@@ -116,7 +116,7 @@ pub struct Observations {
     /// When each volume's chunk map was last looked up, as readers without an attachment do.
     asked_for: BTreeMap<VolumeId, Time>,
     /// What nodes are asked after a rescue.
-    pub inquiry: Inquiry,
+    pub inquiry: RescueQueries,
     /// Where the next plan begins to look at new volumes and growths.
     pub unserved: BTreeMap<VolumeId, ChunkIndex>,
 }
@@ -152,7 +152,7 @@ impl Observations {
             placing: BTreeMap::new(),
             clients: BTreeMap::new(),
             asked_for: BTreeMap::new(),
-            inquiry: Inquiry::new(),
+            inquiry: RescueQueries::new(),
             unserved: BTreeMap::new(),
         }
     }
@@ -398,7 +398,7 @@ impl Observations {
         if view.last_contact.is_none_or(|at| now.since(at) >= noticed) {
             view.heard_since = now;
         }
-        view.last_word = Some(now);
+        view.last_message_at = Some(now);
         view.last_contact = Some(now);
     }
 
@@ -449,7 +449,7 @@ impl Observations {
         node: NodeId,
         reports: Vec<ReplicaReport>,
     ) -> bool {
-        let is_urgent = reports.iter().any(|report| report.state.is_unfit());
+        let is_urgent = reports.iter().any(|report| report.state.is_unusable());
         let is_rescued = state.unsettled().len() > 0;
         for report in reports {
             if is_rescued {
@@ -485,7 +485,7 @@ impl Observations {
 
     /// Records whether a chunk's primary is in doubt by its own report.
     fn note_primary(&mut self, config: &ChunkConfig, says: Option<ReplicaState>) {
-        match says.filter(|state| state.is_unfit() || *state == ReplicaState::Opening) {
+        match says.filter(|state| state.is_unusable() || *state == ReplicaState::Opening) {
             Some(state) => {
                 self.in_doubt.insert(config.chunk, (config.primary, state));
             }

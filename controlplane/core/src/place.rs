@@ -16,10 +16,10 @@
 //! its own reservation. New volumes cannot use the headroom (`place/headroom.rs`).
 
 use crate::command::{Placement, StoreLocation};
+use crate::liveness::Verdicts;
 use crate::observe::Observations;
-use crate::sharing::{Bound, ChunkNodes, PEERS_PER_NODE_MAX, Sharing};
+use crate::sharing::{ChunkNodes, PEERS_PER_NODE_MAX, Sharing, SharingStrictness};
 use crate::state::{VolumeRecord, ZoneState};
-use crate::verdict::Verdicts;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -71,7 +71,7 @@ pub struct NoPlacement {
     /// The headroom in bytes, if placement would succeed with it; otherwise 0.
     pub headroom_bytes: u64,
     /// Nodes that have yet to free the space of deleted replicas, if placement would succeed then; otherwise empty.
-    pub giving_back: Vec<NodeId>,
+    pub reclaiming_nodes: Vec<NodeId>,
 }
 
 /// A request to place one more replica of a chunk.
@@ -225,9 +225,9 @@ impl<'a> ZoneSpace<'a> {
         let mut sharing = Sharing::of(self.state, nodes, self.peers_max);
         for one in core::mem::take(&mut self.placing) {
             let nodes = one.places.iter().map(|place| place.node);
-            let circle =
+            let chunk_nodes =
                 chunk_nodes_of(&mut sharing, self.state, one.holders.iter().copied().chain(nodes));
-            sharing.place(&circle, self.state);
+            sharing.place(&chunk_nodes, self.state);
         }
         sharing
     }
@@ -283,7 +283,7 @@ impl<'a> ZoneSpace<'a> {
 
     /// The same, but only in a rack without a replica.
     pub fn claim_in_new_rack(&mut self, wanted: &WantedReplica) -> Option<StoreLocation> {
-        self.take(wanted, RULES.get(..Bound::ALL.len()).unwrap_or_default())
+        self.take(wanted, RULES.get(..SharingStrictness::ALL.len()).unwrap_or_default())
     }
 
     fn take(&mut self, wanted: &WantedReplica, rules: &[PlacementRule]) -> Option<StoreLocation> {
@@ -292,7 +292,7 @@ impl<'a> ZoneSpace<'a> {
         let found = self.choose(wanted, rules, &sharing, &chosen);
         let place = found.and_then(|(_, at)| self.widen(&mut chosen, at, &mut sharing));
         if let Some(place) = place {
-            sharing.place(&chosen.circle, self.state);
+            sharing.place(&chosen.chunk_nodes, self.state);
             self.claim(place, wanted.bytes);
         }
         self.sharing = Some(sharing);
@@ -301,10 +301,10 @@ impl<'a> ZoneSpace<'a> {
 
     /// The constraints on one more replica: the chunk's holders, and the racks of those that stay.
     fn beside(&self, wanted: &WantedReplica, sharing: &mut Sharing) -> ChunkChoice {
-        let circle = chunk_nodes_of(sharing, self.state, wanted.holders.iter().copied());
+        let chunk_nodes = chunk_nodes_of(sharing, self.state, wanted.holders.iter().copied());
         let apart = wanted.apart.iter().filter_map(|node| self.position(*node));
         let racks = apart.filter_map(|at| self.hosts.get(at)).map(|host| host.rack).collect();
-        ChunkChoice { circle, racks, ..ChunkChoice::default() }
+        ChunkChoice { chunk_nodes, racks, ..ChunkChoice::default() }
     }
 
     /// The best node for one more replica, and the strictest rule that yields one.
@@ -330,12 +330,15 @@ impl<'a> ZoneSpace<'a> {
         let at = self.position(node)?;
         let (store, _) = self.hosts.get(at)?.best.filter(|(_, free)| *free >= wanted.bytes)?;
         let mut sharing = self.sharing();
-        let mut circle = chunk_nodes_of(&mut sharing, self.state, wanted.holders.iter().copied());
-        let keeps = |bound: &Bound| *bound != Bound::None && sharing.allows(*bound, &circle, at);
-        let may = Bound::ALL.iter().any(keeps);
+        let mut chunk_nodes =
+            chunk_nodes_of(&mut sharing, self.state, wanted.holders.iter().copied());
+        let keeps = |bound: &SharingStrictness| {
+            *bound != SharingStrictness::None && sharing.allows(*bound, &chunk_nodes, at)
+        };
+        let may = SharingStrictness::ALL.iter().any(keeps);
         if may {
-            sharing.widen(&mut circle, at, self.state);
-            sharing.place(&circle, self.state);
+            sharing.widen(&mut chunk_nodes, at, self.state);
+            sharing.place(&chunk_nodes, self.state);
         }
         self.sharing = Some(sharing);
         let place = StoreLocation { node, store };
@@ -366,7 +369,12 @@ impl<'a> ZoneSpace<'a> {
         };
         let key = |(at, host): &(usize, &NodeSpace)| {
             let room = host.best.map_or(0, |(_, free)| free / bytes.max(1));
-            (!host.is_quarantined, room, Reverse(sharing.shared(&chosen.circle, *at)), Reverse(*at))
+            (
+                !host.is_quarantined,
+                room,
+                Reverse(sharing.shared(&chosen.chunk_nodes, *at)),
+                Reverse(*at),
+            )
         };
         self.hosts.iter().enumerate().filter(may).max_by_key(key).map(|(at, _)| at)
     }
@@ -384,7 +392,7 @@ impl<'a> ZoneSpace<'a> {
         chosen.hosts.push(at);
         chosen.places.push(place);
         chosen.racks.push(host.rack);
-        sharing.widen(&mut chosen.circle, at, self.state);
+        sharing.widen(&mut chosen.chunk_nodes, at, self.state);
         Some(place)
     }
 
@@ -437,18 +445,18 @@ impl<'a> ZoneSpace<'a> {
 }
 
 /// Whether racks are kept apart, and how strictly the bound on sharing nodes is kept.
-type PlacementRule = (bool, Bound);
+type PlacementRule = (bool, SharingStrictness);
 
 /// Strictest first: each is used if the previous one finds nothing.
 const RULES: [PlacementRule; 8] = [
-    (true, Bound::Group),
-    (true, Bound::Largest),
-    (true, Bound::Pairs),
-    (true, Bound::None),
-    (false, Bound::Group),
-    (false, Bound::Largest),
-    (false, Bound::Pairs),
-    (false, Bound::None),
+    (true, SharingStrictness::Group),
+    (true, SharingStrictness::Largest),
+    (true, SharingStrictness::Pairs),
+    (true, SharingStrictness::None),
+    (false, SharingStrictness::Group),
+    (false, SharingStrictness::Largest),
+    (false, SharingStrictness::Pairs),
+    (false, SharingStrictness::None),
 ];
 
 /// Why a usable node cannot take one more replica.
@@ -475,7 +483,7 @@ fn obstacle(
         Some(PlacementObstacle::Room)
     } else if apart && chosen.racks.contains(&host.rack) {
         Some(PlacementObstacle::Rack)
-    } else if !sharing.allows(bound, &chosen.circle, at) {
+    } else if !sharing.allows(bound, &chosen.chunk_nodes, at) {
         Some(PlacementObstacle::Sharing)
     } else {
         None
@@ -488,7 +496,7 @@ struct ChunkChoice {
     hosts: Vec<usize>,
     places: Vec<StoreLocation>,
     racks: Vec<usize>,
-    circle: ChunkNodes,
+    chunk_nodes: ChunkNodes,
 }
 
 fn chunk_nodes_of(
@@ -496,13 +504,13 @@ fn chunk_nodes_of(
     state: &ZoneState,
     nodes: impl Iterator<Item = NodeId>,
 ) -> ChunkNodes {
-    let mut circle = ChunkNodes::default();
+    let mut chunk_nodes = ChunkNodes::default();
     for node in nodes {
         if let Some(at) = sharing.position(node) {
-            sharing.widen(&mut circle, at, state);
+            sharing.widen(&mut chunk_nodes, at, state);
         }
     }
-    circle
+    chunk_nodes
 }
 
 fn unusable_reason(
@@ -549,7 +557,7 @@ struct Relaxations {
     /// The rule in use, of [`RULES`].
     rule: usize,
     /// Nodes that cannot be a chunk's first choice under that rule. Further placements do not change this.
-    barren: Vec<bool>,
+    ineligible_first: Vec<bool>,
 }
 
 impl Relaxations {
@@ -559,16 +567,16 @@ impl Relaxations {
             space.hosts.iter().filter(|host| host.fits(bytes)).map(|host| host.rack).collect();
         racks.sort_unstable();
         racks.dedup();
-        let rule = if racks.len() < copies { Bound::ALL.len() } else { 0 };
-        Self { bytes, copies, rule, barren: vec![false; space.hosts.len()] }
+        let rule = if racks.len() < copies { SharingStrictness::ALL.len() } else { 0 };
+        Self { bytes, copies, rule, ineligible_first: vec![false; space.hosts.len()] }
     }
 
     fn chunk(&mut self, space: &ZoneSpace<'_>, sharing: &mut Sharing) -> Option<ChunkChoice> {
         while let Some(rule) = RULES.get(self.rule) {
-            let barren = &mut self.barren;
+            let ineligible_first = &mut self.ineligible_first;
             let start = ChunkChoice::default();
             while let Some(first) = {
-                let skip = |at: usize| barren.get(at).copied().unwrap_or(true);
+                let skip = |at: usize| ineligible_first.get(at).copied().unwrap_or(true);
                 space.next(sharing, &start, *rule, self.bytes, &skip)
             } {
                 let mut chosen = ChunkChoice::default();
@@ -578,17 +586,22 @@ impl Relaxations {
                     return Some(chosen);
                 }
                 // Its group is too small, or it has none: the bound is kept if it joins a larger one.
-                if rule.1 == Bound::Group
-                    && space.complete(&mut chosen, (rule.0, Bound::Largest), size, sharing)
+                if rule.1 == SharingStrictness::Group
+                    && space.complete(
+                        &mut chosen,
+                        (rule.0, SharingStrictness::Largest),
+                        size,
+                        sharing,
+                    )
                 {
                     return Some(chosen);
                 }
-                if let Some(barren) = barren.get_mut(first) {
-                    *barren = true;
+                if let Some(ineligible_first) = ineligible_first.get_mut(first) {
+                    *ineligible_first = true;
                 }
             }
             self.rule += 1;
-            self.barren.fill(false);
+            self.ineligible_first.fill(false);
         }
         None
     }
@@ -638,7 +651,7 @@ fn place_added_chunks(
             wanted: places.len(),
             candidates: short,
             headroom_bytes: 0,
-            giving_back: Vec::new(),
+            reclaiming_nodes: Vec::new(),
         });
     }
     places.iter().filter(|_| bytes > 0).for_each(|place| space.claim(*place, bytes));
@@ -664,7 +677,7 @@ fn place_chunks(
         }
         let found = space.hosts.iter().filter(|host| host.fits(bytes)).take(copies).count();
         let chosen = if found == copies { run.chunk(&space, &mut sharing) } else { None };
-        let Some(ChunkChoice { mut places, circle, .. }) = chosen else {
+        let Some(ChunkChoice { mut places, chunk_nodes, .. }) = chosen else {
             return Err(NoPlacement {
                 chunk: index,
                 chunks: geometry.chunk_count(),
@@ -672,10 +685,10 @@ fn place_chunks(
                 wanted: copies,
                 candidates: space.rejected(bytes, &[]),
                 headroom_bytes: 0,
-                giving_back: Vec::new(),
+                reclaiming_nodes: Vec::new(),
             });
         };
-        sharing.place(&circle, state);
+        sharing.place(&chunk_nodes, state);
         let load = |place: &StoreLocation| primaries.get(&place.node).copied().unwrap_or(0);
         places.sort_unstable_by_key(|place| (load(place), *place));
         if let Some(primary) = places.first() {

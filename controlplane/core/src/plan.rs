@@ -10,13 +10,13 @@ use crate::command::{
 use crate::elect::successor;
 use crate::index::in_turn;
 use crate::index::lacking::urgently_missing;
+use crate::liveness::{self, Verdict, Verdicts};
 use crate::moves;
 use crate::observe::{
     Observations, PROBE_EVERY, SILENT_TIEBREAK_MILLIS, SLOW_REPLICAS_MAX, is_down,
 };
 use crate::place::ZoneSpace;
 use crate::state::ZoneState;
-use crate::verdict::{self, Verdict, Verdicts};
 use crate::votes::votes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -34,7 +34,7 @@ pub struct LeaderPlan {
     /// Rejected proposals, with the reasons.
     pub refused: Vec<(Proposal, String)>,
     /// Chunks whose waiting proposal was judged, either way.
-    pub judged: Vec<ChunkId>,
+    pub evaluated: Vec<ChunkId>,
     /// Volumes whose primaries all serve.
     pub ready: Vec<VolumeId>,
     /// Growths whose new chunks all serve, each with the size that was judged.
@@ -85,7 +85,7 @@ pub fn plan(
     let mut plan = LeaderPlan::default();
     let (space, worse) = (None, BTreeMap::new());
     let mut planner =
-        ProposalJudge { now, state, seen, verdicts, search, peers_per_node_max, space, worse };
+        ProposalValidator { now, state, seen, verdicts, search, peers_per_node_max, space, worse };
     // A node that would contradict an accusation may not have connected to this leader yet.
     let is_grace_period_over = seen.is_grace_period_over(now);
     let is_due = |proposal: &Proposal| is_grace_period_over || !is_accusation(&proposal.change);
@@ -183,7 +183,7 @@ const REPLACE_PRIMARY_AFTER_MILLIS: u32 = 2_000;
 fn probes(now: Time, state: &ZoneState, seen: &Observations) -> Vec<NodeId> {
     let due = |node: &NodeId| {
         let asked = seen.node(*node).and_then(|view| view.probe_asked);
-        !verdict::is_fresh(now, *node, seen) && asked.is_none_or(|at| now.since(at) >= PROBE_EVERY)
+        !liveness::is_fresh(now, *node, seen) && asked.is_none_or(|at| now.since(at) >= PROBE_EVERY)
     };
     state.nodes().map(|record| record.node).filter(due).collect()
 }
@@ -218,7 +218,7 @@ const fn is_accusation(change: &Change) -> bool {
 }
 
 /// Evaluates the proposals of primaries.
-pub(crate) struct ProposalJudge<'a> {
+pub(crate) struct ProposalValidator<'a> {
     pub(crate) now: Time,
     pub(crate) state: &'a ZoneState,
     pub(crate) seen: &'a Observations,
@@ -231,7 +231,7 @@ pub(crate) struct ProposalJudge<'a> {
     worse: BTreeMap<(NodeId, NodeId), bool>,
 }
 
-impl<'a> ProposalJudge<'a> {
+impl<'a> ProposalValidator<'a> {
     /// The free space, computed lazily: most plans place nothing.
     pub(crate) fn space(&mut self) -> &mut ZoneSpace<'a> {
         self.space.get_or_insert_with(|| {
@@ -242,14 +242,14 @@ impl<'a> ProposalJudge<'a> {
 
     fn evaluate(&mut self, proposal: &Proposal, plan: &mut LeaderPlan) {
         let Some(config) = self.state.config(proposal.chunk) else {
-            plan.judged.push(proposal.chunk);
+            plan.evaluated.push(proposal.chunk);
             return;
         };
         if plan.is_busy(config, self.seen) {
             // Another change of the same epoch is pending: its outcome is the answer.
             return;
         }
-        plan.judged.push(proposal.chunk);
+        plan.evaluated.push(proposal.chunk);
         let slow = slow_node(proposal);
         let decided = self.decide(config, proposal);
         let within_budget =
@@ -431,18 +431,18 @@ impl<'a> ProposalJudge<'a> {
         if let Some(known) = self.worse.get(&(primary, secondary)) {
             return *known;
         }
-        let accuses = verdict::has_vote(self.now, secondary, self.seen)
+        let accuses = liveness::has_vote(self.now, secondary, self.seen)
             && self.seen.node(secondary).and_then(|view| view.evidence_about(primary)).is_some_and(
                 |evidence| {
                     is_down(evidence.primary_net, TIEBREAK_MILLIS)
                         && is_down(evidence.replication_net, TIEBREAK_MILLIS)
                 },
             );
-        let voices = |about, without| {
+        let vote_count = |about, without| {
             votes(self.now, about, Some(without), TIEBREAK_MILLIS, self.state, self.seen).down
         };
         // The two parties do not vote on each other here: their evidence is in question.
-        let is_worse = accuses && voices(primary, secondary) > voices(secondary, primary);
+        let is_worse = accuses && vote_count(primary, secondary) > vote_count(secondary, primary);
         self.worse.insert((primary, secondary), is_worse);
         is_worse
     }

@@ -25,17 +25,17 @@ pub(crate) struct PendingProposals {
 struct ProposalQueue {
     waiting: BTreeMap<ChunkId, Proposal>,
     /// The last chunk whose proposal was judged.
-    judged: Option<ChunkId>,
+    evaluated: Option<ChunkId>,
 }
 
 impl ProposalQueue {
     const fn new() -> Self {
-        Self { waiting: BTreeMap::new(), judged: None }
+        Self { waiting: BTreeMap::new(), evaluated: None }
     }
 
     /// All queued proposals. A plan is guaranteed to reach only the first `sure` of them.
     fn in_turn(&self, sure: usize) -> impl Iterator<Item = &Proposal> {
-        let last = self.judged.filter(|_| self.waiting.len() > sure);
+        let last = self.evaluated.filter(|_| self.waiting.len() > sure);
         let after = last.map_or(Bound::Unbounded, Bound::Excluded);
         let range: (Bound<ChunkId>, Bound<ChunkId>) = (after, Bound::Unbounded);
         let before = last.map(|last| self.waiting.range(..=last));
@@ -65,7 +65,7 @@ impl PendingProposals {
     pub(crate) fn on_evaluated(&mut self, chunk: ChunkId) {
         for queue in [&mut self.urgent, &mut self.usual] {
             if queue.waiting.remove(&chunk).is_some() {
-                queue.judged = Some(chunk);
+                queue.evaluated = Some(chunk);
             }
         }
     }

@@ -5,8 +5,8 @@
 //! new ones (`place.rs`). Nothing is stored for this: it follows from the configurations.
 
 use crate::index::lacking::nodes_of_missing_replicas;
+use crate::liveness::{Verdict, Verdicts};
 use crate::state::ZoneState;
-use crate::verdict::{Verdict, Verdicts};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, NodeId};
 

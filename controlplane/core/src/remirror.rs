@@ -4,12 +4,12 @@
 //! comes from `describe.rs`.
 
 use crate::describe::{ChunkHealth, StuckReason, health};
+use crate::liveness::{Verdict, Verdicts};
 use crate::moves;
 use crate::observe::Observations;
 use crate::place::ZoneSpace;
 use crate::plan::is_urgent;
 use crate::state::ZoneState;
-use crate::verdict::{Verdict, Verdicts};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

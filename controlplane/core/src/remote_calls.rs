@@ -57,7 +57,7 @@ impl CallClass {
     /// The limits on its calls to one zone.
     #[must_use]
     pub const fn limits(self) -> BulkheadLimits {
-        let (running_max, patience) = match self {
+        let (running_max, cancel_timeout) = match self {
             Self::Describe => (64, Duration::from_secs(1)),
             Self::Change => (32, Duration::from_secs(2)),
             // A map can have 32 MiB, and nodes may take long to adopt a generation.
@@ -68,7 +68,7 @@ impl CallClass {
             waiting_max: running_max,
             failures_to_open: 3,
             open: OPEN,
-            patience,
+            cancel_timeout,
             retries_stored_max: 10,
         }
     }
@@ -112,7 +112,7 @@ impl Attempts {
 
     /// Whether another member may be tried after one did not answer.
     #[must_use]
-    pub fn goes_on(&self, now: Time) -> bool {
+    pub fn may_try_next(&self, now: Time) -> bool {
         self.may_repeat() && now < self.deadline
     }
 
@@ -143,12 +143,12 @@ mod tests {
         let at = Time::from_millis;
         let mut tries = Attempts::new(2, 3, true, at(800));
         assert_eq!(tries.next(at(0)), Attempt { member: 2, until: at(400) });
-        assert!(tries.goes_on(at(400)) && !tries.goes_on(at(800)));
+        assert!(tries.may_try_next(at(400)) && !tries.may_try_next(at(800)));
         assert_eq!(tries.preferred(false), 0);
         assert_eq!(tries.next(at(400)), Attempt { member: 0, until: at(600) });
         assert_eq!(tries.preferred(true), 0);
         assert_eq!(tries.next(at(600)), Attempt { member: 1, until: at(800) });
-        assert!(!tries.goes_on(at(700)), "all were asked");
+        assert!(!tries.may_try_next(at(700)), "all were asked");
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
         let at = Time::from_millis;
         let mut tries = Attempts::new(0, 3, false, at(800));
         assert_eq!(tries.next(at(0)), Attempt { member: 0, until: at(800) });
-        assert!(!tries.goes_on(at(1)));
+        assert!(!tries.may_try_next(at(1)));
         // With no member configured, there is still one attempt, which fails.
         assert_eq!(Attempts::new(5, 0, true, at(1)).next(at(0)).member, 0);
     }

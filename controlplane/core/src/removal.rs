@@ -9,8 +9,8 @@
 
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::command::StoreLocation;
+use crate::liveness::{Verdict, Verdicts};
 use crate::state::{Key, ZoneState};
-use crate::verdict::{Verdict, Verdicts};
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};

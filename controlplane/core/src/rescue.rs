@@ -59,7 +59,7 @@ wire_struct! {
 
 /// The operator's statement for a rescue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Statement {
+pub struct RescueDeclaration {
     /// Members that will never run again, with their addresses: all but one.
     pub lost: Vec<(u64, String)>,
     /// The surviving member.
@@ -120,7 +120,7 @@ impl ZoneState {
 
     /// Turns the state into the one with which the zone continues without its other members. Not a command: there is no
     /// quorum to commit it, and the result starts a new log.
-    pub fn rescue(&mut self, said: &Statement) {
+    pub fn rescue(&mut self, said: &RescueDeclaration) {
         let before: Vec<(u64, String)> =
             said.lost.iter().chain(core::iter::once(&said.left)).cloned().collect();
         for (member, _) in &said.lost {

@@ -99,7 +99,7 @@ pub struct Candidate {
     /// The last epoch in which it had every acknowledged write.
     pub complete_to: Epoch,
     /// Why it cannot take over; none if it can.
-    pub unfit: Option<SalvageRefusal>,
+    pub unusable: Option<SalvageRefusal>,
 }
 
 impl ZoneState {
@@ -124,10 +124,10 @@ impl ZoneState {
             .map(|(replica, info)| Candidate {
                 replica: *replica,
                 complete_to: info.last_in_sync,
-                unfit: self.complete_to(config, *replica, &BTreeSet::new()).err(),
+                unusable: self.complete_to(config, *replica, &BTreeSet::new()).err(),
             })
             .collect();
-        all.sort_by_key(|one| (one.unfit.is_some(), core::cmp::Reverse(one.complete_to)));
+        all.sort_by_key(|one| (one.unusable.is_some(), core::cmp::Reverse(one.complete_to)));
         all
     }
 
@@ -173,8 +173,8 @@ impl ZoneState {
         }
         // Nothing is refused from here on.
         let answer = self.raise_generation(*id, None, changed)?;
-        let out_of_the_way = salvaged.iter().flat_map(|one| one.out_of_the_way.iter().copied());
-        for place in fenced.into_iter().chain(out_of_the_way) {
+        let retired_stores = salvaged.iter().flat_map(|one| one.retired_stores.iter().copied());
+        for place in fenced.into_iter().chain(retired_stores) {
             changed.insert(Key::Revoked(place));
             self.revoked.insert(place);
         }
@@ -250,9 +250,9 @@ impl ZoneState {
             config.chunk
         );
         let left = old.in_sync.iter().filter(|replica| !is_left(replica));
-        let out_of_the_way = left.map(|replica| StoreLocation::of(*replica)).collect();
+        let retired_stores = left.map(|replica| StoreLocation::of(*replica)).collect();
         let chunk = Chunk { config, readopting: Vec::new() };
-        Ok(SalvagedChunk { chunk, forgotten, out_of_the_way, complete_to })
+        Ok(SalvagedChunk { chunk, forgotten, retired_stores, complete_to })
     }
 
     fn put_salvaged(&mut self, salvaged: SalvagedChunk, by: &str, changed: &mut BTreeSet<Key>) {
@@ -301,6 +301,6 @@ struct SalvagedChunk {
     /// Replicas that are no longer named and must be erased by their holders.
     forgotten: Vec<ReplicaId>,
     /// Stores of formerly in-sync replicas that will never be in sync again.
-    out_of_the_way: Vec<StoreLocation>,
+    retired_stores: Vec<StoreLocation>,
     complete_to: Epoch,
 }

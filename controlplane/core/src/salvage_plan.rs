@@ -14,10 +14,10 @@
 //! compare-and-set on every epoch.
 
 use crate::command::{ChunkSalvage, StoreLocation};
+use crate::liveness::{Verdict, Verdicts};
 use crate::observe::Observations;
 use crate::salvage::SalvageRefusal;
 use crate::state::{VolumeRecord, ZoneState};
-use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -116,7 +116,7 @@ pub enum SalvageStep {
     /// No stale replica can take over.
     NoCandidate {
         /// Each of them, and why it cannot.
-        unfit: Vec<(ReplicaId, UnusableReason)>,
+        unusable: Vec<(ReplicaId, UnusableReason)>,
     },
 }
 
@@ -184,20 +184,20 @@ pub fn plan_salvage(
     if let Some(chunk) = request.chunks.iter().copied().find(|chunk| chunk.0 >= count) {
         return Err(SalvageRequestError::UnknownChunk { chunk, count });
     }
-    let judge = SalvagePlanner { request, state, seen, verdicts };
-    judge.check_fenced()?;
+    let check = SalvagePlanner { request, state, seen, verdicts };
+    check.check_fenced()?;
     let is_meant = |config: &&ChunkConfig| {
         request.chunks.is_empty() || request.chunks.contains(&config.chunk.index)
     };
     let mut plan = SalvagePlan { chunks: Vec::new(), revoked: BTreeSet::new() };
     let mut needed = BTreeSet::new();
     for config in state.volume_configs(volume.id).filter(is_meant) {
-        let step = judge.step(config);
+        let step = check.step(config);
         if !matches!(step, SalvageStep::LeftAlone { .. }) {
             needed.extend(config.in_sync.iter().map(|replica| StoreLocation::of(*replica)));
         }
         if matches!(step, SalvageStep::TakesOver { .. }) {
-            let never_back = |r: &&ReplicaId| judge.is_fenced(**r) || state.is_store_gone(**r);
+            let never_back = |r: &&ReplicaId| check.is_fenced(**r) || state.is_store_gone(**r);
             let never_back = config.in_sync.iter().filter(never_back);
             plan.revoked.extend(never_back.map(|replica| StoreLocation::of(*replica)));
         }
@@ -272,12 +272,12 @@ impl SalvagePlanner<'_> {
         if !left.is_empty() {
             return SalvageStep::NotFenced { away: left };
         }
-        let mut unfit = Vec::new();
+        let mut unusable = Vec::new();
         for candidate in self.state.salvage_candidates(config) {
             let (primary, complete_to) = (candidate.replica, candidate.complete_to);
-            let by_rule = candidate.unfit.map(UnusableReason::Refused);
-            match by_rule.or_else(|| self.unfit(config.chunk, primary)) {
-                Some(why) => unfit.push((primary, why)),
+            let by_rule = candidate.unusable.map(UnusableReason::Refused);
+            match by_rule.or_else(|| self.unusable_reason(config.chunk, primary)) {
+                Some(why) => unusable.push((primary, why)),
                 None => {
                     let confirmed =
                         config.in_sync.iter().filter(reports_unusable).copied().collect();
@@ -285,11 +285,11 @@ impl SalvagePlanner<'_> {
                 }
             }
         }
-        SalvageStep::NoCandidate { unfit }
+        SalvageStep::NoCandidate { unusable }
     }
 
     /// Why a stale replica that the rules allow cannot take over now.
-    fn unfit(&self, chunk: ChunkId, replica: ReplicaId) -> Option<UnusableReason> {
+    fn unusable_reason(&self, chunk: ChunkId, replica: ReplicaId) -> Option<UnusableReason> {
         let node = replica.node;
         if self.request.from.is_some_and(|from| from != node) {
             return Some(UnusableReason::NotNamed);

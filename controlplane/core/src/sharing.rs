@@ -33,7 +33,7 @@ pub const PEERS_PER_NODE_MIN: usize = 5;
 
 /// How strictly a placement keeps the bound on sharing nodes, strictest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Bound {
+pub(crate) enum SharingStrictness {
     /// Groups stay as they are, or grow to the size of new ones.
     Group,
     /// Groups grow as far as they may.
@@ -44,7 +44,7 @@ pub(crate) enum Bound {
     None,
 }
 
-impl Bound {
+impl SharingStrictness {
     pub(crate) const ALL: [Self; 4] = [Self::Group, Self::Largest, Self::Pairs, Self::None];
 }
 
@@ -205,44 +205,49 @@ impl Sharing {
     }
 
     /// Adds a node to a chunk's nodes.
-    pub(crate) fn widen(&mut self, circle: &mut ChunkNodes, node: usize, state: &ZoneState) {
+    pub(crate) fn widen(&mut self, chunk_nodes: &mut ChunkNodes, node: usize, state: &ZoneState) {
         self.load(node, state);
         let row = self.row(node);
         let mut fresh = 0;
-        for (member, of_member) in circle.members.iter().zip(&mut circle.fresh) {
+        for (member, of_member) in chunk_nodes.members.iter().zip(&mut chunk_nodes.fresh) {
             if row.get(*member) == Some(&0) {
                 fresh += 1;
                 *of_member += 1;
             }
         }
-        circle.members.push(node);
-        circle.fresh.push(fresh);
+        chunk_nodes.members.push(node);
+        chunk_nodes.fresh.push(fresh);
         let (group, size) = self.group_of(node);
-        if circle.groups.insert(group) {
-            circle.nodes += size;
+        if chunk_nodes.groups.insert(group) {
+            chunk_nodes.nodes += size;
         }
     }
 
-    /// Whether a node may hold a chunk together with the nodes of `circle`.
-    pub(crate) fn allows(&self, bound: Bound, circle: &ChunkNodes, node: usize) -> bool {
-        if circle.members.is_empty() {
+    /// Whether a node may hold a chunk together with the nodes of `chunk_nodes`.
+    pub(crate) fn allows(
+        &self,
+        bound: SharingStrictness,
+        chunk_nodes: &ChunkNodes,
+        node: usize,
+    ) -> bool {
+        if chunk_nodes.members.is_empty() {
             return true;
         }
         let (group, size) = self.group_of(node);
-        let grown = circle.nodes + if circle.groups.contains(&group) { 0 } else { size };
-        let grows = circle.groups.len() > 1 || grown > circle.nodes;
+        let grown = chunk_nodes.nodes + if chunk_nodes.groups.contains(&group) { 0 } else { size };
+        let grows = chunk_nodes.groups.len() > 1 || grown > chunk_nodes.nodes;
         match bound {
-            Bound::Group if grows => grown <= self.usual,
-            Bound::Group if grown < self.usual.min(self.nodes.len()) * 2 / 3 => false,
-            Bound::Group | Bound::Largest => grown <= self.largest_group(),
-            Bound::Pairs => self.pairs_allow(circle, node),
-            Bound::None => true,
+            SharingStrictness::Group if grows => grown <= self.usual,
+            SharingStrictness::Group if grown < self.usual.min(self.nodes.len()) * 2 / 3 => false,
+            SharingStrictness::Group | SharingStrictness::Largest => grown <= self.largest_group(),
+            SharingStrictness::Pairs => self.pairs_allow(chunk_nodes, node),
+            SharingStrictness::None => true,
         }
     }
 
-    fn pairs_allow(&self, circle: &ChunkNodes, node: usize) -> bool {
+    fn pairs_allow(&self, chunk_nodes: &ChunkNodes, node: usize) -> bool {
         let mut fresh = 0;
-        for (member, of_member) in circle.members.iter().zip(&circle.fresh) {
+        for (member, of_member) in chunk_nodes.members.iter().zip(&chunk_nodes.fresh) {
             if self.row(*member).get(node).is_some_and(|shared| *shared > 0) {
                 continue;
             }
@@ -254,19 +259,19 @@ impl Sharing {
         self.peers_of(node) + fresh <= self.peers_max
     }
 
-    /// How many chunks a node shares with the nodes of `circle`.
-    pub(crate) fn shared(&self, circle: &ChunkNodes, node: usize) -> u64 {
+    /// How many chunks a node shares with the nodes of `chunk_nodes`.
+    pub(crate) fn shared(&self, chunk_nodes: &ChunkNodes, node: usize) -> u64 {
         let of = |member: &usize| self.row(*member).get(node).copied().unwrap_or(0);
-        circle.members.iter().map(|member| u64::from(of(member))).sum()
+        chunk_nodes.members.iter().map(|member| u64::from(of(member))).sum()
     }
 
-    /// Records a chunk placed on all nodes of `circle`.
-    pub(crate) fn place(&mut self, circle: &ChunkNodes, state: &ZoneState) {
-        for member in &circle.members {
+    /// Records a chunk placed on all nodes of `chunk_nodes`.
+    pub(crate) fn place(&mut self, chunk_nodes: &ChunkNodes, state: &ZoneState) {
+        for member in &chunk_nodes.members {
             self.load(*member, state);
         }
-        for node in &circle.members {
-            for peer in circle.members.iter().filter(|peer| *peer != node) {
+        for node in &chunk_nodes.members {
+            for peer in chunk_nodes.members.iter().filter(|peer| *peer != node) {
                 let row = self.rows.get_mut(*node).and_then(Option::as_mut);
                 let Some(cell) = row.and_then(|row| row.get_mut(*peer)) else {
                     unreachable!("row {node} is loaded and has no column {peer}")
@@ -279,7 +284,7 @@ impl Sharing {
                 }
             }
         }
-        self.merge(&circle.groups);
+        self.merge(&chunk_nodes.groups);
     }
 
     fn merge(&mut self, groups: &BTreeSet<usize>) {

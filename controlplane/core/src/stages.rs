@@ -5,11 +5,11 @@
 //! full scan is needed. The rest depends on the leader's observations: whether the primary can copy, and whether there
 //! is space.
 
+use crate::liveness::Verdicts;
 use crate::moves::{excluded_targets, has_spare, no_target_message};
 use crate::observe::Observations;
 use crate::place::ZoneSpace;
 use crate::state::ZoneState;
-use crate::verdict::Verdicts;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -29,7 +29,7 @@ pub(crate) enum MoveStage {
     /// The primary cannot copy it now.
     NoSource,
     /// No other node can take it.
-    NoRoom,
+    NoSpace,
 }
 
 /// The move stage of a node's replica of a chunk, from the configuration alone.
@@ -74,7 +74,7 @@ pub(crate) fn stage(
     let bytes = state.bytes_of(config.chunk);
     let fits =
         space.fits(bytes, &excluded_targets(config, state, seen)) && !is_kept(bytes, state, space);
-    if fits { MoveStage::Due } else { MoveStage::NoRoom }
+    if fits { MoveStage::Due } else { MoveStage::NoSpace }
 }
 
 /// Whether a move would take space that missing replicas need.
@@ -105,7 +105,7 @@ pub(crate) fn cause(
             let cause = copy_blocked_reason(primary, verdicts).unwrap_or_default();
             Some(format!("its primary on {primary} cannot copy it now: {cause}"))
         }
-        MoveStage::NoRoom => {
+        MoveStage::NoSpace => {
             let (bytes, not) =
                 (state.bytes_of(config.chunk), excluded_targets(config, state, seen));
             let kept = || "the remaining space is reserved for rebuilding missing replicas".into();
@@ -134,7 +134,7 @@ impl StageCounts {
         match stage {
             MoveStage::Due => &mut self.due,
             MoveStage::Moving => &mut self.moving,
-            MoveStage::Filled | MoveStage::Needed | MoveStage::NoSource | MoveStage::NoRoom => {
+            MoveStage::Filled | MoveStage::Needed | MoveStage::NoSource | MoveStage::NoSpace => {
                 &mut self.blocked
             }
         }

@@ -4,9 +4,9 @@
 //! evidence is tallied on arrival, and only if it has changed. A verdict then needs no scan of individual reports.
 
 use crate::index::look;
+use crate::liveness::{has_vote, is_fresh};
 use crate::observe::{Observations, ObservedNode, SILENT_VOTE_MILLIS, is_down};
 use crate::state::ZoneState;
-use crate::verdict::{has_vote, is_fresh};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{PathState, PeerEvidence};
@@ -66,7 +66,7 @@ impl Votes {
 }
 
 /// A node's votes about all others.
-fn voices(voter: NodeId, said: &[PeerEvidence]) -> impl Iterator<Item = (NodeId, Votes)> {
+fn ballots(voter: NodeId, said: &[PeerEvidence]) -> impl Iterator<Item = (NodeId, Votes)> {
     let has_network = said.iter().any(|one| one.primary_net == PathState::Up);
     let of_others = said.iter().filter(move |one| one.node != voter);
     of_others.map(move |one| (one.node, Votes::of(one, has_network, SILENT_VOTE_MILLIS)))
@@ -88,29 +88,29 @@ impl VoteTally {
     /// Replaces a voter's previous evidence with its new evidence.
     pub(crate) fn count(&mut self, voter: NodeId, before: &[PeerEvidence], said: &[PeerEvidence]) {
         let before: &[PeerEvidence] = if self.counted.insert(voter) { &[] } else { before };
-        if voices(voter, before).eq(voices(voter, said)) {
+        if ballots(voter, before).eq(ballots(voter, said)) {
             return;
         }
-        self.add_up(voices(voter, before), Votes::without);
-        self.add_up(voices(voter, said), Votes::and);
+        self.add_up(ballots(voter, before), Votes::without);
+        self.add_up(ballots(voter, said), Votes::and);
     }
 
     /// Removes a node's votes from the totals.
     pub(crate) fn forget(&mut self, voter: NodeId, said: &[PeerEvidence]) {
         if self.counted.remove(&voter) {
-            self.add_up(voices(voter, said), Votes::without);
+            self.add_up(ballots(voter, said), Votes::without);
         }
     }
 
     fn add_up(
         &mut self,
-        voices: impl Iterator<Item = (NodeId, Votes)>,
+        ballots: impl Iterator<Item = (NodeId, Votes)>,
         with: impl Fn(Votes, Votes) -> Votes,
     ) {
-        for (node, voice) in voices {
+        for (node, ballot) in ballots {
             look();
             let sum = self.about.entry(node).or_default();
-            *sum = with(*sum, voice);
+            *sum = with(*sum, ballot);
             if *sum == Votes::default() {
                 self.about.remove(&node);
             }
@@ -132,7 +132,7 @@ pub(crate) struct Ballot<'a> {
     /// Nodes whose votes are in the totals but no longer count.
     void: Vec<(NodeId, &'a ObservedNode)>,
     /// This leader receives nothing from any of several nodes with open streams, so it is itself stalled.
-    pub(crate) is_deaf: bool,
+    pub(crate) is_leader_stalled: bool,
 }
 
 impl<'a> Ballot<'a> {
@@ -151,7 +151,7 @@ impl<'a> Ballot<'a> {
             tally: seen.tally(),
             unheard: nodes().filter(is_awaited).collect(),
             void: void.filter_map(|node| Some((node, seen.node(node)?))).collect(),
-            is_deaf: has_streams && !nodes().any(|node| is_fresh(now, node, seen)),
+            is_leader_stalled: has_streams && !nodes().any(|node| is_fresh(now, node, seen)),
         }
     }
 
@@ -161,8 +161,8 @@ impl<'a> Ballot<'a> {
         for (_, view) in self.void.iter().filter(|(voter, _)| *voter != node) {
             look();
             if let Some(said) = view.evidence_about(node) {
-                let voice = Votes::of(&said, view.has_primary_network(), SILENT_VOTE_MILLIS);
-                votes = votes.without(voice);
+                let ballot = Votes::of(&said, view.has_primary_network(), SILENT_VOTE_MILLIS);
+                votes = votes.without(ballot);
             }
         }
         let awaited = self.unheard.len() - usize::from(self.unheard.contains(&node));

@@ -158,7 +158,7 @@ pub struct Driver {
     /// A tick has passed, so the last sync should be sealed.
     seal_due: bool,
     /// A pending report to the leader that this member lost acknowledged entries.
-    confession: Option<Message>,
+    lost_log_report: Option<Message>,
     /// On a leader: the members that reported such a loss.
     lost_log: BTreeSet<u64>,
     /// Number of the last leadership confirmation round.
@@ -218,7 +218,7 @@ impl Driver {
             heard: BTreeMap::new(),
             compacts_from: 0,
             seal_due: false,
-            confession: None,
+            lost_log_report: None,
             lost_log: BTreeSet::new(),
             round: 0,
             told_committed: 0,
@@ -275,11 +275,12 @@ impl Driver {
             Vec::new()
         };
         self.snapshot_waits.retain(|id, _| waiting.contains(id));
-        let patience = 4 * self.election_ticks + self.node.store().given_bytes() / BYTES_PER_TICK;
+        let timeout_ticks =
+            4 * self.election_ticks + self.node.store().given_bytes() / BYTES_PER_TICK;
         for id in waiting {
             let ticks = self.snapshot_waits.entry(id).or_default();
             *ticks += 1;
-            if *ticks > patience {
+            if *ticks > timeout_ticks {
                 *ticks = 0;
                 self.node.report_snapshot(id, SnapshotStatus::Failure);
             }
@@ -333,7 +334,7 @@ impl Driver {
         (answer.from, answer.to, answer.term) = (raft.id, leader, term);
         (answer.index, answer.reject, answer.reject_hint) = (counted_on, true, last);
         answer.log_term = raft.raft_log.term(last).unwrap_or(0);
-        self.confession = Some(answer);
+        self.lost_log_report = Some(answer);
     }
 
     /// A member that rejects an entry below what it acknowledged in this term has lost entries. Raft would treat the
@@ -613,8 +614,8 @@ impl Driver {
         if std::mem::take(&mut self.seal_due) {
             self.node.mut_store().seal()?;
         }
-        let confession = self.confession.take().into_iter().collect();
-        self.release(confession, Vec::new(), out);
+        let lost_log_report = self.lost_log_report.take().into_iter().collect();
+        self.release(lost_log_report, Vec::new(), out);
         if !self.is_leader() {
             self.lost_log.clear();
         }

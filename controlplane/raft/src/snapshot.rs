@@ -14,7 +14,7 @@
 
 use crate::message::WireSnapshot;
 use crate::storage::StorageError;
-use ashlar_env::disk::{Disk, DiskError, DiskFile, OpenHow};
+use ashlar_env::disk::{Disk, DiskError, DiskFile, DiskOpenOptions};
 use bytes::Bytes;
 use prost::Message as _;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl SnapshotFiles {
         let names = self.disk.list()?;
         let newest = names.iter().filter(|name| name.starts_with(PREFIX)).max();
         let Some(name) = newest else { return Ok(None) };
-        let file = self.disk.open(name, OpenHow::EXISTING)?;
+        let file = self.disk.open(name, DiskOpenOptions::EXISTING)?;
         if file.size()? > max { Ok(None) } else { read(file.as_ref(), name).map(Some) }
     }
 
@@ -97,7 +97,7 @@ impl SnapshotFiles {
         let (crc, len) = (crc32c::crc32c(&body).to_le_bytes(), (body.len() as u64).to_le_bytes());
         let head = [&MAGIC[..], &crc, &len].concat();
         self.remove(unfinished)?;
-        let file: Arc<dyn DiskFile> = self.disk.open(unfinished, OpenHow::CREATE)?;
+        let file: Arc<dyn DiskFile> = self.disk.open(unfinished, DiskOpenOptions::CREATE)?;
         let written = file.write_at(&head, 0).and_then(|()| file.write_at(&body, HEAD as u64));
         if let Err(error) = written.and_then(|()| file.sync_data()) {
             // It may occupy the last free space, which the log needs.
@@ -184,7 +184,7 @@ mod tests {
         bytes.extend((body.len() as u64).to_le_bytes());
         bytes.extend(body);
         let disk = MemDisk::new();
-        let file = disk.open(&format!("{PREFIX}{:020}", 10), OpenHow::CREATE).unwrap();
+        let file = disk.open(&format!("{PREFIX}{:020}", 10), DiskOpenOptions::CREATE).unwrap();
         file.write_at(&bytes, 0).unwrap();
         let files = SnapshotFiles::new(Arc::new(disk));
         assert_eq!(files.newest().unwrap(), Some(snapshot(10)));

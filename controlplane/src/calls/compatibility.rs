@@ -64,7 +64,7 @@ impl LocalCalls {
     /// restarting member accepts no connections yet, so the probe is retried until its timeout.
     async fn probe_removal_support(&self, address: &str, until: Instant) -> Result<(), Status> {
         let silence = || Status::deadline_exceeded("no answer in time");
-        let channel = self.way_to(address).ok_or_else(silence)?;
+        let channel = self.channel_to(address).ok_or_else(silence)?;
         let began = Instant::now();
         let until = began + member_probe_timeout(until.saturating_duration_since(began));
         loop {

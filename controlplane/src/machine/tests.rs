@@ -41,14 +41,14 @@ fn member() -> Member {
 /// A running member that reaches no other, and so has no leader.
 pub(crate) fn lone_member() -> MemberHandle {
     let ways = OutputChannels { me: 1, dials: mpsc::channel(8).0, probes: mpsc::channel(8).0 };
-    start(member(), ways, Drive::Task).unwrap().0
+    start(member(), ways, MemberExecutor::Task).unwrap().0
 }
 
 #[tokio::test]
 async fn raft_can_speak_before_the_member_has_done_anything() {
     let (dials, mut dialled) = mpsc::channel(8);
     let ways = OutputChannels { me: 1, dials, probes: mpsc::channel(8).0 };
-    let (handle, ended) = start(member(), ways, Drive::Thread).unwrap();
+    let (handle, ended) = start(member(), ways, MemberExecutor::Thread).unwrap();
     // Its first round comes with its first tick.
     let mut peers = Vec::new();
     while let Ok(dial) = dialled.try_recv() {
@@ -65,7 +65,7 @@ async fn other_members_hear_of_one_whose_raft_waits_for_the_disk() {
     let raft = member.shared_raft();
     let (dials, mut dialled) = mpsc::channel(8);
     let ways = OutputChannels { me: 1, dials, probes: mpsc::channel(8).0 };
-    let (handle, ended) = start(member, ways, Drive::Thread).unwrap();
+    let (handle, ended) = start(member, ways, MemberExecutor::Thread).unwrap();
     let Dial { peer, mut messages, .. } = dialled.try_recv().unwrap();
     let (keep_alives, alive) =
         (raft.keep_alives(), EncodedMessage::from(Bytes::from_static(b"alive")));

@@ -10,7 +10,7 @@ use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::command::ZoneAction;
 use ashlar_controlplane_core::drain::{self, DrainRefusal, ExpectedMoves};
-use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
+use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::{ChunkId, NodeId};
@@ -68,7 +68,7 @@ impl Member {
         {
             return Err(api_error::throttled("a drain request for another node is pending"));
         }
-        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = || lead.space(&self.state, &verdicts, self.options.peers_per_node_max);
         drain::check(node, &self.state, space()).map_err(|refusal| {
             let chunk = match &refusal {
@@ -79,11 +79,11 @@ impl Member {
                     return if is_restored { error.retry_after(REPLICA_WAIT) } else { error };
                 }
             };
-            let giving_back = space().giving_back();
+            let reclaiming_nodes = space().reclaiming_nodes();
             let has_homes_soon =
                 || drain::check(node, &self.state, space().after_reclaim()).is_ok();
-            if !giving_back.is_empty() && has_homes_soon() {
-                return api_error::space_being_reclaimed(&giving_back);
+            if !reclaiming_nodes.is_empty() && has_homes_soon() {
+                return api_error::space_being_reclaimed(&reclaiming_nodes);
             }
             // Nodes may have space shortly, unless they already hold a replica of the chunk.
             let mut settling = self.soon_eligible_nodes(now, lead, &verdicts);

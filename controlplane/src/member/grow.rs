@@ -11,9 +11,9 @@ use crate::errors;
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::command::{Placement, ZoneAction};
+use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::place;
 use ashlar_controlplane_core::state::VolumeRecord;
-use ashlar_controlplane_core::verdict;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::Geometry;
@@ -59,7 +59,7 @@ impl Member {
     ) -> Result<Placement, ApiError> {
         self.check_size_of_zone(0, to.chunk_count().saturating_sub(volume.geometry.chunk_count()))?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
         let placed = place::place_growth(volume, to, space);
         placed.map_err(|error| self.placement_error(now, lead, &verdicts, &error))

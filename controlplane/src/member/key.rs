@@ -17,7 +17,7 @@ impl ZoneKey {
     }
 
     /// The public key, as sent to nodes.
-    pub(super) fn told(&self, state: &ZoneState) -> Option<ControlDown> {
+    pub(super) fn public_key_message(&self, state: &ZoneState) -> Option<ControlDown> {
         Some(ControlDown::ZoneKey(self.signs(state)?.public()))
     }
 }

@@ -17,13 +17,13 @@ use ashlar_controlplane_core::elect::{Elections, elections};
 use ashlar_controlplane_core::events::{self, LeaderView};
 use ashlar_controlplane_core::gate::SearchGate;
 use ashlar_controlplane_core::interruption::{Interruption, lost_nodes};
+use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::place::{self, ZoneSpace};
 use ashlar_controlplane_core::plan::{LeaderPlan, plan};
+use ashlar_controlplane_core::primary_balance::PrimaryBalancer;
 use ashlar_controlplane_core::replaced;
-use ashlar_controlplane_core::spread::PrimaryBalancer;
 use ashlar_controlplane_core::state::{Key, REPLICAS_PER_NODE_MAX, ZoneState};
-use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlDown, Proposal, SearchBudget};
 use ashlar_types::message::data::Network;
@@ -221,7 +221,7 @@ impl LeaderState {
         now: Time,
         node: NodeId,
     ) -> Result<bool, ApiError> {
-        if !verdict::is_fresh(now, node, &self.seen) {
+        if !liveness::is_fresh(now, node, &self.seen) {
             self.doubted.remove(&node);
             return Ok(false);
         }
@@ -381,7 +381,7 @@ impl Member {
         let found = self.note_lost_member_returned(now);
         let lead = leading(&mut self.lead);
         lead.plan_due = false;
-        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let hidden = |(node, verdict): (&NodeId, &Verdict)| {
             matches!(verdict, Verdict::Hidden { .. }).then_some(*node)
         };
@@ -409,7 +409,7 @@ impl Member {
         let looks = u32::try_from(elections_looks + plan.looks).unwrap_or(u32::MAX);
         let rest = (PAUSE_PER_CHUNK * looks).min(PLAN_PAUSE_MAX);
         lead.plan_rests_until = lead.plan_rests_until.max(now.time) + rest;
-        lead.seen.forget_proposals(&plan.judged);
+        lead.seen.forget_proposals(&plan.evaluated);
         lead.seen.note_slow(now.time, &plan.slow);
         lead.seen.note_moves(now.time, plan.moves, search);
         lead.seen.note_balance(now.time, plan.balance);
@@ -420,7 +420,7 @@ impl Member {
             out.extend(probes(*node, &self.state));
         }
         lead.refuse(std::mem::take(&mut plan.refused), out);
-        self.look_around(now);
+        self.run_periodic_checks(now);
         let settled = self.continue_settling(now, out);
         self.execute(now, plan) || found || settled
     }
@@ -512,14 +512,14 @@ impl Member {
     }
 
     /// Periodic checks of the whole zone.
-    fn look_around(&mut self, now: Now) {
+    fn run_periodic_checks(&mut self, now: Now) {
         let clock_millis = self.command_millis(now);
         let is_behind =
             clock_millis.saturating_sub(self.state.clock_millis()) >= CLOCK_BEHIND_MAX_MILLIS;
         let lead = leading(&mut self.lead);
         if now.time.since(lead.stuck_looked) >= STUCK_SCAN_INTERVAL {
             lead.stuck_looked = now.time;
-            let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+            let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
             let events = lead.told.look(LeaderView {

@@ -5,10 +5,10 @@
 use super::volumes::{copies_wanted, geometry};
 use super::{CallStep, Member, Now, Reply};
 use crate::errors::api_error;
+use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::place::explain::{
     Explanation, NodeExplanation, NodeOutcome, explain_chunk, explain_volume,
 };
-use ashlar_controlplane_core::verdict;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::{ChunkId, ChunkIndex};
@@ -38,7 +38,7 @@ impl Member {
         if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
         }
-        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         if request.volume.is_empty() {
             let geometry = geometry(request.size_bytes, 0, self.options.small_chunks)?;
             let copies = usize::from(copies_wanted(request.copies)?);

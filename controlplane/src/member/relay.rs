@@ -11,9 +11,9 @@
 use super::due::DueOrders;
 use super::sessions::peers;
 use super::{Member, MemberOutput, Now, SessionKey};
+use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::observe::{HEARTBEAT_TIMEOUT, Observations};
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_controlplane_core::verdict;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, PathState, Relayed, ReplicaReport};
 use ashlar_types::pace::Pace;
 use ashlar_types::{ChunkConfig, ChunkId, ControlTerm, NodeId, Time};
@@ -182,7 +182,12 @@ impl Member {
                 let members = members.cloned().map(ControlDown::Members);
                 let peers = Some(peers(&self.state)).filter(|peers| peers.len() <= PEERS_MAX);
                 let search = Some(ControlDown::Search(search));
-                [peers.map(ControlDown::Peers), self.key.told(&self.state), members, search]
+                [
+                    peers.map(ControlDown::Peers),
+                    self.key.public_key_message(&self.state),
+                    members,
+                    search,
+                ]
             });
             let messages = greeting.iter().flatten().cloned();
             out.extend(messages.map(|message| relay.message(*node, term, message)));
@@ -198,7 +203,7 @@ impl Member {
         let known = self.state.node(node).is_some_and(|record| {
             record.stores.contains(&store) && self.state.check_revoked(record).is_ok()
         });
-        if !known || verdict::is_fresh(now.time, node, &lead.seen) {
+        if !known || liveness::is_fresh(now.time, node, &lead.seen) {
             tracing::debug!(%node, %by, known, "ignored a node's message relayed by a peer");
             return;
         }

@@ -5,10 +5,10 @@
 
 use super::{CallStep, Member, Now, Reply};
 use crate::errors::api_error;
+use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::remirror::{Remirror, RemirrorContext, RemirrorState};
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_controlplane_core::verdict;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, VolumeId};
@@ -41,7 +41,7 @@ impl Member {
         }
         let budget = self.remirror_budget(now);
         let (state, seen) = (&self.state, &lead.seen);
-        let verdicts = verdict::evaluate_nodes(now.time, state, seen);
+        let verdicts = liveness::evaluate_nodes(now.time, state, seen);
         let space = lead.space(state, &verdicts, self.options.peers_per_node_max);
         let (search, interrupted_for) =
             (lead.interruption.budget(now.time), lead.interruption.left(now.time));

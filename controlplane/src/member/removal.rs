@@ -10,7 +10,7 @@ use crate::methods::TokenNumber;
 use ashlar_controlplane_core::apply::CommandRefusal;
 use ashlar_controlplane_core::command::ZoneAction;
 use ashlar_controlplane_core::removal::RemovalObstacle;
-use ashlar_controlplane_core::{removal, verdict};
+use ashlar_controlplane_core::{liveness, removal};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::NodeId;
@@ -47,12 +47,12 @@ impl Member {
         if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
         }
-        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         removal::check(node, &self.state, &verdicts).map_err(|refusal| {
             let is_all = |obstacles: &[RemovalObstacle]| matches!(obstacles, [RemovalObstacle::Lives { .. }]);
             let lives_only =
                 matches!(&refusal, CommandRefusal::NodeNeeded { obstacles, .. } if is_all(obstacles));
-            if lives_only && verdict::is_undecided(now.time, node, &lead.seen, &verdicts) {
+            if lives_only && liveness::is_undecided(now.time, node, &lead.seen, &verdicts) {
                 return api_error::nodes_undecided(&[node]);
             }
             errors::refusal(&refusal, None)

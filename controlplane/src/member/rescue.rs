@@ -7,7 +7,7 @@
 use super::storage::{RecoveredMember, open_state, replace_all};
 use super::{Member, MemberDisks, MemberError, MemberOptions, MemberOutput, Now};
 use ashlar_controlplane_core::command::{StoreLocation, ZoneAction, ZoneCommand};
-use ashlar_controlplane_core::rescue::Statement;
+use ashlar_controlplane_core::rescue::RescueDeclaration;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_env::meta::MetaStore;
 use ashlar_types::message::cluster::ControlDown;
@@ -140,7 +140,7 @@ pub fn rescue(
     if !dry_run {
         let (at_millis, by) = (request.at_millis, request.by.clone());
         let lost = lost.into_iter().collect();
-        state.rescue(&Statement { lost, left: (id, left), fenced, at_millis, by });
+        state.rescue(&RescueDeclaration { lost, left: (id, left), fenced, at_millis, by });
         let index =
             persistent.force_new_cluster(id, state.to_snapshot()).map_err(MemberError::from)?;
         // After a crash here, the next start finds that the snapshot is newer than this store.

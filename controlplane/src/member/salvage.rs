@@ -13,12 +13,12 @@ use ashlar_controlplane_core::apply::CommandResult;
 use ashlar_controlplane_core::command::{
     CHANGES_PER_COMMAND_MAX, StoreLocation, TokenUse, ZoneAction,
 };
+use ashlar_controlplane_core::liveness::{self, Verdicts};
 use ashlar_controlplane_core::salvage::AtRisk;
 use ashlar_controlplane_core::salvage_plan::{
     self, ChunkPlan, SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason,
 };
 use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
-use ashlar_controlplane_core::verdict::{self, Verdicts};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{ChunkIndex, IdError, NodeId, StoreId};
@@ -53,11 +53,11 @@ impl Member {
         if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
         }
-        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let plan = salvage_plan::plan_salvage(volume, &wanted, &self.state, &lead.seen, &verdicts)
             .map_err(|refusal| match &refusal {
                 SalvageRequestError::NodeLives { node, .. }
-                    if verdict::is_undecided(now.time, *node, &lead.seen, &verdicts) =>
+                    if liveness::is_undecided(now.time, *node, &lead.seen, &verdicts) =>
                 {
                     api_error::nodes_undecided(&[*node])
                 }
@@ -183,14 +183,14 @@ fn check_decided<'a>(
     for chunk in chunks {
         match &chunk.step {
             SalvageStep::LeftAlone { lives } => nodes.extend([lives.node]),
-            SalvageStep::NoCandidate { unfit } => {
-                let away = unfit.iter().filter(|(_, why)| is_away(why));
+            SalvageStep::NoCandidate { unusable } => {
+                let away = unusable.iter().filter(|(_, why)| is_away(why));
                 nodes.extend(away.map(|(replica, _)| replica.node));
             }
             SalvageStep::TakesOver { .. } | SalvageStep::NotFenced { .. } => {}
         }
     }
-    nodes.retain(|node| verdict::is_undecided(now.time, *node, &lead.seen, verdicts));
+    nodes.retain(|node| liveness::is_undecided(now.time, *node, &lead.seen, verdicts));
     let nodes: Vec<NodeId> = nodes.into_iter().collect();
     if nodes.is_empty() { Ok(()) } else { Err(api_error::nodes_undecided(&nodes)) }
 }

@@ -279,7 +279,7 @@ impl Member {
         let term = ControlTerm(lead.term);
         let mut tell = |message| out.push(MemberOutput::Node { session: key, term, message });
         tell(ControlDown::Peers(peers(&self.state)));
-        self.key.told(&self.state).into_iter().for_each(&mut tell);
+        self.key.public_key_message(&self.state).into_iter().for_each(&mut tell);
         if let Some(members) = self.changed_addresses() {
             tell(ControlDown::Members(members));
         }
@@ -389,7 +389,9 @@ impl Member {
         self.greet_relayed(now, members.as_ref(), out);
         let Some(lead) = &mut self.lead else { return };
         let peers = std::mem::take(&mut lead.peers_due).then(|| peers(&self.state));
-        let key = std::mem::take(&mut lead.key_due).then(|| self.key.told(&self.state)).flatten();
+        let key = std::mem::take(&mut lead.key_due)
+            .then(|| self.key.public_key_message(&self.state))
+            .flatten();
         let members = members.filter(|_| std::mem::take(&mut lead.members_due));
         let term = ControlTerm(lead.term);
         let search = lead.search_budget(now.time, &self.state);

@@ -7,13 +7,13 @@ use ashlar_controlplane_core::command::NodeRecord;
 use ashlar_controlplane_core::describe::{self, HealthCounts};
 use ashlar_controlplane_core::drain;
 use ashlar_controlplane_core::filter::VolumeState;
+use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::networks::{self, PoorNetwork};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::quarantine::quarantine;
 use ashlar_controlplane_core::remirror::RemirrorContext;
 use ashlar_controlplane_core::state::{AttachmentRecord, VolumeRecord, ZoneState};
-use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::SearchBudget;
@@ -51,7 +51,7 @@ impl<'a> View<'a> {
         let seen = member.lead.as_ref().map(|lead| &lead.seen);
         let state = &member.state;
         let verdicts =
-            seen.map(|seen| verdict::evaluate_nodes(now.time, state, seen)).unwrap_or_default();
+            seen.map(|seen| liveness::evaluate_nodes(now.time, state, seen)).unwrap_or_default();
         let members = member.members().addresses.into_values().collect();
         let MemberOptions { zone, headroom_percent, .. } = member.options;
         let zone_millis = { member.clock }.millis(now.time, now.wall_millis, state);
@@ -177,7 +177,9 @@ impl<'a> View<'a> {
             self.seen.map(|seen| balance::shares(self.now.time, self.state, seen, &self.verdicts));
         let cut = self
             .seen
-            .map(|seen| verdict::nodes_without_replication_network(self.now.time, self.state, seen))
+            .map(|seen| {
+                liveness::nodes_without_replication_network(self.now.time, self.state, seen)
+            })
             .unwrap_or_default();
         let share = |node| shares.as_ref().and_then(|shares| shares.get(&node)).copied();
         let space = self.seen.map(|seen| {

@@ -8,9 +8,9 @@ use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::command::{ErrorAfter, Placement, TokenUse, ZoneAction};
+use ashlar_controlplane_core::liveness::{self, Verdicts};
 use ashlar_controlplane_core::place::{self, NoPlacement};
 use ashlar_controlplane_core::state::VolumeRecord;
-use ashlar_controlplane_core::verdict::{self, Verdicts};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::limit::{
@@ -50,7 +50,7 @@ impl Member {
         }
         self.check_size_of_zone(1, geometry.chunk_count())?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
         let placement = place::place_volume(geometry, usize::from(copies_wanted), space)
             .map_err(|error| self.placement_error(now, lead, &verdicts, &error))?;
@@ -99,8 +99,8 @@ impl Member {
         verdicts: &Verdicts,
         error: &NoPlacement,
     ) -> ApiError {
-        if !error.giving_back.is_empty() {
-            return api_error::space_being_reclaimed(&error.giving_back);
+        if !error.reclaiming_nodes.is_empty() {
+            return api_error::space_being_reclaimed(&error.reclaiming_nodes);
         }
         let settling = self.soon_eligible_nodes(now, lead, verdicts);
         // Without these nodes, more headroom is reserved too.
@@ -120,7 +120,7 @@ impl Member {
     ) -> Vec<NodeId> {
         let is_settling = |node: &NodeId| {
             !self.state.is_draining(*node)
-                && verdict::is_settling(now.time, *node, &lead.seen, verdicts)
+                && liveness::is_settling(now.time, *node, &lead.seen, verdicts)
         };
         self.state.nodes().map(|record| record.node).filter(is_settling).collect()
     }

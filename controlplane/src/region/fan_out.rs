@@ -3,7 +3,7 @@
 //! A pure state machine, so that the simulation takes the same steps as the real gateway.
 
 use super::lists::ListOfAllZones;
-use super::names::ByName;
+use super::names::NameLookup;
 use crate::errors::api_error;
 use crate::methods::{Reply, Request};
 use ashlar_types::ZoneId;
@@ -35,11 +35,11 @@ impl GatewayStep {
 
 /// See the module.
 #[derive(Debug)]
-pub struct FanOut(AskingKind);
+pub struct FanOut(FanOutKind);
 
 #[derive(Debug)]
-enum AskingKind {
-    Name(ByName),
+enum FanOutKind {
+    Name(NameLookup),
     All(ListOfAllZones),
 }
 
@@ -47,21 +47,21 @@ impl FanOut {
     /// A call that names a volume by its name, in a region of these zones.
     #[must_use]
     pub fn by_name(name: String, request: Request, zones: Vec<ZoneId>) -> Self {
-        Self(AskingKind::Name(ByName::new(name, request, zones)))
+        Self(FanOutKind::Name(NameLookup::new(name, request, zones)))
     }
 
     /// A list of all these zones.
     #[must_use]
     pub const fn of_all(request: Request, zones: Vec<ZoneId>) -> Self {
-        Self(AskingKind::All(ListOfAllZones::new(request, zones)))
+        Self(FanOutKind::All(ListOfAllZones::new(request, zones)))
     }
 
     /// The first step.
     #[must_use]
     pub fn begin(&self) -> GatewayStep {
         match &self.0 {
-            AskingKind::Name(call) => call.begin(),
-            AskingKind::All(call) => call.begin(),
+            FanOutKind::Name(call) => call.begin(),
+            FanOutKind::All(call) => call.begin(),
         }
     }
 
@@ -69,8 +69,8 @@ impl FanOut {
     #[must_use]
     pub fn heard(&mut self, parts: Vec<ZoneCall>) -> GatewayStep {
         match &mut self.0 {
-            AskingKind::Name(call) => call.heard(parts),
-            AskingKind::All(call) => call.heard(parts),
+            FanOutKind::Name(call) => call.heard(parts),
+            FanOutKind::All(call) => call.heard(parts),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! It uses a lock rather than its own task: a dropped permit must always free its slot, and a message to a task could
 //! be lost. The lock is held for one step of the bulkhead, never across an await.
 
-use crate::seam::{Mutex, MutexGuard, PoisonError};
+use crate::sync::{Mutex, MutexGuard, PoisonError};
 use ashlar_controlplane_core::bulkhead::{
     Bulkhead, BulkheadCallId, BulkheadEffect, BulkheadInput, BulkheadLimits, BulkheadRefusal,
     CallOutcome,

@@ -14,7 +14,7 @@ use tonic::Status;
 
 /// A call that names a volume by its name.
 #[derive(Debug)]
-pub(super) struct ByName {
+pub(super) struct NameLookup {
     name: String,
     request: Request,
     zones: Vec<ZoneId>,
@@ -33,7 +33,7 @@ enum NameStage {
     Replaying { next: usize },
 }
 
-impl ByName {
+impl NameLookup {
     pub(super) fn new(name: String, request: Request, zones: Vec<ZoneId>) -> Self {
         Self { name, request, zones, stage: NameStage::Looking }
     }

@@ -148,7 +148,7 @@ impl ZoneRoute {
             };
             let silent = opened.as_ref().is_err_and(is_unanswered);
             self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
-            if !silent || !tries.goes_on(now()) || !pass.may_retry() {
+            if !silent || !tries.may_try_next(now()) || !pass.may_retry() {
                 pass.end(if silent { CallOutcome::Failed } else { CallOutcome::Answered });
                 return opened.map(watch::proxy_stream).map_err(|status| {
                     let typed = ApiError::from_status(&status).is_some();
@@ -174,7 +174,7 @@ impl ZoneRoute {
             let result = self.call_member(member, request.clone(), until.since(now())).await;
             let silent = result.as_ref().is_err_and(is_unanswered);
             self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
-            if !silent || !tries.goes_on(now()) || !pass.may_retry() {
+            if !silent || !tries.may_try_next(now()) || !pass.may_retry() {
                 return result;
             }
         }

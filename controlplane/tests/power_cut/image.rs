@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Cuts power several times under `subject`; returns what was lost.
 pub(crate) fn cut_often(subject: &str) -> Vec<String> {
@@ -143,7 +143,7 @@ impl Writer {
     fn stop_after(&self, count: u32) -> u32 {
         let mut last = 0;
         while last < count {
-            match self.acknowledged.recv_timeout(PATIENCE) {
+            match self.acknowledged.recv_timeout(TIMEOUT) {
                 Ok(n) => last = n,
                 Err(_) => break,
             }

@@ -3,7 +3,7 @@
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
 };
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::deadline::BoundedChannel;
@@ -39,7 +39,7 @@ impl Api {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let limits = CallLimits { within: CALL_WITHIN, each: EachWithin::AtMost(TRY_WITHIN) };
+        let limits = CallLimits { within: CALL_WITHIN, each: PerMemberTimeout::AtMost(TRY_WITHIN) };
         let may_ask_next = |failed: &FailedTry<'_>| failed.status.is_none_or(is_passing);
         match self.0.call(limits, may_ask_next, call).await {
             Ok(answer) => Ok(answer),

@@ -85,7 +85,7 @@ impl Size {
     }
 
     /// A generous timeout for each step.
-    fn patience(self) -> Duration {
+    fn step_timeout(self) -> Duration {
         Duration::from_secs(60 + self.chunks / 500)
     }
 
@@ -138,7 +138,7 @@ impl Trial {
         let members = Members::start_all();
         let nodes = Nodes::start_all(size.nodes, members.addresses());
         let api = Api::new(&members.addresses());
-        let observer = Observer::start(&api, "v1", size.patience());
+        let observer = Observer::start(&api, "v1", size.step_timeout());
         let mut trial = Self { size, members, nodes, api, observer, step_began };
         trial.observer.until("all nodes are up", |status| size.has_all_nodes(status)).await;
         trial.end_step("members and nodes have started");
@@ -177,7 +177,7 @@ impl Trial {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(self.size.patience(), caught_up).await.expect("the member catches up");
+        timeout(self.size.step_timeout(), caught_up).await.expect("the member catches up");
         self.end_step(step);
     }
 

@@ -50,7 +50,7 @@ impl Clocked {
 
 pub(crate) struct Observer {
     /// Timeout of every wait.
-    patience: Duration,
+    step_timeout: Duration,
     status: watch::Receiver<v1::GetStatusResponse>,
     reads: Clocked,
     looks: Clocked,
@@ -59,14 +59,14 @@ pub(crate) struct Observer {
 
 impl Observer {
     /// Reads this volume.
-    pub(crate) fn start(api: &Api, volume: &'static str, patience: Duration) -> Self {
+    pub(crate) fn start(api: &Api, volume: &'static str, step_timeout: Duration) -> Self {
         let (told, status) = watch::channel(v1::GetStatusResponse::default());
         let (reads, looks) = (Clocked::default(), Clocked::default());
         let tasks = [
             spawn_named("reads", read(api.clone(), volume, reads.clone())).abort_on_drop(),
             spawn_named("looks", look(api.clone(), told, looks.clone())).abort_on_drop(),
         ];
-        Self { patience, status, reads, looks, _tasks: tasks }
+        Self { step_timeout, status, reads, looks, _tasks: tasks }
     }
 
     /// The last status.
@@ -90,7 +90,7 @@ impl Observer {
             assert!(status.interruption.is_none(), "{}", summary(status));
             is_so(status)
         };
-        let told = timeout(self.patience, self.status.wait_for(is_so)).await;
+        let told = timeout(self.step_timeout, self.status.wait_for(is_so)).await;
         let is_so = told.is_ok_and(|status| status.is_ok());
         assert!(is_so, "never: {what}: {}", summary(&self.status()));
     }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 
-use super::{Disk, DiskError, DiskFile, OpenHow, check_aligned, check_name};
+use super::{Disk, DiskError, DiskFile, DiskOpenOptions, check_aligned, check_name};
 use crate::syscall::retry_on_eintr;
 
 const LOCK_NAME: &str = ".lock";
@@ -73,7 +73,7 @@ impl RealDisk {
         &self.folder
     }
 
-    fn open_file(&self, name: &str, how: OpenHow) -> io::Result<(File, bool)> {
+    fn open_file(&self, name: &str, how: DiskOpenOptions) -> io::Result<(File, bool)> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(how.creates()).mode(0o640);
         let path = self.folder.join(name);
@@ -143,7 +143,7 @@ fn create_folder(folder: &Path) -> io::Result<()> {
 }
 
 impl Disk for RealDisk {
-    fn open(&self, name: &str, how: OpenHow) -> Result<Arc<dyn DiskFile>, DiskError> {
+    fn open(&self, name: &str, how: DiskOpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {
         check_name(name)?;
         let (file, direct) = self.open_file(name, how).map_err(|e| io_error("open", name, &e))?;
         let in_memory = self.in_memory;
@@ -327,7 +327,7 @@ mod tests {
     fn files_are_created_written_listed_renamed_and_removed() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(&dir.path().join("a/b")).unwrap();
-        let file = disk.open("one", OpenHow::CREATE.direct()).unwrap();
+        let file = disk.open("one", DiskOpenOptions::CREATE.direct()).unwrap();
         file.preallocate(1 << 20).unwrap();
         assert_eq!(file.size().unwrap(), 1 << 20);
         write_zeros(&*file, 0, 1 << 20).unwrap();
@@ -342,18 +342,27 @@ mod tests {
         disk.rename("one", "two").unwrap();
         disk.sync_dir().unwrap();
         assert_eq!(disk.list().unwrap(), ["two"]);
-        assert!(matches!(disk.open("one", OpenHow::EXISTING), Err(DiskError::NotFound { .. })));
-        assert!(matches!(disk.open("two", OpenHow::CREATE), Err(DiskError::AlreadyExists { .. })));
+        assert!(matches!(
+            disk.open("one", DiskOpenOptions::EXISTING),
+            Err(DiskError::NotFound { .. })
+        ));
+        assert!(matches!(
+            disk.open("two", DiskOpenOptions::CREATE),
+            Err(DiskError::AlreadyExists { .. })
+        ));
         disk.remove("two").unwrap();
         assert!(disk.list().unwrap().is_empty());
-        assert!(matches!(disk.open("../x", OpenHow::CREATE), Err(DiskError::BadName { .. })));
+        assert!(matches!(
+            disk.open("../x", DiskOpenOptions::CREATE),
+            Err(DiskError::BadName { .. })
+        ));
     }
 
     #[test]
     fn a_direct_file_refuses_unaligned_access() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
-        let file = disk.open("f", OpenHow::CREATE.direct()).unwrap();
+        let file = disk.open("f", DiskOpenOptions::CREATE.direct()).unwrap();
         if file.is_direct() {
             assert!(matches!(file.write_at(&[0; 100], 0), Err(DiskError::Misaligned { .. })));
         }
@@ -363,7 +372,7 @@ mod tests {
     fn parts_are_written_in_order_also_if_they_are_too_many_for_one_call() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
-        let file = disk.open("f", OpenHow::CREATE.direct()).unwrap();
+        let file = disk.open("f", DiskOpenOptions::CREATE.direct()).unwrap();
         for count in [3, PARTS_MAX + 5] {
             let page = |nth: usize| AlignedBuf::copied(&(count + nth).to_le_bytes());
             let pages: Vec<AlignedBuf> = (0..count).map(page).collect();

@@ -248,11 +248,11 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{AlignedBuf, Disk, OpenHow, RealDisk, mem::MemDisk};
+    use super::super::{AlignedBuf, Disk, DiskOpenOptions, RealDisk, mem::MemDisk};
     use super::*;
 
     fn write_then_read(engine: &mut IoEngine, disk: &dyn Disk) {
-        let file = disk.open("data", OpenHow::CREATE.direct()).unwrap();
+        let file = disk.open("data", DiskOpenOptions::CREATE.direct()).unwrap();
         file.preallocate(1 << 20).unwrap();
         let writes = (0..100u8).map(|i| {
             let buf = AlignedBuf::copied(&[i; 4096]);

@@ -12,7 +12,7 @@ use std::hash::{Hash, Hasher};
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::{Disk, DiskError, DiskFile, OpenHow, check_aligned, check_name};
+use super::{Disk, DiskError, DiskFile, DiskOpenOptions, check_aligned, check_name};
 use crate::rng::Rng;
 
 mod inode;
@@ -316,7 +316,7 @@ impl MemDiskState {
         }
     }
 
-    fn room_for(&self, growth: u64, name: &str) -> Result<(), DiskError> {
+    fn check_space_for(&self, growth: u64, name: &str) -> Result<(), DiskError> {
         let used: u64 =
             self.names.values().filter_map(|id| self.inodes.get(id)).map(|i| i.size).sum();
         match self.capacity {
@@ -335,7 +335,7 @@ impl MemDiskState {
 }
 
 impl Disk for MemDisk {
-    fn open(&self, name: &str, how: OpenHow) -> Result<Arc<dyn DiskFile>, DiskError> {
+    fn open(&self, name: &str, how: DiskOpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {
         check_name(name)?;
         let mut s = self.lock();
         if s.powered_off {
@@ -426,7 +426,7 @@ impl MemFile {
         s.fault(FaultOn::Write, &self.name, "truncate")?;
         s.change()?;
         let now = s.inodes.get(&self.inode).map_or(0, |i| i.size);
-        s.room_for(size.saturating_sub(now), &self.name)?;
+        s.check_space_for(size.saturating_sub(now), &self.name)?;
         s.set_size(self.inode, size);
         Ok(())
     }
@@ -460,7 +460,7 @@ impl DiskFile for MemFile {
         s.fault(FaultOn::Write, &self.name, "write")?;
         let end = offset.saturating_add(count(buf.len()));
         let now = s.inodes.get(&self.inode).map_or(0, |i| i.size);
-        s.room_for(end.saturating_sub(now), &self.name)?;
+        s.check_space_for(end.saturating_sub(now), &self.name)?;
         let power = s.change();
         // A write that is interrupted by a power cut may still reach the disk in part.
         s.write(self.inode, offset, buf);

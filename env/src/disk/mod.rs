@@ -111,12 +111,12 @@ pub enum DiskError {
 
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenHow {
+pub struct DiskOpenOptions {
     create: bool,
     direct: bool,
 }
 
-impl OpenHow {
+impl DiskOpenOptions {
     /// An existing file, buffered.
     pub const EXISTING: Self = Self { create: false, direct: false };
     /// A new file, buffered; refused if it exists.
@@ -147,7 +147,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `NotFound`, `AlreadyExists`, `BadName`, or the error of the operating system.
-    fn open(&self, name: &str, how: OpenHow) -> Result<Arc<dyn DiskFile>, DiskError>;
+    fn open(&self, name: &str, how: DiskOpenOptions) -> Result<Arc<dyn DiskFile>, DiskError>;
 
     /// Removes `name`; open handles stay usable.
     ///

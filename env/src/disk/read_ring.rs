@@ -112,7 +112,7 @@ impl<T> fmt::Debug for ReadRing<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{AlignedBuf, Disk, OpenHow, RealDisk};
+    use super::super::{AlignedBuf, Disk, DiskOpenOptions, RealDisk};
     use super::*;
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
     fn reads_are_taken_as_the_ring_has_places_and_a_short_one_has_no_content() {
         let folder = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(folder.path()).unwrap();
-        let file = disk.open("data", OpenHow::CREATE.direct()).unwrap();
+        let file = disk.open("data", DiskOpenOptions::CREATE.direct()).unwrap();
         let content: Vec<u8> = (0..100).flat_map(|mark| [mark; 4096]).collect();
         file.write_at(&AlignedBuf::copied(&content), 0).unwrap();
         let Ok(mut ring) = ReadRing::new(file.fd().unwrap()) else {

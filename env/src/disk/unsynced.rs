@@ -8,7 +8,7 @@
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-use super::{Disk, DiskError, DiskFile, OpenHow};
+use super::{Disk, DiskError, DiskFile, DiskOpenOptions};
 
 /// See the module.
 #[derive(Debug)]
@@ -33,8 +33,8 @@ impl Unsynced {
 }
 
 impl Disk for Unsynced {
-    fn open(&self, name: &str, how: OpenHow) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let how = if how.creates() { OpenHow::CREATE } else { OpenHow::EXISTING };
+    fn open(&self, name: &str, how: DiskOpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {
+        let how = if how.creates() { DiskOpenOptions::CREATE } else { DiskOpenOptions::EXISTING };
         let file = self.disk.open(name, how)?;
         let lies = self.files.as_ref().is_some_and(|beginning| name.starts_with(beginning));
         Ok(if lies { Arc::new(UnsyncedFile(file)) } else { file })
@@ -113,14 +113,14 @@ mod tests {
         let mem = MemDisk::new();
         let disk = Unsynced::files(Arc::new(mem.clone()), "journal");
         for name in ["journal-1", "data"] {
-            let file = disk.open(name, OpenHow::CREATE.direct()).unwrap();
+            let file = disk.open(name, DiskOpenOptions::CREATE.direct()).unwrap();
             assert!(!file.is_direct());
             disk.sync_dir().unwrap();
             file.write_durable(&[7; 8], 0).unwrap();
             file.sync_data().unwrap();
         }
         mem.crash_with(Survivors::Nothing, &mut SeededRng::new(1));
-        let size = |name| mem.open(name, OpenHow::EXISTING).unwrap().size().unwrap();
+        let size = |name| mem.open(name, DiskOpenOptions::EXISTING).unwrap().size().unwrap();
         assert_eq!((size("journal-1"), size("data")), (0, 8));
     }
 }

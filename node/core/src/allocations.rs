@@ -48,12 +48,12 @@ pub(crate) struct Allocations {
 
 impl Allocations {
     /// Whether a first write to all of these stores may get a position.
-    pub(crate) fn lets(&self, mut stores: impl Iterator<Item = StoreId>) -> bool {
+    pub(crate) fn admits(&self, mut stores: impl Iterator<Item = StoreId>) -> bool {
         let is_reserved = self.turn == AllocationCaller::Nobody && self.has_news;
-        !is_reserved && stores.all(|store| self.has_room(store))
+        !is_reserved && stores.all(|store| self.has_space(store))
     }
 
-    fn has_room(&self, store: StoreId) -> bool {
+    fn has_space(&self, store: StoreId) -> bool {
         let writes = if self.turn == AllocationCaller::First { 1 } else { 2 };
         let pending = self.pending.get(&store).copied().unwrap_or(0);
         pending + writes * PARTS_OF_WRITE_MAX <= ALLOCATIONS_MAX
@@ -90,7 +90,7 @@ impl Allocations {
 
     /// Whether first writes wait because this store is slow.
     pub(crate) fn waits_for_slow(&self, now: Time, store: StoreId) -> bool {
-        self.is_slow(now, store) && !self.has_room(store)
+        self.is_slow(now, store) && !self.has_space(store)
     }
 
     pub(crate) fn is_slow(&self, now: Time, store: StoreId) -> bool {

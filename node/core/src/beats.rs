@@ -45,7 +45,7 @@ pub enum BeatOrder {
     },
     /// Exclude the chunk from the peer's future leases: under this epoch another node is primary.
     Except {
-        /// Sequence number, echoed by [`BeatNews::Excepted`].
+        /// Sequence number, echoed by [`BeatEvent::Excepted`].
         number: u64,
         /// The former primary.
         peer: NodeId,
@@ -68,7 +68,7 @@ pub enum BeatOrder {
 
 /// An event from the beat core to the data core.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BeatNews {
+pub enum BeatEvent {
     /// The order to stop granting with this number is in force.
     Excepted {
         /// The number of the order.
@@ -149,7 +149,7 @@ pub enum BeatEffect {
     /// Send a message over the beat connection; drop it if there is none.
     Send(NodeId, Network, DataMessage),
     /// Hand this to the data core.
-    Tell(BeatNews),
+    Tell(BeatEvent),
 }
 
 /// The lease that this node has granted to a peer.
@@ -260,7 +260,7 @@ impl BeatCore {
                 let known = given.except.entry(chunk).or_default();
                 *known = (*known).max(epoch);
                 let until = given.until.max(self.started + self.timing.lease_granted);
-                out.push(BeatEffect::Tell(BeatNews::Excepted { number, chunk, until }));
+                out.push(BeatEffect::Tell(BeatEvent::Excepted { number, chunk, until }));
             }
             BeatOrder::Settled { peer, adopted } => {
                 self.settled.insert(peer, adopted);
@@ -297,7 +297,7 @@ impl BeatCore {
     fn report_path_quality(&mut self, now: Time, out: &mut Vec<BeatEffect>) {
         for ((node, network), path) in &mut self.links {
             let (node, network, poor) = (*node, *network, path.end_window(now));
-            out.push(BeatEffect::Tell(BeatNews::Measured { node, network, poor }));
+            out.push(BeatEffect::Tell(BeatEvent::Measured { node, network, poor }));
         }
     }
 
@@ -317,7 +317,7 @@ impl BeatCore {
                 out.push(BeatEffect::Send(node, network, reply));
                 let at = now - Duration::from_millis(behind_millis.into());
                 let short_of_space = self.latest_space_report(now, node, number, short_of_space);
-                let news = BeatNews::Heard { node, network, at, short_of_space, has_control };
+                let news = BeatEvent::Heard { node, network, at, short_of_space, has_control };
                 out.push(BeatEffect::Tell(news));
             }
             DataMessage::BeatReply { number, start, clock, granted, except } => {
@@ -330,7 +330,7 @@ impl BeatCore {
                 }
                 let (at, answer) =
                     (now, beat.map(|(_, sent)| BeatAnswer { sent: *sent, start, clock }));
-                let news = BeatNews::Answered { node, network, at, answer, granted, except };
+                let news = BeatEvent::Answered { node, network, at, answer, granted, except };
                 out.push(BeatEffect::Tell(news));
             }
             _not_a_beat => {}

@@ -10,14 +10,14 @@ const WINDOW: Duration = Duration::from_secs(2);
 
 /// Data received from one peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Bulk {
+pub(crate) struct BulkTrafficDetector {
     bytes: usize,
     counted_since: Time,
     /// The peer counts as sending bulk data until then.
     until: Time,
 }
 
-impl Bulk {
+impl BulkTrafficDetector {
     pub(crate) fn note(&mut self, now: Time, bytes: usize) {
         if now.since(self.counted_since) > WINDOW {
             // This frame was in flight before the window began.

@@ -1,6 +1,5 @@
 //! The context in which a replica handles one input: the time, the peers, and methods that emit effects.
 
-use crate::agenda::TickSchedule;
 use crate::allocations::Allocations;
 use crate::copy_pace::{CopyPace, CopyPriority};
 use crate::durable::ReplicaDurable;
@@ -13,10 +12,11 @@ use crate::outbox::{Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::peers::Peers;
 use crate::record::{JournalSeq, Record};
 use crate::search_limiter::SearchLimiter;
-use crate::shared::SharedChunks;
+use crate::shared_chunks::SharedChunks;
 use crate::stores::Stores;
+use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
-use crate::urgency::{FillPlace, Fills};
+use crate::urgency::{FillPermit, Fills};
 use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::pace::Pace;
@@ -58,7 +58,7 @@ pub(crate) enum PrimaryRead {
 
 /// The purpose of a store read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadFor {
+pub(crate) enum ReadPurpose {
     /// For this replica as the primary of this term. The read may outlast the term: it returns the content at the time
     /// of the request, and is useless to a later term.
     Primary(Term, PrimaryRead),
@@ -75,7 +75,7 @@ pub(crate) enum ReadFor {
 }
 
 /// A pending read: store, chunk, range and purpose.
-type PendingRead = (StoreId, ChunkId, BlockRange, ReadFor);
+type PendingRead = (StoreId, ChunkId, BlockRange, ReadPurpose);
 
 /// Pending store reads.
 #[derive(Debug, Default)]
@@ -100,7 +100,7 @@ impl Tickets {
     /// Drops the pending reads of a failed store. Returns the inspection among them, if any.
     pub(crate) fn forget(&mut self, store: StoreId) -> Option<Inspection> {
         let inspection = self.open.values().find_map(|(of, .., purpose)| match purpose {
-            ReadFor::Inspect(inspection) if *of == store => Some(*inspection),
+            ReadPurpose::Inspect(inspection) if *of == store => Some(*inspection),
             _other => None,
         });
         self.open.retain(|_, (of, ..)| *of != store);
@@ -128,7 +128,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) networks: &'a mut NetworkLimiter,
     pub(crate) searches: &'a mut SearchLimiter,
     pub(crate) quiet_changes: &'a mut Pace,
-    pub(crate) agenda: &'a mut TickSchedule,
+    pub(crate) tick_schedule: &'a mut TickSchedule,
     /// Changes whenever the control-plane leader or the route to it changes.
     pub(crate) control_changes: u64,
     pub(crate) out: &'a mut NodeOutbox,
@@ -283,7 +283,7 @@ impl Context<'_> {
     pub(crate) fn try_admit_copy(
         &mut self,
         to: NodeId,
-        (chunk, place): (ChunkId, FillPlace),
+        (chunk, place): (ChunkId, FillPermit),
         (bytes, priority): (usize, CopyPriority),
     ) -> bool {
         let (now, to) = (self.now, self.peer(to));
@@ -335,13 +335,13 @@ impl Context<'_> {
         range: BlockRange,
         wanted: PrimaryRead,
     ) {
-        self.read(chunk, range, ReadFor::Primary(term, wanted));
+        self.read(chunk, range, ReadPurpose::Primary(term, wanted));
     }
 
     /// Asks the store for blocks.
-    pub(crate) fn read(&mut self, chunk: ChunkId, range: BlockRange, purpose: ReadFor) {
+    pub(crate) fn read(&mut self, chunk: ChunkId, range: BlockRange, purpose: ReadPurpose) {
         self.tickets.last.0 += 1;
-        if matches!(purpose, ReadFor::Scrub(_) | ReadFor::Compare(..)) {
+        if matches!(purpose, ReadPurpose::Scrub(_) | ReadPurpose::Compare(..)) {
             self.tickets.scrubbed += 1;
         }
         let ticket = self.tickets.last;
@@ -349,7 +349,7 @@ impl Context<'_> {
         self.tickets.open.insert(ticket, (store, chunk, range, purpose));
         let status_only = matches!(
             purpose,
-            ReadFor::Primary(
+            ReadPurpose::Primary(
                 _,
                 PrimaryRead::BlockStatus(_) | PrimaryRead::FillBlockStatus(..) | PrimaryRead::Parts
             )

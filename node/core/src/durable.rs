@@ -11,7 +11,7 @@
 //! Whether a record is allowed is checked before it is written, not here.
 
 use crate::by_chunk::ByChunk;
-use crate::erased::ErasedNotes;
+use crate::erased::ErasureRecords;
 use crate::record::Record;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -228,7 +228,7 @@ impl ReplicaDurable {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DurableState {
     replicas: ByChunk<ReplicaDurable>,
-    erased: Arc<ErasedNotes>,
+    erased: Arc<ErasureRecords>,
     has_gaps: bool,
 }
 
@@ -310,7 +310,7 @@ impl DurableState {
         }
     }
 
-    fn erased_mut(&mut self) -> &mut ErasedNotes {
+    fn erased_mut(&mut self) -> &mut ErasureRecords {
         Arc::make_mut(&mut self.erased)
     }
 

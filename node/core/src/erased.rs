@@ -42,13 +42,13 @@ type RefusedEpochs = BTreeMap<ChunkId, Epoch>;
 
 /// The notes of one store, or of all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ErasedNotes {
+pub(crate) struct ErasureRecords {
     refused: RefusedEpochs,
     /// The newest ended volumes: ids begin with their creation time.
     ended: BTreeSet<VolumeId>,
 }
 
-impl ErasedNotes {
+impl ErasureRecords {
     /// Records an erased replica, or an ended volume.
     pub(crate) fn note(&mut self, chunk: ChunkId, upto: Epoch) {
         if upto == ENDED {
@@ -149,7 +149,7 @@ pub(crate) struct ErasedReplicas {
 
 impl ErasedReplicas {
     /// Starts from the notes found on all stores at startup.
-    pub(crate) fn found(now: Time, notes: ErasedNotes, timing: &NodeTiming) -> Self {
+    pub(crate) fn found(now: Time, notes: ErasureRecords, timing: &NodeTiming) -> Self {
         let mut erased = Self::default();
         notes.ended.iter().for_each(|volume| erased.refuse(*volume));
         for (chunk, upto) in notes.refused {

@@ -1,6 +1,6 @@
 //! Inputs of the data core.
 
-use crate::beats::BeatNews;
+use crate::beats::BeatEvent;
 use crate::outbox::{ConnectionId, Endpoint, ReadTicket};
 use crate::peers::PeerProcess;
 use crate::record::JournalSeq;
@@ -67,7 +67,7 @@ pub enum NodeInput {
         content: Option<BlockData>,
     },
     /// A message of the beat core.
-    Beats(BeatNews),
+    Beats(BeatEvent),
     /// A stream to the control plane was opened: the node reports all its replicas.
     ControlUp,
     /// The stream has ended.

@@ -4,14 +4,13 @@
 //! It reads no clock, socket or disk. The shell (`node/src/task.rs`) and the simulator give it inputs and carry out
 //! its effects in order.
 
-use crate::agenda::TickSchedule;
 use crate::allocations::Allocations;
-use crate::beats::BeatNews;
+use crate::beats::BeatEvent;
 use crate::context::{Context, NodeContext, NodeIdentity, Tickets};
 use crate::copy_pace::CopyPace;
+use crate::discovered_replicas::FoundReplicas;
 use crate::durable::{DurableState, ReplicaDurable};
 use crate::erased::{ErasedReplicas, chunks_of};
-use crate::found::FoundReplicas;
 use crate::input::NodeInput;
 use crate::lease::Leases;
 use crate::networks::NetworkLimiter;
@@ -23,8 +22,9 @@ use crate::record::JournalSeq;
 use crate::relay::{Uplink, send_replica_reports};
 use crate::replica::{Replica, ReplicaRole, Replicas};
 use crate::search_limiter::SearchLimiter;
-use crate::shared::{SharedChunks, peers_of};
+use crate::shared_chunks::{SharedChunks, peers_of};
 use crate::stores::Stores;
+use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
 use crate::urgency::Fills;
 use alloc::boxed::Box;
@@ -47,9 +47,9 @@ const ALWAYS_CHECKED_MAX: usize = 32;
 mod clients;
 mod copies;
 mod first_writes;
-mod holding;
 mod inspect;
 mod reads;
+mod replica_lifecycle;
 mod ticks;
 
 pub(crate) use inspect::Inspection;
@@ -62,7 +62,7 @@ pub struct DataCore {
     replicas: Replicas,
     peers: Peers,
     /// Networks that a pair left while they still worked. A reconnect on any other unused network affects no chunk.
-    left_ways: BTreeSet<(NodeId, Network)>,
+    abandoned_routes: BTreeSet<(NodeId, Network)>,
     leases: Leases,
     shared: SharedChunks,
     stores: Stores,
@@ -92,7 +92,7 @@ pub struct DataCore {
     /// Replicas that were erased here or lost with their store: they are never recreated.
     erased: ErasedReplicas,
     /// Replicas that may have timer-driven work.
-    agenda: TickSchedule,
+    tick_schedule: TickSchedule,
     /// The highest Raft term seen from the control plane. It need not survive a restart: configurations and orders to
     /// erase are committed, and stay valid however late they arrive. A new process receives everything else for the
     /// first time.
@@ -115,7 +115,7 @@ impl DataCore {
             timing,
             replicas: Replicas::default(),
             peers: Peers::default(),
-            left_ways: BTreeSet::new(),
+            abandoned_routes: BTreeSet::new(),
             leases: Leases::new(now),
             shared: SharedChunks::default(),
             stores: Stores::default(),
@@ -136,7 +136,7 @@ impl DataCore {
             last_tick: now,
             last_heartbeat: now,
             erased: ErasedReplicas::default(),
-            agenda: TickSchedule::default(),
+            tick_schedule: TickSchedule::default(),
             control_term: ControlTerm::default(),
             uplink: Uplink::default(),
         };
@@ -148,7 +148,7 @@ impl DataCore {
         }
         let FoundReplicas { replicas, erased, left_over } = found;
         core.erased = ErasedReplicas::found(now, erased, &core.timing);
-        core.agenda.wake_all();
+        core.tick_schedule.wake_all();
         for (chunk, store) in left_over {
             core.stores.get_mut(store).into_iter().for_each(|part| part.erase(chunk, out));
         }
@@ -187,7 +187,7 @@ impl DataCore {
             networks: &mut self.networks,
             searches: &mut self.searches,
             quiet_changes: &mut self.quiet_changes,
-            agenda: &mut self.agenda,
+            tick_schedule: &mut self.tick_schedule,
             control_changes: self.control_term.0 + self.uplink.changes(),
             out,
         };
@@ -205,7 +205,7 @@ impl DataCore {
         let Some(replica) = replicas.get_mut(&chunk) else { return false };
         let store = replica.store();
         act(replica, &mut common.at(store));
-        common.agenda.wake(replica);
+        common.tick_schedule.wake(replica);
         true
     }
 
@@ -221,13 +221,13 @@ impl DataCore {
         for replica in replicas.range_mut(chunks_of(volume)) {
             let store = replica.store();
             if let ReplicaRole::Primary(primary) = &mut replica.role {
-                common.agenda.count_visit();
+                common.tick_schedule.count_visit();
                 act(primary, &mut replica.durable, &mut common.at(store));
             }
         }
     }
 
-    /// Calls `act` on the primaries that have a follower on a peer. Also queues them on the agenda: the peer may be
+    /// Calls `act` on the primaries that have a follower on a peer. Also queues them on the schedule: the peer may be
     /// down, or have different stores than before.
     fn with_followed_by(
         &mut self,
@@ -244,9 +244,9 @@ impl DataCore {
             };
             let store = replica.store();
             if let ReplicaRole::Primary(primary) = &mut replica.role {
-                common.agenda.count_visit();
+                common.tick_schedule.count_visit();
                 act(primary, &mut replica.durable, &mut common.at(store));
-                common.agenda.schedule_visit(replica);
+                common.tick_schedule.schedule_visit(replica);
             }
         }
     }
@@ -274,10 +274,10 @@ impl DataCore {
                 }
                 let is_other = self.peers.process(node).is_some_and(|former| *former != process);
                 self.peers.linked(now, node, network, process);
-                self.agenda.on_link_up(now);
+                self.tick_schedule.on_link_up(now);
                 if network == self.peers.network_in_use(node) {
                     self.on_route(now, RouteChange { node, left: None }, out);
-                } else if self.left_ways.remove(&(node, network)) || is_other {
+                } else if self.abandoned_routes.remove(&(node, network)) || is_other {
                     self.with_followed_by(now, node, out, |primary, durable, context| {
                         primary.on_draining_link_lost((node, network), durable, context);
                     });
@@ -401,19 +401,19 @@ impl DataCore {
         }
     }
 
-    fn on_beats(&mut self, now: Time, news: BeatNews, out: &mut NodeOutbox) {
+    fn on_beats(&mut self, now: Time, news: BeatEvent, out: &mut NodeOutbox) {
         match news {
-            BeatNews::Excepted { number, chunk, until } => {
+            BeatEvent::Excepted { number, chunk, until } => {
                 self.with_replica(now, chunk, out, |replica, context| {
                     replica.on_lease_exception(number, until, context);
                 });
             }
-            BeatNews::Heard { node, network, at, short_of_space, has_control } => {
+            BeatEvent::Heard { node, network, at, short_of_space, has_control } => {
                 self.peers.heard(at, node, network);
                 self.peers.record_low_space(node, &short_of_space);
                 self.peers.record_control_stream(node, has_control);
             }
-            BeatNews::Answered { node, network, at, answer, granted, except } => {
+            BeatEvent::Answered { node, network, at, answer, granted, except } => {
                 // This proves that the network works. Only the peer's own beats tell whether its data core is alive.
                 self.peers.answered(at, node, network);
                 let Some(answer) = answer else { return };
@@ -421,7 +421,7 @@ impl DataCore {
                     out.push(NodeEffect::Alarm(Alarm::ClockRunsAhead { node }));
                 }
             }
-            BeatNews::Measured { node, network, poor } => self.peers.measured(node, network, poor),
+            BeatEvent::Measured { node, network, poor } => self.peers.measured(node, network, poor),
         }
     }
 
@@ -483,7 +483,7 @@ impl DataCore {
     /// Handles a new connection to a peer. Messages sent over the former one may be lost, unless it still works.
     fn on_route(&mut self, now: Time, change: RouteChange, out: &mut NodeOutbox) {
         let RouteChange { node, left } = change;
-        self.left_ways.extend(left.map(|network| (node, network)));
+        self.abandoned_routes.extend(left.map(|network| (node, network)));
         // Drop the other network's queue, which would be slower. Followers report what they lack.
         self.networks.forget(Endpoint::Peer(node, self.peers.network_in_use(node).other()));
         self.with_followed_by(now, node, out, |primary, durable, context| match left {
@@ -579,7 +579,7 @@ impl DataCore {
         for chunk in released.own {
             // If the chunk has moved to another store of this node meanwhile, that is another replica.
             let here = replicas.get_mut(&chunk).filter(|replica| replica.store() == store);
-            // The primary stays on the agenda while it has anything in flight.
+            // The primary stays on the schedule while it has anything in flight.
             if let Some(Replica { role: ReplicaRole::Primary(primary), durable, .. }) = here {
                 primary.on_durable(durable, &mut context);
             }
@@ -625,7 +625,7 @@ impl DataCore {
                 ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => false,
             };
             if asks {
-                common.agenda.wake(replica);
+                common.tick_schedule.wake(replica);
             }
         }
     }
@@ -640,7 +640,7 @@ impl DataCore {
             };
             let store = replica.store();
             replica.resend_replies(&mut common.at(store));
-            common.agenda.wake(replica);
+            common.tick_schedule.wake(replica);
         }
     }
 

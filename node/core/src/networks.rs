@@ -77,7 +77,7 @@ impl NetworkLimiter {
     }
 
     /// Usage of the primary and the replication network, for operators.
-    pub(crate) fn told(&self) -> (Option<NetworkUse>, Option<NetworkUse>) {
+    pub(crate) fn usage(&self) -> (Option<NetworkUse>, Option<NetworkUse>) {
         let told = |network: &PacedNetwork| NetworkUse {
             bytes_per_second: network.meter.per_second(),
             ceiling_bytes_per_second: network.budget.ceiling(),
@@ -104,10 +104,10 @@ impl NetworkLimiter {
         if self.primary.is_none() && self.replication.is_none() {
             return;
         }
-        let leaving = out.since(from).take_while(|effect| self.lets(now, effect)).count();
+        let leaving = out.since(from).take_while(|effect| self.admits(now, effect)).count();
         if from + leaving < out.len() {
             for effect in out.take_since(from + leaving) {
-                if self.lets(now, &effect) {
+                if self.admits(now, &effect) {
                     out.push(effect);
                 } else if let NodeEffect::Send { to, message } = effect
                     && let Some(network) = self.paced_network_to(to)
@@ -136,9 +136,9 @@ impl NetworkLimiter {
         })
     }
 
-    fn lets(&mut self, now: Time, effect: &NodeEffect) -> bool {
+    fn admits(&mut self, now: Time, effect: &NodeEffect) -> bool {
         let NodeEffect::Send { to, message } = effect else { return true };
-        self.paced_network_to(*to).is_none_or(|network| network.lets(now, *to, message))
+        self.paced_network_to(*to).is_none_or(|network| network.admits(now, *to, message))
     }
 
     /// The flows to a node for a chunk, one for each network with a ceiling.
@@ -238,7 +238,7 @@ impl PacedNetwork {
     }
 
     /// Whether a message may be sent at once.
-    fn lets(&mut self, now: Time, to: Endpoint, message: &DataMessage) -> bool {
+    fn admits(&mut self, now: Time, to: Endpoint, message: &DataMessage) -> bool {
         let (bytes, chunk) = (bytes_of(message), message.peer_chunk());
         if self.waiting.is_empty() {
             return self.takes(now, to, bytes);

@@ -1,7 +1,7 @@
 //! The data core and the beat core of a node as one value, for the simulator and for tests. Messages between the two
 //! arrive at once, unless the data core is stalled.
 
-use crate::beats::{BeatCore, BeatEffect, BeatInput, BeatNews};
+use crate::beats::{BeatCore, BeatEffect, BeatEvent, BeatInput};
 use crate::context::NodeIdentity;
 use crate::durable::DurableState;
 use crate::input::NodeInput;
@@ -19,7 +19,7 @@ pub struct NodeCore {
     data: DataCore,
     beats: BeatCore,
     /// Input for the data core, buffered while it was stalled.
-    news: Vec<BeatNews>,
+    news: Vec<BeatEvent>,
     /// The data core is stalled.
     stalled: bool,
 }

@@ -3,7 +3,7 @@
 //! A node that starts opens a term for each chunk that it leads, and so do the nodes that take over from a lost one.
 //! There may be tens of thousands. If all collected at once, each reply would queue behind all others: requests would
 //! be retried needlessly, replicas would count as slow, and clients would wait for unused chunks. So few collect at a
-//! time, and the others are queued (`primary/turn.rs`):
+//! time, and the others are queued (`primary/opening_queue.rs`):
 //! - a chunk with a client request skips the queue;
 //! - a collecting primary holds a permit (a "place") until it serves, or until a reply is overdue and no other chunk
 //!   has begun to serve meanwhile. It then continues without the permit, because another node may be down, or its disk
@@ -48,7 +48,7 @@ impl Openings {
     }
 
     /// The retry interval for an unused chunk, given the usual one.
-    pub(crate) const fn patience(&self, usual: Duration) -> Duration {
+    pub(crate) const fn retry_interval(&self, usual: Duration) -> Duration {
         if self.unserved > CONGESTION_THRESHOLD {
             usual.saturating_mul(CONGESTION_TIMEOUT_FACTOR)
         } else {

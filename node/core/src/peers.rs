@@ -4,7 +4,7 @@
 //! network a pair of nodes uses (section 5): the primary network, or the replication network while beats are answered
 //! there and not on the primary one, or while that is much too slow or lossy (`peers/overflow.rs`).
 
-use crate::bulk::Bulk;
+use crate::bulk::BulkTrafficDetector;
 use crate::timing::NodeTiming;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -42,15 +42,15 @@ struct Path {
 impl Path {
     /// Whether beats over it are answered. Silence before `since` does not count.
     fn works(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
-        let patience = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
-        self.linked && now.since(self.answered.max(since)) <= patience
+        let timeout = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
+        self.linked && now.since(self.answered.max(since)) <= timeout
     }
 
     /// Whether its first connection may still be established.
     fn is_first_connect_pending(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
-        let patience = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
+        let timeout = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
         let was_linked = self.answered > Time::ZERO;
-        !was_linked && !self.refused && now.since(self.heard.max(since)) <= patience
+        !was_linked && !self.refused && now.since(self.heard.max(since)) <= timeout
     }
 }
 
@@ -105,7 +105,7 @@ struct Peer {
     replication: Path,
     route: PeerRoute,
     overflow: Overflow,
-    bulk: Bulk,
+    bulk: BulkTrafficDetector,
     /// Stores that its last beat reported as low on free space.
     short_of_space: Vec<StoreId>,
     /// Its last beat reported an open stream to the control plane.
@@ -125,7 +125,7 @@ impl Default for Peer {
             replication,
             route: PeerRoute::Primary,
             overflow: Overflow::default(),
-            bulk: Bulk::default(),
+            bulk: BulkTrafficDetector::default(),
             short_of_space: Vec::new(),
             has_control: false,
             is_unresponsive: false,
@@ -166,7 +166,7 @@ pub struct Peers {
     /// Some peer is short of space.
     any_short: bool,
     /// Counts route changes to any peer: a new connection, or a failover to the other network.
-    new_ways: u64,
+    route_change_count: u64,
     /// When a pair last left a primary network that was up.
     overflowed: Time,
 }
@@ -204,7 +204,7 @@ impl Peers {
             let path = Path { linked: true, heard: now, answered: now, ..Path::default() };
             *peer.path(network) = path;
             peer.changes += 1;
-            self.new_ways += u64::from(peer.network_in_use() == network);
+            self.route_change_count += u64::from(peer.network_in_use() == network);
         }
     }
 
@@ -385,7 +385,7 @@ impl Peers {
             }
             if peer.network_in_use() != before {
                 let is_whole = primary && replication;
-                self.new_ways += u64::from(!is_whole);
+                self.route_change_count += u64::from(!is_whole);
                 changed.push(RouteChange { node: *node, left: is_whole.then_some(before) });
             }
         }
@@ -448,8 +448,8 @@ impl Peers {
 
     /// A monotonic count of how often any peer became reachable again, over either network.
     #[must_use]
-    pub const fn new_ways(&self) -> u64 {
-        self.new_ways
+    pub const fn route_change_count(&self) -> u64 {
+        self.route_change_count
     }
 
     /// Dialled connections that are up.

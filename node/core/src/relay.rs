@@ -41,8 +41,8 @@ const REPORTS_MAX: usize = 1_024;
 pub(crate) struct Uplink {
     is_open: bool,
     relay: Option<NodeId>,
-    /// The report rounds for unfit replicas ([`Replica::is_unfit`]) and for all replicas.
-    unfit: ReportRound,
+    /// The report rounds for unusable replicas ([`Replica::is_unusable`]) and for all replicas.
+    unusable: ReportRound,
     all: ReportRound,
     /// Counts route changes: messages sent over the previous route may be lost.
     changes: u64,
@@ -92,11 +92,11 @@ impl Uplink {
             return false;
         }
         self.changes += 1;
-        (self.unfit.begins, self.all.begins) = (now, now);
+        (self.unusable.begins, self.all.begins) = (now, now);
         self.relay.is_some()
     }
 
-    /// The reports to send with a relayed heartbeat: all replicas round-robin, unfit ones first.
+    /// The reports to send with a relayed heartbeat: all replicas round-robin, unusable ones first.
     pub(crate) fn repeat(
         &mut self,
         now: Time,
@@ -108,7 +108,8 @@ impl Uplink {
         }
         let every = timing.heartbeat * ROUND_HEARTBEATS;
         let most = REPEATS_PER_HEARTBEAT;
-        let mut reports = self.unfit.next_reports((now, every), replicas, most, Replica::is_unfit);
+        let mut reports =
+            self.unusable.next_reports((now, every), replicas, most, Replica::is_unusable);
         let most = most - reports.len();
         reports.extend(self.all.next_reports((now, every), replicas, most, |_| true));
         reports

@@ -68,7 +68,7 @@ impl SearchTimes {
     }
 
     /// The histogram of search durations.
-    pub(crate) fn told(&self) -> Vec<SearchTime> {
+    pub(crate) fn histogram(&self) -> Vec<SearchTime> {
         let all = WITHIN_MILLIS.iter().zip(&self.counts);
         let some = all.filter(|(_, searches)| **searches > 0);
         some.map(|(within_millis, searches)| SearchTime {

@@ -16,7 +16,7 @@ use ashlar_types::{ChunkId, ChunkIndex, Epoch, StoreId, Time, VolumeId};
 
 /// One store.
 #[derive(Debug)]
-pub(crate) struct StorePart {
+pub(crate) struct StoreContext {
     pub(crate) id: StoreId,
     pub(crate) gate: DurabilityGate,
     pub(crate) scrub: Scrub,
@@ -27,7 +27,7 @@ pub(crate) struct StorePart {
     pub(crate) has_gaps: bool,
 }
 
-impl StorePart {
+impl StoreContext {
     /// Erases the replica of a chunk.
     pub(crate) fn erase(&mut self, chunk: ChunkId, out: &mut NodeOutbox) {
         let (store, seq) = (self.id, self.gate.number(false));
@@ -53,14 +53,14 @@ impl StorePart {
 /// The stores that have not failed. There are few, so a linear search is enough.
 #[derive(Debug, Default)]
 pub(crate) struct Stores {
-    parts: Vec<StorePart>,
+    parts: Vec<StoreContext>,
 }
 
 impl Stores {
     pub(crate) fn add(&mut self, now: Time, id: StoreId, has_gaps: bool) {
         let (gate, scrub) = (DurabilityGate::default(), Scrub::new(now));
         let inspections = Inspections::new();
-        self.parts.push(StorePart { id, gate, scrub, inspections, space: (0, 0), has_gaps });
+        self.parts.push(StoreContext { id, gate, scrub, inspections, space: (0, 0), has_gaps });
     }
 
     /// Removes a failed store.
@@ -72,19 +72,19 @@ impl Stores {
         self.get(id).is_some()
     }
 
-    pub(crate) fn get(&self, id: StoreId) -> Option<&StorePart> {
+    pub(crate) fn get(&self, id: StoreId) -> Option<&StoreContext> {
         self.parts.iter().find(|part| part.id == id)
     }
 
-    pub(crate) fn get_mut(&mut self, id: StoreId) -> Option<&mut StorePart> {
+    pub(crate) fn get_mut(&mut self, id: StoreId) -> Option<&mut StoreContext> {
         self.parts.iter_mut().find(|part| part.id == id)
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut StorePart> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut StoreContext> {
         self.parts.iter_mut()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &StorePart> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &StoreContext> {
         self.parts.iter()
     }
 
@@ -105,7 +105,7 @@ impl Stores {
 
     /// The state of all stores, as reported in a heartbeat.
     pub(crate) fn states(&self) -> Vec<StoreState> {
-        let state = |part: &StorePart| StoreState {
+        let state = |part: &StoreContext| StoreState {
             store: part.id,
             capacity_bytes: part.space.0,
             used_bytes: part.space.1,

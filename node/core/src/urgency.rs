@@ -50,13 +50,13 @@ const _: () = assert!(
 
 /// A fill's permit: its share of the node's fill capacity. It counts against fills of equal or lower urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FillPlace {
+pub(crate) struct FillPermit {
     urgency: Urgency,
     /// A small fill takes no regular permit, but this many blocks of the budget for small fills.
     small: Option<u32>,
 }
 
-impl FillPlace {
+impl FillPermit {
     /// The same permit at another urgency.
     pub(crate) const fn with_urgency(self, urgency: Urgency) -> Self {
         Self { urgency, ..self }
@@ -119,9 +119,9 @@ impl Fills {
         urgency: Urgency,
         small: Option<u32>,
         max: usize,
-    ) -> Option<FillPlace> {
+    ) -> Option<FillPermit> {
         let small = small.map(|blocks| blocks.max(SMALL_BLOCKS_MIN));
-        let place = FillPlace { urgency, small };
+        let place = FillPermit { urgency, small };
         self.has_place(urgency, small, max).then(|| self.enter(place))
     }
 
@@ -143,7 +143,7 @@ impl Fills {
     }
 
     /// Counts a fill, regardless of the limits.
-    pub(crate) const fn enter(&mut self, place: FillPlace) -> FillPlace {
+    pub(crate) const fn enter(&mut self, place: FillPermit) -> FillPermit {
         let (small, running) = self.count(place.urgency);
         match place.small {
             Some(blocks) => *small += blocks,
@@ -156,7 +156,7 @@ impl Fills {
     ///
     /// # Panics
     /// If it was not counted.
-    pub(crate) const fn leave(&mut self, place: FillPlace) {
+    pub(crate) const fn leave(&mut self, place: FillPermit) {
         let (small, running) = self.count(place.urgency);
         match place.small {
             Some(blocks) => *small -= blocks,
@@ -166,7 +166,7 @@ impl Fills {
     }
 
     /// Replaces a fill's permit.
-    pub(crate) fn change(&mut self, from: &mut FillPlace, to: FillPlace) {
+    pub(crate) fn change(&mut self, from: &mut FillPermit, to: FillPermit) {
         if *from != to {
             self.leave(*from);
             *from = self.enter(to);
@@ -174,7 +174,7 @@ impl Fills {
     }
 
     /// Whether a fill must slow down because more urgent ones are running.
-    pub(crate) fn makes_way(&self, place: FillPlace) -> bool {
+    pub(crate) fn must_yield(&self, place: FillPermit) -> bool {
         let more_urgent = match place.urgency {
             Urgency::WritesWait => return false,
             Urgency::Stuck => Urgency::WritesWait,
@@ -196,11 +196,11 @@ mod tests {
         let usual = fills.take(Urgency::Usual, None, 2).unwrap();
         fills.take(Urgency::Usual, None, 2).unwrap();
         assert_eq!(fills.take(Urgency::Usual, None, 2), None);
-        assert!(!fills.makes_way(usual));
+        assert!(!fills.must_yield(usual));
         let urgent = fills.take(Urgency::WritesWait, None, 2).unwrap();
         fills.take(Urgency::SingleReplica, None, 2).unwrap();
         assert_eq!(fills.take(Urgency::SingleReplica, None, 2), None, "two are as urgent");
-        assert!(fills.makes_way(usual) && !fills.makes_way(urgent));
+        assert!(fills.must_yield(usual) && !fills.must_yield(urgent));
         assert!(fills.take(Urgency::Usual, Some(1), 2).is_some(), "it takes no place");
     }
 
@@ -210,7 +210,7 @@ mod tests {
         let stuck = fills.take(Urgency::Stuck, None, 1).unwrap();
         assert_eq!(fills.take(Urgency::Stuck, None, 1), None);
         assert!(fills.take(Urgency::WritesWait, None, 1).is_some());
-        assert!(fills.makes_way(stuck));
+        assert!(fills.must_yield(stuck));
     }
 
     #[test]

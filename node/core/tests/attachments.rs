@@ -4,7 +4,7 @@ use crate::common::{
     block, chunk, config, is_done, lsn, order, replica, serving, stamp, term, write,
 };
 use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::message::data::{DataMessage, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, Refusal, RequestFence};
 use ashlar_types::{ChunkConfig, Generation, NodeId, RequestId, SessionId};
 
 /// The newer generation that is reported to a client.
@@ -60,7 +60,7 @@ fn what_waits_for_an_older_session_is_refused_before_a_newer_one_is_admitted() {
     let alone = ChunkConfig { in_sync: vec![replica(1)], ..config(1) };
     let mut hands = serving(alone);
     assert!(hands.client_says(write(7, 1, block(3, 1))).is_empty(), "it waits");
-    let newer = Stamp { session: SessionId(2), ..stamp(1) };
+    let newer = RequestFence { session: SessionId(2), ..stamp(1) };
     let sent =
         hands.client_says(DataMessage::Write { id: RequestId(8), stamp: newer, data: block(3, 2) });
     assert!(session_has_ended(&sent, 7), "{sent:?}");
@@ -74,7 +74,7 @@ fn what_waits_for_an_older_session_is_refused_before_a_newer_one_is_admitted() {
 fn what_an_older_session_has_a_position_for_keeps_it() {
     let mut hands = serving(config(1));
     hands.client_says(write(7, 1, block(3, 1)));
-    let stamp = Stamp { session: SessionId(2), ..stamp(1) };
+    let stamp = RequestFence { session: SessionId(2), ..stamp(1) };
     hands.client_says(DataMessage::Write { id: RequestId(8), stamp, data: block(3, 2) });
     let mut sent = hands.sync();
     for peer in [2, 3] {

@@ -5,7 +5,7 @@
 use crate::common::*;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{
-    BeatCore, BeatEffect, BeatInput, BeatNews, BeatOrder, DataCore, Endpoint, JournalSeq,
+    BeatCore, BeatEffect, BeatEvent, BeatInput, BeatOrder, DataCore, Endpoint, JournalSeq,
     NodeEffect, NodeIdentity, NodeInput, NodeOutbox, NodeTiming,
 };
 use ashlar_types::message::cluster::{Change, ControlDown, PoorPath};
@@ -83,7 +83,7 @@ fn quality_after(behind: u64, resent_percent: u32) -> Option<PoorPath> {
         let (node, network) = (NodeId(2), Network::Primary);
         beats.take(now, BeatInput::Packets { node, network, sent, resent });
         said.extend(beats.take(now, BeatInput::Tick).into_iter().filter_map(|told| match told {
-            BeatEffect::Tell(BeatNews::Measured { poor, .. }) => Some(poor),
+            BeatEffect::Tell(BeatEvent::Measured { poor, .. }) => Some(poor),
             _ => None,
         }));
         if let Some(number) = number.checked_sub(behind) {
@@ -112,7 +112,7 @@ fn a_peer_counts_as_heard_when_its_data_core_moved() {
     let mut beats = Beats::new();
     let told = beats.frame(5_000, beat_behind(1_200));
     let heard = told.iter().find_map(|effect| match effect {
-        BeatEffect::Tell(BeatNews::Heard { at, .. }) => Some(*at),
+        BeatEffect::Tell(BeatEvent::Heard { at, .. }) => Some(*at),
         _ => None,
     });
     assert_eq!(heard, Some(at(3_800)));
@@ -129,7 +129,7 @@ fn an_exception_is_in_force_with_its_order_and_names_the_end_of_the_last_grant()
         epoch: Epoch(epoch),
     };
     let told = beats.order(5_100, except(7, 2));
-    let news = BeatNews::Excepted { number: 7, chunk: chunk(), until: at(5_500) };
+    let news = BeatEvent::Excepted { number: 7, chunk: chunk(), until: at(5_500) };
     assert_eq!(told, [BeatEffect::Tell(news)]);
     let answered = beats.frame(5_200, beat_behind(0));
     assert!(
@@ -143,7 +143,7 @@ fn an_exception_is_in_force_with_its_order_and_names_the_end_of_the_last_grant()
     // This process has granted nothing, but the grants of its predecessor are unknown.
     let mut young = Beats::new();
     let told = young.order(1_100, except(1, 2));
-    let news = BeatNews::Excepted { number: 1, chunk: chunk(), until: at(1_500) };
+    let news = BeatEvent::Excepted { number: 1, chunk: chunk(), until: at(1_500) };
     assert_eq!(told, [BeatEffect::Tell(news)]);
 }
 
@@ -228,7 +228,7 @@ fn an_adoption_is_not_confirmed_before_the_beats_grant_no_more() {
     let number = number.expect("the former primary must be excepted");
     assert!(!alone.feed(60_000, NodeInput::Tick), "the beats may still grant");
     let news = |number, until| {
-        NodeInput::Beats(BeatNews::Excepted { number, chunk: chunk(), until: at(until) })
+        NodeInput::Beats(BeatEvent::Excepted { number, chunk: chunk(), until: at(until) })
     };
     assert!(!alone.feed(60_010, news(number - 1, 0)), "an earlier order");
     assert!(!alone.feed(60_020, news(number, 60_400)), "an earlier grant stands");

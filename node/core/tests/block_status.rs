@@ -5,7 +5,7 @@ use crate::common::{Hands, block, chunk, config, lsn, serving, stamp, term, writ
 use ashlar_node_core::NodeInput;
 use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, Refusal};
-use ashlar_types::{BlockData, BlockRange, NodeId, RequestId, Sums};
+use ashlar_types::{BlockChecksums, BlockData, BlockRange, NodeId, RequestId};
 use bytes::Bytes;
 
 fn block_status(id: u64, range: BlockRange) -> DataMessage {
@@ -17,7 +17,8 @@ fn found(hands: &mut Hands) -> Vec<(NodeId, DataMessage)> {
     let mut sent = vec![];
     for (ticket, range) in std::mem::take(&mut hands.reads) {
         let sums = range.blocks().map(|block| (block % 2 == 1).then_some(0)).collect();
-        let content = Some(BlockData { range, sums: Sums::Mixed(sums), data: Bytes::new() });
+        let content =
+            Some(BlockData { range, sums: BlockChecksums::Mixed(sums), data: Bytes::new() });
         sent.extend(hands.feed(NodeInput::BlocksRead { ticket, content }));
     }
     sent

@@ -5,10 +5,10 @@
 use crate::common::*;
 use ashlar_node_core::{NodeInput, NodeTiming};
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason};
-use ashlar_types::message::data::{DataMessage, History, Network, Stamp};
+use ashlar_types::message::data::{DataMessage, History, Network, RequestFence};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId,
-    RequestId, StartNumber, Sums, Time,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch,
+    Lsn, NodeId, RequestId, StartNumber, Time,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn on_a_network_with_a_ceiling() -> Hands {
 fn content(range: BlockRange) -> BlockData {
     let count = range.count as usize;
     let data = Bytes::from(vec![1; count * BLOCK_SIZE]);
-    BlockData { range, sums: Sums::Full(vec![1; count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![1; count]), data }
 }
 
 /// 64 KiB.
@@ -174,7 +174,7 @@ fn another_chunk_is_written(hands: &mut Hands) {
         let (lsn, start, fill) = (Lsn::opening(term), StartNumber(1), None);
         hands.peer_says(peer, DataMessage::MirrorAck { chunk, epoch, lsn, start, fill });
     }
-    let stamp = Stamp { chunk, ..stamp(1) };
+    let stamp = RequestFence { chunk, ..stamp(1) };
     for id in 1..=600 {
         hands.client_says(DataMessage::Write { id: RequestId(id), stamp, data: large() });
     }

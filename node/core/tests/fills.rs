@@ -10,8 +10,8 @@ use ashlar_node_core::{NodeInput, NodeTiming, Record};
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Incarnation, Lsn, NodeId,
-    ReplicaId, StartNumber, Sums,
+    BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Incarnation,
+    Lsn, NodeId, ReplicaId, StartNumber,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -513,7 +513,7 @@ fn small_fills_are_bounded_by_what_they_copy() {
         (0..256).for_each(|index| opened(&mut hands, index));
         // The status queries find data everywhere.
         for (ticket, range) in std::mem::take(&mut hands.reads) {
-            let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
+            let sums = BlockChecksums::Mixed(range.blocks().map(|_| Some(0)).collect());
             let content = Some(BlockData { range, sums, data: Bytes::new() });
             hands.feed(NodeInput::BlocksRead { ticket, content });
         }

@@ -6,10 +6,10 @@
 use crate::common::*;
 use ashlar_node_core::NodeInput;
 use ashlar_types::message::cluster::{Change, ControlDown};
-use ashlar_types::message::data::{DataMessage, History, Stamp};
+use ashlar_types::message::data::{DataMessage, History, RequestFence};
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId, RequestId,
-    StartNumber, Sums,
+    BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId,
+    RequestId, StartNumber,
 };
 use bytes::Bytes;
 use std::ops::Range;
@@ -61,7 +61,7 @@ fn serving_all(pairs: &[[u32; 2]]) -> Hands {
 
 fn submit(hands: &mut Hands, index: u32, data: BlockData) -> Sent {
     let id = RequestId(u64::from(index) << 32 | u64::from(data.range.first));
-    let stamp = Stamp { chunk: chunk_of(index), ..stamp(1) };
+    let stamp = RequestFence { chunk: chunk_of(index), ..stamp(1) };
     hands.client_says(DataMessage::Write { id, stamp, data })
 }
 
@@ -215,8 +215,9 @@ fn writes_to_parts_that_had_content_before_the_term_go_on_once_the_store_has_sai
     hands.tick_after(Duration::from_millis(50));
     let mut sent = vec![];
     for (ticket, range) in std::mem::take(&mut hands.reads) {
-        let sums =
-            Sums::Mixed(range.blocks().map(|block| (block % 256 == 9).then_some(0)).collect());
+        let sums = BlockChecksums::Mixed(
+            range.blocks().map(|block| (block % 256 == 9).then_some(0)).collect(),
+        );
         let content = Some(BlockData { range, sums, data: Bytes::new() });
         sent.extend(hands.feed(NodeInput::BlocksRead { ticket, content }));
     }

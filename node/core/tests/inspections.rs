@@ -9,7 +9,7 @@ use crate::common::{
 use ashlar_node_core::NodeInput;
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::{
     BlockData, BlockRange, ChunkConfig, Epoch, Generation, Lsn, NodeId, RequestId, SessionId,
 };
@@ -20,7 +20,8 @@ type Sent = Vec<(NodeId, DataMessage)>;
 const ID: RequestId = RequestId(7);
 
 fn inspect(epoch: u64, range: BlockRange) -> DataMessage {
-    let stamp = Stamp { generation: Generation::READER, session: SessionId(9), ..stamp(epoch) };
+    let stamp =
+        RequestFence { generation: Generation::READER, session: SessionId(9), ..stamp(epoch) };
     DataMessage::Inspect { id: ID, stamp, range }
 }
 

@@ -5,7 +5,7 @@
 use crate::common::*;
 use ashlar_node_core::{NodeInput, PeerProcess};
 use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::message::data::{DataMessage, Network, Stamp};
+use ashlar_types::message::data::{DataMessage, Network, RequestFence};
 use ashlar_types::{
     BlockRange, ChunkConfig, ChunkId, Epoch, Lsn, NodeId, RequestId, StartNumber, StoreId, Time,
 };
@@ -14,7 +14,7 @@ use std::time::Duration;
 type Sent = Vec<(NodeId, DataMessage)>;
 
 fn read(id: u64, epoch: u64) -> DataMessage {
-    let stamp: Stamp = stamp(epoch);
+    let stamp: RequestFence = stamp(epoch);
     DataMessage::Read { id: RequestId(id), stamp, range: BlockRange::new(0, 1) }
 }
 

@@ -1,7 +1,6 @@
 //! The rules of a replica, tested on the core alone. One binary, to save link time.
 
 mod again;
-mod agenda;
 mod attachments;
 mod beats;
 mod block_status;
@@ -36,4 +35,5 @@ mod slow_links;
 mod space;
 mod stores;
 mod suspect;
+mod tick_schedule;
 mod unreached;

@@ -4,7 +4,7 @@ use crate::common::*;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{NodeInput, NodeTiming, Record};
 use ashlar_types::message::cluster::ReplicaState;
-use ashlar_types::message::data::{DataMessage, History, Stamp};
+use ashlar_types::message::data::{DataMessage, History, RequestFence};
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, Lsn, NodeId, RequestId, StartNumber};
 use std::time::Duration;
 
@@ -152,7 +152,7 @@ fn few_chunks_ask_at_a_time_and_nobody_seems_slow_because_there_are_many() {
 fn a_chunk_that_a_client_asks_for_waits_for_no_turn() {
     let (mut hands, _) = started(|_| false);
     let wanted = nth(CHUNKS - 1);
-    let (id, stamp) = (RequestId(1), Stamp { chunk: wanted, ..stamp(1) });
+    let (id, stamp) = (RequestId(1), RequestFence { chunk: wanted, ..stamp(1) });
     let mut asked = hands.client_says(DataMessage::Write { id, stamp, data: block(0, 1) });
     for _ in 0..2 {
         pass_turn(&mut hands, &mut asked);

@@ -4,15 +4,15 @@ use crate::common::{
     Hands, block, config, is_done, lsn, order, replica, serving, stamp, term, write,
 };
 use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::{BlockRange, ChunkConfig, Generation, NodeId, RequestId, SessionId};
 
 /// A reader's stamp; its connections are numbered separately from those of the attachment.
-fn reader(epoch: u64) -> Stamp {
-    Stamp { generation: Generation::READER, session: SessionId(9), ..stamp(epoch) }
+fn reader(epoch: u64) -> RequestFence {
+    RequestFence { generation: Generation::READER, session: SessionId(9), ..stamp(epoch) }
 }
 
-fn read(id: u64, stamp: Stamp) -> DataMessage {
+fn read(id: u64, stamp: RequestFence) -> DataMessage {
     DataMessage::Read { id: RequestId(id), stamp, range: BlockRange::new(3, 1) }
 }
 
@@ -63,7 +63,7 @@ fn a_reader_ends_no_session_of_the_attachment_and_none_of_them_ends_it() {
     let sent = hands.client_says(read(8, reader(1)));
     assert_eq!((refused(&sent, 7), refused(&sent, 8)), (None, None));
     // The attachment's next connection.
-    let newer = Stamp { session: SessionId(2), ..stamp(1) };
+    let newer = RequestFence { session: SessionId(2), ..stamp(1) };
     let data = block(3, 2);
     let sent = hands.client_says(DataMessage::Write { id: RequestId(9), stamp: newer, data });
     assert_eq!(refused(&sent, 7), Some(&Refusal::SessionEnded));

@@ -10,7 +10,9 @@ use ashlar_types::message::cluster::{ControlDown, ReplicaState};
 use ashlar_types::message::data::{
     DataMessage, History, Network, PeerRefusal, Refusal, Uncommitted,
 };
-use ashlar_types::{BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, RequestId, Sums};
+use ashlar_types::{
+    BlockChecksums, BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, RequestId,
+};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -39,7 +41,7 @@ fn answer(hands: &mut Hands, bad: &[u32]) -> Sent {
 fn filled(range: BlockRange, fill: u8) -> BlockData {
     let count = range.count as usize;
     let data = Bytes::from(vec![fill; count * ashlar_types::BLOCK_SIZE]);
-    BlockData { range, sums: Sums::Full(vec![u32::from(fill); count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill); count]), data }
 }
 
 fn read(id: u64, first: u32, count: u32) -> DataMessage {

@@ -7,8 +7,8 @@ use ashlar_node_core::{NodeInput, NodeTiming};
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Uncommitted};
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, Epoch, Incarnation, Lsn, NodeId, ReplicaId, StaleInfo,
-    StartNumber, Sums,
+    BlockChecksums, BlockData, BlockRange, ChunkConfig, Epoch, Incarnation, Lsn, NodeId, ReplicaId,
+    StaleInfo, StartNumber,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -185,7 +185,7 @@ fn three_of_four_copied(hands: &mut Hands) -> Lsn {
     hands.ack_of(3, base, Some(base));
     // The status query finds data everywhere.
     for (ticket, range) in std::mem::take(&mut hands.reads) {
-        let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
+        let sums = BlockChecksums::Mixed(range.blocks().map(|_| Some(0)).collect());
         let content = Some(BlockData { range, sums, data: Bytes::new() });
         hands.feed(NodeInput::BlocksRead { ticket, content });
     }
@@ -341,7 +341,7 @@ fn much_to_copy() -> Hands {
     copied(&mut hands, history(Lsn::opening(term(1, 1)), &[]));
     // The status query finds data everywhere.
     for (ticket, range) in std::mem::take(&mut hands.reads) {
-        let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
+        let sums = BlockChecksums::Mixed(range.blocks().map(|_| Some(0)).collect());
         let content = Some(BlockData { range, sums, data: Bytes::new() });
         hands.feed(NodeInput::BlocksRead { ticket, content });
     }

@@ -7,7 +7,9 @@
 use crate::common::*;
 use ashlar_node_core::Record;
 use ashlar_types::message::cluster::{Change, ControlDown, ReplicaState};
-use ashlar_types::message::data::{DataMessage, History, PeerRefusal, Refusal, Stamp, Uncommitted};
+use ashlar_types::message::data::{
+    DataMessage, History, PeerRefusal, Refusal, RequestFence, Uncommitted,
+};
 use ashlar_types::{
     BlockData, BlockRange, ChunkConfig, Epoch, Generation, Incarnation, Lsn, NodeId, ReplicaId,
     RequestId, SessionId, StartNumber, Term,
@@ -46,7 +48,7 @@ fn a_member_acknowledges_one_prefix_for_a_whole_group() {
 }
 
 #[test]
-fn a_member_refuses_a_gap_and_takes_a_repetition_once() {
+fn a_secondary_refuses_a_gap_and_takes_a_repetition_once() {
     let (mut hands, of) = following();
     let sent = hands.peer_says(1, mirror(1, lsn(of, 2), block(0, 1)));
     assert!(matches!(refusal(&sent), Some(PeerRefusal::Gap(_))));
@@ -59,7 +61,7 @@ fn a_member_refuses_a_gap_and_takes_a_repetition_once() {
 }
 
 #[test]
-fn a_member_refuses_a_lower_epoch_and_one_that_it_has_not_adopted() {
+fn a_secondary_refuses_a_lower_epoch_and_one_that_it_has_not_adopted() {
     let (mut hands, of) = following();
     hands.feed(order(ControlDown::Configs(vec![config(2)])));
     let sent = hands.peer_says(1, mirror(1, lsn(of, 1), block(0, 1)));
@@ -73,7 +75,7 @@ fn a_member_refuses_a_lower_epoch_and_one_that_it_has_not_adopted() {
 }
 
 #[test]
-fn a_member_refuses_a_lower_term_also_after_a_restart() {
+fn a_secondary_refuses_a_lower_term_also_after_a_restart() {
     let (mut hands, _) = following();
     let later = term(1, 2);
     hands.peer_says(1, DataMessage::Collect { config: Box::new(config(1)), term: later });
@@ -168,15 +170,15 @@ fn wrong_epochs_generations_and_sessions_are_refused_with_the_reason() {
         Some((_, DataMessage::Refused { refusal, .. })) => Some(refusal),
         _ => None,
     };
-    let stamp = |epoch| Stamp { generation: current, ..stamp(epoch) };
+    let stamp = |epoch| RequestFence { generation: current, ..stamp(epoch) };
     let write =
         |id, epoch, data| DataMessage::Write { id: RequestId(id), stamp: stamp(epoch), data };
     let refused = of(hands.client_says(write(1, 2, block(0, 1))));
     assert!(matches!(refused, Some(Refusal::WrongEpoch(known)) if known.epoch == Epoch(3)));
-    let old = Stamp { generation: Generation(1), ..stamp(3) };
+    let old = RequestFence { generation: Generation(1), ..stamp(3) };
     let message = DataMessage::Write { id: RequestId(2), stamp: old, data: block(0, 1) };
     assert_eq!(of(hands.client_says(message)), Some(Refusal::WrongGeneration { current }));
-    let newer = Stamp { session: SessionId(2), ..stamp(3) };
+    let newer = RequestFence { session: SessionId(2), ..stamp(3) };
     hands.client_says(DataMessage::Write { id: RequestId(3), stamp: newer, data: block(0, 1) });
     assert_eq!(of(hands.client_says(write(4, 3, block(0, 1)))), Some(Refusal::SessionEnded));
     let outside = DataMessage::Write { id: RequestId(5), stamp: newer, data: block(16, 1) };

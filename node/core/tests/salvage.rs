@@ -63,7 +63,7 @@ fn a_stale_replica_opens_a_term_alone_after_a_salvage_and_serves_what_it_holds()
     assert!(durable.last > Lsn::opening(term(3, 1)) || durable.uncommitted.is_empty());
 
     // A client of the new attachment reads and writes.
-    let stamp = ashlar_types::message::data::Stamp { generation: Generation(2), ..stamp(3) };
+    let stamp = ashlar_types::message::data::RequestFence { generation: Generation(2), ..stamp(3) };
     let read = DataMessage::Read { id: RequestId(7), stamp, range: BlockRange::new(3, 1) };
     hands.client_says(read);
     let answered = hands.answer_reads(2);

@@ -9,7 +9,7 @@ use ashlar_node_core::{NodeInput, NodeTiming, Record};
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, StoreId, Sums,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, StoreId,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const MIB: u64 = 1 << 20;
 fn filled(range: BlockRange, fill: u8) -> BlockData {
     let count = range.count as usize;
     let data = Bytes::from(vec![fill; count * BLOCK_SIZE]);
-    BlockData { range, sums: Sums::Full(vec![u32::from(fill); count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill); count]), data }
 }
 
 /// The store answers all reads; `None`: damaged.

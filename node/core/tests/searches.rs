@@ -3,7 +3,7 @@
 use crate::common::{Hands, block, chunk, config, order, replica, serving, stamp, write};
 use ashlar_node_core::{Endpoint, NodeInput};
 use ashlar_types::message::cluster::{Change, ControlDown, SearchBudget, SearchTime};
-use ashlar_types::message::data::{DataMessage, Network, Stamp};
+use ashlar_types::message::data::{DataMessage, Network, RequestFence};
 use ashlar_types::{
     BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, NodeId, RequestId, VolumeId,
 };
@@ -159,7 +159,7 @@ fn chunks_that_nobody_writes_to_propose_a_removal_in_their_turn_and_others_at_on
     }
     hands.client_says(message);
     assert_eq!(proposed(&mut hands, Duration::ZERO), 1);
-    let stamp = Stamp { chunk: another(CHUNKS - 2), ..stamp(1) };
+    let stamp = RequestFence { chunk: another(CHUNKS - 2), ..stamp(1) };
     let range = BlockRange::new(0, 1);
     hands.client_says(DataMessage::Read { id: RequestId(2), stamp, range });
     assert_eq!(proposed(&mut hands, Duration::ZERO), 1, "a read waits as well");

@@ -6,8 +6,8 @@ use crate::common::*;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId,
-    RequestId, Sums,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch,
+    Lsn, NodeId, RequestId,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -110,7 +110,7 @@ fn a_learner_is_not_sent_again_what_is_still_on_its_way() {
 fn large(at: u32) -> BlockData {
     let (range, count) = (BlockRange::new(at, 16), 16);
     let data = Bytes::from(vec![1; count * BLOCK_SIZE]);
-    BlockData { range, sums: Sums::Full(vec![1; count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![1; count]), data }
 }
 
 #[test]

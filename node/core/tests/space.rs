@@ -8,15 +8,15 @@ use ashlar_node_core::{NodeInput, Record};
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, History, NotReady, Refusal};
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, Epoch, Generation, Lsn, NodeId, RequestId, StaleInfo,
-    StartNumber, StoreId, Sums,
+    BlockChecksums, BlockData, BlockRange, ChunkConfig, Epoch, Generation, Lsn, NodeId, RequestId,
+    StaleInfo, StartNumber, StoreId,
 };
 use bytes::Bytes;
 use std::time::Duration;
 
 const CAPACITY: u64 = 1 << 30;
 
-fn says_room(hands: &mut Hands, used_bytes: u64) {
+fn reports_space(hands: &mut Hands, used_bytes: u64) {
     let capacity_bytes = CAPACITY;
     let store = StoreId(u128::from(hands.node));
     hands.feed(NodeInput::Space { store, capacity_bytes, used_bytes });
@@ -53,7 +53,7 @@ fn trim(id: u64, at: u32) -> DataMessage {
 #[test]
 fn writes_wait_for_the_own_store_while_trims_and_reads_pass_them() {
     let mut hands = serving(config(1));
-    says_room(&mut hands, CAPACITY + 1);
+    reports_space(&mut hands, CAPACITY + 1);
     assert!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))).is_empty());
     assert!(mirrored(&hands.client_says(write(2, 1, block(1, 1)))).is_empty());
     assert_eq!(mirrored(&hands.client_says(trim(3, 2))), [1], "it passes what waits");
@@ -69,7 +69,7 @@ fn writes_wait_for_the_own_store_while_trims_and_reads_pass_them() {
         1,
         "still no room"
     );
-    says_room(&mut hands, CAPACITY);
+    reports_space(&mut hands, CAPACITY);
     let sent = hands.tick_after(Duration::from_millis(100));
     assert_eq!(mirrored(&sent), [2, 3], "in the order in which they came");
 }
@@ -77,7 +77,7 @@ fn writes_wait_for_the_own_store_while_trims_and_reads_pass_them() {
 #[test]
 fn a_store_that_is_filled_to_what_it_promised_takes_writes() {
     let mut hands = serving(config(1));
-    says_room(&mut hands, CAPACITY);
+    reports_space(&mut hands, CAPACITY);
     assert_eq!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))), [1]);
 }
 
@@ -93,7 +93,8 @@ fn refused(sent: &[(NodeId, DataMessage)]) -> Vec<u64> {
 fn status_answered(hands: &mut Hands, written: u32) -> Vec<(NodeId, DataMessage)> {
     let (ticket, range) = hands.reads.pop().unwrap();
     assert_eq!(hands.reads, []);
-    let sums = Sums::Mixed(range.blocks().map(|at| (at == written).then_some(0)).collect());
+    let sums =
+        BlockChecksums::Mixed(range.blocks().map(|at| (at == written).then_some(0)).collect());
     let content = Some(BlockData { range, sums, data: Bytes::new() });
     hands.feed(NodeInput::BlocksRead { ticket, content })
 }
@@ -159,7 +160,7 @@ fn a_learner_takes_no_content_while_its_store_is_full() {
         .peer_says(1, DataMessage::OpenLearner { config: Box::new(learning), base, learner_start });
     hands.sync();
     let mut taken_at = |used_bytes| {
-        says_room(&mut hands, used_bytes);
+        reports_space(&mut hands, used_bytes);
         let (chunk, epoch, data) = (chunk(), Epoch(2), block(1, 1));
         let copy =
             DataMessage::Copy { chunk, epoch, read_at: base, learner_start, number: 1, data };

@@ -14,11 +14,11 @@ use ashlar_node_core::{
     NodeOutbox, NodeTiming, PeerProcess, Record,
 };
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Heartbeat, Order, ReplicaReport};
-use ashlar_types::message::data::{DataMessage, Network, PeerRefusal, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, Network, PeerRefusal, Refusal, RequestFence};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, ControlTerm, Epoch,
-    Generation, Incarnation, Lsn, NodeId, ReplicaId, RequestId, SessionId, StartNumber, StoreId,
-    Sums, Term, Time, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex,
+    ControlTerm, Epoch, Generation, Incarnation, Lsn, NodeId, ReplicaId, RequestId, SessionId,
+    StartNumber, StoreId, Term, Time, VolumeId,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ fn lsn(counter: u64) -> Lsn {
 
 fn block(fill: u8) -> BlockData {
     let (range, data) = (BlockRange::new(0, 1), Bytes::from(vec![fill; BLOCK_SIZE]));
-    BlockData { range, sums: Sums::Full(vec![u32::from(fill)]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill)]), data }
 }
 
 fn mirror(index: u32, counter: u64) -> DataMessage {
@@ -217,7 +217,7 @@ fn acks(sent: &[DataMessage]) -> Vec<(u32, u64)> {
 }
 
 fn write(index: u32, id: u64) -> DataMessage {
-    let stamp = Stamp {
+    let stamp = RequestFence {
         chunk: chunk(index),
         epoch: Epoch(1),
         generation: Generation(1),

@@ -13,7 +13,7 @@ use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, Order, ReplicaReport, ReplicaState,
 };
 use ashlar_types::message::data::{
-    DataMessage, History, Network, NotReady, PeerRefusal, Refusal, Stamp,
+    DataMessage, History, Network, NotReady, PeerRefusal, Refusal, RequestFence,
 };
 use ashlar_types::{
     BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, ControlTerm, Epoch, Generation,
@@ -175,9 +175,9 @@ fn marked(replica: ReplicaId, config: ChunkConfig) -> DurableState {
     state
 }
 
-fn stamp() -> Stamp {
+fn stamp() -> RequestFence {
     let (generation, session) = (Generation(1), SessionId(1));
-    Stamp { chunk: chunk(), epoch: Epoch(1), generation, session }
+    RequestFence { chunk: chunk(), epoch: Epoch(1), generation, session }
 }
 
 fn is_not_held(sent: &[DataMessage]) -> bool {

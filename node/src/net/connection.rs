@@ -343,7 +343,7 @@ impl Outbound {
             match self.stream.try_write_vectored(some) {
                 Ok(0) => return Err(SendError::Io(io::ErrorKind::WriteZero.into())),
                 Ok(count) => self.queue.advance(count),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.wait_for_room(),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.wait_for_space(),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -359,7 +359,7 @@ impl Outbound {
         self.flush()
     }
 
-    fn wait_for_room(&mut self) {
+    fn wait_for_space(&mut self) {
         self.full = true;
         let (stream, events) = (Arc::clone(&self.stream), self.events.clone());
         let connection = self.connection;

@@ -24,11 +24,11 @@ use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
 use super::format::{
     PAGE, SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, StateEnd, Superblock, as_u64, as_usize,
 };
+use super::journal_bypass::{Bits, Claims};
 use super::map::{PageState, SlotChange, SlotMap, digest_of, slots_of};
-use super::outgrown::{StateFiles, is_retryable_error};
 use super::overlay::{BlockContent, ChunkLayer, SumRun};
-use super::place::{Bits, Claims};
 use super::shared::{ApplyJob, LockedState, StoreShared};
+use super::state_files::{StateFiles, is_retryable_error};
 use super::{Reporter, StoreEvent, StoreFailure};
 
 /// Operations per batch: enough to keep the engine busy, few enough to report progress.
@@ -116,7 +116,7 @@ impl SlotPart {
 
     /// Assigns the blocks to be written to the slot that holds most of the part, or to a new one if
     /// it has none. None of these blocks is claimed by a later large write, because such a write
-    /// claims nothing where blocks are waiting to be written (`place.rs`).
+    /// claims nothing where blocks are waiting to be written (`journal_bypass.rs`).
     fn finish(
         mut self,
         map: &mut SlotMap,
@@ -356,8 +356,8 @@ impl Applier {
         let reserved = state.reservations();
         state.map.set_reserved(reserved);
         state.applying = false;
-        state.lacks_state_room = false;
-        state.state_room = self.state_files.reserved;
+        state.lacks_state_space = false;
+        state.state_space = self.state_files.reserved;
         state.checkpoints += 1;
         state.done = Some(job.mark);
         let space = state.space();

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use ashlar_node_core::record::Record;
 use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId};
 
 use super::NumberedRecord;
 use super::commit::group_limit;
@@ -131,6 +131,6 @@ fn record_of(chunk: ChunkId, range: BlockRange, content: &BlockContent) -> Optio
     Some(Record::Fill { chunk, data: BlockData { range, sums, data: bytes.clone() } })
 }
 
-fn all_of(sums: &SumRun, range: BlockRange) -> Sums {
-    Sums::Full((0..as_usize(u64::from(range.count))).map(|nth| sums.get(nth)).collect())
+fn all_of(sums: &SumRun, range: BlockRange) -> BlockChecksums {
+    BlockChecksums::Full((0..as_usize(u64::from(range.count))).map(|nth| sums.get(nth)).collect())
 }

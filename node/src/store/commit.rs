@@ -10,7 +10,7 @@
 //! into many short ones.
 //!
 //! A checkpoint writes the replica state to the journal as long as it fits both an eighth of the ring and 4 MiB. A
-//! larger state goes to the apply thread, which writes it to separate state files (`outgrown.rs`) while journalling
+//! larger state goes to the apply thread, which writes it to separate state files (`state_files.rs`) while journalling
 //! continues. If the file system has no space for these files, the state stays in the journal up to a third of the
 //! ring, as in earlier releases.
 
@@ -23,7 +23,7 @@ use ashlar_node_core::record::{JournalSeq, Record};
 use super::carry::carried_max;
 use super::format::{ENTRY_HEAD, GROUP_HEAD, GroupKind, PAGE, as_u32, as_u64};
 use super::journal::{GROUP_BYTES, Journal, StagedGroup};
-use super::place::{QueuedRecord, write_placed};
+use super::journal_bypass::{QueuedRecord, write_placed};
 use super::shared::{ApplyJob, StoreShared};
 use super::{Reporter, StoreEvent, StoreFailure};
 
@@ -149,8 +149,8 @@ impl Committer {
 
     /// Largest checkpoint that is written to the journal, for a state of `bytes`.
     fn journal_checkpoint_limit(&self, bytes: u64) -> u64 {
-        let has_room = self.shared.lock().state_room >= bytes;
-        if has_room { self.share } else { self.share_at_need }
+        let has_space = self.shared.lock().state_space >= bytes;
+        if has_space { self.share } else { self.share_at_need }
     }
 
     /// Adjusts the limit on carried-over content: the larger the state, the lower the limit. It still covers content
@@ -201,17 +201,17 @@ impl Committer {
             return Ok(CommitStep::NeedsApply);
         }
         let staged = self.journal.stage_records(&self.batch);
-        if !self.has_room(&staged) {
+        if !self.has_space(&staged) {
             // The bound assumes that every record stays in the state; most do not.
             self.checkpoint_bound = self.measure_checkpoint();
-            if !self.has_room(&staged) {
+            if !self.has_space(&staged) {
                 if self.is_applying() {
                     return Ok(CommitStep::NeedsApply);
                 }
                 // The state will not fit the next checkpoint, which therefore needs no journal space for it.
                 self.checkpoint_bound = 0;
-                if !self.has_room(&staged) {
-                    return Err(StoreFailure::JournalTooSmall { bytes: self.room_for(0) });
+                if !self.has_space(&staged) {
+                    return Err(StoreFailure::JournalTooSmall { bytes: self.space_for(0) });
                 }
             }
         }
@@ -248,7 +248,7 @@ impl Committer {
             return Ok(());
         }
         let seal = self.journal.stage_records(&[]);
-        if self.has_room(&seal) {
+        if self.has_space(&seal) {
             self.write_group(&seal)?;
         }
         Ok(())
@@ -375,13 +375,13 @@ impl Committer {
         group_limit(self.journal.size())
     }
 
-    fn has_room(&self, staged: &StagedGroup) -> bool {
-        let after = self.room_for(self.checkpoint_bound);
-        self.journal.fits(staged) && self.journal.room_after(staged) >= after
+    fn has_space(&self, staged: &StagedGroup) -> bool {
+        let after = self.space_for(self.checkpoint_bound);
+        self.journal.fits(staged) && self.journal.free_space_after(staged) >= after
     }
 
     /// Journal space needed for a checkpoint of this size and the content carried over after it.
-    fn room_for(&self, checkpoint: u64) -> u64 {
+    fn space_for(&self, checkpoint: u64) -> u64 {
         // It must fit on either side of the end of the ring. Carried-over content is split into
         // groups, so at most one of them can be in the way there.
         let carried = self.carried_bound + self.carried_bound.min(self.group_limit());
@@ -405,7 +405,7 @@ impl Committer {
         let bytes = checkpoint_bytes(replicas.iter().map(Vec::len));
         let most =
             if self.outgrown { self.share / 2 } else { self.journal_checkpoint_limit(bytes) };
-        (bytes <= most && self.room_for(bytes) <= self.journal.room()).then_some(replicas)
+        (bytes <= most && self.space_for(bytes) <= self.journal.free_space()).then_some(replicas)
     }
 
     /// Writes the state of all replicas, or an empty checkpoint if the state has outgrown the

@@ -11,7 +11,7 @@ use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
 use ashlar_types::{BLOCK_SIZE, ChunkId, NodeId, StartNumber, StoreId, ZoneId};
 use bytes::Bytes;
 
-use super::place::Bits;
+use super::journal_bypass::Bits;
 use super::suspects::Suspects;
 
 /// Newest supported format version. Used only by stores whose state has outgrown the journal ([`Superblock::state`]),
@@ -91,7 +91,7 @@ pub(crate) struct Superblock {
     pub(crate) state: Option<StateEnd>,
 }
 
-/// The end of a state file's valid content (`outgrown.rs`): everything from its start up to this group.
+/// The end of a state file's valid content (`state_files.rs`): everything from its start up to this group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateEnd {
     /// Which of the two files.

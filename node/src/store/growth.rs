@@ -5,7 +5,7 @@
 //! grown. Random writes to an empty volume need a slot each, so a burst of them outruns any preallocation.
 //!
 //! If the file system cannot allocate a whole step, the step is halved, down to [`LEAST_SLOTS`], so that all space gets
-//! used. After that the store is **full**: see `room.rs`.
+//! used. After that the store is **full**: see `space.rs`.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(crate) struct Growth {
 impl StoreShared {
     /// Makes space for `more` slots. If the file has to grow, wakes the growth thread and rejects the records until it
     /// has. `kept`: the records may use the reserve.
-    pub(super) fn make_room(
+    pub(super) fn make_space(
         &self,
         state: &mut LockedState,
         more: u32,
@@ -61,11 +61,11 @@ impl StoreShared {
         if !state.growth.failed {
             return Err(NoSpace::Soon);
         }
-        let room = state.map.spare().saturating_sub(if kept { 0 } else { state.map.kept() });
-        if kept && more <= room && state.map.overfull() == 0 {
+        let free_space = state.map.spare().saturating_sub(if kept { 0 } else { state.map.kept() });
+        if kept && more <= free_space && state.map.overfull() == 0 {
             return Ok(());
         }
-        Err(NoSpace::Full { needed: more, room })
+        Err(NoSpace::Full { needed: more, free_space })
     }
 
     /// Lets the file grow before the remaining slots are used up.

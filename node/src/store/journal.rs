@@ -18,7 +18,7 @@ use std::sync::Arc;
 use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile, IO_ALIGN, accepts};
 use ashlar_node_core::record::Record;
 use ashlar_types::codec::Reader;
-use ashlar_types::{BLOCK_SIZE, StartNumber, StoreId, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, StartNumber, StoreId};
 use bytes::Bytes;
 
 use super::OpenError;
@@ -26,8 +26,8 @@ use super::format::{
     ENTRY_HEAD, GROUP_HEAD, GroupHead, GroupKind, PAGE, PLACED, as_u32, as_u64, as_usize,
     first_corrupt_block, put, slice,
 };
+use super::journal_bypass::QueuedRecord;
 use super::map::slots_of;
-use super::place::QueuedRecord;
 use super::scan::JournalScan;
 
 /// Target size of a group, except for a single larger record. 1 MiB takes less than half a
@@ -221,12 +221,12 @@ impl Journal {
     }
 
     /// Bytes left in the ring.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn free_space(&self) -> u64 {
         self.size.saturating_sub(self.used())
     }
 
     /// Bytes left in the ring after the staged group.
-    pub(crate) fn room_after(&self, staged: &StagedGroup) -> u64 {
+    pub(crate) fn free_space_after(&self, staged: &StagedGroup) -> u64 {
         (self.tail + self.size).saturating_sub(staged.end())
     }
 
@@ -397,8 +397,7 @@ fn placed(fields: &[u8], count: u32) -> Option<ReplayedItem> {
     let record = Record::get_apart(&mut fields, Bytes::new()).ok()?;
     let content = record.content()?;
     let parts = slots_of(content.range).count();
-    let whole =
-        matches!(&content.sums, Sums::Full(sums) if as_u32(sums.len()) == content.range.count);
+    let whole = matches!(&content.sums, BlockChecksums::Full(sums) if as_u32(sums.len()) == content.range.count);
     if !whole || as_u32(parts) != count {
         return None;
     }

@@ -2,12 +2,12 @@
 //!
 //! A slot (1 MiB) holds blocks of one part of a chunk, and is allocated at the first write to that
 //! part, so volumes are thin. Every write **reserves** the slots that it will need when it is
-//! appended, so that applying it never finds the disk full (`map/room.rs`). Slots freed by a
+//! appended, so that applying it never finds the disk full (`map/space.rs`). Slots freed by a
 //! checkpoint are reused only after the checkpoint is complete, because a crash before that still
 //! needs them.
 //!
 //! A part of a chunk may lie in several slots, each of its blocks in one of them, because large
-//! writes go to fresh blocks (`place.rs`). Blocks freed by a checkpoint are **cooling** until all
+//! writes go to fresh blocks (`journal_bypass.rs`). Blocks freed by a checkpoint are **cooling** until all
 //! reads that began before it have ended; only then may a large write use them.
 //!
 //! Only `apply.rs` writes the map on disk (`format::MapPage`, two copies per slot).
@@ -20,11 +20,11 @@ use ashlar_types::{BlockRange, ChunkId, ChunkIndex, StoreId, VolumeId, ZoneId};
 use super::OpenError;
 use super::format::{MapPage, PAGE, SLOT_BLOCKS, SlotBlocks, Superblock, as_u64, as_usize};
 use super::format::{crc_of, stored_crc};
-use super::place::{Bits, Claims};
-use super::rot::{self, DamagedPage};
+use super::journal_bypass::{Bits, Claims};
+use super::map_damage::{self, DamagedPage};
 use super::suspects::Suspects;
 
-mod room;
+mod space;
 
 /// A slot in use.
 #[derive(Clone, Debug)]
@@ -132,7 +132,7 @@ impl SlotMap {
                 undecodable = loading.damaged.len(),
                 "pages of the store's map are damaged or missing"
             );
-            rot::mark_owners_suspect(lacking, &loading.damaged, &mut loading.suspects);
+            map_damage::mark_owners_suspect(lacking, &loading.damaged, &mut loading.suspects);
         }
         *suspects = loading.suspects;
         Ok(map)

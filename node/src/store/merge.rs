@@ -14,9 +14,9 @@ use super::apply::{Applier, SlotWork};
 use super::format::{
     SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, as_u32, as_u64, as_usize, first_corrupt_block,
 };
+use super::journal_bypass::add_claim;
 use super::map::{MappedSlot, SlotChange};
 use super::overlay::{BlockContent, SumRun};
-use super::place::add_claim;
 use super::shared::LockedState;
 
 /// Parts merged by one checkpoint: at most 16 MiB to read and to write.
@@ -34,7 +34,7 @@ impl Applier {
     pub(crate) fn merge(&mut self, work: &mut Vec<SlotWork>) {
         let plans = {
             let mut state = self.shared.lock();
-            if state.room_left() > state.map.capacity() / 8 {
+            if state.space_left() > state.map.capacity() / 8 {
                 return;
             }
             let touched: BTreeSet<_> =

@@ -23,18 +23,18 @@ mod commit;
 pub mod format;
 mod growth;
 mod journal;
+mod journal_bypass;
 mod map;
+mod map_damage;
 mod merge;
 mod open;
-mod outgrown;
 mod overlay;
-mod place;
 mod reader;
 mod ring_reader;
-mod room;
-mod rot;
 mod scan;
 mod shared;
+mod space;
+mod state_files;
 mod suspects;
 mod threads;
 mod verify;
@@ -156,12 +156,12 @@ pub enum OpenError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoSpace {
     /// The file system is full.
-    #[error("the store is full: {needed} more slots of 1 MiB needed, {room} left")]
+    #[error("the store is full: {needed} more slots of 1 MiB needed, {free_space} left")]
     Full {
         /// Slots that the records would need.
         needed: u32,
         /// Slots left.
-        room: u32,
+        free_space: u32,
     },
     /// There will be space soon: the file is growing, or a checkpoint is freeing erased data.
     /// [`StoreEvent::Space`] follows.

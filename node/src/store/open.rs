@@ -7,7 +7,7 @@
 //! superblock, or no checkpoint to start the replay from), its files are renamed and an empty store
 //! with a new id is created; the zone treats it like a replaced disk.
 //!
-//! Files in the folder: `super`, `journal`, `map`, `data`, and those of `outgrown.rs`. A new
+//! Files in the folder: `super`, `journal`, `map`, `data`, and those of `state_files.rs`. A new
 //! store's `super` is renamed to its final name last, so a folder without it has no store. If
 //! `data` has content nevertheless, that is damage.
 
@@ -15,7 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, Disk, DiskError, DiskFile, IoEngine, OpenHow, write_zeros};
+use ashlar_env::disk::{
+    AlignedBuf, Disk, DiskError, DiskFile, DiskOpenOptions, IoEngine, write_zeros,
+};
 use ashlar_env::rng::Rng;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::Record;
@@ -25,13 +27,13 @@ use super::apply::{Applier, write_superblock};
 use super::commit::Committer;
 use super::format::{DecodeFailure, PAGE, SLOT_BYTES, Superblock, VERSION, as_u64};
 use super::journal::{Cursor, Journal, ReplayEnd, ReplayedItem, Replayer, replay, wipe};
+use super::journal_bypass::{Bits, Claims, add_claim, void_claims};
 use super::map::{SlotMap, slots_of};
-use super::outgrown::{STATE, StateFiles, read_state};
 use super::overlay::Layer;
-use super::place::{Bits, Claims, add_claim, void_claims};
 use super::reader::StoreReader;
 use super::scan::{JournalScan, groups_from};
 use super::shared::{StoreShared, note_record};
+use super::state_files::{STATE, StateFiles, read_state};
 use super::suspects::Suspects;
 use super::{OpenError, Owner, Reporter, StoreOptions};
 
@@ -103,7 +105,7 @@ fn move_aside(disk: &dyn Disk, damage: &OpenError) -> Result<(), OpenError> {
 
 /// Opens a file of a store that has a superblock.
 fn part(disk: &dyn Disk, name: &'static str) -> Result<Arc<dyn DiskFile>, OpenError> {
-    disk.open(name, OpenHow::EXISTING.direct()).map_err(|error| match error {
+    disk.open(name, DiskOpenOptions::EXISTING.direct()).map_err(|error| match error {
         DiskError::NotFound { .. } => {
             OpenError::Damaged { what: name, at: 0, why: "the file is missing" }
         }
@@ -124,7 +126,7 @@ fn open_found(
     if new {
         create(disk, options, owner, rng, &names)?;
     }
-    let super_file = disk.open(SUPER, OpenHow::EXISTING.direct())?;
+    let super_file = disk.open(SUPER, DiskOpenOptions::EXISTING.direct())?;
     let mut superblock = read_superblock(&*super_file)?;
     check_owner(&superblock, owner)?;
     let journal_file = part(disk, JOURNAL)?;
@@ -179,7 +181,7 @@ fn open_found(
         cursor,
         superblock.tail,
     );
-    // A separate descriptor for the journal thread: see `place::write_placed`.
+    // A separate descriptor for the journal thread: see `journal_bypass::write_placed`.
     let own = (part(disk, DATA)?, IoEngine::start(options.engine)?);
     let known = (state.clone(), outgrown.is_some());
     let mut committer = Committer::new(shared.clone(), journal, own, known, reporter.clone());
@@ -351,7 +353,7 @@ fn create(
         return Err(OpenError::BadSize { what: "journal", bytes: journal_bytes });
     }
     let has = |name: &&str| names.iter().any(|n| n == name);
-    if has(&DATA) && disk.open(DATA, OpenHow::EXISTING)?.size()? > 0 {
+    if has(&DATA) && disk.open(DATA, DiskOpenOptions::EXISTING)?.size()? > 0 {
         let why = "the file is missing, but there is data";
         return Err(OpenError::Damaged { what: "superblock", at: 0, why });
     }
@@ -359,12 +361,12 @@ fn create(
     for name in [JOURNAL, MAP, DATA, STATE[0], STATE[1], SUPER_NEW].into_iter().filter(has) {
         disk.remove(name)?;
     }
-    let journal = disk.open(JOURNAL, OpenHow::CREATE.direct())?;
+    let journal = disk.open(JOURNAL, DiskOpenOptions::CREATE.direct())?;
     journal.preallocate(journal_bytes)?;
     write_zeros(&*journal, 0, journal_bytes)?;
     journal.sync_data()?;
-    disk.open(MAP, OpenHow::CREATE.direct())?.sync_data()?;
-    disk.open(DATA, OpenHow::CREATE.direct())?.sync_data()?;
+    disk.open(MAP, DiskOpenOptions::CREATE.direct())?.sync_data()?;
+    disk.open(DATA, DiskOpenOptions::CREATE.direct())?.sync_data()?;
     let superblock = Superblock {
         sequence: 0,
         store: StoreId(rng.next_u128()),
@@ -382,7 +384,7 @@ fn create(
         suspects: Suspects::default(),
         state: None,
     };
-    let file = disk.open(SUPER_NEW, OpenHow::CREATE.direct())?;
+    let file = disk.open(SUPER_NEW, DiskOpenOptions::CREATE.direct())?;
     for sequence in 0..2 {
         write_superblock(&*file, &Superblock { sequence, ..superblock })?;
     }

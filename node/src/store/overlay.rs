@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId};
 use bytes::Bytes;
 
 use super::format::{SLOT_BLOCKS, as_usize, slice};
@@ -161,7 +161,7 @@ impl Layer {
 
     /// Adds new content that has its own slots, one for each part of the range.
     pub(crate) fn place(&mut self, chunk: ChunkId, data: &BlockData, slots: &[u32]) {
-        let Sums::Full(sums) = &data.sums else { return };
+        let BlockChecksums::Full(sums) = &data.sums else { return };
         let sums = SumRun::of(sums);
         let layer = self.chunks.entry(chunk).or_default();
         for ((index, part), slot) in slots_of(data.range).zip(slots) {
@@ -271,12 +271,12 @@ impl Layer {
 /// Splits content into runs of data and runs of holes.
 fn runs(data: &BlockData) -> Vec<(BlockRange, BlockContent)> {
     let sums = match &data.sums {
-        Sums::Holes => return vec![(data.range, BlockContent::Hole)],
-        Sums::Full(sums) => {
+        BlockChecksums::Holes => return vec![(data.range, BlockContent::Hole)],
+        BlockChecksums::Full(sums) => {
             let content = BlockContent::Data { sums: SumRun::of(sums), bytes: data.data.clone() };
             return vec![(data.range, content)];
         }
-        Sums::Mixed(sums) => sums,
+        BlockChecksums::Mixed(sums) => sums,
     };
     let mut out = Vec::new();
     let mut first = data.range.first;
@@ -349,7 +349,7 @@ mod tests {
         let sums = range.blocks().map(|b| (!hole(b)).then_some(u32::from(mark))).collect();
         let blocks = range.blocks().filter(|b| !hole(*b)).count();
         let data = Bytes::from(vec![mark; blocks * BLOCK_SIZE]);
-        BlockData { range, sums: Sums::Mixed(sums), data }
+        BlockData { range, sums: BlockChecksums::Mixed(sums), data }
     }
 
     #[derive(Clone, Debug)]
@@ -391,7 +391,7 @@ mod tests {
                     Op::Place(first, count, settle) => {
                         let range = BlockRange::new(first, count);
                         let data = content(first, count, mark, false);
-                        let sums = Sums::Full(vec![u32::from(mark); count as usize]);
+                        let sums = BlockChecksums::Full(vec![u32::from(mark); count as usize]);
                         top.place(chunk(), &BlockData { sums, ..data }, &[u32::from(mark)]);
                         if settle {
                             top.settle(chunk(), range, &[u32::from(mark)]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ashlar_env::disk::{IoBuf, IoEngine, IoOp, RecycledBuf};
 use ashlar_node_core::LogLine;
 use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange};
 use bytes::Bytes;
 
 use super::format::{as_usize, first_corrupt_block};
@@ -131,7 +131,7 @@ pub(crate) fn block_status(range: BlockRange, pieces: &[(BlockRange, ReadSection
         std::iter::repeat_n(has_data(piece).then_some(0), as_usize(u64::from(part.count)))
     };
     let marks = pieces.iter().flat_map(mark).take(as_usize(u64::from(range.count)));
-    BlockData { range, sums: Sums::Mixed(marks.collect()), data: Bytes::new() }
+    BlockData { range, sums: BlockChecksums::Mixed(marks.collect()), data: Bytes::new() }
 }
 
 /// Joins pieces, all of them in memory and in order, to the content of the whole range.
@@ -143,7 +143,7 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) 
     if let [(_, ReadSection::Memory(BlockContent::Data { sums, bytes }))] = pieces {
         // The most frequent case: no copy.
         let sums = (0..as_usize(u64::from(range.count))).map(|nth| sums.get(nth)).collect();
-        return BlockData { range, sums: Sums::Full(sums), data: bytes.clone() };
+        return BlockData { range, sums: BlockChecksums::Full(sums), data: bytes.clone() };
     }
     let mut all = Vec::with_capacity(as_usize(u64::from(range.count)));
     let mut data = Vec::new();
@@ -159,11 +159,11 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) 
         }
     }
     let sums = if all.iter().all(Option::is_none) {
-        Sums::Holes
+        BlockChecksums::Holes
     } else if all.iter().all(Option::is_some) {
-        Sums::Full(all.into_iter().flatten().collect())
+        BlockChecksums::Full(all.into_iter().flatten().collect())
     } else {
-        Sums::Mixed(all)
+        BlockChecksums::Mixed(all)
     };
     BlockData { range, sums, data: joined(&data) }
 }

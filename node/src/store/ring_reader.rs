@@ -20,7 +20,7 @@ use super::format::as_u32;
 use super::reader::{ReadJob, finish, note_ended};
 use super::shared::{ReadSection, StoreShared};
 use super::{Reporter, StoreEvent};
-use crate::seam::{Mutex, MutexGuard, PoisonError};
+use crate::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Largest read through the ring, in blocks: 128 KiB.
 const BLOCKS_MAX: u32 = 32;

@@ -14,12 +14,12 @@ use super::carry::carried_max;
 use super::format::{PAGE, as_u64};
 use super::growth::Growth;
 use super::journal::{Mark, entry_len};
+use super::journal_bypass::{Claims, NewClaim, PLACED_BYTES, QueuedRecord, void_claims};
 use super::map::{SlotMap, slots_of};
 use super::overlay::{BlockContent, Layer, resolve};
-use super::place::{Claims, NewClaim, PLACED_BYTES, QueuedRecord, void_claims};
 use super::reader::ReadJob;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
-use crate::seam::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError};
+use crate::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError};
 
 /// Deferrable records are written once this many bytes of them are queued.
 const GROUP_DELAY_BYTES_MAX: u64 = 4 << 20;
@@ -153,9 +153,9 @@ pub(crate) struct LockedState {
     pub(crate) progress: u64,
     pub(crate) checkpoint_wanted: bool,
     /// The running checkpoint has no space for the replica state.
-    pub(crate) lacks_state_room: bool,
+    pub(crate) lacks_state_space: bool,
     /// Largest state, in bytes, for which there is space outside the journal.
-    pub(crate) state_room: u64,
+    pub(crate) state_space: u64,
     /// Number of checkpoints completed since the start.
     pub(crate) checkpoints: u64,
     /// Number of the last record at the last attempt to free space.
@@ -222,8 +222,8 @@ impl StoreShared {
             applying: false,
             progress: 0,
             checkpoint_wanted: false,
-            lacks_state_room: false,
-            state_room: 0,
+            lacks_state_space: false,
+            state_space: 0,
             checkpoints: 0,
             last_at_reclaim: JournalSeq(0),
             reclaim_since: None,
@@ -271,7 +271,7 @@ impl StoreShared {
         let (mut places, made) = self.place(state, records);
         if let Err(full) = self.reserve(state, records, (&places, &made), kept) {
             state.unclaim(made, used);
-            if state.give_back() {
+            if state.release_space() {
                 self.journal_wake.notify();
             }
             return Err(full);

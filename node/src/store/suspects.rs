@@ -16,14 +16,14 @@ use ashlar_types::{ChunkId, Lsn};
 /// Replicas whose state or content may differ from what was reported durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Suspects {
-    whose: SuspectOf,
+    whose: SuspectScope,
     /// Records with unknown content were lost. Never cleared: such a store may have held chunks
     /// that it no longer knows.
     has_gaps: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum SuspectOf {
+enum SuspectScope {
     #[default]
     None,
     /// One replica; all others are proven intact.
@@ -35,41 +35,41 @@ impl Suspects {
     /// Marks one replica as suspect.
     pub(crate) fn add(&mut self, chunk: ChunkId) {
         self.whose = match self.whose {
-            SuspectOf::None => SuspectOf::Chunk(chunk),
-            SuspectOf::Chunk(known) if known == chunk => self.whose,
+            SuspectScope::None => SuspectScope::Chunk(chunk),
+            SuspectScope::Chunk(known) if known == chunk => self.whose,
             // Two at once are rare: it is cheaper to refill all replicas than to maintain a list.
-            SuspectOf::Chunk(_) | SuspectOf::All => SuspectOf::All,
+            SuspectScope::Chunk(_) | SuspectScope::All => SuspectScope::All,
         };
     }
 
     /// Marks every replica of the store as suspect.
     pub(crate) const fn mark_all_suspect(&mut self) {
-        self.whose = SuspectOf::All;
+        self.whose = SuspectScope::All;
     }
 
     /// Marks every replica as suspect, and records that the store may have forgotten some.
     pub(crate) const fn add_gap(&mut self) {
-        self.whose = SuspectOf::All;
+        self.whose = SuspectScope::All;
         self.has_gaps = true;
     }
 
     /// Whether there are replicas to be marked.
     pub(crate) fn is_open(&self) -> bool {
-        self.whose != SuspectOf::None
+        self.whose != SuspectScope::None
     }
 
     /// The record after a checkpoint with the marks.
     pub(crate) fn settled(self) -> Self {
-        Self { whose: SuspectOf::None, ..self }
+        Self { whose: SuspectScope::None, ..self }
     }
 
     /// Marks the affected replicas.
     pub(crate) fn mark(&self, state: &mut DurableState) {
         let concerns = |chunk: ChunkId, replica: &ReplicaDurable| {
             let doubted = match self.whose {
-                SuspectOf::None => false,
-                SuspectOf::Chunk(doubted) => doubted == chunk,
-                SuspectOf::All => true,
+                SuspectScope::None => false,
+                SuspectScope::Chunk(doubted) => doubted == chunk,
+                SuspectScope::All => true,
             };
             // With gaps, a new replica that should be in sync is created with a mark. A crash may
             // have kept the first record and lost the second.
@@ -95,9 +95,9 @@ impl Suspects {
 impl Wire for Suspects {
     fn put(&self, out: &mut impl BufMut) {
         let (kind, chunk) = match self.whose {
-            SuspectOf::None => (0, None),
-            SuspectOf::Chunk(chunk) => (1, Some(chunk)),
-            SuspectOf::All => (2, None),
+            SuspectScope::None => (0, None),
+            SuspectScope::Chunk(chunk) => (1, Some(chunk)),
+            SuspectScope::All => (2, None),
         };
         out.put_u8(kind);
         self.has_gaps.put(out);
@@ -109,9 +109,9 @@ impl Wire for Suspects {
         let kind = u8::get(from)?;
         let has_gaps = bool::get(from)?;
         let whose = match kind {
-            0 => SuspectOf::None,
-            1 => SuspectOf::Chunk(Wire::get(from)?),
-            2 => SuspectOf::All,
+            0 => SuspectScope::None,
+            1 => SuspectScope::Chunk(Wire::get(from)?),
+            2 => SuspectScope::All,
             other => return Err(CodecError::Case(other)),
         };
         Ok(Self { whose, has_gaps })
@@ -135,12 +135,12 @@ mod tests {
         assert!(!suspects.is_open());
         suspects.add(chunk(1));
         suspects.add(chunk(1));
-        assert_eq!(suspects.whose, SuspectOf::Chunk(chunk(1)));
+        assert_eq!(suspects.whose, SuspectScope::Chunk(chunk(1)));
         assert_eq!(decode(&encode(&suspects)), Ok(suspects));
         suspects.add(chunk(2));
-        assert_eq!(suspects.whose, SuspectOf::All);
+        assert_eq!(suspects.whose, SuspectScope::All);
         suspects.add(chunk(1));
-        assert_eq!(suspects.whose, SuspectOf::All);
+        assert_eq!(suspects.whose, SuspectScope::All);
         suspects.add_gap();
         assert_eq!(decode(&encode(&suspects)), Ok(suspects));
         let settled = suspects.settled();

@@ -18,7 +18,8 @@ use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::disk::{AlignedBuf, Disk};
 use ashlar_env::rng::SeededRng;
 use ashlar_types::{
-    BLOCK_SIZE, ChunkConfig, ChunkIndex, Epoch, Generation, Incarnation, ReplicaId, Sums, VolumeId,
+    BLOCK_SIZE, BlockChecksums, ChunkConfig, ChunkIndex, Epoch, Generation, Incarnation, ReplicaId,
+    VolumeId,
 };
 use bytes::Bytes;
 
@@ -63,11 +64,11 @@ pub(super) fn content(first: u32, count: u32, mark: u8, mixed: bool) -> BlockDat
     let data = Bytes::from_owner(AlignedBuf::copied(&vec![mark; skipped + bytes]));
     let data = data.slice(skipped..skipped + bytes);
     let sums = if blocks == 0 {
-        Sums::Holes
+        BlockChecksums::Holes
     } else if blocks == sums.len() {
-        Sums::Full(sums.into_iter().flatten().collect())
+        BlockChecksums::Full(sums.into_iter().flatten().collect())
     } else {
-        Sums::Mixed(sums)
+        BlockChecksums::Mixed(sums)
     };
     BlockData { range, sums, data }
 }

@@ -10,7 +10,7 @@ use ashlar_env::rng::Rng;
 use ashlar_node_core::LogLine;
 
 use crate::log_line::log_line;
-use crate::seam::{JoinHandle, Mutex, MutexGuard, PoisonError, spawn_thread};
+use crate::sync::{JoinHandle, Mutex, MutexGuard, PoisonError, spawn_thread};
 
 use super::apply::Applier;
 use super::commit::{CommitStep, Committer};
@@ -225,8 +225,8 @@ impl Store {
 
     /// Frees the space of erased and trimmed data, if there is any. Call it periodically; a busy store does it
     /// automatically.
-    pub fn give_back(&self) {
-        if self.shared.lock().give_back() {
+    pub fn release_space(&self) {
+        if self.shared.lock().release_space() {
             self.shared.journal_wake.notify();
         }
     }
@@ -328,7 +328,7 @@ fn wait_for_apply(shared: &StoreShared) -> bool {
     let mut state = shared.lock();
     let seen = state.progress;
     while state.is_applying() && state.failed.is_none() && state.progress == seen {
-        if state.stopping && state.lacks_state_room {
+        if state.stopping && state.lacks_state_space {
             return false;
         }
         state = shared.journal_wake.wait(state);
@@ -417,7 +417,7 @@ fn run_job(applier: &mut Applier, job: &ApplyJob, reporter: &Reporter) -> Result
     let shared = applier.shared.clone();
     while !applier.run(job)? {
         let mut state = shared.lock();
-        if !std::mem::replace(&mut state.lacks_state_room, true) {
+        if !std::mem::replace(&mut state.lacks_state_space, true) {
             tracing::error!(
                 "the file system has no space for the store's replica state; writes are blocked until space is freed"
             );

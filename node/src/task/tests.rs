@@ -10,10 +10,11 @@ use ashlar_env::disk::DiskError;
 use ashlar_node_core::record::Record;
 use ashlar_node_core::{ConnectionId, Endpoint, JournalSeq, NodeIdentity, NodeTiming};
 use ashlar_types::ControlTerm;
-use ashlar_types::message::data::{DataMessage, Stamp};
+use ashlar_types::message::data::{DataMessage, RequestFence};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation,
-    Incarnation, NodeId, ReplicaId, RequestId, SessionId, StartNumber, StoreId, Sums, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch,
+    Generation, Incarnation, NodeId, ReplicaId, RequestId, SessionId, StartNumber, StoreId,
+    VolumeId,
 };
 use bytes::Bytes;
 use std::net::{IpAddr, Ipv4Addr};
@@ -40,7 +41,7 @@ impl Storage for Scripted {
     fn append(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         let has_blocks = records.iter().any(|(_, record)| record.content().is_some());
         if self.full && has_blocks {
-            return Err(NoSpace::Full { needed: 1, room: 0 });
+            return Err(NoSpace::Full { needed: 1, free_space: 0 });
         }
         for (seq, record) in records.drain(..) {
             if let Some(data) = record.content() {
@@ -56,7 +57,7 @@ impl Storage for Scripted {
         let blocks: usize =
             records.iter().filter_map(|(_, r)| r.content()).map(BlockData::data_blocks).sum();
         if blocks > self.kept {
-            return Err(NoSpace::Full { needed: 1, room: 0 });
+            return Err(NoSpace::Full { needed: 1, free_space: 0 });
         }
         self.kept -= blocks;
         let full = std::mem::take(&mut self.full);
@@ -74,7 +75,7 @@ impl Storage for Scripted {
         StoreUsage { total_slots: 4, used_slots: 1 }
     }
 
-    fn give_back(&mut self) {}
+    fn release_space(&mut self) {}
 
     fn verify(&mut self) {}
 }
@@ -167,9 +168,9 @@ impl Rig {
         }
     }
 
-    fn ask(&mut self, message: impl FnOnce(RequestId, Stamp) -> DataMessage, index: u32) {
+    fn ask(&mut self, message: impl FnOnce(RequestId, RequestFence) -> DataMessage, index: u32) {
         self.next += 1;
-        let stamp = Stamp {
+        let stamp = RequestFence {
             chunk: chunk(index),
             epoch: Epoch(1),
             generation: Generation(1),
@@ -186,7 +187,7 @@ impl Rig {
         let space = NodeInput::Space { store: ME.store, capacity_bytes: 4, used_bytes: 1 };
         self.machine.inputs.push(space);
         let block = vec![7; BLOCK_SIZE];
-        let sums = Sums::Full(vec![crc32c::crc32c(&block)]);
+        let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block)]);
         let data = BlockData { range: BlockRange::new(0, 1), sums, data: Bytes::from(block) };
         self.ask(|id, stamp| DataMessage::Write { id, stamp, data }, index);
     }
@@ -287,7 +288,8 @@ fn a_store_that_lacks_room_for_a_record_counts_as_full_at_once_whatever_it_says(
     rig.machine.stores[0].store.full = true;
     rig.write(0);
     let data = BlockData::holes(BlockRange::new(0, 1));
-    let data = BlockData { sums: Sums::Full(vec![0]), data: vec![0; BLOCK_SIZE].into(), ..data };
+    let data =
+        BlockData { sums: BlockChecksums::Full(vec![0]), data: vec![0; BLOCK_SIZE].into(), ..data };
     rig.ask(|id, stamp| DataMessage::Write { id, stamp, data }, 1);
     assert_eq!(rig.machine.stores[0].full.records.len(), 1, "the second one has a position");
 }

@@ -4,7 +4,7 @@
 //! Their files use the page cache, as on a file system that refuses O_DIRECT, because direct writes reach the image at
 //! once, synced or not. With all its syncs, the same store must lose nothing in this mode either.
 
-use super::{PATIENCE, acknowledge, judge, judged, open_log_on, sized, value};
+use super::{TIMEOUT, acknowledge, check, checked, open_log_on, sized, value};
 use ashlar_env::disk::{Disk, RealDisk, Unsynced};
 use ashlar_env::rng::SeededRng;
 use ashlar_log::Log;
@@ -20,7 +20,7 @@ const CUTS_MAX: usize = 12;
 fn must_lose(subject: &str) {
     let mut rng = SeededRng::system();
     for cut in 0..CUTS_MAX {
-        let Some(outcome) = judged(subject, cut, &mut rng) else { return };
+        let Some(outcome) = checked(subject, cut, &mut rng) else { return };
         if let Err(lost) = outcome {
             eprintln!("as it must, at cut {}: {lost}", cut + 1);
             return;
@@ -31,7 +31,7 @@ fn must_lose(subject: &str) {
 
 #[test]
 fn the_store_keeps_as_much_through_the_page_cache() {
-    judge("store through the page cache", sized(4, 30));
+    check("store through the page cache", sized(4, 30));
 }
 
 #[test]
@@ -115,7 +115,7 @@ pub(super) fn find_in_raw_sled(folder: &Path, acknowledged: u64) -> Result<(), S
             .find(|n| db.get(format!("key {n:08}")).unwrap().as_deref() != Some(&value(*n)[..]));
         tx.send(missing).unwrap();
     });
-    match found.recv_timeout(PATIENCE) {
+    match found.recv_timeout(TIMEOUT) {
         Ok(None) => Ok(()),
         Ok(Some(n)) => Err(format!("key {n} of {acknowledged} is missing")),
         Err(ended) => Err(format!("sled cannot open what it has flushed: {ended}")),

@@ -38,7 +38,7 @@ use ashlar_node::store::{
 };
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, Sums, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, VolumeId,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -46,7 +46,7 @@ use nix::unistd::Pid;
 
 const SUBJECT: &str = "ASHLAR_POWER_CUT_SUBJECT";
 const FOLDER: &str = "ASHLAR_POWER_CUT_FOLDER";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Blocks that the store's writer cycles through.
 const BLOCKS: u64 = 1500;
@@ -56,17 +56,17 @@ const LARGE_BLOCKS: u32 = 64;
 
 #[test]
 fn the_metadata_store_keeps_what_was_flushed() {
-    judge("sled", sized(3, 30));
+    check("sled", sized(3, 30));
 }
 
 #[test]
 fn the_log_keeps_what_was_synced() {
-    judge("log", sized(3, 30));
+    check("log", sized(3, 30));
 }
 
 #[test]
 fn the_store_keeps_what_was_reported_durable() {
-    judge("store", sized(10, 750));
+    check("store", sized(10, 750));
 }
 
 fn sized(ci: usize, nightly: usize) -> usize {
@@ -77,11 +77,11 @@ fn sized(ci: usize, nightly: usize) -> usize {
 }
 
 /// Cuts power several times while `subject` writes, and expects no loss.
-fn judge(subject: &str, cuts: usize) {
+fn check(subject: &str, cuts: usize) {
     let mut rng = SeededRng::system();
     let mut lost = Vec::new();
     for cut in 0..cuts {
-        let Some(outcome) = judged(subject, cut, &mut rng) else { return };
+        let Some(outcome) = checked(subject, cut, &mut rng) else { return };
         lost.extend(outcome.err());
     }
     assert!(lost.is_empty(), "{lost:?}");
@@ -89,7 +89,7 @@ fn judge(subject: &str, cuts: usize) {
 
 /// One cut, alternating between the file systems. Returns how much survived or what was lost; `None` if the host cannot
 /// run it.
-fn judged(subject: &str, cut: usize, rng: &mut SeededRng) -> Option<Result<u64, String>> {
+fn checked(subject: &str, cut: usize, rng: &mut SeededRng) -> Option<Result<u64, String>> {
     let file_system = if cut.is_multiple_of(2) { "ext4" } else { "xfs" };
     match cut_once(subject, file_system, rng) {
         Cut::NotPossible(why) => {
@@ -167,8 +167,8 @@ impl Writer {
     fn stop_after(&self, count: u64) -> u64 {
         let began = Instant::now();
         let mut last = 0;
-        while last < count && began.elapsed() < PATIENCE {
-            match self.acknowledged.recv_timeout(PATIENCE) {
+        while last < count && began.elapsed() < TIMEOUT {
+            match self.acknowledged.recv_timeout(TIMEOUT) {
                 Ok(n) => last = n,
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
             }
@@ -373,7 +373,7 @@ fn write_store(subject: &str, folder: &Path) {
             bytes.resize(BLOCK_SIZE, 7);
             let range = range_of(n);
             let count = range.blocks().count();
-            let sums = Sums::Full(vec![crc32c::crc32c(&bytes); count]);
+            let sums = BlockChecksums::Full(vec![crc32c::crc32c(&bytes); count]);
             let bytes = bytes.repeat(count);
             let data = BlockData { range, sums, data: bytes.into() };
             records.push((JournalSeq(n), Record::Fill { chunk: chunk(), data }));
@@ -400,7 +400,7 @@ fn find_in_store(folder: &Path, acknowledged: u64) -> Result<(), String> {
         let request = ReadRequest { ticket: 1, chunk: chunk(), range, status_only: false };
         let mut done = opened.store.read(vec![request]);
         while done.is_empty() {
-            if let StoreEvent::Read(read) = events.recv_timeout(PATIENCE).unwrap() {
+            if let StoreEvent::Read(read) = events.recv_timeout(TIMEOUT).unwrap() {
                 done = read;
             }
         }

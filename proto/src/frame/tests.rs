@@ -1,12 +1,12 @@
 //! Frames survive encoding and decoding; anything else is refused.
 
 use super::*;
-use ashlar_types::blocks::{BlockRange, Sums};
+use ashlar_types::blocks::{BlockChecksums, BlockRange};
 use ashlar_types::epoch::{ControlTerm, Epoch, Generation, Lsn, SessionId, StartNumber, Term};
 use ashlar_types::id::{ChunkId, ChunkIndex, NodeId, RequestId, StoreId, VolumeId};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Heartbeat, Order, Relayed};
 use ashlar_types::message::data::{
-    HelloRole, Lane, Network, NotReady, PeerRefusal, Refusal, Stamp,
+    HelloRole, Lane, Network, NotReady, PeerRefusal, Refusal, RequestFence,
 };
 use std::io::Read;
 
@@ -24,7 +24,7 @@ fn content_of(blocks: u8) -> BlockData {
     }
     BlockData {
         range: BlockRange::new(9, u32::from(blocks)),
-        sums: Sums::Full(sums),
+        sums: BlockChecksums::Full(sums),
         data: data.freeze(),
     }
 }
@@ -32,8 +32,12 @@ fn content_of(blocks: u8) -> BlockData {
 fn some_frames() -> Vec<Frame> {
     let lsn = Lsn { term: Term { elected: Epoch(4), start: StartNumber(2) }, counter: 11 };
     let range = BlockRange::new(3, 4_096);
-    let stamp =
-        Stamp { chunk: chunk(), epoch: Epoch(5), generation: Generation(2), session: SessionId(1) };
+    let stamp = RequestFence {
+        chunk: chunk(),
+        epoch: Epoch(5),
+        generation: Generation(2),
+        session: SessionId(1),
+    };
     vec![
         Frame::Hello(Hello {
             version: 1,

@@ -26,15 +26,15 @@ impl World {
         match second {
             SHIFTED_AT => {
                 self.april.struck = self.aim(StepTarget::Third, 0);
-                let wires = self.wires_of_struck(Network::Primary);
-                self.strike(SimFault::Cut { wires, length: until_healed });
-                let wires = self.wires_of_struck(Network::Replication);
+                let wires = self.wires_of_affected(Network::Primary);
+                self.inject(SimFault::Cut { wires, length: until_healed });
+                let wires = self.wires_of_affected(Network::Replication);
                 let length = Duration::from_secs(CUT_AT - SHIFTED_AT);
-                self.strike(SimFault::Impair { wires, impairment: SLOW, length });
+                self.inject(SimFault::Impair { wires, impairment: SLOW, length });
             }
             CUT_AT => {
-                let wires = self.wires_of_struck(Network::Replication);
-                self.strike(SimFault::Cut { wires, length: until_healed });
+                let wires = self.wires_of_affected(Network::Replication);
+                self.inject(SimFault::Cut { wires, length: until_healed });
             }
             _nothing_new => {}
         }
@@ -44,7 +44,7 @@ impl World {
     }
 
     /// All wires of the affected nodes, including those between them. Clients use only the primary network.
-    fn wires_of_struck(&self, network: Network) -> Vec<SimWire> {
+    fn wires_of_affected(&self, network: Network) -> Vec<SimWire> {
         let clients = self.client_hosts().filter(|_| network == Network::Primary);
         let all: Vec<SimHost> = self.aim(StepTarget::Peers, 0).into_iter().chain(clients).collect();
         let mut wires = Vec::new();

@@ -43,9 +43,9 @@ impl World {
     }
 
     fn wait_until_created(&mut self) -> Result<(), String> {
-        let patience = self.now + CREATED_WITHIN;
+        let deadline = self.now + CREATED_WITHIN;
         while self.passing.waiting() > 0 {
-            if self.now >= patience {
+            if self.now >= deadline {
                 let (waiting, members) = (self.passing.waiting(), self.control.describe());
                 return Err(format!("{waiting} volumes were not created: {members}"));
             }

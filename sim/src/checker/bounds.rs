@@ -1,7 +1,7 @@
 //! Checks that queues and retries stay bounded under any fault, and that abandoned requests leave no state behind
 //! (design.md section 12, invariant 7; I11).
 
-use crate::net::PATIENCE;
+use crate::net::CONNECTION_TIMEOUT;
 use crate::node::SimNode;
 use crate::world::World;
 use ashlar_node_core::{Backlog, NodeTiming};
@@ -16,7 +16,7 @@ const WRITES_MAX: usize = UNCOMMITTED_RANGES_MAX / 3;
 
 /// After recovery, everything in progress ends within this time: a round trip and a sync, on a new connection if
 /// the old one is stuck.
-const REST_WITHIN: Duration = Duration::from_secs(2).saturating_add(PATIENCE);
+const REST_WITHIN: Duration = Duration::from_secs(2).saturating_add(CONNECTION_TIMEOUT);
 
 /// Rejections allowed per run for each request of a full queue, by nodes that lost the chunk or are no longer primary,
 /// on top of the allowed share of all requests. Eleven were seen (seed 1472).

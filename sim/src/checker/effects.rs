@@ -82,7 +82,7 @@ impl World {
     }
 
     /// Notes what is in progress when a fault occurs.
-    pub(crate) fn note_strike(&mut self) {
+    pub(crate) fn note_injection(&mut self) {
         let Some(client) = self.client() else { return };
         let open = client.unfinished() as u64;
         let overlapping = client.overlapping_writes();
@@ -170,7 +170,7 @@ impl World {
 
     /// Counts writes for which a full store has to allocate space: they should have waited before they got a
     /// position.
-    pub(crate) fn note_room(&mut self, id: NodeId, store: StoreId, record: &Record) {
+    pub(crate) fn note_space(&mut self, id: NodeId, store: StoreId, record: &Record) {
         let Record::Write { chunk, data, .. } = record else { return };
         if data.data_blocks() == 0 || !self.short_of_space.contains(&id) {
             return;

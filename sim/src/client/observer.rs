@@ -14,7 +14,7 @@ use crate::world::{SimEvent, World};
 use ashlar_env::rng::Rng;
 use ashlar_node_core as node;
 use ashlar_node_core::{ConnectionId, Endpoint};
-use ashlar_types::message::data::{DataMessage, Stamp};
+use ashlar_types::message::data::{DataMessage, RequestFence};
 use ashlar_types::{BlockRange, ChunkId, ChunkIndex, Generation, NodeId, RequestId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl World {
         observer.last += 1;
         let generation =
             if observer.last.is_multiple_of(2) { Generation::READER } else { generation };
-        let stamp = Stamp { chunk, epoch, generation, session };
+        let stamp = RequestFence { chunk, epoch, generation, session };
         let block = BlockKey { client, number: block };
         observer.unanswered.insert(observer.last, (block, self.checker.read_floor(block)));
         if observer.unanswered.len() > UNANSWERED_MAX {

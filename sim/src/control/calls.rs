@@ -12,7 +12,7 @@ use ashlar_proto::v1;
 use std::time::Duration;
 
 /// Timeout of a call.
-const CALL_PATIENCE: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl World {
     /// Sends a call to the member that is currently being tried.
@@ -21,7 +21,7 @@ impl World {
         let known = &self.control.client_knows;
         let at = self.control.client_tries % known.len().max(1);
         let member = known.get(at).copied().unwrap_or(1);
-        let deadline = self.now + CALL_PATIENCE;
+        let deadline = self.now + CALL_TIMEOUT;
         let life = self.control.life(member);
         let event = ControlPlaneEvent::Call { call, member, life, request, deadline };
         self.execute(SimEvent::Control(event));
@@ -32,7 +32,7 @@ impl World {
     pub(crate) fn ask(&mut self, request: Request) {
         let call = self.call(request.clone());
         self.control.calls.insert(call, request);
-        self.control_in(CALL_PATIENCE, ControlPlaneEvent::CallEnds { call });
+        self.control_in(CALL_TIMEOUT, ControlPlaneEvent::CallEnds { call });
     }
 
     /// A client asks for the map.

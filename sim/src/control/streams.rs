@@ -99,7 +99,7 @@ impl World {
 
     /// A node reports the space of its stores.
     pub(crate) fn report_store_space(&mut self, id: NodeId) {
-        let capacity_bytes = self.room_bytes;
+        let capacity_bytes = self.capacity_bytes;
         let short = self.short_of_space.contains(&id);
         let used_bytes = if short { capacity_bytes + 1 } else { self.used_bytes };
         let up = self.nodes.get(&id).filter(|node| node.is_up());

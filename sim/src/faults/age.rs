@@ -24,8 +24,8 @@ pub(super) fn with_drawn(kinds: Kinds, rng: &mut SeededRng) -> Kinds {
     let all = FaultKind::OF_AGE.into_iter().zip(ONE_IN);
     let drawn = all.filter(|(_, one_in)| rng.chance(1, *one_in)).map(|(kind, _)| kind);
     // These leave stores just enough space for the usual volumes, or need a moment in which all chunks are quiet.
-    let has_no_room = kinds.contains(FaultKind::AddNode) || kinds.contains(FaultKind::Salvage);
-    drawn.filter(|kind| !has_no_room || *kind == FaultKind::YearsWrong).fold(kinds, Kinds::with)
+    let has_no_space = kinds.contains(FaultKind::AddNode) || kinds.contains(FaultKind::Salvage);
+    drawn.filter(|kind| !has_no_space || *kind == FaultKind::YearsWrong).fold(kinds, Kinds::with)
 }
 
 impl World {
@@ -34,7 +34,7 @@ impl World {
         if self.swarm.kinds.contains(FaultKind::ManyChunks) {
             let chunks = CHUNKS_MIN + self.fault_rng.below(3 * CHUNKS_MIN);
             let length = storm / 2 + self.draw_fault_time(storm);
-            self.tally.struck(FaultKind::ManyChunks.name());
+            self.tally.count_injection(FaultKind::ManyChunks.name());
             self.inject_and_log(SimFault::ShortLived { chunks, length });
         }
         for (kind, every) in [(FaultKind::Churn, CHURN_EVERY), (FaultKind::YearsWrong, JUMP_EVERY)]

@@ -154,7 +154,7 @@ impl World {
         for node in nodes {
             let drawn = i64::try_from(rng.below(2 * CLOCKS_MAX)).unwrap_or(0);
             let permille = drawn - CLOCKS_MAX.cast_signed();
-            self.strike(SimFault::Drift { node, permille });
+            self.inject(SimFault::Drift { node, permille });
         }
         self.tally.note("clocks far apart");
     }
@@ -170,14 +170,14 @@ impl World {
             // It is counted where it happens, because only written blocks can be corrupted.
             FatalLoss::Blocks => {
                 for _ in 0..BLOCKS {
-                    self.strike(SimFault::RotEverywhere);
+                    self.inject(SimFault::RotEverywhere);
                 }
                 return;
             }
             FatalLoss::Disks | FatalLoss::Records => {
                 for node in holders {
                     let away = self.draw_fault_time(AWAY_MAX);
-                    self.strike(match loss {
+                    self.inject(match loss {
                         FatalLoss::Disks => SimFault::NewDisk { node, away },
                         _records => SimFault::LoseRecords { node, away },
                     });
@@ -198,7 +198,7 @@ impl World {
                 }
             }
         }
-        self.tally.struck(loss.name());
+        self.tally.count_injection(loss.name());
     }
 
     /// Checks that the loss has happened.

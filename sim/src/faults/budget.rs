@@ -86,7 +86,7 @@ impl World {
     }
 
     /// Whether a fault leaves a complete replica of each chunk that needs one.
-    pub(crate) fn may_strike(&self, fault: &SimFault) -> bool {
+    pub(crate) fn may_inject(&self, fault: &SimFault) -> bool {
         let (taken, _) = self.taken_by(fault);
         let counts_less = |config: &&ChunkConfig| {
             config.in_sync.iter().any(|replica| !self.is_sound(config, *replica))

@@ -263,12 +263,12 @@ impl FaultKind {
     }
 
     /// Whether it occurs at most once per run.
-    pub(crate) const fn strikes_once(self) -> bool {
+    pub(crate) const fn is_injected_once(self) -> bool {
         matches!(self, Self::NewDisk | Self::Reattach)
     }
 
     /// Kinds that occur at a point in time, for pairs of them.
-    pub fn striking() -> impl Iterator<Item = Self> + Clone {
+    pub fn injectable() -> impl Iterator<Item = Self> + Clone {
         Self::ALL.into_iter().filter(|kind| kind.weight() > 0)
     }
 

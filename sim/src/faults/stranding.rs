@@ -26,7 +26,7 @@ impl World {
         let Some(first) = self.watch.configs().next() else { return };
         let holders: Vec<NodeId> = first.in_sync.iter().map(|replica| replica.node).collect();
         if self.can_be_salvaged(&holders) {
-            self.tally.struck(FaultKind::Salvage.name());
+            self.tally.count_injection(FaultKind::Salvage.name());
             self.journal.remark(self.now, &format!("injected: {holders:?} are lost"));
             for node in holders {
                 self.lost.nodes.insert(node);
@@ -40,7 +40,7 @@ impl World {
         if holders.len() > 2 && holders.iter().all(|node| self.is_up(*node)) {
             let at = usize::try_from(self.fault_rng.below(holders.len() as u64)).unwrap_or(0);
             let crash = holders.get(at).map(|node| SimFault::Crash { node: *node, away: AWAY });
-            if let Some(crash) = crash.filter(|crash| self.may_strike(crash)) {
+            if let Some(crash) = crash.filter(|crash| self.may_inject(crash)) {
                 self.inject_and_log(crash);
             }
         }

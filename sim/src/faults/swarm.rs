@@ -121,8 +121,8 @@ impl World {
         let swarm = self.swarm;
         let Some(kind) = swarm.pick(&mut self.fault_rng) else { return };
         let drawn = self.fault_of(kind, swarm.away_max);
-        if let Some(fault) = drawn.filter(|fault| self.may_strike(fault)) {
-            self.tally.struck(kind.name());
+        if let Some(fault) = drawn.filter(|fault| self.may_inject(fault)) {
+            self.tally.count_injection(kind.name());
             self.inject_and_log(fault);
         }
         let wait = self.draw_fault_time(swarm.calm_max);
@@ -136,7 +136,7 @@ impl World {
             let again = SimEvent::Fault(SimFault::Drawn { kind });
             return self.schedule_in(DRAW_AGAIN, again);
         };
-        self.tally.struck(kind.name());
+        self.tally.count_injection(kind.name());
         self.inject_and_log(fault);
     }
 
@@ -154,7 +154,7 @@ impl World {
         };
         self.journal.remark(self.now, &format!("injected: {text}"));
         self.note_taken(&fault);
-        self.strike(fault);
+        self.inject(fault);
     }
 
     /// Schedules two kinds of faults within one second, once the load runs.
@@ -169,7 +169,7 @@ impl World {
     /// Checks that both faults of a pair have occurred.
     pub(crate) fn check_pair(&mut self, options: &SimOptions) {
         let Some((first, second)) = options.pair else { return };
-        let wanted = if first == second && first.strikes_once() { 1 } else { 2 };
+        let wanted = if first == second && first.is_injected_once() { 1 } else { 2 };
         let struck: u64 = [first, second].iter().map(|kind| self.tally.of(kind.name())).sum();
         let struck = if first == second { struck / 2 } else { struck };
         if struck < wanted {

@@ -1,7 +1,7 @@
 //! Blocks of all replicas of a simulated node.
 
 use ashlar_node_core::Record;
-use ashlar_types::{BlockData, BlockRange, ChunkId, Sums};
+use ashlar_types::{BlockChecksums, BlockData, BlockRange, ChunkId};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ impl Blocks {
     pub(crate) fn read(&self, chunk: ChunkId, range: BlockRange) -> BlockData {
         let found: Vec<Option<&Block>> =
             range.blocks().map(|block| self.get(chunk, block)).collect();
-        let sums = Sums::Mixed(found.iter().map(|b| b.map(|(sum, _)| *sum)).collect());
+        let sums = BlockChecksums::Mixed(found.iter().map(|b| b.map(|(sum, _)| *sum)).collect());
         let data = match found.as_slice() {
             [Some((_, bytes))] => bytes.clone(),
             several => {

@@ -189,7 +189,7 @@ impl SimStore {
     }
 
     /// Queues a record that waits for space; true for the first one.
-    pub(crate) fn wait_for_room(&mut self, seq: JournalSeq, record: Record) -> bool {
+    pub(crate) fn wait_for_space(&mut self, seq: JournalSeq, record: Record) -> bool {
         self.waiting.push_back((seq, record));
         self.waiting.len() == 1
     }

@@ -1,7 +1,7 @@
 //! Processes of nodes and their connections: start, end, dial, break, deliver.
 
 use crate::faults::pause::LOOK_AGAIN;
-use crate::net::{DeliveryOutcome, PATIENCE, SimHost, SimWire};
+use crate::net::{CONNECTION_TIMEOUT, DeliveryOutcome, SimHost, SimWire};
 use crate::node::{ProcessExit, SimNode};
 use crate::world::{NODE_TICK, SimEvent, World};
 use ashlar_client_core::ClientInput;
@@ -97,7 +97,7 @@ impl World {
             // The connections are not closed: the peers notice when TCP times out.
             for wire in self.net.wires_of(host).into_iter().filter(|wire| wire.to == host) {
                 if let Some(connection) = self.net.connection(wire) {
-                    let gives_up = self.now + PATIENCE;
+                    let gives_up = self.now + CONNECTION_TIMEOUT;
                     self.schedule(gives_up, SimEvent::GivenUp { wire, connection });
                 }
             }

@@ -6,20 +6,21 @@ use ashlar_types::limit::{CHUNK_BYTES_FLOOR, CHUNK_BYTES_MIN};
 use ashlar_types::{ChunkConfig, NodeId};
 
 /// Capacity of each store unless a scenario sets it: no run uses a tenth of it.
-pub(crate) const ROOM_USUAL: u64 = 1 << 40;
+pub(crate) const CAPACITY_USUAL: u64 = 1 << 40;
 
 /// Capacity in a zone that a node will join: a chunk is more than half of the difference that is allowed between
 /// nodes.
-const ROOM_LITTLE: u64 = 16 * CHUNK_BYTES_FLOOR;
+const CAPACITY_SMALL: u64 = 16 * CHUNK_BYTES_FLOOR;
 /// Likewise with the real chunk size. When mixed with small chunks, no move may be able to help nodes that differ by
 /// nearly two large ones, so that difference must be allowed.
-const ROOM_OF_REAL_CHUNKS: u64 = 20 * CHUNK_BYTES_MIN;
+const CAPACITY_FOR_REAL_CHUNKS: u64 = 20 * CHUNK_BYTES_MIN;
 
 impl World {
     /// Announces a node that will join under load: capacities matter then.
     pub(crate) fn expect_node(&mut self, node: NodeId) {
         self.late.insert(node);
-        self.room_bytes = self.swarm.load().map_or(ROOM_LITTLE, |_| ROOM_OF_REAL_CHUNKS);
+        self.capacity_bytes =
+            self.swarm.load().map_or(CAPACITY_SMALL, |_| CAPACITY_FOR_REAL_CHUNKS);
     }
 
     /// Starts a node that joins.
@@ -44,7 +45,8 @@ impl World {
 
     /// Whether the nodes' allocated space differs by at most a tenth of their capacity. Always true with large stores.
     pub(crate) fn is_balanced(&self) -> bool {
-        let Some(state) = self.control.state().filter(|_| self.room_bytes < ROOM_USUAL) else {
+        let Some(state) = self.control.state().filter(|_| self.capacity_bytes < CAPACITY_USUAL)
+        else {
             return true;
         };
         let promised = || {
@@ -55,7 +57,7 @@ impl World {
                 stores.map(|store| state.allocated_on(node.node, *store)).sum::<u64>()
             })
         };
-        let room = self.room_bytes * u64::from(self.stores_each);
+        let room = self.capacity_bytes * u64::from(self.stores_each);
         let (most, least) = (promised().max().unwrap_or(0), promised().min().unwrap_or(0));
         (most - least) * 1_000_000 <= room * SPREAD_MAX
     }

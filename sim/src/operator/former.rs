@@ -16,7 +16,7 @@ use ashlar_env::rng::Rng;
 use ashlar_node_core as node;
 use ashlar_node_core::{ConnectionId, Endpoint};
 use ashlar_proto::v1;
-use ashlar_types::message::data::{DataMessage, Stamp};
+use ashlar_types::message::data::{DataMessage, RequestFence};
 use ashlar_types::{ChunkConfig, Generation, NodeId, RequestId, SessionId, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -178,7 +178,7 @@ impl World {
             let config = core.and_then(|core| core.config(stamp.chunk));
             let Some(config) = config.filter(|config| config.primary.node == to) else { continue };
             let session = SessionId(u64::MAX);
-            let stamp = Stamp { epoch: config.epoch, generation, session, ..stamp };
+            let stamp = RequestFence { epoch: config.epoch, generation, session, ..stamp };
             let (id, data) = (RequestId(number), data.clone());
             let delay = self.net.delay(&mut self.rng);
             let life = self.life(to);
@@ -210,7 +210,11 @@ impl World {
                 let first = self.clients.first();
                 let known = first.and_then(|first| first.last_sessions.get(&node).copied());
                 let session = known.unwrap_or(stamp.session);
-                DataMessage::Write { id, stamp: Stamp { generation, session, ..stamp }, data }
+                DataMessage::Write {
+                    id,
+                    stamp: RequestFence { generation, session, ..stamp },
+                    data,
+                }
             }
             other => other,
         }

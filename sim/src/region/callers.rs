@@ -21,7 +21,7 @@ const DELETES: u64 = 3;
 /// A volume is deleted after this many later ones were created.
 const KEPT: usize = 2;
 /// Deadline of a call.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Kinds of calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,7 @@
 //! The gateway of a member. Makes the real decisions (bulkheads and retries of `ashlar-controlplane-core`, routes
 //! and steps of `ashlar_controlplane::gateway`) on simulated networks.
 
-use super::callers::{FinishedCall, NextCall, PATIENCE, SimCallKind};
+use super::callers::{CALLER_TIMEOUT, FinishedCall, NextCall, SimCallKind};
 use super::{CallReply, MEMBERS, RegionEvent, STRUCK, SimRegion};
 use crate::run::InjectedBug;
 use ashlar_controlplane::gateway::{
@@ -102,7 +102,7 @@ impl SimRegion {
         }
         let Some(NextCall { kind, to, member, request }) = wish else { return };
         self.tally.note("calls");
-        let until = self.now + PATIENCE;
+        let until = self.now + CALLER_TIMEOUT;
         let call = self.number();
         let asked = self.now;
         let wish = Call { zone, member, kind, to, asked, until, asking: None, parts: Vec::new() };
@@ -400,7 +400,7 @@ impl SimRegion {
         }
         self.prefer(key, to, tries.preferred(!silent));
         if silent
-            && tries.goes_on(now)
+            && tries.may_try_next(now)
             && self.gate(key).is_some_and(|gate| gate.bulkhead.take_retry())
         {
             self.tally.note("calls made again");

@@ -56,7 +56,7 @@ pub struct SimScenario {
     /// Size of each.
     pub(crate) chunk_bytes: u64,
     /// Capacity of each store, if it matters.
-    pub(crate) room_bytes: Option<u64>,
+    pub(crate) capacity_bytes: Option<u64>,
     /// Bandwidth of a host per network in bytes per second, if it matters.
     pub(crate) network_bytes: Option<u64>,
     /// Bandwidth of the replication network, if different.

@@ -117,10 +117,10 @@ impl World {
         let struck = !faults.is_empty();
         for fault in faults {
             self.journal.remark(now, &format!("injecting: {fault:?}"));
-            self.tally.struck(fault.name());
-            self.note_strike();
+            self.tally.count_injection(fault.name());
+            self.note_injection();
             if self.bug != InjectedBug::IdleFaults {
-                self.strike(fault);
+                self.inject(fault);
             }
         }
         if struck {

@@ -299,7 +299,7 @@ fn scenario_of(name: &'static str, text: &str) -> Result<SimScenario, String> {
         late: file.late,
         chunks: file.chunks,
         chunk_bytes: file.chunk_kib << 10,
-        room_bytes: file.room_mib.map(|mib| mib << 20),
+        capacity_bytes: file.room_mib.map(|mib| mib << 20),
         network_bytes: file.mbit.map(bytes_per_second),
         replication_bytes: file.replication_mbit.map(bytes_per_second),
         ceilings: file.ceilings,

@@ -2,7 +2,7 @@
 
 use super::support::{MemoryServer, have, noise, run, unmount};
 use crate::apart::in_turn_to_mount;
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 use ashlar_client::device::{BlockDevice, Command, Completion, DeviceInfo, IoError, Submission};
 use ashlar_client::export::fuse;
 use std::fs::OpenOptions;
@@ -181,12 +181,12 @@ fn an_unmount_returns_while_a_write_is_left_to_the_next_server() {
     fail_as_closed(&submissions.blocking_recv().unwrap());
     let (told, outcome) = std::sync::mpsc::channel();
     std::thread::spawn(move || told.send(mounted.unmount()).unwrap());
-    let unmounted = outcome.recv_timeout(PATIENCE);
+    let unmounted = outcome.recv_timeout(TIMEOUT);
     // Before any assertion: a process with an unanswered request cannot exit.
     drop(ashlar_client::mount::abandon(&path));
     let (mounted, error) = unmounted.expect("the unmount hangs").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ResourceBusy);
-    assert!(written.recv_timeout(PATIENCE).unwrap().is_err());
+    assert!(written.recv_timeout(TIMEOUT).unwrap().is_err());
     mounted.end_abandoned();
 }
 

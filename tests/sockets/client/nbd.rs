@@ -194,7 +194,7 @@ fn front(servers: &[&MemoryServer]) -> (SocketAddr, Sender<()>) {
             }
         });
     });
-    (told.recv_timeout(crate::wait::PATIENCE).unwrap(), end)
+    (told.recv_timeout(crate::wait::TIMEOUT).unwrap(), end)
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! An in-memory device behind the same queue as a volume, and helpers for tests with real tools.
 
-use crate::wait::{PATIENCE, Watchdog, until};
+use crate::wait::{TIMEOUT, Watchdog, until};
 use ashlar_client::device::{
     BlockDevice, Completion, Content, DeviceInfo, Io, IoError, Piece, Submission,
 };
@@ -77,7 +77,7 @@ impl MemoryServer {
                 }
             });
         });
-        let address = told.recv_timeout(PATIENCE).unwrap();
+        let address = told.recv_timeout(TIMEOUT).unwrap();
         Self { device, dir, address, stop, thread: Some(thread), _watchdog: Watchdog::start() }
     }
 
@@ -188,7 +188,7 @@ pub(crate) fn wait_for(what: &str, condition: impl Fn() -> bool) {
 /// starting holds a copy of every open file until it runs its program, and a loop device is free before it closes its
 /// file.
 pub(crate) fn unmount(mut mounted: FuseFile) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while let Err((still, error)) = mounted.unmount() {
         let is_busy = error.kind() == ErrorKind::ResourceBusy;
         assert!(is_busy && Instant::now() < until, "{error}");

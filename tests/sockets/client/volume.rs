@@ -2,7 +2,7 @@
 
 use super::demo::{Demo, ERROR_AFTER_MIN};
 use super::support::noise;
-use crate::wait::{PATIENCE, is_quick};
+use crate::wait::{TIMEOUT, is_quick};
 use ashlar_client::device::{ChannelSink, Command, Completion, Io, IoError, Submission};
 use ashlar_client::{Volume, VolumeOptions, VolumeStatus, WaitPolicy};
 use bytes::Bytes;
@@ -61,7 +61,7 @@ async fn what_is_written_is_read_at_any_alignment_and_trimmed_ranges_are_zero() 
     let end = 1_000_001 + (3 << 20);
     assert_eq!(read[2 << 20..end], content[(2 << 20) - 1_000_001..]);
     assert_eq!(volume.read(SIZE, 1).await, Err(IoError::OutOfRange));
-    volume.detach(PATIENCE).await.unwrap();
+    volume.detach(TIMEOUT).await.unwrap();
     let generation = zone.generation().await;
     assert_eq!(generation, 2, "attach and detach each raise it");
 }
@@ -94,7 +94,7 @@ async fn pause_after_a_lost_primary() -> Duration {
     }
     let status = volume.status().await;
     assert_eq!((status.requests, status.fenced), (0, None));
-    assert!(volume.close(PATIENCE).await);
+    assert!(volume.close(TIMEOUT).await);
     pause
 }
 
@@ -269,8 +269,8 @@ async fn requests_that_race_with_a_close_fail() {
         queue.closed().await;
         place.send(submission);
     };
-    assert!(tokio::join!(volume.close(PATIENCE), submit_late).0);
-    tokio::time::timeout(PATIENCE, assert_both_fail_as_closed(done)).await.unwrap();
+    assert!(tokio::join!(volume.close(TIMEOUT), submit_late).0);
+    tokio::time::timeout(TIMEOUT, assert_both_fail_as_closed(done)).await.unwrap();
 }
 
 /// Ends a volume while a place in its queue is reserved, then fills the place.
@@ -279,10 +279,10 @@ async fn submit_after(end: impl AsyncFnOnce(Volume), error: IoError) {
     let volume = attach(&zone).await;
     let (queue, (submission, done)) = (volume.device().queue, two_writes());
     let place = queue.reserve().await.unwrap();
-    tokio::time::timeout(PATIENCE, end(volume)).await.expect("it waits for the reserved place");
+    tokio::time::timeout(TIMEOUT, end(volume)).await.expect("it waits for the reserved place");
     queue.closed().await;
     place.send(submission);
-    let failed = tokio::time::timeout(PATIENCE, assert_both_fail(done, error)).await;
+    let failed = tokio::time::timeout(TIMEOUT, assert_both_fail(done, error)).await;
     failed.expect("the late requests get no completion");
 }
 
@@ -293,7 +293,7 @@ async fn giving_up_does_not_wait_for_a_reserved_place() {
 
 #[tokio::test]
 async fn a_close_does_not_wait_for_a_reserved_place() {
-    submit_after(async |volume| assert!(volume.close(PATIENCE).await), IoError::Closed).await;
+    submit_after(async |volume| assert!(volume.close(TIMEOUT).await), IoError::Closed).await;
 }
 
 #[tokio::test]

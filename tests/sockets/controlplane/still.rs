@@ -3,7 +3,7 @@
 use crate::wait::{Watchdog, awaited};
 use crate::zone::address::free_address;
 use ashlar_controlplane::member::{Member, MemberDisks, MemberOptions};
-use ashlar_controlplane::{Drive, MemberEnvironment, ServerError, serve};
+use ashlar_controlplane::{MemberEnvironment, MemberExecutor, ServerError, serve};
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::{KeyValue, MemStore, MetaBatch, MetaError, MetaStore};
 use ashlar_env::rng::SeededRng;
@@ -127,9 +127,9 @@ impl Stalled {
         let meta = Arc::new(Hanging::default());
         let member = member(Arc::clone(&meta), address.clone());
         let (reach, zones) = (Arc::new(TcpConnector), BTreeMap::new());
-        let ground = MemberEnvironment { reach, drive: Drive::Thread, zones };
+        let environment = MemberEnvironment { reach, executor: MemberExecutor::Thread, zones };
         let (incoming, shutdown) = (TcpListenerStream::new(listener), CancellationToken::new());
-        let server = tokio::spawn(serve(member, ground, incoming, shutdown.clone()));
+        let server = tokio::spawn(serve(member, environment, incoming, shutdown.clone()));
         let ports = [free_address(), free_address()];
         // The first attempts come before the member is leader.
         let (up, stream) = awaited("a stream that a leader serves", async || {

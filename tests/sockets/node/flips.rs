@@ -4,7 +4,7 @@
 //! Sixteen flips; a thousand with `ASHLAR_NIGHTLY` set.
 #![allow(clippy::cast_possible_truncation, reason = "small numbers")]
 
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 use crate::zone::scripted_client::filled;
 use crate::zone::{BLOCKS, Zone, chunk};
 use ashlar_env::rng::{Rng, SeededRng};
@@ -110,7 +110,7 @@ fn read_offline(folder: &Path, node: u32) -> (bool, BTreeMap<u32, u8>) {
         let mut done =
             store.read(vec![ReadRequest { ticket: 1, chunk: chunk(0), range, status_only: false }]);
         while done.is_empty() {
-            if let StoreEvent::Read(read) = events.recv_timeout(PATIENCE).unwrap() {
+            if let StoreEvent::Read(read) = events.recv_timeout(TIMEOUT).unwrap() {
                 done = read;
             }
         }
@@ -124,7 +124,7 @@ fn read_offline(folder: &Path, node: u32) -> (bool, BTreeMap<u32, u8>) {
     (suspect, content)
 }
 
-fn judge(zone: &Zone) {
+fn check(zone: &Zone) {
     for node in 1..=3 {
         zone.stop_node(node);
     }
@@ -163,7 +163,7 @@ fn every_bit_that_flips_in_one_replica_is_found_and_repaired() {
             until("a repaired byte", || (byte(&data, at) == was).then_some(()));
         }
     }
-    judge(&zone);
+    check(&zone);
 }
 
 #[test]
@@ -183,5 +183,5 @@ fn what_a_store_keeps_for_itself_is_written_anew_when_it_rots() {
         file.write_all_at(&[byte(&file, at) ^ (1 << rng.below(8))], at).unwrap();
         wait_verified(&[folder]);
     }
-    judge(&zone);
+    check(&zone);
 }

@@ -6,7 +6,7 @@ use crate::zone::{Zone, chunk};
 use ashlar_proto::frame::Frame;
 use ashlar_proto::token::{Grant, Rights};
 use ashlar_types::message::data::{
-    DataMessage, Hello, HelloReply, HelloRole, INSPECT_PROTOCOL_VERSION, Refusal, Stamp,
+    DataMessage, Hello, HelloReply, HelloRole, INSPECT_PROTOCOL_VERSION, Refusal, RequestFence,
 };
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Epoch, Generation, SessionId};
 use std::fs::{File, OpenOptions};
@@ -35,7 +35,7 @@ fn reader(zone: &Zone, node: u32) -> ScriptedClient {
 /// A node's content of a range, once the node knows that all of it is committed.
 fn inspect(client: &mut ScriptedClient, range: BlockRange) -> Result<BlockData, Refusal> {
     let (generation, session) = (Generation::READER, SESSION);
-    let stamp = Stamp { chunk: chunk(0), epoch: Epoch(1), generation, session };
+    let stamp = RequestFence { chunk: chunk(0), epoch: Epoch(1), generation, session };
     until("a replica at rest", || {
         let id = client.next_id();
         client.send(&Frame::Message(DataMessage::Inspect { id, stamp, range }));

@@ -178,7 +178,7 @@ fn who_was_alone_in_sync_lets_nobody_in_before_the_control_plane_has_spoken() {
     client.stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     let error = client.stream.peek(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock, "the node has sent nothing: {error}");
-    client.stream.set_read_timeout(Some(crate::wait::PATIENCE)).unwrap();
+    client.stream.set_read_timeout(Some(crate::wait::TIMEOUT)).unwrap();
     zone.control().be_silent(false);
     match client.message() {
         DataMessage::ReadDone { .. } => {}

@@ -8,7 +8,7 @@ use ashlar_proto::frame::Frame;
 use ashlar_proto::token::{Grant, Rights, TokenSigner};
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, DataMessage, HelloRefusal, HelloReply, HelloRole,
-    INSPECT_PROTOCOL_VERSION, Lane, Network, Refusal, Stamp, TokenRefusal,
+    INSPECT_PROTOCOL_VERSION, Lane, Network, Refusal, RequestFence, TokenRefusal,
 };
 use ashlar_types::{
     BlockRange, ChunkId, Generation, NodeId, RequestId, SessionId, StartNumber, StoreId, VolumeId,
@@ -163,9 +163,9 @@ fn an_attachment_may_ask_for_its_own_volume_and_no_more_than_its_token_says() {
     assert_eq!(writes.receive(), None, "it may read only");
     let elsewhere = ChunkId { volume: VolumeId { uuid: 99, ..volume }, ..chunk(0) };
     for stamp in [
-        Stamp { chunk: elsewhere, ..may_read().stamp(0, 1) },
-        Stamp { generation: Generation(2), ..may_read().stamp(0, 1) },
-        Stamp { session: SessionId(2), ..may_read().stamp(0, 1) },
+        RequestFence { chunk: elsewhere, ..may_read().stamp(0, 1) },
+        RequestFence { generation: Generation(2), ..may_read().stamp(0, 1) },
+        RequestFence { session: SessionId(2), ..may_read().stamp(0, 1) },
     ] {
         let mut client = may_read();
         let (id, range) = (RequestId(1), BlockRange::new(0, 1));

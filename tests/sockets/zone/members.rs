@@ -2,7 +2,7 @@
 
 use super::Zone;
 use super::address::free_address;
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 use ashlar_controlplane::{MemberSettings, ServerError, run};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::deadline::{BoundedChannel, DefaultDeadline};
@@ -89,13 +89,13 @@ impl Zone {
     /// The result of a member that exits by itself.
     pub(crate) async fn ended(&mut self, id: u64) -> Result<(), ServerError> {
         let (_, task) = self.members.remove(&id).unwrap();
-        tokio::time::timeout(PATIENCE, task).await.expect("it ends by itself").unwrap()
+        tokio::time::timeout(TIMEOUT, task).await.expect("it ends by itself").unwrap()
     }
 
     pub(crate) async fn stop_member(&mut self, id: u64) {
         let (stop, task) = self.members.remove(&id).unwrap();
         stop.cancel();
-        tokio::time::timeout(PATIENCE, task).await.expect("a clean stop").unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, task).await.expect("a clean stop").unwrap().unwrap();
     }
 
     pub(crate) fn address(&self, member: u64) -> String {
@@ -128,7 +128,7 @@ impl Zone {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, asked).await.expect("a status")
+        tokio::time::timeout(TIMEOUT, asked).await.expect("a status")
     }
 
     pub(crate) async fn until(
@@ -144,7 +144,7 @@ impl Zone {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        if tokio::time::timeout(PATIENCE, waited).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, waited).await.is_err() {
             panic!("never: {what}: {:#?}", self.status().await);
         }
     }
@@ -171,7 +171,7 @@ impl Zone {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, asked).await.expect("available");
+        tokio::time::timeout(TIMEOUT, asked).await.expect("available");
     }
 
     /// The error with which a member refuses a node's stream.

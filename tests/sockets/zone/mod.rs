@@ -13,7 +13,7 @@ mod scripted_node;
 pub(crate) use members::reason;
 pub(crate) use nodes::{BLOCKS, Node, chunk, lone_config};
 
-use crate::wait::{PATIENCE, Watchdog, within};
+use crate::wait::{TIMEOUT, Watchdog, within};
 use address::free_address;
 use ashlar_controlplane::{MemberTiming, ServerError};
 use ashlar_node::NodeSettings;
@@ -158,9 +158,7 @@ impl Drop for Zone {
     fn drop(&mut self) {
         self.nodes = Mutex::default();
         self.members.values().for_each(|(stop, _)| stop.cancel());
-        within(PATIENCE, || {
-            self.members.values().all(|(_, task)| task.is_finished()).then_some(())
-        });
+        within(TIMEOUT, || self.members.values().all(|(_, task)| task.is_finished()).then_some(()));
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -4,7 +4,7 @@ use super::Zone;
 use super::address::free_address;
 use super::scripted_client::ScriptedClient;
 use super::scripted_node;
-use crate::wait::{PATIENCE, until, within};
+use crate::wait::{TIMEOUT, until, within};
 use ashlar_node::{NodeError, NodeSettings, run_until};
 use ashlar_types::message::cluster::{PathState, Registration, ReplicaState};
 use ashlar_types::{
@@ -64,7 +64,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         drop(self.stop.take());
         let Some(thread) = self.thread.take() else { return };
-        let ended = within(PATIENCE, || thread.is_finished().then_some(()));
+        let ended = within(TIMEOUT, || thread.is_finished().then_some(()));
         let is_good = ended.is_some() && thread.join().is_ok();
         assert!(is_good || std::thread::panicking(), "a node hangs or has panicked");
     }

@@ -1,16 +1,16 @@
 //! A data-path client that sends what the test specifies, one frame at a time.
 
 use super::chunk;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame};
 use ashlar_proto::token::{Grant, Rights, TokenSigner};
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, DataMessage, Hello, HelloRefusal, HelloReply, HelloRole, Lane, Network,
-    Stamp, TokenRefusal,
+    RequestFence, TokenRefusal,
 };
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, Epoch, Generation, NodeId, RequestId, SessionId,
-    StartNumber, StoreId, Sums,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, Epoch, Generation, NodeId, RequestId,
+    SessionId, StartNumber, StoreId,
 };
 use bytes::BytesMut;
 use std::io::{IoSlice, Read, Write};
@@ -54,7 +54,7 @@ pub(crate) fn filled(first: u32, count: u32, byte: u8) -> BlockData {
     let sums = data.chunks(BLOCK_SIZE).map(crc32c::crc32c).collect();
     BlockData {
         range: BlockRange::new(first, count),
-        sums: Sums::Full(sums),
+        sums: BlockChecksums::Full(sums),
         data: bytes::Bytes::from(data),
     }
 }
@@ -74,8 +74,8 @@ impl ScriptedClient {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         Self { stream, input: BytesMut::new(), last: 0, session: 1 }
     }
 
@@ -121,8 +121,8 @@ impl ScriptedClient {
         }
     }
 
-    pub(crate) fn stamp(&self, index: u32, epoch: u64) -> Stamp {
-        Stamp {
+    pub(crate) fn stamp(&self, index: u32, epoch: u64) -> RequestFence {
+        RequestFence {
             chunk: chunk(index),
             epoch: Epoch(epoch),
             generation: Generation(1),

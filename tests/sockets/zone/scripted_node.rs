@@ -9,7 +9,7 @@ use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
 use ashlar_types::message::data::{DATA_PROTOCOL_VERSION, DataMessage, HelloReply, HelloRole};
-use ashlar_types::{BLOCK_SIZE, BlockData, NodeId, StartNumber, StoreId, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, NodeId, StartNumber, StoreId};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -129,7 +129,7 @@ impl Heard {
                 let data = Bytes::from(data);
                 DataMessage::ReadDone {
                     id,
-                    data: BlockData { range, sums: Sums::Mixed(sums), data },
+                    data: BlockData { range, sums: BlockChecksums::Mixed(sums), data },
                 }
             }
             DataMessage::Write { id, stamp, data } => {

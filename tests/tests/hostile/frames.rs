@@ -3,12 +3,12 @@
 //!
 //! No case impersonates an existing node: the networks between nodes are trusted so far.
 
-use super::kinds::{After, Door, Judge, Kind, World};
+use super::kinds::{After, Kind, ReplyCheck, TargetSocket, World};
 use super::rng::Rng;
 use ashlar_proto::frame::{Frame, FrameQueue, HEADER_BYTES, next_frame, push_frame};
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, DataMessage, Hello, HelloRefusal, HelloReply, HelloRole,
-    INSPECT_PROTOCOL_VERSION, Lane, Network, Stamp,
+    INSPECT_PROTOCOL_VERSION, Lane, Network, RequestFence,
 };
 use ashlar_types::{
     BlockRange, ChunkId, ChunkIndex, Epoch, Generation, Lsn, NodeId, RequestId, SessionId,
@@ -23,11 +23,11 @@ const DATA_MAX: u32 = 1 << 20;
 
 fn kind(
     name: &'static str,
-    (door, after): (Door, After),
+    (target, after): (TargetSocket, After),
     make: fn(&mut Rng, &World) -> Vec<u8>,
-    judge: Judge,
+    check: ReplyCheck,
 ) -> Kind {
-    Kind { name, door, after, make, judge }
+    Kind { name, target, after, make, check }
 }
 
 pub(crate) fn kinds() -> Vec<Kind> {
@@ -63,7 +63,7 @@ fn encoded(frame: &Frame) -> Vec<u8> {
     slices[..used].iter().flat_map(|slice| slice.to_vec()).collect()
 }
 
-const DATA_WAITS: (Door, After) = (Door::Data, After::Waits);
+const DATA_WAITS: (TargetSocket, After) = (TargetSocket::Data, After::Waits);
 
 fn no_frames() -> Vec<Kind> {
     let waits = DATA_WAITS;
@@ -105,7 +105,7 @@ fn no_frames() -> Vec<Kind> {
 
 fn wrong_bodies() -> Vec<Kind> {
     let waits = DATA_WAITS;
-    let ends = (Door::Data, After::EndsAndReads);
+    let ends = (TargetSocket::Data, After::EndsAndReads);
     vec![
         kind("frame: empty body", waits, |rng, _| framed(rng.byte(), &[]), nothing),
         kind(
@@ -175,7 +175,7 @@ fn stranger(rng: &mut Rng, world: &World, lane: Lane) -> Hello {
 }
 
 fn hellos() -> Vec<Kind> {
-    let ends = (Door::Primary, After::EndsAndReads);
+    let ends = (TargetSocket::Primary, After::EndsAndReads);
     vec![
         kind(
             "hello: newer version",
@@ -210,13 +210,13 @@ fn hellos() -> Vec<Kind> {
         ),
         kind(
             "hello: a client on the nodes' network",
-            (Door::Replication, After::EndsAndReads),
+            (TargetSocket::Replication, After::EndsAndReads),
             |rng, world| encoded(&Frame::Hello(client(rng, world))),
             |answer| refused(answer, |refusal| refusal == HelloRefusal::Network),
         ),
         kind(
             "hello: cut short or altered",
-            (Door::Primary, After::EndsAndReads),
+            (TargetSocket::Primary, After::EndsAndReads),
             |rng, world| {
                 let mut body = encoded(&Frame::Hello(client(rng, world))).split_off(HEADER_BYTES);
                 let at = rng.below(body.len());
@@ -228,7 +228,7 @@ fn hellos() -> Vec<Kind> {
         ),
         kind(
             "hello: again and again",
-            (Door::Replication, After::Waits),
+            (TargetSocket::Replication, After::Waits),
             |rng, world| {
                 encoded(&Frame::Hello(stranger(rng, world, Lane::Data))).repeat(2 + rng.below(64))
             },
@@ -241,7 +241,7 @@ fn behind_hellos() -> Vec<Kind> {
     vec![
         kind(
             "client: requests with any fields",
-            (Door::Primary, After::EndsAndReads),
+            (TargetSocket::Primary, After::EndsAndReads),
             |rng, world| {
                 let mut bytes = encoded(&Frame::Hello(client(rng, world)));
                 for _ in 0..1 + rng.below(16) {
@@ -253,7 +253,7 @@ fn behind_hellos() -> Vec<Kind> {
         ),
         kind(
             "client: says what nodes say",
-            (Door::Primary, After::Waits),
+            (TargetSocket::Primary, After::Waits),
             |rng, world| {
                 let hello = encoded(&Frame::Hello(client(rng, world)));
                 let said = said(rng, world);
@@ -263,7 +263,7 @@ fn behind_hellos() -> Vec<Kind> {
         ),
         kind(
             "stranger: messages with any fields",
-            (Door::Replication, After::EndsAndReads),
+            (TargetSocket::Replication, After::EndsAndReads),
             |rng, world| {
                 let mut bytes = encoded(&Frame::Hello(stranger(rng, world, Lane::Data)));
                 for _ in 0..1 + rng.below(16) {
@@ -275,7 +275,7 @@ fn behind_hellos() -> Vec<Kind> {
         ),
         kind(
             "stranger: a large frame that is cut short",
-            (Door::Replication, After::EndsAndReads),
+            (TargetSocket::Replication, After::EndsAndReads),
             |rng, world| {
                 let hello = encoded(&Frame::Hello(stranger(rng, world, Lane::Data)));
                 let (data_len, count) = (DATA_MAX >> rng.below(5), rng.below(8_000));
@@ -285,7 +285,7 @@ fn behind_hellos() -> Vec<Kind> {
         ),
         kind(
             "stranger: bodies of any kind",
-            (Door::Replication, After::EndsAndReads),
+            (TargetSocket::Replication, After::EndsAndReads),
             |rng, world| {
                 let lane = rng.one(&[Lane::Data, Lane::Beats]);
                 let mut bytes = encoded(&Frame::Hello(stranger(rng, world, lane)));
@@ -314,7 +314,7 @@ fn range(rng: &mut Rng) -> BlockRange {
 /// Client requests for things that do not exist.
 fn asked(rng: &mut Rng, world: &World) -> DataMessage {
     let (id, chunk) = (RequestId(rng.any()), chunk(rng, world));
-    let stamp = Stamp {
+    let stamp = RequestFence {
         chunk,
         epoch: Epoch(rng.any() >> rng.below(64)),
         generation: Generation(rng.any() >> rng.below(64)),

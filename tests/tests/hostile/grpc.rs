@@ -1,6 +1,6 @@
 //! Hostile bytes for the members' port: invalid HTTP/2 and nonsensical calls.
 
-use super::kinds::{After, Door, Kind, World};
+use super::kinds::{After, Kind, TargetSocket, World};
 use super::rng::Rng;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -92,7 +92,7 @@ fn message(rng: &mut Rng) -> Vec<u8> {
 }
 
 fn kind(name: &'static str, after: After, make: fn(&mut Rng, &World) -> Vec<u8>) -> Kind {
-    Kind { name, door: Door::Member, after, make, judge: http2 }
+    Kind { name, target: TargetSocket::Member, after, make, check: http2 }
 }
 
 pub(crate) fn kinds() -> Vec<Kind> {

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 /// The target socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Door {
+pub(crate) enum TargetSocket {
     /// The NBD socket.
     Nbd,
     /// A node's primary or replication network.
@@ -34,15 +34,15 @@ pub(crate) enum After {
 }
 
 /// Checks a reply that was read to its end.
-pub(crate) type Judge = fn(&[u8]) -> Result<(), String>;
+pub(crate) type ReplyCheck = fn(&[u8]) -> Result<(), String>;
 
 /// One kind.
 pub(crate) struct Kind {
     pub(crate) name: &'static str,
-    pub(crate) door: Door,
+    pub(crate) target: TargetSocket,
     pub(crate) after: After,
     pub(crate) make: fn(&mut Rng, &World) -> Vec<u8>,
-    pub(crate) judge: Judge,
+    pub(crate) check: ReplyCheck,
 }
 
 /// Inputs for generating bytes, and the target addresses.

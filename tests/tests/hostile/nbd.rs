@@ -3,7 +3,7 @@
 //! None of them is a request that changes the volume: what was written before must be there
 //! afterwards.
 
-use super::kinds::{After, Door, Judge, Kind, World};
+use super::kinds::{After, Kind, ReplyCheck, TargetSocket, World};
 use super::rng::Rng;
 
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
@@ -72,9 +72,9 @@ fn kind(
     name: &'static str,
     after: After,
     make: fn(&mut Rng, &World) -> Vec<u8>,
-    judge: Judge,
+    check: ReplyCheck,
 ) -> Kind {
-    Kind { name, door: Door::Nbd, after, make, judge }
+    Kind { name, target: TargetSocket::Nbd, after, make, check }
 }
 
 pub(crate) fn kinds() -> Vec<Kind> {

@@ -4,7 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use ashlar_env::rng::{Rng, SeededRng};
-use ashlar_proto::client::{CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel};
+use ashlar_proto::client::{
+    CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
+};
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::ApiError;
@@ -50,7 +52,7 @@ impl Api {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let limits = CallLimits { within: within(), each: EachWithin::AtMost(TRY_WITHIN) };
+        let limits = CallLimits { within: within(), each: PerMemberTimeout::AtMost(TRY_WITHIN) };
         let may_ask_next = |failed: &FailedTry<'_>| {
             let error = failed.status.and_then(ApiError::from_status);
             error.is_none_or(|error| error.reason.is_transient())

@@ -237,7 +237,7 @@ impl ReplicaState {
     /// Whether the replica can neither serve nor follow, so that the control plane has to decide
     /// about it.
     #[must_use]
-    pub const fn is_unfit(self) -> bool {
+    pub const fn is_unusable(self) -> bool {
         matches!(self, Self::Stale | Self::Suspect | Self::Gone)
     }
 }

@@ -190,7 +190,7 @@ pub enum TokenRefusal {
 
 /// The configuration and attachment that a client's request is valid for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct RequestFence {
     /// Chunk that the request touches.
     pub chunk: ChunkId,
     /// Epoch of the configuration that the client knows.
@@ -209,7 +209,7 @@ pub enum DataMessage {
         /// Number of the request.
         id: RequestId,
         /// Checked by the primary before it serves the request.
-        stamp: Stamp,
+        stamp: RequestFence,
         /// What to read.
         range: BlockRange,
     },
@@ -218,7 +218,7 @@ pub enum DataMessage {
         /// Number of the request.
         id: RequestId,
         /// Checked by the primary before it serves the request.
-        stamp: Stamp,
+        stamp: RequestFence,
         /// The content.
         data: BlockData,
     },
@@ -241,7 +241,7 @@ pub enum DataMessage {
         /// Number of the request.
         id: RequestId,
         /// Checked by the primary before it serves the request.
-        stamp: Stamp,
+        stamp: RequestFence,
         /// At most [`crate::limit::BLOCK_STATUS_BLOCKS_MAX`] blocks.
         range: BlockRange,
     },
@@ -260,7 +260,7 @@ pub enum DataMessage {
         /// Number of the request.
         id: RequestId,
         /// The epoch must be the one that the replica has adopted.
-        stamp: Stamp,
+        stamp: RequestFence,
         /// At most [`crate::limit::INSPECT_BLOCKS_MAX`] blocks.
         range: BlockRange,
     },

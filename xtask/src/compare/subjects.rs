@@ -42,7 +42,7 @@ impl Subjects {
     /// If there is no room, or something does not start.
     pub(super) fn start(ashlar: &Path, place: &Path, with_ceph: bool) -> anyhow::Result<Self> {
         let folder = create_folder(place)?;
-        tools::check_room(folder.path(), ROOM_MIB + if with_ceph { ceph::ROOM_MIB } else { 0 })?;
+        tools::check_space(folder.path(), ROOM_MIB + if with_ceph { ceph::ROOM_MIB } else { 0 })?;
         let yardstick = Baseline::start(folder.path())?;
         let zone = DevZone::start(ashlar, folder.path())?;
         let ceph = with_ceph.then(|| Ceph::start(folder.path())).transpose();

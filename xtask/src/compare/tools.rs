@@ -67,7 +67,7 @@ pub(super) fn ceph_version() -> Option<String> {
 ///
 /// # Errors
 /// If it has less than `needed_mib`, or is no folder.
-pub(super) fn check_room(folder: &Path, needed_mib: u64) -> anyhow::Result<()> {
+pub(super) fn check_space(folder: &Path, needed_mib: u64) -> anyhow::Result<()> {
     let room = statvfs(folder).with_context(|| format!("use {}", folder.display()))?;
     let free_mib = room.blocks_available().saturating_mul(room.fragment_size()) >> 20;
     ensure!(

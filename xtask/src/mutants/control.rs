@@ -17,12 +17,20 @@ const DRIVER: &str = "controlplane/raft/src/driver.rs";
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "nodes remember the erased replicas of a volume that is merely unknown",
-        changes: &[("controlplane/core/src/ended.rs", "noted.upto >= self.floor()", "true")],
+        changes: &[(
+            "controlplane/core/src/deleted_volumes.rs",
+            "noted.upto >= self.floor()",
+            "true",
+        )],
         noticed_by: &[CORE],
     },
     Mutant {
         rule: "nodes remember the erased replicas of a volume until its last one is erased",
-        changes: &[("controlplane/core/src/ended.rs", "!self.is_erasing(volume)", "true")],
+        changes: &[(
+            "controlplane/core/src/deleted_volumes.rs",
+            "!self.is_erasing(volume)",
+            "true",
+        )],
         noticed_by: &[CORE],
     },
     Mutant {
@@ -159,7 +167,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a node says that a replica is erased which the zone counts on",
         changes: &[(
-            "node/core/src/machine/holding.rs",
+            "node/core/src/machine/replica_lifecycle.rs",
             "self.report_erased(chunk, named, out)",
             "",
         )],
@@ -217,7 +225,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "what a peer relays for a node that is heard itself is void",
         changes: &[(
             "controlplane/src/member/relay.rs",
-            "verdict::is_fresh(now.time, node, &lead.seen)",
+            "liveness::is_fresh(now.time, node, &lead.seen)",
             "false",
         )],
         noticed_by: &[

@@ -170,7 +170,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "an opening names no more than its followers can answer in one frame",
         changes: &[(
-            "node/core/src/primary/differing.rs",
+            "node/core/src/primary/divergent_ranges.rs",
             "RANGES_WITH_COMMITTED_TRIMS_MAX.saturating_sub(all.len())",
             "usize::MAX",
         )],
@@ -249,14 +249,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a late answer is no reason to send a write again",
         changes: &[(
             "node/core/src/primary/resend.rs",
-            "&& !rests {\n                «self.ask(at, durable, context)»",
+            "&& !asked_recently {\n                «self.ask(at, durable, context)»",
             "self.send_writes(at, self.followers[at].acked, durable, context); self.ask(at, durable, context)",
         )],
         noticed_by: &[NODE, MutantCheck::Scenario("bulk-over-any-network")],
     },
     Mutant {
         rule: "a long trim in flight is one range of the next opening",
-        changes: &[("node/core/src/primary/differing.rs", "match «is_trim(range)» {", "false")],
+        changes: &[(
+            "node/core/src/primary/divergent_ranges.rs",
+            "match «is_trim(range)» {",
+            "false",
+        )],
         noticed_by: &[NODE, MutantCheck::Scenario("long-trims-and-a-killed-primary")],
     },
     Mutant {

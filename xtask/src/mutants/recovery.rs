@@ -5,7 +5,7 @@ use super::check::MutantCheck;
 
 const NODE: MutantCheck = MutantCheck::package("node/core");
 const CONTROL: MutantCheck = MutantCheck::package("controlplane/core");
-const LACKS: &str = "node/core/src/primary/fill/lacks.rs";
+const LACKS: &str = "node/core/src/primary/fill/missed_writes.rs";
 const FILL: &str = "node/core/src/primary/fill.rs";
 const TAIL: &str = "node/core/src/primary/fill/tail.rs";
 const COPIES: &str = "node/core/src/primary/fill/copies.rs";
@@ -125,12 +125,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a learner that says nothing makes way for another while writes wait",
-        changes: &[(CHOOSE, "follower.silence.lasts_for(patience)", "false")],
+        changes: &[(CHOOSE, "follower.silence.lasts_for(timeout)", "false")],
         noticed_by: &[NODE, MutantCheck::Scenario("silent-learner-makes-way")],
     },
     Mutant {
         rule: "a learner that stays silent is given up for another home",
-        changes: &[(CHOOSE, "!f.in_sync && «f.silence.lasts_for(patience)»", "false")],
+        changes: &[(CHOOSE, "!f.in_sync && «f.silence.lasts_for(timeout)»", "false")],
         noticed_by: &[MutantCheck::Scenario("silent-learner-and-another-home")],
     },
     Mutant {
@@ -189,7 +189,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a learner whose store stays full makes way for another home",
         changes: &[(
             "node/core/src/primary/space.rs",
-            "context.now.since(since) >= patience",
+            "context.now.since(since) >= timeout",
             "false",
         )],
         noticed_by: &[NODE, MutantCheck::Scenario("full-learner-and-another-home")],

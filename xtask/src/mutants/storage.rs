@@ -7,19 +7,19 @@ use super::region::POWER_CUT;
 const POINTS: MutantCheck = MutantCheck::Unit { folder: "node", name: "points::" };
 const REFUSED: MutantCheck = MutantCheck::Unit { folder: "client/core", name: "refused::" };
 const FULL: MutantCheck = MutantCheck::Unit { folder: "node", name: "full::" };
-const SEAT: MutantCheck = MutantCheck::Unit { folder: "node", name: "task::" };
+const NODE_TASK: MutantCheck = MutantCheck::Unit { folder: "node", name: "task::" };
 const RAFT_POINTS: MutantCheck =
     MutantCheck::Unit { folder: "controlplane/raft", name: "points::" };
 const CORE: MutantCheck = MutantCheck::package("node/core");
 const RACES: MutantCheck = MutantCheck::Tests { folder: "node", file: "races" };
 const MOUNT: MutantCheck = MutantCheck::Sockets("client::mount::");
-const HOLDING: &str = "node/core/src/machine/holding.rs";
+const HOLDING: &str = "node/core/src/machine/replica_lifecycle.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "records that have passed others on a full store make none of these durable",
         changes: &[("node/src/store_queue.rs", "retain(|range| «seq < range.end»)", "false")],
-        noticed_by: &[SEAT],
+        noticed_by: &[NODE_TASK],
     },
     Mutant {
         rule: "crash points: a group of the journal is synced before it is reported",
@@ -46,7 +46,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "crash points: the state of many replicas is not written over the one that counts",
-        changes: &[("node/src/store/outgrown.rs", "fresh(known.copy ^ 1)", "fresh(known.copy)")],
+        changes: &[("node/src/store/state_files.rs", "fresh(known.copy ^ 1)", "fresh(known.copy)")],
         noticed_by: &[POINTS],
     },
     Mutant {
@@ -90,12 +90,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "slots are kept for writes that had a position when the disk became full",
-        changes: &[("node/src/store/map/room.rs", "self.kept().saturating_add(more)", "more")],
+        changes: &[("node/src/store/map/space.rs", "self.kept().saturating_add(more)", "more")],
         noticed_by: &[FULL],
     },
     Mutant {
         rule: "a large write to a part that has a slot needs no room",
-        changes: &[("node/src/store/room.rs", "claim.fresh", "true")],
+        changes: &[("node/src/store/space.rs", "claim.fresh", "true")],
         noticed_by: &[FULL],
     },
     Mutant {
@@ -135,12 +135,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "what was erased or trimmed comes back without another write",
-        changes: &[("node/src/store/room.rs", "self.checkpoint_wanted |= any", "")],
+        changes: &[("node/src/store/space.rs", "self.checkpoint_wanted |= any", "")],
         noticed_by: &[FULL],
     },
     Mutant {
         rule: "what was erased is waited for before the file gets longer than promised",
-        changes: &[("node/src/store/room.rs", "«state.may_reclaim_space()» {", "false")],
+        changes: &[("node/src/store/space.rs", "«state.may_reclaim_space()» {", "false")],
         noticed_by: &[FULL],
     },
     Mutant {
@@ -150,7 +150,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.full.ticks >= USE_RESERVE_AFTER_TICKS",
             "false",
         )],
-        noticed_by: &[SEAT],
+        noticed_by: &[NODE_TASK],
     },
     Mutant {
         rule: "writes over what is there pass those that wait for space",
@@ -173,7 +173,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "writes that need space in a full store are refused, so that others pass them",
-        changes: &[("node/core/src/primary/space.rs", "«room == SpaceCheck::Full» &&", "false")],
+        changes: &[(
+            "node/core/src/primary/space.rs",
+            "«space_check == SpaceCheck::Full» &&",
+            "false",
+        )],
         noticed_by: &[CORE, MutantCheck::Scenario("full-stores-in-use")],
     },
     Mutant {
@@ -210,7 +214,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a short file keeps slots for the first writes of all nodes",
-        changes: &[("node/src/store/map/room.rs", "in_flight.min(self.grown / 2)", "0")],
+        changes: &[("node/src/store/map/space.rs", "in_flight.min(self.grown / 2)", "0")],
         noticed_by: &[FULL],
     },
     Mutant {
@@ -247,7 +251,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "races: mail is put in before its receiver is woken",
-        changes: &[("node/src/store_events.rs", "self.came.notify_one()", "")],
+        changes: &[("node/src/store_events.rs", "self.notified.notify_one()", "")],
         noticed_by: &[RACES],
     },
     Mutant {

@@ -81,7 +81,7 @@ impl ComposeBackend {
         if fault.keeps_process_down() && has(&self.look(process)?, "Running") {
             return Ok(false);
         }
-        self.disks.has_struck(&self.disk(process)?, fault)
+        self.disks.has_taken_effect(&self.disk(process)?, fault)
     }
 
     pub(super) fn heal_disk(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {

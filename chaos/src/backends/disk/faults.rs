@@ -43,13 +43,13 @@ const TAKEN_AT_ONCE: (i64, i64) = (1 << 30, 4_096);
 
 /// Injects the faults of disks.
 #[derive(Debug, Default)]
-pub(in crate::backends) struct DiskFaults {
+pub(in crate::backends) struct DiskFaultInjector {
     /// Keyed by the disk's folder.
     stalls: Mutex<BTreeMap<PathBuf, Stall>>,
     flips: Mutex<BTreeMap<PathBuf, BitFlips>>,
 }
 
-impl DiskFaults {
+impl DiskFaultInjector {
     fn stalls(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Stall>> {
         self.stalls.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -89,7 +89,7 @@ impl DiskFaults {
     }
 
     /// Tries to write, to see whether the fault has taken effect.
-    pub(in crate::backends) fn has_struck(
+    pub(in crate::backends) fn has_taken_effect(
         &self,
         disk: &FaultyDisk,
         fault: DiskFault,
@@ -111,7 +111,7 @@ impl DiskFaults {
             DiskFault::Replaced => disk.empty().map(|()| true),
             DiskFault::Foreign => Ok(disk.is_foreign_store_opened()),
             DiskFault::FlippedBits => {
-                self.flips().get_mut(&disk.folder).map_or(Ok(false), BitFlips::strike)
+                self.flips().get_mut(&disk.folder).map_or(Ok(false), BitFlips::inject)
             }
         }
     }
@@ -238,10 +238,10 @@ mod tests {
     #[test]
     fn a_disk_is_full_until_it_heals_or_is_mounted_anew() {
         let Some(mounted) = Mounted::new() else { return };
-        let (disk, faults) = (&mounted.disk, DiskFaults::default());
+        let (disk, faults) = (&mounted.disk, DiskFaultInjector::default());
         let full = DiskFault::Full;
         faults.begin(disk, full, || Ok(())).unwrap();
-        assert!(faults.has_struck(disk, full).unwrap());
+        assert!(faults.has_taken_effect(disk, full).unwrap());
         faults.end(disk, full, || ()).unwrap();
         faults.end(disk, full, || ()).unwrap();
         disk.write().unwrap();
@@ -253,13 +253,13 @@ mod tests {
     #[test]
     fn a_disk_that_has_failed_comes_back_with_what_was_synced() {
         let Some(mounted) = Mounted::new() else { return };
-        let (disk, faults) = (&mounted.disk, DiskFaults::default());
+        let (disk, faults) = (&mounted.disk, DiskFaultInjector::default());
         let path = disk.folder.join("content");
         let mut file = File::create(&path).unwrap();
         file.write_all(b"synced").and_then(|()| file.sync_all()).unwrap();
         File::open(&disk.folder).unwrap().sync_all().unwrap();
         faults.begin(disk, DiskFault::Error, || Ok(())).unwrap();
-        assert!(faults.has_struck(disk, DiskFault::Error).unwrap());
+        assert!(faults.has_taken_effect(disk, DiskFault::Error).unwrap());
         assert_eq!(file.write_all(b"!").unwrap_err().raw_os_error(), Some(libc::EIO));
         // Once while a node still has files open, and once after it has exited.
         for open in [Some(file), None] {
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn a_power_cut_keeps_what_was_synced_and_tears_what_was_written_since() {
         let Some(mounted) = Mounted::new() else { return };
-        let (disk, faults) = (&mounted.disk, DiskFaults::default());
+        let (disk, faults) = (&mounted.disk, DiskFaultInjector::default());
         let (path, cut) = (disk.folder.join("content"), DiskFault::PowerCut);
         let file = File::create(&path).unwrap();
         file.write_all_at(&vec![1; 2 * MIB], 0).and_then(|()| file.sync_all()).unwrap();
@@ -290,7 +290,7 @@ mod tests {
             direct.write_all_at(block, at as u64).unwrap();
         }
         faults.begin(disk, cut, || Ok(())).unwrap();
-        assert!(faults.has_struck(disk, cut).unwrap());
+        assert!(faults.has_taken_effect(disk, cut).unwrap());
         faults.end(disk, cut, || ()).unwrap();
         faults.end(disk, cut, || panic!("it has power")).unwrap();
         let found = fs::read(&path).unwrap();
@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn bits_flip_in_blocks_that_a_load_writes_from_then_on_and_in_no_others() {
         let Some(mounted) = Mounted::new() else { return };
-        let (disk, faults) = (&mounted.disk, DiskFaults::default());
+        let (disk, faults) = (&mounted.disk, DiskFaultInjector::default());
         let (path, flipped) = (disk.folder.join(flips::DATA), DiskFault::FlippedBits);
         fs::create_dir(path.parent().unwrap()).unwrap();
         let (file, mut content) = (File::create(&path).unwrap(), vec![7; 10 * BLOCK_BYTES]);
@@ -315,9 +315,9 @@ mod tests {
         };
         write(0..4);
         faults.begin(disk, flipped, || Ok(())).unwrap();
-        assert!(!faults.has_struck(disk, flipped).unwrap());
+        assert!(!faults.has_taken_effect(disk, flipped).unwrap());
         write(4..9);
-        assert!((0..2).all(|_| faults.has_struck(disk, flipped).unwrap()));
+        assert!((0..2).all(|_| faults.has_taken_effect(disk, flipped).unwrap()));
         let found = fs::read(&path).unwrap();
         let differs = |at: usize| (at / BLOCK_BYTES, (found[at] ^ content[at]).count_ones());
         let bits: Vec<_> = (0..found.len()).map(differs).filter(|(_, bits)| *bits > 0).collect();

@@ -48,7 +48,7 @@ impl BitFlips {
     }
 
     /// Flips bits if there are new blocks. Returns whether any have been flipped so far.
-    pub(super) fn strike(&mut self) -> anyhow::Result<bool> {
+    pub(super) fn inject(&mut self) -> anyhow::Result<bool> {
         let Some(before) = &self.before else { return Ok(true) };
         let (now, mut rng) = (stamped(&self.data)?, SeededRng::system());
         let mut memory = vec![0; 2 * BLOCK_BYTES];

@@ -1,7 +1,7 @@
 //! Encodes replies and notifications to the kernel. Each begins with its length, an errno and the id of the request;
 //! a notification has a code instead of the errno, and no request id.
 
-use super::{BACKGROUND_MAX, FILE, FILE_NAME, FileFacts, MAJOR, ROOT, WRITE_BYTES_MAX};
+use super::{BACKGROUND_MAX, FILE, FILE_NAME, FileAttributes, MAJOR, ROOT, WRITE_BYTES_MAX};
 use bytes::{BufMut, Bytes, BytesMut};
 
 const HEAD_BYTES: u32 = 16;
@@ -93,7 +93,7 @@ pub(super) fn terms(unique: u64, minor: u32, readahead: u32, flags: u32) -> Byte
     })
 }
 
-fn put_attributes(to: &mut BytesMut, node: u64, file: &FileFacts) {
+fn put_attributes(to: &mut BytesMut, node: u64, file: &FileAttributes) {
     let is_file = node == FILE;
     let size = if is_file { file.size_bytes } else { 0 };
     let mode = match (is_file, file.read_only) {
@@ -108,14 +108,14 @@ fn put_attributes(to: &mut BytesMut, node: u64, file: &FileFacts) {
     numbers.into_iter().for_each(|number| to.put_u32_ne(number));
 }
 
-pub(super) fn entry(unique: u64, node: u64, file: &FileFacts) -> Bytes {
+pub(super) fn entry(unique: u64, node: u64, file: &FileAttributes) -> Bytes {
     whole(unique, |to| {
         [node, 0, KEEP_SECONDS, KEEP_SECONDS, 0].into_iter().for_each(|n| to.put_u64_ne(n));
         put_attributes(to, node, file);
     })
 }
 
-pub(super) fn attributes(unique: u64, node: u64, file: &FileFacts) -> Bytes {
+pub(super) fn attributes(unique: u64, node: u64, file: &FileAttributes) -> Bytes {
     whole(unique, |to| {
         [KEEP_SECONDS, 0].into_iter().for_each(|number| to.put_u64_ne(number));
         put_attributes(to, node, file);
@@ -155,7 +155,7 @@ pub(super) fn entries(unique: u64, offset: u64, len: u32) -> Bytes {
     })
 }
 
-pub(super) fn status(unique: u64, file: &FileFacts) -> Bytes {
+pub(super) fn status(unique: u64, file: &FileAttributes) -> Bytes {
     whole(unique, |to| {
         let blocks = file.size_bytes / u64::from(BLOCK_BYTES);
         [blocks, 0, 0, 2, 0].into_iter().for_each(|number| to.put_u64_ne(number));

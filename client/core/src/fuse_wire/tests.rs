@@ -3,8 +3,8 @@
 use super::*;
 use alloc::vec::Vec;
 
-const FACTS: FileFacts =
-    FileFacts { size_bytes: 1 << 20, read_only: false, user: 5, group: 6, made_seconds: 7 };
+const FACTS: FileAttributes =
+    FileAttributes { size_bytes: 1 << 20, read_only: false, user: 5, group: 6, made_seconds: 7 };
 const READ: u32 = 15;
 const WRITE: u32 = 16;
 const FALLOCATE: u32 = 43;
@@ -33,7 +33,7 @@ fn allocate(offset: u64, len: u64, mode: u32) -> Vec<u8> {
 }
 
 /// The errno of an immediate reply; zero on success.
-fn errno(message: &[u8], facts: &FileFacts) -> i32 {
+fn errno(message: &[u8], facts: &FileAttributes) -> i32 {
     let FuseAction::Now(bytes) = answer(message, facts).unwrap().answer else {
         panic!("not at once")
     };
@@ -86,7 +86,7 @@ fn a_range_that_is_zeroed_becomes_a_hole_and_waits_for_no_space() {
 
 #[test]
 fn a_read_only_file_refuses_every_change() {
-    let facts = FileFacts { read_only: true, ..FACTS };
+    let facts = FileAttributes { read_only: true, ..FACTS };
     assert_eq!(errno(&ranged(WRITE, 0, 1, &[1]), &facts), errno::READ_ONLY);
     assert_eq!(errno(&allocate(0, 1, 3), &facts), errno::READ_ONLY);
 }

@@ -11,7 +11,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, Geometry, NodeId, RequestId, SessionId, Sums,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, Geometry, NodeId, RequestId, SessionId,
 };
 use bytes::Bytes;
 
@@ -117,7 +117,7 @@ fn write_cell(block: u64, at: u32, tag: u64) -> Io {
 
 fn block_of(tags: [u64; CELLS as usize], range: BlockRange) -> BlockData {
     let data: Vec<u8> = tags.iter().flat_map(|tag| cell(*tag)).collect();
-    let sums = Sums::Full(vec![super::zone::checksum(&data)]);
+    let sums = BlockChecksums::Full(vec![super::zone::checksum(&data)]);
     BlockData { range, sums, data: Bytes::from(data) }
 }
 

@@ -5,10 +5,11 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
-use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation,
-    Geometry, Incarnation, NodeId, ReplicaId, RequestId, SessionId, StoreId, Sums, Time, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch,
+    Generation, Geometry, Incarnation, NodeId, ReplicaId, RequestId, SessionId, StoreId, Time,
+    VolumeId,
 };
 use bytes::Bytes;
 use core::time::Duration;
@@ -339,7 +340,7 @@ impl ModelZone {
         }
     }
 
-    fn refuse(&mut self, node: NodeId, stamp: Stamp) -> Option<Refusal> {
+    fn refuse(&mut self, node: NodeId, stamp: RequestFence) -> Option<Refusal> {
         let config = self.configs[stamp.chunk.index.0 as usize].clone();
         assert_eq!(stamp.generation, Generation(3));
         if config.primary.node != node {
@@ -359,7 +360,7 @@ impl ModelZone {
         })
     }
 
-    pub(super) fn content(&self, stamp: Stamp, range: BlockRange) -> BlockData {
+    pub(super) fn content(&self, stamp: RequestFence, range: BlockRange) -> BlockData {
         let first = first_cell(stamp.chunk.index, range);
         let tags = &self.store[first..first + (range.count * CELLS) as usize];
         let blocks = tags.chunks(CELLS as usize).map(|tags| {
@@ -368,7 +369,7 @@ impl ModelZone {
         });
         let blocks: Vec<_> = blocks.collect();
         let sums = blocks.iter().map(|block| block.as_ref().map(|bytes| checksum(bytes)));
-        let sums = Sums::Mixed(sums.collect());
+        let sums = BlockChecksums::Mixed(sums.collect());
         let data = blocks.into_iter().flatten().flatten().collect::<Vec<_>>();
         BlockData { range, sums, data: Bytes::from(data) }
     }

@@ -3,7 +3,7 @@
 
 use super::kernel::Kernel;
 use crate::device::{BlockDevice, Command, Completion, Content, Io, IoError, Sink, Submission};
-use ashlar_client_core::fuse_wire::{self, FileFacts, FuseAction, MESSAGE_BYTES_MAX};
+use ashlar_client_core::fuse_wire::{self, FileAttributes, FuseAction, MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use std::io::{self, IoSlice};
 use std::os::unix::net::UnixStream;
@@ -212,7 +212,7 @@ pub(super) struct Server {
     pub(super) device: BlockDevice,
     pub(super) durable: Durability,
     /// Its size is replaced by the device's current size.
-    pub(super) facts: FileFacts,
+    pub(super) facts: FileAttributes,
     /// Set before the other end of `ours` is shut down: no more requests are taken.
     pub(super) stopping: Arc<AtomicBool>,
     /// Closed when this thread ends.
@@ -260,7 +260,7 @@ impl Server {
 
     /// Replies to a message, or turns it into a command; returns whether more messages may follow.
     fn take(&self, message: &[u8], commands: &mut Vec<Command>) -> io::Result<bool> {
-        let facts = FileFacts { size_bytes: self.device.size_bytes(), ..self.facts };
+        let facts = FileAttributes { size_bytes: self.device.size_bytes(), ..self.facts };
         let asked = fuse_wire::answer(message, &facts).map_err(io::Error::other)?;
         let (kind, io) = match asked.answer {
             FuseAction::Now(bytes) => {

@@ -8,7 +8,7 @@ const LIMITS: BulkheadLimits = BulkheadLimits {
     waiting_max: 2,
     failures_to_open: 3,
     open: BackoffPolicy { first: Duration::from_millis(500), max: Duration::from_secs(8) },
-    patience: Duration::from_secs(1),
+    cancel_timeout: Duration::from_secs(1),
     retries_stored_max: 2,
 };
 

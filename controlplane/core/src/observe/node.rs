@@ -1,6 +1,6 @@
 //! The leader's observations of one node: its connection, heartbeats, port probes, and evidence about its peers.
 //!
-//! `observe.rs` keeps them up to date. `verdict.rs` decides whether the node is dead.
+//! `observe.rs` keeps them up to date. `liveness.rs` decides whether the node is dead.
 
 use super::HEARTBEAT_TIMEOUT;
 use alloc::vec::Vec;
@@ -33,7 +33,7 @@ pub struct ObservedNode {
     /// When the last heartbeat came.
     pub last_beat: Option<Time>,
     /// When the last message of any kind arrived on its own stream.
-    pub(crate) last_word: Option<Time>,
+    pub(crate) last_message_at: Option<Time>,
     /// When the node was last known to be alive: its stream opened, or a message arrived.
     pub last_contact: Option<Time>,
     /// Since when it has been in contact, without a gap that its peers also noticed.

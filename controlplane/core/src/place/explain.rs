@@ -8,7 +8,7 @@ use super::{
 };
 use crate::moves;
 use crate::observe::Observations;
-use crate::sharing::Bound;
+use crate::sharing::SharingStrictness;
 use crate::state::ZoneState;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, ChunkIndex, Geometry, NodeId, ReplicaId};
 
 /// The rule that excludes only nodes without space.
-const LAST_RULE: PlacementRule = (false, Bound::None);
+const LAST_RULE: PlacementRule = (false, SharingStrictness::None);
 
 const QUARANTINED: &str =
     "it is quarantined: other nodes are preferred until its chunks are fully replicated";
@@ -206,7 +206,9 @@ fn preferred(best: NodeId) -> String {
 /// Why the node was chosen, and which preference was relaxed for it.
 const fn relaxed_rule_text(rule: PlacementRule) -> &'static str {
     match rule {
-        (true, Bound::None) => "it has free space; no node within the sharing limit has any",
+        (true, SharingStrictness::None) => {
+            "it has free space; no node within the sharing limit has any"
+        }
         (true, _) => "it has the most free space among eligible nodes",
         (false, _) => "it has free space; racks without a replica have none",
     }

@@ -97,14 +97,14 @@ pub(super) fn place<'a>(
 ) -> Result<Placement, NoPlacement> {
     let headroom_bytes: u64 = space.hosts.iter().map(NodeSpace::headroom).sum();
     let all = (headroom_bytes > 0).then(|| space.clone().with_headroom());
-    let giving_back = space.giving_back();
-    let soon = (!giving_back.is_empty()).then(|| space.clone().after_reclaim());
+    let reclaiming_nodes = space.reclaiming_nodes();
+    let soon = (!reclaiming_nodes.is_empty()).then(|| space.clone().after_reclaim());
     find(space).map_err(|error| {
         let has_places =
             |space: Option<ZoneSpace<'a>>| space.is_some_and(|space| find(space).is_ok());
         NoPlacement {
             headroom_bytes: if has_places(all) { headroom_bytes } else { 0 },
-            giving_back: if has_places(soon) { giving_back } else { Vec::new() },
+            reclaiming_nodes: if has_places(soon) { reclaiming_nodes } else { Vec::new() },
             ..error
         }
     })

@@ -9,7 +9,7 @@ use ashlar_types::NodeId;
 impl ZoneSpace<'_> {
     /// Nodes that have yet to free space.
     #[must_use]
-    pub fn giving_back(&self) -> Vec<NodeId> {
+    pub fn reclaiming_nodes(&self) -> Vec<NodeId> {
         let gives_back = |host: &&NodeSpace| host.stores.iter().any(|room| room.returning > 0);
         self.hosts.iter().filter(gives_back).map(|host| host.node).collect()
     }

@@ -1,7 +1,7 @@
 //! When nodes may forget the erased replicas of a volume.
 
 use super::*;
-use crate::rescue::Statement;
+use crate::rescue::RescueDeclaration;
 use ashlar_types::message::cluster::NotedVolume;
 
 fn noted(number: u128, upto: u64) -> NotedVolume {
@@ -29,7 +29,10 @@ fn a_volume_that_is_not_known_has_not_ended_for_that_reason() {
     assert!(!zone.state.has_ended(&noted(later, 1)), "a later leader may have made it");
     let elsewhere = VolumeId { zone: "b".parse().unwrap(), uuid: 7 };
     assert!(!zone.state.has_ended(&NotedVolume { volume: elsewhere, upto: Epoch(1) }));
-    zone.state.rescue(&Statement { left: (1, "127.0.0.1:1".into()), ..Statement::default() });
+    zone.state.rescue(&RescueDeclaration {
+        left: (1, "127.0.0.1:1".into()),
+        ..RescueDeclaration::default()
+    });
     assert!(!zone.state.has_ended(&noted(7, 1)), "the lost members may have made it");
     assert!(zone.state.has_ended(&noted(7, zone.state.floor().0)), "made and deleted since");
 }

@@ -1,10 +1,10 @@
 //! Headroom: new volumes leave it free, and rebuilt replicas may use it. Also space still occupied by deleted replicas.
 
 use super::*;
+use crate::liveness::Verdict;
 use crate::place::explain::{NodeOutcome, explain_volume};
 use crate::place::headroom::HEADROOM_PERCENT;
 use crate::place::{NoPlacement, ZoneSpace, place_growth, place_volume};
-use crate::verdict::Verdict;
 use alloc::string::ToString;
 
 /// Each node has space for 16 such chunks.
@@ -164,18 +164,18 @@ fn a_refusal_names_the_nodes_that_still_have_to_give_back_the_room_of_deleted_vo
             zone.seen.on_heartbeat(zone.now, NodeId(node), beat_of(node, used_bytes));
         }
     };
-    let giving_back = |zone: &Zone, size_bytes| {
+    let reclaiming_nodes = |zone: &Zone, size_bytes| {
         let geometry = Geometry::new(size_bytes, CHUNK).unwrap();
-        place_volume(geometry, 3, space(zone, &[])).unwrap_err().giving_back
+        place_volume(geometry, 3, space(zone, &[])).unwrap_err().reclaiming_nodes
     };
     let mut zone = nodes(3);
     create(&mut zone, NODE, 0).unwrap();
     all_use(&mut zone, NODE);
-    assert_eq!(giving_back(&zone, NODE), [], "it is in use");
+    assert_eq!(reclaiming_nodes(&zone, NODE), [], "it is in use");
     let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();
-    assert_eq!(giving_back(&zone, NODE), [1, 2, 3].map(NodeId));
-    assert_eq!(giving_back(&zone, 2 * NODE), [], "it would not be enough");
+    assert_eq!(reclaiming_nodes(&zone, NODE), [1, 2, 3].map(NodeId));
+    assert_eq!(reclaiming_nodes(&zone, 2 * NODE), [], "it would not be enough");
 
     // Nodes confirm erasures before their heartbeats report the freed space.
     let replicas: Vec<_> = zone.state.erasures().collect();
@@ -183,8 +183,8 @@ fn a_refusal_names_the_nodes_that_still_have_to_give_back_the_room_of_deleted_vo
         zone.report(chunk.index.0, *replica, ReplicaState::Gone);
     }
     zone.apply(ZoneAction::Forget { replicas }).answer.unwrap();
-    assert_eq!(giving_back(&zone, NODE), [1, 2, 3].map(NodeId));
+    assert_eq!(reclaiming_nodes(&zone, NODE), [1, 2, 3].map(NodeId));
     zone.run(10_000);
     all_use(&mut zone, NODE);
-    assert_eq!(giving_back(&zone, NODE), [], "something else takes it");
+    assert_eq!(reclaiming_nodes(&zone, NODE), [], "something else takes it");
 }

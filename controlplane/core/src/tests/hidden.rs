@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::RemovalEvidence;
-use crate::verdict::{Verdict, nodes_without_replication_network};
+use crate::liveness::{Verdict, nodes_without_replication_network};
 use alloc::vec;
 
 const SILENT: PathState = PathState::Silent { millis: 1_000 };

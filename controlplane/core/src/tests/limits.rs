@@ -4,10 +4,10 @@ use super::*;
 use crate::grow::GrowthRefusal;
 use crate::index::counted::looks;
 use crate::interruption::lost_nodes;
+use crate::liveness::Verdict;
 use crate::place::{ZoneSpace, place_volume};
 use crate::quota::{TOKENS_FOR_VOLUMES_MAX, admit};
 use crate::state::{NODES_MAX, TOKEN_LIFE_MILLIS, TokenRecord, is_within_zone_limits};
-use crate::verdict::Verdict;
 use alloc::vec;
 use ashlar_types::message::cluster::RemovalReason;
 

@@ -32,7 +32,7 @@ fn what_rests_and_what_waits_for_a_node_that_is_away_is_not_looked_at() {
             let elected = elections(zone.now, state, seen, &verdicts).changes.len();
             let plan = plan(zone.now, state, seen, &verdicts, zone.search, peers_max);
             let stuck = stuck_chunks(state, seen, &verdicts).len();
-            assert!(elected <= stuck && plan.judged.len() == 1, "{plan:?}");
+            assert!(elected <= stuck && plan.evaluated.len() == 1, "{plan:?}");
         })
     };
     let few = cost(&zone);
@@ -235,12 +235,12 @@ fn very_many_proposals_are_judged_one_part_after_the_other_those_in_need_first()
     };
     let proposals = zone.state.configs().map(proposal).collect();
     zone.seen.on_proposals(&zone.state, NodeId(1), proposals);
-    let mut judged = Vec::new();
-    let cost = looks(|| judged = planned(&zone).judged);
-    assert_eq!((judged.len(), judged[0]), (CHANGES_PER_COMMAND_MAX, chunk(4_999)));
+    let mut evaluated = Vec::new();
+    let cost = looks(|| evaluated = planned(&zone).evaluated);
+    assert_eq!((evaluated.len(), evaluated[0]), (CHANGES_PER_COMMAND_MAX, chunk(4_999)));
     assert!(cost < 4_200, "{cost}");
-    zone.seen.forget_proposals(&judged);
-    assert_eq!(planned(&zone).judged.len(), 5_000 - CHANGES_PER_COMMAND_MAX);
+    zone.seen.forget_proposals(&evaluated);
+    assert_eq!(planned(&zone).evaluated.len(), 5_000 - CHANGES_PER_COMMAND_MAX);
 }
 
 /// A primary that is refused proposes the same again a moment later.
@@ -261,15 +261,15 @@ fn proposals_that_are_refused_again_and_again_hold_up_no_others() {
             Proposal { chunk, epoch, proposer, change: Change::ReadoptStale { replica: proposer } }
         };
         let proposals: Vec<Proposal> = zone.state.configs().map(nonsense).collect();
-        let mut judged = BTreeSet::new();
+        let mut evaluated = BTreeSet::new();
         for _ in 0..2 {
             zone.seen.on_proposals(&zone.state, NodeId(1), proposals.clone());
             let plan = planned(&zone);
-            assert_eq!(plan.refused.len(), plan.judged.len());
-            zone.seen.forget_proposals(&plan.judged);
-            judged.extend(plan.judged);
+            assert_eq!(plan.refused.len(), plan.evaluated.len());
+            zone.seen.forget_proposals(&plan.evaluated);
+            evaluated.extend(plan.evaluated);
         }
-        assert_eq!(judged.len(), proposals.len());
+        assert_eq!(evaluated.len(), proposals.len());
     }
 }
 

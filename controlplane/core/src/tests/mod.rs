@@ -38,10 +38,10 @@ use crate::describe::{
     ChunkHealth, HealthCounts, health, stuck_chunks, volume_counts, volume_counts_by,
 };
 use crate::elect::{Elections, Primaries, elections};
+use crate::liveness::evaluate_nodes;
 use crate::observe::{Observations, ProbeResult, SILENT_VOTE_MILLIS};
 use crate::plan::{LeaderPlan, plan};
 use crate::state::{Key, VolumeRecord, ZoneState};
-use crate::verdict::evaluate_nodes;
 use crate::votes::{Ballot, votes};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -317,8 +317,10 @@ impl Zone {
             assert_eq!(ballot.about(node), counted, "{node}");
         }
         let primaries = Primaries::new(self.now, state, seen, &verdicts);
-        let in_question = primaries.in_question();
-        for config in state.configs().filter(|config| !in_question.contains_key(&config.chunk)) {
+        let election_candidates = primaries.election_candidates();
+        for config in
+            state.configs().filter(|config| !election_candidates.contains_key(&config.chunk))
+        {
             assert!(primaries.step(config).is_none(), "{config:?}");
         }
         // The same for stuck chunks.
@@ -375,7 +377,7 @@ impl Zone {
         for outcome in self.apply(ZoneAction::Change { changes: plan.changes.clone() }).outcomes {
             outcome.result.unwrap();
         }
-        self.seen.forget_proposals(&plan.judged);
+        self.seen.forget_proposals(&plan.evaluated);
         self.seen.note_slow(self.now, &plan.slow);
         self.seen.note_balance(self.now, plan.balance);
         self.seen.unserved.clone_from(&plan.unserved);
@@ -396,7 +398,7 @@ impl Zone {
             .map_or((Epoch(0), Generation(0)), |config| (config.epoch, config.generation));
         let report = ReplicaReport { chunk: chunk(index), replica, adopted, generation, state };
         let is_urgent = self.seen.on_reports(&self.state, replica.node, [report].into());
-        assert_eq!(is_urgent, state.is_unfit(), "{state:?}");
+        assert_eq!(is_urgent, state.is_unusable(), "{state:?}");
     }
 }
 

@@ -214,7 +214,7 @@ fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation
         |epoch, kind| ZoneAction::Change { changes: [ChunkChange { chunk, epoch, kind }].into() };
     commit(zone, change(config.epoch, leaves));
     let mut verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
-    verdicts.insert(dead, crate::verdict::Verdict::Dead { cause: "dead".into() });
+    verdicts.insert(dead, crate::liveness::Verdict::Dead { cause: "dead".into() });
     let config = zone.state.config(chunk).unwrap().clone();
     let wanted = crate::moves::wanted(&config, &zone.state, &zone.seen);
     let place = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).claim_any_place(&wanted).unwrap();
@@ -303,7 +303,7 @@ fn learners_that_are_proposed_do_not_take_the_same_room_twice() {
         }
         let action = ZoneAction::Change { changes: plan.changes.clone() };
         zone.seen.on_placement_proposed(u64::from(index), placing(&action, &zone.state));
-        zone.seen.forget_proposals(&plan.judged);
+        zone.seen.forget_proposals(&plan.evaluated);
     }
     let distinct: BTreeSet<StoreLocation> = places.iter().copied().collect();
     assert!(!places.is_empty() && distinct.len() == places.len(), "{places:?}");

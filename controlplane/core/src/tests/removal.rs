@@ -100,6 +100,6 @@ fn no_node_is_removed_while_others_may_know_of_copies_on_it() {
     let mut zone = Zone::with_volume();
     register(&mut zone, 5, 5).unwrap();
     let left = (1, "127.0.0.1:1".into());
-    zone.state.rescue(&crate::rescue::Statement { left, ..Default::default() });
+    zone.state.rescue(&crate::rescue::RescueDeclaration { left, ..Default::default() });
     assert_eq!(kept_by(remove(&mut zone, 5, 1)), [RemovalObstacle::Unsettled { chunks: 4 }]);
 }

@@ -124,7 +124,7 @@ fn only_a_stale_replica_that_is_whole_and_there_takes_over() {
     let all = [in_sync[0], in_sync[1], lost.stale];
     assert_eq!(Lost::cause(lost.salvage(wanted, &all)), gone);
     let candidates = lost.zone.state.salvage_candidates(&lost.zone.config(0));
-    assert_eq!((candidates.len(), candidates[0].unfit), (1, None));
+    assert_eq!((candidates.len(), candidates[0].unusable), (1, None));
     // An aborted fill leaves a mix of old and new data.
     let (proposer, replica) = (in_sync[0], lost.stale);
     lost.zone.change(0, ChangeKind::ReadoptStale { proposer, replica }).unwrap();
@@ -136,7 +136,7 @@ fn only_a_stale_replica_that_is_whole_and_there_takes_over() {
     let suspect = SalvageRefusal::Suspect { node: lost.stale.node };
     assert_eq!(Lost::cause(lost.salvage(wanted, &in_sync)), suspect);
     let candidates = lost.zone.state.salvage_candidates(&lost.zone.config(0));
-    assert_eq!(candidates[0].unfit, Some(suspect));
+    assert_eq!(candidates[0].unusable, Some(suspect));
 }
 
 #[test]

@@ -153,15 +153,18 @@ fn nothing_is_revoked_for_nothing() {
 fn only_a_replica_that_can_serve_now_takes_over() {
     let mut lost = Lost::new();
     let (stale, request) = (lost.stale, lost.request());
-    let unfit = |lost: &Lost, request: &SalvageRequest| match lost.step(request) {
-        SalvageStep::NoCandidate { unfit } => {
-            assert_eq!(unfit[0].0, lost.stale);
-            unfit[0].1.clone()
+    let unusable = |lost: &Lost, request: &SalvageRequest| match lost.step(request) {
+        SalvageStep::NoCandidate { unusable } => {
+            assert_eq!(unusable[0].0, lost.stale);
+            unusable[0].1.clone()
         }
         other => panic!("{other:?}"),
     };
     let from = Some(lost.in_sync[0].node);
-    assert_eq!(unfit(&lost, &SalvageRequest { from, ..request.clone() }), UnusableReason::NotNamed);
+    assert_eq!(
+        unusable(&lost, &SalvageRequest { from, ..request.clone() }),
+        UnusableReason::NotNamed
+    );
     let from = Some(stale.node);
     assert!(matches!(
         lost.step(&SalvageRequest { from, ..request.clone() }),
@@ -169,21 +172,21 @@ fn only_a_replica_that_can_serve_now_takes_over() {
     ));
     // Its store has failed, and the registration without it is in flight.
     lost.zone.seen.on_heartbeat(lost.zone.now, stale.node, Heartbeat::default());
-    assert_eq!(unfit(&lost, &request), UnusableReason::StoreUnheard);
+    assert_eq!(unusable(&lost, &request), UnusableReason::StoreUnheard);
     lost.zone.beat();
     lost.zone.report(0, stale, ReplicaState::Gone);
-    assert_eq!(unfit(&lost, &request), UnusableReason::Erased);
+    assert_eq!(unusable(&lost, &request), UnusableReason::Erased);
     // Its store has lost part of it since it left the in-sync set.
     lost.zone.report(0, stale, ReplicaState::Suspect);
     let damaged = SalvageRefusal::Suspect { node: stale.node };
-    assert_eq!(unfit(&lost, &request), UnusableReason::Refused(damaged));
+    assert_eq!(unusable(&lost, &request), UnusableReason::Refused(damaged));
     lost.zone.report(0, stale, ReplicaState::Stale);
     lost.dies(stale.node);
-    assert!(matches!(unfit(&lost, &request), UnusableReason::NodeDown(_)));
+    assert!(matches!(unusable(&lost, &request), UnusableReason::NodeDown(_)));
     let node = NodeRecord { stores: [StoreId(88)].into(), ..record(stale.node.0) };
     lost.zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     let gone = SalvageRefusal::Gone { node: stale.node };
-    assert_eq!(unfit(&lost, &request), UnusableReason::Refused(gone));
+    assert_eq!(unusable(&lost, &request), UnusableReason::Refused(gone));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::message::WireSnapshot;
 use crate::storage::{RaftStorage, StartMode, StorageError};
-use ashlar_env::disk::{Disk, OpenHow};
+use ashlar_env::disk::{Disk, DiskOpenOptions};
 use raft::prelude::{Entry, HardState};
 
 const PAGE: usize = 4096;
@@ -13,7 +13,7 @@ fn flips() -> u64 {
 }
 
 fn content(disk: &MemDisk, name: &str) -> Vec<u8> {
-    let file = disk.open(name, OpenHow::EXISTING).unwrap();
+    let file = disk.open(name, DiskOpenOptions::EXISTING).unwrap();
     let mut bytes = vec![0; usize::try_from(file.size().unwrap()).unwrap()];
     file.read_at(&mut bytes, 0).unwrap();
     bytes
@@ -23,7 +23,7 @@ fn content(disk: &MemDisk, name: &str) -> Vec<u8> {
 fn copy(disk: &MemDisk) -> MemDisk {
     let other = MemDisk::new();
     for name in disk.list().unwrap() {
-        let file = other.open(&name, OpenHow::CREATE).unwrap();
+        let file = other.open(&name, DiskOpenOptions::CREATE).unwrap();
         file.write_at(&content(disk, &name), 0).unwrap();
         file.sync_data().unwrap();
     }

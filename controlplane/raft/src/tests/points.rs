@@ -216,7 +216,7 @@ impl Load {
     }
 
     /// Opens the storage on an image and checks it. Returns its position in the history.
-    fn judge(&self, image: &[MemDisk], noted: u64) -> (RaftStorage, usize) {
+    fn check(&self, image: &[MemDisk], noted: u64) -> (RaftStorage, usize) {
         // A member with nothing synced yet may have to bootstrap again.
         let start = if noted == 0 { StartMode::Bootstrap } else { StartMode::Again };
         let storage = open(image, start).unwrap();
@@ -251,7 +251,7 @@ fn fork(disks: &[MemDisk]) -> Vec<MemDisk> {
 /// Opens one image, reopens it and continues from it. Returns the number of opens.
 fn look(load: &Load, image: &[MemDisk], noted: u64, whole: bool) -> usize {
     let before = fork(image);
-    let (mut storage, place) = load.judge(image, noted);
+    let (mut storage, place) = load.check(image, noted);
     // What the first open found must survive an immediate power cut.
     let second = fork(image);
     second.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededRng::new(0)));
@@ -277,7 +277,7 @@ fn cut_off_openings(load: &Load, image: &[MemDisk], noted: u64) -> usize {
         for fate in point.fates(1) {
             openings += 1;
             let what = format!("operation {} of the opening, {fate:?}", point.number);
-            guarded(&what, || load.judge(&point.after_power_cut(fate), noted));
+            guarded(&what, || load.check(&point.after_power_cut(fate), noted));
         }
     }
     openings

@@ -2,7 +2,7 @@
 //! is applied.
 
 use super::*;
-use ashlar_env::disk::{Disk, OpenHow};
+use ashlar_env::disk::{Disk, DiskOpenOptions};
 
 fn rounds() -> u64 {
     if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 1_000 } else { 30 }
@@ -13,7 +13,7 @@ fn flip(disk: &MemDisk, rng: &mut SeededRng) -> Option<(String, u64)> {
     const PAGE: usize = 4096;
     let mut live = Vec::new();
     for name in disk.list().unwrap().into_iter().filter(|name| !name.starts_with("spare")) {
-        let file = disk.open(&name, OpenHow::EXISTING).unwrap();
+        let file = disk.open(&name, DiskOpenOptions::EXISTING).unwrap();
         let mut bytes = vec![0; usize::try_from(file.size().unwrap()).unwrap()];
         file.read_at(&mut bytes, 0).unwrap();
         for (page, content) in bytes.chunks(PAGE).enumerate() {

@@ -1,7 +1,7 @@
 //! Streams of nodes: which one counts, and what peers relay for nodes without one.
 
 use super::*;
-use ashlar_controlplane_core::verdict::{Verdict, evaluate_nodes};
+use ashlar_controlplane_core::liveness::{Verdict, evaluate_nodes};
 use ashlar_types::message::cluster::{Change, Proposal};
 
 impl World {

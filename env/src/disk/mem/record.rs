@@ -228,10 +228,10 @@ impl CrashPoint<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{Disk, OpenHow};
+    use crate::disk::{Disk, DiskOpenOptions};
 
     fn content(disk: &MemDisk, name: &str) -> Option<Vec<u8>> {
-        let file = disk.open(name, OpenHow::EXISTING).ok()?;
+        let file = disk.open(name, DiskOpenOptions::EXISTING).ok()?;
         let mut bytes = vec![0; usize::try_from(file.size().unwrap()).unwrap()];
         file.read_at(&mut bytes, 0).unwrap();
         Some(bytes)
@@ -241,7 +241,7 @@ mod tests {
     fn recorded() -> (Recorder, MemDisk) {
         let (recorder, disk) = (Recorder::new(), MemDisk::new());
         recorder.watch(&disk);
-        let file = disk.open("f", OpenHow::CREATE).unwrap();
+        let file = disk.open("f", DiskOpenOptions::CREATE).unwrap();
         disk.sync_dir().unwrap();
         file.write_at(&[1; 1024], 0).unwrap();
         file.sync_data().unwrap();

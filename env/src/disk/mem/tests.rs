@@ -16,14 +16,14 @@ fn synced_writes_survive_unsynced_ones_may_be_torn_by_sector() {
     let mut fates = [false; 3];
     for seed in 0..200 {
         let disk = MemDisk::new();
-        let file = disk.open("f", OpenHow::CREATE).unwrap();
+        let file = disk.open("f", DiskOpenOptions::CREATE).unwrap();
         disk.sync_dir().unwrap();
         file.write_at(&[1; 1024], 0).unwrap();
         file.sync_data().unwrap();
         file.write_at(&[2; 1024], 0).unwrap();
         disk.crash(&mut SeededRng::new(seed));
         assert_eq!(file.sync_data(), Err(DiskError::PoweredOff));
-        let file = disk.open("f", OpenHow::EXISTING).unwrap();
+        let file = disk.open("f", DiskOpenOptions::EXISTING).unwrap();
         let back = read(&*file, 0, 1024);
         for sector in back.chunks(512) {
             assert!(sector.iter().all(|b| *b == sector[0]) && (1..=2).contains(&sector[0]));
@@ -42,9 +42,9 @@ fn folder_changes_survive_in_order_or_after_sync_dir() {
     let mut seen_without = false;
     for seed in 0..50 {
         let disk = MemDisk::new();
-        disk.open("a", OpenHow::CREATE).unwrap();
+        disk.open("a", DiskOpenOptions::CREATE).unwrap();
         disk.sync_dir().unwrap();
-        disk.open("b", OpenHow::CREATE).unwrap();
+        disk.open("b", DiskOpenOptions::CREATE).unwrap();
         disk.rename("b", "c").unwrap();
         disk.crash(&mut SeededRng::new(seed));
         let names = disk.list().unwrap();
@@ -60,13 +60,13 @@ fn a_lying_sync_loses_data() {
     let lost = (0..50).any(|seed| {
         let disk = MemDisk::new();
         disk.lie_about_sync("");
-        let file = disk.open("f", OpenHow::CREATE).unwrap();
+        let file = disk.open("f", DiskOpenOptions::CREATE).unwrap();
         disk.sync_dir().unwrap();
         file.preallocate(512).unwrap();
         file.write_at(&[1; 512], 0).unwrap();
         file.sync_data().unwrap();
         disk.crash(&mut SeededRng::new(seed));
-        let file = disk.open("f", OpenHow::EXISTING).unwrap();
+        let file = disk.open("f", DiskOpenOptions::EXISTING).unwrap();
         file.size().unwrap() == 0 || read(&*file, 0, 512) == [0; 512]
     });
     assert!(lost);
@@ -75,7 +75,7 @@ fn a_lying_sync_loses_data() {
 #[test]
 fn power_goes_at_the_chosen_change_and_faults_hit_the_chosen_call() {
     let disk = MemDisk::new();
-    let file = disk.open("f", OpenHow::CREATE).unwrap();
+    let file = disk.open("f", DiskOpenOptions::CREATE).unwrap();
     disk.fail(FaultOn::Write, "f", 1, EIO);
     file.write_at(&[1], 0).unwrap();
     let failed = file.write_at(&[1], 0);
@@ -90,7 +90,7 @@ fn power_goes_at_the_chosen_change_and_faults_hit_the_chosen_call() {
 #[test]
 fn writes_dropped_by_a_failed_sync_do_not_come_back_with_the_next() {
     let disk = MemDisk::new();
-    let file = disk.open("f", OpenHow::CREATE).unwrap();
+    let file = disk.open("f", DiskOpenOptions::CREATE).unwrap();
     disk.sync_dir().unwrap();
     file.preallocate(4096).unwrap();
     file.sync_data().unwrap();
@@ -100,7 +100,7 @@ fn writes_dropped_by_a_failed_sync_do_not_come_back_with_the_next() {
     assert_eq!(file.sync_data(), Ok(()));
     assert_eq!(read(&*file, 0, 1), [1], "the page cache still shows it");
     disk.crash(&mut SeededRng::new(1));
-    let file = disk.open("f", OpenHow::EXISTING).unwrap();
+    let file = disk.open("f", DiskOpenOptions::EXISTING).unwrap();
     assert_eq!(read(&*file, 0, 1), [0], "the medium never had it");
 }
 
@@ -108,7 +108,7 @@ fn writes_dropped_by_a_failed_sync_do_not_come_back_with_the_next() {
 fn a_full_disk_says_no_space_and_a_cut_makes_room() {
     let disk = MemDisk::new();
     disk.set_capacity(Some(8192));
-    let file = disk.open("f", OpenHow::CREATE).unwrap();
+    let file = disk.open("f", DiskOpenOptions::CREATE).unwrap();
     file.preallocate(8192).unwrap();
     let full = file.write_at(&[1], 8192);
     assert!(matches!(full, Err(DiskError::NoSpace { .. })), "{full:?}");
@@ -121,7 +121,7 @@ fn a_full_disk_says_no_space_and_a_cut_makes_room() {
 #[test]
 fn flipped_bits_are_read_back_flipped() {
     let disk = MemDisk::new();
-    let file = disk.open("f", OpenHow::CREATE).unwrap();
+    let file = disk.open("f", DiskOpenOptions::CREATE).unwrap();
     file.write_at(&[0xf0], 3).unwrap();
     disk.flip("f", 3).unwrap();
     assert_eq!(read(&*file, 3, 1), [0x0f]);

@@ -5,7 +5,7 @@ use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
 use crate::replica::ReplicaRole;
 use alloc::boxed::Box;
 use ashlar_types::Time;
-use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 
 impl DataCore {
     /// Admits the session of a client's request and passes the request to the chunk's primary.
@@ -75,7 +75,7 @@ impl DataCore {
     pub(super) fn admit_session(
         &mut self,
         now: Time,
-        stamp: Stamp,
+        stamp: RequestFence,
         out: &mut NodeOutbox,
     ) -> Option<Refusal> {
         let (volume, session) = (stamp.chunk.volume, (stamp.generation, stamp.session));

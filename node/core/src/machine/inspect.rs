@@ -7,12 +7,12 @@
 //! identical.
 
 use super::DataCore;
-use crate::context::ReadFor;
+use crate::context::ReadPurpose;
 use crate::durable::ReplicaDurable;
 use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
 use alloc::boxed::Box;
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
-use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::{BlockData, BlockRange, ChunkId, Lsn, RequestId, StoreId, Time};
 
 /// A request to inspect a replica, with the position of its last write at that time.
@@ -37,7 +37,7 @@ impl DataCore {
         &mut self,
         now: Time,
         (connection, id): (ConnectionId, RequestId),
-        stamp: Stamp,
+        stamp: RequestFence,
         range: BlockRange,
         out: &mut NodeOutbox,
     ) {
@@ -47,7 +47,7 @@ impl DataCore {
                 if part.is_some_and(|part| part.inspections.begin(now)) {
                     self.with_replica(now, stamp.chunk, out, |_, context| {
                         let inspection = Inspection { connection, id, at };
-                        context.read(stamp.chunk, range, ReadFor::Inspect(inspection));
+                        context.read(stamp.chunk, range, ReadPurpose::Inspect(inspection));
                     });
                     return;
                 }
@@ -62,7 +62,7 @@ impl DataCore {
     /// Store and position of the requested replica, if it may be inspected now.
     fn check_inspectable(
         &self,
-        stamp: Stamp,
+        stamp: RequestFence,
         range: BlockRange,
     ) -> Result<(StoreId, Lsn), Refusal> {
         let replica = self.replicas.get(&stamp.chunk).ok_or(Refusal::UnknownChunk)?;

@@ -1,7 +1,7 @@
 //! Store reads for the scrub and for peers, and completion of all store reads.
 
 use super::DataCore;
-use crate::context::ReadFor;
+use crate::context::ReadPurpose;
 use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::replica::ReplicaRole;
 use crate::scrub::{ScrubResult, digest};
@@ -28,7 +28,7 @@ impl DataCore {
         let Some(part) = self.stores.get_mut(store) else { return };
         let Some((chunk, range)) = part.scrub.take(after, look) else { return };
         self.with_replica(now, chunk, out, |replica, context| {
-            context.read(chunk, range, ReadFor::Scrub(replica.durable.last));
+            context.read(chunk, range, ReadPurpose::Scrub(replica.durable.last));
         });
     }
 
@@ -52,7 +52,7 @@ impl DataCore {
             out.push(NodeEffect::Alarm(Alarm::Unreadable { chunk, range }));
         }
         match purpose {
-            ReadFor::Scrub(at) => {
+            ReadPurpose::Scrub(at) => {
                 if let Some(part) = self.stores.get_mut(store) {
                     part.scrub.on_read(content.as_ref());
                 }
@@ -61,16 +61,18 @@ impl DataCore {
                 });
                 self.continue_scrubbing(now, store, out);
             }
-            ReadFor::Inspect(inspection) => {
+            ReadPurpose::Inspect(inspection) => {
                 self.on_inspected(now, (store, chunk, range), inspection, content, out);
             }
-            ReadFor::Fetch(to, _) | ReadFor::Recall(to, _) | ReadFor::Compare(to, _) => {
+            ReadPurpose::Fetch(to, _)
+            | ReadPurpose::Recall(to, _)
+            | ReadPurpose::Compare(to, _) => {
                 if let Some(message) = answer(chunk, range, purpose, content) {
                     let to = Endpoint::Peer(to, self.peers.network_in_use(to));
                     out.push(NodeEffect::Send { to, message });
                 }
             }
-            ReadFor::Primary(term, wanted) => {
+            ReadPurpose::Primary(term, wanted) => {
                 self.with_replica(now, chunk, out, |replica, context| {
                     if let ReplicaRole::Primary(primary) = &mut replica.role {
                         let durable = &mut replica.durable;
@@ -86,13 +88,13 @@ impl DataCore {
 fn answer(
     chunk: ChunkId,
     range: BlockRange,
-    purpose: ReadFor,
+    purpose: ReadPurpose,
     content: Option<BlockData>,
 ) -> Option<DataMessage> {
     Some(match (purpose, content) {
-        (ReadFor::Fetch(_, term), Some(data)) => DataMessage::Fetched { chunk, term, data },
-        (ReadFor::Recall(_, at), Some(data)) => DataMessage::Recalled { chunk, at, data },
-        (ReadFor::Compare(_, wanted), Some(data)) if digest(&data) == wanted => return None,
+        (ReadPurpose::Fetch(_, term), Some(data)) => DataMessage::Fetched { chunk, term, data },
+        (ReadPurpose::Recall(_, at), Some(data)) => DataMessage::Recalled { chunk, at, data },
+        (ReadPurpose::Compare(_, wanted), Some(data)) if digest(&data) == wanted => return None,
         _other => DataMessage::PeerRefused { chunk, refusal: PeerRefusal::Damaged(range) },
     })
 }

@@ -51,13 +51,13 @@ impl DataCore {
         let is_open = self.uplink.is_open();
         let noted = if is_open { self.erased.tell(now, &self.timing) } else { Vec::new() };
         let peers = self.peers.evidence(now, self.timing.beat);
-        let (primary_use, replication_use) = self.networks.told();
+        let (primary_use, replication_use) = self.networks.usage();
         let heartbeat = Heartbeat {
             stores: self.stores.states(),
             peers,
             noted,
             readopt_window: self.timing.readopt_window,
-            search_times: self.searches.times.told(),
+            search_times: self.searches.times.histogram(),
             searches: self.searches.times.begun(),
             copied_bytes: self.copied_bytes,
             primary_use,
@@ -70,14 +70,14 @@ impl DataCore {
         }
     }
 
-    /// Visits the replicas on the agenda. Degraded chunks come first, by urgency and then by longest wait, as they
+    /// Visits the replicas on the schedule. Degraded chunks come first, by urgency and then by longest wait, as they
     /// compete for a limited number of searches and fills.
     fn tick_replicas(&mut self, now: Time, out: &mut NodeOutbox) {
         for peer in self.peers.note_unresponsive(now, self.timing.silence) {
             // The affected primaries propose to remove the peer's replicas.
             self.with_followed_by(now, peer, out, |_, _, _| {});
         }
-        let due = self.agenda.take(now, &mut self.replicas);
+        let due = self.tick_schedule.take(now, &mut self.replicas);
         let (replicas, mut common) = self.split(now, out);
         let (mut first, mut others) = (Vec::new(), Vec::new());
         let mut next_fills = VecDeque::new();
@@ -96,8 +96,8 @@ impl DataCore {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let mut context = common.at(replica.store());
             replica.on_tick(&mut context);
-            let rests = replica.rests(&context);
-            common.agenda.looked_at(replica, rests);
+            let is_idle = replica.is_idle(&context);
+            common.tick_schedule.on_visited(replica, is_idle);
             if replica.has_waiting_learner() {
                 next_fills.push_back(chunk);
             }
@@ -105,7 +105,7 @@ impl DataCore {
         #[cfg(debug_assertions)]
         for (chunk, replica) in replicas.iter().filter(|(_, replica)| !replica.due.is_due()) {
             assert!(
-                replica.rests(&common.at(replica.store())),
+                replica.is_idle(&common.at(replica.store())),
                 "{chunk}: has pending work but is not scheduled"
             );
         }
@@ -115,7 +115,7 @@ impl DataCore {
     /// Replica visits since startup: by ticks, and to primaries when clients or peers connected or disconnected.
     #[must_use]
     pub const fn looks(&self) -> u64 {
-        self.agenda.looks()
+        self.tick_schedule.looks()
     }
 
     /// Sends the beat core a liveness signal, and the state that beats report.

@@ -35,7 +35,7 @@ impl Primary {
 
     /// Whether a client waits for anything, reads included.
     pub(crate) fn is_in_use(&self) -> bool {
-        self.is_waited_for() || !self.reads.rest()
+        self.is_waited_for() || !self.reads.is_idle()
     }
 
     pub(super) fn note_stuck(&mut self, durable: &ReplicaDurable, context: &Context<'_>) {
@@ -53,11 +53,11 @@ impl Primary {
         durable: &ReplicaDurable,
         context: &Context<'_>,
     ) -> bool {
-        let (config, patience) = (&durable.config, context.timing.silence * 2);
+        let (config, timeout) = (&durable.config, context.timing.silence * 2);
         let is_lost = |follower: &&Follower| {
             let node = follower.replica.node;
             follower.in_sync
-                && context.peers.unresponsive_reason(context.now, node, patience).is_some()
+                && context.peers.unresponsive_reason(context.now, node, timeout).is_some()
         };
         let lost = self.followers.iter().filter(is_lost).count();
         config.in_sync.len() < usize::from(config.copies_min) + lost

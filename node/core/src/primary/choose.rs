@@ -26,7 +26,7 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 /// How long a learner may be silent before another replica is preferred. A disk that takes longer counts as hung.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout stops doubling after this many switches, at five minutes.
 const TIMEOUT_DOUBLINGS_MAX: usize = 6;
 /// Timeout multiplier for a learner that is the only candidate of a chunk in need: a minute at first.
@@ -70,8 +70,8 @@ impl GivenUpLearners {
         self.rank(replica).is_some()
     }
 
-    fn patience(&self) -> Duration {
-        self.0.iter().fold(PATIENCE, |patience, _| patience * 2)
+    fn timeout(&self) -> Duration {
+        self.0.iter().fold(LEARNER_TIMEOUT, |timeout, _| timeout * 2)
     }
 }
 
@@ -87,7 +87,7 @@ impl Primary {
         let back = config.stale.iter().filter(|(replica, _)| {
             let node = replica.node;
             // A connection can stay open although the process behind it is stopped.
-            (urgent || !self.proposals.rests(*replica, context))
+            (urgent || !self.proposals.is_backing_off(*replica, context))
                 && context.peers.reachable(node)
                 && context.peers.unresponsive_reason(context.now, node, silence).is_none()
                 && context.peers.process(node).is_some_and(|p| p.has_store_of(*replica))
@@ -118,7 +118,7 @@ impl Primary {
         if context.is_short_of_space(other) {
             return None;
         }
-        let patience = self.proposals.given_up.patience();
+        let timeout = self.proposals.given_up.timeout();
         let lacks = self.known_missing_blocks(other);
         let soon_copied = REPLACEMENT_COST_COPIES.saturating_mul(context.timing.copy_blocks);
         let is_far_more = |left: u32| {
@@ -129,15 +129,15 @@ impl Primary {
         // It is still a learner even if its fill has restarted or is backing off.
         let has_far_more = |follower: &Follower| {
             let left = follower.fill.as_deref().map(Fill::left);
-            context.now.since(follower.since) >= patience
-                && context.waited_since(follower.since) >= PATIENCE
+            context.now.since(follower.since) >= timeout
+                && context.waited_since(follower.since) >= LEARNER_TIMEOUT
                 && left
                     .or_else(|| self.known_missing_blocks(follower.replica))
                     .is_some_and(is_far_more)
         };
         let in_the_way = |follower: &&Follower| {
             config.is_learner(follower.replica)
-                && (follower.silence.lasts_for(patience) || has_far_more(follower))
+                && (follower.silence.lasts_for(timeout) || has_far_more(follower))
         };
         self.followers.iter().find(in_the_way).map(|follower| follower.replica)
     }
@@ -179,13 +179,11 @@ impl Primary {
         context: &Context<'_>,
     ) -> Option<ReplicaId> {
         let window = context.timing.readopt_window;
-        let patience = match self.urgency(config).is_urgent() {
-            true => {
-                (self.proposals.given_up.patience() * SOLE_CANDIDATE_TIMEOUT_FACTOR).min(window)
-            }
+        let timeout = match self.urgency(config).is_urgent() {
+            true => (self.proposals.given_up.timeout() * SOLE_CANDIDATE_TIMEOUT_FACTOR).min(window),
             false => window,
         };
-        let is_silent = |f: &&Follower| !f.in_sync && f.silence.lasts_for(patience);
+        let is_silent = |f: &&Follower| !f.in_sync && f.silence.lasts_for(timeout);
         self.followers.iter().find(is_silent).map(|follower| follower.replica)
     }
 }

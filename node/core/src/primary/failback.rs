@@ -12,7 +12,7 @@ use ashlar_types::{Lsn, NodeId, Time};
 
 /// What a follower must still receive before it is sent more.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WayBack {
+pub(super) struct Failback {
     /// The network that the pair leaves.
     left: Network,
     /// The probe sent after all other messages on that network.
@@ -42,7 +42,7 @@ impl Primary {
             let follower = &mut self.followers[at];
             // Until the probe is answered, whatever the follower lacks is in flight.
             follower.trail.resent = question;
-            follower.failback = Some(WayBack { left, question, upto, asked });
+            follower.failback = Some(Failback { left, question, upto, asked });
         }
     }
 
@@ -98,7 +98,7 @@ impl Primary {
             self.on_new_connection(at, durable, context);
         } else if context.now.since(failback.asked) > context.timing.stall {
             self.probe_follower_over(Some(failback.left), at, durable, context);
-            self.followers[at].failback = Some(WayBack { asked: context.now, ..failback });
+            self.followers[at].failback = Some(Failback { asked: context.now, ..failback });
         }
         true
     }

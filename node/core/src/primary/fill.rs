@@ -6,7 +6,7 @@
 //! ```
 //! Rules:
 //! - the learner gets every write after `base`, and blocks are read after `base`, so together they cover everything
-//!   that it lacks (`lacks.rs`);
+//!   that it lacks (`missed_writes.rs`);
 //! - `base` is committed. So the learner knows of every write that may be uncommitted, and a fill need not wait for an
 //!   unresponsive in-sync replica;
 //! - a copy carries the position at which it was read, and contains only writes that are committed or that the learner
@@ -23,12 +23,12 @@
 //!   finish under load (`tail.rs`).
 
 mod copies;
-mod lacks;
+mod missed_writes;
 mod pieces;
 mod tail;
 
-pub(crate) use lacks::MissedWrites;
-pub(super) use lacks::initial_missed_writes;
+pub(crate) use missed_writes::MissedWrites;
+pub(super) use missed_writes::initial_missed_writes;
 
 use super::Primary;
 use super::follower::{Follower, Retry};
@@ -36,7 +36,7 @@ use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::outbox::NodeEffect;
 use crate::record::Record;
-use crate::urgency::FillPlace;
+use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec;
@@ -46,8 +46,8 @@ use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockRange, Epoch, Lsn, StartNumber, Time};
 
 use copies::PendingCopies;
-use lacks::{CopiedRanges, FillPlan};
-use pieces::Pieces;
+use missed_writes::{CopiedRanges, FillPlan};
+use pieces::PieceSet;
 
 /// A fill of up to this many copies is small, and needs no fill permit.
 const SMALL_COPIES_MAX: u32 = 4;
@@ -63,7 +63,7 @@ pub(super) struct Fill {
     /// The last write when the fill began. A late acknowledgement from before cannot exceed it.
     upto: Lsn,
     /// Its share of the node's fill capacity.
-    place: FillPlace,
+    place: FillPermit,
     /// See [`MissedWrites`]: how far the learner was complete before.
     complete_to: Option<Lsn>,
     began: Time,
@@ -72,7 +72,7 @@ pub(super) struct Fill {
     /// Since when nothing is left to copy and no other learner's promotion is pending.
     tail_since: Option<Time>,
     /// Not yet read or queried.
-    missing: Pieces,
+    missing: PieceSet,
     /// What the learner has acknowledged, in this fill and in the aborted ones that it resumes.
     copied: CopiedRanges,
     /// Size of the next status query in blocks. It grows while only holes are found.
@@ -83,7 +83,7 @@ pub(super) struct Fill {
 }
 
 impl Fill {
-    pub(super) const fn place(&self) -> FillPlace {
+    pub(super) const fn place(&self) -> FillPermit {
         self.place
     }
 
@@ -155,7 +155,7 @@ impl Primary {
         let replica = follower.replica;
         let ready = self.repairs.allows_fill(now)
             && now >= follower.rests_until
-            && !follower.silence.rests(now)
+            && !follower.silence.is_cooling_down(now)
             && durable.proposal.is_none_or(|proposed| proposed.learner != replica)
             && !context.is_short_of_space(replica)
             && context.peers.reachable(replica.node);
@@ -236,7 +236,7 @@ impl Primary {
         let proposed = durable.proposal.is_some_and(|p| p.learner == replica);
         if ends && !proposed {
             if hangs {
-                follower.silence.rest(context.now);
+                follower.silence.start_cooldown(context.now);
             }
             follower.was_outrun |= is_behind;
             return self.abort_fill(at, context);

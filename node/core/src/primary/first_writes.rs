@@ -46,7 +46,7 @@ impl Primary {
 
     /// Whether another first write may get a position.
     pub(super) fn may_allocate(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
-        context.allocations.lets(self.required(durable).map(|(replica, _)| replica.store))
+        context.allocations.admits(self.required(durable).map(|(replica, _)| replica.store))
     }
 
     /// Records how many parts of the newest write may have no slot.

@@ -1,9 +1,9 @@
 //! Followers: the replicas to which a primary mirrors writes. They are the secondaries, and learners being filled.
 
-use super::failback::WayBack;
+use super::failback::Failback;
 use super::fill::Fill;
 use super::resend::ReceiveProgress;
-use super::silence::Silence;
+use super::silence::LearnerStallTimer;
 use crate::record::JournalSeq;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -44,7 +44,7 @@ pub(super) struct Follower {
     /// Since when a learner's store has been full.
     pub(super) full_since: Option<Time>,
     /// How long a learner's reply has been outstanding.
-    pub(super) silence: Silence,
+    pub(super) silence: LearnerStallTimer,
     /// It reports that it does not hold the replica.
     pub(super) says_gone: bool,
     /// Since when a learner's node has reported that. The report may concern an earlier replica.
@@ -57,7 +57,7 @@ pub(super) struct Follower {
     /// When it was last probed for missing writes.
     pub(super) asked_at: Option<Time>,
     /// A failback in progress: sending to this follower is paused.
-    pub(super) failback: Option<WayBack>,
+    pub(super) failback: Option<Failback>,
 }
 
 impl Follower {
@@ -77,7 +77,7 @@ impl Follower {
             was_outrun: false,
             lost_copies: false,
             full_since: None,
-            silence: Silence::new(now),
+            silence: LearnerStallTimer::new(now),
             says_gone: false,
             gone_since: None,
             lacks_since: None,

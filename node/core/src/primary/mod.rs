@@ -18,7 +18,7 @@
 mod backlog;
 mod check;
 mod choose;
-mod differing;
+mod divergent_ranges;
 mod failback;
 mod fence;
 mod fill;
@@ -26,6 +26,7 @@ mod first_writes;
 mod follower;
 mod idle;
 mod opening;
+mod opening_queue;
 mod parts;
 mod proposal_backoff;
 mod propose;
@@ -37,7 +38,6 @@ mod search_backoff;
 mod silence;
 mod slow;
 mod space;
-mod turn;
 mod write;
 
 pub use backlog::Backlog;
@@ -50,7 +50,7 @@ use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
 use crate::outbox::ConnectionId;
 use crate::record::JournalSeq;
-use crate::urgency::FillPlace;
+use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -69,7 +69,7 @@ use propose::ProposalTimers;
 use read::Reads;
 use repair::Repairs;
 use requests::{ClientRequest, WaitingRequest};
-use silence::Silence;
+use silence::LearnerStallTimer;
 use slow::SharedClock;
 
 /// A write with a position.
@@ -94,7 +94,7 @@ pub(crate) struct Primary {
     /// The attachment whose writes may be acknowledged.
     generation: Generation,
     phase: OpeningPhase,
-    /// Since when it has held a permit to collect histories (`turn.rs`).
+    /// Since when it has held a permit to collect histories (`opening_queue.rs`).
     place_since: Option<Time>,
     /// Until then a former primary may hold a lease granted by this node.
     lease_wait: LeaseWait,
@@ -186,7 +186,7 @@ impl Primary {
     }
 
     /// Whether it lacks committed writes, so that it must not serve.
-    pub(crate) const fn is_unfit(&self) -> bool {
+    pub(crate) const fn lacks_committed_writes(&self) -> bool {
         matches!(self.phase, OpeningPhase::MissingCommitted)
     }
 
@@ -253,7 +253,7 @@ impl Primary {
             if follower.in_sync != in_sync {
                 (follower.in_sync, follower.since) = (in_sync, context.now);
                 (follower.was_outrun, follower.lost_copies) = (false, false);
-                follower.silence = Silence::new(context.now);
+                follower.silence = LearnerStallTimer::new(context.now);
             }
         }
     }
@@ -331,7 +331,7 @@ impl Primary {
                 self.on_recalled(from, at, data, durable, context);
             }
             DataMessage::PeerRefused { refusal: PeerRefusal::Damaged(range), .. } => {
-                self.on_member_damaged(from, range, durable, context);
+                self.on_secondary_damaged(from, range, durable, context);
             }
             DataMessage::PeerRefused { refusal, .. } => {
                 self.on_refused(at, &refusal, durable, context);
@@ -398,11 +398,11 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         let Some(at) = self.followers.iter().position(|f| f.replica.node == node) else { return };
-        let rests = self.rests(durable, context);
+        let is_idle = self.is_idle(durable, context);
         self.restart_lost_fill(at, durable, context);
-        if rests {
-            // No client waits, and this affects all chunks that the two nodes share: defer it to the agenda
-            // (`agenda.rs`).
+        if is_idle {
+            // No client waits, and this affects all chunks that the two nodes share: defer it to the schedule
+            // (`tick_schedule.rs`).
             self.followers[at].reset_receive_state();
             self.followers[at].wants_resync = true;
         } else {
@@ -486,7 +486,7 @@ impl Primary {
     }
 
     /// Its fills' shares of the node's fill capacity.
-    pub(crate) fn fills(&self) -> impl Iterator<Item = FillPlace> + '_ {
+    pub(crate) fn fills(&self) -> impl Iterator<Item = FillPermit> + '_ {
         self.followers.iter().filter_map(|follower| follower.fill.as_deref().map(Fill::place))
     }
 

@@ -14,7 +14,7 @@
 //! stale, and the control plane elects another primary.
 
 use super::Primary;
-use super::differing::{differing, is_trim};
+use super::divergent_ranges::{divergent_ranges, is_trim};
 use super::follower::{Follower, Retry};
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
@@ -32,7 +32,7 @@ const FETCHES_MAX: usize = 16;
 /// The steps of an opening.
 #[derive(Debug)]
 pub(super) enum OpeningPhase {
-    /// The followers' histories are collected, once the chunk is admitted (`turn.rs`).
+    /// The followers' histories are collected, once the chunk is admitted (`opening_queue.rs`).
     Collecting {
         /// The collect is retried until all have replied.
         asked: Retry,
@@ -164,8 +164,9 @@ impl Primary {
             self.open(durable, context);
             return;
         };
-        let (trims, left): (Vec<_>, Vec<_>) =
-            differing(ranges.iter().copied(), committed).into_iter().partition(|r| is_trim(*r));
+        let (trims, left): (Vec<_>, Vec<_>) = divergent_ranges(ranges.iter().copied(), committed)
+            .into_iter()
+            .partition(|r| is_trim(*r));
         let chunk = durable.config.chunk;
         context.persist(durable, Record::TakeOver { chunk, ranges });
         for data in trims.into_iter().map(BlockData::holes) {
@@ -271,7 +272,7 @@ impl Primary {
         // A learner's entries at position zero were copied to it before its promotion was proposed.
         let theirs = histories.iter().flat_map(|(_, history)| &history.uncommitted);
         let theirs = theirs.filter(|entry| entry.lsn > Lsn::ZERO);
-        let ranges = differing(durable.uncommitted.iter().chain(theirs).copied(), base);
+        let ranges = divergent_ranges(durable.uncommitted.iter().chain(theirs).copied(), base);
         let (chunk, term) = (durable.config.chunk, self.term);
         let overwrite = ranges.clone();
         self.opening_seq =
@@ -392,10 +393,11 @@ impl Primary {
     pub(super) fn tick_opening(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.tick_opening_queue(durable, context);
         let retry = context.timing.retry;
-        let patience = if self.is_in_use() { retry } else { context.openings.patience(retry) };
+        let retry_interval =
+            if self.is_in_use() { retry } else { context.openings.retry_interval(retry) };
         match &mut self.phase {
             OpeningPhase::Collecting { asked } => {
-                if asked.is_open() && asked.is_due(context.now, patience) {
+                if asked.is_open() && asked.is_due(context.now, retry_interval) {
                     for follower in self.followers.iter() {
                         self.request_history(follower, durable, context);
                     }
@@ -413,7 +415,7 @@ impl Primary {
                 for at in 0..self.followers.len() {
                     let follower = &self.followers[at];
                     let sent = follower.resynced_at.unwrap_or_default().max(self.opening_since);
-                    let is_due = context.now.since(sent) >= patience;
+                    let is_due = context.now.since(sent) >= retry_interval;
                     if follower.acked.term < self.term && is_due {
                         self.resync(at, durable, context);
                     }

@@ -5,7 +5,7 @@
 
 use alloc::collections::BTreeMap;
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, ROOM_BLOCKS};
-use ashlar_types::{BlockData, BlockRange, Sums};
+use ashlar_types::{BlockChecksums, BlockData, BlockRange};
 use core::ops::Range;
 
 /// One bit for each part of a group.
@@ -83,7 +83,7 @@ impl Parts {
     /// Updates the state for a write that got a position.
     pub(super) fn note(&mut self, data: &BlockData) {
         let parts = parts_of(data.range);
-        if matches!(data.sums, Sums::Full(_)) {
+        if matches!(data.sums, BlockChecksums::Full(_)) {
             for part in parts {
                 self.0.entry(part / GROUP_PARTS).or_default().set(part, PartAllocation::Allocated);
             }

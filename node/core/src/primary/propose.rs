@@ -55,9 +55,9 @@ pub(super) struct ProposalTimers {
     /// Learners abandoned since the chunk last had all wanted replicas in sync.
     pub(super) given_up: GivenUpLearners,
     /// The epoch in which this primary was asked to hand over, but could not because of an unresponsive secondary.
-    hurried: Option<Epoch>,
+    handover_blocked_epoch: Option<Epoch>,
     /// The count of events that reset the search backoff, as of the last check.
-    hopes: u64,
+    backoff_reset_count: u64,
 }
 
 /// A secondary that all others waited for.
@@ -96,8 +96,10 @@ impl ProposalTimers {
     /// again. A later epoch does not reset it: otherwise adding an unreachable learner would restart the search each
     /// time.
     fn reset_search_backoff(&mut self, context: &Context<'_>) {
-        let hopes = context.peers.new_ways() + context.searches.openings();
-        if core::mem::replace(&mut self.hopes, hopes) != hopes {
+        let backoff_reset_count = context.peers.route_change_count() + context.searches.openings();
+        if core::mem::replace(&mut self.backoff_reset_count, backoff_reset_count)
+            != backoff_reset_count
+        {
             self.search.end(context.now);
         }
     }
@@ -115,7 +117,7 @@ impl ProposalTimers {
     }
 
     /// Each relapse doubles the backoff, up to the time after which a search begins.
-    pub(super) fn rests(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
+    pub(super) fn is_backing_off(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
         self.slow.iter().filter(|slow| slow.replica == replica).any(|slow| {
             let rest = context.timing.slow_rest * 2_u32.saturating_pow(slow.relapses.min(8));
             context.now.since(slow.since) < rest.min(context.timing.slow_search)
@@ -240,9 +242,9 @@ impl Primary {
         };
         let of_use = config.in_sync.len() > 1 && config.secondaries().all(reaches);
         if config.epoch == epoch && !of_use {
-            self.proposals.hurried = Some(epoch);
+            self.proposals.handover_blocked_epoch = Some(epoch);
         }
-        if config.epoch != epoch || self.is_unfit() || !of_use {
+        if config.epoch != epoch || self.lacks_committed_writes() || !of_use {
             return;
         }
         let (chunk, proposer) = (config.chunk, durable.replica);
@@ -265,7 +267,7 @@ impl Primary {
 
     /// Whether a client waits here, or may be waiting for another primary because it cannot reach this one.
     fn may_have_clients(&self, durable: &ReplicaDurable) -> bool {
-        self.is_in_use() || self.proposals.hurried == Some(durable.config.epoch)
+        self.is_in_use() || self.proposals.handover_blocked_epoch == Some(durable.config.epoch)
     }
 
     /// The end of the backoff, for a change that was proposed in vain and blocks no client.
@@ -292,8 +294,8 @@ impl Primary {
             // Writes wait only until enough replicas are in sync. If that many are being filled, one more does not
             // help; but a learner without free space may never get in sync.
             Change::ReadoptStale { .. } => {
-                let has_room = |learner: &&ReplicaId| !context.is_short_of_space(**learner);
-                let coming = config.learners.iter().filter(has_room).count();
+                let has_space = |learner: &&ReplicaId| !context.is_short_of_space(**learner);
+                let coming = config.learners.iter().filter(has_space).count();
                 let needed = usize::from(config.copies_min) + usize::from(self.is_cut_off);
                 let enough = config.in_sync.len() + coming >= needed;
                 !enough && (self.is_cut_off || self.is_waited_for())

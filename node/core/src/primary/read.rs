@@ -98,7 +98,7 @@ impl Reads {
     }
 
     /// Whether no read is pending and no round is open.
-    pub(super) fn rest(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.ops.is_empty() && self.open.is_none()
     }
 

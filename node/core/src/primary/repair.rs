@@ -60,7 +60,7 @@ pub(super) struct Repairs {
     /// The range that an opening is to overwrite next could not be read here.
     unread: bool,
     /// Consecutive such failures with no other replica to ask.
-    unread_looks: u32,
+    failed_local_reads: u32,
     /// Secondaries that were asked for it since it was last read here.
     opening: Vec<NodeId>,
     /// All secondaries ever asked, each with the first block of the range: their replies may arrive after the next
@@ -88,7 +88,7 @@ enum RepairStep {
     Recalling { asked: Option<AskedReplica>, failed: Vec<NodeId> },
     /// No other replica has it: the local read is retried a few times, each after a delay, as a disk error may be
     /// transient.
-    LastLooks { left: u32, next: Option<Time> },
+    LocalRetries { left: u32, next: Option<Time> },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -107,7 +107,7 @@ impl Repairs {
     }
 
     /// Whether there is nothing to repair.
-    pub(super) fn rest(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.present.is_none() && self.waiting.is_empty()
     }
 
@@ -115,14 +115,14 @@ impl Repairs {
     pub(super) fn waits_for(&self, node: NodeId) -> bool {
         let is_asked = |repair: &Repair| match &repair.step {
             RepairStep::Recalling { asked, .. } => asked.is_some_and(|asked| asked.source == node),
-            RepairStep::Reading | RepairStep::LastLooks { .. } => false,
+            RepairStep::Reading | RepairStep::LocalRetries { .. } => false,
         };
         self.present.as_ref().is_some_and(is_asked)
     }
 
     /// Whether a learner may be filled from here.
     pub(super) fn allows_fill(&self, now: Time) -> bool {
-        self.rest() && now >= self.rest_until
+        self.is_idle() && now >= self.rest_until
     }
 }
 
@@ -153,7 +153,7 @@ impl Primary {
     ) {
         if self.repairs.present.is_some() {
             self.recall(durable, context);
-            self.look_again(durable, context);
+            self.retry_local_read(durable, context);
             return;
         }
         let Some((range, whose)) = self.repairs.waiting.pop_front() else { return };
@@ -190,8 +190,8 @@ impl Primary {
                 self.end_repair(durable, context);
             }
             None => match &mut repair.step {
-                RepairStep::LastLooks { left: 0, .. } => self.give_up(range, durable, context),
-                RepairStep::LastLooks { next, .. } => {
+                RepairStep::LocalRetries { left: 0, .. } => self.give_up(range, durable, context),
+                RepairStep::LocalRetries { next, .. } => {
                     *next = Some(context.now + context.timing.retry)
                 }
                 RepairStep::Reading | RepairStep::Recalling { .. } => {
@@ -203,9 +203,9 @@ impl Primary {
     }
 
     /// Retries the local read of the block when it is due.
-    fn look_again(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+    fn retry_local_read(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let Some(repair) = &mut self.repairs.present else { return };
-        let RepairStep::LastLooks { left, next } = &mut repair.step else { return };
+        let RepairStep::LocalRetries { left, next } = &mut repair.step else { return };
         if next.is_some_and(|due| context.now >= due) {
             (*next, *left) = (None, left.saturating_sub(1));
             let (chunk, wanted) = (durable.config.chunk, PrimaryRead::Repair(repair.number));
@@ -259,8 +259,8 @@ impl Primary {
             });
             let (left, wait) =
                 if known { (0, Duration::ZERO) } else { (LOCAL_RETRIES_MAX, context.timing.retry) };
-            repair.step = RepairStep::LastLooks { left, next: Some(context.now + wait) };
-            self.look_again(durable, context);
+            repair.step = RepairStep::LocalRetries { left, next: Some(context.now + wait) };
+            self.retry_local_read(durable, context);
             return;
         }
         let Some(source) = left.find(|node| context.peers.reachable(*node)).filter(|_| due) else {
@@ -294,7 +294,7 @@ impl Primary {
     }
 
     /// A secondary cannot read a range, or holds other content than this replica.
-    pub(super) fn on_member_damaged(
+    pub(super) fn on_secondary_damaged(
         &mut self,
         from: NodeId,
         range: BlockRange,
@@ -392,8 +392,8 @@ impl Primary {
             .find(|node| !self.repairs.opening.contains(node) && context.peers.reachable(*node));
         let Some(source) = next else {
             let is_alone = durable.config.in_sync.len() == 1 && durable.proposal.is_none();
-            self.repairs.unread_looks += u32::from(is_alone);
-            if self.repairs.unread_looks > LOCAL_RETRIES_MAX {
+            self.repairs.failed_local_reads += u32::from(is_alone);
+            if self.repairs.failed_local_reads > LOCAL_RETRIES_MAX {
                 self.skip_overwrite(range, durable, context);
             }
             return;
@@ -413,7 +413,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        (self.repairs.unread, self.repairs.unread_looks) = (false, 0);
+        (self.repairs.unread, self.repairs.failed_local_reads) = (false, 0);
         self.record_missed_write(range);
         self.skip_next_overwrite(durable, context);
         self.advance_commit(durable, context);

@@ -8,7 +8,7 @@ use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
 use alloc::boxed::Box;
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX};
-use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, RequestId};
 
 /// A client's request that waits for the chunk.
@@ -16,7 +16,7 @@ use ashlar_types::{BlockData, BlockRange, ChunkConfig, RequestId};
 pub(super) struct WaitingRequest {
     pub(super) connection: ConnectionId,
     pub(super) id: RequestId,
-    pub(super) stamp: Stamp,
+    pub(super) stamp: RequestFence,
     pub(super) what: ClientRequest,
 }
 
@@ -50,7 +50,7 @@ impl WaitingRequest {
 
     /// Rejects the request for lack of room. A client that is fenced, or has an old configuration, must get that error
     /// instead.
-    fn turn_away(&self, config: &ChunkConfig, context: &mut Context<'_>) {
+    fn reject_overloaded(&self, config: &ChunkConfig, context: &mut Context<'_>) {
         let refusal = self.refusal_under(config).unwrap_or(Refusal::NotReady(NotReady::QueueFull));
         context.reply(self.connection, DataMessage::Refused { id: self.id, refusal });
     }
@@ -72,7 +72,7 @@ impl ClientRequest {
         }
     }
 
-    /// Only holes may be as long as a chunk: an opening recognises a trim by its length (`differing.rs`).
+    /// Only holes may be as long as a chunk: an opening recognises a trim by its length (`divergent_ranges.rs`).
     fn is_too_long(&self) -> bool {
         matches!(self, Self::Write(data) if data.range.count > IO_BLOCKS_MAX && data.data_blocks() > 0)
     }
@@ -105,23 +105,24 @@ impl Primary {
         // Fast path: most reads find no waiting write, and need not check all stores.
         let is_lone_read =
             self.waiting.is_empty() && !matches!(request.what, ClientRequest::Write(_));
-        let room = if is_lone_read { SpaceCheck::Free } else { self.room(durable, context) };
-        let held = |request: &WaitingRequest| self.is_held(&request.what, room);
+        let space_check =
+            if is_lone_read { SpaceCheck::Free } else { self.check_space(durable, context) };
+        let held = |request: &WaitingRequest| self.is_held(&request.what, space_check);
         let first = !held(&request) && self.waiting.iter().all(held);
         if first && self.may_begin(&request.what, durable, context) {
             self.begin(request, durable, context);
-        } else if !self.is_out_of_space(&request.what, room)
+        } else if !self.is_out_of_space(&request.what, space_check)
             && request.refusal_under(&durable.config) != Some(Refusal::BadRequest)
             && self.waiting.len() < context.timing.waiting_max
             && self.waiting_bytes + request.what.bytes() <= context.timing.chunk_bytes_max
         {
-            if room == SpaceCheck::Busy && self.lacks_room(&request.what, room) {
+            if space_check == SpaceCheck::Busy && self.lacks_space(&request.what, space_check) {
                 self.note_first_writes_wait(true, durable, context);
             }
             self.waiting_bytes += request.what.bytes();
             self.waiting.push_back(request);
         } else {
-            request.turn_away(&durable.config, context);
+            request.reject_overloaded(&durable.config, context);
         }
     }
 
@@ -176,9 +177,9 @@ impl Primary {
     }
 
     /// Whether a request is blocked by something that does not block other requests.
-    fn is_held(&self, what: &ClientRequest, room: SpaceCheck) -> bool {
+    fn is_held(&self, what: &ClientRequest, space_check: SpaceCheck) -> bool {
         let repaired = matches!(what, ClientRequest::Write(data) if self.repairs.hold(data.range));
-        repaired || self.lacks_room(what, room)
+        repaired || self.lacks_space(what, space_check)
     }
 
     /// Begins waiting requests in order. First writes that wait are skipped, and so are writes over a range that is
@@ -189,12 +190,14 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         let (mut held, mut first_writes_wait) = (0, false);
-        let mut known_room = None;
+        let mut known_space = None;
         while let Some(next) = self.waiting.get(held) {
-            let room = *known_room.get_or_insert_with(|| self.room(durable, context));
-            let is_refused = self.is_out_of_space(&next.what, room);
-            if !is_refused && self.is_held(&next.what, room) {
-                first_writes_wait |= room == SpaceCheck::Busy && self.lacks_room(&next.what, room);
+            let space_check =
+                *known_space.get_or_insert_with(|| self.check_space(durable, context));
+            let is_refused = self.is_out_of_space(&next.what, space_check);
+            if !is_refused && self.is_held(&next.what, space_check) {
+                first_writes_wait |=
+                    space_check == SpaceCheck::Busy && self.lacks_space(&next.what, space_check);
                 held += 1;
                 continue;
             }
@@ -206,10 +209,10 @@ impl Primary {
             };
             self.waiting_bytes -= request.what.bytes();
             if is_refused {
-                request.turn_away(&durable.config, context);
+                request.reject_overloaded(&durable.config, context);
             } else {
                 self.begin(request, durable, context);
-                known_room = None;
+                known_space = None;
             }
         }
         self.note_first_writes_wait(first_writes_wait, durable, context);

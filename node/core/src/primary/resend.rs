@@ -295,8 +295,8 @@ impl Primary {
             let write = self.after(follower.acked).next().filter(|_| required || fill.is_some());
             let copy = fill.and_then(super::fill::Fill::oldest_sent);
             let oldest = write.map(|write| write.since).into_iter().chain(copy).min();
-            let rests = follower.asked_at.is_some_and(|then| now.since(then) <= stall);
-            if oldest.is_some_and(|since| now.since(since) > stall) && !rests {
+            let asked_recently = follower.asked_at.is_some_and(|then| now.since(then) <= stall);
+            if oldest.is_some_and(|since| now.since(since) > stall) && !asked_recently {
                 self.ask(at, durable, context);
             }
         }

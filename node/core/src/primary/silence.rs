@@ -18,7 +18,7 @@ const DOUBLINGS_MAX: u32 = 6;
 
 /// How long a learner has owed a reply that its fill needs.
 #[derive(Debug)]
-pub(super) struct Silence {
+pub(super) struct LearnerStallTimer {
     /// The process that owes the reply.
     of: StartNumber,
     lasts: Duration,
@@ -31,7 +31,7 @@ pub(super) struct Silence {
     rests_until: Time,
 }
 
-impl Silence {
+impl LearnerStallTimer {
     pub(super) const fn new(now: Time) -> Self {
         let (lasts, in_fill) = (Duration::ZERO, Duration::ZERO);
         Self { of: StartNumber(0), lasts, in_fill, seen: now, hangs: 0, rests_until: Time::ZERO }
@@ -49,13 +49,13 @@ impl Silence {
         if owes {
             self.in_fill += passed;
         }
-        if owes || self.rests(now) {
+        if owes || self.is_cooling_down(now) {
             self.lasts += passed;
         }
     }
 
-    pub(super) fn lasts_for(&self, patience: Duration) -> bool {
-        self.lasts >= patience
+    pub(super) fn lasts_for(&self, timeout: Duration) -> bool {
+        self.lasts >= timeout
     }
 
     /// Gives a new fill the full timeout.
@@ -69,7 +69,7 @@ impl Silence {
     }
 
     /// Begins the backoff after the fill was aborted for silence.
-    pub(super) fn rest(&mut self, now: Time) {
+    pub(super) fn start_cooldown(&mut self, now: Time) {
         self.rests_until = now + HANGS_AFTER * 2_u32.pow(self.hangs.min(DOUBLINGS_MAX));
         self.hangs += 1;
     }
@@ -79,7 +79,7 @@ impl Silence {
         self.rests_until = Time::ZERO;
     }
 
-    pub(super) fn rests(&self, now: Time) -> bool {
+    pub(super) fn is_cooling_down(&self, now: Time) -> bool {
         now < self.rests_until
     }
 }
@@ -87,7 +87,7 @@ impl Silence {
 impl Follower {
     /// Records a reply from the learner: it holds the replica, and its disk accepts writes.
     pub(super) fn note_answer(&mut self, now: Time) {
-        self.silence = Silence { of: self.silence.of, ..Silence::new(now) };
+        self.silence = LearnerStallTimer { of: self.silence.of, ..LearnerStallTimer::new(now) };
         self.gone_since = None;
         // For an in-sync replica this flag may mean that its store has lost writes, which no reply disproves.
         self.says_gone &= self.in_sync;

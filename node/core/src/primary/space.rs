@@ -34,7 +34,11 @@ pub(super) enum SpaceCheck {
 }
 
 impl Primary {
-    pub(super) fn room(&self, durable: &ReplicaDurable, context: &Context<'_>) -> SpaceCheck {
+    pub(super) fn check_space(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> SpaceCheck {
         if self.is_short_of_space(durable, context) {
             let is_stuck = !durable.config.may_acknowledge()
                 || self.too_few_replicas_respond(durable, context);
@@ -52,13 +56,13 @@ impl Primary {
     }
 
     /// Whether a request may need a slot that it cannot have now.
-    pub(super) fn lacks_room(&self, what: &ClientRequest, room: SpaceCheck) -> bool {
-        room != SpaceCheck::Free && self.part_state(what) != PartAllocation::Allocated
+    pub(super) fn lacks_space(&self, what: &ClientRequest, space_check: SpaceCheck) -> bool {
+        space_check != SpaceCheck::Free && self.part_state(what) != PartAllocation::Allocated
     }
 
     /// Whether a request is known to need a slot in a full store.
-    pub(super) fn is_out_of_space(&self, what: &ClientRequest, room: SpaceCheck) -> bool {
-        room == SpaceCheck::Full && self.part_state(what) == PartAllocation::Empty
+    pub(super) fn is_out_of_space(&self, what: &ClientRequest, space_check: SpaceCheck) -> bool {
+        space_check == SpaceCheck::Full && self.part_state(what) == PartAllocation::Empty
     }
 
     /// Resumes requests that waited for free space, if there is some now.
@@ -87,15 +91,15 @@ impl Primary {
     /// A learner whose store has been full so long that a new placement is better. Until then space may be freed, and
     /// it may lack little.
     pub(super) fn learner_out_of_space(&self, context: &Context<'_>) -> Option<ReplicaId> {
-        let patience = context.timing.readopt_window;
-        let is_over = |since: Time| context.now.since(since) >= patience;
+        let timeout = context.timing.readopt_window;
+        let is_over = |since: Time| context.now.since(since) >= timeout;
         let stays_full = |f: &&Follower| f.full_since.is_some_and(is_over);
         self.followers.iter().find(stays_full).map(|follower| follower.replica)
     }
 
     /// Queries the store to find which waiting writes overwrite existing content.
     fn query_part_status(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        if self.waiting.is_empty() || self.room(durable, context) == SpaceCheck::Free {
+        if self.waiting.is_empty() || self.check_space(durable, context) == SpaceCheck::Free {
             return;
         }
         let whole = BlockRange::new(0, durable.config.blocks);

@@ -16,14 +16,14 @@ mod scrubbed;
 mod secondary;
 mod suspect;
 
-use crate::agenda::AgendaState;
 use crate::chunk_pages::ChunkMap;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
 use crate::primary::{Backlog, MissedWrites, Primary};
 use crate::record::Record;
-use crate::urgency::{FillPlace, Urgency};
+use crate::tick_schedule::TickScheduleState;
+use crate::urgency::{FillPermit, Urgency};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ReplicaReport, ReplicaState};
@@ -66,7 +66,7 @@ pub(crate) struct Replica {
     in_sync_history: InSyncHistory,
     /// Writes missed by other replicas, tracked while this one is an in-sync secondary.
     absent: Vec<MissedWrites>,
-    pub(crate) due: AgendaState,
+    pub(crate) due: TickScheduleState,
 }
 
 impl Replica {
@@ -88,7 +88,7 @@ impl Replica {
             asked: None,
             in_sync_history,
             absent: Vec::new(),
-            due: AgendaState::default(),
+            due: TickScheduleState::default(),
         };
         replica.take_role(context);
         replica
@@ -105,7 +105,7 @@ impl Replica {
             asked: None,
             in_sync_history,
             absent: Vec::new(),
-            due: AgendaState::default(),
+            due: TickScheduleState::default(),
         };
         context.persist_adoption(&mut replica.durable, config);
         replica.take_role(context);
@@ -228,12 +228,12 @@ impl Replica {
     }
 
     /// Whether it is idle: ticks do nothing until it gets another input.
-    pub(crate) fn rests(&self, context: &Context<'_>) -> bool {
-        let rests = match &self.role {
-            ReplicaRole::Primary(primary) => primary.rests(&self.durable, context),
+    pub(crate) fn is_idle(&self, context: &Context<'_>) -> bool {
+        let is_idle = match &self.role {
+            ReplicaRole::Primary(primary) => primary.is_idle(&self.durable, context),
             ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => true,
         };
-        rests && self.asked.is_none()
+        is_idle && self.asked.is_none()
     }
 
     /// An order to stop granting is in force.
@@ -296,7 +296,9 @@ impl Replica {
         let config = &self.durable.config;
         let state = match &self.role {
             ReplicaRole::Primary(primary) if primary.is_serving() => ReplicaState::Serving,
-            ReplicaRole::Primary(primary) if primary.is_unfit() => ReplicaState::Stale,
+            ReplicaRole::Primary(primary) if primary.lacks_committed_writes() => {
+                ReplicaState::Stale
+            }
             ReplicaRole::Primary(_) => ReplicaState::Opening,
             ReplicaRole::Secondary(secondary) if config.is_learner(self.durable.replica) => {
                 ReplicaState::Filling { blocks_done: secondary.blocks_done() }
@@ -316,8 +318,8 @@ impl Replica {
 
     /// Whether it is in sync but cannot take part. Writes and elections may wait until the control plane learns of
     /// that.
-    pub(crate) fn is_unfit(&self) -> bool {
-        self.durable.config.is_in_sync(self.durable.replica) && self.report().state.is_unfit()
+    pub(crate) fn is_unusable(&self) -> bool {
+        self.durable.config.is_in_sync(self.durable.replica) && self.report().state.is_unusable()
     }
 
     /// Whether it is the primary of a chunk that wants more replicas than are in sync.
@@ -369,7 +371,7 @@ impl Replica {
     }
 
     /// Its fills' shares of the node's fill capacity.
-    pub(crate) fn fills(&self) -> impl Iterator<Item = FillPlace> + '_ {
+    pub(crate) fn fills(&self) -> impl Iterator<Item = FillPermit> + '_ {
         self.as_primary().into_iter().flat_map(Primary::fills)
     }
 

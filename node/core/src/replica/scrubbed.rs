@@ -1,7 +1,7 @@
 //! The scrub at a replica: repairs what cannot be read, and compares secondaries with the primary.
 
 use super::{Replica, ReplicaRole};
-use crate::context::{Context, ReadFor};
+use crate::context::{Context, ReadPurpose};
 use crate::scrub::digest;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, Epoch, Lsn, NodeId};
@@ -69,7 +69,7 @@ impl Replica {
             && range.count > 0
             && range.end() <= config.blocks;
         if comparable {
-            context.read(config.chunk, range, ReadFor::Compare(from, digest));
+            context.read(config.chunk, range, ReadPurpose::Compare(from, digest));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@
 //! - a learner takes no content while its store is full, unless writes wait for it.
 
 use super::{Replica, ReplicaRole};
-use crate::context::{Context, ReadFor};
+use crate::context::{Context, ReadPurpose};
 use crate::copy_pace::{DEFERRABLE_FLAG, HeldAck};
 use crate::durable::ReplicaDurable;
 use crate::gate::Acknowledge;
@@ -179,7 +179,7 @@ impl Replica {
         self.fence_epoch(from, epoch)?;
         self.fence_term(term)?;
         if range.end() <= self.durable.config.blocks {
-            context.read(self.durable.config.chunk, range, ReadFor::Fetch(from, term));
+            context.read(self.durable.config.chunk, range, ReadPurpose::Fetch(from, term));
         }
         Ok(())
     }
@@ -202,7 +202,7 @@ impl Replica {
             return Err(PeerRefusal::Gap(last));
         }
         if range.count > 0 && range.end() <= config.blocks {
-            context.read(config.chunk, range, ReadFor::Recall(from, at));
+            context.read(config.chunk, range, ReadPurpose::Recall(from, at));
         }
         Ok(())
     }

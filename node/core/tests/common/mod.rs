@@ -11,11 +11,11 @@ use ashlar_node_core::{
 use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, NetworkUse, NotedVolume, Order, ReplicaState, SearchTime,
 };
-use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Stamp};
+use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, RequestFence};
 use ashlar_types::{
-    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, ControlTerm, Epoch,
-    Generation, Incarnation, Lsn, NodeId, ReplicaId, RequestId, SessionId, StartNumber, StoreId,
-    Sums, Term, Time, VolumeId,
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex,
+    ControlTerm, Epoch, Generation, Incarnation, Lsn, NodeId, ReplicaId, RequestId, SessionId,
+    StartNumber, StoreId, Term, Time, VolumeId,
 };
 use bytes::Bytes;
 use std::cell::Cell;
@@ -79,7 +79,7 @@ pub fn process(node: u32, start: u64) -> PeerProcess {
 pub fn block(at: u32, fill: u8) -> BlockData {
     let range = BlockRange::new(at, 1);
     let data = Bytes::from(vec![fill; BLOCK_SIZE]);
-    BlockData { range, sums: Sums::Full(vec![u32::from(fill)]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill)]), data }
 }
 
 pub fn term(elected: u64, start: u64) -> Term {
@@ -344,8 +344,13 @@ pub fn beat() -> DataMessage {
     }
 }
 
-pub fn stamp(epoch: u64) -> Stamp {
-    Stamp { chunk: chunk(), epoch: Epoch(epoch), generation: Generation(1), session: SessionId(1) }
+pub fn stamp(epoch: u64) -> RequestFence {
+    RequestFence {
+        chunk: chunk(),
+        epoch: Epoch(epoch),
+        generation: Generation(1),
+        session: SessionId(1),
+    }
 }
 
 pub fn is_done(sent: &[(NodeId, DataMessage)], id: u64) -> bool {

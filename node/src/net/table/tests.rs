@@ -6,7 +6,7 @@ use super::*;
 use crate::admission::Admission;
 use crate::startup_gate;
 use ashlar_node_core::NodeIdentity;
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, StartNumber, StoreId, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, StartNumber, StoreId};
 use bytes::Bytes;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -136,7 +136,7 @@ async fn a_peer_that_takes_nothing_is_given_up_when_too_much_waits() {
     let sum = crc32c::crc32c(&bytes[..BLOCK_SIZE]);
     let data = BlockData {
         range: BlockRange::new(0, 256),
-        sums: Sums::Full(vec![sum; blocks]),
+        sums: BlockChecksums::Full(vec![sum; blocks]),
         data: Bytes::from(bytes),
     };
     let zone = "t".parse().unwrap();

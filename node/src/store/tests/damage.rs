@@ -1,6 +1,6 @@
 //! Damage to known replicas: the store opens, and the affected replicas are suspect from then on.
 
-use ashlar_env::disk::{Disk, OpenHow};
+use ashlar_env::disk::{Disk, DiskOpenOptions};
 
 use super::*;
 
@@ -26,7 +26,7 @@ fn suspects(rig: &Rig) -> Vec<u32> {
 fn map_page(disk: &MemDisk, slot: u64, copy: u64) -> u64 {
     let at = (slot * 2 + copy) * 4096;
     let mut page = vec![0; 4096];
-    disk.open("map", OpenHow::EXISTING).unwrap().read_at(&mut page, at).unwrap();
+    disk.open("map", DiskOpenOptions::EXISTING).unwrap().read_at(&mut page, at).unwrap();
     assert!(page.iter().any(|byte| *byte != 0), "nothing was written there");
     at
 }
@@ -176,7 +176,7 @@ fn open_anew(disk: &MemDisk) -> Result<StoreComponents, OpenError> {
 }
 
 fn bytes_of(disk: &MemDisk, name: &str) -> Option<Vec<u8>> {
-    let file = disk.open(name, OpenHow::EXISTING).ok()?;
+    let file = disk.open(name, DiskOpenOptions::EXISTING).ok()?;
     let mut bytes = vec![0; usize::try_from(file.size().unwrap()).unwrap()];
     file.read_at(&mut bytes, 0).unwrap();
     Some(bytes)
@@ -330,7 +330,7 @@ fn a_store_of_an_earlier_format_opens_and_becomes_todays() {
     let disk = two_replicas();
     let mut rig = Rig::open(&disk);
     rig.checkpoint().unwrap();
-    let file = disk.open("super", OpenHow::EXISTING).unwrap();
+    let file = disk.open("super", DiskOpenOptions::EXISTING).unwrap();
     let version = |set: Option<u8>| -> Vec<u8> {
         (0..2u64)
             .map(|copy| {

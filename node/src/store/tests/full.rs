@@ -47,14 +47,14 @@ fn without_more(disk: &MemDisk) -> Rig {
     rig.append([slot(0, 1)]).unwrap();
     // Space for data, journal and map, but less than another step.
     disk.set_capacity(Some(u64::from(SLOTS + 5) << 20));
-    let room = SLOTS / 8 * 7;
-    for nth in 1..room {
+    let free_space = SLOTS / 8 * 7;
+    for nth in 1..free_space {
         rig.append([slot(nth, 1)]).unwrap();
     }
-    assert_eq!(rig.append([slot(room, 1)]), Err(NoSpace::Soon));
+    assert_eq!(rig.append([slot(free_space, 1)]), Err(NoSpace::Soon));
     assert!(rig.grow());
-    assert_eq!(rig.append([slot(room, 1)]), Err(NoSpace::Full { needed: 1, room: 0 }));
-    assert_eq!(space(&rig), of(room, room + 1), "new writes must wait");
+    assert_eq!(rig.append([slot(free_space, 1)]), Err(NoSpace::Full { needed: 1, free_space: 0 }));
+    assert_eq!(space(&rig), of(free_space, free_space + 1), "new writes must wait");
     rig
 }
 
@@ -140,8 +140,8 @@ fn what_was_erased_or_trimmed_comes_back_without_another_write() {
     assert_eq!(space(&rig).used_slots, 9);
     let back = |rig: &mut Rig| {
         // With plenty of space, only when nothing was written since the last attempt.
-        rig.parts.shared.lock().give_back();
-        let asked = rig.parts.shared.lock().give_back();
+        rig.parts.shared.lock().release_space();
+        let asked = rig.parts.shared.lock().release_space();
         rig.settle().unwrap();
         (asked, space(rig).used_slots)
     };
@@ -194,14 +194,14 @@ fn a_full_store_whose_chunks_come_and_go_keeps_its_file_as_long_as_it_is() {
 fn without_room_of_the_file_system_what_has_a_position_is_taken_and_trims_bring_room_back() {
     let disk = MemDisk::new();
     let mut rig = without_more(&disk);
-    let room = SLOTS / 8 * 7;
+    let free_space = SLOTS / 8 * 7;
     // The reserve, plus the most that can be carried over: 244 KiB.
-    let positioned = SLOTS - room + 61;
-    for nth in room..room + positioned {
+    let positioned = SLOTS - free_space + 61;
+    for nth in free_space..free_space + positioned {
         assert!(rig.append([slot(nth, 2)]).is_err(), "it is not for others");
         rig.append_as([slot(nth, 2)], true).unwrap();
     }
-    let more = [slot(room + positioned, 2)];
+    let more = [slot(free_space + positioned, 2)];
     assert!(rig.append_as(more, true).is_err(), "more than a checkpoint can carry on");
     rig.checkpoint().unwrap();
     rig.append([fill(4, 7, 1, 3)]).expect("a part that has a slot");
@@ -212,8 +212,8 @@ fn without_room_of_the_file_system_what_has_a_position_is_taken_and_trims_bring_
         rig.checkpoint().unwrap();
         rig.check_slots();
     }
-    let all = |rig: &mut Rig| firsts(rig, room + positioned);
-    let mut expected = [vec![1; room as usize], vec![2; positioned as usize]].concat();
+    let all = |rig: &mut Rig| firsts(rig, free_space + positioned);
+    let mut expected = [vec![1; free_space as usize], vec![2; positioned as usize]].concat();
     assert_eq!(all(&mut rig), expected);
     // Carried-over content survives a power cut, and a start without space.
     disk.crash(&mut SeededRng::new(3));
@@ -253,8 +253,8 @@ fn firsts(rig: &mut Rig, slots: u32) -> Vec<u8> {
 fn kills_in_the_middle_of_checkpoints_that_carry_content_on_use_up_no_journal() {
     let disk = MemDisk::new();
     let mut rig = without_more(&disk);
-    let (room, all) = (SLOTS / 8 * 7, SLOTS + 60);
-    (room..all).for_each(|nth| rig.append_as([slot(nth, 2)], true).unwrap());
+    let (free_space, all) = (SLOTS / 8 * 7, SLOTS + 60);
+    (free_space..all).for_each(|nth| rig.append_as([slot(nth, 2)], true).unwrap());
     rig.checkpoint().unwrap();
     let mut used = None;
     for kill in 0..8 {
@@ -268,7 +268,7 @@ fn kills_in_the_middle_of_checkpoints_that_carry_content_on_use_up_no_journal() 
         assert_eq!(*used.get_or_insert(journalled), journalled, "after {kill} kills");
     }
     assert!(rig.parts.shared.lock().map.overfull() > 0, "nothing was carried on");
-    let expected = [vec![1; room as usize], vec![2; (all - room) as usize]].concat();
+    let expected = [vec![1; free_space as usize], vec![2; (all - free_space) as usize]].concat();
     assert_eq!(firsts(&mut rig, all), expected);
     rig.checkpoint().unwrap();
     assert_eq!(firsts(&mut rig, all), expected);
@@ -281,21 +281,22 @@ fn the_larger_the_state_the_less_is_carried_on_and_load_ends_no_store() {
     // A checkpoint of them takes a twelfth of the journal.
     rig.append((1_000..1_700).map(|n| adopt(n, 1, u64::from(n)))).unwrap();
     rig.checkpoint().unwrap();
-    let room = SLOTS / 8 * 7;
-    let taken = (room..room + 96).take_while(|nth| rig.append_as([slot(*nth, 2)], true).is_ok());
+    let free_space = SLOTS / 8 * 7;
+    let taken = (free_space..free_space + 96)
+        .take_while(|nth| rig.append_as([slot(*nth, 2)], true).is_ok());
     let taken = u32::try_from(taken.count()).unwrap();
-    assert!(taken > SLOTS - room, "something is carried on");
+    assert!(taken > SLOTS - free_space, "something is carried on");
     // Writes to parts that have a slot continue, in bursts that the journal thread cannot keep up
     // with.
     for burst in 0..60 {
         for nth in 0..burst {
-            let part = (burst + nth) % room;
+            let part = (burst + nth) % free_space;
             rig.append([fill(part / 4, part % 4 * 256 + 16, 15, 3)]).unwrap();
         }
         rig.settle().unwrap();
     }
-    let expected = [vec![1; room as usize], vec![2; taken as usize]].concat();
-    assert_eq!(firsts(&mut rig, room + taken), expected);
+    let expected = [vec![1; free_space as usize], vec![2; taken as usize]].concat();
+    assert_eq!(firsts(&mut rig, free_space + taken), expected);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use ashlar_env::disk::OpenHow;
+use ashlar_env::disk::DiskOpenOptions;
 use ashlar_env::disk::mem::Survivors;
 use ashlar_types::{Lsn, Term};
 
@@ -148,7 +148,7 @@ fn both_superblocks_are_of_the_usual_version_once_the_state_is_back_in_the_journ
     let disk = MemDisk::new();
     let versions = || {
         let mut pages = vec![0; 2 * PAGE];
-        disk.open("super", OpenHow::EXISTING).unwrap().read_at(&mut pages, 0).unwrap();
+        disk.open("super", DiskOpenOptions::EXISTING).unwrap().read_at(&mut pages, 0).unwrap();
         [12, PAGE + 12].map(|at| u32::from_le_bytes(*pages[at..].first_chunk().unwrap()))
     };
     let mut rig = Rig::open(&disk);
@@ -246,7 +246,7 @@ fn a_state_that_is_not_synced_is_noticed() {
 
 /// Limits the file system to its current usage; `false` removes the limit.
 fn fill_up(disk: &MemDisk, full: bool) {
-    let size = |name: &String| disk.open(name, OpenHow::EXISTING).unwrap().size().unwrap();
+    let size = |name: &String| disk.open(name, DiskOpenOptions::EXISTING).unwrap().size().unwrap();
     let used = disk.list().unwrap().iter().map(size).sum();
     disk.set_capacity(full.then_some(used));
 }
@@ -385,6 +385,6 @@ fn a_state_that_decays_is_written_anew_by_a_verification() {
         let rig = Rig::open(&disk);
         assert!(rig.parts.new && rig.parts.state.is_empty());
         let aside = format!("state-{}.damaged-1", state.copy);
-        assert!(disk.open(&aside, OpenHow::EXISTING).is_ok());
+        assert!(disk.open(&aside, DiskOpenOptions::EXISTING).is_ok());
     }
 }

@@ -280,7 +280,7 @@ impl Recording {
     }
 
     /// Opens the store from an image and finds out which prefix of the records it contains.
-    fn judge(&self, disk: &MemDisk, promise: Promise) -> (Rig, usize) {
+    fn check(&self, disk: &MemDisk, promise: Promise) -> (Rig, usize) {
         let mut rig = Rig::try_open(disk, &RING).unwrap();
         let names = disk.list().unwrap();
         assert!(!names.iter().any(|name| name.contains("damaged")), "{names:?}");
@@ -358,12 +358,12 @@ fn guarded<T>(what: &str, check: impl FnOnce() -> T) -> T {
 /// of starts.
 fn look(made: &Recording, image: &MemDisk, promise: Promise, whole: bool, again: bool) -> usize {
     let before = image.fork();
-    let (mut rig, found) = made.judge(image, promise);
+    let (mut rig, found) = made.check(image, promise);
     let opened = Promise { durable: found, start: rig.parts.superblock.start };
     // What the first start has found must stay, and nothing else may appear.
     let second = image.fork();
     second.crash_with(Survivors::Nothing, &mut SeededRng::new(0));
-    let (_, same) = made.judge(&second, opened);
+    let (_, same) = made.check(&second, opened);
     assert!(same == found || made.history[same] == made.history[found], "another content");
     if again {
         rig.append([fill(1, 3, 2, 255)]).unwrap();
@@ -398,7 +398,7 @@ fn cut_off_openings(made: &Recording, image: &MemDisk, promise: Promise) -> usiz
             let image = one(point.after_power_cut(fate));
             let what =
                 format!("operation {} of the opening, {}: {fate:?}", point.number, point.what);
-            guarded(&what, || made.judge(&image, Promise { start, ..promise }));
+            guarded(&what, || made.check(&image, Promise { start, ..promise }));
         }
     }
     openings

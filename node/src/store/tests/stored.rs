@@ -10,7 +10,7 @@
 
 use super::super::format::{Superblock, VERSION, VERSION_DEFAULT};
 use super::*;
-use ashlar_env::disk::{Disk, OpenHow};
+use ashlar_env::disk::{Disk, DiskOpenOptions};
 
 const PAGE: usize = 4096;
 
@@ -60,7 +60,7 @@ pub(super) fn disk_of(packed: &[u8]) -> MemDisk {
         let [length] = taken::<1>(&mut left);
         let (name, rest) = left.split_at(usize::from(length));
         left = rest;
-        let file = disk.open(std::str::from_utf8(name).unwrap(), OpenHow::CREATE).unwrap();
+        let file = disk.open(std::str::from_utf8(name).unwrap(), DiskOpenOptions::CREATE).unwrap();
         file.truncate(u64::from_le_bytes(taken(&mut left))).unwrap();
         for _ in 0..u32::from_le_bytes(taken(&mut left)) {
             let at = u64::from_le_bytes(taken(&mut left));
@@ -76,7 +76,7 @@ pub(super) fn disk_of(packed: &[u8]) -> MemDisk {
 fn version(disk: &MemDisk) -> u32 {
     let newest = |at| {
         let mut page = vec![0; PAGE];
-        disk.open("super", OpenHow::EXISTING).unwrap().read_at(&mut page, at).unwrap();
+        disk.open("super", DiskOpenOptions::EXISTING).unwrap().read_at(&mut page, at).unwrap();
         Superblock::decode(&page).ok().map(|block| (block.sequence, page))
     };
     let pages = [newest(0), newest(PAGE as u64)];
@@ -144,7 +144,7 @@ fn todays_versions_are_kept() {
 fn packed(disk: &MemDisk) -> Vec<u8> {
     let mut out = Vec::new();
     for name in disk.list().unwrap() {
-        let file = disk.open(&name, OpenHow::EXISTING).unwrap();
+        let file = disk.open(&name, DiskOpenOptions::EXISTING).unwrap();
         let size = file.size().unwrap();
         let mut pages = Vec::new();
         for at in (0..size).step_by(PAGE) {

@@ -28,7 +28,7 @@ pub(crate) const CALL_WITHIN: Duration = Duration::from_secs(5);
 /// What a leader logs when it loses contact with all other members.
 pub(crate) const LEFT_ALONE: &str = "stepped down to follower since quorum is not active";
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Latency of a slow link: long enough to inject a fault while much data is in flight.
 const SLOW: Duration = Duration::from_millis(50);
 /// Polling interval: one turn of all hosts.
@@ -288,7 +288,7 @@ impl Stage {
                 sleep(CHECK_EVERY).await;
             }
         };
-        timeout(PATIENCE, looked).await.unwrap_or_else(|_| panic!("never: {what}"))
+        timeout(TIMEOUT, looked).await.unwrap_or_else(|_| panic!("never: {what}"))
     }
 }
 

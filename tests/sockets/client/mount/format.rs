@@ -16,7 +16,7 @@ fn content_that_nobody_knows_is_not_formatted() {
     write(b"x");
     let refused = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     assert!(matches!(refused, Err(MountFailure::HasContent { at: found, .. }) if found == at));
-    let overwrite = Make { file_system: FileSystem::Ext4, overwrite: true };
+    let overwrite = MkfsOptions { file_system: FileSystem::Ext4, overwrite: true };
     mount_volume(&file, &dir, Some(overwrite), false).unwrap();
     mount::unmount(&dir).unwrap();
     mount_volume(&file, &dir, None, true).unwrap();
@@ -95,7 +95,7 @@ fn format_beside_a_writer(at: u64, times: usize) -> MountFailure {
     make_beside_a_writer(FileSystem::Ext4.into(), at, times)
 }
 
-fn make_beside_a_writer(make: Make, at: u64, times: usize) -> MountFailure {
+fn make_beside_a_writer(make: MkfsOptions, at: u64, times: usize) -> MountFailure {
     let fixture = MountFixture::new(16 << 20);
     let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let written = file.clone();
@@ -145,7 +145,7 @@ fn what_was_written_after_the_search_for_content_is_not_overwritten() {
     // The write happens while the image is being copied.
     let failed = format_beside_a_writer(free, 2);
     assert!(matches!(failed, MountFailure::HasContent { at, .. } if at == free), "{failed:?}");
-    let overwrite = Make { file_system: FileSystem::Ext4, overwrite: true };
+    let overwrite = MkfsOptions { file_system: FileSystem::Ext4, overwrite: true };
     let failed = make_beside_a_writer(overwrite, free, 1);
     assert!(matches!(failed, MountFailure::Wiped { at } if at == free), "{failed:?}");
 }
@@ -216,5 +216,5 @@ fn a_host_without_room_for_a_new_file_system_is_refused_at_once() {
     let fixture = MountFixture::new(16 << 20);
     let make = Some(FileSystem::Ext4.into());
     let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
-    assert!(matches!(refused, Err(MountFailure::NoRoom { free_mib: 0..=4, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::NoSpace { free_mib: 0..=4, .. })), "{refused:?}");
 }

@@ -7,10 +7,10 @@ mod writers;
 
 use super::support::{MemoryServer, have, noise, output, run, unmount};
 use crate::apart::{has_passed, in_turn_to_mount, test_name};
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 use ashlar_client::device::{self, BlockDevice, Completion, Io, IoError, Submission};
 use ashlar_client::export::fuse;
-use ashlar_client::mount::{self, FileSystem, Make, MountError, MountFailure, Mounted};
+use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountError, MountFailure, Mounted};
 use std::io::{BufRead, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -20,10 +20,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 fn mount_volume(
     file: &Path,
     dir: &Path,
-    make: Option<Make>,
+    make: Option<MkfsOptions>,
     read_only: bool,
 ) -> Result<Mounted, MountFailure> {
-    mount::mount_within(PATIENCE, file, dir, make, read_only)
+    mount::mount_within(TIMEOUT, file, dir, make, read_only)
 }
 
 /// Whether to run the test here: the host meets its requirements, and this is the test's own process.

@@ -53,7 +53,7 @@ pub(super) struct PendingCopies {
     /// The latest acknowledged copy, in send order.
     acknowledged: u64,
     /// The acknowledgement timeout.
-    patience: Duration,
+    ack_timeout: Duration,
 }
 
 /// One copy.
@@ -81,7 +81,7 @@ impl PendingCopies {
             replaced: BTreeMap::new(),
             sent: 0,
             acknowledged: 0,
-            patience: timing.stall.saturating_mul(ANSWER_STALLS),
+            ack_timeout: timing.stall.saturating_mul(ANSWER_STALLS),
         }
     }
 
@@ -138,7 +138,7 @@ impl PendingCopies {
                 self.acknowledged = self.acknowledged.max(nth);
             }
             // The copy was late, not lost: raise the timeout.
-            _replaced => self.patience = (self.patience * 2).min(HANGS_AFTER),
+            _replaced => self.ack_timeout = (self.ack_timeout * 2).min(HANGS_AFTER),
         }
         let under_way = &self.under_way;
         self.replaced.retain(|_, present| under_way.contains_key(present));
@@ -148,7 +148,7 @@ impl PendingCopies {
     /// Whether a copy that was sent counts as lost.
     fn is_lost(&self, nth: u64, read: Option<Time>, context: &Context<'_>) -> bool {
         nth < self.acknowledged
-            || read.is_some_and(|read| context.waited_since(read) > self.patience)
+            || read.is_some_and(|read| context.waited_since(read) > self.ack_timeout)
     }
 
     /// Numbers and ranges of the sent copies that count as lost.
@@ -205,13 +205,13 @@ impl Primary {
         let Some(fill) = &mut follower.fill else {
             unreachable!("{}: copies are read for a follower without a fill", durable.config.chunk)
         };
-        let makes_way = context.fills.makes_way(fill.place);
-        let copies_max = if makes_way { 1 } else { context.timing.copies_in_flight_max };
+        let must_yield = context.fills.must_yield(fill.place);
+        let copies_max = if must_yield { 1 } else { context.timing.copies_in_flight_max };
         // Many short copies take no longer than a few long ones.
         let copy_blocks = context.timing.copy_blocks;
         let window = copies_max.saturating_mul(copy_blocks);
-        let mut room = window.saturating_sub(fill.copies.weight(copy_blocks));
-        while room > 0 {
+        let mut space_check = window.saturating_sub(fill.copies.weight(copy_blocks));
+        while space_check > 0 {
             if fill.place.is_awaited() {
                 // Clients are waiting: latency matters more than bytes.
                 fill.missing.close_first_gaps();
@@ -219,7 +219,7 @@ impl Primary {
             let known = fill.known_data.pop_front();
             let next = || fill.missing.take(fill.block_status_blocks, durable.config.blocks);
             let Some(range) = known.or_else(next) else { return };
-            room = room.saturating_sub(weight(range, copy_blocks));
+            space_check = space_check.saturating_sub(weight(range, copy_blocks));
             self.copies += 1;
             fill.read((learner, self.copies), range, durable, context);
         }

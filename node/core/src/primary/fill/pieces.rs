@@ -17,7 +17,7 @@ const WORDS_OF_RANGE_MAX: u32 = 16;
 
 /// A set of equally sized pieces of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::primary) struct Pieces {
+pub(in crate::primary) struct PieceSet {
     /// Blocks per piece: a power of two.
     size: u32,
     copy_blocks: u32,
@@ -35,7 +35,7 @@ const fn runs(word: u64) -> u32 {
     (word & !(word << 1)).count_ones()
 }
 
-impl Pieces {
+impl PieceSet {
     /// An empty set, for copies of `copy_blocks` blocks.
     pub(in crate::primary) fn none(copy_blocks: u32) -> Self {
         Self { size: 1, copy_blocks: copy_blocks.max(1), words: BTreeMap::new() }
@@ -145,22 +145,22 @@ mod tests {
     use core::iter;
 
     /// `count` blocks scattered over a chunk, and their set.
-    fn scattered(count: u32, chunk_blocks: u32) -> (BTreeSet<u32>, Pieces) {
+    fn scattered(count: u32, chunk_blocks: u32) -> (BTreeSet<u32>, PieceSet) {
         let block = |nth: u32| nth.wrapping_mul(2_654_435_761).rotate_left(13) % chunk_blocks;
         let (blocks, mut pieces) =
-            ((0..count).map(block).collect::<BTreeSet<_>>(), Pieces::none(64));
+            ((0..count).map(block).collect::<BTreeSet<_>>(), PieceSet::none(64));
         blocks.iter().for_each(|at| pieces.note(BlockRange::new(*at, 1)));
         (blocks, pieces)
     }
 
-    fn taken(mut pieces: Pieces, chunk_blocks: u32) -> BTreeSet<u32> {
+    fn taken(mut pieces: PieceSet, chunk_blocks: u32) -> BTreeSet<u32> {
         let ranges = iter::from_fn(|| pieces.take(4_096, chunk_blocks));
         ranges.flat_map(|range| range.first..range.end()).collect()
     }
 
     #[test]
     fn every_piece_that_was_touched_is_taken_once() {
-        let mut pieces = Pieces { size: 4, ..Pieces::none(64) };
+        let mut pieces = PieceSet { size: 4, ..PieceSet::none(64) };
         assert!(pieces.is_empty() && pieces.take(64, 1_000).is_none());
         pieces.note(BlockRange::new(5, 1));
         pieces.note(BlockRange::new(250, 20));
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn a_whole_chunk_ends_where_it_ends() {
         for (blocks, size) in [(1 << 14, 16), (1 << 31, 64)] {
-            let mut pieces = Pieces::none(64);
+            let mut pieces = PieceSet::none(64);
             pieces.note(BlockRange::new(0, blocks));
             assert_eq!((pieces.size, pieces.blocks()), (size, blocks));
             let taken = iter::from_fn(|| pieces.take(4_096, blocks));
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn only_small_gaps_are_closed() {
         for (step, first) in [(2, 63), (20, 1)] {
-            let mut pieces = Pieces::none(64);
+            let mut pieces = PieceSet::none(64);
             (0..64).step_by(step).for_each(|at| pieces.note(BlockRange::new(at, 1)));
             pieces.close_first_gaps();
             assert_eq!(pieces.take(64, 64).map(|range| range.count), Some(first), "{step}");
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_short_copy_counts_as_an_eighth_of_a_long_one() {
-        let mut pieces = Pieces::none(64);
+        let mut pieces = PieceSet::none(64);
         (0..32).for_each(|nth| pieces.note(BlockRange::new(nth * 5, 1)));
         assert_eq!([4, 3].map(|copies| pieces.weight_within(copies)), [Some(256), None]);
     }

@@ -50,8 +50,8 @@ impl Primary {
     /// Whether every fully copied learner is within its allowed lag.
     pub(in crate::primary) fn are_learners_within_lag(&self, context: &Context<'_>) -> bool {
         let ahead_max = |at: usize| self.followers[at].fill.as_deref()?.ahead_max(context);
-        let lets = |at| ahead_max(at).is_none_or(|max| self.writes_retained_for(at).len() <= max);
-        (0..self.followers.len()).all(lets)
+        let admits = |at| ahead_max(at).is_none_or(|max| self.writes_retained_for(at).len() <= max);
+        (0..self.followers.len()).all(admits)
     }
 
     /// Whether a learner's fill should be aborted.

@@ -2,7 +2,7 @@
 
 use crate::wires::Wires;
 use ashlar_controlplane::member::{Member, MemberDisks, MemberOptions};
-use ashlar_controlplane::{Drive, MemberEnvironment, serve};
+use ashlar_controlplane::{MemberEnvironment, MemberExecutor, serve};
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::MemStore;
 use ashlar_env::rng::SeededRng;
@@ -97,12 +97,12 @@ impl MemberHost {
         };
         let rng = || Box::new(SeededRng::system());
         let member = Member::open(options, disks, rng(), rng())?;
-        let ground = MemberEnvironment {
+        let environment = MemberEnvironment {
             reach: Arc::new(self.wires.clone()),
-            drive: Drive::Task,
+            executor: MemberExecutor::Task,
             zones: self.zones.clone(),
         };
-        serve(member, ground, self.wires.accepted(PORT).await?, shutdown).await?;
+        serve(member, environment, self.wires.accepted(PORT).await?, shutdown).await?;
         self.left.set(Some(self.look_around().await));
         Ok(())
     }

@@ -6,7 +6,7 @@
 //! (docs/decisions/0004).
 
 use crate::durable::{DurableState, ReplicaDurable};
-use crate::erased::ErasedNotes;
+use crate::erased::ErasureRecords;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, StoreId};
@@ -16,7 +16,7 @@ use ashlar_types::{ChunkId, StoreId};
 pub(crate) struct FoundReplicas<'a> {
     pub(crate) replicas: BTreeMap<ChunkId, &'a ReplicaDurable>,
     /// Of all stores.
-    pub(crate) erased: ErasedNotes,
+    pub(crate) erased: ErasureRecords,
     /// Replicas to be erased, with their stores.
     pub(crate) left_over: Vec<(ChunkId, StoreId)>,
 }

@@ -214,7 +214,7 @@ pub(super) fn open_sole_loop_device(
     let mut held = open_verified_loop_devices(file)?;
     if held.len() > 1 {
         // Two caches of one volume: free those that are not in use.
-        let given = held.into_iter().map(HeldLoopDevice::give_back).collect::<Result<_, _>>()?;
+        let given = held.into_iter().map(HeldLoopDevice::release).collect::<Result<_, _>>()?;
         wait_free(given, DETACH_WITHIN);
         held = open_verified_loop_devices(file)?;
     }

@@ -1,13 +1,13 @@
-//! The agenda: which replicas a tick visits.
+//! The tick schedule: which replicas a tick visits.
 //!
-//! Most replicas of a node are idle and have no timer running. A tick visits only those on the agenda:
+//! Most replicas of a node are idle and have no timer running. A tick visits only those on the schedule:
 //! - a secondary is on it only while it owes a reply;
 //! - any input for another replica adds it (`machine.rs`), and it stays until a visit finds it idle
-//!   ([`Replica::rests`]);
+//!   ([`Replica::is_idle`]);
 //! - a replica that is being waited for is visited on every tick. The others are queued, and each tick visits a limited
 //!   number. After the loss of a node all replicas have work, and a tick longer than the tick interval would starve
 //!   everything else;
-//! - when a peer connects or falls silent, the primaries that its replicas follow are queued (`shared.rs`). They may be
+//! - when a peer connects or falls silent, the primaries that its replicas follow are queued (`shared_chunks.rs`). They may be
 //!   many. The limit per tick is lower just after a connect: one of the two nodes may have started, and must open all
 //!   its terms first.
 //!
@@ -25,24 +25,24 @@ const TURNS_MAX: usize = 1_024;
 const VISITS_AFTER_CONNECT_MAX: usize = 256;
 const AFTER_LINK: Duration = Duration::from_secs(2);
 
-/// A replica's state on the agenda.
+/// A replica's state on the schedule.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct AgendaState {
+pub(crate) struct TickScheduleState {
     /// The next tick visits it.
     is_next: bool,
     /// It is queued for a later visit.
     has_turn: bool,
 }
 
-impl AgendaState {
-    /// Whether it is on the agenda.
+impl TickScheduleState {
+    /// Whether it is on the schedule.
     #[cfg(debug_assertions)]
     pub(crate) const fn is_due(self) -> bool {
         self.is_next || self.has_turn
     }
 }
 
-/// The agenda. Entries may be outdated: the chunk may be gone or have another replica.
+/// The schedule. Entries may be outdated: the chunk may be gone or have another replica.
 #[derive(Debug, Default)]
 pub(crate) struct TickSchedule {
     next: Vec<ChunkId>,
@@ -107,11 +107,11 @@ impl TickSchedule {
         due
     }
 
-    /// Updates the agenda after a tick has visited a replica.
-    pub(crate) fn looked_at(&mut self, replica: &mut Replica, rests: bool) {
+    /// Updates the schedule after a tick has visited a replica.
+    pub(crate) fn on_visited(&mut self, replica: &mut Replica, is_idle: bool) {
         self.looks += 1;
         replica.due.is_next = false;
-        if !rests {
+        if !is_idle {
             self.wake(replica);
         }
     }

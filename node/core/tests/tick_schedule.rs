@@ -6,7 +6,7 @@ use crate::common::*;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{ConnectionId, NodeInput, PeerProcess, Record};
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason};
-use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Stamp};
+use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, RequestFence};
 use ashlar_types::{
     BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId, RequestId, SessionId,
     StartNumber, StoreId, VolumeId,
@@ -76,7 +76,7 @@ fn a_client_that_comes_and_goes_costs_no_look_at_other_volumes() {
     let mut hands = with_idle_primaries();
     let before = hands.core.looks();
     for session in 1..=10 {
-        let stamp = Stamp { session: SessionId(session), ..stamp(1) };
+        let stamp = RequestFence { session: SessionId(session), ..stamp(1) };
         let (id, range) = (RequestId(session), BlockRange::new(0, 1));
         hands.client_says(DataMessage::Read { id, stamp, range });
         let volume = stamp.chunk.volume;
@@ -191,7 +191,7 @@ fn a_removal_that_a_client_waits_for_does_not_wait_for_hundreds_of_others() {
         assert!((1..most).contains(&at_once), "{at_once} of 1,000");
         hands.tick_after(Duration::ZERO);
         assert_eq!(hands.proposed.len(), at_once, "the others wait");
-        let (id, stamp) = (RequestId(1), Stamp { chunk: nth(999), ..stamp(1) });
+        let (id, stamp) = (RequestId(1), RequestFence { chunk: nth(999), ..stamp(1) });
         hands.client_says(DataMessage::Write { id, stamp, data: block(0, 1) });
         hands.tick_after(Duration::ZERO);
         assert_eq!(hands.proposed.len(), at_once + 1);
@@ -203,7 +203,7 @@ fn a_node_with_many_replicas_may_restart_without_a_change_of_those_that_nobody_u
     let mut hands = without_node_3(300, &[2, 3], true);
     pass(&mut hands, 14_000, &[2]);
     assert_eq!(hands.proposed, []);
-    let (id, stamp) = (RequestId(1), Stamp { chunk: nth(299), ..stamp(1) });
+    let (id, stamp) = (RequestId(1), RequestFence { chunk: nth(299), ..stamp(1) });
     hands.client_says(DataMessage::Write { id, stamp, data: block(0, 1) });
     pass(&mut hands, 50, &[2]);
     assert_eq!(hands.proposed.len(), 1, "a client waits for this one");

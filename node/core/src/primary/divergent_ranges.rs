@@ -24,7 +24,7 @@ pub(super) const fn is_trim(range: BlockRange) -> bool {
 }
 
 /// The disjoint ranges that writes after `committed` may have left different.
-pub(super) fn differing(
+pub(super) fn divergent_ranges(
     entries: impl IntoIterator<Item = Uncommitted>,
     committed: Lsn,
 ) -> Vec<BlockRange> {
@@ -39,11 +39,11 @@ pub(super) fn differing(
         }
     }
     let mut all = pieces(short);
-    let mut room = RANGES_WITH_COMMITTED_TRIMS_MAX.saturating_sub(all.len());
+    let mut space_check = RANGES_WITH_COMMITTED_TRIMS_MAX.saturating_sub(all.len());
     for range in union(known) {
         let count = range.pieces(IO_BLOCKS_MAX).count();
-        if count <= room {
-            room -= count;
+        if count <= space_check {
+            space_check -= count;
             all.extend(range.pieces(IO_BLOCKS_MAX));
         }
     }
@@ -122,16 +122,16 @@ mod tests {
     fn a_trim_of_any_size_is_one_range_but_where_something_else_was_written() {
         let whole = entry(7, 0, 1 << 23);
         let at = |counter| entry(counter, 0, 1).lsn;
-        assert_eq!(differing([whole], at(6)), [whole.range]);
-        assert_eq!(differing([whole], at(7)), [], "it is committed: everybody has it");
+        assert_eq!(divergent_ranges([whole], at(6)), [whole.range]);
+        assert_eq!(divergent_ranges([whole], at(7)), [], "it is committed: everybody has it");
         let known = entry(7, 0, 1_000);
         let pieces: Vec<BlockRange> = known.range.pieces(IO_BLOCKS_MAX).collect();
         assert_eq!(
-            differing([known], at(7)),
+            divergent_ranges([known], at(7)),
             pieces,
             "with their content: later writes may be there"
         );
-        let parts = differing([entry(5, 3, 1), whole, entry(9, 5_000, 8)], at(4));
+        let parts = divergent_ranges([entry(5, 3, 1), whole, entry(9, 5_000, 8)], at(4));
         let expected = [(3, 1), (5_000, 8), (0, 3), (4, 4_996), (5_008, (1 << 23) - 5_008)];
         assert_eq!(parts, expected.map(|(first, count)| BlockRange::new(first, count)));
     }
@@ -144,7 +144,7 @@ mod tests {
         let at = |counter| entry(counter, 0, 1).lsn;
         // Each of three followers names them.
         let all: Vec<Uncommitted> = trims.chain(writes).collect();
-        let named = differing(all.iter().chain(&all).chain(&all).copied(), at(99));
+        let named = divergent_ranges(all.iter().chain(&all).chain(&all).copied(), at(99));
         assert!(named.len() <= UNCOMMITTED_RANGES_MAX, "{} ranges", named.len());
         assert!(named.len() > 1_256, "some of the trims are named: {}", named.len());
         assert!(all.iter().skip(64).all(|write| covers(&union(named.clone()), write.range)));

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, Disk, DiskError, DiskFile, OpenHow};
+use ashlar_env::disk::{AlignedBuf, Disk, DiskError, DiskFile, DiskOpenOptions};
 use ashlar_node_core::durable::DurableState;
 use ashlar_types::codec::{Reader, Wire};
 use ashlar_types::{StartNumber, StoreId};
@@ -119,9 +119,9 @@ impl StateFiles {
         }
         let [first, second] = STATE;
         let name = if at == 0 { first } else { second };
-        let file = match self.disk.open(name, OpenHow::EXISTING.direct()) {
+        let file = match self.disk.open(name, DiskOpenOptions::EXISTING.direct()) {
             Err(DiskError::NotFound { .. }) => {
-                let file = self.disk.open(name, OpenHow::CREATE.direct())?;
+                let file = self.disk.open(name, DiskOpenOptions::CREATE.direct())?;
                 self.disk.sync_dir()?;
                 file
             }
@@ -175,7 +175,7 @@ pub(crate) fn read_state(
     let [first, second] = STATE;
     let what = if named.copy == 0 { first } else { second };
     let damaged = |at, why| OpenError::Damaged { what, at, why };
-    let file = match disk.open(what, OpenHow::EXISTING.direct()) {
+    let file = match disk.open(what, DiskOpenOptions::EXISTING.direct()) {
         Err(DiskError::NotFound { .. }) => return Err(damaged(0, "the file is missing")),
         other => other?,
     };

@@ -20,10 +20,10 @@
 
 use crate::command::{ChangeKind, ChunkChange, RemovalEvidence};
 use crate::elect::{Elections, Primaries};
+use crate::liveness::{Verdict, Verdicts};
 use crate::observe::{Observations, PROPOSAL_TIMEOUT};
 use crate::plan::owns;
 use crate::state::ZoneState;
-use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::SearchBudget;
@@ -57,13 +57,13 @@ struct HandOver {
 
 /// A node's cooldown before it may take part again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct NodeRest {
+struct NodeCooldown {
     until: Time,
     /// Length of the cooldown; zero if the node was never unhealthy.
     length: Duration,
 }
 
-impl NodeRest {
+impl NodeCooldown {
     /// The cooldown of a node that is new to this leader.
     fn new(now: Time) -> Self {
         Self { until: now + REST, length: Duration::ZERO }
@@ -87,7 +87,7 @@ impl NodeRest {
 
 /// A walk through all chunks of the zone, some of them in each turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Walk {
+struct ChunkScan {
     /// The last chunk that was looked at; none at the beginning.
     last: Option<ChunkId>,
     /// Whether chunks in use are eligible too, because a full walk found no idle ones.
@@ -96,7 +96,7 @@ struct Walk {
     found: bool,
 }
 
-impl Walk {
+impl ChunkScan {
     /// The chunks of the next turn.
     fn next_chunks<'a>(&mut self, state: &'a ZoneState) -> Vec<&'a ChunkConfig> {
         let from = self.last.map_or(Bound::Unbounded, Bound::Excluded);
@@ -123,17 +123,17 @@ impl Walk {
 /// A leader's volatile state for hand-overs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrimaryBalancer {
-    rests: BTreeMap<NodeId, NodeRest>,
+    cooldowns: BTreeMap<NodeId, NodeCooldown>,
     asked: BTreeMap<ChunkId, HandOver>,
     /// Present from the start of rebalancing until the nodes are balanced.
-    walk: Option<Walk>,
+    walk: Option<ChunkScan>,
     pace: Pace,
 }
 
 impl Default for PrimaryBalancer {
     fn default() -> Self {
         Self {
-            rests: BTreeMap::new(),
+            cooldowns: BTreeMap::new(),
             asked: BTreeMap::new(),
             walk: None,
             pace: Pace::new(AT_ONCE, AT_ONCE),
@@ -197,10 +197,10 @@ impl PrimaryBalancer {
         if !seen.is_grace_period_over(now) {
             return partners;
         }
-        self.rests.retain(|node, _| state.node(*node).is_some());
+        self.cooldowns.retain(|node, _| state.node(*node).is_some());
         for node in state.nodes().map(|record| record.node) {
-            let rest = self.rests.entry(node).or_insert_with(|| NodeRest::new(now));
-            if !is_well(now, node, state, seen, verdicts) {
+            let rest = self.cooldowns.entry(node).or_insert_with(|| NodeCooldown::new(now));
+            if !is_healthy(now, node, state, seen, verdicts) {
                 rest.note_unhealthy(now);
             } else if state.filling().contains_key(&node) {
                 rest.note_filling(now);
@@ -263,7 +263,7 @@ fn has_no_urgent_work(state: &ZoneState, seen: &Observations, search: SearchBudg
 }
 
 /// Whether a node is healthy enough to lead more chunks.
-fn is_well(
+fn is_healthy(
     now: Time,
     node: NodeId,
     state: &ZoneState,
@@ -348,8 +348,8 @@ mod tests {
     use super::*;
     use crate::command::{Placement, StoreLocation, ZoneAction};
     use crate::index::counted::looks;
+    use crate::liveness::evaluate_nodes;
     use crate::tests::{FILLED, Zone, beat_of, chunk, record};
-    use crate::verdict::evaluate_nodes;
     use ashlar_types::message::cluster::{
         Change, PathState, Proposal, ReplicaReport, ReplicaState,
     };
@@ -606,7 +606,7 @@ mod tests {
             come_back(&mut play.zone);
             assert_eq!(play.asked_after(), rest);
         }
-        let mut node = NodeRest::new(Time::ZERO);
+        let mut node = NodeCooldown::new(Time::ZERO);
         for _ in 0..20 {
             node.note_unhealthy(node.until);
         }

@@ -15,10 +15,10 @@
 use std::collections::BTreeSet;
 
 use ashlar_node_core::record::Record;
-use ashlar_types::{BlockData, BlockRange, Sums};
+use ashlar_types::{BlockChecksums, BlockData, BlockRange};
 
 use super::format::as_u32;
-use super::place::NewClaim;
+use super::journal_bypass::NewClaim;
 use super::shared::{LockedState, StoreShared};
 use super::{NoSpace, NumberedRecord, StoreUsage};
 
@@ -55,15 +55,15 @@ impl StoreShared {
             return Ok(());
         }
         let needed = as_u32(new.len());
-        if needed > state.map.room() && state.may_reclaim_space() {
+        if needed > state.map.free_space() && state.may_reclaim_space() {
             state.checkpoint_wanted = true;
             self.journal_wake.notify();
             return Err(NoSpace::Soon);
         }
-        if (1..=state.map.room()).contains(&needed) {
+        if (1..=state.map.free_space()).contains(&needed) {
             state.reclaim_since = None;
         }
-        if let Err(none) = self.make_room(state, needed, kept) {
+        if let Err(none) = self.make_space(state, needed, kept) {
             let carried = kept && none != NoSpace::Soon && !takes_slots;
             if !(carried && state.may_carry(records)) {
                 // Large first writes get their slots only at a checkpoint; overwrites wait for it.
@@ -87,7 +87,7 @@ impl LockedState {
     /// not even space for the replica state.
     pub(crate) fn space(&self) -> StoreUsage {
         let (map, capacity) = (&self.map, self.map.capacity());
-        if self.lacks_state_room {
+        if self.lacks_state_space {
             let total_slots = capacity.clamp(1, u32::MAX - 1);
             return StoreUsage { total_slots, used_slots: total_slots + 1 };
         }
@@ -107,9 +107,9 @@ impl LockedState {
     }
 
     /// Slots left of the capacity, or of the space in the file system if that is less.
-    pub(super) fn room_left(&self) -> u32 {
-        let room = self.map.room();
-        if self.growth.failed { room.min(self.map.spare()) } else { room }
+    pub(super) fn space_left(&self) -> u32 {
+        let free_space = self.map.free_space();
+        if self.growth.failed { free_space.min(self.map.spare()) } else { free_space }
     }
 
     /// Additional slots of large writes to parts that already have one.
@@ -135,14 +135,14 @@ impl LockedState {
 
     /// Requests the checkpoint that frees erased and trimmed data; `false` if there is nothing to
     /// free.
-    pub(crate) fn give_back(&mut self) -> bool {
+    pub(crate) fn release_space(&mut self) -> bool {
         let short = self.growth.failed && self.map.lacks(1);
         // Content that was carried over gets a slot.
         let settles = self.map.allocatable_slots() > 0 && self.map.overfull() > 0;
         let merges = short && self.map.split_parts() > 0;
         // With plenty of space, a busy store can rely on its regular checkpoints.
         let is_quiet = std::mem::replace(&mut self.last_at_reclaim, self.last) == self.last;
-        let plenty = !self.growth.failed && self.map.room() > self.map.capacity() / 8;
+        let plenty = !self.growth.failed && self.map.free_space() > self.map.capacity() / 8;
         let frees = (is_quiet || !plenty) && self.periods.back().is_some_and(|p| p.frees);
         let any = settles || merges || frees;
         self.checkpoint_wanted |= any;
@@ -158,8 +158,8 @@ impl LockedState {
                 Some(_) | None => return false,
             },
             Record::Write { chunk, data, .. } | Record::Fill { chunk, data } => match data.sums {
-                Sums::Holes => (*chunk, data.range),
-                Sums::Full(_) | Sums::Mixed(_) => return false,
+                BlockChecksums::Holes => (*chunk, data.range),
+                BlockChecksums::Full(_) | BlockChecksums::Mixed(_) => return false,
             },
             _other => return false,
         };
@@ -171,9 +171,9 @@ impl LockedState {
 /// The sections of a range that have data.
 fn data_ranges(content: &BlockData) -> Vec<BlockRange> {
     match &content.sums {
-        Sums::Holes => Vec::new(),
-        Sums::Full(_) => vec![content.range],
-        Sums::Mixed(sums) => content
+        BlockChecksums::Holes => Vec::new(),
+        BlockChecksums::Full(_) => vec![content.range],
+        BlockChecksums::Mixed(sums) => content
             .range
             .blocks()
             .zip(sums)

@@ -35,7 +35,7 @@ impl SlotMap {
     }
 
     /// Slots left of the capacity.
-    pub(crate) fn room(&self) -> u32 {
+    pub(crate) fn free_space(&self) -> u32 {
         self.capacity.saturating_sub(self.wanted())
     }
 

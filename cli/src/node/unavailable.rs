@@ -43,8 +43,8 @@ impl AwayNode {
 
     /// `window`: how long other nodes wait for missing replicas to return, if reported.
     fn of(node: &v1::Node, window: Option<u64>) -> Option<Self> {
-        let is_well = node.state() == v1::NodeState::Up && node.cause.is_empty();
-        if is_well || is_retired(node) {
+        let is_healthy = node.state() == v1::NodeState::Up && node.cause.is_empty();
+        if is_healthy || is_retired(node) {
             return None;
         }
         let anew = rebuild_time_text(node.heartbeat_millis_ago, window);

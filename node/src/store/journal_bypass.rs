@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use ashlar_env::disk::{DiskError, DiskFile, IoBuf, IoEngine, IoOp, RecycledBuf, accepts};
 use ashlar_node_core::record::{JournalSeq, Record};
-use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockRange, ChunkId};
 
 use super::format::{SLOT_BLOCKS, as_u64, as_usize, slice};
 use super::map::slots_of;
@@ -135,7 +135,8 @@ impl LockedState {
     /// journalled.
     pub(crate) fn place(&mut self, record: &Record, made: &mut Vec<NewClaim>) -> Option<Vec<u32>> {
         let content = record.content()?;
-        if !matches!(content.sums, Sums::Full(_)) || content.data_blocks() < LARGE_BLOCKS {
+        if !matches!(content.sums, BlockChecksums::Full(_)) || content.data_blocks() < LARGE_BLOCKS
+        {
             return None;
         }
         let (chunk, range) = (record.chunk(), content.range);
@@ -216,8 +217,8 @@ impl LockedState {
         let eighth = self.map.capacity() / 8;
         let claimed: usize = self.periods.iter().map(|p| p.claims.len()).sum();
         let lent = self.map.split_parts() + super::format::as_u32(claimed);
-        let room = self.room_left();
-        if room == 0 || (beside && (lent >= eighth || room <= eighth)) {
+        let free_space = self.space_left();
+        if free_space == 0 || (beside && (lent >= eighth || free_space <= eighth)) {
             return None;
         }
         // An overwrite can be journalled instead: it must not fail because the file cannot grow.

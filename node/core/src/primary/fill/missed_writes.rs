@@ -13,7 +13,7 @@
 //! - The record is in memory, and is lost when the primary restarts or steps down. A newly elected primary starts from
 //!   the record that it kept as a secondary, if any (`replica/absent.rs`).
 
-use super::{Fill, Pieces, SMALL_COPIES_MAX};
+use super::{Fill, PieceSet, SMALL_COPIES_MAX};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
@@ -31,7 +31,7 @@ pub(crate) struct MissedWrites {
     by_secondary: bool,
     /// The replica has everything up to here except `pieces`; `None`: up to the term's base.
     complete_to: Option<Lsn>,
-    pieces: Pieces,
+    pieces: PieceSet,
     copied: CopiedRanges,
 }
 
@@ -39,12 +39,12 @@ pub(crate) struct MissedWrites {
 #[derive(Clone, Debug)]
 pub(super) struct CopiedRanges {
     pub(super) by: StartNumber,
-    pub(super) pieces: Pieces,
+    pub(super) pieces: PieceSet,
 }
 
 /// What a fill is to copy.
 pub(super) struct FillPlan {
-    pub(super) pieces: Pieces,
+    pub(super) pieces: PieceSet,
     pub(super) copied: CopiedRanges,
     pub(super) complete_to: Option<Lsn>,
 }
@@ -74,7 +74,7 @@ pub(in crate::primary) fn initial_missed_writes(
 impl MissedWrites {
     /// An empty record.
     fn of(replica: ReplicaId, complete_to: Option<Lsn>, context: &Context<'_>) -> Self {
-        let pieces = Pieces::none(context.timing.copy_blocks);
+        let pieces = PieceSet::none(context.timing.copy_blocks);
         let copied = CopiedRanges { by: StartNumber(0), pieces: pieces.clone() };
         Self { replica, by_secondary: false, complete_to, pieces, copied }
     }
@@ -214,7 +214,7 @@ impl Primary {
 
 impl Fill {
     /// Splits the fill into what the learner has not acknowledged as durable, and what it has.
-    fn into_missing(mut self) -> (Pieces, CopiedRanges) {
+    fn into_missing(mut self) -> (PieceSet, CopiedRanges) {
         self.known_data.iter().for_each(|range| self.missing.note(*range));
         self.copies.ranges().for_each(|range| self.missing.note(range));
         (self.missing, self.copied)

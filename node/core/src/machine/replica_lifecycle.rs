@@ -76,7 +76,7 @@ impl DataCore {
         } else {
             Replica::created(durable, &mut context)
         };
-        self.agenda.wake(&mut replica);
+        self.tick_schedule.wake(&mut replica);
         self.replicas.insert(chunk, replica);
         self.dirty.insert(chunk);
     }

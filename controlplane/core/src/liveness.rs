@@ -122,7 +122,7 @@ pub fn evaluate_nodes(now: Time, state: &ZoneState, seen: &Observations) -> Verd
 #[must_use]
 pub fn is_fresh(now: Time, node: NodeId, seen: &Observations) -> bool {
     seen.node(node).is_some_and(|view| {
-        let word = view.last_word.unwrap_or(view.connection_changed);
+        let word = view.last_message_at.unwrap_or(view.connection_changed);
         view.connected && now.since(word) < HEARTBEAT_TIMEOUT
     })
 }
@@ -236,7 +236,7 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
         let cause = format!("no heartbeat for {millis} ms; {} peer votes pending", votes.unheard);
         return Verdict::Unknown { cause };
     }
-    if connected && ballot.is_deaf {
+    if connected && ballot.is_leader_stalled {
         let cause = format!("no heartbeat for {millis} ms, and none from other nodes either");
         return Verdict::Unknown { cause };
     }

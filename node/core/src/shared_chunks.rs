@@ -9,17 +9,17 @@ use ashlar_types::{ChunkConfig, ChunkId, NodeId};
 
 /// The chunks shared with each peer.
 #[derive(Debug, Default)]
-pub(crate) struct SharedChunks(BTreeMap<NodeId, WithPeer>);
+pub(crate) struct SharedChunks(BTreeMap<NodeId, PeerChunks>);
 
 #[derive(Debug, Default)]
-struct WithPeer {
+struct PeerChunks {
     /// Chunks whose primary is on this node.
     led: ChunkSet,
     /// Chunks whose primary is on the peer.
     followed: ChunkSet,
 }
 
-impl WithPeer {
+impl PeerChunks {
     fn set_of(&mut self, me: NodeId, config: &ChunkConfig) -> &mut ChunkSet {
         if config.primary.node == me { &mut self.led } else { &mut self.followed }
     }
@@ -58,7 +58,7 @@ impl SharedChunks {
 
     /// Number of chunks shared with the peer, in either role.
     pub(crate) fn chunks_shared_with(&self, peer: NodeId) -> usize {
-        self.0.get(&peer).map_or(0, WithPeer::len)
+        self.0.get(&peer).map_or(0, PeerChunks::len)
     }
 
     /// Number of peers that share chunks with this node.
@@ -68,7 +68,7 @@ impl SharedChunks {
 
     /// How many chunks are shared with each peer, summed up.
     pub(crate) fn len(&self) -> usize {
-        self.0.values().map(WithPeer::len).sum()
+        self.0.values().map(PeerChunks::len).sum()
     }
 }
 
