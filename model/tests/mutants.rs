@@ -1,7 +1,5 @@
 //! Each rule of the protocol taken out in turn: the model must say which invariant breaks.
 
-#![allow(clippy::print_stdout, reason = "how many states, in what time")]
-
 use ashlar_model::{
     ELECTED_IN_SYNC, IDENTICAL, LINEARIZABLE, MEMBERS_KEPT, Mutation, NOTHING_LOST,
     ONE_ACKNOWLEDGES, RETIRED_LATE, Scene, seek,

@@ -1,7 +1,5 @@
 //! All states of every scene are explored: no invariant breaks, and what it is about does happen.
 
-#![allow(clippy::print_stdout, reason = "how many states, in what time")]
-
 use ashlar_model::{Scene, explore};
 use std::time::Duration;
 

@@ -208,4 +208,6 @@ fn content(body: &mut Reader<'_>, data: Bytes) -> Result<BlockData, FrameError> 
 }
 
 #[cfg(test)]
+mod largest;
+#[cfg(test)]
 mod tests;

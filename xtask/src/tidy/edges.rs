@@ -16,10 +16,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ashlar-controlplane-core", &["ashlar-types"]),
     ("ashlar-client-core", &["ashlar-types"]),
     ("ashlar-zone-raft", &["ashlar-types", "ashlar-env", "ashlar-log"]),
-    (
-        "ashlar-node",
-        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-log", "ashlar-node-core"],
-    ),
+    ("ashlar-node", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-node-core"]),
     (
         "ashlar-controlplane",
         &[
@@ -91,7 +88,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-chaos",
         ],
     ),
-    // Shares histories and their checker with `ashlar chaos`. `sockets` runs members and nodes in-process.
+    // Shares histories and their checker with `ashlar chaos`. `sockets` and `power_cut` run members and nodes
+    // in-process.
     (
         "ashlar-tests",
         &[
@@ -99,8 +97,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-env",
             "ashlar-proto",
             "ashlar-log",
+            "ashlar-node-core",
             "ashlar-node",
             "ashlar-zone-raft",
+            "ashlar-controlplane-core",
             "ashlar-controlplane",
             "ashlar-client-core",
             "ashlar-client",

@@ -1,8 +1,6 @@
-//! The largest of what may be said is a frame: what no frame holds could never be sent, however often.
+//! Tests that the largest message of each kind fits into a frame. One that does not could never be sent.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
-
-use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
+use super::{Frame, FrameQueue, next_frame, push_message};
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX, UNCOMMITTED_RANGES_MAX};
 use ashlar_types::message::data::{DataMessage, History, Uncommitted};
 use ashlar_types::{

@@ -4,7 +4,8 @@
 //! Their files use the page cache, as on a file system that refuses O_DIRECT, because direct writes reach the image at
 //! once, synced or not. With all its syncs, the same store must lose nothing in this mode either.
 
-use super::{TIMEOUT, acknowledge, check, checked, open_log_on, sized, value};
+use super::log::open_log_on;
+use super::{TIMEOUT, acknowledge, check, checked, sized, value};
 use ashlar_env::disk::{Disk, RealDisk, Unsynced};
 use ashlar_env::rng::SeededRng;
 use ashlar_log::Log;
@@ -57,6 +58,16 @@ fn a_store_without_the_sync_of_its_superblock_loses_something() {
 #[test]
 fn a_log_without_the_sync_of_its_segments_loses_something() {
     must_lose("log without a sync");
+}
+
+#[test]
+fn a_member_whose_log_goes_through_the_page_cache_keeps_as_much() {
+    check("member through the page cache", 6);
+}
+
+#[test]
+fn a_member_without_the_sync_of_its_log_loses_something() {
+    must_lose("member without log");
 }
 
 #[test]

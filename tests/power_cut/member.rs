@@ -1,21 +1,6 @@
-//! Power cuts of a control-plane member on a real file system: committed state survives, and the member restarts.
+//! A control-plane member: committed state survives, and the member restarts.
 //!
-//! A single-member zone runs on a file system in an in-memory image: the Raft log, snapshots taken every few entries,
-//! and applied state in sled. At a random moment its process is stopped, the image is copied, and a member is started
-//! on the mounted copy. This loses the page cache. A negative control without the fdatasync of its log segments must
-//! lose data; otherwise the harness proves nothing.
-//!
-//! Needs permission to mount a loop device; without it the test prints a notice and checks nothing. 6 cuts (alternating
-//! ext4 and xfs), 250 with `ASHLAR_NIGHTLY` set.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "a test"
-)]
-
-mod image;
+//! A single-member zone writes its Raft log, a snapshot every few entries, and the applied state in sled.
 
 use ashlar_controlplane::member::{
     Member, MemberDisks, MemberInput, MemberOptions, MemberOutput, Now, SessionKey, TICK_MILLIS,
@@ -29,29 +14,14 @@ use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
 use ashlar_types::{NodeId, StartNumber, StoreId, Time};
 use ashlar_zone_raft::{RaftOptions, StartMode};
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-const SUBJECT: &str = "ASHLAR_MEMBER_CUT_SUBJECT";
-const FOLDER: &str = "ASHLAR_MEMBER_CUT_FOLDER";
+use super::{acknowledge, check, sized};
 
 #[test]
 fn a_member_keeps_what_it_has_committed() {
-    let lost = image::cut_often("member");
-    assert!(lost.is_empty(), "{lost:?}");
-}
-
-#[test]
-fn a_member_without_the_sync_of_its_log_loses_something() {
-    let lost = image::cut_until_lost("member without log");
-    assert!(lost.is_some() || !image::is_possible(), "the harness cuts no power");
-}
-
-#[test]
-fn a_member_whose_log_goes_through_the_page_cache_keeps_as_much() {
-    let lost = image::cut_until_lost("member through the page cache");
-    assert_eq!(lost, None);
+    check("member", sized(6, 250));
 }
 
 /// Copies a folder with everything in it.
@@ -76,7 +46,7 @@ fn a_member_rebuilds_a_damaged_metadata_store_from_snapshot_and_log() {
     let dir = tempfile::tempdir().unwrap();
     let whole = dir.path().join("whole");
     std::fs::create_dir(&whole).unwrap();
-    let mut zone = Zone::open(&whole, "member").unwrap();
+    let mut zone = SingleMember::open(&whole, "member").unwrap();
     zone.serve();
     (1..=NODES).for_each(|n| zone.register(n));
     zone.member.close().unwrap();
@@ -105,23 +75,18 @@ fn a_member_rebuilds_a_damaged_metadata_store_from_snapshot_and_log() {
     }
 }
 
-/// The working process: this test does nothing unless the harness starts it.
-#[test]
-fn writer() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
-    let subject = std::env::var(SUBJECT).unwrap();
-    let mut zone = Zone::open(&PathBuf::from(folder), &subject).unwrap();
+pub(super) fn write_member(subject: &str, folder: &Path) {
+    let mut zone = SingleMember::open(folder, subject).unwrap();
     zone.serve();
     for n in 1.. {
         zone.register(n);
-        let mut out = std::io::stdout().lock();
-        writeln!(out, "acknowledged {n}").and_then(|()| out.flush()).unwrap();
+        acknowledge(n.into());
     }
 }
 
 /// Whether a member on this folder knows everything up to `acknowledged`.
-fn find(folder: &Path, acknowledged: u32) -> Result<(), String> {
-    let mut zone = Zone::open(folder, "member")?;
+pub(super) fn find(folder: &Path, acknowledged: u32) -> Result<(), String> {
+    let mut zone = SingleMember::open(folder, "member")?;
     zone.serve();
     match (1..=acknowledged).find(|n| zone.member.state().node(NodeId(*n)).is_none()) {
         Some(n) => Err(format!("{n} of {acknowledged} is missing")),
@@ -130,12 +95,12 @@ fn find(folder: &Path, acknowledged: u32) -> Result<(), String> {
 }
 
 /// A zone of one member, driven by hand.
-struct Zone {
+struct SingleMember {
     member: Member,
     millis: u64,
 }
 
-impl Zone {
+impl SingleMember {
     fn open(folder: &Path, subject: &str) -> Result<Self, String> {
         let disk = |name: &str| -> Arc<dyn Disk> {
             let folder = folder.join(name);
