@@ -29,7 +29,7 @@ pub const SETTINGS: &[Setting] = &[
         "capacity_bytes",
         "bytes",
         "from 67108864 (64 MiB)",
-        "Capacity of each store for replicas. Its file system needs [more](disk.md#room).",
+        "Capacity of each store for replicas. Its file system needs [more](disk.md#space).",
     ),
     Setting::required(
         "primary_address",
