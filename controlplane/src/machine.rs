@@ -2,9 +2,10 @@
 //!
 //! Raft has its own thread ([`RaftThread`]), so that the member's work never delays a heartbeat.
 //!
-//! This is a thread because the member blocks on disk writes. With in-memory disks, a task is enough ([`MemberExecutor`]). All
-//! queues to and from the member are bounded. When one is full, calls are rejected, Raft messages are dropped (Raft
-//! tolerates loss) and nodes wait; the stream of a node that does not read is closed (the node then reconnects).
+//! This is a thread because the member blocks on disk writes. With in-memory disks, a task is enough
+//! ([`MemberExecutor`]). All queues to and from the member are bounded. When one is full, calls are rejected, Raft
+//! messages are dropped (Raft tolerates loss) and nodes wait; the stream of a node that does not read is closed (the
+//! node then reconnects).
 
 use crate::errors::api_error;
 use crate::member::{

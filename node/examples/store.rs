@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release -p ashlar-node --example store -- FOLDER [SECONDS] [MiB] [auto|uring|threads]`
 //! writes over MiB (default 1024) of blocks at depth 1 and 32, then in larger requests, restarts, and
-//! reads them back. Bytes written for each byte are what the kernel counted (nothing on tmpfs). Figures are of the whole
-//! process, the driver included; say which disk and how many awake CPUs when you quote them.
+//! reads them back. Bytes written for each byte are what the kernel counted (nothing on tmpfs). Figures are of the
+//! whole process, the driver included; say which disk and how many awake CPUs when you quote them.
 #![allow(clippy::print_stdout, reason = "a tool whose output is its purpose")]
 
 use std::path::{Path, PathBuf};

@@ -486,8 +486,8 @@ pub(crate) fn build(options: &SimOptions, zone: ZoneId, lines: Lines) -> World {
 }
 
 impl World {
-    /// Schedules the faults of a scenario, a pair or a swarm; none unless `with_faults` is set, as they then target another
-    /// zone.
+    /// Schedules the faults of a scenario, a pair or a swarm; none unless `with_faults` is set, as they then target
+    /// another zone.
     pub(crate) fn begin_faults(&mut self, options: &SimOptions, with_faults: bool) {
         self.former.expected = options.scenario.is_some()
             || options.pair.is_some()

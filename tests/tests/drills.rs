@@ -15,7 +15,7 @@ const WITHIN: Duration = Duration::from_secs(120);
 /// Settings common to all drills here.
 const LIMITS: [&str; 6] = ["--volumes", "demo", "--minutes", "5", "-o", "json"];
 
-/// A node is paused. Requests wait for the fail-over, which takes about a second.
+/// A node is paused. Requests wait for the failover, which takes about a second.
 const STEP: &str = "about = \"mine\"\nstall-max = \"90s\"\n[[step]]\nfault = \"pause\"\n\
                     of = \"primary\"\nfor = \"15s\"\n";
 
@@ -42,7 +42,7 @@ fn a_drill_strikes_named_nodes_only_and_heals_at_once_when_it_is_aborted_or_kill
 
     let file = cluster.folder().join("mine.toml");
     fs::write(&file, STEP).unwrap();
-    // The fail-over may take less than the limit. If another process stalls too, a different limit may be exceeded
+    // The failover may take less than the limit. If another process stalls too, a different limit may be exceeded
     // first, or healing may take longer.
     wait::until_ok("a drill that is aborted for a stall, and healed at once", WITHIN, || {
         abort(&cluster, file.to_str().unwrap())

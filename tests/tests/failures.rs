@@ -21,7 +21,7 @@ const BLOCKS: u64 = 256;
 const WHOLE_WITHIN: Duration = Duration::from_secs(120);
 
 /// A longer pause fails the test. The goal is a median of 1 s; this leaves room for a loaded host and still tells a
-/// hang from a fail-over.
+/// hang from a failover.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 fn median(mut times: Vec<Duration>) -> Duration {

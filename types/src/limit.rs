@@ -89,7 +89,7 @@ pub const SLOW_ROUND_TRIP_MILLIS: u32 = 50;
 pub const LOSSY_PERMILLE: u32 = 10;
 
 /// Bounds of the time, in milliseconds, after which a volume's blocked requests fail. The minimum
-/// is above the few seconds that a fail-over takes.
+/// is above the few seconds that a failover takes.
 pub const ERROR_AFTER_MILLIS_MIN: u64 = 5_000;
 /// See [`ERROR_AFTER_MILLIS_MIN`].
 pub const ERROR_AFTER_MILLIS_MAX: u64 = 24 * 60 * 60 * 1_000;

@@ -1,4 +1,5 @@
-//! The NBD and the FUSE export in front of a device that stores nothing. fio writes to them; its CPU time is not counted.
+//! The NBD and the FUSE export in front of a device that stores nothing. fio writes to them; its CPU time is not
+//! counted.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ use core::time::Duration;
 pub const REGION_BYTES: u64 = 1 << 20;
 
 /// How long a write may wait while none of its regions is copied. The copy is then aborted, not the write. Longer than
-/// a fail-over.
+/// a failover.
 pub const HELD_MAX: Duration = Duration::from_secs(5);
 
 /// Limit on a write's total wait, even if the copy makes progress for it. The kernel blocks other writes to a file

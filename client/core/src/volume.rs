@@ -27,7 +27,7 @@ use core::fmt;
 use core::time::Duration;
 
 /// Interval of [`ClientInput::Tick`] while anything is in progress. Halving it would double the cost of waiting;
-/// doubling it would visibly lengthen a fail-over.
+/// doubling it would visibly lengthen a failover.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 /// Source of random numbers: 64 random bits per call.

@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Time limit of a forced stop, whatever is stuck. The timeouts of its steps follow.
 pub const FORCED_WITHIN: Duration = Duration::from_secs(10);
-/// How long an orderly stop waits without progress: a fail-over takes a second or two.
+/// How long an orderly stop waits without progress: a failover takes a second or two.
 const FLUSH_WITHIN: Duration = Duration::from_secs(5);
 /// Limit on its total wait, for a volume that is slow but makes progress.
 const QUIESCE_WITHIN: Duration = Duration::from_secs(15);

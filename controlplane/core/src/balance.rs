@@ -15,8 +15,8 @@
 //!   it;
 //! - at most [`BALANCE_MOVES_MAX`] moves are in flight per zone, and [`MOVES_PER_NODE_MAX`] per node.
 //!
-//! Which replica finally leaves is not stored. It is recomputed from the fill levels at that time ([`replica_to_release`]), by the
-//! rule that chose the move, so a new leader can finish the move.
+//! Which replica finally leaves is not stored. It is recomputed from the fill levels at that time
+//! ([`replica_to_release`]), by the rule that chose the move, so a new leader can finish the move.
 
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind};
 use crate::liveness::{Verdict, Verdicts};

@@ -53,8 +53,8 @@ impl<T> ReadRing<T> {
             let entry = opcode::Read::new(types::Fd(self.file.as_raw_fd()), buf.as_mut_ptr(), len);
             let entry = entry.offset(offset).build().user_data(self.next);
             self.next += 1;
-            // SAFETY: the buffer has this length, and stays in `in_flight` until its completion has been seen, also when
-            // the ring is dropped. Moving it there does not move its memory.
+            // SAFETY: the buffer has this length, and stays in `in_flight` until its completion has been seen, also
+            // when the ring is dropped. Moving it there does not move its memory.
             let queued = unsafe { self.ring.submission().push(&entry) };
             assert!(queued.is_ok(), "the submission queue is full");
         }

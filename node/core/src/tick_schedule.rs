@@ -7,9 +7,9 @@
 //! - a replica that is being waited for is visited on every tick. The others are queued, and each tick visits a limited
 //!   number. After the loss of a node all replicas have work, and a tick longer than the tick interval would starve
 //!   everything else;
-//! - when a peer connects or falls silent, the primaries that its replicas follow are queued (`shared_chunks.rs`). They may be
-//!   many. The limit per tick is lower just after a connect: one of the two nodes may have started, and must open all
-//!   its terms first.
+//! - when a peer connects or falls silent, the primaries that its replicas follow are queued (`shared_chunks.rs`). They
+//!   may be many. The limit per tick is lower just after a connect: one of the two nodes may have started, and must
+//!   open all its terms first.
 //!
 //! In debug builds each tick checks that all other replicas are idle.
 

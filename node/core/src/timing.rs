@@ -21,8 +21,8 @@ pub struct NodeTiming {
     /// How long the primary network of a pair must be good again before its traffic returns from the
     /// replication network (section 5).
     pub return_to_primary: Duration,
-    /// How long the primary network of a pair must have been much too slow or lossy before its traffic leaves it although it
-    /// is up, if the capacities of both networks are known.
+    /// How long the primary network of a pair must have been much too slow or lossy before its traffic leaves it
+    /// although it is up, if the capacities of both networks are known.
     pub overflow_after: Duration,
     /// How long it must then be healthy before the traffic returns.
     pub overflow_return: Duration,

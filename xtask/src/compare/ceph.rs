@@ -1,4 +1,5 @@
-//! Ceph RBD, for the comparison: one monitor and three OSDs with BlueStore, on loopback, with an image of three replicas.
+//! Ceph RBD, for the comparison: one monitor and three OSDs with BlueStore, on loopback, with an image of three
+//! replicas.
 //!
 //! Uses Ceph's defaults, except that authentication and the client cache are off and all three replicas may be on one
 //! host. All files are in the comparison's folder; an existing cluster of the host is never contacted.

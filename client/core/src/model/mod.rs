@@ -2,7 +2,7 @@
 //! primaries that change, and a checker of the user's results.
 //!
 //! Replication itself is assumed correct: a chunk has one content, served by its primary. Writes in flight during a
-//! fail-over behave as design.md 4.5 and 4.8 allow: each is applied or lost before any request of the new term or
+//! failover behave as design.md 4.5 and 4.8 allow: each is applied or lost before any request of the new term or
 //! session.
 
 #![allow(

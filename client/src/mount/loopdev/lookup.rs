@@ -184,8 +184,8 @@ fn name(held: Result<HeldLoopDevice, MountFailure>) -> Option<PathBuf> {
     }
 }
 
-/// Like [`open_loop_devices`], but without guesses, for a file whose daemon is known to answer. A device of another volume
-/// may not answer until the next daemon of that volume has started.
+/// Like [`open_loop_devices`], but without guesses, for a file whose daemon is known to answer. A device of another
+/// volume may not answer until the next daemon of that volume has started.
 fn open_verified_loop_devices(file: &Path) -> Result<Vec<HeldLoopDevice>, MountFailure> {
     let is_ours = |found: SameNameDevice| match (found.is_over, found.held) {
         (Ok(is_over), held) => is_over.then_some(held),

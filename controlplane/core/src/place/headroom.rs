@@ -89,8 +89,8 @@ fn share(whole: u64, part: u64, of: u64) -> u64 {
     u64::try_from(share).unwrap_or(u64::MAX)
 }
 
-/// Finds places for a volume. If there are none, the error says whether the headroom would have been enough, and whether
-/// there will be places soon.
+/// Finds places for a volume. If there are none, the error says whether the headroom would have been enough, and
+/// whether there will be places soon.
 pub(super) fn place<'a>(
     space: ZoneSpace<'a>,
     find: impl Fn(ZoneSpace<'a>) -> Result<Placement, NoPlacement>,

@@ -3,8 +3,8 @@
 //! While too few replicas are in sync, writes wait for the learner, so this choice decides for how long:
 //! - the replica that left the in-sync set last has missed the least, and comes first;
 //! - while a single replica is left, the control plane allows only one former replica to be refilled at a time
-//!   (`is_refilling_from_last_replica`). So a learner that does not respond, or lacks far more than a replica that has returned, is
-//!   abandoned for that one;
+//!   (`is_refilling_from_last_replica`). So a learner that does not respond, or lacks far more than a replica that has
+//!   returned, is abandoned for that one;
 //! - an abandoned replica ranks last the next time, even behind a new placement. Each such switch doubles the next
 //!   learner's timeout, so that disks that are merely slow succeed too;
 //! - a learner that stays silent although its node is alive is abandoned even if no other replica has returned;
