@@ -90,6 +90,7 @@ pub mod salvage;
 pub mod salvage_plan;
 pub mod sharing;
 pub mod snapshot;
+mod space_search;
 mod stages;
 pub mod state;
 mod votes;

@@ -188,7 +188,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a learner whose store stays full makes way for another home",
         changes: &[(
-            "node/core/src/primary/space.rs",
+            "node/core/src/primary/full_disks.rs",
             "context.now.since(since) >= timeout",
             "false",
         )],

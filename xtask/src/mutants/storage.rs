@@ -155,7 +155,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "writes over what is there pass those that wait for space",
         changes: &[(
-            "node/core/src/primary/space.rs",
+            "node/core/src/primary/full_disks.rs",
             "self.part_state(what) != PartAllocation::Allocated",
             "matches!(what, ClientRequest::Write(data) if data.data_blocks() > 0)",
         )],
@@ -174,7 +174,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "writes that need space in a full store are refused, so that others pass them",
         changes: &[(
-            "node/core/src/primary/space.rs",
+            "node/core/src/primary/full_disks.rs",
             "«space_check == SpaceCheck::Full» &&",
             "false",
         )],

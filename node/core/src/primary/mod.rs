@@ -24,6 +24,7 @@ mod fence;
 mod fill;
 mod first_writes;
 mod follower;
+mod full_disks;
 mod idle;
 mod opening;
 mod opening_queue;
@@ -37,7 +38,6 @@ mod resend;
 mod search_backoff;
 mod silence;
 mod slow;
-mod space;
 mod write;
 
 pub use backlog::Backlog;

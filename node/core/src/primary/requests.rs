@@ -1,8 +1,8 @@
 //! Client requests: rejected at once, executed, or queued until the chunk can execute them.
 
 use super::Primary;
+use super::full_disks::SpaceCheck;
 use super::parts::PartAllocation;
-use super::space::SpaceCheck;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
