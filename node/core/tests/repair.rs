@@ -148,7 +148,7 @@ fn no_write_over_a_block_gets_a_position_while_it_is_repaired_and_all_others_do(
 }
 
 #[test]
-fn a_member_is_asked_only_when_every_write_over_the_block_is_committed() {
+fn a_secondary_is_asked_only_when_every_write_over_the_block_is_committed() {
     let mut hands = serving(config(1));
     hands.client_says(write(1, 1, block(5, 7)));
     hands.client_says(write(2, 1, block(6, 7)));
@@ -271,7 +271,7 @@ fn a_read_that_fails_again_after_a_repair_ends() {
 }
 
 #[test]
-fn what_a_member_cannot_read_is_written_anew_with_the_content_here() {
+fn what_a_secondary_cannot_read_is_written_anew_with_the_content_here() {
     let mut hands = serving(config(1));
     hands.peer_says(3, damaged(4, 4));
     answer(&mut hands, &[]);
@@ -290,7 +290,7 @@ fn what_a_member_cannot_read_is_written_anew_with_the_content_here() {
 }
 
 #[test]
-fn only_an_in_sync_member_is_listened_to_and_only_inside_the_chunk() {
+fn only_an_in_sync_secondary_is_listened_to_and_only_inside_the_chunk() {
     let learning = ChunkConfig {
         in_sync: vec![replica(1), replica(2)],
         learners: vec![replica(4)],
@@ -330,7 +330,7 @@ fn a_fill_that_meets_an_unreadable_block_begins_again_after_its_repair() {
 }
 
 #[test]
-fn a_member_gives_content_only_in_sync_and_not_before_it_has_the_position_asked_for() {
+fn a_secondary_gives_content_only_in_sync_and_not_before_it_has_the_position_asked_for() {
     let (mut hands, of) = following();
     hands.peer_says(1, mirror(1, lsn(of, 1), block(5, 9)));
     hands.sync();
@@ -464,7 +464,7 @@ fn an_opening_that_nobody_can_ever_help_goes_on_without_the_block() {
 }
 
 #[test]
-fn a_write_that_only_one_member_has_and_cannot_read_is_dropped() {
+fn a_write_that_only_one_secondary_has_and_cannot_read_is_dropped() {
     let elected = ChunkConfig {
         elected: Epoch(2),
         primary: replica(2),

@@ -17,7 +17,7 @@ use ashlar_types::{
 use std::time::Duration;
 
 #[test]
-fn a_member_acknowledges_only_what_is_on_stable_media() {
+fn a_secondary_acknowledges_only_what_is_on_stable_media() {
     let (mut hands, of) = following();
     let sent = hands.peer_says(1, mirror(1, lsn(of, 1), block(0, 1)));
     assert_eq!(acked(&sent), None, "acknowledged before the journal had it");
@@ -37,7 +37,7 @@ fn nothing_waits_for_a_record_that_may_itself_wait() {
 }
 
 #[test]
-fn a_member_acknowledges_one_prefix_for_a_whole_group() {
+fn a_secondary_acknowledges_one_prefix_for_a_whole_group() {
     let (mut hands, of) = following();
     for counter in 1..=5 {
         hands.peer_says(1, mirror(1, lsn(of, counter), block(0, 1)));
@@ -88,7 +88,7 @@ fn a_secondary_refuses_a_lower_term_also_after_a_restart() {
 }
 
 #[test]
-fn a_member_promises_a_term_only_when_the_promise_is_durable() {
+fn a_secondary_promises_a_term_only_when_the_promise_is_durable() {
     let (mut hands, _) = following();
     let message = DataMessage::Collect { config: Box::new(config(1)), term: term(1, 2) };
     assert!(hands.peer_says(1, message).is_empty());
@@ -96,7 +96,7 @@ fn a_member_promises_a_term_only_when_the_promise_is_durable() {
 }
 
 #[test]
-fn an_opening_is_refused_by_a_member_that_is_not_complete_to_its_base() {
+fn an_opening_is_refused_by_a_secondary_that_is_not_complete_to_its_base() {
     let (mut hands, of) = following();
     let later = term(1, 2);
     hands.peer_says(1, mirror(1, lsn(of, 1), block(3, 1)));

@@ -194,7 +194,7 @@ fn opening() -> Hands {
 }
 
 #[test]
-fn an_opening_does_not_wait_for_one_member_that_beats_and_does_not_answer() {
+fn an_opening_does_not_wait_for_one_secondary_that_beats_and_does_not_answer() {
     let mut hands = opening();
     pass(&mut hands, 1_400);
     assert!(hands.proposed.is_empty(), "it may wait for a lease to run out");
@@ -203,7 +203,7 @@ fn an_opening_does_not_wait_for_one_member_that_beats_and_does_not_answer() {
 }
 
 #[test]
-fn an_opening_does_not_wait_for_one_member_that_does_not_open_the_term() {
+fn an_opening_does_not_wait_for_one_secondary_that_does_not_open_the_term() {
     let mut hands = opening();
     hands.collected(3, term(1, 1), History::default());
     hands.sync();
@@ -213,7 +213,7 @@ fn an_opening_does_not_wait_for_one_member_that_does_not_open_the_term() {
 }
 
 #[test]
-fn an_opening_does_not_wait_for_the_one_member_that_content_is_fetched_from() {
+fn an_opening_does_not_wait_for_the_one_secondary_that_content_is_fetched_from() {
     let mut hands = opening();
     hands.collected(3, term(1, 1), longer());
     fetches_within(&mut hands, 1_600, true);

@@ -218,7 +218,7 @@ fn requests(config: &ChunkConfig, of: Term) -> Vec<DataMessage> {
 }
 
 #[test]
-fn a_suspect_member_refuses_everything_as_not_held_and_keeps_nothing_of_it() {
+fn a_suspect_secondary_refuses_everything_as_not_held_and_keeps_nothing_of_it() {
     let mut hands = Hands::new(3, marked(replica(3), config(1)));
     for epoch in [1, 2] {
         for request in requests(&config(epoch), term(1)) {
@@ -319,7 +319,7 @@ fn nothing_but_a_later_learner_takes_the_place_of_a_replica() {
 }
 
 #[test]
-fn a_store_with_gaps_does_not_take_itself_for_an_empty_member_in_sync() {
+fn a_store_with_gaps_does_not_take_itself_for_an_empty_replica_in_sync() {
     let mut state = DurableState::default();
     state.note_gaps();
     let mut hands = Hands::new(3, state.clone());

@@ -138,7 +138,7 @@ mod tests {
 
     /// Followers answer the next opening with these ranges, in one frame.
     #[test]
-    fn known_trims_make_no_opening_longer_than_its_members_can_answer() {
+    fn known_trims_make_no_opening_longer_than_its_secondaries_can_answer() {
         let trims = (0..64).map(|nth| entry(u64::from(nth), nth * 70_000, 65_536));
         let writes = (0..1_000).map(|nth| entry(100 + u64::from(nth), nth * 1_000, 1));
         let at = |counter| entry(counter, 0, 1).lsn;
