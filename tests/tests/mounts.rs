@@ -295,9 +295,37 @@ fn a_demo_volume_that_was_deleted_is_made_again() {
     for _ in 0..2 {
         cluster.start_again();
         let said = cluster.said();
-        assert!(!said.contains("but not mounted: the volume"), "{said}");
+        let can_mount = needs::MOUNT.iter().all(|need| need.is_met());
+        assert!(said.contains("volume demo is mounted on") || !can_mount, "{said}");
         cluster.stop();
     }
+}
+
+#[test]
+fn dev_mounts_a_demo_volume_whose_format_it_had_not_recorded_and_says_why_it_cannot() {
+    if !needs::has_all("the mount of dev", needs::MOUNT) {
+        return;
+    }
+    let mut cluster = Cluster::start(&["--nodes", "3"]);
+    let file = cluster.fuse_file("demo");
+    let marker = file.ancestors().nth(2).unwrap().join("formatted");
+    fs::write(cluster.mount_point().join("kept"), "content").unwrap();
+    cluster.stop();
+    fs::remove_file(&marker).unwrap();
+    cluster.start_again();
+    assert_eq!(fs::read_to_string(cluster.mount_point().join("kept")).unwrap(), "content");
+
+    cluster.must(&["umount", cluster.mount_point().to_str().unwrap()]);
+    let volume = fs::OpenOptions::new().write(true).open(&file).unwrap();
+    volume.write_all_at(&[7; 8192], 0).unwrap();
+    volume.sync_all().unwrap();
+    drop(volume);
+    cluster.stop();
+    fs::remove_file(&marker).unwrap();
+    cluster.start_again();
+    let said = cluster.said();
+    assert!(said.contains("but not mounted: the volume"), "{said}");
+    cluster.stop();
 }
 
 /// A process that is ended when this value is dropped.

@@ -194,7 +194,9 @@ async fn mount_volume(layout: &Layout, cluster: &ClusterSpec) -> Result<(), Fail
     match run(layout, cluster, &[&plain[..], &["--mkfs", FILE_SYSTEM]].concat()).await {
         // An earlier run may have been interrupted before it recorded its first mount.
         Err(refusal) if refusal.kind() == FailureKind::Conflict => {
-            run(layout, cluster, &plain).await.or(Err(refusal))?;
+            let is_conflict = |failure: &Failure| failure.kind() == FailureKind::Conflict;
+            let mounted = run(layout, cluster, &plain).await;
+            mounted.map_err(|failure| if is_conflict(&failure) { refusal } else { failure })?;
         }
         made => made?,
     }
@@ -243,7 +245,10 @@ async fn run(layout: &Layout, cluster: &ClusterSpec, arguments: &[&str]) -> Resu
     }
     let code = output.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
     let mut failure = Failure::new(FailureKind::from_exit_code(code), what);
-    for line in String::from_utf8_lossy(&output.stderr).lines() {
+    let said = String::from_utf8_lossy(&output.stderr);
+    // What comes before the first cause only repeats the command.
+    let causes = said.find("why: ").and_then(|at| said.get(at..)).unwrap_or(&said);
+    for line in causes.lines() {
         failure = failure.because(line.trim().trim_start_matches("why: "));
     }
     Err(failure.try_next(format!("see {}", layout.log(PROCESS).display())))
