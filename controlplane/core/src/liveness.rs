@@ -195,7 +195,7 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
     let votes = ballot.about(node);
     let fresh = is_fresh(now, node, seen);
     if !seen.is_grace_period_over(now) {
-        let cause = "the leader is new and has too few heartbeats to decide".into();
+        let cause = "the leader is new or was stalled, and has too few heartbeats to decide".into();
         return if fresh { Verdict::Up { cut: false } } else { Verdict::Unknown { cause } };
     }
     if fresh {
