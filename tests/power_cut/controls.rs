@@ -19,15 +19,19 @@ const CUTS_MAX: usize = 12;
 
 /// Cuts power until something is lost.
 fn must_lose(subject: &str) {
+    must_lose_within(subject, CUTS_MAX);
+}
+
+fn must_lose_within(subject: &str, cuts: usize) {
     let mut rng = SeededRng::system();
-    for cut in 0..CUTS_MAX {
+    for cut in 0..cuts {
         let Some(outcome) = checked(subject, cut, &mut rng) else { return };
         if let Err(lost) = outcome {
             eprintln!("as it must, at cut {}: {lost}", cut + 1);
             return;
         }
     }
-    panic!("{subject}: {CUTS_MAX} cuts, and nothing is lost");
+    panic!("{subject}: {cuts} cuts, and nothing is lost");
 }
 
 #[test]
@@ -67,7 +71,7 @@ fn a_member_whose_log_goes_through_the_page_cache_keeps_as_much() {
 
 #[test]
 fn a_member_without_the_sync_of_its_log_loses_something() {
-    must_lose("member without log");
+    must_lose_within("member without log", 6);
 }
 
 #[test]

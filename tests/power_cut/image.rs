@@ -4,7 +4,6 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -71,9 +70,8 @@ impl WriterProcess {
 
     /// Waits for about `count` acknowledgements, then suspends the process.
     fn stop_after(&self, count: u64) -> u64 {
-        let began = Instant::now();
         let mut last = 0;
-        while last < count && began.elapsed() < TIMEOUT {
+        while last < count {
             match self.acknowledged.recv_timeout(TIMEOUT) {
                 Ok(n) => last = n,
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
@@ -132,7 +130,7 @@ pub(super) fn cut_once(subject: &str, file_system: &str, writes: u64) -> Cut {
         Ok(after) => after,
         Err(e) => panic!("the copy of a file system cannot be mounted: {e}"),
     };
-    assert!(acknowledged > 0, "the writer did nothing");
+    assert!(acknowledged >= writes, "the writer stopped after {acknowledged} of {writes}");
     let outcome = find(subject, &after.0, acknowledged);
     Cut::Judged(outcome.map(|()| acknowledged))
 }

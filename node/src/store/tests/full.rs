@@ -47,15 +47,27 @@ fn without_more(disk: &MemDisk) -> Rig {
     rig.append([slot(0, 1)]).unwrap();
     // Space for data, journal and map, but less than another step.
     disk.set_capacity(Some(u64::from(SLOTS + 5) << 20));
-    let free_space = SLOTS / 8 * 7;
-    for nth in 1..free_space {
+    let usable = SLOTS / 8 * 7;
+    for nth in 1..usable {
         rig.append([slot(nth, 1)]).unwrap();
     }
-    assert_eq!(rig.append([slot(free_space, 1)]), Err(NoSpace::Soon));
+    assert_eq!(rig.append([slot(usable, 1)]), Err(NoSpace::Soon));
     assert!(rig.grow());
-    assert_eq!(rig.append([slot(free_space, 1)]), Err(NoSpace::Full { needed: 1, free_space: 0 }));
-    assert_eq!(space(&rig), of(free_space, free_space + 1), "new writes must wait");
+    assert_eq!(rig.append([slot(usable, 1)]), Err(NoSpace::Full { needed: 1, free_space: 0 }));
+    assert_eq!(space(&rig), of(usable, usable + 1), "new writes must wait");
     rig
+}
+
+#[test]
+fn nothing_of_a_rejected_batch_is_written() {
+    let disk = MemDisk::new();
+    let mut rig = without_more(&disk);
+    let fits = fill(0, 1, 1, 3);
+    assert!(rig.append([fits.clone(), slot(SLOTS / 8 * 7, 3)]).is_err());
+    rig.settle().unwrap();
+    assert_eq!(rig.read(0, 1, 1).unwrap().data_blocks(), 0);
+    rig.check_slots();
+    rig.append([fits]).unwrap();
 }
 
 #[test]
