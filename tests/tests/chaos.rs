@@ -436,7 +436,7 @@ fn disks_of_containers_stay_as_they_are_until_they_are_unmounted() {
     let said = dev("unmount");
     assert!(is_same && file.contains(&format!("source: {disk:?}, target: \"/disk\"")), "{file}");
     assert!(synced.is_ok(), "it was mounted anew: {synced:?}");
-    assert!(said.starts_with("2 disks") && !is_mounted(&disk), "{said}");
+    assert!(said.starts_with("unmounted 2 disks") && !is_mounted(&disk), "{said}");
 }
 
 #[test]

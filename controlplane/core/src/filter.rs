@@ -196,7 +196,9 @@ mod tests {
         assert!(refused("state=in-use chunks=whole").contains("creating, available or in-use"));
         assert!(refused("colour=blue").contains("unknown field `colour`"));
         assert!(refused("colour=blue").contains("chunks (whole, degraded, stuck"));
-        assert!(refused("attached=yes").contains("attached cannot be `yes`; it is true or false"));
+        assert!(
+            refused("attached=yes").contains("attached cannot be `yes`; expected true or false")
+        );
         assert!(refused("name=a*b").contains("a prefix followed by *"));
         assert!(refused("state=in-use AND ").contains("is not a term"));
         assert_eq!(Filter::parse(&"x".repeat(2_000)), Err(FilterError::TooLong));
