@@ -1,12 +1,65 @@
-//! Limits the number of clusters that run at once. Two cores can run two of them while each mostly
-//! waits, but only one if a test measures time.
+//! Limits the number of clusters that run at once.
+//!
+//! Two always may. Most tests wait much of the time, so up to two more start while the cores are idle. A slow or busy
+//! host stays at two, and so does a nightly run.
 
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
-const SLOTS: usize = 2;
+const CLUSTERS_MIN: usize = 2;
+const CLUSTERS_MAX: usize = 4;
+/// How long processor use is observed before a further cluster starts.
+const WINDOW: Duration = Duration::from_millis(700);
+/// A further cluster starts if the cores were idle for this part of the window.
+const IDLE_PERCENT_MIN: u64 = 30;
 
-static FREE: Mutex<usize> = Mutex::new(SLOTS);
+static PERMITS: Mutex<Permits> = Mutex::new(Permits { taken: 0, window: None });
 static RELEASED: Condvar = Condvar::new();
+
+struct Permits {
+    taken: usize,
+    /// Start of the observation; none before the last cluster started.
+    window: Option<(Instant, CpuTicks)>,
+}
+
+impl Permits {
+    fn has_space_for(&mut self, slots: usize) -> bool {
+        if self.taken == 0 || self.taken + slots <= CLUSTERS_MIN {
+            return true;
+        }
+        self.taken + slots <= CLUSTERS_MAX && !crate::is_night() && self.were_cores_idle()
+    }
+
+    fn were_cores_idle(&mut self) -> bool {
+        if self.window.is_some_and(|(began, _)| began.elapsed() < WINDOW) {
+            return false;
+        }
+        let Some(now) = CpuTicks::read() else { return false };
+        let before = self.window.replace((Instant::now(), now));
+        before.is_some_and(|(_, before)| {
+            let idle = now.idle.saturating_sub(before.idle);
+            idle * 100 > now.all.saturating_sub(before.all) * IDLE_PERCENT_MIN
+        })
+    }
+}
+
+/// Time of all cores since boot, from `/proc/stat`.
+#[derive(Clone, Copy)]
+struct CpuTicks {
+    all: u64,
+    /// With the time of niced processes, which yield to tests; without waits for a busy disk.
+    idle: u64,
+}
+
+impl CpuTicks {
+    fn read() -> Option<Self> {
+        let text = std::fs::read_to_string("/proc/stat").ok()?;
+        let fields = text.split_whitespace().skip(1).take(8);
+        let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
+        let [_user, nice, _system, idle, ..] = ticks[..] else { return None };
+        Some(Self { all: ticks.iter().sum(), idle: nice + idle })
+    }
+}
 
 /// Slots that a cluster occupies until it is dropped.
 #[derive(Debug)]
@@ -15,7 +68,7 @@ pub struct ClusterPermit {
 }
 
 impl ClusterPermit {
-    /// Waits for a free slot, next to at most one other cluster.
+    /// Waits for a free slot, next to other clusters.
     #[must_use]
     pub fn shared() -> Self {
         Self::of(1)
@@ -24,21 +77,25 @@ impl ClusterPermit {
     /// Waits until no other cluster is running.
     #[must_use]
     pub fn alone() -> Self {
-        Self::of(SLOTS)
+        Self::of(CLUSTERS_MAX)
     }
 
     fn of(slots: usize) -> Self {
         // The state stays valid if a test panics, and its slots are released.
-        let free = FREE.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = RELEASED.wait_while(free, |free| *free < slots);
-        *waited.unwrap_or_else(PoisonError::into_inner) -= slots;
+        let mut permits = PERMITS.lock().unwrap_or_else(PoisonError::into_inner);
+        while !permits.has_space_for(slots) {
+            let waited = RELEASED.wait_timeout(permits, WINDOW / 2);
+            permits = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        permits.taken += slots;
+        permits.window = None;
         Self { slots }
     }
 }
 
 impl Drop for ClusterPermit {
     fn drop(&mut self) {
-        *FREE.lock().unwrap_or_else(PoisonError::into_inner) += self.slots;
+        PERMITS.lock().unwrap_or_else(PoisonError::into_inner).taken -= self.slots;
         RELEASED.notify_all();
     }
 }
