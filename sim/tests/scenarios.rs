@@ -26,9 +26,13 @@ fn every_scenario_of_a_zone_is_survived_and_its_faults_struck() {
     must_be_survived(scenarios().unwrap().iter().filter(|scenario| !scenario.has_zones()));
 }
 
+/// Takes twice as long as all other scenarios of a region together.
+const ONLY_AT_NIGHT: &str = "n05-creates-in-a-full-zone";
+
 #[test]
 fn every_scenario_of_a_region_is_survived_and_its_faults_struck() {
-    must_be_survived(scenarios().unwrap().iter().filter(|scenario| scenario.has_zones()));
+    let of_regions = scenarios().unwrap().iter().filter(|scenario| scenario.has_zones());
+    must_be_survived(of_regions.filter(|scenario| is_night() || scenario.name != ONLY_AT_NIGHT));
 }
 
 /// Each tests one read-lease rule. A single seed may miss it, because a stale read needs exact timing.

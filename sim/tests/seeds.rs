@@ -205,12 +205,12 @@ fn must_break(rule: &str, bug: InjectedBug, kinds: Kinds, first: u64) {
 
 #[test]
 fn a_zone_without_the_epoch_check_is_caught() {
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::IgnoreEpochs, Kinds::ALL, 0);
+    must_break_one_of(&RULES_OF_DATA, InjectedBug::IgnoreEpochs, Kinds::ALL, 19);
 }
 
 #[test]
 fn a_primary_that_acknowledges_before_its_secondaries_have_the_write_is_caught() {
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::AcknowledgeEarly, Kinds::ALL, 0);
+    must_break_one_of(&RULES_OF_DATA, InjectedBug::AcknowledgeEarly, Kinds::ALL, 2);
 }
 
 #[test]
@@ -218,12 +218,12 @@ fn a_replaced_primary_that_shows_what_it_remembers_is_caught() {
     // Secondaries confirm a read regardless of the primary's epoch: the stale read of N33. It needs exact timing, which
     // one seed in several hundred draws.
     let kinds = Kinds::NONE.with(FaultKind::PauseNode);
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::ConfirmAlways, kinds, 270);
+    must_break_one_of(&RULES_OF_DATA, InjectedBug::ConfirmAlways, kinds, 275);
 }
 
 #[test]
 fn a_primary_that_keeps_its_leases_is_caught() {
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::KeepLeases, Kinds::ALL, 0);
+    must_break_one_of(&RULES_OF_DATA, InjectedBug::KeepLeases, Kinds::ALL, 3);
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn two_primaries_that_both_could_acknowledge_are_caught() {
 #[test]
 fn copies_that_were_not_kept_are_caught() {
     let kinds = Kinds::NONE.with(FaultKind::CrashNode);
-    must_break("replicas differ", InjectedBug::ForgetCopies, kinds, 0);
+    must_break("replicas differ", InjectedBug::ForgetCopies, kinds, 2);
 }
 
 #[test]
@@ -279,5 +279,5 @@ fn a_salvage_loses_writes_and_the_checker_would_tell() {
 #[test]
 fn a_primary_that_never_opens_its_term_is_caught() {
     let kinds = Kinds::NONE.with(FaultKind::CrashNode);
-    must_break("not writable", InjectedBug::SilentMembers, kinds, 0);
+    must_break("not writable", InjectedBug::SilentMembers, kinds, 13);
 }

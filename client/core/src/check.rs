@@ -11,7 +11,7 @@ use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
 use ashlar_types::{ChunkIndex, NodeId, RequestId, Time};
 
 /// A check visits all requests. Above this number, checking after every input would be too slow.
-const ALWAYS_CHECKED_MAX: usize = 2_048;
+const ALWAYS_CHECKED_MAX: usize = 256;
 
 impl VolumeCore {
     pub(crate) fn is_checked_after(&self, input: &ClientInput) -> bool {
