@@ -14,15 +14,16 @@
 //! | `reports` | nodes' reports of their replicas |
 //! | `adoption` | which chunks have adopted the generation of an attachment |
 //! | `proposals` | the queue of primaries' proposals |
-//! | [`verdict`] | which nodes are dead, on evidence (design.md section 6) |
+//! | [`liveness`] | which nodes are dead, on evidence (design.md section 6) |
 //! | `votes` | the tally of nodes' votes about each other |
 //! | [`networks`] | which networks are slow or lossy; for display only |
 //! | [`place`] | placement: free space, racks, space reserved for lost replicas |
+//! | `space_search` | whether a chunk that lacks a replica gets space now |
 //! | [`sharing`] | which nodes share chunks, and the bound on their number |
 //! | [`elect`] | which chunks need a new primary, the most urgent first |
-//! | [`spread`] | primary hand-overs, so that all nodes serve about as many chunks |
+//! | [`primary_balance`] | primary handovers, so that all nodes serve about as many chunks |
 //! | [`interruption`] | whether so many nodes are lost that searches stop |
-//! | [`limit`] | the operator's limit on re-mirroring |
+//! | [`limit`] | the operator's limit on rebuilds |
 //! | [`gate`] | whether nodes may search while space is short |
 //! | [`plan`] | what the leader proposes next |
 //! | [`moves`] | moves of replicas between working nodes, and release of the old replica |

@@ -190,17 +190,7 @@ impl<'a> View<'a> {
             .nodes()
             .map(|record| {
                 let verdict = self.verdicts.get(&record.node);
-                let state = match verdict {
-                    Some(
-                        Verdict::Up { .. }
-                        | Verdict::Hidden { fresh: true }
-                        | Verdict::Relayed { .. },
-                    ) => v1::NodeState::Up,
-                    Some(Verdict::Dead { .. }) => v1::NodeState::Dead,
-                    Some(Verdict::Unknown { .. } | Verdict::Hidden { fresh: false }) | None => {
-                        v1::NodeState::Unknown
-                    }
-                };
+                let state = node_state(verdict);
                 let seen = self.seen.and_then(|seen| seen.node(record.node));
                 let beat = seen.and_then(|view| view.last_beat);
                 let space = seen.map_or((0, 0), |view| view.space());
@@ -365,6 +355,18 @@ fn wire_network(poor: PoorNetwork) -> v1::PoorNetwork {
         round_trip_millis: poor.path.round_trip_millis,
         lost_permille: poor.path.lost_permille,
         since_millis: poor.path.since_millis,
+    }
+}
+
+const fn node_state(verdict: Option<&Verdict>) -> v1::NodeState {
+    match verdict {
+        Some(Verdict::Up { .. } | Verdict::Hidden { fresh: true } | Verdict::Relayed { .. }) => {
+            v1::NodeState::Up
+        }
+        Some(Verdict::Dead { .. }) => v1::NodeState::Dead,
+        Some(Verdict::Unknown { .. } | Verdict::Hidden { fresh: false }) | None => {
+            v1::NodeState::Unknown
+        }
     }
 }
 
