@@ -316,7 +316,6 @@ impl ScenarioRun<'_> {
         let (stall, stall_without_copy) = stalls(&outcome, &facts.volumes);
         let LoadOutcome { events, errors, last } = outcome;
         let (injections, whole_after) = (course.injections, course.whole_after);
-        let neighbours = None;
         let evidence = RunEvidence {
             injections,
             events,
@@ -325,7 +324,7 @@ impl ScenarioRun<'_> {
             stall,
             whole_after,
             replicas,
-            neighbours,
+            neighbours: None,
         };
         let mut report = self.report(evidence, began, course.lasted);
         amend(&mut report.checks, &lost, volumes.idle.len(), stall_without_copy);

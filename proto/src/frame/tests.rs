@@ -32,12 +32,8 @@ fn content_of(blocks: u8) -> BlockData {
 fn some_frames() -> Vec<Frame> {
     let lsn = Lsn { term: Term { elected: Epoch(4), start: StartNumber(2) }, counter: 11 };
     let range = BlockRange::new(3, 4_096);
-    let stamp = RequestFence {
-        chunk: chunk(),
-        epoch: Epoch(5),
-        generation: Generation(2),
-        session: SessionId(1),
-    };
+    let (generation, session) = (Generation(2), SessionId(1));
+    let stamp = RequestFence { chunk: chunk(), epoch: Epoch(5), generation, session };
     vec![
         Frame::Hello(Hello {
             version: 1,
