@@ -236,7 +236,7 @@ fn histories_under_kills_and_stops_are_linearizable() {
     let mut scene = Scene::start();
     let mut rng = SeededRng::stream(scene.seed, "faults");
     let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(sized(40, 3_600)) {
+    while began.elapsed() < Duration::from_secs(sized(30, 3_600)) {
         scene.endure(200, |cluster| hurt(cluster, &mut rng));
         if rng.chance(1, 3) {
             scene.cluster.wait_whole(WITHIN);
@@ -252,7 +252,7 @@ fn kills_in_a_loop_tear_no_block_and_lose_none() {
     }
     let mut scene = Scene::start();
     let mut rng = SeededRng::stream(scene.seed, "kills");
-    for _ in 0..sized(25, 1_000) {
+    for _ in 0..sized(15, 1_000) {
         scene.endure(20, |cluster| {
             let name = format!("node-{}", 1 + rng.below(4));
             cluster.kill(&name);

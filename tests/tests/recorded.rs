@@ -38,7 +38,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("dev stop", "tests/tests/dev.rs"),
     ("dev kill", "tests/tests/dev.rs"),
     ("dev start", "tests/tests/dev.rs"),
-    ("dev compose", "tests/tests/compose.rs"),
+    ("dev compose", "tests/tests/whole_host/compose.rs"),
     ("dev unmount", "tests/tests/chaos.rs"),
     ("doctor", "tests/tests/doctor.rs: it depends on the host"),
     ("nbd", "tests/tests/exports.rs: it serves until it is ended"),

@@ -108,7 +108,7 @@ impl Host {
         fs::create_dir(&own).unwrap();
         let mut process = Command::new("unshare")
             .args(["--mount", "--pid", "--net", "--fork", "--kill-child", "--mount-proc", "sh"])
-            .arg(binary::repository().join("tests/tests/install/host.sh"))
+            .arg(binary::repository().join("tests/tests/whole_host/install/host.sh"))
             .arg(own)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
