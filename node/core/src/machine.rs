@@ -51,6 +51,7 @@ mod inspect;
 mod reads;
 mod replica_lifecycle;
 mod ticks;
+mod validate;
 
 pub(crate) use inspect::Inspection;
 
@@ -426,6 +427,9 @@ impl DataCore {
     }
 
     fn on_peer(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut NodeOutbox) {
+        if !self.is_valid_message(&message, out) {
+            return;
+        }
         match &message {
             DataMessage::Relay { .. } | DataMessage::Relayed { .. } => {
                 self.on_relay(now, from, message, out);
@@ -508,6 +512,9 @@ impl DataCore {
             ControlDown::Configs(configs) => {
                 let is_relayed = !self.uplink.is_open();
                 for config in configs {
+                    if !self.is_valid_config(config.chunk, &config, out) {
+                        continue;
+                    }
                     if let Some(replica) = self.replicas.get(&config.chunk) {
                         let adopted = &replica.durable.config;
                         self.searches.times.on_config(now, adopted, &config);

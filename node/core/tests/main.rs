@@ -9,6 +9,7 @@ mod common;
 mod copy_pace;
 mod ended;
 mod erased;
+mod faulty_peers;
 mod fills;
 mod first_writes;
 mod follow;

@@ -11,8 +11,8 @@ use ashlar_types::message::data::{
     DataMessage, History, PeerRefusal, Refusal, RequestFence, Uncommitted,
 };
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, Incarnation, Lsn,
-    NodeId, ReplicaId, RequestId, SessionId, StartNumber, Term,
+    BlockData, BlockRange, ChunkConfig, Epoch, Generation, Incarnation, Lsn, NodeId, ReplicaId,
+    RequestId, SessionId, StartNumber, Term,
 };
 use std::time::Duration;
 
@@ -72,18 +72,6 @@ fn a_secondary_refuses_a_lower_epoch_and_one_that_it_has_not_adopted() {
     assert!(matches!(refusal(&sent), Some(PeerRefusal::NotAdopted(Epoch(2)))));
     let confirm = DataMessage::Confirm { chunk: chunk(), epoch: Epoch(1), term: of, round: 1 };
     assert!(refusal(&hands.peer_says(1, confirm)).is_some(), "a deposed primary may read");
-}
-
-#[test]
-fn a_refusal_with_the_configuration_of_another_chunk_changes_nothing() {
-    let mut hands = serving(config(1));
-    let other = ChunkId { index: ChunkIndex(7), ..chunk() };
-    let refusal = PeerRefusal::LowerEpoch(Box::new(ChunkConfig { chunk: other, ..config(2) }));
-    let records = hands.journal.len();
-    hands.peer_says(2, DataMessage::PeerRefused { chunk: chunk(), refusal });
-    assert_eq!(hands.journal.len(), records);
-    hands.link_up(2, 1);
-    assert_eq!(hands.state(), ReplicaState::Serving);
 }
 
 #[test]

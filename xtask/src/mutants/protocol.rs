@@ -51,7 +51,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[
             NODE,
             MutantCheck::Scenario("attached-elsewhere-and-the-primary-is-not-told"),
-            MutantCheck::Scenario("late-opening-of-a-finished-fill"),
         ],
     },
     Mutant {

@@ -57,8 +57,8 @@ impl DataCore {
         let refused = match self.replicas.get(&chunk) {
             Some(held) if held.durable.replica == named => return,
             Some(held) if held.is_newer_than_config(named, config) => return,
-            Some(held) => !held.is_superseded_by(named, config) || config.check().is_err(),
-            None => config.check().is_err(),
+            Some(held) => !held.is_superseded_by(named, config),
+            None => false,
         };
         if refused {
             out.push(NodeEffect::Alarm(Alarm::ConfigRefused { chunk }));

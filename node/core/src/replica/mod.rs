@@ -137,10 +137,9 @@ impl Replica {
         }
     }
 
-    /// Adopts a configuration with a later epoch; an earlier or equal one changes nothing. Nor does one of another
-    /// chunk, which a faulty peer may put into a refusal.
+    /// Adopts a configuration with a later epoch; an earlier or equal one changes nothing.
     pub(crate) fn adopt(&mut self, config: &ChunkConfig, context: &mut Context<'_>) {
-        if config.epoch <= self.durable.config.epoch || config.chunk != self.durable.config.chunk {
+        if config.epoch <= self.durable.config.epoch {
             return;
         }
         let former = self.durable.config.primary.node;

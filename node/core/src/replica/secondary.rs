@@ -253,7 +253,7 @@ impl Replica {
         if learner_start != context.me.start {
             return Err(PeerRefusal::OtherStart(context.me.start));
         }
-        if !config.is_learner(self.durable.replica) {
+        if !self.durable.config.is_learner(self.durable.replica) {
             return Err(PeerRefusal::Gap(self.durable.last));
         }
         let ReplicaRole::Secondary(secondary) = &mut self.role else {
