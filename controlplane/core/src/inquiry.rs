@@ -133,6 +133,7 @@ impl RescueQueries {
             };
             let is_newer = |config: &ChunkConfig| {
                 config.chunk == chunk
+                    && config.blocks == known.blocks
                     && config.epoch > known.epoch
                     && !state.is_settled(config)
                     && config.check().is_ok()
