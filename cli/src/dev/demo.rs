@@ -194,9 +194,7 @@ async fn mount_volume(layout: &Layout, cluster: &ClusterSpec) -> Result<(), Fail
     match run(layout, cluster, &[&plain[..], &["--mkfs", FILE_SYSTEM]].concat()).await {
         // An earlier run may have been interrupted before it recorded its first mount.
         Err(refusal) if refusal.kind() == FailureKind::Conflict => {
-            let is_conflict = |failure: &Failure| failure.kind() == FailureKind::Conflict;
-            let mounted = run(layout, cluster, &plain).await;
-            mounted.map_err(|failure| if is_conflict(&failure) { refusal } else { failure })?;
+            run(layout, cluster, &plain).await?;
         }
         made => made?,
     }
