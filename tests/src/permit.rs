@@ -12,6 +12,8 @@ const CLUSTERS_MAX: usize = 4;
 const WINDOW: Duration = Duration::from_millis(700);
 /// A further cluster starts if the cores were idle for this part of the window.
 const IDLE_PERCENT_MIN: u64 = 30;
+/// But not if they waited for the disk for this part of it.
+const IO_WAIT_PERCENT_MAX: u64 = 40;
 
 static PERMITS: Mutex<Permits> = Mutex::new(Permits { taken: 0, window: None });
 static RELEASED: Condvar = Condvar::new();
@@ -37,8 +39,9 @@ impl Permits {
         let Some(now) = CpuTicks::read() else { return false };
         let before = self.window.replace((Instant::now(), now));
         before.is_some_and(|(_, before)| {
-            let idle = now.idle.saturating_sub(before.idle);
-            idle * 100 > now.all.saturating_sub(before.all) * IDLE_PERCENT_MIN
+            let all = now.all.saturating_sub(before.all);
+            now.idle.saturating_sub(before.idle) * 100 > all * IDLE_PERCENT_MIN
+                && now.io_wait.saturating_sub(before.io_wait) * 100 < all * IO_WAIT_PERCENT_MAX
         })
     }
 }
@@ -47,17 +50,27 @@ impl Permits {
 #[derive(Clone, Copy)]
 struct CpuTicks {
     all: u64,
-    /// With the time of niced processes, which yield to tests; without waits for a busy disk.
+    /// With the time of niced processes, if they yield to the tests.
     idle: u64,
+    io_wait: u64,
 }
 
 impl CpuTicks {
+    /// `None` if this process may not use all cores, so that their idle time says nothing.
     fn read() -> Option<Self> {
         let text = std::fs::read_to_string("/proc/stat").ok()?;
+        let cores = text.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
+        if std::thread::available_parallelism().ok()?.get() < cores {
+            return None;
+        }
         let fields = text.split_whitespace().skip(1).take(8);
         let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
-        let [_user, nice, _system, idle, ..] = ticks[..] else { return None };
-        Some(Self { all: ticks.iter().sum(), idle: nice + idle })
+        let [_user, nice, _system, idle, io_wait, ..] = ticks[..] else { return None };
+        // The 19th field is this process's niceness; the second, its name, may contain spaces.
+        let own = std::fs::read_to_string("/proc/self/stat").ok()?;
+        let niceness: i32 = own.rsplit_once(')')?.1.split_whitespace().nth(16)?.parse().ok()?;
+        let idle = if niceness > 0 { idle } else { idle + nice };
+        Some(Self { all: ticks.iter().sum(), idle, io_wait })
     }
 }
 

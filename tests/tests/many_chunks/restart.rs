@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::{sized, wait};
+use ashlar_tests::{is_night, sized, wait};
 
 use super::api::{Api, is_whole, run};
 use super::{NODES, create_idle, large_zone, within};
@@ -104,7 +104,7 @@ fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
 #[test]
 fn nodes_with_all_the_replicas_that_they_may_have_come_back_and_take_no_more() {
     let replicas: u64 = 300_000;
-    if sized(0, replicas) < replicas {
+    if !is_night() {
         return;
     }
     let cluster = large_zone();
