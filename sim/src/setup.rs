@@ -58,6 +58,10 @@ impl World {
         let registered = |world: &Self| world.control.state().map_or(0, |s| s.nodes().count());
         let there = self.nodes.len() - self.late.len();
         while registered(self) < there && self.step(wait_until) {}
+        if let Some(wait) = options.scenario.and_then(|scenario| scenario.create_after) {
+            let until = self.now + wait;
+            while self.step(until) {}
+        }
         let (chunks, chunk_bytes) =
             options.scenario.map_or((3, self.swarm.chunk_bytes()), |scenario| {
                 (scenario.chunks, scenario.chunk_bytes)

@@ -67,6 +67,9 @@ pub struct SimScenario {
     pub(crate) scrub: Option<Duration>,
     /// How long to wait for a stale replica or a silent learner, instead of a swarm's short window.
     pub(crate) readopt_window: Option<Duration>,
+    /// How long after the nodes have registered the volume is created. Only nodes that have sent a heartbeat by then
+    /// get replicas.
+    pub(crate) create_after: Option<Duration>,
     pub(crate) load: ClientLoad,
     pub(crate) steps: Vec<ScenarioStep>,
     pub(crate) expect: Expect,

@@ -151,6 +151,7 @@ struct File {
     ceilings: bool,
     scrub: Option<String>,
     readopt_window: Option<String>,
+    create_after: Option<String>,
     #[serde(default)]
     load: LoadText,
     step: Vec<StepText>,
@@ -305,6 +306,7 @@ fn scenario_of(name: &'static str, text: &str) -> Result<SimScenario, String> {
         ceilings: file.ceilings,
         scrub: file.scrub.as_deref().map(span).transpose()?,
         readopt_window: file.readopt_window.as_deref().map(span).transpose()?,
+        create_after: file.create_after.as_deref().map(span).transpose()?,
         load,
         steps,
         expect: Expect { lines, at_least, at_most },
