@@ -223,3 +223,21 @@ fn who_is_refused_is_told_to_wait_with_jitter() {
     waits.dedup();
     assert!(waits.len() > 5, "{waits:?}");
 }
+
+#[test]
+fn callers_are_told_to_retry_after_one_to_two_times_the_backoff() {
+    let least = Duration::from_nanos(1_000);
+    for (rng, nanos) in [(0, 1_000), (999, 1_999), (1_000, 1_000), (u64::MAX, 1_615)] {
+        assert_eq!(spread(least, rng), Duration::from_nanos(nanos), "{rng}");
+    }
+    assert_eq!(spread(Duration::ZERO, 7), Duration::ZERO);
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "running_max")]
+fn more_running_calls_than_the_limit_are_noticed() {
+    let mut world = World::new();
+    world.bulkhead.running.extend((1..=3).map(|call| (BulkheadCallId(call), at(0))));
+    world.ask(0, 4, 9_000);
+}
