@@ -30,19 +30,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_tests::sized;
 
 use image::{Cut, cut_once};
 
 const SUBJECT: &str = "ASHLAR_POWER_CUT_SUBJECT";
 const FOLDER: &str = "ASHLAR_POWER_CUT_FOLDER";
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn sized(ci: usize, nightly: usize) -> usize {
-    match std::env::var("ASHLAR_NIGHTLY") {
-        Ok(part) => (nightly / part.parse::<usize>().unwrap_or(1).max(1)).max(ci),
-        Err(_) => ci,
-    }
-}
 
 /// Cuts power several times while `subject` writes, and expects no loss.
 fn check(subject: &str, cuts: usize) {
