@@ -39,11 +39,11 @@ pub(super) fn divergent_ranges(
         }
     }
     let mut all = pieces(short);
-    let mut space_check = RANGES_WITH_COMMITTED_TRIMS_MAX.saturating_sub(all.len());
+    let mut ranges_left = RANGES_WITH_COMMITTED_TRIMS_MAX.saturating_sub(all.len());
     for range in union(known) {
         let count = range.pieces(IO_BLOCKS_MAX).count();
-        if count <= space_check {
-            space_check -= count;
+        if count <= ranges_left {
+            ranges_left -= count;
             all.extend(range.pieces(IO_BLOCKS_MAX));
         }
     }

@@ -210,8 +210,8 @@ impl Primary {
         // Many short copies take no longer than a few long ones.
         let copy_blocks = context.timing.copy_blocks;
         let window = copies_max.saturating_mul(copy_blocks);
-        let mut space_check = window.saturating_sub(fill.copies.weight(copy_blocks));
-        while space_check > 0 {
+        let mut window_left = window.saturating_sub(fill.copies.weight(copy_blocks));
+        while window_left > 0 {
             if fill.place.is_awaited() {
                 // Clients are waiting: latency matters more than bytes.
                 fill.missing.close_first_gaps();
@@ -219,7 +219,7 @@ impl Primary {
             let known = fill.known_data.pop_front();
             let next = || fill.missing.take(fill.block_status_blocks, durable.config.blocks);
             let Some(range) = known.or_else(next) else { return };
-            space_check = space_check.saturating_sub(weight(range, copy_blocks));
+            window_left = window_left.saturating_sub(weight(range, copy_blocks));
             self.copies += 1;
             fill.read((learner, self.copies), range, durable, context);
         }
