@@ -199,8 +199,8 @@ fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<TcpStream>> 
     })
 }
 
-/// Serves with an open member until `shutdown` is cancelled or it has to stop. The simulation of
-/// the shells begins here, with a member on disks in memory.
+/// Serves with an open member until `shutdown` is cancelled or it has to stop. Tests on a simulated network
+/// begin here, with a member on disks in memory.
 ///
 /// # Errors
 /// Why it had to stop.

@@ -233,7 +233,7 @@ async fn changed(stores: &mut watch::Receiver<Vec<StoreId>>) {
 
 impl Control {
     /// Runs only the stream, for a node without replicas. Sends its events to `events` and saves its state in `folder`.
-    /// Used by the simulation of the shells.
+    /// For the scripted nodes of tests.
     #[must_use]
     pub fn alone(
         registration: Registration,

@@ -1,4 +1,4 @@
-//! How gRPC clients connect: over TCP, or over the simulated network of a test (`sim/shells`).
+//! How gRPC clients connect: over TCP, or over the simulated network of a test (`tests/sockets/zone/simulated`).
 //!
 //! All gRPC connections and port probes are made through [`Connector`]. Data connections are not.
 

@@ -1,4 +1,4 @@
-//! Tests of clients, members and nodes over real sockets, in one process and on one kind of zone (`zone`).
+//! Tests of clients, members and nodes over sockets, in one process. `zone` sets them up.
 //!
 //! Nothing here starts the binary: the `live` test program does that.
 #![allow(
@@ -16,5 +16,6 @@ mod apart;
 mod client;
 mod controlplane;
 mod node;
+mod simulated;
 mod wait;
 mod zone;

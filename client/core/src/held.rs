@@ -26,7 +26,7 @@ pub(crate) struct HeldWrites {
     #[cfg(test)]
     checked: usize,
     /// Disables holding back, to prove that the tests detect it.
-    #[cfg(test)]
+    #[cfg(feature = "testing")]
     pub(crate) broken: bool,
 }
 
@@ -92,7 +92,7 @@ impl HeldWrites {
 
     /// Adds part of a write. Returns whether it has to wait here; if so, [`Self::release`] returns its slot later.
     pub(crate) fn enter(&mut self, number: u64, slot: u16, bytes: Range<u64>) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "testing")]
         if self.broken {
             return false;
         }

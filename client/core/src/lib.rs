@@ -16,8 +16,6 @@ pub mod fuse_wire;
 mod held;
 mod input;
 mod link;
-#[cfg(test)]
-mod model;
 pub mod nbd_wire;
 mod op;
 mod order;
@@ -27,6 +25,8 @@ mod reply;
 mod route;
 mod slab;
 mod submit;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod tick;
 mod unaligned;
 mod volume;

@@ -20,7 +20,7 @@ pub(crate) struct WriteOrder {
     /// In order of submission.
     waiting: Vec<(u16, BlockRange)>,
     /// Disables ordering, to prove that the tests detect it.
-    #[cfg(test)]
+    #[cfg(feature = "testing")]
     pub(crate) broken: bool,
 }
 
@@ -28,7 +28,7 @@ impl WriteOrder {
     /// Adds a write. Returns whether it is active at once; if not, [`Self::leave`] of an earlier write returns its
     /// slot later.
     pub(crate) fn enter(&mut self, slot: u16, range: BlockRange) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "testing")]
         if self.broken {
             return true;
         }
@@ -81,7 +81,7 @@ impl WriteOrder {
 
     /// Whether the write is active: it may be sent.
     pub(crate) fn is_active(&self, slot: u16, range: BlockRange) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "testing")]
         if self.broken {
             return true;
         }

@@ -18,7 +18,7 @@ use core::ops::Range;
 const BLOCK: u64 = BLOCK_SIZE as u64;
 /// Maximum number of parts per zeroing step: far below the limit per request, so that zeroing a large volume leaves
 /// capacity for other requests.
-const ZERO_PARTS_MAX: usize = 64;
+pub(crate) const ZERO_PARTS_MAX: usize = 64;
 /// Maximum size of one part of a zeroing. Overlapping writes wait for the whole part.
 const ZERO_PART_BYTES: u64 = CHUNK_BYTES_MIN;
 /// [`ZERO_PARTS_MAX`] for allocated zeroes: as much as a few large writes, because the nodes hold the data.

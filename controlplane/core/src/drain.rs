@@ -201,7 +201,10 @@ fn has_ample_space(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpa
 }
 
 /// Finds a place for each replica that needs one. Takes a second for a quarter of a million replicas.
-pub(crate) fn check_replicas_placeable(
+///
+/// # Errors
+/// If a replica has no place.
+pub fn check_replicas_placeable(
     node: NodeId,
     state: &ZoneState,
     mut space: ZoneSpace<'_>,

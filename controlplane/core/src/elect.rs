@@ -50,8 +50,11 @@ pub struct Elections {
 }
 
 /// What can be done about a primary.
-pub(crate) enum ElectionStep {
+#[derive(Debug)]
+pub enum ElectionStep {
+    /// Elect another one, on this evidence.
     Elect(RemovalEvidence),
+    /// Ask it to hand over.
     Ask,
 }
 
@@ -154,7 +157,8 @@ pub(crate) fn successor(
 }
 
 /// Context for evaluating a zone's primaries.
-pub(crate) struct Primaries<'a> {
+#[derive(Debug)]
+pub struct Primaries<'a> {
     now: Time,
     state: &'a ZoneState,
     seen: &'a Observations,
@@ -164,7 +168,8 @@ pub(crate) struct Primaries<'a> {
 }
 
 impl<'a> Primaries<'a> {
-    pub(crate) const fn new(
+    /// The primaries as the leader sees them now.
+    pub const fn new(
         now: Time,
         state: &'a ZoneState,
         seen: &'a Observations,
@@ -181,7 +186,7 @@ impl<'a> Primaries<'a> {
     /// Chunks whose primary may have to be replaced: those with a faulty primary, and those with a surplus replica. A
     /// zone has many chunks and nearly all are healthy, so no others are examined. Chunks that must wait anyway are
     /// skipped too.
-    pub(crate) fn election_candidates(&self) -> BTreeMap<ChunkId, &'a ChunkConfig> {
+    pub fn election_candidates(&self) -> BTreeMap<ChunkId, &'a ChunkConfig> {
         let (state, seen) = (self.state, self.seen);
         let (mut used, mut quiet) = (Vec::new(), Vec::new());
         let awaited = self.awaited();
@@ -275,7 +280,7 @@ impl<'a> Primaries<'a> {
     }
 
     /// The next step for a chunk's primary.
-    pub(crate) fn step(&self, config: &ChunkConfig) -> Option<ElectionStep> {
+    pub fn step(&self, config: &ChunkConfig) -> Option<ElectionStep> {
         let verdict = self.verdicts.get(&config.primary.node)?;
         if self.seen.is_electing(config.chunk, config.epoch) || !self.state.is_settled(config) {
             return None;

@@ -516,7 +516,7 @@ impl ZoneState {
     }
 
     /// The ids of those chunks.
-    pub(crate) const fn short(&self) -> &BTreeSet<ChunkId> {
+    pub const fn short(&self) -> &BTreeSet<ChunkId> {
         &self.index.short
     }
 
@@ -526,12 +526,12 @@ impl ZoneState {
     }
 
     /// Whether fewer are in sync than are wanted.
-    pub(crate) fn is_short(&self, chunk: ChunkId) -> bool {
+    pub fn is_short(&self, chunk: ChunkId) -> bool {
         self.index.short.contains(&chunk)
     }
 
     /// Chunks with fewer in sync than writes need.
-    pub(crate) const fn blocked(&self) -> &BTreeSet<ChunkId> {
+    pub const fn blocked(&self) -> &BTreeSet<ChunkId> {
         &self.index.blocked
     }
 
@@ -579,7 +579,7 @@ impl ZoneState {
     }
 
     /// Bytes promised on a node, also on stores that it has no more.
-    pub(crate) fn promised_on(&self, node: NodeId) -> u64 {
+    pub fn promised_on(&self, node: NodeId) -> u64 {
         self.held_on(node).map(|(_, held)| held.bytes).sum()
     }
 
@@ -603,29 +603,8 @@ impl ZoneState {
 
 /// Counts an access to a state entry. Tests use it to check that work scales with what needs doing, not with the size
 /// of the state.
-#[cfg(not(test))]
+#[cfg(not(feature = "testing"))]
 pub(crate) const fn look() {}
 
-#[cfg(test)]
-pub(crate) use counted::look;
-
-#[cfg(test)]
-pub(crate) mod counted {
-    extern crate std;
-    use core::cell::Cell;
-
-    std::thread_local! {
-        static LOOKS: Cell<usize> = const { Cell::new(0) };
-    }
-
-    pub(crate) fn look() {
-        LOOKS.set(LOOKS.get() + 1);
-    }
-
-    /// How many entries `work` accessed.
-    pub(crate) fn looks(work: impl FnOnce()) -> usize {
-        let before = LOOKS.get();
-        work();
-        LOOKS.get() - before
-    }
-}
+#[cfg(feature = "testing")]
+pub(crate) use crate::testing::look;

@@ -15,7 +15,7 @@
 //! | `adoption` | which chunks have adopted the generation of an attachment |
 //! | `proposals` | the queue of primaries' proposals |
 //! | [`liveness`] | which nodes are dead, on evidence (design.md section 6) |
-//! | `votes` | the tally of nodes' votes about each other |
+//! | [`votes`] | the tally of nodes' votes about each other |
 //! | [`networks`] | which networks are slow or lossy; for display only |
 //! | [`place`] | placement: free space, racks, space reserved for lost replicas |
 //! | `space_search` | whether a chunk that lacks a replica gets space now |
@@ -27,7 +27,7 @@
 //! | [`gate`] | whether nodes may search while space is short |
 //! | [`plan`] | what the leader proposes next |
 //! | [`moves`] | moves of replicas between working nodes, and release of the old replica |
-//! | `stages` | the stage of each move, and counts per node and stage |
+//! | [`stages`] | the stage of each move, and counts per node and stage |
 //! | [`drain`] | draining nodes: feasibility and progress |
 //! | [`quarantine`] | which chunks keep a failed node in quarantine |
 //! | [`removal`] | when a node can be removed, and what that revokes |
@@ -92,9 +92,8 @@ pub mod salvage_plan;
 pub mod sharing;
 pub mod snapshot;
 mod space_search;
-mod stages;
+pub mod stages;
 pub mod state;
-mod votes;
-
-#[cfg(test)]
-mod tests;
+#[cfg(feature = "testing")]
+pub mod testing;
+pub mod votes;

@@ -81,11 +81,7 @@ pub(crate) fn excluded_targets(
 
 /// The placement request for one more replica of a chunk: not on nodes that hold it or cannot be filled, and outside
 /// the racks of the replicas that stay.
-pub(crate) fn wanted(
-    config: &ChunkConfig,
-    state: &ZoneState,
-    seen: &Observations,
-) -> WantedReplica {
+pub fn wanted(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> WantedReplica {
     let stays = config.in_sync.iter().chain(&config.learners).map(|replica| replica.node);
     WantedReplica {
         bytes: state.bytes_of(config.chunk),

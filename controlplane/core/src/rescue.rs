@@ -87,7 +87,7 @@ impl ZoneState {
 
     /// Number of nodes with a store that was ever stated to be fenced. Stores of removed nodes do not count: those
     /// nodes held nothing, then or since.
-    pub(crate) fn fenced_nodes(&self) -> usize {
+    pub fn fenced_nodes(&self) -> usize {
         let nodes = self.revoked.iter().map(|place| place.node).filter(|node| *node != NO_NODE);
         nodes.collect::<BTreeSet<_>>().len()
     }
@@ -98,7 +98,7 @@ impl ZoneState {
     }
 
     /// Epoch of a new chunk, and the least that a settled one has.
-    pub(crate) fn floor(&self) -> Epoch {
+    pub fn floor(&self) -> Epoch {
         self.rescued.as_ref().map_or(Epoch(1), |record| record.floor)
     }
 

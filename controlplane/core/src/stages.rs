@@ -17,7 +17,7 @@ use ashlar_types::{ChunkConfig, NodeId};
 
 /// The stage of one replica's move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MoveStage {
+pub enum MoveStage {
     /// It can begin, and waits for its turn.
     Due,
     /// It is under way.
@@ -56,7 +56,7 @@ pub(crate) fn copy_blocked_reason(primary: NodeId, verdicts: &Verdicts) -> Optio
 }
 
 /// The move stage of a node's replica of a chunk.
-pub(crate) fn stage(
+pub fn stage(
     config: &ChunkConfig,
     node: NodeId,
     state: &ZoneState,

@@ -52,7 +52,7 @@ pub const TOKENS_MAX: usize = 100_000;
 pub const TOKEN_LIFE_MILLIS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Whether these numbers of volumes and chunks are within a zone's limits.
-pub(crate) const fn is_within_zone_limits(volumes: usize, chunks: usize) -> bool {
+pub const fn is_within_zone_limits(volumes: usize, chunks: usize) -> bool {
     volumes <= VOLUMES_MAX && chunks <= CHUNKS_PER_ZONE_MAX
 }
 

@@ -14,7 +14,7 @@ use ashlar_types::{NodeId, Time};
 
 /// The votes about a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Votes {
+pub struct Votes {
     /// Peers that reach it on some network.
     pub(crate) up: u32,
     /// Peers that reach it on neither.
@@ -125,7 +125,7 @@ impl VoteTally {
 
 /// The votes about all nodes at one moment.
 #[derive(Debug)]
-pub(crate) struct Ballot<'a> {
+pub struct Ballot<'a> {
     tally: &'a VoteTally,
     /// Nodes whose vote is awaited.
     unheard: BTreeSet<NodeId>,
@@ -136,7 +136,8 @@ pub(crate) struct Ballot<'a> {
 }
 
 impl<'a> Ballot<'a> {
-    pub(crate) fn new(now: Time, state: &ZoneState, seen: &'a Observations) -> Self {
+    /// Tallies what all voters say now.
+    pub fn new(now: Time, state: &ZoneState, seen: &'a Observations) -> Self {
         let nodes = || state.nodes().map(|record| record.node);
         let is_awaited = |node: &NodeId| {
             let speaks = is_fresh(now, *node, seen);
@@ -156,7 +157,7 @@ impl<'a> Ballot<'a> {
     }
 
     /// The votes about a node.
-    pub(crate) fn about(&self, node: NodeId) -> Votes {
+    pub fn about(&self, node: NodeId) -> Votes {
         let mut votes = self.tally.about.get(&node).copied().unwrap_or_default();
         for (_, view) in self.void.iter().filter(|(voter, _)| *voter != node) {
             look();
@@ -171,7 +172,7 @@ impl<'a> Ballot<'a> {
 }
 
 /// The votes about one node, excluding that of another; silence counts from `silent_millis` on. Scans all voters.
-pub(crate) fn votes(
+pub fn votes(
     now: Time,
     about: NodeId,
     without: Option<NodeId>,

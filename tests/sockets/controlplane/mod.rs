@@ -6,6 +6,7 @@ mod region;
 mod still;
 
 use crate::wait::{awaited, is_quick};
+use crate::zone::ZoneApi;
 use crate::zone::{Zone, reason};
 use ashlar_controlplane::MemberTiming;
 use ashlar_proto::convert::NodeMessage;
@@ -342,7 +343,7 @@ async fn an_attachment_that_nobody_adopts_says_on_whom_it_waits() {
     zone.go(3).await;
     zone.volumes(1).create_volume(create("v", "t")).await.unwrap();
     zone.available("v").await;
-    zone.script().hush(true);
+    zone.script().withhold_reports(true);
     let error = told_at_the_deadline(&zone, attach("v", "c", false, "a")).await;
     assert_eq!(error.reason, Reason::AdoptionPending);
     assert!(error.metadata["blocked_on"].contains("node-2"), "{error:?}");
@@ -360,7 +361,7 @@ async fn an_attachment_that_nobody_adopts_says_on_whom_it_waits() {
         status.volumes.iter().all(|volume| waits(volume.clone()).is_some())
     })
     .await;
-    zone.script().hush(false);
+    zone.script().withhold_reports(false);
     let map = zone.volumes(1).attach_volume(attach("v", "c", false, "a")).await.unwrap();
     assert_eq!(map.into_inner().map.unwrap().generation, 1);
     let shown = zone.volumes(1).get_volume(named("v")).await.unwrap().into_inner();
@@ -375,7 +376,7 @@ async fn an_operators_word_that_the_client_before_is_fenced_ends_the_wait() {
     zone.volumes(1).create_volume(create("v", "t")).await.unwrap();
     zone.available("v").await;
     zone.volumes(1).attach_volume(attach("v", "lost", false, "a")).await.unwrap();
-    zone.script().hush(true);
+    zone.script().withhold_reports(true);
     let told = told_at_the_deadline(&zone, attach("v", "next", true, "b")).await;
     assert_eq!(told.reason, Reason::AdoptionPending);
     // Repeat the call with the fencing statement, which is invalid without an operator's name.
@@ -400,7 +401,7 @@ async fn an_operators_word_that_the_client_before_is_fenced_ends_the_wait() {
     };
     let map = zone.volumes(1).attach_volume(anew).await.unwrap().into_inner().map;
     assert_eq!(map.unwrap().generation, 4);
-    zone.script().hush(false);
+    zone.script().withhold_reports(false);
     zone.stop().await;
 }
 

@@ -1,31 +1,17 @@
 //! The zone's members, and the gRPC calls that tests make to them.
 
-use super::Zone;
 use super::address::free_address;
+use super::{Zone, ZoneApi};
 use crate::wait::TIMEOUT;
 use ashlar_controlplane::{MemberSettings, ServerError, run};
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
-use ashlar_proto::deadline::{BoundedChannel, DefaultDeadline};
-use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status};
-
-/// Default deadline of calls.
-const CALL_WITHIN: DefaultDeadline = DefaultDeadline(Duration::from_secs(10));
-
-/// The typed reason of a refusal.
-pub(crate) fn reason<T: std::fmt::Debug>(result: Result<Response<T>, Status>) -> Reason {
-    let status = result.unwrap_err();
-    ApiError::from_status(&status).unwrap_or_else(|| panic!("untyped: {status:?}")).reason
-}
 
 impl Zone {
     /// Waits until the leader hears from this many nodes.
@@ -102,35 +88,6 @@ impl Zone {
         self.addresses[&member].clone()
     }
 
-    pub(crate) fn channel(&self, member: u64) -> Channel {
-        channel(&self.addresses[&member])
-    }
-
-    pub(crate) fn volumes(&self, member: u64) -> VolumeServiceClient<BoundedChannel> {
-        VolumeServiceClient::new(CALL_WITHIN.on(self.channel(member)))
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-    }
-
-    pub(crate) fn cluster(&self, member: u64) -> ClusterServiceClient<BoundedChannel> {
-        ClusterServiceClient::new(CALL_WITHIN.on(self.channel(member)))
-    }
-
-    /// The status, from any running member.
-    pub(crate) async fn status(&self) -> v1::GetStatusResponse {
-        let asked = async {
-            loop {
-                for id in self.members.keys() {
-                    let mut client = ClusterServiceClient::new(self.channel(*id));
-                    if let Ok(status) = client.get_status(v1::GetStatusRequest::default()).await {
-                        return status.into_inner();
-                    }
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, asked).await.expect("a status")
-    }
-
     pub(crate) async fn until(
         &self,
         what: &str,
@@ -188,9 +145,15 @@ impl Zone {
     }
 }
 
-pub(super) fn channel(address: &str) -> Channel {
-    Endpoint::from_shared(format!("http://{address}"))
-        .unwrap()
-        .connect_timeout(Duration::from_secs(1))
-        .connect_lazy()
+impl ZoneApi for Zone {
+    const CALL_WITHIN: Duration = Duration::from_secs(10);
+
+    fn members(&self) -> impl Iterator<Item = u64> {
+        self.members.keys().copied()
+    }
+
+    fn channel(&self, member: u64) -> Channel {
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.addresses[&member]));
+        endpoint.unwrap().connect_timeout(Duration::from_secs(1)).connect_lazy()
+    }
 }

@@ -1,16 +1,20 @@
 //! A zone in this process: real members and real nodes on loopback, with their folders.
 //!
 //! A peer is scripted only for tests that must control what it sends, or see what it receives: the control plane
-//! (`scripted_control`), nodes (`scripted_node`) or a client (`scripted_client`).
+//! (`scripted_control`), nodes (`scripted_node`) or a client (`scripted_client`). `simulated` puts members and
+//! scripted nodes on a simulated network; tests make the same calls (`api`) to both.
 
 pub(crate) mod address;
+mod api;
 mod members;
 mod nodes;
 pub(crate) mod scripted_client;
 pub(crate) mod scripted_control;
 mod scripted_node;
+pub(crate) mod simulated;
+mod stub_core;
 
-pub(crate) use members::reason;
+pub(crate) use api::{ZoneApi, reason};
 pub(crate) use nodes::{BLOCKS, Node, chunk, lone_config};
 
 use crate::wait::{TIMEOUT, Watchdog, within};

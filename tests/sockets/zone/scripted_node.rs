@@ -1,29 +1,23 @@
 //! Nodes that do what real ones cannot be made to do: they send heartbeats but withhold their reports, and they show
 //! the test which sessions and blocks they received. They share one content, and check neither tokens nor epochs.
 
-use super::CAPACITY_BYTES;
-use super::members::channel;
+use super::stub_core::{self, registration};
 use ashlar_node::NodeSettings;
+use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame, push_message};
-use ashlar_proto::reason::ApiError;
-use ashlar_proto::v1;
-use ashlar_proto::v1::node_service_client::NodeServiceClient;
 use ashlar_types::message::data::{DATA_PROTOCOL_VERSION, DataMessage, HelloReply, HelloRole};
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, NodeId, StartNumber, StoreId};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 /// State shared by the scripted nodes of a zone.
 #[derive(Default)]
 pub(crate) struct NodeScript {
-    hush: AtomicBool,
+    withholds: AtomicBool,
     pub(crate) heard: Mutex<Heard>,
 }
 
@@ -38,25 +32,22 @@ pub(crate) struct Heard {
 
 impl NodeScript {
     /// Nodes keep sending heartbeats but report nothing, until this is switched off.
-    pub(crate) fn hush(&self, hush: bool) {
-        self.hush.store(hush, Ordering::SeqCst);
+    pub(crate) fn withhold_reports(&self, withhold: bool) {
+        self.withholds.store(withhold, Ordering::SeqCst);
+    }
+
+    pub(super) fn withholds_reports(&self) -> bool {
+        self.withholds.load(Ordering::SeqCst)
     }
 }
 
 /// Runs a node until `shutdown`.
 pub(super) fn run_until(settings: &NodeSettings, script: &Arc<NodeScript>, shutdown: impl Future) {
     let node = settings.node;
-    let registration = v1::Registration {
-        version: ashlar_types::message::cluster::CLUSTER_PROTOCOL_VERSION,
-        zone: settings.zone.to_string(),
-        node: node.0,
-        stores: vec![StoreId(u128::from(node.0)).to_string()],
-        start: 1,
-        primary_address: settings.primary_address.to_string(),
-        replication_address: settings.replication_address.to_string(),
-        rack: String::new(),
-    };
-    let members = settings.control.iter().map(|at| at.replace("http://", "")).collect();
+    let addresses = [settings.primary_address, settings.replication_address];
+    let registration = registration((settings.zone, node.0), 1, addresses.map(|at| at.to_string()));
+    let (network, folder) = (Arc::new(TcpConnector), &settings.data_dir);
+    std::fs::create_dir_all(folder).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let primary = TcpListener::bind(settings.primary_address).await.unwrap();
@@ -67,7 +58,9 @@ pub(super) fn run_until(settings: &NodeSettings, script: &Arc<NodeScript>, shutd
             }
         };
         tokio::select! {
-            () = live(registration, members, &script.hush) => {}
+            refused = stub_core::run(registration, &settings.control, network, folder, script) => {
+                panic!("{node} was refused: {refused}")
+            }
             () = clients => {}
             _ = shutdown => {}
         }
@@ -147,126 +140,5 @@ impl Heard {
             }
             other => panic!("a client sent {other:?}"),
         }
-    }
-}
-
-/// A node's main loop: finds the leader, stays connected to it, then finds the next one.
-async fn live(registration: v1::Registration, members: Vec<String>, hush: &AtomicBool) {
-    let mut next = 0;
-    let mut members = members;
-    let mut target = members[0].clone();
-    loop {
-        match session(&registration, &target, hush, &mut members).await {
-            Some(leader) => target = leader,
-            None => {
-                next += 1;
-                target = members[next % members.len()].clone();
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    }
-}
-
-/// Runs one stream; returns the leader's address if redirected.
-async fn session(
-    registration: &v1::Registration,
-    member: &str,
-    hush: &AtomicBool,
-    members: &mut Vec<String>,
-) -> Option<String> {
-    let (sender, messages) = mpsc::channel(64);
-    let hello = v1::node_up::Message::Registration(registration.clone());
-    sender.send(v1::NodeUp { message: Some(hello) }).await.ok()?;
-    let mut client = NodeServiceClient::new(channel(member));
-    let mut stream = client.session(ReceiverStream::new(messages)).await.ok()?.into_inner();
-    let mut beat = tokio::time::interval(Duration::from_millis(300));
-    let mut known: BTreeMap<(String, u32), v1::ReplicaReport> = BTreeMap::new();
-    let mut due = false;
-    let store = |id: &String| v1::Store {
-        id: id.clone(),
-        capacity_bytes: CAPACITY_BYTES,
-        ..Default::default()
-    };
-    let stores: Vec<v1::Store> = registration.stores.iter().map(store).collect();
-    loop {
-        tokio::select! {
-            _ = beat.tick() => {
-                let heartbeat = v1::Heartbeat {
-                    stores: stores.clone(),
-                    ..Default::default()
-                };
-                let message = Some(v1::node_up::Message::Heartbeat(heartbeat));
-                sender.send(v1::NodeUp { message }).await.ok()?;
-            }
-            message = stream.message() => match message {
-                Ok(Some(v1::NodeDown {
-                    message: Some(v1::node_down::Message::Members(list)), ..
-                })) => {
-                    *members = list.addresses;
-                }
-                Ok(Some(down)) => due |= adopt(registration.node, down, &mut known),
-                Ok(None) => return None,
-                Err(status) => {
-                    let error = ApiError::from_status(&status)?;
-                    return error.metadata.get("leader_address").cloned();
-                }
-            },
-        }
-        if due && !hush.load(Ordering::SeqCst) {
-            due = false;
-            let reports = v1::ReplicaReports { reports: known.values().cloned().collect() };
-            let message = Some(v1::node_up::Message::Replicas(reports));
-            sender.send(v1::NodeUp { message }).await.ok()?;
-        }
-    }
-}
-
-/// Handles a message from the control plane; true if there is something to report.
-fn adopt(
-    me: u32,
-    down: v1::NodeDown,
-    known: &mut BTreeMap<(String, u32), v1::ReplicaReport>,
-) -> bool {
-    let key = |chunk: &v1::ChunkId| (chunk.volume.clone(), chunk.index);
-    match down.message {
-        Some(v1::node_down::Message::Configs(list)) => {
-            for config in list.configs {
-                let chunk = config.chunk.clone().unwrap();
-                let all = config.in_sync.iter().chain(&config.learners);
-                let stale = config.stale.iter().filter_map(|stale| stale.replica.as_ref());
-                let Some(mine) = all.chain(stale).find(|replica| replica.node == me) else {
-                    continue;
-                };
-                let state = match &config.primary {
-                    Some(primary) if primary == mine => v1::ReplicaState::Serving,
-                    _ if config.in_sync.contains(mine) => v1::ReplicaState::Following,
-                    _ => v1::ReplicaState::Stale,
-                };
-                let report = v1::ReplicaReport {
-                    chunk: Some(chunk.clone()),
-                    replica: Some(mine.clone()),
-                    adopted: config.epoch,
-                    generation: config.generation,
-                    state: state.into(),
-                    blocks_done: 0,
-                };
-                known.insert(key(&chunk), report);
-            }
-            true
-        }
-        Some(v1::node_down::Message::Erase(list)) => {
-            for erase in list.replicas {
-                let chunk = erase.chunk.unwrap();
-                let report = v1::ReplicaReport {
-                    chunk: Some(chunk.clone()),
-                    replica: erase.replica,
-                    state: v1::ReplicaState::Gone.into(),
-                    ..Default::default()
-                };
-                known.insert(key(&chunk), report);
-            }
-            true
-        }
-        _ => false,
     }
 }

@@ -100,7 +100,7 @@ fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
     print_restarts(&cluster, replicas, sized(2, NODES.len()));
 }
 
-/// Outside nightly runs the limit is tested where replicas are placed (`controlplane/core/src/tests/limits.rs`).
+/// Outside nightly runs the limit is tested where replicas are placed (`tests/cores/controlplane/limits.rs`).
 #[test]
 fn nodes_with_all_the_replicas_that_they_may_have_come_back_and_take_no_more() {
     let replicas: u64 = 300_000;

@@ -3,7 +3,7 @@
 use super::Mutant;
 use super::check::MutantCheck;
 
-const CORE: MutantCheck = MutantCheck::package("controlplane/core");
+const CORE: MutantCheck = MutantCheck::Cores("controlplane::");
 const RAFT: MutantCheck = MutantCheck::package("controlplane/raft");
 const MEMBER: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "rescue" };
 const THREADS: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "threads" };

@@ -1,7 +1,7 @@
 //! `cargo xtask mutants --generated`: mutants of the cores that cargo-mutants makes up.
 //!
 //! There are thousands, and all of them take days. A run tries as many as its time allows, the next ones
-//! each day. Which code they are made of is in `.cargo/mutants.toml`.
+//! each day, of the three cores in turn. Which code they are made of is in `.cargo/mutants.toml`.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,8 +9,14 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 
-/// Of two cores, with the build and the tests of one package.
-const SECONDS_PER_MUTANT: u64 = 15;
+/// Each core's package, and the prefix of its tests in `tests/cores`.
+const CORES: [(&str, &str); 3] = [
+    ("ashlar-node-core", "node::"),
+    ("ashlar-controlplane-core", "controlplane::"),
+    ("ashlar-client-core", "client::"),
+];
+/// On two processors, with the build and the tests of one core.
+const SECONDS_PER_MUTANT: u64 = 30;
 /// The first build.
 const SECONDS_BEFORE: u64 = 60;
 /// After which tests count as failed: a mutant may make them wait for ever.
@@ -23,10 +29,11 @@ const INSTALL: &str = "cargo-mutants is not installed: cargo install --locked ca
 /// # Errors
 /// If cargo-mutants is not installed, or cannot go through the sources.
 pub(crate) fn run(repository: &Path, target: &Path, time: Duration) -> anyhow::Result<bool> {
+    let (turn, core) = (days()? / 3, usize::try_from(days()? % 3)?);
+    let (package, _) = CORES.get(core).context("there are three cores")?;
     let mutants = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO"));
-        // Without it only the default members are looked at.
-        command.current_dir(repository).args(["mutants", "--workspace"]).args(arguments);
+        command.current_dir(repository).args(["mutants", "--package", package]).args(arguments);
         command
     };
     if !mutants(&["--version"]).output()?.status.success() {
@@ -37,19 +44,22 @@ pub(crate) fn run(repository: &Path, target: &Path, time: Duration) -> anyhow::R
         bail!("cargo mutants --list: {}", String::from_utf8_lossy(&listed.stderr));
     }
     let all = listed.stdout.iter().filter(|byte| **byte == b'\n').count() as u64;
-    let (shard, shards) = shard(all, time, days()?);
-    println!("shard {shard} of {shards}, of {all} mutants");
+    let (shard, shards) = shard(all, time, turn);
+    println!("{package}: shard {shard} of {shards}, of {all} mutants");
     let work = target.join("mutants");
     std::fs::create_dir_all(&work)?;
     // Interrupted at the end of its time, it still tells what it has found.
     let mut command = Command::new("timeout");
     command.args(["--signal=INT", "--kill-after=60", &time.as_secs().to_string()]);
     let shard = format!("{shard}/{shards}");
-    command.arg(env!("CARGO")).args(["mutants", "--workspace", "--shard", &shard]);
+    command.arg(env!("CARGO")).args(["mutants", "--package", package, "--shard", &shard]);
+    command.args(["--test-package", package, "--test-package", "ashlar-core-tests"]);
     // That all tests pass without a mutant is known before a night.
     command.args(["--baseline=skip", "--timeout", TESTS_SECONDS_MAX, "--output"]);
     // Not where the usual builds are: cargo would take the mutated ones for them.
     command.arg(&work).env("CARGO_TARGET_DIR", work.join("generated"));
+    let other_tests = CORES.iter().filter(|(other, _)| other != package);
+    command.args(["--", "--"]).args(other_tests.flat_map(|(_, prefix)| ["--skip", prefix]));
     command.env("RUST_BACKTRACE", "0").current_dir(repository);
     command.status().context("run cargo mutants")?;
     let found = |name| std::fs::read_to_string(work.join("mutants.out").join(name));

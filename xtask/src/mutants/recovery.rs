@@ -3,8 +3,8 @@
 use super::Mutant;
 use super::check::MutantCheck;
 
-const NODE: MutantCheck = MutantCheck::package("node/core");
-const CONTROL: MutantCheck = MutantCheck::package("controlplane/core");
+const NODE: MutantCheck = MutantCheck::Cores("node::");
+const CONTROL: MutantCheck = MutantCheck::Cores("controlplane::");
 const LACKS: &str = "node/core/src/primary/fill/missed_writes.rs";
 const FILL: &str = "node/core/src/primary/fill.rs";
 const TAIL: &str = "node/core/src/primary/fill/tail.rs";

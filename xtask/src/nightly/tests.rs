@@ -75,7 +75,7 @@ const TESTS: &[LongTest] = &[
     test("compose", 10, LIVE, "compose::"),
     test("mounts", 3, SOCKETS, "client::mount::"),
     test("simulation", 25, program("sim", "simulation"), ""),
-    test("shells", 15, program("sim/shells", "shells"), ""),
+    test("simulated-grpc", 15, SOCKETS, "simulated::"),
     test("model", 20, program("model", "model"), "scenes::"),
     test("store-races", 15, program("node", "races"), ""),
     test("member-races", 15, program("controlplane", "races"), ""),

@@ -44,19 +44,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-client-core",
         ],
     ),
-    // Tests only: they connect members, nodes and clients.
     (
-        "ashlar-shells",
-        &[
-            "ashlar-types",
-            "ashlar-proto",
-            "ashlar-env",
-            "ashlar-log",
-            "ashlar-zone-raft",
-            "ashlar-controlplane",
-            "ashlar-node",
-            "ashlar-client",
-        ],
+        "ashlar-core-tests",
+        &["ashlar-types", "ashlar-node-core", "ashlar-controlplane-core", "ashlar-client-core"],
     ),
     // Restates the protocol independently, so that it does not repeat a mistake in the cores.
     ("ashlar-model", &[]),

@@ -27,7 +27,8 @@ pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
 }
 
 fn is_checked(path: &str) -> bool {
-    let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
+    let is_test =
+        path.starts_with("tests/cores/") || path.contains("/tests/") || path.ends_with("/tests.rs");
     path.ends_with(".rs") && !is_test && !path.starts_with("model/")
 }
 

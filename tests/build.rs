@@ -1,0 +1,8 @@
+//! Lets tests override `getrandom` even where it is looked up at run time: `sockets/zone/simulated/libc_overrides.rs`.
+
+#![allow(clippy::print_stdout, reason = "the way to tell cargo")]
+
+fn main() {
+    println!("cargo::rustc-link-arg-tests=-Wl,--export-dynamic-symbol=getrandom");
+    println!("cargo::rerun-if-changed=build.rs");
+}

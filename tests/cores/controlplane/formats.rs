@@ -1,0 +1,178 @@
+//! Commands as each version encodes them: every later release must read an existing log.
+
+use super::*;
+use ashlar_controlplane_core::command::{COMMAND_VERSION, RemovalEvidence, StoreLocation};
+
+/// Version 6: replicas whose store is absent.
+const VERSION_6: &str = "\
+    06000900000000000000060200000061000000000000000100000000000000000000000000000000\
+    00000003000000000000000001000000010000000000000000000000000000000100000000000000\
+    02000000020000000000000000000000000000000100000000000000046100000000000000010000\
+    000000000000000000000000000100000003000000000000000a0100000001000000000000000000\
+    0000000000000100000000000000020000004d000000000000000000000000000000020000000200\
+    00000000000000000000000000000100000000000000";
+
+/// Version 7: an operator's statement about an attachment.
+const VERSION_7: &str = "\
+    070009000000000000000e6100000000000000010000000000000000000000000000000300000000\
+    00000003000000616461";
+
+#[test]
+fn statements_about_attachments_are_written_as_version_7_has_them() {
+    let (volume, generation, by) = (volume_id(1), Generation(3), "ada".into());
+    holds(VERSION_7, 7, ZoneAction::StateFenced { volume, generation, by });
+}
+
+/// Version 8: drain.
+const VERSION_8: &str =
+    "080009000000000000000f0105000000746f6b656e86b35174c4df1fc468733af8c9294e950300000001";
+
+#[test]
+fn a_drain_is_written_as_version_8_has_it() {
+    let token = Some(token_use("token", "parameters"));
+    holds(VERSION_8, 8, ZoneAction::Drain { token, node: NodeId(3), cancel: true });
+}
+
+/// Version 9: racks of nodes. Before, a node's encoding ended with its other stores.
+const VERSION_9: &str = "\
+    0900090000000000000000070000000700000000000000000000000000000001000000000000000b\
+    0000003132372e312e312e373a310b0000003132372e322e312e373a31010000006b000000000000\
+    000000000000000000020000007237";
+const NODE_OF_VERSION_8: &str = "\
+    0800090000000000000000070000000700000000000000000000000000000001000000000000000b\
+    0000003132372e312e312e373a310b0000003132372e322e312e373a31010000006b000000000000\
+    000000000000000000";
+
+#[test]
+fn a_node_is_written_as_version_9_has_it_and_read_as_version_8_had_it() {
+    let stores = [StoreId(7), StoreId(107)].into();
+    let node = NodeRecord { stores, rack: "r7".into(), ..record(7) };
+    holds(VERSION_9, 9, ZoneAction::RegisterNode { node: node.clone() });
+    let node = NodeRecord { rack: String::new(), ..node };
+    holds(NODE_OF_VERSION_8, 8, ZoneAction::RegisterNode { node });
+}
+
+/// Version 9: the request timeout of a volume. Before, the command ended with its placement.
+const CREATION_OF_VERSION_9: &str = "\
+    09000900000000000000010061000000000000000100000000000000000000000000000001000000\
+    76000000040000000000000004000000000201010000000200000001000000020000000100000002\
+    00000001000000000000000000000000000000020000000000000000000000000000003075000000\
+    000000";
+const CREATION_OF_VERSION_8: &str = "\
+    08000900000000000000010061000000000000000100000000000000000000000000000001000000\
+    76000000040000000000000004000000000201010000000200000001000000020000000100000002\
+    0000000100000000000000000000000000000002000000000000000000000000000000";
+
+#[test]
+fn a_volume_is_written_as_version_9_has_it_and_read_as_version_8_had_it() {
+    let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
+    let creation = |millis| ZoneAction::CreateVolume {
+        token: None,
+        volume: volume_id(1),
+        name: "v".into(),
+        geometry: Geometry::new(64 * MIB, 64 * MIB).unwrap(),
+        copies_wanted: 2,
+        copies_min: 1,
+        placement: ashlar_controlplane_core::command::Placement(
+            [[place(1), place(2)].into()].into(),
+        ),
+        error_after: ErrorAfter { millis },
+    };
+    holds(CREATION_OF_VERSION_9, 9, creation(30_000));
+    holds(CREATION_OF_VERSION_8, 8, creation(0));
+}
+
+/// Version 10: growth.
+const GROWTH_OF_VERSION_10: &str = "\
+    0a000900000000000000100061000000000000000100000000000000000000000000000000000008\
+    00000000010000000200000001000000020000000100000002000000010000000000000000000000\
+    0000000002000000000000000000000000000000";
+const END_OF_GROWTH_OF_VERSION_10: &str = "\
+    0a000900000000000000110100000061000000000000000100000000000000000000000000000000\
+    00000800000000";
+
+#[test]
+fn a_growth_is_written_as_version_10_has_it() {
+    let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
+    let placement =
+        ashlar_controlplane_core::command::Placement([[place(1), place(2)].into()].into());
+    let (volume, size_bytes) = (volume_id(1), 128 * MIB);
+    let growth = ZoneAction::GrowVolume { token: None, volume, size_bytes, placement };
+    holds(GROWTH_OF_VERSION_10, 10, growth);
+    let grown = [(volume, size_bytes)].into();
+    holds(END_OF_GROWTH_OF_VERSION_10, 10, ZoneAction::FinishGrowth { grown });
+}
+
+/// Version 12: removal of nodes.
+const VERSION_12: &str = "\
+    0c000900000000000000130105000000746f6b656e86b35174c4df1fc468733af8c9294e9503000000\
+    0100000000000000";
+
+#[test]
+fn a_removal_is_written_as_version_12_has_it_and_all_else_as_before() {
+    let token = Some(token_use("token", "parameters"));
+    let (node, start) = (NodeId(3), StartNumber(1));
+    let removal = ZoneAction::RemoveNode { token, node, start };
+    holds(VERSION_12, 12, removal.clone());
+    let version = |action| ZoneCommand { at_millis: 9, action }.encode()[0];
+    assert_eq!(version(removal), 12);
+    assert_eq!(version(ZoneAction::Settle { chunks: Vec::new(), found: Vec::new() }), 11);
+    assert_eq!(version(ZoneAction::MarkReady { volumes: Vec::new() }), 10);
+}
+
+/// Version 13: disks that were replaced.
+const VERSION_13: &str = "0d00090000000000000015010000000300000007000000000000000000000000000000";
+
+#[test]
+fn stores_that_are_given_up_are_written_as_version_13_has_them() {
+    let stores = [StoreLocation { node: NodeId(3), store: StoreId(7) }].into();
+    holds(VERSION_13, 13, ZoneAction::GiveUpStores { stores });
+}
+
+/// Version 14: an operator's limit.
+const VERSION_14: &str = "0e0009000000000000001600010500000000001000000000000100000003000000";
+
+#[test]
+fn a_limit_is_written_as_version_14_has_it() {
+    let limit = ashlar_controlplane_core::limit::RemirrorLimit {
+        searches_per_second: Some(5),
+        copy_bytes_per_second: MIB,
+        closed: [NodeId(3)].into(),
+    };
+    holds(VERSION_14, 14, ZoneAction::LimitRemirrors { token: None, limit });
+    let giving_up =
+        ZoneCommand { at_millis: 9, action: ZoneAction::GiveUpStores { stores: Vec::new() } };
+    assert_eq!(giving_up.encode()[0], 13);
+}
+
+#[test]
+fn replicas_that_are_away_are_written_as_version_6_has_them() {
+    let replica = |node: u32| ReplicaId {
+        node: NodeId(node),
+        store: StoreId(u128::from(node)),
+        incarnation: ashlar_types::Incarnation(1),
+    };
+    let (proposer, away) = (replica(1), replica(2));
+    let evidence = RemovalEvidence::StoreAway {};
+    let place = StoreLocation { node: NodeId(2), store: StoreId(77) };
+    let changes = [
+        (0, ChangeKind::RemoveSecondary { proposer, replica: away, evidence }),
+        (1, ChangeKind::AddLearnerInstead { proposer, place, away }),
+    ];
+    let changes = changes
+        .map(|(index, kind)| ChunkChange { chunk: chunk(index), epoch: Epoch(3), kind })
+        .into();
+    holds(VERSION_6, 6, ZoneAction::Change { changes });
+}
+
+/// Checks that the bytes decode to this command and, if their version is the newest, that it encodes to them.
+fn holds(fixture: &str, version: u16, action: ZoneAction) {
+    let command = ZoneCommand { at_millis: 9, action };
+    let written: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digit = |at: usize| u8::from_str_radix(&fixture[2 * at..2 * at + 2], 16).unwrap();
+    let bytes: Vec<u8> = (0..fixture.len() / 2).map(digit).collect();
+    assert_eq!(ZoneCommand::decode(&bytes).as_ref(), Ok(&command), "{written}");
+    if COMMAND_VERSION == version {
+        assert_eq!(written, fixture);
+    }
+}

@@ -1,0 +1,58 @@
+//! The rules of the committed state, and the leader's plans.
+
+mod balance;
+mod deleted_volumes;
+mod describe;
+mod drain;
+mod elections;
+mod erasures;
+mod events;
+mod explain;
+mod failures;
+mod filter;
+mod formats;
+mod grow;
+mod headroom;
+mod hidden;
+mod interrupted;
+mod limits;
+mod members;
+mod networks;
+mod placement;
+mod planning_cost;
+mod primary_balance;
+mod remirror;
+mod removal;
+mod rescue;
+mod rules;
+mod salvage;
+mod salvage_plan;
+mod scarce;
+mod snapshot;
+mod stores;
+
+// Nearly every test needs these.
+use crate::zone::leader::*;
+use crate::zone::{chunk, volume_id, zone_id};
+use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::command::{
+    ChangeKind, ChunkChange, ErrorAfter, NodeRecord, TokenUse, ZoneAction, ZoneCommand,
+};
+use ashlar_controlplane_core::describe::{
+    ChunkHealth, HealthCounts, health, stuck_chunks, volume_counts_by,
+};
+use ashlar_controlplane_core::elect::{Elections, elections};
+use ashlar_controlplane_core::liveness::evaluate_nodes;
+use ashlar_controlplane_core::observe::{Observations, ProbeResult};
+use ashlar_controlplane_core::plan::{LeaderPlan, plan};
+use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
+use ashlar_types::message::cluster::{
+    Change, Heartbeat, PathState, PeerEvidence, Proposal, ReplicaReport, ReplicaState,
+    SearchBudget, StoreState,
+};
+use ashlar_types::message::data::Network;
+use ashlar_types::{
+    ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, Geometry, Lsn, NodeId, ReplicaId,
+    StartNumber, StoreId, Term, Time, VolumeId,
+};
+use std::collections::BTreeSet;

@@ -1,0 +1,88 @@
+//! Well-formed messages with content that no correct peer sends. They must not end the node or reach its journal.
+
+use crate::zone::node::*;
+use ashlar_types::message::cluster::{ControlDown, ReplicaState};
+use ashlar_types::message::data::{DataMessage, History, PeerRefusal, Uncommitted};
+use ashlar_types::{
+    BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, Lsn, StartNumber,
+};
+
+/// Configurations of a later epoch that cannot follow `config(1)`.
+fn impossible_configs() -> [ChunkConfig; 4] {
+    [
+        ChunkConfig { generation: Generation(0), ..config(2) },
+        ChunkConfig { blocks: 1, ..config(2) },
+        ChunkConfig { copies_min: 0, ..config(2) },
+        ChunkConfig { primary: replica(9), ..config(2) },
+    ]
+}
+
+fn lower_epoch(config: ChunkConfig) -> DataMessage {
+    DataMessage::PeerRefused { chunk: chunk(), refusal: PeerRefusal::LowerEpoch(Box::new(config)) }
+}
+
+#[test]
+fn an_impossible_configuration_is_adopted_from_no_message() {
+    for wrong in impossible_configs() {
+        let (mut node, of) = following();
+        let records = node.journal.len();
+        let config = || Box::new(wrong.clone());
+        let (base, learner_start) = (lsn(of, 0), StartNumber(1));
+        node.peer_says(1, DataMessage::Adopt { config: config() });
+        node.peer_says(1, DataMessage::Collect { config: config(), term: of });
+        node.peer_says(1, DataMessage::OpenLearner { config: config(), base, learner_start });
+        node.peer_says(1, lower_epoch(wrong.clone()));
+        node.feed(order(ControlDown::Configs(vec![wrong.clone()])));
+        assert_eq!((node.journal.len(), node.alarms.len()), (records, 5), "{wrong:?}");
+    }
+}
+
+#[test]
+fn a_refusal_with_the_configuration_of_another_chunk_changes_nothing() {
+    let mut node = serving(config(1));
+    let other = ChunkId { index: ChunkIndex(7), ..chunk() };
+    let records = node.journal.len();
+    node.peer_says(2, lower_epoch(ChunkConfig { chunk: other, ..config(2) }));
+    assert_eq!(node.journal.len(), records);
+    node.link_up(2, 1);
+    assert_eq!(node.state(), ReplicaState::Serving);
+}
+
+#[test]
+fn a_secondary_is_not_reset_by_a_fill_that_calls_it_a_learner_in_its_own_epoch() {
+    let (mut node, of) = following();
+    let records = node.journal.len();
+    let [learning, _] = without_2_in_sync();
+    let config = Box::new(ChunkConfig { epoch: Epoch(1), ..learning });
+    let (base, learner_start) = (lsn(of, 0), StartNumber(1));
+    let sent = node.peer_says(1, DataMessage::OpenLearner { config, base, learner_start });
+    assert!(matches!(refusal(&sent), Some(PeerRefusal::Gap(_))), "{sent:?}");
+    assert_eq!(node.journal.len(), records);
+}
+
+#[test]
+fn an_opening_with_blocks_beyond_the_chunk_is_not_journalled() {
+    let (mut node, _) = following();
+    let term = term(1, 2);
+    node.peer_says(1, DataMessage::Collect { config: Box::new(config(1)), term });
+    node.sync();
+    let records = node.journal.len();
+    let (epoch, base, overwrite) = (Epoch(1), Lsn::ZERO, vec![BlockRange::new(15, 2)]);
+    node.peer_says(1, DataMessage::OpenTerm { chunk: chunk(), epoch, term, base, overwrite });
+    assert_eq!(node.journal.len(), records);
+}
+
+#[test]
+fn a_history_with_blocks_beyond_the_chunk_is_not_taken_over() {
+    let (mut node, _) = TestNode::with(1, config(1));
+    let (term, last) = (term(1, 1), lsn(term(1, 0), 1));
+    let records = node.journal.len();
+    for peer in [2, 3] {
+        let uncommitted = vec![Uncommitted { lsn: last, range: BlockRange::new(15, 2) }];
+        let history = History { last, committed: Lsn::ZERO, uncommitted };
+        let message = DataMessage::Collected { chunk: chunk(), epoch: Epoch(1), term, history };
+        assert_eq!(node.peer_says(peer, message), []);
+    }
+    assert_eq!(node.journal.len(), records);
+    assert_eq!(node.sync(), []);
+}
