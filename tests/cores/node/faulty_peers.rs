@@ -1,6 +1,8 @@
 //! Well-formed messages with content that no correct peer sends. They must not end the node or reach its journal.
 
 use crate::zone::node::*;
+use ashlar_node_core::Record;
+use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::cluster::{ControlDown, ReplicaState};
 use ashlar_types::message::data::{DataMessage, History, PeerRefusal, Uncommitted};
 use ashlar_types::{
@@ -85,4 +87,66 @@ fn a_history_with_blocks_beyond_the_chunk_is_not_taken_over() {
     }
     assert_eq!(node.journal.len(), records);
     assert_eq!(node.sync(), []);
+}
+
+#[test]
+fn no_replica_becomes_primary_under_a_term_below_the_one_it_follows() {
+    for (elected, start) in [(2, 1), (1, 5)] {
+        let (mut node, _) = TestNode::with(2, config(1));
+        let followed = Box::new(ChunkConfig { elected: Epoch(elected), ..config(2) });
+        node.peer_says(1, DataMessage::Collect { config: followed, term: term(elected, start) });
+        let records = node.journal.len();
+        let config = Box::new(ChunkConfig { primary: replica(2), ..config(3) });
+        node.peer_says(1, DataMessage::Adopt { config });
+        assert_eq!((node.journal.len(), node.alarms.len()), (records, 1));
+    }
+}
+
+#[test]
+fn a_term_of_a_future_election_is_not_followed() {
+    let future = term(9, 1);
+    let [learning, _] = without_2_in_sync();
+    let (base, learner_start) = (lsn(future, 0), StartNumber(1));
+    for message in [
+        DataMessage::Collect { config: Box::new(config(1)), term: future },
+        DataMessage::OpenLearner { config: Box::new(learning), base, learner_start },
+    ] {
+        let (mut node, followed) = following();
+        node.peer_says(1, message);
+        assert_eq!(node.core.durable(chunk()).unwrap().term, followed);
+    }
+}
+
+#[test]
+fn a_peer_cannot_ask_for_more_blocks_than_one_answer_holds() {
+    let (mut node, term) = following();
+    let mut state = node.found(replica(2).store).1;
+    let held = state.get(chunk()).unwrap().last;
+    let large = ChunkConfig { blocks: 1 << 16, ..config(2) };
+    state.apply(&Record::Adopt { replica: replica(2), config: large });
+    (node, _) = TestNode::new(2, 2, state);
+    node.link_up(1, 1);
+    let (chunk, epoch) = (chunk(), Epoch(2));
+    for (blocks, reads) in [(IO_BLOCKS_MAX + 1, 0), (IO_BLOCKS_MAX, 1)] {
+        let range = BlockRange::new(0, blocks);
+        for message in [
+            DataMessage::Fetch { chunk, epoch, term, range },
+            DataMessage::Recall { chunk, epoch, at: held, range },
+            DataMessage::Compare { chunk, epoch, at: held, range, digest: 0 },
+        ] {
+            node.peer_says(1, message.clone());
+            assert_eq!(node.reads.len(), reads, "{message:?}");
+            node.answer_reads(0);
+        }
+    }
+}
+
+#[test]
+fn a_secondary_cannot_make_its_primary_read_a_whole_chunk() {
+    let mut node = serving(ChunkConfig { blocks: 1 << 16, ..config(1) });
+    for (blocks, reads) in [(1 << 16, 0), (IO_BLOCKS_MAX, 1)] {
+        let refusal = PeerRefusal::Damaged(BlockRange::new(0, blocks));
+        node.peer_says(2, DataMessage::PeerRefused { chunk: chunk(), refusal });
+        assert_eq!(node.reads.len(), reads);
+    }
 }

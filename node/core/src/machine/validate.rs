@@ -1,18 +1,28 @@
 //! Drops messages that no correct peer or control plane sends, before they can reach a journal or an assertion.
 
 use super::DataCore;
+use crate::durable::ReplicaDurable;
 use crate::outbox::{Alarm, NodeEffect, NodeOutbox};
+use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
-use ashlar_types::{BlockRange, ChunkConfig, ChunkId};
+use ashlar_types::{BlockRange, ChunkConfig, ChunkId, Lsn, Term};
 
 impl DataCore {
     /// Whether the configuration or the ranges in a peer's message fit the chunk that it names.
     pub(super) fn is_valid_message(&self, message: &DataMessage, out: &mut NodeOutbox) -> bool {
         match message {
-            DataMessage::Adopt { config }
-            | DataMessage::Collect { config, .. }
-            | DataMessage::OpenLearner { config, .. } => {
-                self.is_valid_config(config.chunk, config, out)
+            DataMessage::Adopt { config } => self.is_valid_config(config.chunk, config, out),
+            // A replica that followed a term of a future election would refuse every real primary until then.
+            DataMessage::Collect { config, term }
+            | DataMessage::OpenLearner { config, base: Lsn { term, .. }, .. } => {
+                self.is_valid_config(config.chunk, config, out) && term.elected <= config.elected
+            }
+            // Each of these makes the receiver read the range into memory.
+            DataMessage::Fetch { range, .. }
+            | DataMessage::Recall { range, .. }
+            | DataMessage::Compare { range, .. }
+            | DataMessage::PeerRefused { refusal: PeerRefusal::Damaged(range), .. } => {
+                range.count <= IO_BLOCKS_MAX
             }
             DataMessage::PeerRefused { chunk, refusal: PeerRefusal::LowerEpoch(config) } => {
                 self.is_valid_config(*chunk, config, out)
@@ -27,21 +37,26 @@ impl DataCore {
         }
     }
 
-    /// Whether this can be a configuration of the chunk: its size is fixed, and its generation never decreases. Raises
-    /// an alarm if not.
+    /// Whether this can be a configuration of the chunk: its size is fixed, its generation never decreases, and a primary
+    /// opens no term below the one that it has followed. Raises an alarm if not.
     pub(super) fn is_valid_config(
         &self,
         chunk: ChunkId,
         config: &ChunkConfig,
         out: &mut NodeOutbox,
     ) -> bool {
-        let fits = |held: &ChunkConfig| {
-            config.blocks == held.blocks
-                && (config.epoch <= held.epoch || config.generation >= held.generation)
+        let opened = Term { elected: config.elected, start: self.me.start };
+        let can_follow = |held: &ReplicaDurable| {
+            config.generation >= held.config.generation
+                && (config.primary != held.replica || opened >= held.term)
+        };
+        let fits = |held: &ReplicaDurable| {
+            config.blocks == held.config.blocks
+                && (config.epoch <= held.config.epoch || can_follow(held))
         };
         let is_valid = config.chunk == chunk
             && config.check().is_ok()
-            && self.replicas.get(&chunk).is_none_or(|held| fits(&held.durable.config));
+            && self.replicas.get(&chunk).is_none_or(|held| fits(&held.durable));
         if !is_valid {
             out.push(NodeEffect::Alarm(Alarm::ConfigRefused { chunk }));
         }
