@@ -250,7 +250,7 @@ impl Context<'_> {
     /// decisions about a chunk.
     pub(crate) fn change_counter(&self, config: &ChunkConfig) -> u64 {
         let nodes = config.replicas().map(|replica| self.peers.changes(replica.node));
-        self.control_changes + nodes.sum::<u64>()
+        self.control_changes.wrapping_add(nodes.sum())
     }
 
     /// Sends to a peer once everything journalled so far is durable.

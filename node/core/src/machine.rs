@@ -189,7 +189,7 @@ impl DataCore {
             searches: &mut self.searches,
             quiet_changes: &mut self.quiet_changes,
             tick_schedule: &mut self.tick_schedule,
-            control_changes: self.control_term.0 + self.uplink.changes(),
+            control_changes: self.control_term.0.wrapping_add(self.uplink.changes()),
             out,
         };
         (&mut self.replicas, common)

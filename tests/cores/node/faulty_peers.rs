@@ -63,14 +63,28 @@ fn a_secondary_is_not_reset_by_a_fill_that_calls_it_a_learner_in_its_own_epoch()
 }
 
 #[test]
-fn an_opening_with_blocks_beyond_the_chunk_is_not_journalled() {
+fn an_opening_with_an_empty_range_or_one_beyond_the_chunk_is_not_journalled() {
     let (mut node, _) = following();
     let term = term(1, 2);
     node.peer_says(1, DataMessage::Collect { config: Box::new(config(1)), term });
     node.sync();
     let records = node.journal.len();
-    let (epoch, base, overwrite) = (Epoch(1), Lsn::ZERO, vec![BlockRange::new(15, 2)]);
-    node.peer_says(1, DataMessage::OpenTerm { chunk: chunk(), epoch, term, base, overwrite });
+    for range in [BlockRange::new(15, 2), BlockRange::new(3, 0)] {
+        let (epoch, base, overwrite) = (Epoch(1), Lsn::ZERO, vec![range]);
+        node.peer_says(1, DataMessage::OpenTerm { chunk: chunk(), epoch, term, base, overwrite });
+        assert_eq!(node.journal.len(), records);
+    }
+}
+
+#[test]
+fn a_write_commits_nothing_of_a_later_term() {
+    let (mut node, of) = following();
+    let records = node.journal.len();
+    let (lsn, committed, data) = (lsn(of, 1), lsn(term(9, 1), 0), block(0, 1));
+    node.peer_says(
+        1,
+        DataMessage::Mirror { chunk: chunk(), epoch: Epoch(1), lsn, committed, data },
+    );
     assert_eq!(node.journal.len(), records);
 }
 
@@ -90,8 +104,8 @@ fn a_history_with_blocks_beyond_the_chunk_is_not_taken_over() {
 }
 
 #[test]
-fn no_replica_becomes_primary_under_a_term_below_the_one_it_follows() {
-    for (elected, start) in [(2, 1), (1, 5)] {
+fn no_replica_becomes_primary_without_a_term_above_the_one_it_follows() {
+    for (elected, start) in [(2, 1), (1, 5), (1, 1)] {
         let (mut node, _) = TestNode::with(2, config(1));
         let followed = Box::new(ChunkConfig { elected: Epoch(elected), ..config(2) });
         node.peer_says(1, DataMessage::Collect { config: followed, term: term(elected, start) });

@@ -80,7 +80,6 @@ pub(crate) struct TestNode {
     /// The records of all stores, in order.
     pub(crate) journal: Vec<Record>,
     pub(crate) journals: BTreeMap<StoreId, Vec<Record>>,
-    pub(crate) newest: JournalSeq,
     pub(crate) reads: Vec<(ReadTicket, BlockRange)>,
     pub(crate) proposed: Vec<Change>,
     /// The number of proposals in the largest message so far.
@@ -119,7 +118,6 @@ impl TestNode {
             core,
             now,
             journal: vec![],
-            newest: JournalSeq(0),
             reads: vec![],
             proposed: vec![],
             proposals_per_message_max: 0,
@@ -172,7 +170,6 @@ impl TestNode {
                     let journal = self.journals.entry(store).or_default();
                     journal.push(record.clone());
                     assert_eq!(seq.0, journal.len() as u64, "records are numbered without gaps");
-                    self.newest = seq;
                     self.journal.push(record);
                 }
                 NodeEffect::Read { ticket, range, .. } => self.reads.push((ticket, range)),

@@ -1,4 +1,6 @@
 //! Drops messages that no correct peer or control plane sends, before they can reach a journal or an assertion.
+//!
+//! This is no defence against a peer that lies consistently: a later configuration is believed, whoever passes it on.
 
 use super::DataCore;
 use crate::durable::ReplicaDurable;
@@ -18,8 +20,8 @@ impl DataCore {
                 self.is_valid_config(config.chunk, config, out) && term.elected <= config.elected
             }
             // Each of these makes the receiver read the range into memory.
-            DataMessage::Fetch { range, .. }
-            | DataMessage::Recall { range, .. }
+            DataMessage::Fetch { range, .. } => (1..=IO_BLOCKS_MAX).contains(&range.count),
+            DataMessage::Recall { range, .. }
             | DataMessage::Compare { range, .. }
             | DataMessage::PeerRefused { refusal: PeerRefusal::Damaged(range), .. } => {
                 range.count <= IO_BLOCKS_MAX
@@ -28,8 +30,10 @@ impl DataCore {
                 self.is_valid_config(*chunk, config, out)
             }
             DataMessage::OpenTerm { chunk, overwrite, .. } => {
-                self.are_within(*chunk, overwrite.iter().copied())
+                overwrite.iter().all(|range| range.count > 0)
+                    && self.are_within(*chunk, overwrite.iter().copied())
             }
+            DataMessage::Mirror { lsn, committed, .. } => committed.term <= lsn.term,
             DataMessage::Collected { chunk, history, .. } => {
                 self.are_within(*chunk, history.uncommitted.iter().map(|write| write.range))
             }
@@ -38,7 +42,7 @@ impl DataCore {
     }
 
     /// Whether this can be a configuration of the chunk: its size is fixed, its generation never decreases, and a primary
-    /// opens no term below the one that it has followed. Raises an alarm if not.
+    /// opens only terms above the one that it has followed. Raises an alarm if not.
     pub(super) fn is_valid_config(
         &self,
         chunk: ChunkId,
@@ -47,8 +51,9 @@ impl DataCore {
     ) -> bool {
         let opened = Term { elected: config.elected, start: self.me.start };
         let can_follow = |held: &ReplicaDurable| {
+            let stays_primary = held.config.primary == held.replica && opened == held.term;
             config.generation >= held.config.generation
-                && (config.primary != held.replica || opened >= held.term)
+                && (config.primary != held.replica || opened > held.term || stays_primary)
         };
         let fits = |held: &ReplicaDurable| {
             config.blocks == held.config.blocks

@@ -1,6 +1,6 @@
 //! Replication at a secondary or a learner, which follow the primary.
 //!
-//! Rules, each with a test in `tests/` that fails without it:
+//! Rules, each with a test in `tests/cores/node` that fails without it:
 //! - a lower epoch and a lower term are refused; an epoch is adopted before anything sent under it;
 //! - writes are applied strictly in order; only the contiguous durable prefix is acknowledged;
 //! - an opening is accepted only if this replica is complete to the position it rests on, and its
