@@ -32,8 +32,8 @@ pub(super) enum MutantCheck {
     Tests { folder: &'static str, file: &'static str },
     /// Tests beside a package's code whose name holds a text.
     Unit { folder: &'static str, name: &'static str },
-    /// Tests of the program `cores` whose name holds a text.
-    Cores(&'static str),
+    /// Tests of the program `cores` whose name holds a text, and those beside the code of the core in a folder.
+    Cores { folder: &'static str, name: &'static str },
     /// Tests of the program `sockets` whose name holds a text.
     Sockets(&'static str),
     /// Seeds of the swarm, one of the first 60, with these options of `ashlar sim`: with few kinds of faults
@@ -53,7 +53,7 @@ impl MutantCheck {
 
     /// Whether it runs tests that are beside the code.
     fn runs_units(&self) -> bool {
-        matches!(self, Self::Unit { .. } | Self::Tests { file: "", .. })
+        matches!(self, Self::Unit { .. } | Self::Cores { .. } | Self::Tests { file: "", .. })
     }
 
     /// The programs that cargo builds from `tests`; the others are beside the code.
@@ -74,7 +74,7 @@ impl MutantCheck {
                 Ok(paths.iter().filter(is_program).filter_map(stem).collect())
             }
             Self::Tests { file, .. } => Ok(vec![(*file).to_owned()]),
-            Self::Cores(_) => Ok(vec!["cores".to_owned()]),
+            Self::Cores { .. } => Ok(vec!["cores".to_owned()]),
             Self::Sockets(_) => Ok(vec!["sockets".to_owned()]),
             Self::Unit { .. } | Self::Swarm(_) | Self::Scenario(_) | Self::Region(_) => {
                 Ok(Vec::new())
@@ -96,7 +96,7 @@ impl Display for MutantCheck {
             Self::Tests { folder, file: "" } => write!(f, "all tests of {folder}"),
             Self::Tests { folder, file } => write!(f, "{folder}/tests/{file}"),
             Self::Unit { folder, name } => write!(f, "tests in {folder}/src with {name}"),
-            Self::Cores(name) => write!(f, "tests in tests/cores with {name}"),
+            Self::Cores { folder, name } => write!(f, "tests of {folder} with {name}"),
             Self::Sockets(name) => write!(f, "tests in tests/sockets with {name}"),
             Self::Swarm(options) => write!(f, "a swarm with {}", options.join(" ")),
             Self::Scenario(name) => write!(f, "the scenario {name}"),
@@ -157,7 +157,7 @@ impl BuildCache {
             }
             MutantCheck::Tests { .. }
             | MutantCheck::Unit { .. }
-            | MutantCheck::Cores(_)
+            | MutantCheck::Cores { .. }
             | MutantCheck::Sockets(_) => {
                 let _shared = self.share_cores();
                 let pass = Arc::clone(
@@ -193,7 +193,12 @@ impl BuildCache {
         let (folder, file, name) = match check {
             MutantCheck::Tests { folder, file } => (folder, file, None),
             MutantCheck::Unit { folder, name } => (folder, "", Some(name)),
-            MutantCheck::Cores(name) => ("tests/cores", "cores", Some(name)),
+            MutantCheck::Cores { folder, name } => {
+                if !self.tests_pass(MutantCheck::Unit { folder, name: "" }, mutant)? {
+                    return Ok(false);
+                }
+                ("tests/cores", "cores", Some(name))
+            }
             MutantCheck::Sockets(name) => ("tests", "sockets", Some(name)),
             MutantCheck::Swarm(_) | MutantCheck::Scenario(_) | MutantCheck::Region(_) => {
                 bail!("{check} is no test")

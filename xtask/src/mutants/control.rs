@@ -3,7 +3,8 @@
 use super::Mutant;
 use super::check::MutantCheck;
 
-const CORE: MutantCheck = MutantCheck::Cores("controlplane::");
+const CORE: MutantCheck =
+    MutantCheck::Cores { folder: "controlplane/core", name: "controlplane::" };
 const RAFT: MutantCheck = MutantCheck::package("controlplane/raft");
 const MEMBER: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "rescue" };
 const THREADS: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "threads" };

@@ -3,7 +3,7 @@
 use super::Mutant;
 use super::check::MutantCheck;
 
-const NODE: MutantCheck = MutantCheck::Cores("node::");
+const NODE: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::" };
 const CUTS: MutantCheck =
     MutantCheck::Swarm(&["--faults", "pause-node,isolate,cut-nodes,turn-away,crash-node"]);
 const SECONDARY: &str = "node/core/src/replica/secondary.rs";

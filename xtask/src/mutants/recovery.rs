@@ -3,8 +3,9 @@
 use super::Mutant;
 use super::check::MutantCheck;
 
-const NODE: MutantCheck = MutantCheck::Cores("node::");
-const CONTROL: MutantCheck = MutantCheck::Cores("controlplane::");
+const NODE: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::" };
+const CONTROL: MutantCheck =
+    MutantCheck::Cores { folder: "controlplane/core", name: "controlplane::" };
 const LACKS: &str = "node/core/src/primary/fill/missed_writes.rs";
 const FILL: &str = "node/core/src/primary/fill.rs";
 const TAIL: &str = "node/core/src/primary/fill/tail.rs";

@@ -5,12 +5,13 @@ use super::check::MutantCheck;
 use super::region::POWER_CUT;
 
 const POINTS: MutantCheck = MutantCheck::Unit { folder: "node", name: "points::" };
-const REFUSED: MutantCheck = MutantCheck::Cores("client::refused::");
+const REFUSED: MutantCheck =
+    MutantCheck::Cores { folder: "client/core", name: "client::refused::" };
 const FULL: MutantCheck = MutantCheck::Unit { folder: "node", name: "full::" };
 const NODE_TASK: MutantCheck = MutantCheck::Unit { folder: "node", name: "task::" };
 const RAFT_POINTS: MutantCheck =
     MutantCheck::Unit { folder: "controlplane/raft", name: "points::" };
-const CORE: MutantCheck = MutantCheck::Cores("node::");
+const CORE: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::" };
 const RACES: MutantCheck = MutantCheck::Tests { folder: "node", file: "races" };
 const MOUNT: MutantCheck = MutantCheck::Sockets("client::mount::");
 const HOLDING: &str = "node/core/src/machine/replica_lifecycle.rs";
