@@ -2,7 +2,7 @@
 
 use crate::wait::{awaited, until};
 use crate::zone::Zone;
-use crate::zone::ZoneApi;
+use crate::zone::ZoneCalls;
 use crate::zone::scripted_control::ScriptedControlPlane;
 use ashlar_proto::v1;
 use ashlar_types::{ChunkConfig, NodeId, StaleInfo};

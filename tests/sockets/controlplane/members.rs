@@ -1,7 +1,7 @@
 //! Membership changes over real gRPC: joining, typed refusals, and reporting of lost state.
 
 use crate::wait::repeat_while;
-use crate::zone::ZoneApi;
+use crate::zone::ZoneCalls;
 use crate::zone::{Zone, reason};
 use ashlar_controlplane::{MemberSettings, ServerError};
 use ashlar_proto::reason::Reason;

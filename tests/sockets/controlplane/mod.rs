@@ -6,7 +6,7 @@ mod region;
 mod still;
 
 use crate::wait::{awaited, is_quick};
-use crate::zone::ZoneApi;
+use crate::zone::ZoneCalls;
 use crate::zone::{Zone, reason};
 use ashlar_controlplane::MemberTiming;
 use ashlar_proto::convert::NodeMessage;

@@ -2,7 +2,7 @@
 
 use super::{attach, create, delete, named};
 use crate::wait::{awaited, is_quick, repeat_while};
-use crate::zone::ZoneApi;
+use crate::zone::ZoneCalls;
 use crate::zone::{Zone, reason};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;

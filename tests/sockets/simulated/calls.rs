@@ -1,7 +1,7 @@
 //! Client calls while members fail and return.
 
-use crate::zone::ZoneApi;
-use crate::zone::simulated::{LOST_QUORUM, SimulatedZone, Topology, simulate, timed};
+use crate::zone::ZoneCalls;
+use crate::zone::simulated::{LOST_QUORUM, SimulatedZone, ZoneLayout, simulate, timed};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use futures::future::{join, join_all};
@@ -44,7 +44,7 @@ pub(crate) async fn create_of(
 
 #[test]
 fn a_call_ends_in_time_and_counts_once_though_the_leader_is_isolated() {
-    simulate(Topology::ZONE, async |zone| {
+    simulate(ZoneLayout::ZONE, async |zone| {
         let leader = zone.ready().await;
         let call = async |number: u64| {
             sleep(Duration::from_millis(50 * number)).await;

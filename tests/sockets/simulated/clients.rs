@@ -1,12 +1,12 @@
 //! A client that attaches volumes, and its choice of members.
 
 use super::calls::create;
-use crate::zone::simulated::{TESTER, Topology, member, simulate, timed};
+use crate::zone::simulated::{TESTER, ZoneLayout, member, simulate, timed};
 use std::time::Duration;
 
 #[test]
 fn an_attach_finds_another_member_when_its_first_falls_silent() {
-    simulate(Topology::ZONE, async |zone| {
+    simulate(ZoneLayout::ZONE, async |zone| {
         zone.ready().await;
         let volume = create(&zone, 1, "volume").await.unwrap();
         let mut client = zone.client();

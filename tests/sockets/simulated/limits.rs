@@ -1,8 +1,8 @@
 //! Peers that exceed message size limits.
 
 use super::calls::create;
-use crate::zone::ZoneApi;
-use crate::zone::simulated::{SimulatedZone, TESTER, Topology, simulate};
+use crate::zone::ZoneCalls;
+use crate::zone::simulated::{SimulatedZone, TESTER, ZoneLayout, simulate};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -37,7 +37,7 @@ async fn register_oversized(zone: &SimulatedZone, to: u64) -> Status {
 
 #[test]
 fn what_lies_beyond_limits_ends_its_own_stream_and_no_other() {
-    simulate(Topology::ZONE, async |zone| {
+    simulate(ZoneLayout::ZONE, async |zone| {
         let leader = zone.ready().await;
         let refused = claim(&zone, leader, u64::MAX).await;
         assert_eq!(ApiError::from_status(&refused).unwrap().reason, Reason::InvalidParameter);

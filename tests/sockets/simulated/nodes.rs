@@ -1,8 +1,8 @@
 //! Nodes whose streams break silently.
 
 use super::calls::create;
-use crate::zone::ZoneApi;
-use crate::zone::simulated::{LOST_QUORUM, Topology, member, node, simulate, timed};
+use crate::zone::ZoneCalls;
+use crate::zone::simulated::{LOST_QUORUM, ZoneLayout, member, node, simulate, timed};
 use ashlar_proto::v1;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(6);
 
 #[test]
 fn nodes_find_the_next_leader_when_theirs_falls_silent() {
-    simulate(Topology::ZONE, async |zone| {
+    simulate(ZoneLayout::ZONE, async |zone| {
         let former = zone.ready().await;
         zone.expect(LOST_QUORUM);
         zone.isolate(former);
@@ -34,7 +34,7 @@ fn nodes_find_the_next_leader_when_theirs_falls_silent() {
 
 #[test]
 fn a_node_that_vanishes_leaves_no_stream_behind() {
-    simulate(Topology::ZONE, async |zone| {
+    simulate(ZoneLayout::ZONE, async |zone| {
         let leader = zone.ready().await;
         assert_eq!(zone.connections(leader, &node(1)), 1);
         // A host that loses power just goes silent.

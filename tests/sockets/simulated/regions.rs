@@ -1,9 +1,9 @@
 //! Another zone that falls silent.
 
 use super::calls::create;
-use crate::zone::ZoneApi;
+use crate::zone::ZoneCalls;
 use crate::zone::simulated::{
-    CALL_WITHIN, OTHER_ZONE, SimulatedZone, Topology, member, simulate, timed,
+    CALL_WITHIN, OTHER_ZONE, SimulatedZone, ZoneLayout, member, simulate, timed,
 };
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -19,7 +19,7 @@ async fn missing(zone: &SimulatedZone, asked: u64) -> Option<Vec<String>> {
 
 #[test]
 fn a_silent_zone_is_named_in_time_and_costs_the_own_one_nothing() {
-    simulate(Topology { other_zone: true, ..Topology::ZONE }, async |zone| {
+    simulate(ZoneLayout { other_zone: true, ..ZoneLayout::ZONE }, async |zone| {
         zone.ready().await;
         let whole = async || missing(&zone, 1).await.filter(Vec::is_empty);
         zone.until("both zones answer", whole).await;

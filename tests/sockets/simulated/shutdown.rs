@@ -1,7 +1,7 @@
 //! Graceful shutdown of members.
 
-use crate::zone::ZoneApi;
-use crate::zone::simulated::{Leaks, SimulatedZone, Topology, simulate, timed};
+use crate::zone::ZoneCalls;
+use crate::zone::simulated::{Leaks, SimulatedZone, ZoneLayout, simulate, timed};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn watch(zone: &SimulatedZone, member: u64) -> Streaming<v1::WatchVolumesR
 
 #[test]
 fn members_end_in_order_with_streams_open_and_leave_nothing() {
-    simulate(Topology::ZONE, async |zone| {
+    simulate(ZoneLayout::ZONE, async |zone| {
         let leader = zone.ready().await;
         // First a follower, which forwards the watch from the leader.
         let follower = zone.members().find(|id| *id != leader).unwrap();

@@ -1,8 +1,8 @@
 //! Snapshots whose first transfer fails.
 
 use super::calls::{create, create_of};
-use crate::zone::ZoneApi;
-use crate::zone::simulated::{Topology, member, simulate};
+use crate::zone::ZoneCalls;
+use crate::zone::simulated::{ZoneLayout, member, simulate};
 use ashlar_proto::v1;
 
 /// Chunks per volume: enough that the state exceeds a connection's window.
@@ -14,7 +14,7 @@ const WHOLE: u64 = 3 << 19;
 
 #[test]
 fn a_member_that_is_killed_in_the_middle_of_a_snapshot_has_it_in_the_end() {
-    simulate(Topology { compact_after: 8, ..Topology::ZONE }, async |zone| {
+    simulate(ZoneLayout { compact_after: 8, ..ZoneLayout::ZONE }, async |zone| {
         let leader = zone.ready().await;
         let late = zone.members().find(|id| *id != leader).unwrap();
         zone.kill(member(late)).await;

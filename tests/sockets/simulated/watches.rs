@@ -1,8 +1,8 @@
 //! Watchers that fail over between members.
 
 use super::calls::create;
-use crate::zone::ZoneApi;
-use crate::zone::simulated::{SimulatedZone, Topology, member, simulate};
+use crate::zone::ZoneCalls;
+use crate::zone::simulated::{SimulatedZone, ZoneLayout, member, simulate};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use futures::future::{Either, select};
@@ -67,7 +67,7 @@ impl Watcher {
 
 #[test]
 fn a_watcher_misses_nothing_and_hears_no_deletion_twice_over_changes_of_leaders() {
-    simulate(Topology::ZONE, async |zone| {
+    simulate(ZoneLayout::ZONE, async |zone| {
         zone.ready().await;
         let watcher = RefCell::new(Watcher::default());
         let changes = async {

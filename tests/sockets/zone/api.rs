@@ -17,7 +17,7 @@ pub(crate) fn reason<T: std::fmt::Debug>(result: Result<Response<T>, Status>) ->
     ApiError::from_status(&status).unwrap_or_else(|| panic!("untyped: {status:?}")).reason
 }
 
-pub(crate) trait ZoneApi {
+pub(crate) trait ZoneCalls {
     /// Default deadline of calls.
     const CALL_WITHIN: Duration;
 

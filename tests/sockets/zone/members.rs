@@ -1,7 +1,7 @@
 //! The zone's members, and the gRPC calls that tests make to them.
 
 use super::address::free_address;
-use super::{Zone, ZoneApi};
+use super::{Zone, ZoneCalls};
 use crate::wait::TIMEOUT;
 use ashlar_controlplane::{MemberSettings, ServerError, run};
 use ashlar_proto::reason::ApiError;
@@ -145,7 +145,7 @@ impl Zone {
     }
 }
 
-impl ZoneApi for Zone {
+impl ZoneCalls for Zone {
     const CALL_WITHIN: Duration = Duration::from_secs(10);
 
     fn members(&self) -> impl Iterator<Item = u64> {

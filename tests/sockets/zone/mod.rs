@@ -14,7 +14,7 @@ mod scripted_node;
 pub(crate) mod simulated;
 mod stub_core;
 
-pub(crate) use api::{ZoneApi, reason};
+pub(crate) use api::{ZoneCalls, reason};
 pub(crate) use nodes::{BLOCKS, Node, chunk, lone_config};
 
 use crate::wait::{TIMEOUT, Watchdog, within};
@@ -95,7 +95,7 @@ impl Zone {
 
     /// Its nodes will be scripted.
     pub(crate) fn with_scripted_nodes(mut self) -> Self {
-        self.script = Some(Arc::default());
+        self.script = Some(Arc::new(NodeScript::new(CAPACITY_BYTES)));
         self
     }
 

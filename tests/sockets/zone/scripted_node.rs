@@ -15,8 +15,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// State shared by the scripted nodes of a zone.
-#[derive(Default)]
 pub(crate) struct NodeScript {
+    /// What each reports of its store.
+    pub(super) capacity_bytes: u64,
     withholds: AtomicBool,
     pub(crate) heard: Mutex<Heard>,
 }
@@ -31,6 +32,10 @@ pub(crate) struct Heard {
 }
 
 impl NodeScript {
+    pub(super) fn new(capacity_bytes: u64) -> Self {
+        Self { capacity_bytes, withholds: AtomicBool::new(false), heard: Mutex::default() }
+    }
+
     /// Nodes keep sending heartbeats but report nothing, until this is switched off.
     pub(crate) fn withhold_reports(&self, withhold: bool) {
         self.withholds.store(withhold, Ordering::SeqCst);

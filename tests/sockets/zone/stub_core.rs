@@ -1,7 +1,6 @@
 //! A scripted node as members see it: a real stream to the control plane, and in place of the core a stub that adopts and
 //! reports every configuration at once.
 
-use super::CAPACITY_BYTES;
 use super::scripted_node::NodeScript;
 use ashlar_node::stream::{Control, ControlEvent, keep};
 use ashlar_proto::connector::Connector;
@@ -150,7 +149,7 @@ impl<'a> StubCore<'a> {
     fn beat(&mut self) {
         let store = StoreState {
             store: StoreId(u128::from(self.me.0)),
-            capacity_bytes: CAPACITY_BYTES,
+            capacity_bytes: self.script.capacity_bytes,
             used_bytes: 0,
             scrub: ScrubState::default(),
         };

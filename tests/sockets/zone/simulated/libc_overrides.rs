@@ -21,7 +21,7 @@ const SINCE_1970: Duration = Duration::from_secs(1_300_000_000);
 const CLOCK_READS_MAX: u32 = 200_000;
 
 #[derive(Clone, Copy)]
-struct World {
+struct ThreadWorld {
     elapsed: Duration,
     /// State of the generator (splitmix64).
     drawn: u64,
@@ -30,18 +30,18 @@ struct World {
 }
 
 thread_local! {
-    static WORLD: Cell<Option<World>> = const { Cell::new(None) };
+    static WORLD: Cell<Option<ThreadWorld>> = const { Cell::new(None) };
 }
 
 /// Switches this thread to a world's time and randomness.
 pub(crate) fn begin(seed: u64) {
-    WORLD.set(Some(World { elapsed: Duration::ZERO, drawn: seed, asked: 0 }));
+    WORLD.set(Some(ThreadWorld { elapsed: Duration::ZERO, drawn: seed, asked: 0 }));
 }
 
 /// Advances the world's clocks.
 pub(crate) fn set_elapsed(elapsed: Duration) {
     let world = WORLD.get().expect("a world has begun on this thread");
-    WORLD.set(Some(World { elapsed, asked: 0, ..world }));
+    WORLD.set(Some(ThreadWorld { elapsed, asked: 0, ..world }));
 }
 
 /// How long the world of this thread has lasted.
@@ -50,19 +50,19 @@ pub(crate) fn elapsed() -> Duration {
 }
 
 /// The world of this thread, if any. Also works during thread teardown.
-fn world() -> Option<World> {
+fn world() -> Option<ThreadWorld> {
     WORLD.try_with(Cell::get).ok().flatten()
 }
 
 /// Ends the process on a busy loop that reads the clock without waiting: simulated time would never advance.
-fn count_clock_read(world: World) {
+fn count_clock_read(world: ThreadWorld) {
     if world.asked == CLOCK_READS_MAX {
         WORLD.set(None);
         log::print();
         println!("a task polls the clock in a busy loop, and never waits");
         std::process::abort();
     }
-    WORLD.set(Some(World { asked: world.asked + 1, ..world }));
+    WORLD.set(Some(ThreadWorld { asked: world.asked + 1, ..world }));
 }
 
 #[unsafe(no_mangle)]

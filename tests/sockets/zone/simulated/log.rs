@@ -29,7 +29,7 @@ pub(crate) fn begin() -> DefaultGuard {
         .with_env_filter(EnvFilter::new(SHOWN))
         .with_ansi(false)
         .with_timer(Elapsed)
-        .with_writer(|| Lines)
+        .with_writer(|| LogWriter)
         .finish();
     tracing::subscriber::set_default(subscriber)
 }
@@ -49,9 +49,9 @@ pub(crate) fn print() {
     print!("{}", String::from_utf8_lossy(&lines));
 }
 
-struct Lines;
+struct LogWriter;
 
-impl Write for Lines {
+impl Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         lines().extend(bytes);
         Ok(bytes.len())

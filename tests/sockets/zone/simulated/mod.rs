@@ -2,7 +2,7 @@
 //!
 //! The test runs on a host of its own. See "The gRPC layer" in docs/testing.md.
 
-use super::ZoneApi;
+use super::ZoneCalls;
 use ashlar_client::control::ControlPlane;
 use ashlar_proto::connector::Connector;
 use ashlar_proto::v1;
@@ -44,7 +44,7 @@ pub(crate) const TESTER: &str = "tester";
 
 /// The hosts of a zone.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Topology {
+pub(crate) struct ZoneLayout {
     pub(crate) members: u64,
     pub(crate) nodes: u32,
     /// Entries after which a member takes a snapshot.
@@ -53,7 +53,7 @@ pub(crate) struct Topology {
     pub(crate) other_zone: bool,
 }
 
-impl Topology {
+impl ZoneLayout {
     /// The default zone.
     pub(crate) const ZONE: Self =
         Self { members: 3, nodes: 3, compact_after: 8_192, other_zone: false };
@@ -70,13 +70,13 @@ struct Hosts {
     nodes: BTreeMap<u32, Rc<NodeHost>>,
     /// The test's own connections.
     network: HostNetwork,
-    orders: RefCell<Vec<Order>>,
+    orders: RefCell<Vec<HostAction>>,
     expected: RefCell<Vec<&'static str>>,
 }
 
 /// An action on a process or a link, applied between two turns.
 #[derive(Debug)]
-enum Order {
+enum HostAction {
     Kill(String),
     Start(String),
     Slow(String, String),
@@ -95,27 +95,27 @@ pub(crate) fn node(number: u32) -> String {
 
 impl SimulatedZone {
     /// Sets up the hosts; they run from the first turn on.
-    pub(crate) fn new(sim: &mut turmoil::Sim<'_>, topology: Topology) -> Self {
+    pub(crate) fn new(sim: &mut turmoil::Sim<'_>, layout: ZoneLayout) -> Self {
         let [zone, other]: [ZoneId; 2] = ["a", "b"].map(|zone| zone.parse().expect("a name"));
         let at = |id| (id, format!("{}:{PORT}", sim.lookup(member(id))));
-        let addresses: BTreeMap<u64, String> = (1..=topology.members).map(at).collect();
+        let addresses: BTreeMap<u64, String> = (1..=layout.members).map(at).collect();
         let mut zones = BTreeMap::new();
-        if topology.other_zone {
+        if layout.other_zone {
             let alone = BTreeMap::from([(1, format!("{}:{PORT}", sim.lookup(OTHER_ZONE)))]);
             zones.insert(zone, addresses.values().cloned().collect());
             zones.insert(other, alone.values().cloned().collect());
-            let host = MemberHost::new((other, 1), alone, zones.clone(), topology.compact_after);
+            let host = MemberHost::new((other, 1), alone, zones.clone(), layout.compact_after);
             add_member(sim, OTHER_ZONE.to_owned(), &Rc::new(host));
         }
         let mut members = BTreeMap::new();
-        for id in 1..=topology.members {
+        for id in 1..=layout.members {
             let (all, zones) = (addresses.clone(), zones.clone());
-            let host = Rc::new(MemberHost::new((zone, id), all, zones, topology.compact_after));
+            let host = Rc::new(MemberHost::new((zone, id), all, zones, layout.compact_after));
             add_member(sim, member(id), &host);
             members.insert(id, host);
         }
         let mut nodes = BTreeMap::new();
-        for number in 1..=topology.nodes {
+        for number in 1..=layout.nodes {
             let dialled = addresses.values().cloned().collect();
             let host = Rc::new(NodeHost::new(zone, number, dialled));
             nodes.insert(number, Rc::clone(&host));
@@ -139,34 +139,34 @@ impl SimulatedZone {
     pub(crate) fn execute(&self, sim: &mut turmoil::Sim<'_>) {
         for order in self.0.orders.take() {
             match order {
-                Order::Kill(host) => {
+                HostAction::Kill(host) => {
                     sim.crash(host.as_str());
                     let of_member = |(id, _): &(&u64, &Rc<MemberHost>)| member(**id) == host;
                     let killed = self.0.members.iter().find(of_member);
                     killed.into_iter().for_each(|(_, member)| member.lose_unsynced());
                 }
-                Order::Start(host) => sim.bounce(host),
-                Order::Slow(one, other) => sim.set_link_latency(one, other, SLOW),
+                HostAction::Start(host) => sim.bounce(host),
+                HostAction::Slow(one, other) => sim.set_link_latency(one, other, SLOW),
             }
         }
     }
 
     /// Kills a process: its connections break, and unsynced data may be lost.
     pub(crate) async fn kill(&self, host: String) {
-        self.order(Order::Kill(host)).await;
+        self.order(HostAction::Kill(host)).await;
     }
 
     /// Restarts a process that was killed or has exited.
     pub(crate) async fn start(&self, host: String) {
-        self.order(Order::Start(host)).await;
+        self.order(HostAction::Start(host)).await;
     }
 
     /// From now on messages between two hosts take [`SLOW`].
     pub(crate) async fn slow_down(&self, one: String, other: String) {
-        self.order(Order::Slow(one, other)).await;
+        self.order(HostAction::Slow(one, other)).await;
     }
 
-    async fn order(&self, order: Order) {
+    async fn order(&self, order: HostAction) {
         self.0.orders.borrow_mut().push(order);
         sleep(CHECK_EVERY).await;
     }
@@ -253,7 +253,7 @@ impl SimulatedZone {
     }
 }
 
-impl ZoneApi for SimulatedZone {
+impl ZoneCalls for SimulatedZone {
     const CALL_WITHIN: Duration = CALL_WITHIN;
 
     fn members(&self) -> impl Iterator<Item = u64> {

@@ -53,7 +53,7 @@ impl HostNetwork {
     pub(crate) async fn accepted(
         &self,
         port: u16,
-    ) -> io::Result<impl Stream<Item = io::Result<Connection>> + Send + use<>> {
+    ) -> io::Result<impl Stream<Item = io::Result<CountedStream>> + Send + use<>> {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
         Ok(futures::stream::unfold((listener, self.clone()), async |(listener, network)| {
             let connection =
@@ -62,9 +62,9 @@ impl HostNetwork {
         }))
     }
 
-    fn connection(&self, stream: TcpStream, other: IpAddr) -> Connection {
+    fn connection(&self, stream: TcpStream, other: IpAddr) -> CountedStream {
         *self.0.open().entry(other).or_default() += 1;
-        Connection { stream, other, counts: Arc::clone(&self.0) }
+        CountedStream { stream, other, counts: Arc::clone(&self.0) }
     }
 
     /// A connector for tonic.
@@ -72,7 +72,7 @@ impl HostNetwork {
         &self,
     ) -> impl tower::Service<
         Uri,
-        Response = TokioIo<Connection>,
+        Response = TokioIo<CountedStream>,
         Error = io::Error,
         Future: Send + Unpin,
     > + Send
@@ -107,25 +107,25 @@ impl Connector for HostNetwork {
 
 /// One connection.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct CountedStream {
     stream: TcpStream,
     other: IpAddr,
     counts: Arc<Counts>,
 }
 
-impl Drop for Connection {
+impl Drop for CountedStream {
     fn drop(&mut self) {
         self.counts.open().entry(self.other).and_modify(|open| *open -= 1);
     }
 }
 
-impl Connected for Connection {
+impl Connected for CountedStream {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for CountedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -139,7 +139,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for CountedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

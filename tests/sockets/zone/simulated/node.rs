@@ -45,7 +45,7 @@ impl NodeHost {
         let addresses = PORTS.map(|port| format!("{me}:{port}"));
         let registration = registration((self.zone, self.number), self.starts.get(), addresses);
         let network = Arc::new(self.network.clone());
-        let script = NodeScript::default();
+        let script = NodeScript::new(1 << 40);
         tokio::select! {
             refused = stub_core::run(registration, &self.members, network, self.folder.path(), &script) => {
                 Err(refused.into())

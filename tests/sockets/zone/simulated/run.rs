@@ -3,7 +3,7 @@
 //! Each seed runs in its own process, so that other tests cannot influence it, and a panic in a task, which aborts the
 //! process, fails only that seed.
 
-use super::{SimulatedZone, TESTER, Topology, libc_overrides, log};
+use super::{SimulatedZone, TESTER, ZoneLayout, libc_overrides, log};
 use crate::apart::test_name;
 use std::future::Future;
 use std::process::Command;
@@ -25,7 +25,7 @@ const WINDOW: usize = 1_024;
 
 /// Runs a test. On failure, prints the hosts' logs and the replay command.
 pub(crate) fn simulate<F>(
-    topology: Topology,
+    layout: ZoneLayout,
     test: impl FnOnce(SimulatedZone) -> F + Send + 'static,
 ) where
     F: Future<Output = ()> + 'static,
@@ -33,7 +33,7 @@ pub(crate) fn simulate<F>(
     if let Ok(seed) = std::env::var(SEED) {
         let seed = seed.parse().expect("a seed is a number");
         // Use a fresh thread, which has drawn no random numbers yet.
-        let world = thread::spawn(move || run(seed, topology, test));
+        let world = thread::spawn(move || run(seed, layout, test));
         if world.join().is_err() {
             std::process::exit(1);
         }
@@ -67,7 +67,7 @@ fn in_a_process(name: &str, seed: u64) -> String {
     log.to_owned()
 }
 
-fn run<F>(seed: u64, topology: Topology, test: impl FnOnce(SimulatedZone) -> F)
+fn run<F>(seed: u64, layout: ZoneLayout, test: impl FnOnce(SimulatedZone) -> F)
 where
     F: Future<Output = ()> + 'static,
 {
@@ -81,7 +81,7 @@ where
         .simulation_duration(TEST_TIME_MAX)
         .tcp_capacity(WINDOW)
         .build();
-    let zone = SimulatedZone::new(&mut sim, topology);
+    let zone = SimulatedZone::new(&mut sim, layout);
     let running = test(zone.clone());
     sim.client(TESTER, async move {
         running.await;
