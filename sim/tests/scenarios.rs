@@ -1,5 +1,7 @@
 //! Runs every scenario with one or more seeds: its faults must take effect, and no rule may break.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 use crate::size::{is_night, seeds};
 use ashlar_sim::{InjectedBug, SimOptions, SimScenario, run, scenarios};
 use std::collections::BTreeSet;
@@ -23,7 +25,17 @@ fn must_be_survived(scenarios: impl Iterator<Item = &'static SimScenario>) {
 
 #[test]
 fn every_scenario_of_a_zone_is_survived_and_its_faults_struck() {
-    must_be_survived(scenarios().unwrap().iter().filter(|scenario| !scenario.has_zones()));
+    // On several threads: alone, this test would run for minutes after all others.
+    const THREADS: usize = 4;
+    std::thread::scope(|threads| {
+        for first in 0..THREADS {
+            threads.spawn(move || must_be_survived(of_one_zone().skip(first).step_by(THREADS)));
+        }
+    });
+}
+
+fn of_one_zone() -> impl Iterator<Item = &'static SimScenario> {
+    scenarios().unwrap().iter().filter(|scenario| !scenario.has_zones())
 }
 
 /// Takes twice as long as all other scenarios of a region together.
@@ -57,11 +69,11 @@ fn leases_outlive_a_restart_and_a_fast_clock() {
 /// How long a run with disabled faults continues after its last step. Steps may be delayed by a few milliseconds.
 const GOES_ON: Duration = Duration::from_secs(2);
 
-/// A scenario's expectations are useful only if they fail when its faults do nothing.
+/// A scenario's expectations are useful only if they fail when its faults do nothing. Only nightly runs try all.
 #[test]
 fn a_scenario_whose_faults_do_nothing_is_noticed() {
     let mut unnoticed = Vec::new();
-    for scenario in scenarios().unwrap().iter().filter(|scenario| !scenario.has_zones()) {
+    for scenario in of_one_zone().step_by(if is_night() { 1 } else { 4 }) {
         let whole = SimOptions::of_scenario(scenario, 1);
         // Evidence of a fault is missing at any load, so a light load is enough. Nightly runs use the scenario's own
         // load, to check that it expects more than a high request count, which needs no fault.

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use ashlar_chaos::replicas_equal;
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_tests::cluster::{Cluster, is_mounted};
+use ashlar_tests::is_night;
 use ashlar_tests::needs::Need;
 use ashlar_tests::permit::ClusterPermit;
 use ashlar_tests::{binary, needs, wait};
@@ -85,6 +86,9 @@ fn a_region_passes_when_its_primary_is_killed_and_is_as_before() {
 
 #[test]
 fn side_loads_get_right_answers_while_a_node_is_killed() {
+    if !is_night() {
+        return;
+    }
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     let steps = "side-loads = [\"one-block\", \"trims\", \"takeovers\"]\n\
                  [[step]]\nat = \"1s\"\nfault = \"kill\"\nof = \"primary\"\nfor = \"1s\"\n";
@@ -122,6 +126,9 @@ fn place(data: &File, byte: u8) -> Option<u64> {
 
 #[test]
 fn a_bit_that_flips_in_one_replica_fails_the_verdict_which_names_it() {
+    if !is_night() {
+        return;
+    }
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     cluster.must(&["volume", "create", "compared", "--size", "64MiB", "--wait"]);
     // The next cycle of the scrub, which would repair the block, begins a week later.
@@ -178,6 +185,9 @@ fn a_silent_zone_costs_neither_the_verdict_nor_the_volume() {
 
 #[test]
 fn networks_are_cut_both_ways_and_one_way_lose_packets_and_are_slow() {
+    if !is_night() {
+        return;
+    }
     if !needs::has_all("chaos", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
         return;
     }
@@ -368,6 +378,9 @@ const DISKS: &[Need] = &[
 
 #[test]
 fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole() {
+    if !is_night() {
+        return;
+    }
     if !needs::has_all("chaos", DISKS) {
         return;
     }
@@ -398,6 +411,9 @@ fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole(
 
 #[test]
 fn a_node_refuses_the_disk_of_another_one_and_an_empty_one_is_filled() {
+    if !is_night() {
+        return;
+    }
     if !needs::has_all("chaos", DISKS) {
         return;
     }
@@ -501,6 +517,9 @@ const SOON: &str = "862";
 
 #[test]
 fn a_soak_can_be_replayed_and_heals_everything_when_it_is_stopped() {
+    if !is_night() {
+        return;
+    }
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     // The time runs out during the first round. The seed draws a short round that starts at once.
     let short = ["chaos", "soak", "--hours", "0.0003", "--seed", SOON];

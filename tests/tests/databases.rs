@@ -18,6 +18,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
+use ashlar_tests::is_night;
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::{sized, wait};
 use nix::sys::signal::{Signal, kill};
@@ -240,6 +241,9 @@ impl Drop for Postgres {
 
 #[test]
 fn postgres_outlives_nodes_leaders_and_the_power() {
+    if !is_night() {
+        return;
+    }
     let tools = [Need::Tool("runuser"), Need::Tool("/usr/lib/postgresql/15/bin/postgres")];
     if !needs::has_all("postgres", &[needs::MOUNT, &tools].concat()) {
         return;

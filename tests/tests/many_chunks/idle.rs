@@ -44,6 +44,9 @@ fn print_row(what: &str, before: &str, with: &str) {
 
 #[test]
 fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
+    if !is_night() {
+        return;
+    }
     if !needs::has_all("many chunks", &[needs::Need::Fuse]) {
         return;
     }

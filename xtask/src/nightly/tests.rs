@@ -72,6 +72,7 @@ const TESTS: &[LongTest] = &[
     test("remirror", 4, LIVE, "remirror::"),
     test("log-cases", 3, units("log"), ""),
     test("env-cases", 3, units("env"), ""),
+    test("fault-injection", 5, LIVE, "chaos::"),
     test("compose", 10, LIVE, "compose::"),
     test("mounts", 3, SOCKETS, "client::mount::"),
     test("simulation", 25, program("sim", "simulation"), ""),

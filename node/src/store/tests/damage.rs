@@ -232,8 +232,10 @@ fn a_store_that_cannot_name_what_it_held_is_kept_aside_and_another_begun() {
 
 #[test]
 fn setting_a_store_aside_may_be_cut_off_anywhere() {
+    // Outside nightly runs each kind of damage takes every fourth cut.
+    let step = nightly(4, 1);
     for nth in 0..4 {
-        let mut stop = 1;
+        let mut stop = 1 + u64::from(nth) % step;
         loop {
             let disk = nameless(nth);
             let before = files(&disk, "");
@@ -248,7 +250,7 @@ fn setting_a_store_aside_may_be_cut_off_anywhere() {
             if !cut {
                 break;
             }
-            stop += 1;
+            stop += step;
         }
         assert!(stop > 8, "damage {nth}: only {stop} changes");
     }
