@@ -1,0 +1,260 @@
+//! The `ashlar` command: parses the command line and runs the command. There is one file per noun.
+//!
+//! This file only handles exit codes and error output. Daemons (`node run`, `controlplane run`,
+//! `attach`) and commands share one binary, so that there is only one file to install. Commands
+//! never touch the data path: they start processes or call the control plane.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::error::{ContextKind, ContextValue};
+use clap::{CommandFactory, Parser, Subcommand};
+
+mod attach;
+mod bench;
+mod chaos;
+mod colours;
+mod completion;
+mod connect;
+mod consistency;
+mod controlplane;
+mod detach;
+mod dev;
+mod doctor;
+mod duration;
+mod events;
+mod failure;
+mod global;
+mod hold;
+mod logging;
+mod mount;
+mod nbd;
+mod node;
+mod place;
+mod process;
+mod reference;
+mod remirror;
+mod render;
+mod settings;
+mod sim;
+mod size;
+mod status;
+mod stuck;
+mod transfer;
+mod unreachable_zones;
+mod volume;
+mod watch;
+mod zone;
+
+use failure::Failure;
+use global::GlobalArgs;
+use render::{Renderer, Show};
+
+/// Ashlar: a distributed, replicated block store.
+#[derive(Debug, Parser)]
+#[command(name = "ashlar", version, propagate_version = true, after_help = failure::exit_codes())]
+struct Cli {
+    #[command(flatten)]
+    global: GlobalArgs,
+    #[command(subcommand)]
+    command: TopCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum TopCommand {
+    /// Run a complete region on this machine, for testing and development.
+    ///
+    /// A new region has three zones, each with three control-plane members and four storage nodes.
+    Dev(dev::DevArgs),
+    /// Show an overview of all zones.
+    Status(status::StatusArgs),
+    /// Check this host, configuration files and all zones, and suggest fixes.
+    Doctor(doctor::DoctorArgs),
+    /// Show overall health and any problems.
+    Health(doctor::health::HealthArgs),
+    /// Show recent events, such as node failures and recoveries, blocked writes and missing replicas.
+    ///
+    /// Each zone's leader keeps the last 1,024 events since its election. A new leader starts with the current
+    /// problems.
+    Events(events::EventsArgs),
+    /// Manage volumes.
+    #[command(subcommand, aliases = ["vol", "volumes"])]
+    Volume(volume::VolumeCommand),
+    /// Attach a volume to this host as an NBD socket and a FUSE file.
+    Attach(attach::AttachArgs),
+    /// Detach a volume from this host.
+    Detach(detach::DetachArgs),
+    /// Serve all volumes attached to this host on one NBD address, exported by name.
+    Nbd(nbd::NbdArgs),
+    /// Mount a volume's file system; attaches the volume if necessary.
+    Mount(mount::MountArgs),
+    /// Unmount a volume's file system; the volume stays attached.
+    #[command(alias = "unmount")]
+    Umount(mount::UnmountArgs),
+    /// Run and manage storage nodes.
+    #[command(subcommand, alias = "nodes")]
+    Node(node::NodeCommand),
+    /// Explain replica placement.
+    #[command(subcommand)]
+    Place(place::PlaceCommand),
+    /// Show replicas that are missing or being filled.
+    #[command(subcommand)]
+    Remirror(remirror::RemirrorCommand),
+    /// Run and manage members of a zone's control plane.
+    #[command(subcommand)]
+    Controlplane(controlplane::ControlPlaneCommand),
+    /// Show the zones of the region.
+    #[command(subcommand, alias = "zones")]
+    Zone(zone::ZonesCommand),
+    /// Run the deterministic simulation.
+    #[command(subcommand)]
+    Sim(sim::SimCommand),
+    /// Measure the performance of a volume.
+    Bench(bench::BenchArgs),
+    /// Inject faults into a running region and check its behaviour.
+    #[command(subcommand)]
+    Chaos(chaos::ChaosCommand),
+    /// Print a completion script for a shell.
+    Completions {
+        /// Shell to print the script for.
+        shell: completion::Shell,
+    },
+    /// Write man pages.
+    Man {
+        /// Folder to write to; created if it does not exist.
+        folder: PathBuf,
+    },
+    /// Print the version, as --version does.
+    #[command(hide = true)]
+    Version,
+    /// Keep a mount alive while its attach daemon is down; started by the daemon.
+    #[command(hide = true)]
+    Hold,
+    /// Print the command-line reference (docs/cli.md).
+    #[command(hide = true)]
+    Reference {
+        /// The page.
+        #[arg(default_value = "cli")]
+        page: reference::ReferencePage,
+    },
+}
+
+/// Runs the command that the process's arguments name.
+#[must_use]
+pub fn main() -> ExitCode {
+    ashlar_env::task::abort_on_panic();
+    process::unblock_signals();
+    match completion::answer() {
+        Ok(false) => {}
+        Ok(true) => return ExitCode::SUCCESS,
+        Err(error) => return failure::usage(&error),
+    }
+    let arguments = match Cli::try_parse() {
+        Ok(arguments) => arguments,
+        Err(error) => return failure::usage(&with_noun(error)),
+    };
+    let output = Renderer::new(arguments.global.output);
+    match run(arguments.command, &arguments.global, &output) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(output.format()),
+    }
+}
+
+/// If a `volume` subcommand was typed without `volume`, suggests that instead of a similarly spelled command.
+fn with_noun(mut error: clap::Error) -> clap::Error {
+    let typed = match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(typed)) => typed.clone(),
+        _ => return error,
+    };
+    let all = Cli::command();
+    let volume = all.find_subcommand("volume");
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    // The usage line belongs to the command that did not recognise the word.
+    if usage.contains("ashlar [OPTIONS] <COMMAND>")
+        && volume.is_some_and(|volume| volume.find_subcommand(&typed).is_some())
+    {
+        let meant = ContextValue::Strings(vec![format!("volume {typed}")]);
+        error.insert(ContextKind::SuggestedSubcommand, meant);
+    }
+    error
+}
+
+/// Output of `ashlar version`.
+#[derive(Debug, serde::Serialize)]
+struct VersionView {
+    version: &'static str,
+}
+
+impl Show for VersionView {
+    fn table(&self) -> String {
+        format!("ashlar {}", self.version)
+    }
+}
+
+fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<(), Failure> {
+    match command {
+        TopCommand::Dev(arguments) => dev::run(&arguments),
+        TopCommand::Status(arguments) => status::run(arguments, global, output),
+        TopCommand::Doctor(arguments) => doctor::run(&arguments, global, output),
+        TopCommand::Health(arguments) => doctor::health::run(&arguments, global, output),
+        TopCommand::Events(arguments) => events::run(arguments, global, output),
+        TopCommand::Volume(command) => volume::run(command, global, output),
+        TopCommand::Attach(arguments) => attach::attach(&arguments, global, output),
+        TopCommand::Detach(arguments) => detach::detach(&arguments, global, output),
+        TopCommand::Nbd(arguments) => nbd::run(&arguments, global),
+        TopCommand::Mount(arguments) => mount::mount(&arguments, global, output),
+        TopCommand::Umount(arguments) => mount::unmount(&arguments, global, output),
+        TopCommand::Node(command) => node::run(command, global, output),
+        TopCommand::Place(command) => place::run(command, global, output),
+        TopCommand::Remirror(command) => remirror::run(command, global, output),
+        TopCommand::Controlplane(command) => controlplane::run(command, global, output),
+        TopCommand::Zone(command) => zone::run(&command, global, output),
+        TopCommand::Sim(command) => sim::run(&command, output),
+        TopCommand::Bench(arguments) => bench::run(&arguments, global, output),
+        TopCommand::Chaos(command) => chaos::run(&command, output),
+        TopCommand::Completions { shell } => completion::print(shell),
+        TopCommand::Man { folder } => reference::write_man_pages(&folder, output),
+        TopCommand::Version => output.show(&VersionView { version: env!("CARGO_PKG_VERSION") }),
+        TopCommand::Hold => hold::hold(),
+        TopCommand::Reference { page } => reference::print(page),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_words_that_hands_type_lead_to_the_command() {
+        for line in [
+            "ashlar volume ls",
+            "ashlar vol ls",
+            "ashlar volume rm demo",
+            "ashlar volume resize demo +10GiB",
+            "ashlar volume resize demo --size 20GiB",
+            "ashlar volume resize demo --wait 20GiB",
+            "ashlar volume info demo",
+            "ashlar node ls",
+            "ashlar zone ls",
+            "ashlar controlplane ls",
+            "ashlar controlplane rm 3",
+            "ashlar unmount /mnt",
+            "ashlar version",
+        ] {
+            let read = Cli::try_parse_from(line.split(' '));
+            assert!(read.is_ok(), "{line}: {read:?}");
+        }
+    }
+
+    #[test]
+    fn a_verb_without_its_noun_and_a_size_that_shrinks_are_told_what_works() {
+        let said =
+            |line: &str| with_noun(Cli::try_parse_from(line.split(' ')).unwrap_err()).to_string();
+        for verb in ["ls", "rm", "resize", "create"] {
+            let said = said(&format!("ashlar {verb} demo"));
+            assert!(said.contains(&format!("'volume {verb}'")), "{said}");
+        }
+        assert!(!said("ashlar zone create").contains("volume"));
+        assert!(said("ashlar volume grow demo -1GiB").contains("volumes do not shrink"));
+    }
+}
