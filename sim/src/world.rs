@@ -390,6 +390,10 @@ impl World {
                 self.april.copied_bytes += data.data.len() as u64;
                 self.moment(*chunk, ProtocolTrigger::Filling);
             }
+            // The highest bit of the number is a flag.
+            DataMessage::CopyAck { chunk, number, .. } if number & (u64::MAX >> 1) >= 26 => {
+                self.moment(*chunk, ProtocolTrigger::FarFilled);
+            }
             _other => {}
         }
     }
@@ -469,7 +473,7 @@ impl World {
                     self.schedule(at, read);
                 }
                 node::NodeEffect::Control(message) => self.send_to_control_plane(id, message),
-                node::NodeEffect::Told(message) => self.control.note_told(id, &message),
+                node::NodeEffect::RelayedOrder(message) => self.control.note_told(id, &message),
                 // Tokens are checked by the shells.
                 node::NodeEffect::VolumeLeft(_) => {}
                 node::NodeEffect::Alarm(alarm) => {

@@ -28,6 +28,8 @@ pub(crate) enum ProtocolTrigger {
     Opening,
     /// A learner receives copies.
     Filling,
+    /// A learner has so many copies that its primary would rather wait for it than start over elsewhere.
+    FarFilled,
     /// A promotion was proposed.
     Proposed,
     /// Another primary was elected.

@@ -76,7 +76,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a stale replica is retired only when each later owner has recorded that it is one",
         changes: &[("controlplane/core/src/plan.rs", "report.adopted >= config.epoch", "true")],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, MutantCheck::Scenario("stale-replica-waits-for-a-stalled-disk")],
     },
     Mutant {
         rule: "a suspect replica comes back as another incarnation",
