@@ -1,8 +1,8 @@
-//! `cargo xtask nightly`: the long runs, one stage after the other, within a given time.
+//! `cargo xtask nightly`: runs the long checks, one stage after the other, within a given time.
 //!
-//! Decides how much each stage may take and which part of the work has its turn today: other seeds, other
-//! generated mutants and other long tests each day (`nightly/tests.rs`). A stage that fails hides no
-//! other one. What has ended is written down (`nightly/notes.rs`), so that `--resume` goes on behind it.
+//! Decides how long each stage may take. Seeds, generated mutants and the tests that run at full size
+//! (`nightly/tests.rs`) change daily. A failed stage does not stop the others. Finished stages are recorded
+//! (`nightly/notes.rs`) for `--resume`.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -20,8 +20,8 @@ use tests::{LongTest, TestProgram};
 mod notes;
 mod tests;
 
-/// How long a night is, unless said otherwise. The stages' times below are for this length.
-const NIGHT: Duration = Duration::from_secs(3 * 3600);
+/// Default length of a run. The stages' times below are for this length.
+const NIGHT: Duration = Duration::from_secs(6 * 3600);
 /// The release build and that of the tests, however short the night is.
 const BUILD: Duration = Duration::from_secs(15 * 60);
 /// The table of mutants, which is always tried whole.
@@ -29,19 +29,19 @@ const MUTANTS: Duration = Duration::from_secs(26 * 60);
 /// Every scenario of `ashlar chaos`, in namespaces and in containers.
 const CHAOS: Duration = Duration::from_secs(70 * 60);
 
-/// What was asked for.
+/// Command-line options.
 #[derive(Debug, PartialEq)]
 pub(crate) struct NightlyOptions {
     /// How long the stages may take together.
     night: Duration,
-    /// Goes on with the run before, whatever else is said.
+    /// Resumes the previous run, and ignores the other options.
     resume: bool,
     /// Stages to run; all, if none is named.
     only: Vec<String>,
 }
 
 impl NightlyOptions {
-    /// From the command line; nothing, if it is not understood.
+    /// Parses the command line; `None` if it is invalid.
     pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
         let mut options = Self { night: NIGHT, resume: false, only: Vec::new() };
         loop {
@@ -92,30 +92,32 @@ struct Stage {
     work: StageWork,
 }
 
-/// The stages of a night. Long tests take what the others leave, beginning with another one each day;
-/// those that are asked for by name have the whole night.
+/// The stages of a night: those that check the product, then the mutants, which check the tests. Long tests share the
+/// time that the others leave; those that are selected by name have the whole night.
 fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
     let scale = night.div_duration_f64(NIGHT);
     let minutes = |count: u64| Duration::from_secs(count * 60).mul_f64(scale);
     let stage = |name, time, work| Stage { name, time, work };
-    let mut stages = vec![
+    let first = [
         stage("build", BUILD, StageWork::Build),
         stage("seeds", minutes(12), StageWork::Seeds(&[], 40)),
         stage("seeds-beyond", minutes(7), StageWork::Seeds(&["--beyond"], 40)),
         stage("seeds-region", minutes(5), StageWork::Seeds(&["--scene", "region"], 10)),
-        stage("scenarios", minutes(6), StageWork::Scenarios),
-        stage("mutants", MUTANTS, StageWork::Mutants),
-        stage("generated-mutants", minutes(15), StageWork::Generated),
-        stage("chaos", if night < NIGHT { minutes(15) } else { CHAOS }, StageWork::Chaos),
+        stage("scenarios", minutes(15), StageWork::Scenarios),
     ];
-    let taken = stages.iter().map(|stage| stage.time).sum();
+    let last = [
+        stage("chaos", if night < NIGHT { minutes(15) } else { CHAOS }, StageWork::Chaos),
+        stage("mutants", MUTANTS, StageWork::Mutants),
+        stage("generated-mutants", minutes(20), StageWork::Generated),
+    ];
+    let taken = first.iter().chain(&last).map(|stage| stage.time).sum();
     let named = tests::named(only);
-    stages.extend(if named.is_empty() {
-        tests::of_the_day(night.saturating_sub(taken), day)
+    let long = if named.is_empty() {
+        tests::sharing(night.saturating_sub(taken), &tests::of_the_day(day))
     } else {
-        tests::filling(night, named.into_iter())
-    });
-    stages
+        tests::sharing(night, &named)
+    };
+    first.into_iter().chain(long).chain(last).collect()
 }
 
 /// Runs the night's stages; fails if one of them did.
@@ -228,6 +230,8 @@ impl Night {
         ensure!(has_tests, "no test matches `{}`", test.filter);
         command.args([test.filter, "--nocapture"]);
         command.env("ASHLAR_NIGHTLY", part.to_string()).env("ASHLAR_BIN", release_binary());
+        // Some tests run only here, so a missing tool fails them instead of skipping them.
+        command.env("ASHLAR_CI", "1");
         // `.cargo/config.toml` fixes this seed; the nightly run wants other cases each day.
         self.passes(command.env("PROPTEST_RNG_SEED", self.day.to_string()))
     }
@@ -272,8 +276,7 @@ impl Night {
         Ok(status.success())
     }
 
-    /// Sweeps with these options in turn, over seeds that no other day has. Goes on after a failure: the
-    /// log has them all.
+    /// Sweeps with these options in turn, with seeds unique to the day. Continues after failures.
     fn sweep(&self, what: &[&[&str]], at_a_time: u64, time: Duration) -> anyhow::Result<bool> {
         let (began, mut all_pass, mut count) = (Instant::now(), true, 0);
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).to_string();
@@ -320,7 +323,7 @@ mod test {
     #[test]
     fn a_night_takes_the_time_that_it_is_given() {
         for day in 0..40 {
-            for night in [minutes(90), NIGHT, minutes(480)] {
+            for night in [minutes(180), NIGHT, minutes(480)] {
                 let planned: Duration = stages(night, day, &[]).iter().map(|s| s.time).sum();
                 assert!(planned <= night, "day {day}, {night:?}: {planned:?}");
                 assert!(planned >= night / 10 * 9, "day {day}, {night:?}: only {planned:?}");
@@ -328,15 +331,35 @@ mod test {
         }
     }
 
+    /// The long tests of a run, each with the divisor of its size.
+    fn long_tests(night: Duration, day: u64, only: &[String]) -> Vec<(&'static str, u32)> {
+        let divisor = |stage: Stage| match stage.work {
+            StageWork::Test(_, part) => Some((stage.name, part)),
+            _ => None,
+        };
+        stages(night, day, only).into_iter().filter_map(divisor).collect()
+    }
+
     #[test]
-    fn a_test_that_is_asked_for_has_its_turn() {
-        let stages = stages(minutes(10), 0, &["hostile".to_owned()]);
-        let last = stages.last().unwrap();
-        assert_eq!(last.name, "hostile");
-        assert!(
-            last.time <= minutes(10) && matches!(last.work, StageWork::Test(_, 2..)),
-            "{last:?}"
-        );
+    fn every_long_test_runs_every_night_however_short() {
+        for night in [minutes(1), NIGHT] {
+            assert_eq!(long_tests(night, 5, &[]).len(), tests::names().count());
+        }
+    }
+
+    #[test]
+    fn every_long_test_reaches_its_full_size_in_turn() {
+        let days = 0..tests::names().count() as u64;
+        let runs: Vec<_> = days.flat_map(|day| long_tests(NIGHT, day, &[])).collect();
+        for name in tests::names() {
+            assert!(runs.contains(&(name, 1)), "{name}");
+        }
+        assert!(long_tests(minutes(24 * 60), 0, &[]).iter().all(|(_, part)| *part == 1));
+    }
+
+    #[test]
+    fn a_test_that_is_selected_has_the_whole_night() {
+        assert_eq!(long_tests(minutes(10), 0, &["hostile".to_owned()]), [("hostile", 2)]);
     }
 
     #[test]

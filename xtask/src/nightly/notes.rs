@@ -1,5 +1,5 @@
-//! What a night is to do and which of its stages have ended, in a file: day, seconds and the names that were
-//! asked for in the first line, then a line for each stage.
+//! The state file of a nightly run: day, seconds and selected stages in the first line, then a line for each
+//! finished stage.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The tests with a nightly size, and which of them run on a day.
+//! The tests with a nightly size, and how much of it each runs on a day.
 
 use std::time::Duration;
 
@@ -13,6 +13,13 @@ pub(super) struct LongTest {
     pub(super) program: TestProgram,
     /// Selects the program's tests by name; empty for all.
     pub(super) filter: &'static str,
+}
+
+impl LongTest {
+    /// How long it takes with its size divided by `part`.
+    fn time(&self, part: u32) -> Duration {
+        (Duration::from_secs(self.minutes * 60) / part).max(TIME_MIN)
+    }
 }
 
 /// The program that holds a long test.
@@ -89,8 +96,8 @@ const TESTS: &[LongTest] = &[
 
 /// The largest divisor of a nightly size. Beyond it, a test is no longer than in `cargo test`.
 const PARTS_MAX: u32 = 20;
-/// No test is started for less time than this.
-const TIME_MIN: Duration = Duration::from_secs(3 * 60);
+/// About what a test takes at its smallest size.
+const TIME_MIN: Duration = Duration::from_secs(60);
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TESTS.iter().map(|test| test.name)
@@ -101,26 +108,22 @@ pub(super) fn named(names: &[String]) -> Vec<&'static LongTest> {
     TESTS.iter().filter(|test| names.iter().any(|name| name == test.name)).collect()
 }
 
-/// Tests that fill the time. Each day begins with another one.
-pub(super) fn of_the_day(time: Duration, day: u64) -> Vec<Stage> {
+/// All tests, beginning with another one each day.
+pub(super) fn of_the_day(day: u64) -> Vec<&'static LongTest> {
     let first = usize::try_from(day).unwrap_or_default() % TESTS.len();
-    filling(time, TESTS.iter().cycle().skip(first).take(TESTS.len()))
+    TESTS.iter().cycle().skip(first).take(TESTS.len()).collect()
 }
 
-/// As many of these tests as fit into the time; the last one at a reduced size.
-pub(super) fn filling(
-    mut time: Duration,
-    tests: impl Iterator<Item = &'static LongTest>,
-) -> Vec<Stage> {
-    let mut stages = Vec::new();
-    for test in tests {
-        let whole = Duration::from_secs(test.minutes * 60);
-        let Some(part) = (1..=PARTS_MAX).find(|part| whole / *part <= time) else { continue };
-        if whole / part >= TIME_MIN {
-            time -= whole / part;
-            let work = StageWork::Test(test, part);
-            stages.push(Stage { name: test.name, time: whole / part, work });
-        }
-    }
-    stages
+/// A stage for each of these tests. All run at least at their smallest size, because some run nowhere else; the first
+/// ones get the time that is left.
+pub(super) fn sharing(time: Duration, tests: &[&'static LongTest]) -> Vec<Stage> {
+    let smallest = tests.iter().map(|test| test.time(PARTS_MAX)).sum();
+    let mut spare = time.saturating_sub(smallest);
+    let stage = |test: &&'static LongTest| {
+        let extra = |part| test.time(part).saturating_sub(test.time(PARTS_MAX));
+        let part = (1..PARTS_MAX).find(|part| extra(*part) <= spare).unwrap_or(PARTS_MAX);
+        spare -= extra(part);
+        Stage { name: test.name, time: test.time(part), work: StageWork::Test(test, part) }
+    };
+    tests.iter().map(stage).collect()
 }
