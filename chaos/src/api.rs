@@ -125,7 +125,7 @@ impl ZoneApi {
     ///
     /// # Errors
     /// If no member answers promptly.
-    pub(crate) async fn look(&mut self) -> anyhow::Result<v1::GetStatusResponse> {
+    pub(crate) async fn quick_status(&mut self) -> anyhow::Result<v1::GetStatusResponse> {
         self.status_with(CallLimits { within: LOOK_WITHIN, each: PerMemberTimeout::HalfOfRest })
             .await
     }
@@ -171,7 +171,7 @@ impl ZoneApi {
         within: Duration,
     ) -> anyhow::Result<()> {
         let seen = async {
-            while !self.look().await.is_ok_and(|status| has_part(&status, role)) {
+            while !self.quick_status().await.is_ok_and(|status| has_part(&status, role)) {
                 sleep(ASK_INTERVAL).await;
             }
         };

@@ -139,7 +139,7 @@ pub async fn drill(
     };
     let mut aborted: Option<Abort> = None;
     let guard = async {
-        let look = async || api.look().await;
+        let look = async || api.quick_status().await;
         let call = async || call_each(&mut others).await;
         let passed = watch::first_exceeded_limit(rules, look, call, &mut alarms, stop);
         let PassedLimit { limit, found } = Box::pin(passed).await;

@@ -133,7 +133,7 @@ impl ScenarioRun<'_> {
         let volumes = Box::pin(self.fill(&mut api, limits, other.as_deref())).await?;
         let promised_percent = fill::promised_percent(&api.status(ANSWER_WITHIN).await?);
         let placed = self.placed(&api, &volumes).await?;
-        self.say("attaching the volumes in use");
+        self.announce("attaching the volumes in use");
         let endpoints = api.endpoints().to_vec();
         let load = Box::pin(OutageLoad::start(&endpoints, &volumes.in_use, PACE)).await?;
         let began = Instant::now();
@@ -179,7 +179,7 @@ impl ScenarioRun<'_> {
             };
             (0..count).map(one).collect()
         };
-        self.say(&format!("creating {} volumes", IN_USE + missing));
+        self.announce(&format!("creating {} volumes", IN_USE + missing));
         let creating = self.creating.lock().await;
         let in_use = wanted(self.place.zone, "used", IN_USE, CHUNKS_IN_USE);
         let in_use = fill::make(faults, in_use).await?;
@@ -195,7 +195,7 @@ impl ScenarioRun<'_> {
         let idle =
             idle.map(|(version, id)| IdleVolume { id, endpoints: endpoints.to_vec(), version });
         let idle: Vec<IdleVolume> = idle.collect();
-        self.say("writing the idle volumes");
+        self.announce("writing the idle volumes");
         fill::write_all(&idle).await?;
         Ok(Volumes { in_use, idle, beside })
     }
@@ -247,9 +247,9 @@ impl ScenarioRun<'_> {
         storm.api.members.clone_from(&scene.members);
         let work = async {
             storm.run(self.options.at_least).await;
-            self.say("waiting until every chunk has all its replicas");
+            self.announce("waiting until every chunk has all its replicas");
             let whole_after = storm.whole_after().await;
-            self.say("watching the zone settle");
+            self.announce("watching the zone settle");
             let (_, healed) = span_of(&storm.injections, began);
             let later = LATER.min(limits.settled_after);
             sleep_until((healed + limits.settled_after + later).into()).await;
@@ -281,7 +281,7 @@ impl ScenarioRun<'_> {
             ..
         } = scene;
         let (struck, healed) = span_of(&course.injections, began);
-        self.say("reading every block");
+        self.announce("reading every block");
         let neighbour = match neighbour {
             Some(neighbour) => Some(Box::pin(neighbour.end()).await),
             None => None,
@@ -293,7 +293,7 @@ impl ScenarioRun<'_> {
         let outcome = Box::pin(load.finish()).await;
         let lost = Box::pin(fill::read_all(&volumes.idle)).await?;
         let replicas = if course.whole_after.is_some() {
-            self.say("comparing all replicas");
+            self.announce("comparing all replicas");
             Box::pin(compare(&endpoints, volumes.ids())).await?
         } else {
             not_compared("replicas are still missing")

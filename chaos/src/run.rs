@@ -336,14 +336,14 @@ pub(crate) struct ScenarioRun<'a> {
 }
 
 impl ScenarioRun<'_> {
-    pub(crate) fn say(&self, what: &str) {
+    pub(crate) fn announce(&self, what: &str) {
         (self.notice)(RunNotice::Event(what.to_owned()));
     }
 
     /// The control plane of the zone, once the zone is healthy.
     pub(crate) async fn whole_zone(&self) -> Result<ZoneApi, ChaosError> {
         let (mut api, _) = reach(self.place.region, self.place.zone).await?;
-        self.say(&format!("waiting until zone {} is healthy", self.place.zone));
+        self.announce(&format!("waiting until zone {} is healthy", self.place.zone));
         match api.whole(WHOLE_BEFORE, Duration::ZERO).await {
             Some(_) => Ok(api),
             None => Err(ChaosError::NotWhole(self.place.zone.to_owned())),
@@ -358,7 +358,7 @@ impl ScenarioRun<'_> {
         bytes: u64,
     ) -> anyhow::Result<String> {
         let faults = self.place.faults;
-        self.say(&format!("creating the volume {name}"));
+        self.announce(&format!("creating the volume {name}"));
         let creating = self.creating.lock().await;
         faults.record(|undo| undo.volume(name))?;
         let id = api.create_volume(name, bytes, CHUNK_BYTES).await;
@@ -435,7 +435,7 @@ impl ScenarioRun<'_> {
         let mut storm = self.storm(api, workload.shared(), id, began);
         let work = async {
             storm.run(self.options.at_least).await;
-            self.say("waiting until every chunk has all its replicas");
+            self.announce("waiting until every chunk has all its replicas");
             storm.whole_after().await
         };
         let whole_after = tokio::select! {
@@ -443,7 +443,7 @@ impl ScenarioRun<'_> {
             never = report_load(workload.shared(), self.notice) => match never {},
         };
         let (lasted, injections) = (began.elapsed(), std::mem::take(&mut storm.injections));
-        self.say("reading every block");
+        self.announce("reading every block");
         workload.stop(END_WITHIN).await;
         let side_loads = side_loads.end(self.stall_max()).await;
         if self.options.wrong_block {
@@ -455,7 +455,7 @@ impl ScenarioRun<'_> {
             _ if whole_after.is_none() => not_compared("replicas are still missing"),
             None => not_compared("a request of the load is still pending"),
             Some(volume) => {
-                self.say("comparing all replicas");
+                self.announce("comparing all replicas");
                 equal_after_load(volume, storm.api.endpoints(), self.scenario.repaired_within())
                     .await
             }

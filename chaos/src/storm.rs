@@ -311,7 +311,7 @@ impl FaultSchedule<'_> {
     async fn aim(&mut self, target: FaultTarget) -> anyhow::Result<Vec<RegionProcess>> {
         let deadline = Instant::now() + AIM_WITHIN;
         loop {
-            let found = self.look(target).await?;
+            let found = self.find_processes(target).await?;
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -323,7 +323,7 @@ impl FaultSchedule<'_> {
         }
     }
 
-    async fn look(&mut self, target: FaultTarget) -> anyhow::Result<Vec<RegionProcess>> {
+    async fn find_processes(&mut self, target: FaultTarget) -> anyhow::Result<Vec<RegionProcess>> {
         let (mut chunks, mut leader) = (vec![NodesByRole::default()], 0);
         match target {
             FaultTarget::Primary | FaultTarget::Secondary | FaultTarget::OtherSecondary => {

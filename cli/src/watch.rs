@@ -260,7 +260,7 @@ impl<T> Stream<'_, T> {
             match self.control.call(&what, self.control.within(), call).await {
                 Ok(stream) => {
                     if from == 0 {
-                        self.tell(StreamEvent::Begins).await;
+                        self.emit(StreamEvent::Begins).await;
                     }
                     (has_begun, is_missing) = (true, false);
                     let (told_to, error) = self.forward(stream, from, read).await;
@@ -305,11 +305,11 @@ impl<T> Stream<'_, T> {
                 Ok(Err(status)) => return (from, ApiError::from_status(&status)),
             };
             from = news.revision.as_ref().map_or(from, |revision| revision.index);
-            self.tell(StreamEvent::News(news)).await;
+            self.emit(StreamEvent::News(news)).await;
         }
     }
 
-    async fn tell(&self, told: StreamEvent<T>) {
+    async fn emit(&self, told: StreamEvent<T>) {
         // The printer ends first only if it failed, which ends the command.
         self.told.send((self.zone.to_owned(), told)).await.ok();
     }

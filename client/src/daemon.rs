@@ -484,7 +484,7 @@ impl Daemon {
     fn spawn_content_search(&self, from: u64, request: PendingCommand) {
         let Some(device) = self.volume.as_ref().map(Volume::device) else { return };
         spawn_named("client-content", async move {
-            let looked = content::look(&device, from).await;
+            let looked = content::find_data(&device, from).await;
             let reply =
                 looked.map_or_else(|e| ControlReply::Failed(e.to_string()), ControlReply::Content);
             request.reply(reply);

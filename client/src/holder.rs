@@ -67,7 +67,7 @@ pub async fn run(
     let first = tokio::time::timeout(FIRST_WITHIN, first_daemon(&listener)).await??;
     let Some((mut daemon, held, kernel)) = first else { return Ok(()) };
     let held = HeldConnection { holder: std::process::id(), ..held };
-    daemon.say(&HolderReply::Done, None).await?;
+    daemon.reply(&HolderReply::Done, None).await?;
     let mut holder = Holder::new(held, kernel, Some(daemon));
     tokio::select! {
         () = holder.keep(&listener) => Ok(()),
@@ -81,16 +81,16 @@ pub async fn run(
 async fn first_daemon(
     listener: &UnixListener,
 ) -> io::Result<Option<(HolderClient, HeldConnection, OwnedFd)>> {
-    let hear = |stream| async move {
+    let receive = |stream| async move {
         let mut caller = HolderClient::new(stream);
-        (caller.hear().await, caller)
+        (caller.receive().await, caller)
     };
     // Serve callers concurrently: a busy host may delay any of them after it has connected.
     let mut callers = FuturesUnordered::new();
-    callers.push(hear(listener.accept().await?.0));
+    callers.push(receive(listener.accept().await?.0));
     loop {
         tokio::select! {
-            accepted = listener.accept() => callers.push(hear(accepted?.0)),
+            accepted = listener.accept() => callers.push(receive(accepted?.0)),
             Some((heard, caller)) = callers.next() => match heard {
                 Ok((HolderRequest::Keep(held), Some(kernel))) => {
                     return Ok(Some((caller, held, kernel)));
@@ -174,7 +174,7 @@ impl Holder {
 
     /// Serves a new client; returns whether there is still a connection to keep.
     async fn on_caller(&mut self, mut caller: HolderClient) -> bool {
-        let heard = tokio::time::timeout(REQUEST_WITHIN, caller.hear()).await;
+        let heard = tokio::time::timeout(REQUEST_WITHIN, caller.receive()).await;
         let Ok(Ok((ask, _))) = heard else { return true };
         let (told, kernel) = match ask {
             HolderRequest::End => {
@@ -200,7 +200,7 @@ impl Holder {
                 None,
             ),
         };
-        let said = tokio::time::timeout(REQUEST_WITHIN, caller.say(&told, kernel)).await;
+        let said = tokio::time::timeout(REQUEST_WITHIN, caller.reply(&told, kernel)).await;
         if let (Ok(Ok(())), HolderReply::Held(held)) = (said, told) {
             tracing::info!("an attach daemon is taking over");
             self.again_before = std::mem::take(&mut self.held.again);
@@ -253,7 +253,7 @@ impl Holder {
     /// Tells the daemon that its message has taken effect.
     async fn confirm(&mut self) {
         if let Some(daemon) = &mut self.daemon
-            && let Err(error) = daemon.say(&HolderReply::Done, None).await
+            && let Err(error) = daemon.reply(&HolderReply::Done, None).await
         {
             tracing::debug!(%error, "the daemon did not accept the reply");
         }
@@ -312,7 +312,7 @@ impl Holder {
 /// The next message of the daemon; never returns without one.
 async fn of_daemon(daemon: &mut Option<HolderClient>) -> io::Result<HolderRequest> {
     match daemon {
-        Some(daemon) => daemon.hear().await.map(|(ask, _)| ask),
+        Some(daemon) => daemon.receive().await.map(|(ask, _)| ask),
         None => std::future::pending().await,
     }
 }
@@ -374,7 +374,7 @@ impl HolderClient {
     }
 
     /// Its next message. Cancel-safe: a partial message is kept.
-    async fn hear(&mut self) -> io::Result<(HolderRequest, Option<OwnedFd>)> {
+    async fn receive(&mut self) -> io::Result<(HolderRequest, Option<OwnedFd>)> {
         loop {
             self.stream.readable().await?;
             let Self { stream, incoming } = self;
@@ -386,7 +386,7 @@ impl HolderClient {
         }
     }
 
-    async fn say(&mut self, told: &HolderReply, kernel: Option<&OwnedFd>) -> io::Result<()> {
+    async fn reply(&mut self, told: &HolderReply, kernel: Option<&OwnedFd>) -> io::Result<()> {
         let line = line(told)?;
         let mut sent = 0;
         if let Some(kernel) = kernel {

@@ -175,7 +175,7 @@ fn mount_part(
     }
     // Other users of the device may have written data that is still in its cache, which the file does not show.
     device.write_out()?;
-    let found = superblock::look(&file, part.offset).map_err(opened)?;
+    let found = superblock::probe(&file, part.offset).map_err(opened)?;
     let (file_system, make) = match format::decide(found, make) {
         Ok(decided) => decided,
         Err(error) => return Err(refused(&file, partition, device, error)),

@@ -46,7 +46,7 @@ impl KeepAlives {
     }
 
     /// Sends the keep-alives if Raft has not been served recently.
-    pub(crate) fn look(&self, send: impl Fn(u64, EncodedMessage)) {
+    pub(crate) fn send_if_due(&self, send: impl Fn(u64, EncodedMessage)) {
         let mut prepared = self.prepared();
         if prepared.looks == 0 {
             prepared.spent = prepared.spent.saturating_sub(1);
@@ -61,7 +61,7 @@ impl KeepAlives {
     /// Polls until the sender of `stop` is dropped.
     pub(crate) fn run(&self, stop: &Receiver<()>, send: impl Fn(u64, EncodedMessage)) {
         while stop.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
-            self.look(&send);
+            self.send_if_due(&send);
         }
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     fn sent_in(keep_alives: &KeepAlives, looks: u32) -> u32 {
         let sent = Cell::new(0);
         keep_alives.prepare(vec![(2, EncodedMessage::default())]);
-        (0..looks).for_each(|_| keep_alives.look(|_, _| sent.set(sent.get() + 1)));
+        (0..looks).for_each(|_| keep_alives.send_if_due(|_, _| sent.set(sent.get() + 1)));
         sent.get()
     }
 

@@ -370,9 +370,9 @@ impl MemberLoop {
         let (mut events, mut inputs, mut outputs) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             let wait = next_tick.since(now().time);
-            let mut go_on = inbox.next(wait, &mut events).await;
+            let mut is_running = inbox.next(wait, &mut events).await;
             for event in events.drain(..) {
-                go_on &= self.take(event, &mut inputs);
+                is_running &= self.take(event, &mut inputs);
             }
             let now = now();
             if now.time >= next_tick {
@@ -390,7 +390,7 @@ impl MemberLoop {
             for output in outputs.drain(..) {
                 inputs.extend(self.execute(output));
             }
-            if !go_on {
+            if !is_running {
                 return self.member.close();
             }
         }

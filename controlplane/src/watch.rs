@@ -274,7 +274,7 @@ pub(crate) fn serve<W: WatchRequest>(
         last_word.map_err(|_| Status::internal("a new watch buffer is already full"))?;
     let member = member.clone();
     let told = async move {
-        if let Err(WatchEnd::Told(error)) = follow(&watch, &member, &Buffer(sender)).await {
+        if let Err(WatchEnd::Failed(error)) = follow(&watch, &member, &Buffer(sender)).await {
             last_word.send(Err(error.into()));
         }
         drop(place);
@@ -289,7 +289,7 @@ enum WatchEnd {
     /// It has gone.
     Gone,
     /// The watcher is sent this error.
-    Told(ApiError),
+    Failed(ApiError),
 }
 
 /// The buffer of one watcher.
@@ -300,7 +300,7 @@ impl<T> Buffer<T> {
     async fn put(&self, message: T, slow_after: Duration) -> Result<(), WatchEnd> {
         match timeout(slow_after, self.0.send(Ok(message))).await {
             Ok(sent) => sent.map_err(|_| WatchEnd::Gone),
-            Err(_elapsed) => Err(WatchEnd::Told(api_error::slow_watcher())),
+            Err(_elapsed) => Err(WatchEnd::Failed(api_error::slow_watcher())),
         }
     }
 }
@@ -321,14 +321,14 @@ async fn follow<W: WatchRequest>(
         }
         let published = published_zones.borrow_and_update().clone();
         if published.is_none() && !member.leadership().borrow().serving {
-            return Err(WatchEnd::Told(api_error::watch_interrupted()));
+            return Err(WatchEnd::Failed(api_error::watch_interrupted()));
         }
         if let Some(published) = published.filter(|published| published.revision >= from) {
             let so_far = match told {
                 Some(told) => told,
                 None if from > 0 && from < watch.forgotten(&published) => {
                     let forgotten = watch.forgotten(&published);
-                    return Err(WatchEnd::Told(api_error::compacted(from, forgotten)));
+                    return Err(WatchEnd::Failed(api_error::compacted(from, forgotten)));
                 }
                 // A new watcher needs no earlier deletions.
                 None if from == 0 => WatchPosition { published: 0, revision: published.revision },
@@ -342,11 +342,11 @@ async fn follow<W: WatchRequest>(
             told =
                 Some(WatchPosition { published: published.number, revision: published.revision });
         } else if told.is_none() && began.elapsed() >= CAUGHT_UP_WITHIN {
-            return Err(WatchEnd::Told(api_error::revision_not_reached(from)));
+            return Err(WatchEnd::Failed(api_error::revision_not_reached(from)));
         }
         tokio::select! {
             changed = published_zones.changed() => if changed.is_err() {
-                return Err(WatchEnd::Told(api_error::watch_interrupted()));
+                return Err(WatchEnd::Failed(api_error::watch_interrupted()));
             },
             () = tokio::time::sleep(BOOKMARK_EVERY) => {}
             () = buffer.0.closed() => return Err(WatchEnd::Gone),
@@ -388,7 +388,7 @@ mod tests {
         let last_word = sender.clone().try_reserve_owned().unwrap();
         let buffer = Buffer(sender);
         buffer.put(1, SLOW_AFTER).await.unwrap();
-        let Err(WatchEnd::Told(error)) = buffer.put(2, Duration::from_millis(20)).await else {
+        let Err(WatchEnd::Failed(error)) = buffer.put(2, Duration::from_millis(20)).await else {
             panic!("there was room")
         };
         assert_eq!(error.reason, Reason::Throttled);

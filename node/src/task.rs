@@ -312,8 +312,8 @@ impl<S: Storage + 'static> NodeLoop<S> {
                         });
                     }
                 }
-                NodeEffect::Control(up) => self.control.say(up),
-                NodeEffect::Told(message) => {
+                NodeEffect::Control(up) => self.control.enqueue(up),
+                NodeEffect::RelayedOrder(message) => {
                     if let ControlDown::Peers(peers) = &message {
                         self.table.update_peers(peers, &mut self.inputs);
                         self.beats.send(ToBeats::Peers(peers.clone()));

@@ -384,7 +384,7 @@ impl World {
             }
             ControlPlaneEvent::Replace { turn } => self.continue_replacing(turn),
             ControlPlaneEvent::Rescue { left } => self.rescue_control(left),
-            ControlPlaneEvent::Told { member, life } => {
+            ControlPlaneEvent::Notified { member, life } => {
                 if self.control.is_up(member, life) {
                     self.member_input(member, MemberInput::ToldRemoved);
                 }
@@ -576,7 +576,7 @@ impl World {
         let receiver = self.control.members.get(&to).and_then(SimMember::process);
         if receiver.is_some_and(|process| process.state().is_removed(from)) {
             let life = self.control.life(from);
-            return self.control_in(REDIAL_MAX, ControlPlaneEvent::Told { member: from, life });
+            return self.control_in(REDIAL_MAX, ControlPlaneEvent::Notified { member: from, life });
         }
         if let Some(introduction) = self.control.replacements.introduction(from) {
             self.member_input(to, introduction);

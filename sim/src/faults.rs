@@ -253,7 +253,7 @@ impl World {
             }
             SimFault::Mend { wires } => {
                 for wire in wires {
-                    self.net.mend(wire);
+                    self.net.heal_wire(wire);
                 }
             }
             SimFault::Pause { host, length } => self.pause(host, length),

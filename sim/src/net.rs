@@ -275,7 +275,7 @@ impl SimNet {
     }
 
     /// Removes one cut of a wire.
-    pub(crate) fn mend(&mut self, wire: SimWire) {
+    pub(crate) fn heal_wire(&mut self, wire: SimWire) {
         if let Some(count) = self.cuts.get_mut(&wire) {
             *count -= 1;
             if *count == 0 {

@@ -59,7 +59,7 @@ type CallReply = Result<Reply, Status>;
 #[allow(clippy::large_enum_variant, reason = "a few hundred wait at a time")]
 enum RegionEvent {
     /// The next call of a zone's callers is due.
-    Ask { zone: usize },
+    NextCall { zone: usize },
     /// A forwarded call reaches a member of another zone.
     Arrives { to: usize, member: u64, ask: Request, until: Time, asker: CallOrigin },
     /// A follower's forwarded call reaches the leader of its zone.
@@ -154,7 +154,7 @@ impl SimRegion {
             if let Some(zone) = region.zones.get_mut(zone) {
                 zone.world.begin_faults(&zone_options(options, zone.id, struck), struck);
             }
-            region.schedule(begun, RegionEvent::Ask { zone });
+            region.schedule(begun, RegionEvent::NextCall { zone });
             if is_full(zone, faults, options)
                 && let Some(zone) = region.zones.get_mut(zone)
             {
@@ -189,7 +189,7 @@ impl SimRegion {
             let of_zone = zone_options(options, id, index == STRUCK);
             let mut world = build(&of_zone, id, lines.clone());
             if let Some(told) = told {
-                world.journal.tell(prefixed(name, Rc::clone(told)));
+                world.journal.log_to(prefixed(name, Rc::clone(told)));
                 if changes {
                     world.journal.enable_change_log();
                 }
@@ -279,7 +279,7 @@ impl SimRegion {
                     let Some((_, event)) = self.queue.pop_first() else { break };
                     self.now = at;
                     self.events += 1;
-                    self.tell(&event);
+                    self.log_event(&event);
                     self.happen(event);
                 }
                 (_, Some((at, zone))) if at <= until => {
@@ -311,7 +311,7 @@ impl SimRegion {
 
     fn happen(&mut self, event: RegionEvent) {
         match event {
-            RegionEvent::Ask { zone } => self.ask(zone),
+            RegionEvent::NextCall { zone } => self.ask(zone),
             RegionEvent::Arrives { to, member, ask, until, asker } => {
                 self.arrives(to, member, ask, until, asker);
             }
@@ -324,7 +324,7 @@ impl SimRegion {
         }
     }
 
-    fn tell(&self, event: &RegionEvent) {
+    fn log_event(&self, event: &RegionEvent) {
         if let Some(told) = &self.told {
             let (at, line) = (self.now, format!("{} region: {event:?}", self.now));
             (told.borrow_mut())(at.since(Time::ZERO), &line);

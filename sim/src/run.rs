@@ -389,7 +389,7 @@ fn run_told(options: SimOptions, sink: Option<TraceSink>, changes: bool) -> SimO
 
 fn run_world(mut world: World, options: SimOptions, sink: Option<TraceSink>) -> SimOutcome {
     if let Some(sink) = sink {
-        world.journal.tell(sink);
+        world.journal.log_to(sink);
     }
     world.set_up_volumes(&options);
     world.begin_faults(&options, true);

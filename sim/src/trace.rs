@@ -34,7 +34,7 @@ impl Trace {
     }
 
     /// Logs every event from now on.
-    pub(crate) fn tell(&mut self, sink: TraceSink) {
+    pub(crate) fn log_to(&mut self, sink: TraceSink) {
         self.sink = Some(sink);
     }
 

@@ -156,7 +156,7 @@ impl ComposeBackend {
         let program = self.docker.iter().map(String::as_str);
         let limited = ["timeout", ENDS_WITHIN].into_iter().chain(program);
         let wait: Vec<&str> = limited.chain(["wait", id]).collect();
-        if command::run(&wait, "").is_err() && has(&self.look(process)?, "Running") {
+        if command::run(&wait, "").is_err() && has(&self.inspect(process)?, "Running") {
             // No stop is in progress.
             return Ok(());
         }
@@ -164,14 +164,14 @@ impl ComposeBackend {
     }
 
     /// State and networks of a container.
-    fn look(&self, process: &str) -> anyhow::Result<Value> {
+    fn inspect(&self, process: &str) -> anyhow::Result<Value> {
         let shown = self.ask_docker(&["inspect", self.id(process)?])?;
         let mut all: Vec<Value> = serde_json::from_str(&shown).context("read `docker inspect`")?;
         all.pop().context("`docker inspect` returned nothing")
     }
 
     fn is_on(&self, process: &str, network: FaultNetwork) -> anyhow::Result<bool> {
-        let shown = self.look(process)?;
+        let shown = self.inspect(process)?;
         let networks = shown.pointer("/NetworkSettings/Networks");
         let network = network_name(&self.project, network);
         Ok(networks.is_some_and(|networks| networks.get(network).is_some()))
@@ -184,7 +184,7 @@ fn has(container: &Value, state: &str) -> bool {
 
 impl Backend for ComposeBackend {
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
-        let shown = self.look(process)?;
+        let shown = self.inspect(process)?;
         Ok(has(&shown, "Running") && !has(&shown, "Paused") && !has(&shown, "Restarting"))
     }
 
@@ -219,8 +219,8 @@ impl Backend for ComposeBackend {
 
     fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         match injury.fault {
-            Fault::Kill | Fault::Stop => Ok(!has(&self.look(&injury.process)?, "Running")),
-            Fault::Pause => Ok(has(&self.look(&injury.process)?, "Paused")),
+            Fault::Kill | Fault::Stop => Ok(!has(&self.inspect(&injury.process)?, "Running")),
+            Fault::Pause => Ok(has(&self.inspect(&injury.process)?, "Paused")),
             Fault::Cut { network, way: Direction::Both, .. } => {
                 self.is_on(&injury.process, network).map(|on| !on)
             }
@@ -246,7 +246,7 @@ impl Backend for ComposeBackend {
         let id = self.id(&injury.process)?;
         match injury.fault {
             Fault::Kill | Fault::Stop => self.start_ended(&injury.process),
-            Fault::Pause if has(&self.look(&injury.process)?, "Paused") => {
+            Fault::Pause if has(&self.inspect(&injury.process)?, "Paused") => {
                 self.docker(&["unpause", id])
             }
             Fault::Cut { network, address, way: Direction::Both }

@@ -91,7 +91,7 @@ impl ZonePoller {
     /// Starts polling a zone, and watching the requests to these volumes.
     pub(crate) fn start(api: ZoneApi, load: SharedRecord, in_use: Vec<String>) -> Self {
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let looking = look(api, load, in_use, seen.clone());
+        let looking = poll_zone(api, load, in_use, seen.clone());
         Self { seen, _task: spawn_named("chaos-looks", looking).abort_on_drop() }
     }
 
@@ -101,7 +101,7 @@ impl ZonePoller {
     }
 }
 
-async fn look(
+async fn poll_zone(
     mut api: ZoneApi,
     load: SharedRecord,
     in_use: Vec<String>,
@@ -109,7 +109,7 @@ async fn look(
 ) {
     loop {
         // No sample without an answer: the members are electing a leader.
-        if let Ok(status) = api.look().await {
+        if let Ok(status) = api.quick_status().await {
             let mut now = ZoneSample::new(&status);
             let waiting = load.waiting_for_longer(WAITS_MAX).into_iter().map(volume_of_task);
             now.stuck.extend(waiting.filter_map(|volume| in_use.get(volume).cloned()));

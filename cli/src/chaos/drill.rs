@@ -103,9 +103,9 @@ pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failur
         return output.show(&preview);
     }
     let progress = RoundsProgress::new(output.format());
-    progress.say(&preview.table());
+    progress.print_line(&preview.table());
     let notices = Notices::start(move |notice| match notice {
-        Some(RunNotice::Event(line)) => progress.say(&line),
+        Some(RunNotice::Event(line)) => progress.print_line(&line),
         Some(RunNotice::Load(load)) => progress.change(&load_text(load)),
         // Only multi-run commands have rounds.
         Some(RunNotice::Round { .. }) => {}
@@ -113,7 +113,7 @@ pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failur
     });
     let notices =
         notices.map_err(|error| Failure::new(FailureKind::Error, &what).because(error))?;
-    let notice = |notice| notices.tell(notice);
+    let notice = |notice| notices.push(notice);
     let guardian = CleanupProcess::start(&arguments.place)?;
     let report = runtime.block_on(async {
         let mut signals = StopSignals::new()?;

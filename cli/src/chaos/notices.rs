@@ -34,7 +34,7 @@ impl Notices {
     }
 
     /// Queues a notice. Never blocks.
-    pub(super) fn tell(&self, notice: RunNotice) {
+    pub(super) fn push(&self, notice: RunNotice) {
         self.queue.try_send(notice).ok();
     }
 
@@ -62,7 +62,7 @@ mod tests {
         });
         let notices = notices.unwrap();
         for _ in 0..10 * WAITING_MAX {
-            notices.tell(RunNotice::Event("kill node-1".to_owned()));
+            notices.push(RunNotice::Event("kill node-1".to_owned()));
         }
         drop(goes_on);
         notices.end();

@@ -28,7 +28,7 @@ impl RoundsProgress {
     }
 
     /// Prints a permanent line, to a log or a terminal.
-    pub(super) fn say(&self, line: &str) {
+    pub(super) fn print_line(&self, line: &str) {
         if !self.bar.is_hidden() {
             self.bar.println(line);
         } else if self.format == Format::Table {
@@ -49,7 +49,7 @@ impl RoundsProgress {
             }
             RunNotice::Round { number, scenario, passed: Some(passed) } => {
                 let result = result_text(passed);
-                self.say(&format!("{hours:.2} h  round {number}, {scenario}: {result}"));
+                self.print_line(&format!("{hours:.2} h  round {number}, {scenario}: {result}"));
             }
             RunNotice::Event(what) => change(&what),
             RunNotice::Load(load) => change(&load_text(load)),

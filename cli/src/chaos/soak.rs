@@ -63,7 +63,7 @@ pub(super) fn run(arguments: &SoakArgs, output: &Renderer) -> Result<(), Failure
         ..RunOptions::default()
     };
     let progress = RoundsProgress::new(output.format());
-    progress.say(&format!("seed {seed}"));
+    progress.print_line(&format!("seed {seed}"));
     let notice = |notice| progress.show(notice);
     let (report, ended) = connect::runtime()?.block_on(async {
         let mut signals = StopSignals::new()?;

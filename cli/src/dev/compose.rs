@@ -62,7 +62,7 @@ pub(super) fn run(wanted: &ComposeArgs, layout: &Layout) -> Result<(), Failure> 
         Failure::new(FailureKind::Error, format!("write {}", path.display())).because(error)
     })?;
     let file = quoted(&path.to_string_lossy());
-    super::say(&format!("`docker-compose -f {file} up -d` starts the region"));
+    super::print_line(&format!("`docker-compose -f {file} up -d` starts the region"));
     Ok(())
 }
 

@@ -152,7 +152,7 @@ pub(super) fn unmount_all(layout: &Layout) -> Result<(), Failure> {
     let outcomes: Vec<anyhow::Result<()>> = all.iter().map(FaultyDisk::unmount).collect();
     let outcome: anyhow::Result<()> = outcomes.into_iter().collect();
     outcome.map_err(|error| Failure::caused_by("unmount a disk", &error))?;
-    super::say(&format!("unmounted {mounted} disks in {}", layout.root().display()));
+    super::print_line(&format!("unmounted {mounted} disks in {}", layout.root().display()));
     if in_use.is_empty() {
         return Ok(());
     }

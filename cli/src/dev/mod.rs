@@ -202,7 +202,7 @@ async fn serve(
     fs::write(layout.formed(), "").map_err(|error| {
         Failure::new(FailureKind::Error, "record that the cluster is up").because(error)
     })?;
-    say(&welcome(layout, cluster, began));
+    print_line(&welcome(layout, cluster, began));
     let volume = demo::ensure_volume(layout, cluster, arguments.small);
     match supervised(supervisor, &mut stop, true, volume).await? {
         Some(outcome) => outcome?,
@@ -214,14 +214,14 @@ async fn serve(
         .map_err(|error| Failure::caused_by("start the demo volume's attach daemon", &error))?;
     let shown = demo::show(layout, cluster, !arguments.no_mount);
     match supervised(supervisor, &mut stop, true, shown).await? {
-        Some(outcome) => say(&outcome?),
+        Some(outcome) => print_line(&outcome?),
         None => return demo::unmount(layout, cluster).await,
     }
-    say(&format!("everything is up after {:.1} s", began.elapsed().as_secs_f64()));
+    print_line(&format!("everything is up after {:.1} s", began.elapsed().as_secs_f64()));
     let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
-    say(&suggested_commands(&program, layout.root()));
+    print_line(&suggested_commands(&program, layout.root()));
     supervised(supervisor, &mut stop, false, std::future::pending::<()>()).await?;
-    say("stopping");
+    print_line("stopping");
     demo::unmount(layout, cluster).await
 }
 
@@ -382,7 +382,7 @@ fn suggested_commands(program: &Path, cluster: &Path) -> String {
 }
 
 /// Prints a message. Continues if standard output is closed, because the cluster is more important.
-fn say(line: &str) {
+fn print_line(line: &str) {
     drop(writeln!(std::io::stdout(), "{line}"));
 }
 

@@ -1,5 +1,6 @@
 //! The result of a request in bytes, extracted from the blocks that nodes returned.
 
+use crate::narrow::narrow;
 use crate::op::ReadPiece;
 use alloc::vec::Vec;
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData};
@@ -91,7 +92,7 @@ impl Content {
     /// Appends a piece, merging adjacent holes.
     fn push(&mut self, len: usize, data: Option<Bytes>) {
         // A request is at most 4 GiB.
-        let len = u32::try_from(len).unwrap_or(u32::MAX);
+        let len: u32 = narrow(len);
         match (self.pieces.last_mut(), &data) {
             (Some(last), None) if last.data.is_none() => last.len += len,
             _ => self.pieces.push(Piece { len, data }),

@@ -16,6 +16,7 @@ mod request;
 #[allow(clippy::cast_possible_truncation, reason = "test data is small")]
 mod tests;
 
+use crate::narrow::narrow;
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -225,7 +226,7 @@ impl FileAttributes {
         if data.is_empty() {
             return Ok(FuseAction::Now(Bytes::copy_from_slice(&written(unique, 0))));
         }
-        let len = usize::try_from(self.within(offset, data.len() as u64)).unwrap_or(0);
+        let len: usize = narrow(self.within(offset, data.len() as u64));
         match data.get(..len) {
             Some(data) if !data.is_empty() => Ok(FuseAction::Write { offset, data }),
             Some(_) | None => Err(errno::NO_SPACE),

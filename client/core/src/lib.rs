@@ -16,6 +16,7 @@ pub mod fuse_wire;
 mod held;
 mod input;
 mod link;
+mod narrow;
 pub mod nbd_wire;
 mod op;
 mod order;

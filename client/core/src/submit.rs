@@ -2,6 +2,7 @@
 //! in steps.
 
 use crate::input::{ClientEffect, ClientOutbox, Io, OpError, OpId, PARTS_PER_REQUEST_MAX};
+use crate::narrow::narrow;
 use crate::op::{Op, OpKind, PartContent, PartState, RequestPart, Zeroes};
 use crate::tick::PART_RETRY;
 use crate::unaligned::UnalignedWrite;
@@ -156,7 +157,7 @@ impl VolumeCore {
         parts: Vec<PlannedPart>,
         out: &mut ClientOutbox,
     ) {
-        self.op_mut(id).parts_left = u32::try_from(parts.len()).unwrap_or(u32::MAX);
+        self.op_mut(id).parts_left = narrow(parts.len());
         for (position, content) in parts {
             let PartPosition { chunk: index, range, skipped_blocks } = position;
             let part = RequestPart {
@@ -287,13 +288,12 @@ impl VolumeCore {
             let is_aligned = at.is_multiple_of(BLOCK) && at < whole_blocks_end;
             let next = if is_aligned { whole_blocks_end } else { end.min(block_end) };
             // Block and chunk numbers fit in 32 bits (`Geometry::new`).
-            let narrow = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
             let first = at % chunk_bytes / BLOCK;
             let range = BlockRange::new(narrow(first), narrow((next - at).div_ceil(BLOCK)));
             let content = if is_aligned {
                 PartContent::Write(self.zeroed(range, zeroes))
             } else {
-                let len = usize::try_from(next - at).unwrap_or(BLOCK_SIZE);
+                let len = narrow(next - at);
                 PartContent::Unaligned(UnalignedWrite::new(range, bytes_into_block(at), len, None))
             };
             let chunk = ChunkIndex(narrow(at / chunk_bytes));
@@ -319,7 +319,7 @@ fn touched(offset: u64, len: u64) -> Result<TouchedBlocks, OpError> {
 }
 
 fn bytes_into_block(offset: u64) -> usize {
-    usize::try_from(offset % BLOCK).unwrap_or(0)
+    narrow(offset % BLOCK)
 }
 
 /// Position of a part.
@@ -355,7 +355,7 @@ fn positions(
 /// Splits a chunk range at the same boundaries as zeroings, so that a trim of a whole write covers each write part with
 /// a single trim part (`refused.rs`).
 fn split_at_zeroing_boundaries(range: BlockRange) -> impl Iterator<Item = BlockRange> {
-    let step = u32::try_from(ZERO_PART_BYTES / BLOCK).unwrap_or(u32::MAX);
+    let step: u32 = narrow(ZERO_PART_BYTES / BLOCK);
     let steps = range.first / step..range.end().div_ceil(step);
     steps.filter_map(move |nth| BlockRange::new(nth * step, step).intersection(range))
 }

@@ -14,6 +14,7 @@ use crate::input::{
     ClientEffect, ClientInput, ClientOutbox, Fence, Io, OpError, OpId, PARTS_MAX, VolumeSettings,
 };
 use crate::link::{LinkState, NodeLink};
+use crate::narrow::narrow;
 use crate::op::{Op, PartState, RequestPart, Zeroes};
 use crate::order::WriteOrder;
 use crate::route::{ChunkRoute, MapRefresh};
@@ -182,7 +183,7 @@ impl VolumeCore {
         let is_larger = geometry.size_bytes() > known.size_bytes();
         if is_larger && geometry.chunk_bytes() == known.chunk_bytes() {
             self.settings.geometry = geometry;
-            let count = usize::try_from(geometry.chunk_count()).unwrap_or(self.chunks.len());
+            let count = narrow(geometry.chunk_count());
             self.chunks.resize_with(count, ChunkRoute::default);
         }
     }

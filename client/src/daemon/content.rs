@@ -29,7 +29,7 @@ pub(super) struct SearchResult {
 }
 
 /// Searches for the first non-zero byte at or after `from`.
-pub(super) async fn look(device: &BlockDevice, from: u64) -> Result<SearchResult, IoError> {
+pub(super) async fn find_data(device: &BlockDevice, from: u64) -> Result<SearchResult, IoError> {
     let until = Instant::now() + LOOK_WITHIN;
     let mut at = from;
     while at < device.size_bytes() {

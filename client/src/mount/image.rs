@@ -37,7 +37,7 @@ impl Image {
     pub(super) fn left(folder: &Path, kind: FileSystem, size_bytes: u64) -> Option<Self> {
         let path = folder.join(WHOLE);
         let is_this =
-            superblock::look(&path, 0).is_ok_and(|found| found == DeviceContent::Mountable(kind));
+            superblock::probe(&path, 0).is_ok_and(|found| found == DeviceContent::Mountable(kind));
         let left = is_this.then(|| File::open(&path).ok()).flatten()?;
         left.metadata().is_ok_and(|metadata| metadata.len() == size_bytes).then_some(Self(left))
     }

@@ -76,7 +76,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<Partition>> {
         for sector_bytes in DISK_SECTOR_BYTES {
             let found = disk.by_mbr(&table, sector_bytes)?;
             for partition in &found {
-                if superblock::look(path, partition.start_bytes)? != DeviceContent::Nothing {
+                if superblock::probe(path, partition.start_bytes)? != DeviceContent::Nothing {
                     return Ok(found);
                 }
             }

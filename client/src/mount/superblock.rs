@@ -32,7 +32,7 @@ const EXT4_LOG_BLOCK_SIZE: usize = 1048;
 const XFS_SECTOR_SIZE: usize = 102;
 
 /// Looks for the magic numbers of file systems and partition tables, from `offset` on.
-pub(super) fn look(path: &Path, offset: u64) -> io::Result<DeviceContent> {
+pub(super) fn probe(path: &Path, offset: u64) -> io::Result<DeviceContent> {
     Ok(recognise(&read(path, offset)?))
 }
 

@@ -270,17 +270,17 @@ impl ProposalValidator<'_> {
         let places = BALANCE_MOVES_MAX.saturating_sub(under_way(state));
         let allowed = seen.moves_allowed(self.now, self.search).min(places);
         if is_unequal && allowed > 0 {
-            self.look(&mut look, allowed, busy, plan);
+            self.scan(&mut look, allowed, busy, plan);
             look.straight = false;
             if plan.moves == 0 && !look.waits {
-                self.look(&mut look, allowed, busy, plan);
+                self.scan(&mut look, allowed, busy, plan);
             }
         }
         let fruitless = is_unequal && allowed > 0 && plan.moves == 0 && !look.waits;
         plan.balance = Some(if fruitless { BALANCE_BACKOFF } else { BALANCE_EVERY });
     }
 
-    fn look(
+    fn scan(
         &mut self,
         look: &mut BalanceRound,
         allowed: usize,

@@ -55,7 +55,7 @@ pub enum ElectionStep {
     /// Elect another one, on this evidence.
     Elect(RemovalEvidence),
     /// Ask it to hand over.
-    Ask,
+    RequestHandover,
 }
 
 /// Elections that are due.
@@ -96,10 +96,10 @@ pub fn elections(
                 let kind = ChangeKind::Elect { primary, evidence };
                 elections.changes.push(ChunkChange { chunk, epoch, kind });
             }
-            ElectionStep::Ask if is_handover_request_due(now, chunk, epoch, seen) => {
+            ElectionStep::RequestHandover if is_handover_request_due(now, chunk, epoch, seen) => {
                 elections.asks.push((config.primary.node, chunk, epoch));
             }
-            ElectionStep::Ask => {}
+            ElectionStep::RequestHandover => {}
         }
     }
     elections
@@ -318,7 +318,7 @@ impl<'a> Primaries<'a> {
         if enough && (!may_stay || has_had_time) {
             return Some(ElectionStep::Elect(RemovalEvidence::Unreachable {}));
         }
-        Some(ElectionStep::Ask)
+        Some(ElectionStep::RequestHandover)
     }
 
     /// Replaces a healthy primary that has to leave its node (`moves.rs`), only once it agrees. This is not urgent, so
@@ -343,7 +343,7 @@ impl<'a> Primaries<'a> {
         Some(if agreed {
             ElectionStep::Elect(RemovalEvidence::Agreed { by: config.primary })
         } else {
-            ElectionStep::Ask
+            ElectionStep::RequestHandover
         })
     }
 }

@@ -34,7 +34,7 @@ pub enum EventKind {
     /// Writes to a volume have waited for two seconds.
     WritesWait,
     /// They go on.
-    WritesGoOn,
+    WritesResumed,
     /// Chunks lack replicas; before, none did.
     ReplicasMissing,
     /// No chunk lacks replicas any more.
@@ -98,7 +98,7 @@ pub struct EventDetector {
 
 impl EventDetector {
     /// The events since the last sample.
-    pub fn look(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
+    pub fn detect(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
         let mut events = Vec::new();
         if !core::mem::replace(&mut self.leads, true) {
             let text = format!("member-{} is now the control plane leader", look.member);
@@ -167,7 +167,7 @@ impl EventDetector {
         waiting.retain(|volume, _| look.state.volume(*volume).is_some_and(|known| known.ready));
         let begun = waiting.iter().filter(|(volume, _)| !self.waiting.contains_key(*volume));
         let begun = begun.map(|(volume, (_, chunk))| (*volume, waits(look, *volume, *chunk)));
-        tell(EventKind::WritesWait, begun.collect(), events);
+        emit(EventKind::WritesWait, begun.collect(), events);
         let ended = self.waiting.iter().filter(|(volume, _)| {
             !waiting.contains_key(*volume) && look.state.volume(**volume).is_some()
         });
@@ -175,7 +175,7 @@ impl EventDetector {
             let seconds = look.now.since(*since).as_secs();
             (*volume, format!("writes to {} resumed after {seconds} s", name(look, *volume)))
         });
-        tell(EventKind::WritesGoOn, ended.collect(), events);
+        emit(EventKind::WritesResumed, ended.collect(), events);
         self.waiting = waiting.into_iter().map(|(volume, (since, _))| (volume, since)).collect();
     }
 
@@ -199,7 +199,7 @@ impl EventDetector {
 }
 
 /// Events about volumes, with their texts: the first ones are named.
-fn tell(kind: EventKind, volumes: Vec<(VolumeId, String)>, events: &mut Vec<ZoneEvent>) {
+fn emit(kind: EventKind, volumes: Vec<(VolumeId, String)>, events: &mut Vec<ZoneEvent>) {
     let others = volumes.len().saturating_sub(VOLUMES_NAMED_MAX);
     let named = volumes.into_iter().take(VOLUMES_NAMED_MAX);
     let event = |(volume, text)| ZoneEvent { kind, node: None, volume: Some(volume), text };
@@ -238,7 +238,7 @@ mod tests {
         let volume = |uuid| VolumeId { zone: "a".parse().unwrap(), uuid };
         let many = (0..20).map(|uuid| (volume(uuid), String::new())).collect();
         let mut events = Vec::new();
-        tell(EventKind::WritesWait, many, &mut events);
+        emit(EventKind::WritesWait, many, &mut events);
         assert_eq!(events.len(), VOLUMES_NAMED_MAX + 1);
         assert_eq!(events[VOLUMES_NAMED_MAX].text, "writes to 4 more volumes are blocked");
     }

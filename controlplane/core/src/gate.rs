@@ -41,7 +41,7 @@ pub struct SearchGate {
 
 impl SearchGate {
     /// Opens or closes the gate according to the current free space.
-    pub fn look<'a>(
+    pub fn update<'a>(
         &mut self,
         now: Time,
         state: &ZoneState,

@@ -47,6 +47,11 @@ impl StoreContent {
         }
     }
 
+    fn release(&mut self, bytes: u64) {
+        debug_assert!(self.bytes >= bytes, "{bytes} bytes removed from {}", self.bytes);
+        self.bytes = self.bytes.saturating_sub(bytes);
+    }
+
     fn replicas(&self) -> usize {
         self.leads.len() + self.follows.len() + self.behind.len()
     }
@@ -151,12 +156,13 @@ impl Indexes {
         }
         for replica in config.replicas() {
             let store = (replica.node, replica.store);
-            if let Some(held) = self.held.get_mut(&store) {
-                held.part(config, replica).remove(&id);
-                held.bytes = held.bytes.saturating_sub(bytes);
-                if held.replicas() == 0 {
-                    self.held.remove(&store);
-                }
+            let Some(held) = self.held.get_mut(&store) else {
+                unreachable!("{replica:?} of {id} was not indexed")
+            };
+            held.part(config, replica).remove(&id);
+            held.release(bytes);
+            if held.replicas() == 0 {
+                self.held.remove(&store);
             }
         }
         self.remove_from_counters(config);
@@ -165,11 +171,12 @@ impl Indexes {
     /// Removes a chunk from the counters.
     fn remove_from_counters(&mut self, config: &ChunkConfig) {
         for node in fill_participants(config) {
-            if let Some(fills) = self.filling.get_mut(&node) {
-                *fills = fills.saturating_sub(1);
-                if *fills == 0 {
-                    self.filling.remove(&node);
-                }
+            let Some(fills) = self.filling.get_mut(&node) else {
+                unreachable!("the fill on {node} was not counted")
+            };
+            *fills -= 1;
+            if *fills == 0 {
+                self.filling.remove(&node);
             }
         }
         self.shared.remove(config);
@@ -252,7 +259,7 @@ impl ZoneState {
 
     /// Removes a chunk.
     pub(crate) fn take_chunk(&mut self, id: ChunkId) -> Option<Chunk> {
-        look();
+        count_lookup();
         let bytes = self.bytes_of(id);
         let chunk = self.chunks.remove(&id)?;
         self.unsettled.remove(&id);
@@ -317,13 +324,13 @@ impl ZoneState {
 
     /// Replicas to be erased, in order.
     pub fn erasures(&self) -> impl ExactSizeIterator<Item = EraseOrder> {
-        self.erasures.iter().copied().inspect(|_| look())
+        self.erasures.iter().copied().inspect(|_| count_lookup())
     }
 
     /// Erase orders that can be executed now, store by store. An order for an absent store is not awaited: it is
     /// executed if the store returns, which may never happen.
     pub fn awaited_erasures(&self) -> impl Iterator<Item = EraseOrder> {
-        self.awaited().flatten().copied().inspect(|_| look())
+        self.awaited().flatten().copied().inspect(|_| count_lookup())
     }
 
     /// How many of them there are.
@@ -356,7 +363,7 @@ impl ZoneState {
         let there = stores.filter(move |((node, store), _)| {
             is_there(StoreLocation { node: *node, store: *store })
         });
-        there.flat_map(|(_, of_store)| of_store).copied().inspect(|_| look())
+        there.flat_map(|(_, of_store)| of_store).copied().inspect(|_| count_lookup())
     }
 
     /// How many orders are kept for each store that is away, and was not given up.
@@ -374,7 +381,10 @@ impl ZoneState {
 
     /// What a node is to erase, store by store.
     pub fn erasures_on(&self, node: NodeId) -> impl Iterator<Item = EraseOrder> {
-        self.erasures_by_store(node).flat_map(|(_, of_store)| of_store).copied().inspect(|_| look())
+        self.erasures_by_store(node)
+            .flat_map(|(_, of_store)| of_store)
+            .copied()
+            .inspect(|_| count_lookup())
     }
 
     /// The same from a given order on, excluding absent stores.
@@ -393,7 +403,7 @@ impl ZoneState {
             let from = if store == first { from } else { Bound::Unbounded };
             of_store.range::<EraseOrder, _>((from, Bound::<EraseOrder>::Unbounded))
         });
-        rest.copied().inspect(|_| look())
+        rest.copied().inspect(|_| count_lookup())
     }
 
     /// How many of them there are.
@@ -435,7 +445,7 @@ impl ZoneState {
     }
 
     fn erasures_from(&self, chunk: ChunkId) -> impl Iterator<Item = EraseOrder> {
-        self.erasures.range((chunk, ReplicaId::default())..).copied().inspect(|_| look())
+        self.erasures.range((chunk, ReplicaId::default())..).copied().inspect(|_| count_lookup())
     }
 
     /// Whether a replica is to be erased.
@@ -604,7 +614,7 @@ impl ZoneState {
 /// Counts an access to a state entry. Tests use it to check that work scales with what needs doing, not with the size
 /// of the state.
 #[cfg(not(feature = "testing"))]
-pub(crate) const fn look() {}
+pub(crate) const fn count_lookup() {}
 
 #[cfg(feature = "testing")]
-pub(crate) use crate::testing::look;
+pub(crate) use crate::testing::count_lookup;

@@ -203,7 +203,7 @@ impl RescueQueries {
                 break;
             }
             looked.push(*chunk);
-            settled.extend(self.look(state, *chunk, silent.is_empty()));
+            settled.extend(self.settled_chunk(state, *chunk, silent.is_empty()));
         }
         for chunk in looked {
             self.touched.remove(&chunk);
@@ -228,7 +228,12 @@ impl RescueQueries {
         self.found.extend(found);
     }
 
-    fn look(&self, state: &ZoneState, chunk: ChunkId, all_spoken: bool) -> Option<SettledChunk> {
+    fn settled_chunk(
+        &self,
+        state: &ZoneState,
+        chunk: ChunkId,
+        all_spoken: bool,
+    ) -> Option<SettledChunk> {
         let newest = self.newest(state, chunk).filter(|known| !state.is_settled(known))?;
         let (fenced, silent) = self.fenced_and_unanswered(state, newest);
         let is_heard = || all_spoken && self.nodes_yet_to_reply(state, chunk).next().is_none();

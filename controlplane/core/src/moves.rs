@@ -163,7 +163,9 @@ impl<'a> ProposalValidator<'a> {
             if plan.moves >= allowed || plan.changes.len() >= CHANGES_PER_COMMAND_MAX {
                 return;
             }
-            let Some(config) = state.config(chunk) else { continue };
+            let Some(config) = state.config(chunk) else {
+                unreachable!("{chunk} is indexed, but has no configuration")
+            };
             let take = if drained.is_some() {
                 ZoneSpace::claim_any_place
             } else {

@@ -69,11 +69,12 @@ impl SharedChunkCounts {
             let Some(of_node) = self.0.get_mut(&node) else {
                 unreachable!("{node} has no sharing entry for the removed chunk")
             };
-            if let Some(count) = of_node.get_mut(&peer) {
-                *count = count.saturating_sub(1);
-                if *count == 0 {
-                    of_node.remove(&peer);
-                }
+            let Some(count) = of_node.get_mut(&peer) else {
+                unreachable!("{node} shares no chunk with {peer}")
+            };
+            *count -= 1;
+            if *count == 0 {
+                of_node.remove(&peer);
             }
             if of_node.is_empty() {
                 self.0.remove(&node);
@@ -192,7 +193,12 @@ impl Sharing {
     }
 
     fn load(&mut self, node: usize, state: &ZoneState) {
-        let (Some(id), Some(None)) = (self.nodes.get(node), self.rows.get(node)) else { return };
+        let (Some(id), Some(loaded)) = (self.nodes.get(node), self.rows.get(node)) else {
+            unreachable!("node index {node} is out of range")
+        };
+        if loaded.is_some() {
+            return;
+        }
         let mut row = vec![0; self.nodes.len()];
         for (peer, count) in state.index.shared.of(*id) {
             if let Some(cell) = self.position(peer).and_then(|at| row.get_mut(at)) {

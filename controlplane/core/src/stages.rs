@@ -165,6 +165,7 @@ impl Stages {
                 unreachable!("the replica on {node} was not counted")
             };
             let count = counts.of(stage_from_config(config, node));
+            debug_assert!(*count > 0, "the replica on {node} was counted in another stage");
             *count = count.saturating_sub(1);
             if *counts == StageCounts::default() {
                 self.0.remove(&pair);

@@ -9,7 +9,7 @@ use crate::apply::CommandResult;
 use crate::command::{MemberRecord, NodeRecord, StoreLocation};
 use crate::drain::DrainRecord;
 use crate::grow::GrowthRecord;
-use crate::index::{Indexes, look};
+use crate::index::{Indexes, count_lookup};
 pub use crate::key::Key;
 use crate::limit::RemirrorLimit;
 use crate::rescue::RescueRecord;
@@ -297,13 +297,13 @@ impl ZoneState {
     /// A chunk's configuration.
     #[must_use]
     pub fn config(&self, chunk: ChunkId) -> Option<&ChunkConfig> {
-        look();
+        count_lookup();
         self.chunks.get(&chunk).map(|chunk| &chunk.config)
     }
 
     /// All configurations, in order of chunk.
     pub fn configs(&self) -> impl Iterator<Item = &ChunkConfig> {
-        self.chunks.values().map(|chunk| &chunk.config).inspect(|_| look())
+        self.chunks.values().map(|chunk| &chunk.config).inspect(|_| count_lookup())
     }
 
     /// Configurations of a volume's chunks, in order; while it grows, those of the new ones too.
@@ -319,7 +319,7 @@ impl ZoneState {
     ) -> impl Iterator<Item = &ChunkConfig> {
         let at = |index| ChunkId { volume, index };
         let all = self.chunks.range(at(first)..=at(ChunkIndex(u32::MAX)));
-        all.map(|(_, chunk)| &chunk.config).inspect(|_| look())
+        all.map(|(_, chunk)| &chunk.config).inspect(|_| count_lookup())
     }
 
     /// Whether a replica's node has registered without its store since: an empty, exchanged or failed

@@ -13,7 +13,7 @@ std::thread_local! {
     static LOOKS: Cell<usize> = const { Cell::new(0) };
 }
 
-pub(crate) fn look() {
+pub(crate) fn count_lookup() {
     LOOKS.set(LOOKS.get() + 1);
 }
 

@@ -3,7 +3,7 @@
 //! Each node reports on every other three times a second, and a leader judges all of them twenty times a second. So
 //! evidence is tallied on arrival, and only if it has changed. A verdict then needs no scan of individual reports.
 
-use crate::index::look;
+use crate::index::count_lookup;
 use crate::liveness::{has_vote, is_fresh};
 use crate::observe::{Observations, ObservedNode, SILENT_VOTE_MILLIS, is_down};
 use crate::state::ZoneState;
@@ -108,7 +108,7 @@ impl VoteTally {
         with: impl Fn(Votes, Votes) -> Votes,
     ) {
         for (node, ballot) in ballots {
-            look();
+            count_lookup();
             let sum = self.about.entry(node).or_default();
             *sum = with(*sum, ballot);
             if *sum == Votes::default() {
@@ -160,7 +160,7 @@ impl<'a> Ballot<'a> {
     pub fn about(&self, node: NodeId) -> Votes {
         let mut votes = self.tally.about.get(&node).copied().unwrap_or_default();
         for (_, view) in self.void.iter().filter(|(voter, _)| *voter != node) {
-            look();
+            count_lookup();
             if let Some(said) = view.evidence_about(node) {
                 let ballot = Votes::of(&said, view.has_primary_network(), SILENT_VOTE_MILLIS);
                 votes = votes.without(ballot);
@@ -185,7 +185,7 @@ pub fn votes(
         if voter == about || Some(voter) == without {
             continue;
         }
-        look();
+        count_lookup();
         if !is_fresh(now, voter, seen) {
             votes.unheard += u32::from(seen.is_awaited(now, voter));
             continue;

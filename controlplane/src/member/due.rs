@@ -80,7 +80,7 @@ impl DueOrders {
     /// Sends a node its pending orders in messages of bounded size, up to the free queue capacity. Returns the number
     /// of messages. Skips configurations that are unsettled after a rescue, since nodes may have newer ones. Also skips
     /// those that the node reports as adopted (`has_adopted`), unless they have changed since it connected.
-    pub(super) fn tell(
+    pub(super) fn send_batch(
         &mut self,
         state: &ZoneState,
         node: NodeId,

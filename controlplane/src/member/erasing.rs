@@ -24,7 +24,7 @@ impl ErasureWatch {
 
     /// Drops erased replicas from the sample. It is refilled only once empty, so that a volume deleted meanwhile cannot
     /// hide a stall.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         now: Time,
         is_awaited: impl Fn(&PendingErasure) -> bool,
@@ -68,10 +68,10 @@ mod tests {
             // The first erasure is stuck; every second adds one that completes in the next.
             let awaited: BTreeSet<PendingErasure> = [erasure(0), erasure(second + 1)].into();
             let now = Time::from_millis(u64::from(second) * 1_000);
-            watch.look(now, |one| awaited.contains(one), awaited.iter().copied());
+            watch.update(now, |one| awaited.contains(one), awaited.iter().copied());
         }
         assert_eq!(watch.stalled_millis(Time::from_millis(9_000)), 8_000);
-        watch.look(Time::from_millis(10_000), |_| false, std::iter::empty());
+        watch.update(Time::from_millis(10_000), |_| false, std::iter::empty());
         assert_eq!(watch.stalled_millis(Time::from_millis(20_000)), 0);
     }
 }

@@ -395,8 +395,9 @@ impl Member {
             && let Some(lost) = lost_nodes(now.time, &self.state, &lead.seen, &verdicts)
         {
             lead.on_losses(now, self.state.nodes().count(), lost);
-            lead.gate
-                .look(now.time, &self.state, || ZoneSpace::of(&self.state, &lead.seen, &verdicts));
+            lead.gate.update(now.time, &self.state, || {
+                ZoneSpace::of(&self.state, &lead.seen, &verdicts)
+            });
         }
         let search = lead.interruption.budget(now.time);
         let spread = &mut lead.spreading;
@@ -522,7 +523,7 @@ impl Member {
             let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
-            let events = lead.told.look(LeaderView {
+            let events = lead.told.detect(LeaderView {
                 now: now.time,
                 member: self.options.raft.id,
                 state: &self.state,
@@ -534,7 +535,7 @@ impl Member {
             let is_awaited = |(chunk, replica): &(ChunkId, ReplicaId)| {
                 self.state.has_erase_order(*chunk, *replica) && !self.state.is_store_gone(*replica)
             };
-            lead.erasing.look(now.time, is_awaited, self.state.awaited_erasures());
+            lead.erasing.update(now.time, is_awaited, self.state.awaited_erasures());
         }
         if now.time.since(lead.erase_repeated) >= REPEAT_ERASE_EVERY {
             lead.erase_repeated = now.time;

@@ -122,7 +122,7 @@ const fn wire_kind(kind: EventKind) -> v1::EventKind {
         EventKind::NodeCutOff => v1::EventKind::NodeCutOff,
         EventKind::NodeUp => v1::EventKind::NodeUp,
         EventKind::WritesWait => v1::EventKind::WritesWait,
-        EventKind::WritesGoOn => v1::EventKind::WritesGoOn,
+        EventKind::WritesResumed => v1::EventKind::WritesGoOn,
         EventKind::ReplicasMissing => v1::EventKind::ReplicasMissing,
         EventKind::ReplicasWhole => v1::EventKind::ReplicasWhole,
         EventKind::Interruption => v1::EventKind::Interruption,

@@ -116,7 +116,7 @@ impl Relay {
         due.configs.append(&mut self.later);
         let has_adopted = |config: &ChunkConfig| seen.has_reported_adoption(node, config);
         let tell = |message| out.push(self.message(node, term, message));
-        let told = due.tell(state, node, room, has_adopted, tell);
+        let told = due.send_batch(state, node, room, has_adopted, tell);
         self.due = due;
         told
     }

@@ -412,7 +412,7 @@ impl Member {
             let (room, node) = (session.room.min(most), session.registration.node);
             let has_adopted = |config: &ChunkConfig| lead.seen.has_reported_adoption(node, config);
             session.due.check_stalled_reports(now.time);
-            session.room -= session.due.tell(&self.state, node, room, has_adopted, tell);
+            session.room -= session.due.send_batch(&self.state, node, room, has_adopted, tell);
         }
         lead.relays.retain(|_, relay| relay.is_used(now));
         for (node, relay) in &mut lead.relays {

@@ -197,7 +197,7 @@ impl ErasedReplicas {
     }
 
     /// The volumes to report to the control plane now.
-    pub(crate) fn tell(&mut self, now: Time, timing: &NodeTiming) -> Vec<NotedVolume> {
+    pub(crate) fn take_due(&mut self, now: Time, timing: &NodeTiming) -> Vec<NotedVolume> {
         let mut told = Vec::new();
         while told.len() < VOLUMES_PER_HEARTBEAT_MAX
             && let Some((_, volume)) = self.turns.first().copied().filter(|(at, _)| *at <= now)

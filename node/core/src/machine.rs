@@ -476,7 +476,7 @@ impl DataCore {
                 );
                 // A node with its own stream receives this there, and may already have something newer.
                 if is_for_shell && order.term >= self.control_term && !self.uplink.is_open() {
-                    out.push(NodeEffect::Told(order.message.clone()));
+                    out.push(NodeEffect::RelayedOrder(order.message.clone()));
                 }
                 self.on_order(now, *order, out);
             }

@@ -61,7 +61,7 @@ pub enum NodeEffect {
     Control(ControlUp),
     /// Addresses or keys from the control plane that a peer has relayed. The shell uses them; otherwise it gets them
     /// from the node's own stream.
-    Told(ControlDown),
+    RelayedOrder(ControlDown),
     /// No replica of the volume is left here, so the shell may forget its attachments.
     VolumeLeft(VolumeId),
     /// Log this for the operator.

@@ -38,7 +38,7 @@ impl ToControl {
 
     /// Sends a message, or queues it until the stream has capacity. Without a stream it is dropped: the core resends
     /// everything when the stream reopens.
-    pub(super) fn say(&mut self, up: ControlUp) {
+    pub(super) fn enqueue(&mut self, up: ControlUp) {
         if self.stream.is_some() {
             self.waiting.put(up);
             self.flush();
@@ -256,11 +256,11 @@ mod tests {
         let mut control = ToControl::default();
         control.open(stream);
         for epoch in 1..=5_000 {
-            (0..3).for_each(|index| control.say(report(index, epoch)));
-            control.say(ControlUp::Heartbeat(Heartbeat::default()));
-            control.say(proposal(epoch));
+            (0..3).for_each(|index| control.enqueue(report(index, epoch)));
+            control.enqueue(ControlUp::Heartbeat(Heartbeat::default()));
+            control.enqueue(proposal(epoch));
             let message = Box::new(report(7, epoch));
-            control.say(ControlUp::Relayed(Relayed {
+            control.enqueue(ControlUp::Relayed(Relayed {
                 node: NodeId(2),
                 store: StoreId(2),
                 start: None,
@@ -364,11 +364,11 @@ mod tests {
     fn a_node_without_replicas_says_so() {
         let (stream, mut messages) = mpsc::channel(1);
         let mut control = ToControl::default();
-        control.say(report(1, 1));
+        control.enqueue(report(1, 1));
         control.open(stream);
-        control.say(ControlUp::Heartbeat(Heartbeat::default()));
-        control.say(ControlUp::Replicas(vec![]));
-        control.say(ControlUp::Configs(vec![]));
+        control.enqueue(ControlUp::Heartbeat(Heartbeat::default()));
+        control.enqueue(ControlUp::Replicas(vec![]));
+        control.enqueue(ControlUp::Configs(vec![]));
         let said = read(&mut control, &mut messages);
         assert_eq!(said[1..], [ControlUp::Replicas(vec![]), ControlUp::Configs(vec![])]);
     }
@@ -379,8 +379,8 @@ mod tests {
         let (stream, mut messages) = mpsc::channel(STREAM_QUEUE_MAX);
         let mut control = ToControl::default();
         control.open(stream);
-        (0..20_000).for_each(|index| control.say(report(index, 1)));
-        control.say(ControlUp::Heartbeat(Heartbeat::default()));
+        (0..20_000).for_each(|index| control.enqueue(report(index, 1)));
+        control.enqueue(ControlUp::Heartbeat(Heartbeat::default()));
         let said = read(&mut control, &mut messages);
         let at = said.iter().position(|up| matches!(up, ControlUp::Heartbeat(_)));
         assert_eq!(at, Some(2));
@@ -391,7 +391,7 @@ mod tests {
         let (stream, mut messages) = mpsc::channel(1);
         let mut control = ToControl::default();
         control.open(stream);
-        (1..=2).for_each(|index| control.say(report(index, 1)));
+        (1..=2).for_each(|index| control.enqueue(report(index, 1)));
         let soon = Duration::ZERO;
         assert!(timeout(soon, control.room()).await.is_err(), "the stream is full");
         assert!(messages.try_recv().is_ok());
@@ -406,8 +406,8 @@ mod tests {
         let (stream, mut messages) = mpsc::channel(1);
         let mut control = ToControl::default();
         control.open(stream);
-        control.say(ControlUp::Heartbeat(Heartbeat::default()));
-        (0..2_500).for_each(|index| control.say(report(index, 1)));
+        control.enqueue(ControlUp::Heartbeat(Heartbeat::default()));
+        (0..2_500).for_each(|index| control.enqueue(report(index, 1)));
         let sizes = read(&mut control, &mut messages).into_iter().filter_map(|up| match up {
             ControlUp::Replicas(reports) => Some(reports.len()),
             _other => None,

@@ -82,7 +82,7 @@ pub(crate) enum ControlPlaneEvent {
         left: u64,
     },
     /// A peer tells a member that it was removed.
-    Told {
+    Notified {
         member: u64,
         life: u64,
     },
@@ -101,7 +101,7 @@ impl ControlPlaneEvent {
             | Self::Gone { member, .. }
             | Self::Call { member, .. } => Some(SimHost::Member(*member)),
             Self::Raft { to, .. } => Some(SimHost::Member(*to)),
-            Self::Told { member, .. } => Some(SimHost::Member(*member)),
+            Self::Notified { member, .. } => Some(SimHost::Member(*member)),
             Self::Open { node, .. } | Self::Down { node, .. } | Self::Lost { node, .. } => {
                 Some(SimHost::Node(*node))
             }

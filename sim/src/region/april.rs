@@ -87,7 +87,7 @@ impl SimRegion {
         // The requested creations are the same with and without protections.
         self.zones.iter_mut().for_each(|zone| zone.caller.stop_creating_volumes());
         for zone in 0..self.zones.len() {
-            self.schedule(begun, RegionEvent::Ask { zone });
+            self.schedule(begun, RegionEvent::NextCall { zone });
         }
         begun
     }

@@ -116,7 +116,7 @@ impl ZoneCallers {
     }
 
     /// Draws the next call. Every kind of call takes the same number of random numbers.
-    pub(super) fn wish(&mut self) -> Option<NextCall> {
+    pub(super) fn next_call(&mut self) -> Option<NextCall> {
         let member = 1 + self.rng.below(super::MEMBERS as u64);
         let drawn = usize::try_from(self.rng.below(NAMES.len() as u64)).unwrap_or(0);
         let what = self.rng.below(100);

@@ -95,18 +95,19 @@ impl SimRegion {
     /// Makes the next call of a zone's callers, and schedules the one after it.
     pub(super) fn ask(&mut self, zone: usize) {
         let Some(known) = self.zones.get_mut(zone) else { return };
-        let wish = known.caller.wish();
+        let next = known.caller.next_call();
         let pause = known.caller.pause();
         if self.now + pause < self.asks_until {
-            self.schedule(self.now + pause, RegionEvent::Ask { zone });
+            self.schedule(self.now + pause, RegionEvent::NextCall { zone });
         }
-        let Some(NextCall { kind, to, member, request }) = wish else { return };
+        let Some(NextCall { kind, to, member, request }) = next else { return };
         self.tally.note("calls");
         let until = self.now + CALLER_TIMEOUT;
         let call = self.number();
         let asked = self.now;
-        let wish = Call { zone, member, kind, to, asked, until, asking: None, parts: Vec::new() };
-        self.calls.insert(call, wish);
+        let pending =
+            Call { zone, member, kind, to, asked, until, asking: None, parts: Vec::new() };
+        self.calls.insert(call, pending);
         if !self.is_serving(zone, member) {
             let gone = Status::unavailable("the called member is down or paused");
             return self.call_ends(call, Err(gone));

@@ -131,7 +131,7 @@ fn the_gate_closes_when_room_is_gone_and_opens_by_steps_when_a_node_is_added() {
     let (mut zone, mut gate) = (filled(85), SearchGate::default());
     let mut budget = |zone: &mut Zone, millis| {
         zone.run(millis);
-        gate.look(zone.now, &zone.state, || space(zone));
+        gate.update(zone.now, &zone.state, || space(zone));
         gate.narrow(zone.now, SearchBudget::FULL)
     };
     lose(&mut zone, 4);

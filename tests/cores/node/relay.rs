@@ -232,7 +232,8 @@ fn addresses_that_a_peer_hands_on_are_for_the_shell_unless_an_earlier_leader_say
         let mut out = NodeOutbox::default();
         let relayed = NodeInput::Frame { from, message: DataMessage::Relayed { order } };
         node.core.handle(node.now, relayed, &mut out);
-        out.drain().any(|effect| matches!(effect, NodeEffect::Told(ControlDown::Members(_))))
+        out.drain()
+            .any(|effect| matches!(effect, NodeEffect::RelayedOrder(ControlDown::Members(_))))
     };
     assert!(told(3));
     assert!(!told(2));

@@ -190,7 +190,7 @@ impl TestNode {
                     self.last_heartbeat = beat;
                 }
                 NodeEffect::Control(_) => {}
-                NodeEffect::VolumeLeft(_) | NodeEffect::Told(_) => {}
+                NodeEffect::VolumeLeft(_) | NodeEffect::RelayedOrder(_) => {}
                 NodeEffect::Alarm(alarm) => self.alarms.push(alarm),
             }
         }

@@ -25,7 +25,7 @@ const USED: &str = ".used";
 
 impl ComposeBackend {
     pub(super) fn disk(&self, process: &str) -> anyhow::Result<FaultyDisk> {
-        let disk = disk_in(&self.look(process)?).filter(|disk| disk.image.exists());
+        let disk = disk_in(&self.inspect(process)?).filter(|disk| disk.image.exists());
         disk.with_context(|| format!("{process} has no disk of its own"))
     }
 
@@ -40,7 +40,7 @@ impl ComposeBackend {
     }
 
     pub(super) fn find_clock(&self, process: &str) -> anyhow::Result<Option<ClockControl>> {
-        Ok(clock_in(&self.look(process)?).filter(|clock| clock.file.exists()))
+        Ok(clock_in(&self.inspect(process)?).filter(|clock| clock.file.exists()))
     }
 
     pub(super) fn clock(&self, process: &str) -> anyhow::Result<ClockControl> {
@@ -48,7 +48,7 @@ impl ComposeBackend {
     }
 
     fn find_release(&self, process: &str) -> anyhow::Result<Option<Release>> {
-        let release = file_in(&self.look(process)?, MARK_VARIABLE).map(|mark| Release { mark });
+        let release = file_in(&self.inspect(process)?, MARK_VARIABLE).map(|mark| Release { mark });
         Ok(release.filter(|release| release.program().exists()))
     }
 
@@ -78,7 +78,7 @@ impl ComposeBackend {
     }
 
     pub(super) fn has_disk_fault(&self, process: &str, fault: DiskFault) -> anyhow::Result<bool> {
-        if fault.keeps_process_down() && has(&self.look(process)?, "Running") {
+        if fault.keeps_process_down() && has(&self.inspect(process)?, "Running") {
             return Ok(false);
         }
         self.disks.has_taken_effect(&self.disk(process)?, fault)
@@ -86,7 +86,7 @@ impl ComposeBackend {
 
     pub(super) fn heal_disk(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {
         // The container may have been recreated without a disk.
-        let Some(disk) = disk_in(&self.look(process)?) else { return Ok(()) };
+        let Some(disk) = disk_in(&self.inspect(process)?) else { return Ok(()) };
         self.disks.end(&disk, fault, || ())?;
         match fault {
             DiskFault::Stall | DiskFault::Full | DiskFault::FlippedBits => Ok(()),

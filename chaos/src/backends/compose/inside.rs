@@ -17,7 +17,7 @@ use crate::faults::{FaultNetwork, ProcessFault};
 impl ComposeBackend {
     pub(super) fn check_access(&self, process: &str) -> anyhow::Result<()> {
         ensure!(geteuid().is_root(), "accessing container namespaces requires root");
-        let shown = self.look(process)?;
+        let shown = self.inspect(process)?;
         let is_here = !has(&shown, "Running") || namespace::exists(namespace_of(&shown));
         ensure!(is_here, "the network namespace of {process} is not on this host");
         Ok(())
@@ -26,7 +26,7 @@ impl ComposeBackend {
     /// Host pid of the node or member: the first child of the container's `init`.
     pub(super) fn find_pid(&self, process: &str) -> anyhow::Result<Option<Pid>> {
         let init = || {
-            let shown = self.look(process)?;
+            let shown = self.inspect(process)?;
             let runs = has(&shown, "Running") && !has(&shown, "Restarting");
             anyhow::Ok(shown.pointer("/State/Pid").filter(|_| runs).map(Value::to_string))
         };
@@ -77,7 +77,7 @@ impl ComposeBackend {
         if let Some((_, port)) = self.ports().iter().find(|(known, _)| known == injury) {
             return Ok(port.clone());
         }
-        let shown = self.look(&injury.process)?;
+        let shown = self.inspect(&injury.process)?;
         let (inside, name) = (namespace_of(&shown), network_name(&self.project, network));
         let networks = shown.pointer("/NetworkSettings/Networks");
         let (own, far) = match networks.and_then(|all| address_in(all, &name)) {

@@ -118,7 +118,7 @@ impl NetfilterQueue {
     fn configure(&self, options: &[u8]) -> anyhow::Result<()> {
         let what = "configure the packet queue";
         self.send(CONFIG, REQUEST | ANSWERED, options).context(what)?;
-        match self.hear().context(what)? {
+        match self.receive_message().context(what)? {
             Some(KernelMessage::Answer(0)) => Ok(()),
             Some(KernelMessage::Answer(code)) => {
                 Err(io::Error::from_raw_os_error(code.saturating_neg())).context(what)
@@ -132,7 +132,7 @@ impl NetfilterQueue {
     /// # Errors
     /// If the kernel closes the connection.
     pub(super) fn next(&self) -> io::Result<Option<u32>> {
-        match self.hear()? {
+        match self.receive_message()? {
             Some(KernelMessage::Packet(id)) => Ok(Some(id)),
             // A packet to be accepted is gone, because its interface went down.
             Some(KernelMessage::Answer(_)) | None => Ok(None),
@@ -157,7 +157,7 @@ impl NetfilterQueue {
         self.send(VERDICT, REQUEST, &attribute(DECISION, &verdict))
     }
 
-    fn hear(&self) -> io::Result<Option<KernelMessage>> {
+    fn receive_message(&self) -> io::Result<Option<KernelMessage>> {
         let mut message = [0; MESSAGE_BYTES];
         match (&self.socket).read(&mut message) {
             Ok(length) => Ok(message.get(..length).and_then(KernelMessage::of)),

@@ -2,6 +2,7 @@
 //! a notification has a code instead of the errno, and no request id.
 
 use super::{BACKGROUND_MAX, FILE, FILE_NAME, FileAttributes, MAJOR, ROOT, WRITE_BYTES_MAX};
+use crate::narrow::narrow;
 use bytes::{BufMut, Bytes, BytesMut};
 
 const HEAD_BYTES: u32 = 16;
@@ -73,7 +74,7 @@ fn whole(unique: u64, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut bytes = BytesMut::from(&head(unique, 0, 0)[..]);
     fill(&mut bytes);
     // At most a few hundred bytes.
-    let len = u32::try_from(bytes.len()).unwrap_or(HEAD_BYTES);
+    let len: u32 = narrow(bytes.len());
     bytes.iter_mut().zip(len.to_ne_bytes()).for_each(|(to, from)| *to = from);
     bytes.freeze()
 }
@@ -88,7 +89,7 @@ pub(super) fn terms(unique: u64, minor: u32, readahead: u32, flags: u32) -> Byte
         to.put_u32_ne(WRITE_BYTES_MAX);
         // Times are exact to the nanosecond.
         to.put_u32_ne(1);
-        to.put_u16_ne(u16::try_from(WRITE_BYTES_MAX / BLOCK_BYTES).unwrap_or(u16::MAX));
+        to.put_u16_ne(narrow(WRITE_BYTES_MAX / BLOCK_BYTES));
         to.put_bytes(0, 34);
     })
 }
@@ -147,7 +148,7 @@ pub(super) fn entries(unique: u64, offset: u64, len: u32) -> Bytes {
             left = rest;
             to.put_u64_ne(node);
             to.put_u64_ne(next);
-            to.put_u32_ne(u32::try_from(name.len()).unwrap_or(0));
+            to.put_u32_ne(narrow(name.len()));
             to.put_u32_ne(kind);
             to.put_slice(name.as_bytes());
             to.put_bytes(0, padded - name.len());

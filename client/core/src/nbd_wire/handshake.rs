@@ -1,6 +1,7 @@
 //! The fixed newstyle handshake: options until GO or EXPORT_NAME.
 
 use super::{Export, NAME_BYTES_MAX, NbdError, OPTION_BYTES_MAX, PAYLOAD_BYTES_MAX, context};
+use crate::narrow::narrow;
 use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::BLOCK_SIZE;
@@ -225,7 +226,7 @@ impl Handshake {
                 for export in &self.exports {
                     let name = export.name.as_bytes();
                     let mut server = BytesMut::with_capacity(4 + name.len());
-                    server.put_u32(u32::try_from(name.len()).unwrap_or(0));
+                    server.put_u32(narrow(name.len()));
                     server.put_slice(name);
                     reply(out, option, REPLY_SERVER, &server);
                 }
@@ -289,7 +290,7 @@ impl Handshake {
         info.clear();
         info.put_u16(INFO_BLOCK_SIZE);
         info.put_u32(1);
-        info.put_u32(u32::try_from(BLOCK_SIZE).unwrap_or(u32::MAX));
+        info.put_u32(narrow(BLOCK_SIZE));
         info.put_u32(PAYLOAD_BYTES_MAX);
         reply(out, option, REPLY_INFO, &info);
         for (kind, text) in [(INFO_NAME, &export.name), (INFO_DESCRIPTION, &export.id)] {
@@ -356,7 +357,7 @@ fn put_back(option: u32, data: &[u8], input: &mut BytesMut) {
     let behind = input.split();
     input.put_u64(OPTION_MAGIC);
     input.put_u32(option);
-    input.put_u32(u32::try_from(data.len()).unwrap_or(0));
+    input.put_u32(narrow(data.len()));
     input.put_slice(data);
     input.unsplit(behind);
 }
@@ -394,6 +395,6 @@ fn reply(out: &mut BytesMut, option: u32, kind: u32, data: &[u8]) {
     out.put_u64(REPLY_MAGIC);
     out.put_u32(option);
     out.put_u32(kind);
-    out.put_u32(u32::try_from(data.len()).unwrap_or(0));
+    out.put_u32(narrow(data.len()));
     out.put_slice(data);
 }

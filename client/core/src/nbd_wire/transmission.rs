@@ -2,6 +2,7 @@
 
 use super::context::ALLOCATION_ID;
 use super::{HandshakeResult, NbdErrno, NbdError, PAYLOAD_BYTES_MAX};
+use crate::narrow::narrow;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const REQUEST_MAGIC: u32 = 0x2560_9513;
@@ -287,7 +288,7 @@ pub struct StatusExtent {
 
 /// Reply to BLOCK_STATUS: where there is data, from the requested offset on. Needs at least one extent.
 pub fn status_chunk(out: &mut BytesMut, cookie: u64, extents: &[StatusExtent]) {
-    let bytes = u32::try_from(4 + 8 * extents.len()).unwrap_or(u32::MAX);
+    let bytes: u32 = narrow(4 + 8 * extents.len());
     let mut head = [0; CHUNK_HEAD_BYTES];
     chunk_head(&mut &mut head[..], true, CHUNK_BLOCK_STATUS, cookie, bytes);
     out.put_slice(&head);

@@ -4,7 +4,7 @@
 //! A volume's chunks are contiguous in any set ordered by chunk. So each set is traversed once over that range instead
 //! of being searched per chunk. New entries are added in one sorted batch.
 
-use super::{EraseOrder, Indexes, chunks_of, look};
+use super::{EraseOrder, Indexes, chunks_of, count_lookup};
 use crate::state::{Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -14,7 +14,8 @@ impl ZoneState {
     /// Removes the chunks of a volume, and orders their replicas to be erased, but for those on revoked stores.
     pub(crate) fn take_chunks_of(&mut self, volume: VolumeId, changed: &mut BTreeSet<Key>) {
         let geometry = self.largest_geometry(volume);
-        let taken = self.chunks.extract_if(chunks_of(volume), |_, _| true).inspect(|_| look());
+        let taken =
+            self.chunks.extract_if(chunks_of(volume), |_, _| true).inspect(|_| count_lookup());
         let bytes_of = |index| geometry.map_or(0, |known| Self::chunk_bytes(known, index));
         let taken =
             taken.inspect(|(id, chunk)| self.index.lacking.remove(chunk, bytes_of(id.index)));
@@ -61,11 +62,13 @@ impl Indexes {
             self.remove_from_counters(config);
         }
         for (store, bytes) in stores {
-            let Some(held) = self.held.get_mut(&store) else { continue };
+            let Some(held) = self.held.get_mut(&store) else {
+                unreachable!("{store:?} was not indexed")
+            };
             for part in [&mut held.leads, &mut held.follows, &mut held.behind] {
                 take_from(part, volume);
             }
-            held.bytes = held.bytes.saturating_sub(bytes);
+            held.release(bytes);
             if held.replicas() == 0 {
                 self.held.remove(&store);
             }

@@ -63,6 +63,7 @@ impl MissingReplicas {
             [(&mut self.urgent_bytes, urgent), (&mut self.other_bytes, missing - urgent)]
         {
             let bytes = u128::from(bytes) * replicas as u128;
+            debug_assert!(adds || *sum >= bytes, "more bytes removed than were added");
             *sum = if adds { *sum + bytes } else { sum.saturating_sub(bytes) };
         }
         nodes_of_missing_replicas(chunk).for_each(|node| count(&mut self.holding_back, node, adds));
@@ -95,6 +96,7 @@ impl MissingReplicas {
 
 fn count<K: Ord + Copy>(counts: &mut BTreeMap<K, usize>, key: K, adds: bool) {
     let count = counts.entry(key).or_default();
+    debug_assert!(adds || *count > 0, "removed, but never added");
     *count = if adds { *count + 1 } else { count.saturating_sub(1) };
     if *count == 0 {
         counts.remove(&key);

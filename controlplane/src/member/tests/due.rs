@@ -53,7 +53,7 @@ fn serving(config: &ChunkConfig) -> ReplicaReport {
 fn told(due: &mut DueOrders, state: &ZoneState, seen: &Observations, messages: usize) -> Vec<u32> {
     let mut chunks = Vec::new();
     let has_adopted = |config: &ChunkConfig| seen.has_reported_adoption(NodeId(1), config);
-    let told = due.tell(state, NodeId(1), messages, has_adopted, |message| {
+    let told = due.send_batch(state, NodeId(1), messages, has_adopted, |message| {
         let ControlDown::Configs(configs) = message else { panic!("{message:?}") };
         chunks.extend(configs.iter().map(|config| config.chunk.index.0));
     });

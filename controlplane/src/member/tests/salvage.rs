@@ -51,7 +51,7 @@ impl World {
 
 type Salvaged = v1::SalvageVolumeResponse;
 
-fn wish(fenced: &[ReplicaId]) -> v1::SalvageVolumeRequest {
+fn salvage_request(fenced: &[ReplicaId]) -> v1::SalvageVolumeRequest {
     v1::SalvageVolumeRequest {
         volume: "v".into(),
         chunks: vec![0],
@@ -67,7 +67,7 @@ fn a_salvage_says_what_it_would_do_then_does_it_once_and_keeps_the_record() {
     let mut world = World::new(21);
     let (stale, last) = world.lose();
     let before = world.first_config().unwrap();
-    let dry = v1::SalvageVolumeRequest { dry_run: true, ..wish(&[last]) };
+    let dry = v1::SalvageVolumeRequest { dry_run: true, ..salvage_request(&[last]) };
     let planned = world.salvage(dry).unwrap();
     assert_eq!((planned.dry_run, planned.chunks.len(), planned.revoked.len()), (true, 1, 1));
     assert_eq!(planned.chunks[0].step(), v1::SalvageStep::TakesOver);
@@ -75,7 +75,7 @@ fn a_salvage_says_what_it_would_do_then_does_it_once_and_keeps_the_record() {
     assert_eq!((planned.chunks[0].offset_bytes, planned.chunks[0].length_bytes), (0, 64 * MIB));
     assert_eq!(world.first_config().unwrap(), before, "a dry run changed something");
 
-    let done = world.salvage(wish(&[last])).unwrap();
+    let done = world.salvage(salvage_request(&[last])).unwrap();
     assert_eq!((&done.chunks, &done.revoked), (&planned.chunks, &planned.revoked));
     let config = world.first_config().unwrap();
     assert_eq!((config.primary, config.in_sync.clone()), (stale, vec![stale]));
@@ -83,13 +83,13 @@ fn a_salvage_says_what_it_would_do_then_does_it_once_and_keeps_the_record() {
     assert_eq!((volume.generation, volume.chunks_at_risk), (1, 1));
     assert_eq!(volume.at_risk[0].by, "an operator");
     // The same call again is the same salvage, not another one.
-    let again = world.salvage(wish(&[last])).unwrap();
+    let again = world.salvage(salvage_request(&[last])).unwrap();
     assert_eq!(again.volume.unwrap().generation, 1);
     assert_eq!(
         (again.chunks.len(), again.chunks[0].complete_to),
         (1, volume.at_risk[0].complete_to)
     );
-    let other = v1::SalvageVolumeRequest { chunks: vec![0, 1], ..wish(&[last]) };
+    let other = v1::SalvageVolumeRequest { chunks: vec![0, 1], ..salvage_request(&[last]) };
     assert_eq!(world.salvage(other).unwrap_err().reason, Reason::IdempotentParameterMismatch);
 
     let acknowledge = |dry_run| {
@@ -110,25 +110,25 @@ fn what_is_wrong_with_a_salvage_is_said_by_reason_and_field() {
     let fresh = |request| v1::SalvageVolumeRequest { client_token: String::new(), ..request };
     let operator = String::new();
     let cases = [
-        (wish(&[]), Reason::NodeNotFenced, "fenced_nodes"),
-        (wish(&[last, stale]), Reason::NodeLives, "fenced_nodes"),
+        (salvage_request(&[]), Reason::NodeNotFenced, "fenced_nodes"),
+        (salvage_request(&[last, stale]), Reason::NodeLives, "fenced_nodes"),
         (
-            v1::SalvageVolumeRequest { from_node: last.node.0, ..wish(&[last]) },
+            v1::SalvageVolumeRequest { from_node: last.node.0, ..salvage_request(&[last]) },
             Reason::NoSalvageCandidate,
             "from_node",
         ),
         (
-            v1::SalvageVolumeRequest { chunks: vec![4], ..wish(&[last]) },
+            v1::SalvageVolumeRequest { chunks: vec![4], ..salvage_request(&[last]) },
             Reason::InvalidParameter,
             "chunks",
         ),
         (
-            v1::SalvageVolumeRequest { fenced_stores: vec!["x".into()], ..wish(&[]) },
+            v1::SalvageVolumeRequest { fenced_stores: vec!["x".into()], ..salvage_request(&[]) },
             Reason::InvalidParameter,
             "fenced_stores",
         ),
         (
-            v1::SalvageVolumeRequest { operator, ..wish(&[last]) },
+            v1::SalvageVolumeRequest { operator, ..salvage_request(&[last]) },
             Reason::InvalidParameter,
             "operator",
         ),
@@ -144,7 +144,7 @@ fn what_is_wrong_with_a_salvage_is_said_by_reason_and_field() {
         let chunk = member.state().configs().find(|c| c.in_sync.iter().any(lives)).unwrap().chunk;
         chunk.index.0
     };
-    let request = v1::SalvageVolumeRequest { chunks: vec![healthy], ..wish(&[]) };
+    let request = v1::SalvageVolumeRequest { chunks: vec![healthy], ..salvage_request(&[]) };
     let error = world.salvage(fresh(request.clone())).unwrap_err();
     assert_eq!(error.reason, Reason::NothingToSalvage, "{error}");
     let planned = world.salvage(v1::SalvageVolumeRequest { dry_run: true, ..request }).unwrap();
@@ -156,13 +156,13 @@ fn a_node_that_fell_silent_a_moment_ago_decides_nothing() {
     let mut world = World::new(24);
     let (stale, last) = world.lose();
     world.dies(stale.node);
-    for request in [wish(&[last]), wish(&[last, stale])] {
+    for request in [salvage_request(&[last]), salvage_request(&[last, stale])] {
         let error = world.refusal(Request::SalvageVolume(request));
         assert_eq!(error.reason, Reason::NoQuorum, "{error}");
         assert_eq!(error.metadata["nodes"], stale.node.to_string());
     }
     // The node soon counts as dead, so no replica is left to take over.
-    let error = world.salvage(wish(&[last])).unwrap_err();
+    let error = world.salvage(salvage_request(&[last])).unwrap_err();
     assert_eq!(error.reason, Reason::NoSalvageCandidate, "{error}");
 }
 
@@ -176,7 +176,7 @@ fn a_node_that_fell_silent_keeps_no_chunk_lost_that_it_does_not_hold() {
     let other = (1..=NODES).map(NodeId).find(|node| !holders.contains(node)).unwrap();
     world.dies(other);
     let leader = world.serving().unwrap();
-    let whole_volume = v1::SalvageVolumeRequest { chunks: Vec::new(), ..wish(&[last]) };
+    let whole_volume = v1::SalvageVolumeRequest { chunks: Vec::new(), ..salvage_request(&[last]) };
     let call = world.call(leader, Request::SalvageVolume(whole_volume), 5_000);
     world.until("an answer", |world| world.answers.contains_key(&call));
     let answer = world.answers.remove(&call).unwrap();
@@ -189,7 +189,7 @@ fn a_node_that_comes_while_its_store_is_being_revoked_is_cut_off() {
     let mut world = World::new(23);
     let (_, last) = world.lose();
     let leader = world.serving().unwrap();
-    let call = world.call(leader, Request::SalvageVolume(wish(&[last])), 5_000);
+    let call = world.call(leader, Request::SalvageVolume(salvage_request(&[last])), 5_000);
     assert!(!world.answers.contains_key(&call), "it is committed at once");
     // Its registration is already committed, so its stream opens at once.
     let session = SessionKey(9_999);

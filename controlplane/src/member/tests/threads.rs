@@ -83,7 +83,7 @@ fn what_is_sent_while_raft_waits_for_the_disk_follows_the_role() {
         let keep_alives = world.hosts[&id].member.as_ref().unwrap().raft.keep_alives();
         let sent = Mutex::new(BTreeSet::new());
         for _ in 0..3 {
-            keep_alives.look(|to, _| {
+            keep_alives.send_if_due(|to, _| {
                 sent.lock().unwrap().insert(to);
             });
         }
@@ -151,7 +151,7 @@ fn answers_that_have_waited_for_a_leader_do_not_tell_it_that_it_still_leads() {
     let keep_alives = world.hosts[&peer].member.as_ref().unwrap().raft.keep_alives();
     world.millis += 5_000;
     for _ in 0..3 {
-        keep_alives.look(|_, message| {
+        keep_alives.send_if_due(|_, message| {
             raft.serve([RaftInput::Message { peer, bytes: message.into_bytes(), came }], false);
         });
     }

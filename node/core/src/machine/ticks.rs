@@ -34,7 +34,9 @@ impl DataCore {
         self.tick_replicas(now, out);
         self.begin_next_openings(now, out);
         for store in self.stores.ids() {
-            let Some(part) = self.stores.get_mut(store) else { continue };
+            let Some(part) = self.stores.get_mut(store) else {
+                unreachable!("{store} was just listed")
+            };
             let work = part.gate.numbered().0 + self.tickets.foreground();
             part.scrub.on_tick(now, work, part.space.1, &self.timing);
             self.continue_scrubbing(now, store, out);
@@ -49,7 +51,7 @@ impl DataCore {
     fn send_heartbeat(&mut self, now: Time, out: &mut NodeOutbox) {
         // A relay may lose the reply, and is loaded enough already.
         let is_open = self.uplink.is_open();
-        let noted = if is_open { self.erased.tell(now, &self.timing) } else { Vec::new() };
+        let noted = if is_open { self.erased.take_due(now, &self.timing) } else { Vec::new() };
         let peers = self.peers.evidence(now, self.timing.beat);
         let (primary_use, replication_use) = self.networks.usage();
         let heartbeat = Heartbeat {
@@ -93,7 +95,9 @@ impl DataCore {
         first.sort_unstable();
         let first = first.into_iter().map(|(_, _, chunk): (Reverse<Urgency>, Time, ChunkId)| chunk);
         for chunk in first.chain(others) {
-            let Some(replica) = replicas.get_mut(&chunk) else { continue };
+            let Some(replica) = replicas.get_mut(&chunk) else {
+                unreachable!("{chunk} was just found")
+            };
             let mut context = common.at(replica.store());
             replica.on_tick(&mut context);
             let is_idle = replica.is_idle(&context);

@@ -152,9 +152,11 @@ impl PendingCopies {
     }
 
     /// Numbers and ranges of the sent copies that count as lost.
-    fn lost(&self, is_way_new: bool, context: &Context<'_>) -> Vec<(u64, BlockRange)> {
+    fn lost(&self, has_reconnected: bool, context: &Context<'_>) -> Vec<(u64, BlockRange)> {
         let lost = |(number, copy): (&u64, &PendingCopy)| match copy.state {
-            CopyState::Sent { nth, read, .. } if is_way_new || self.is_lost(nth, read, context) => {
+            CopyState::Sent { nth, read, .. }
+                if has_reconnected || self.is_lost(nth, read, context) =>
+            {
                 Some((*number, copy.range))
             }
             CopyState::Sent { .. } | CopyState::Read { .. } | CopyState::Reading => None,
@@ -248,13 +250,13 @@ impl Primary {
     fn retry_copies(
         &mut self,
         at: usize,
-        is_way_new: bool,
+        has_reconnected: bool,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
         let follower = &mut self.followers[at];
         let Some(fill) = &mut follower.fill else { return };
-        for (number, range) in fill.copies.lost(is_way_new, context) {
+        for (number, range) in fill.copies.lost(has_reconnected, context) {
             self.copies += 1;
             fill.copies.replace(number, self.copies);
             fill.read((follower.replica, self.copies), range, durable, context);
