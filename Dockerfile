@@ -1,7 +1,7 @@
-# The image of every part of Ashlar: one binary, a shell, and what a client needs to mount.
+# The image for all Ashlar components: one binary, a shell, and the tools that a client needs to mount.
 #
-# `docker-compose up` builds it from the sources, with what it gets from the internet. Without internet
-# docker/offline.sh makes an image of the same name from what this host has.
+# `docker-compose up` builds it from the sources, which needs internet access. Offline,
+# docker/offline.sh builds an image of the same name from this host's files.
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 ARG BUILD_IMAGE=rust:1.95-bookworm
 

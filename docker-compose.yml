@@ -2,15 +2,15 @@
 #
 #   docker-compose up -d           three zones: 9 members, 12 nodes, one client (see .env)
 #   COMPOSE_PROFILES=none ASHLAR_ZONES=a docker-compose up -d      one zone: 3 members, 4 nodes, one client
-#   ashlar dev compose --nodes 6   prints such a file for another size
-#   docker-compose build           first, when the sources are new
+#   ashlar dev compose --nodes 6   print this file for another size
+#   docker-compose build           rebuild after source changes
 #   docker-compose exec client ashlar status
-#   docker-compose down -v         away with everything
+#   docker-compose down -v         remove containers and volumes
 #
-# The image is built from the sources; without internet run docker/offline.sh first. Two networks,
-# as a node has them: primary (clients, mirroring, control) and replication (nodes among each other,
-# and the probes of members). Addresses are fixed: docker/entry.sh writes each part's configuration
-# from its zone and number. Only what docker-compose 1.29 and Compose 2 both know is used here.
+# The image is built from the sources; without internet run docker/offline.sh first. Each node has
+# two networks: primary (clients, mirroring, control) and replication (traffic between nodes,
+# and probes from members). Addresses are fixed: docker/entry.sh writes each part's configuration
+# from its zone and number. This file works with both docker-compose 1.29 and Compose 2.
 x-part: &part
   image: ${ASHLAR_IMAGE:-ashlar:latest}
   pull_policy: never
@@ -37,12 +37,12 @@ x-other-zone: &other-zone
   profiles: ["region"]
 
 services:
-  # Builds the image for all, and never runs. Compose 2 would build it side by side for each service that may, and
-  # they would be in each other's way.
+  # Builds the shared image and never runs. If every service had a `build` key, Compose 2 would run the builds
+  # in parallel and they would conflict.
   image:
     image: ${ASHLAR_IMAGE:-ashlar:latest}
     build: .
-    # Or Compose 2 would first ask a public registry for an image of this name.
+    # Otherwise Compose 2 would first try to pull this image from a public registry.
     pull_policy: never
     scale: 0
     network_mode: none
@@ -176,20 +176,20 @@ services:
       primary: {ipv4_address: "${ASHLAR_PRIMARY:-10.71}.3.4"}
       replication: {ipv4_address: "${ASHLAR_REPLICATION:-10.72}.3.4"}
 
-  # Mounts where the host has FUSE and loop devices; elsewhere it serves /run/demo.sock by NBD alone. What
-  # it may more than the others is what a mount takes: the call, and these devices (10:229 fuse,
-  # 10:237 loop-control, 7 loop). Through a folder and not by name, so that a host that lacks one
-  # can start it all the same.
+  # Mounts where the host has FUSE and loop devices; elsewhere it serves /run/demo.sock by NBD only. Its
+  # extra privileges are those needed to mount: the system call, and these devices (10:229 fuse,
+  # 10:237 loop-control, 7 loop). All of /dev is bound instead of each device, so that the container
+  # also starts on a host that lacks one.
   client:
     <<: *part
     command: ["client"]
     environment:
       <<: *environment
       ASHLAR_VOLUME: ${ASHLAR_VOLUME:-demo}
-    # Its last writes may take minutes, and are lost with a client that is killed. It gives them up after a minute
+    # Final writes may take minutes and are lost if the client is killed. The client abandons them after a minute
     # without progress.
     stop_grace_period: 10m
-    # It stops before them: an unmount writes.
+    # The client stops before these services, because unmounting writes to the volume.
     depends_on: [image, a-member-1, a-member-2, a-member-3, a-node-1, a-node-2, a-node-3, a-node-4]
     cap_add: [SYS_ADMIN]
     security_opt: ["apparmor:unconfined"]

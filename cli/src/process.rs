@@ -24,7 +24,7 @@ pub(crate) const PARENT_VARIABLE: &str = "ASHLAR_DIE_WITH_PARENT";
 /// Only for commands: a daemon writes to sockets, which may be closed at any time.
 pub(crate) fn end_on_broken_pipe() {
     // SAFETY: the default action runs none of our code in the signal's context.
-    #[allow(unsafe_code, reason = "Rust ignores SIGPIPE at start; a command wants the default")]
+    #[allow(unsafe_code, reason = "Rust ignores SIGPIPE at startup; restore the default")]
     let outcome = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
     // If it fails, a broken pipe leads to an error message, which is acceptable.
     outcome.ok();
@@ -35,7 +35,7 @@ pub(crate) fn stdout_is_closed() -> bool {
     let mut output = libc::pollfd { fd: libc::STDOUT_FILENO, events: 0, revents: 0 };
     // SAFETY: one structure, which lives until the call returns. With a time-out of 0 the call does
     // not block.
-    #[allow(unsafe_code, reason = "the standard library has no way to ask")]
+    #[allow(unsafe_code, reason = "std has no API for this query")]
     let found = unsafe { libc::poll(&raw mut output, 1, 0) };
     found > 0 && output.revents & libc::POLLERR != 0
 }
@@ -55,10 +55,10 @@ pub(crate) struct ClockState {
 /// If the kernel refuses, as in some containers.
 pub(crate) fn clock_state() -> std::io::Result<ClockState> {
     // SAFETY: all fields are numbers, for which zero is valid; zeros request a read only.
-    #[allow(unsafe_code, reason = "the standard library has no way to ask")]
+    #[allow(unsafe_code, reason = "std has no API for this query")]
     let mut answer: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: the call writes to the given structure, which lives until it returns.
-    #[allow(unsafe_code, reason = "the standard library has no way to ask")]
+    #[allow(unsafe_code, reason = "std has no API for this query")]
     let state = unsafe { libc::adjtimex(&raw mut answer) };
     if state < 0 {
         return Err(std::io::Error::last_os_error());
@@ -111,7 +111,7 @@ pub(crate) fn supervisor() -> std::io::Result<ParentSupervisor> {
     let pid = std::env::var(PARENT_VARIABLE).ok().and_then(|text| text.parse::<i32>().ok());
     let Some(pid) = pid else { return Ok(ParentSupervisor(None)) };
     // SAFETY: the call takes only numbers, and returns a new descriptor or an error.
-    #[allow(unsafe_code, reason = "neither the standard library nor nix has it")]
+    #[allow(unsafe_code, reason = "neither std nor nix wraps this call")]
     let descriptor = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
     let Some(descriptor) = i32::try_from(descriptor).ok().filter(|descriptor| *descriptor >= 0)
     else {
@@ -124,7 +124,7 @@ pub(crate) fn supervisor() -> std::io::Result<ParentSupervisor> {
     // SAFETY: the descriptor is new, and nothing else owns it.
     #[allow(unsafe_code, reason = "as above")]
     let descriptor = unsafe { OwnedFd::from_raw_fd(descriptor) };
-    #[allow(unsafe_code, reason = "tokio asks for a descriptor that stays open")]
+    #[allow(unsafe_code, reason = "tokio requires the descriptor to stay open")]
     // SAFETY: the new value owns the descriptor.
     let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
     Ok(ParentSupervisor(Some(watched?)))
@@ -207,7 +207,7 @@ async fn next(signal: &mut Option<unix::Signal>) -> Option<()> {
 
 /// Whether this process was started with the signal ignored.
 fn is_ignored(signal: Signal) -> bool {
-    #[allow(unsafe_code, reason = "the standard library has no way to ask")]
+    #[allow(unsafe_code, reason = "std has no API for this query")]
     // SAFETY: all fields are numbers or may be null, for which zero is valid.
     let mut now: libc::sigaction = unsafe { std::mem::zeroed() };
     #[allow(unsafe_code, reason = "as above")]

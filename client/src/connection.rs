@@ -258,7 +258,7 @@ pub(crate) fn set_dead_peer_timeout(stream: &TcpStream, within_millis: i32) -> i
     Ok(())
 }
 
-#[allow(unsafe_code, reason = "socket options that neither std nor nix has in one place")]
+#[allow(unsafe_code, reason = "neither std nor nix covers all of these socket options")]
 fn set_option(stream: &TcpStream, level: i32, name: i32, value: i32) -> io::Result<()> {
     let size = libc::socklen_t::try_from(size_of::<i32>()).unwrap_or(4);
     // SAFETY: the descriptor is open as long as `stream` lives, and the pointer and size are

@@ -104,7 +104,7 @@ pub enum IoError {
     #[error("fenced: {0}")]
     Fenced(Fence),
     /// Outside the device, or empty.
-    #[error("the request is empty or lies outside the device")]
+    #[error("the request is empty or out of range")]
     OutOfRange,
     /// A write to a read-only device.
     #[error("the device is read-only")]

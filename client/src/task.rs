@@ -477,7 +477,7 @@ impl Running {
         spawn_named("client-map", async move {
             let map = control.map(&volume, &token, MAP_WITHIN).await;
             if maps.send(map).await.is_err() {
-                tracing::debug!("the map came after the volume was closed");
+                tracing::debug!("ignoring a map received after close");
             }
         });
     }

@@ -117,7 +117,7 @@ pub(crate) mod api_error {
     /// A watcher resumes from a revision that is too old.
     pub(crate) fn compacted(from: u64, oldest: u64) -> ApiError {
         let text = format!(
-            "deletions since revision {from} are no longer known, only those since {oldest}; watch \
+            "revision {from} has been compacted, the oldest available is {oldest}; watch \
              from 0, which starts with the full state"
         );
         ApiError::field(Reason::RevisionCompacted, "from_revision", text)

@@ -2,9 +2,9 @@
 //! from `shuttle`: see `node/tests/races.rs` and `docs/testing.md`.
 //!
 //! With `ASHLAR_NIGHTLY` set, tries a hundred times as many interleavings.
-#![allow(dead_code, unreachable_pub, reason = "sources of the crate, of which a part is used here")]
-#![allow(clippy::print_stdout, reason = "what was tried is the product of a test without harness")]
-#![allow(clippy::unwrap_used, clippy::panic, reason = "it is a test")]
+#![allow(dead_code, unreachable_pub, reason = "includes crate sources and uses only a part")]
+#![allow(clippy::print_stdout, reason = "a test without a harness prints its own results")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 #[path = "../src/region/gate.rs"]
 mod gate;

@@ -41,7 +41,7 @@ impl ReadableStream for UnixStream {
 ///
 /// # Errors
 /// `WouldBlock` if nothing has arrived, or the OS error.
-#[allow(unsafe_code, reason = "nothing safe reads into free space and tells how much there was")]
+#[allow(unsafe_code, reason = "no safe API reads into uninitialised memory and reports its size")]
 pub fn read_ready(from: &impl ReadableStream, input: &mut BytesMut) -> io::Result<usize> {
     if input.len() == input.capacity() {
         input.reserve(READ_BYTES_MIN);

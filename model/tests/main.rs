@@ -1,6 +1,6 @@
 //! The tests of this package, in one binary to save link time.
 
-#![allow(clippy::print_stdout, reason = "how many states, in what time")]
+#![allow(clippy::print_stdout, reason = "prints state counts and timings")]
 
 mod mutants;
 mod scenes;

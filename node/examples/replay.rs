@@ -4,7 +4,7 @@
 //! nothing be applied, so that 4 KiB records fill the ring until the store can take no more, ends the
 //! process as a kill does, and opens the store. That is the longest replay there can be: afterwards the
 //! apply gives room back long before.
-#![allow(clippy::print_stdout, reason = "a tool whose output is its purpose")]
+#![allow(clippy::print_stdout, reason = "this tool prints its results")]
 
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 //! writes over MiB (default 1024) of blocks at depth 1 and 32, then in larger requests, restarts, and
 //! reads them back. Bytes written for each byte are what the kernel counted (nothing on tmpfs). Figures are of the
 //! whole process, the driver included; say which disk and how many awake CPUs when you quote them.
-#![allow(clippy::print_stdout, reason = "a tool whose output is its purpose")]
+#![allow(clippy::print_stdout, reason = "this tool prints its results")]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -237,7 +237,7 @@ fn bytes_written() -> u64 {
     written.and_then(|n| n.parse().ok()).unwrap_or(0)
 }
 
-#[allow(clippy::cast_precision_loss, reason = "figures for people")]
+#[allow(clippy::cast_precision_loss, reason = "display only")]
 fn report_large(request: u32, moved: u64, elapsed: Duration, cpu: Duration, written: u64) {
     println!(
         "write {:4} KiB depth 8: {:8.0} MiB/s  {:.2} bytes written for each  CPU {:.2} ms per MiB",
@@ -248,7 +248,7 @@ fn report_large(request: u32, moved: u64, elapsed: Duration, cpu: Duration, writ
     );
 }
 
-#[allow(clippy::cast_precision_loss, reason = "figures for people")]
+#[allow(clippy::cast_precision_loss, reason = "display only")]
 fn report(
     what: &str,
     depth: u64,

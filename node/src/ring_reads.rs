@@ -18,7 +18,7 @@ pub(crate) fn start(stores: &mut [(usize, OpenedStore)], engine: EngineChoice) -
     let Some(ring) = store.and_then(|store| store.read_through_ring(Arc::new(SystemClock))) else {
         return Ok(());
     };
-    #[allow(unsafe_code, reason = "tokio asks for a descriptor that stays open")]
+    #[allow(unsafe_code, reason = "tokio requires the descriptor to stay open")]
     // SAFETY: the reader owns its descriptor, and keeps the same one for its whole lifetime.
     let ring = unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) }?;
     drop(spawn_named("ring-reads", complete(ring)));

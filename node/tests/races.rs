@@ -11,10 +11,10 @@
     dead_code,
     unreachable_pub,
     unused_imports,
-    reason = "sources of the crate, of which a part is used here; its own tests are none here"
+    reason = "includes crate sources and uses only a part; their unit tests do not run here"
 )]
-#![allow(clippy::print_stdout, reason = "what was tried is the product of a test without harness")]
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "a test")]
+#![allow(clippy::print_stdout, reason = "a test without a harness prints its own results")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "test code")]
 
 #[path = "../src/log_line.rs"]
 mod log_line;

@@ -56,7 +56,7 @@ type CallReply = Result<Reply, Status>;
 
 /// An event between zones, or within one for a call.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "a few hundred wait at a time")]
+#[allow(clippy::large_enum_variant, reason = "only a few hundred are queued at a time")]
 enum RegionEvent {
     /// The next call of a zone's callers is due.
     NextCall { zone: usize },

@@ -12,7 +12,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
-    reason = "a test speaks, and fails by panicking"
+    reason = "tests panic on failure and print diagnostics"
 )]
 
 use ashlar_sim::{April, AprilReport, Protections, SimOptions, replay_april, run, scenarios};

@@ -3,7 +3,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
-    reason = "a test says how long requests took, and fails by panicking"
+    reason = "tests print request latencies and panic on failure"
 )]
 
 use crate::size::seeds;

@@ -1,6 +1,6 @@
 //! Simulation seeds: none may break a rule, and the checker must detect a disabled rule.
 
-#![allow(clippy::print_stdout, reason = "a test says which seed was enough")]
+#![allow(clippy::print_stdout, reason = "tests print the seed that sufficed")]
 
 use crate::size::{is_night, seeds};
 use ashlar_sim::{FaultKind, InjectedBug, Kinds, SimOptions, run, run_logged, run_stepped};

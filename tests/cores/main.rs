@@ -6,7 +6,7 @@
     clippy::expect_used,
     clippy::panic,
     clippy::indexing_slicing,
-    reason = "a test fails by panicking, wherever its code stands"
+    reason = "tests and their helpers panic on failure"
 )]
 
 mod client;

@@ -15,7 +15,7 @@
     clippy::panic,
     clippy::indexing_slicing,
     clippy::print_stderr,
-    reason = "a test"
+    reason = "test code"
 )]
 
 mod controls;

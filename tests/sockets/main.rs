@@ -9,7 +9,7 @@
     clippy::print_stdout,
     clippy::print_stderr,
     clippy::disallowed_methods,
-    reason = "a test fails by panicking, wherever its code stands"
+    reason = "tests and their helpers panic on failure"
 )]
 
 mod apart;

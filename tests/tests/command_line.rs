@@ -1,5 +1,5 @@
 //! The command line as scripts and terminals see it: exit codes, formats, pipes, refusals.
-#![allow(clippy::unwrap_used, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::fs::File;
 use std::net::TcpListener;

@@ -3,7 +3,7 @@
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::print_stderr,
-    reason = "a test ends by a panic and speaks"
+    reason = "tests panic on failure and print diagnostics"
 )]
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! `ashlar dev --netns`: processes with networks that can be cut like real ones.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

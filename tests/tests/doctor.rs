@@ -3,7 +3,7 @@
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::panic,
-    reason = "a test ends by a panic"
+    reason = "tests panic on failure"
 )]
 
 use std::process::Command;

@@ -5,7 +5,7 @@
     clippy::indexing_slicing,
     clippy::panic,
     clippy::print_stderr,
-    reason = "a test ends by a panic and speaks"
+    reason = "tests panic on failure and print diagnostics"
 )]
 
 use std::time::{Duration, Instant};

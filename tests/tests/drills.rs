@@ -1,5 +1,5 @@
 //! `ashlar chaos drill` on a region of real processes: what it refuses, and how it is aborted.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,10 @@
 //! A QEMU disk keeps working while its volume's attach daemon is replaced repeatedly: either stopped and restarted, as
 //! in an upgrade, or killed.
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test ends by a panic and speaks")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
 
 use std::fs::OpenOptions;
 use std::os::unix::net::UnixStream;

@@ -3,7 +3,7 @@
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a test ends by a panic and speaks"
+    reason = "tests panic on failure and print diagnostics"
 )]
 
 use std::path::Path;

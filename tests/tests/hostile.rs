@@ -8,7 +8,7 @@
     clippy::indexing_slicing,
     clippy::print_stderr,
     clippy::panic,
-    reason = "a test ends by a panic and speaks"
+    reason = "tests panic on failure and print diagnostics"
 )]
 
 mod clean;

@@ -2,7 +2,11 @@
 //!
 //! It needs the module `nbd`, which few containers may load. `tests/tests/guest.rs` runs this in a guest that
 //! has it.
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test ends by a panic and speaks")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 //! Ids, addresses, folders and numbers that differ from run to run are replaced by fixed words. A read is repeated
 //! until it prints what is recorded: on a loaded machine a node may be silent for a moment.
 //! `ASHLAR_RECORD=1 cargo test -p ashlar-tests --test live recorded::` rewrites the files.
-#![allow(clippy::unwrap_used, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

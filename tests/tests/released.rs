@@ -2,7 +2,7 @@
 //! content, and keeps new writes across a restart.
 //!
 //! The stored zone and what is expected of it never change: if this test fails, an upgrade would.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! While a node is off, its chunks are listed with the cause, and with the time until which they were not whole. Once
 //! it is back, nothing is listed. If it stays down, its replicas are rebuilt on other nodes, and the time to place them
 //! is reported. An operator can limit the rebuilding.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! A node is drained, shut down and removed: no warning mentions it any more, its old store is refused when it returns,
 //! and with an empty disk it is a new node.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
 use std::time::Duration;

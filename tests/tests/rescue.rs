@@ -1,6 +1,6 @@
 //! The power of a whole zone fails, and two of three members do not come back: an operator rescues the zone with the
 //! third one, while a client still has its volume and its writes wait.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,6 +1,10 @@
 //! Memory is short, and the pages that the host wants to free are those that the attach daemon must
 //! first write to the nodes.
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test ends by a panic and speaks")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
 
 use std::fs;
 use std::path::Path;

@@ -8,7 +8,7 @@
     clippy::panic,
     clippy::indexing_slicing,
     clippy::print_stderr,
-    reason = "a test ends by a panic and speaks"
+    reason = "tests panic on failure and print diagnostics"
 )]
 
 use std::io::{IoSlice, Read, Write};

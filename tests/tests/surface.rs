@@ -1,7 +1,7 @@
 //! Every call of every service, as a running zone describes them by reflection. An empty request is answered, or
 //! refused with a registered reason. A change without token or deadline, or past its deadline, is never carried out. A
 //! mask with an unknown field is refused.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests panic on failure")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::panic,
-    reason = "a test ends by a panic"
+    reason = "tests panic on failure"
 )]
 
 use std::fs::{self, File};
@@ -291,7 +291,7 @@ fn what_cannot_be_transferred_is_refused_and_nothing_stays_attached() {
     refused(&["volume", "export", "nothing", text(&new)], 3, "");
     refused(&["volume", "import", "/no/such/file", "--name", "x"], 3, "No such file");
     refused(&["volume", "import", "-", "--name", "x"], 2, "--size");
-    refused(&["volume", "import", "-", "--name", "x", "--size", "1MiB"], 2, "no content");
+    refused(&["volume", "import", "-", "--name", "x", "--size", "1MiB"], 2, "input is empty");
     let import = ["volume", "import", text(&there), "--name", "x", "--size"];
     refused(&[&import[..], &["10"]].concat(), 2, "do you mean 10GiB or 10MiB?");
     cluster.must(&[&import[..], &["4KiB"]].concat());

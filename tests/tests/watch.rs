@@ -1,5 +1,5 @@
 //! `--watch` as people use it: it continues after the leader is killed, and exits silently.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests panic on failure")]
 
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::ExitStatusExt;

@@ -78,13 +78,13 @@ impl ChaosOptions {
     }
 }
 
-/// Runs the scenarios; fails if a region did not cope with one.
+/// Runs the scenarios; fails if any of them fails.
 ///
 /// # Errors
 /// If this host lacks what was asked for, a region does not start, a file cannot be written, or the user interrupts it.
 pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
     let has_all = options.scenarios.is_empty() && options.time.is_none();
-    ensure!(has_all || !options.page, "--page takes all scenarios, and no --minutes");
+    ensure!(has_all || !options.page, "--page requires all scenarios and no --minutes");
     if let Some(path) = &options.json {
         // Open the file now to fail before the long runs.
         let file = File::options().create(true).append(true).open(path);
@@ -113,7 +113,7 @@ pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
     }
     if options.page {
         let repository = crate::repository();
-        fs::write(repository.join(DRAWING), plot::svg(&table)).context("write the drawing")?;
+        fs::write(repository.join(DRAWING), plot::svg(&table)).context("write the chart")?;
         PAGE.write(&repository, &format!("{}\n{DRAWING_ON_PAGE}\n", table.markdown()))?;
     }
     Ok(crate::exit_code(table.rows.iter().all(|row| !row.outcome.is_failure())))
@@ -128,7 +128,7 @@ fn backends(named: &[RegionKind]) -> anyhow::Result<Vec<RegionKind>> {
         match backend.missing() {
             None => found.push(*backend),
             Some(why) if named.is_empty() => eprintln!("without {}: {why}", backend.name()),
-            Some(why) => bail!("this host cannot have the backend {}: {why}", backend.name()),
+            Some(why) => bail!("this host does not support the backend {}: {why}", backend.name()),
         }
     }
     if named.is_empty() && found.contains(&RegionKind::Netns) {
@@ -137,7 +137,7 @@ fn backends(named: &[RegionKind]) -> anyhow::Result<Vec<RegionKind>> {
     Ok(found)
 }
 
-/// Where not all fits into the time, each day begins behind what fitted the day before.
+/// If the time budget is too small for all runs, each day starts where the previous day stopped.
 fn begin_elsewhere<T>(runs: &mut [T], time: Duration, day: u64) {
     let at_once = (time.as_secs() / SECONDS_PER_RUN).max(1);
     let first = (day * at_once).checked_rem(runs.len() as u64).unwrap_or(0);
@@ -181,7 +181,7 @@ fn run_each(
             Err(error) => {
                 programs::check_signals()?;
                 broken.extend(own.is_none().then_some(*backend));
-                (RunOutcome::Failed(format!("the region does not start: {error:#}")), None)
+                (RunOutcome::Failed(format!("the region failed to start: {error:#}")), None)
             }
         };
         let (scenario, took) = (scenario.name.clone(), since.elapsed());

@@ -88,7 +88,7 @@ impl CompareOptions {
     }
 }
 
-/// Measures everything; fails if a ratio is a tenth worse than before.
+/// Measures everything; fails if a ratio is 10 % worse than before.
 ///
 /// # Errors
 /// If a tool is missing, a program fails, a file cannot be read or written, or the user interrupts it.
@@ -177,7 +177,7 @@ fn row(
 /// Reports regressions.
 fn is_as_fast(table: &CompareTable, former: &PreviousRatios) -> bool {
     if table.host != former.host {
-        eprintln!("compared with another host, whose ratios may differ: {}", former.host);
+        eprintln!("the earlier table is from another host, so ratios may differ: {}", former.host);
     }
     for name in table.new_rows(former) {
         eprintln!("not measured before: {name}");

@@ -5,7 +5,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a developer's tool: its printed report is its product"
+    reason = "this developer tool prints its results"
 )]
 
 use std::path::{Path, PathBuf};

@@ -1,10 +1,10 @@
-//! `cargo xtask mutants`: takes out one safety rule after another and wants a test, the simulation or the verdict of
-//! `ashlar chaos` to notice.
+//! `cargo xtask mutants`: disables one safety rule at a time and expects a test, the simulation or the verdict of
+//! `ashlar chaos` to detect it.
 //!
-//! The tables hold the invariants of the protocol and of the stores; `--generated` (`generated.rs`) tries what the
+//! The tables hold the invariants of the protocol and of the stores; `--generated` (`generated.rs`) covers what the
 //! tables miss. All mutants are compiled at once into a copy of the sources below the target folder, each behind a
-//! switch (`switched.rs`), so that a row costs no more than its tests. A mutant that nothing notices, and one whose
-//! text is not found any more, is a failure.
+//! switch (`switched.rs`), so that a row costs no more than its tests. The run fails if a mutant survives or its
+//! source text is no longer found.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,12 +25,11 @@ mod region;
 mod storage;
 mod switched;
 
-/// A file, a text that stands there once, and what is there instead while the mutant is on; nothing, if the
-/// text is a statement to be left out. Of a text with « and » only what is between them is replaced; it
-/// is an expression.
+/// A file, a text that occurs once in it, and its replacement while the mutant is enabled. An empty replacement
+/// skips a statement. If the text contains « and », only the expression between them is replaced.
 type SourceEdit = (&'static str, &'static str, &'static str);
 
-/// One rule taken out.
+/// One disabled rule.
 #[derive(Debug)]
 struct Mutant {
     /// The rule, as a sentence.
@@ -45,15 +44,15 @@ fn rows() -> Vec<&'static Mutant> {
     tables.into_iter().flatten().collect()
 }
 
-/// Mutants whose text does not stand in its file exactly once: the code has moved on.
+/// Mutants whose text does not occur exactly once in its file, because the code has changed.
 pub(crate) fn outdated(repository: &Path) -> Vec<String> {
     switched::files(repository, &rows()).1
 }
 
-/// Tries every mutant whose files, rule or checks hold `only`, to the end; gives what is wrong, in words.
+/// Runs every mutant whose files, rule or checks contain `only`, continuing after failures; returns the problems.
 ///
 /// # Errors
-/// If the table does not fit the sources, or they do not compile.
+/// If the table does not match the sources, or they do not compile.
 pub(crate) fn run(repository: &Path, target: &Path, only: &str) -> anyhow::Result<Vec<String>> {
     let all = rows();
     let holds = |mutant: &Mutant| {
@@ -64,7 +63,7 @@ pub(crate) fn run(repository: &Path, target: &Path, only: &str) -> anyhow::Resul
     let chosen: Vec<(usize, &Mutant)> =
         all.iter().copied().enumerate().filter(|(_, mutant)| holds(mutant)).collect();
     if chosen.is_empty() {
-        bail!("no file, no rule and no test of the tables holds `{only}`");
+        bail!("no file, rule or test in the tables matches `{only}`");
     }
     let work = target.join("mutants");
     let sources = work.join("src");
@@ -78,7 +77,7 @@ pub(crate) fn run(repository: &Path, target: &Path, only: &str) -> anyhow::Resul
     Ok(try_all(&chosen, &built))
 }
 
-/// As many rows at a time as there are cores; most tests have one that they use.
+/// Runs one row per core in parallel; most tests use a single core.
 fn try_all(chosen: &[(usize, &Mutant)], built: &BuildCache) -> Vec<String> {
     let (began, next, done) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
     let wrong = Mutex::new(Vec::new());
@@ -117,12 +116,12 @@ fn findings(built: &BuildCache, number: usize, mutant: &Mutant) -> Vec<String> {
     mutant.noticed_by.iter().filter_map(finding).collect()
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a share of some hundred rows, for people")]
+#[allow(clippy::cast_precision_loss, reason = "display only; a few hundred rows")]
 fn as_f64(count: usize) -> f64 {
     count as f64
 }
 
-/// A time for people.
+/// Formats a duration for display.
 pub(crate) fn minutes(time: Duration) -> String {
     let seconds = time.as_secs();
     format!("{}:{:02} min", seconds / 60, seconds % 60)

@@ -50,7 +50,7 @@ pub(crate) fn catch_signals() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[allow(unsafe_code, reason = "the standard library has no way to catch a signal")]
+#[allow(unsafe_code, reason = "std has no API for signal handlers")]
 fn handle(number: Signal, handler: SigHandler) -> nix::Result<SigHandler> {
     // SAFETY: the only handler sets a flag, which is allowed at any time.
     unsafe { signal(number, handler) }
@@ -59,7 +59,7 @@ fn handle(number: Signal, handler: SigHandler) -> nix::Result<SigHandler> {
 /// Fails if a termination signal has arrived.
 ///
 /// # Errors
-/// Only then.
+/// If a termination signal has arrived.
 pub(crate) fn check_signals() -> anyhow::Result<()> {
     ensure!(!IS_STOPPED.load(Ordering::Relaxed), "interrupted");
     Ok(())
@@ -80,7 +80,7 @@ pub(crate) fn wait<T>(
         if let Some(found) = look()? {
             return Ok(found);
         }
-        ensure!(Instant::now() < until, "{what} takes longer than {} s", within.as_secs());
+        ensure!(Instant::now() < until, "{what} timed out after {} s", within.as_secs());
         std::thread::sleep(CHECK_EVERY);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `ladder STAGE KIB DEPTH FOLDER` prints one line per measurement of the stage: name, writes per second, and
 //! microseconds of CPU time per write. `cargo xtask ladder` runs all stages and compares them with a whole zone.
-#![allow(clippy::print_stdout, reason = "a tool whose output is its purpose")]
+#![allow(clippy::print_stdout, reason = "this tool prints its results")]
 
 mod exports;
 mod fan_out;

@@ -228,7 +228,7 @@ fn members(configs: &Configs) -> DoctorCheck {
     }
     let remedy =
         "use the same `peers` for all members of a zone, and list them in `control` of its nodes";
-    let fine = "members have the same peers, and nodes know them".to_owned();
+    let fine = "`peers` and `control` are consistent".to_owned();
     check("CONFIG_MEMBERS", &faults, fine, remedy, DoctorCheck::failure)
 }
 

@@ -313,7 +313,7 @@ fn mib(bytes: u64) -> f64 {
     as_f64(bytes) / f64::from(1 << 20)
 }
 
-#[allow(clippy::cast_precision_loss, reason = "figures for people: three digits are enough")]
+#[allow(clippy::cast_precision_loss, reason = "display only: three digits are enough")]
 const fn as_f64(number: u64) -> f64 {
     number as f64
 }

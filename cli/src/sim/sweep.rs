@@ -174,7 +174,7 @@ impl<'a> Sweep<'a> {
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a rate for people: three digits are enough")]
+#[allow(clippy::cast_precision_loss, reason = "display only: three digits are enough")]
 fn rate_of(count: u64, seconds: f64) -> f64 {
     count as f64 / seconds.max(1e-3)
 }

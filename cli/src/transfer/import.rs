@@ -218,7 +218,7 @@ fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source
         // If the content is larger, the import fails while reading it.
         Some(wanted) if source.is_stream() || source.form == FileFormat::Zstd => {
             if source.is_empty_stream().map_err(failed)? {
-                return Err(usage("there is no content", "check the command that writes the pipe"));
+                return Err(usage("the input is empty", "check the command that writes the pipe"));
             }
             return Ok((source, wanted));
         }
@@ -229,7 +229,7 @@ fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source
     check(image::by_tail(&tail))?;
     match wanted {
         _ if len == 0 => Err(usage(
-            "there is no content",
+            "the input is empty",
             "choose a file with content, or `ashlar volume create --size SIZE` for an empty volume",
         )),
         Some(wanted) if wanted < len => {

@@ -33,7 +33,7 @@ fn ask() {
 }
 
 fn set_io_flusher() -> io::Result<()> {
-    #[allow(unsafe_code, reason = "a prctl that nix does not have")]
+    #[allow(unsafe_code, reason = "nix does not wrap this prctl")]
     // SAFETY: this prctl takes numbers only and changes a flag of the calling thread.
     let done = unsafe { libc::prctl(PR_SET_IO_FLUSHER, 1_u64, 0_u64, 0_u64, 0_u64) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -48,7 +48,7 @@ fn lock_memory() -> io::Result<()> {
         ));
     }
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | MCL_ONFAULT;
-    #[allow(unsafe_code, reason = "nix knows no MCL_ONFAULT")]
+    #[allow(unsafe_code, reason = "nix does not support MCL_ONFAULT")]
     // SAFETY: mlockall takes flags only; it changes no memory content.
     let done = unsafe { libc::mlockall(flags) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

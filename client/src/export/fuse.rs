@@ -218,7 +218,7 @@ impl FuseFile {
     pub fn end_abandoned(mut self) {
         self.is_left = !self.is_over_within(OVER_WITHIN);
         if self.is_left {
-            tracing::warn!("the kernel has not ended the FUSE session");
+            tracing::warn!("the FUSE session is still open");
         }
     }
 

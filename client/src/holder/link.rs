@@ -122,7 +122,7 @@ impl HolderConnection {
     /// Returns when the holder has ended: its socket becomes readable, because it never sends a message on its own.
     pub(crate) async fn over(&self) {
         let interest = Interest::READABLE;
-        #[allow(unsafe_code, reason = "tokio asks for a descriptor that stays open")]
+        #[allow(unsafe_code, reason = "tokio requires the descriptor to stay open")]
         // SAFETY: the descriptor is borrowed from a socket that outlives the `AsyncFd`.
         let watched = unsafe { AsyncFd::register_with_interest(self.stream.as_fd(), interest) };
         match watched {

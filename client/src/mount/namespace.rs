@@ -143,7 +143,7 @@ fn leave(needed: &[PathBuf]) -> io::Result<bool> {
     })?;
     said.recv().map_err(io::Error::other)??;
     if said.recv_timeout(UNMOUNTED_WITHIN).is_err() {
-        tracing::warn!("still unmounting what this process does not need");
+        tracing::warn!("timed out waiting for inherited mounts to be unmounted");
     }
     match needed.iter().zip(led_to).find(|(path, led_to)| leads_to(path) != *led_to) {
         None => Ok(true),

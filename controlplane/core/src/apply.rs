@@ -84,13 +84,13 @@ pub enum CommandRefusal {
     /// The name is taken.
     #[error("the name is already used by volume {by}")]
     NameTaken {
-        /// Who has it.
+        /// The volume with that name.
         by: VolumeId,
     },
     /// Attached, and not forced.
     #[error("the volume is attached to {client_name:?} (generation {generation})")]
     Attached {
-        /// Who has it.
+        /// The client that holds the attachment.
         client_name: String,
         /// Its generation.
         generation: Generation,

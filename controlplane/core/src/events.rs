@@ -33,7 +33,7 @@ pub enum EventKind {
     NodeUp,
     /// Writes to a volume have waited for two seconds.
     WritesWait,
-    /// They go on.
+    /// Writes have resumed.
     WritesResumed,
     /// Chunks lack replicas; before, none did.
     ReplicasMissing,

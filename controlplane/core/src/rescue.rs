@@ -39,7 +39,7 @@ pub struct RescueRecord {
     pub floor: Epoch,
     /// When, milliseconds since 1970.
     pub at_millis: u64,
-    /// Who did it.
+    /// Operator name.
     pub by: String,
 }
 
@@ -68,7 +68,7 @@ pub struct RescueDeclaration {
     pub fenced: BTreeSet<StoreLocation>,
     /// When, milliseconds since 1970.
     pub at_millis: u64,
-    /// Who says so.
+    /// Operator name.
     pub by: String,
 }
 

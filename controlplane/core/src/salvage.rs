@@ -83,7 +83,7 @@ pub struct AtRisk {
     pub complete_to: Epoch,
     /// When, milliseconds since 1970.
     pub at_millis: u64,
-    /// Who asked for it.
+    /// Operator name.
     pub by: String,
 }
 

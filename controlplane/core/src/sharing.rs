@@ -159,7 +159,7 @@ impl Sharing {
         let mut size = 0;
         while let Some(next) = found.pop() {
             let (Some(group), Some(id)) = (self.group.get_mut(next), self.nodes.get(next)) else {
-                unreachable!("position {next} is no node of the zone")
+                unreachable!("node index {next} is out of range")
             };
             if *group == number {
                 continue;

@@ -81,7 +81,7 @@ pub struct VolumeRecord {
     pub ready: bool,
     /// Number of the latest attachment or detachment.
     pub generation: Generation,
-    /// Who has it.
+    /// The current attachment.
     pub attachment: Option<AttachmentRecord>,
     /// When it was created, milliseconds since 1970.
     pub created_millis: u64,
@@ -101,7 +101,7 @@ pub struct AttachmentRecord {
 pub struct FenceStatement {
     /// The attachment.
     pub generation: Generation,
-    /// Who said so.
+    /// Operator name.
     pub by: String,
     /// When, milliseconds since 1970.
     pub at_millis: u64,

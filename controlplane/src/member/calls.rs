@@ -19,7 +19,7 @@ use std::fmt;
 
 /// The next step for a request.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "one at a time, for the length of a call")]
+#[allow(clippy::large_enum_variant, reason = "one short-lived value per call")]
 pub(crate) enum CallStep {
     /// Send this reply.
     Done(Reply),

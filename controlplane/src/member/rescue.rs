@@ -25,7 +25,7 @@ pub struct RescueRequest {
     pub fenced_nodes: BTreeSet<NodeId>,
     /// Individual stores that will never be used again.
     pub fenced_stores: BTreeSet<StoreId>,
-    /// Who says so.
+    /// Operator name.
     pub by: String,
     /// When, milliseconds since 1970.
     pub at_millis: u64,

@@ -14,7 +14,7 @@ pub type ZoneCall = (ZoneId, Result<Reply, Status>);
 
 /// What the gateway does next.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "one at a time, for a step of a call")]
+#[allow(clippy::large_enum_variant, reason = "one short-lived value per step of a call")]
 pub enum GatewayStep {
     /// Call these zones at once, and wait a bounded time for each
     /// ([`ashlar_controlplane_core::remote_calls::EACH_ZONE_WITHIN`]).

@@ -18,7 +18,7 @@
     clippy::panic,
     clippy::indexing_slicing,
     clippy::print_stdout,
-    reason = "a test fails by panicking and prints what it measures, wherever its code stands"
+    reason = "tests and their helpers panic on failure and print measurements"
 )]
 
 #[path = "../../../tests/sockets/zone/address.rs"]

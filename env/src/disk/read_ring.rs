@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[allow(clippy::print_stdout, reason = "a test that is skipped says so")]
+    #[allow(clippy::print_stdout, reason = "reports a skipped test")]
     fn reads_are_taken_as_the_ring_has_places_and_a_short_one_has_no_content() {
         let folder = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(folder.path()).unwrap();

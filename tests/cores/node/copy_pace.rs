@@ -17,7 +17,7 @@ const REQUESTS: u64 = 40;
 
 /// Conditions during the fill.
 #[derive(Clone, Copy, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a circumstance of its own")]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct Scene {
     source_is_busy: bool,
     target_is_busy: bool,

@@ -148,7 +148,7 @@ async fn a_reader_s_daemon_starts_without_a_control_plane_and_has_nothing_to_giv
     // No member is up to be notified.
     detach(&other, true).await.unwrap();
     task.await.unwrap().unwrap();
-    // Who keeps an attachment goes on with it, and refuses writes.
+    // A daemon with a saved attachment resumes it, and refuses writes.
     detach(&own, false).await.unwrap();
     writer.await.unwrap().unwrap();
     let (_stop, task) = start_daemon(reader(&own)).await;
@@ -310,7 +310,7 @@ async fn while_a_detach_waits_for_the_volume_others_are_answered_and_it_can_be_f
     }
     let zone = Demo::start(SIZE).await;
     let Stuck { _root, dir, writer: _writer, task, _stop } = stuck(&zone).await;
-    // The daemon takes up one of them, which waits, and says so to the other.
+    // The daemon accepts one request, which waits, and rejects the other.
     let both = [(); 2].map(|()| Box::pin(asked_to_detach(&dir)));
     let (told, _, waiting) = futures::future::select_all(both).await;
     assert!(told.contains("the daemon is ending"), "{told}");

@@ -2,7 +2,11 @@
 //!
 //! Runs wherever a Docker engine and `docker-compose` are available, CI included; elsewhere it prints SKIP. Builds its
 //! image from this host (`docker/offline.sh`), so it needs no network.
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test ends by a panic and speaks")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
 
 use std::cell::Cell;
 use std::fs::{self, File};

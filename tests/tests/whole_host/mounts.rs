@@ -1,6 +1,6 @@
 //! Careless mounts: over content, twice, or next to volumes whose daemons die; and mounts whose processes are all
 //! killed or lose their terminal.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::ffi::OsString;
 use std::fs;

@@ -28,9 +28,9 @@ const READY_WITHIN: Duration = Duration::from_secs(180);
 /// The missing prerequisite on this host, if any.
 pub(super) fn missing() -> Option<&'static str> {
     if !succeeds("docker", &["info"]) {
-        return Some("no Docker engine answers");
+        return Some("the Docker engine is not reachable");
     }
-    tool().is_none().then_some("there is neither `docker compose` nor `docker-compose`")
+    tool().is_none().then_some("neither `docker compose` nor `docker-compose` is installed")
 }
 
 fn tool() -> Option<(&'static str, &'static [&'static str])> {
@@ -100,7 +100,7 @@ impl Drop for Containers {
         // Keep Ctrl-C in the terminal from reaching the child.
         let ended = down.current_dir(&self.folder).process_group(0).output();
         if !ended.is_ok_and(|ended| ended.status.success()) {
-            eprintln!("not all containers are gone: `docker ps -a` shows them");
+            eprintln!("some containers were not removed: see `docker ps -a`");
         }
         let mut unmount = dev::command(&self.ashlar, "dev unmount");
         let unmounted = unmount.current_dir(&self.folder).process_group(0).output();

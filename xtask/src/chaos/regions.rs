@@ -24,7 +24,7 @@ const EQUIPMENT: [&str; 2] = ["--disks", "--clocks"];
 /// Tools that inject network faults.
 const NETWORK_TOOLS: [&str; 5] = ["ip", "nsenter", "nft", "tc", "iptables"];
 
-/// A kind of region, as `ashlar chaos` knows it.
+/// A kind of region, corresponding to a backend of `ashlar chaos`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RegionKind {
     Processes,
@@ -57,7 +57,7 @@ impl RegionKind {
             Self::Netns => {
                 let is_there = |tool: &&&str| succeeds("sh", &["-c", "command -v \"$0\"", tool]);
                 let missing = NETWORK_TOOLS.iter().find(|tool| !is_there(tool));
-                missing.map(|tool| format!("no {tool} in the path"))
+                missing.map(|tool| format!("{tool} is not in PATH"))
             }
             Self::Compose => containers::missing().map(str::to_owned),
         }
@@ -231,7 +231,7 @@ fn outcome(scenario: &str, ended: &ProgramOutput) -> (RunOutcome, Option<f64>) {
     let error: Option<Value> = lines.find_map(|line| serde_json::from_str(line).ok());
     let text = |place: &str| Some(error.as_ref()?.pointer(place)?.as_str()?.to_owned());
     let why = text("/error/why/0").or_else(|| text("/error/what"));
-    let why = why.unwrap_or_else(|| format!("it ended without a report ({})", ended.status));
+    let why = why.unwrap_or_else(|| format!("exited without a report ({})", ended.status));
     let why = why.trim_start_matches(&format!("the scenario {scenario} ")).to_owned();
     let is_impossible = text("/error/kind").is_some_and(|kind| kind == "usage");
     (if is_impossible { RunOutcome::Impossible(why) } else { RunOutcome::Failed(why) }, None)

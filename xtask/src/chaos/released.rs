@@ -27,10 +27,10 @@ pub(super) fn program() -> anyhow::Result<Option<PathBuf>> {
         git
     };
     if !git().args(["cat-file", "-e", COMMIT]).output().is_ok_and(|found| found.status.success()) {
-        eprintln!("without --other-release: the history lacks {COMMIT}");
+        eprintln!("skipping --other-release: commit {COMMIT} is not in the history");
         return Ok(None);
     }
-    eprintln!("building the release {COMMIT}, once: some ten minutes");
+    eprintln!("building release {COMMIT} (once, about ten minutes)");
     fs::create_dir_all(&sources)?;
     let archive = sources.join("sources.tar");
     run(git().args(["archive", COMMIT, "--output"]).arg(&archive))?;
@@ -38,7 +38,7 @@ pub(super) fn program() -> anyhow::Result<Option<PathBuf>> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(&sources).args(["build", "--locked", "--target-dir", "target"]);
     run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))?;
-    fs::rename(sources.join("target/debug/ashlar"), &program).context("keep the program")?;
+    fs::rename(sources.join("target/debug/ashlar"), &program).context("move the binary")?;
     fs::remove_dir_all(&sources).context("delete its sources")?;
     Ok(Some(program))
 }

@@ -125,6 +125,6 @@ mod tests {
         };
         assert_eq!(runs_on(&april), [RegionKind::Netns]);
         assert_eq!(runs_on(&few), [RegionKind::Processes, RegionKind::Netns]);
-        assert_eq!(runs_on(&cut), RegionKind::ALL, "`ashlar chaos run` says where it can");
+        assert_eq!(runs_on(&cut), RegionKind::ALL, "`ashlar chaos run` decides where it can run");
     }
 }

@@ -52,7 +52,7 @@ struct Column {
 /// Measures and prints the table.
 ///
 /// # Errors
-/// As for a comparison.
+/// The same as for `cargo xtask compare`.
 pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     ensure!(options.json.is_none() && options.before.is_none(), "only `compare` keeps results");
     super::tools::check_tools()?;
@@ -111,7 +111,7 @@ fn parse(output: &str) -> anyhow::Result<LadderRound> {
         [name, iops, cpu] => {
             Ok((name.to_owned(), BenchRun { iops: iops.parse()?, cpu_micros: cpu.parse()? }))
         }
-        _ => bail!("the ladder has printed {line:?}"),
+        _ => bail!("unexpected ladder output: {line:?}"),
     };
     output.lines().map(line).collect()
 }

@@ -100,7 +100,7 @@ impl BenchRun {
     /// From the JSON report of fio, and the CPU time of all processes during its run.
     ///
     /// # Errors
-    /// If an operation has failed, or the text is no such report.
+    /// If an operation has failed, or the text is not a valid report.
     pub(super) fn of_fio(report: &str, cpu: Duration) -> anyhow::Result<Self> {
         // Warnings may precede the report.
         let json = report.find('{').and_then(|start| report.get(start..)).unwrap_or_default();
@@ -112,18 +112,18 @@ impl BenchRun {
             Ok::<_, anyhow::Error>(reads + number(&report, &format!("/jobs/0/write/{field}"))?)
         };
         let (iops, operations) = (both("iops")?, both("total_ios")?);
-        ensure!(operations > 0.0, "fio has done nothing");
+        ensure!(operations > 0.0, "fio completed no operations");
         Ok(Self { iops, cpu_micros: cpu.as_secs_f64() * 1e6 / operations })
     }
 
     /// From the JSON report of `ashlar bench`.
     ///
     /// # Errors
-    /// If the text is no such report.
+    /// If the text is not a valid report.
     pub(super) fn of_bench(report: &str) -> anyhow::Result<Self> {
         let report: Value = serde_json::from_str(report).context("read the report of the bench")?;
         let iops = number(&report, "/iops")?;
-        ensure!(iops > 0.0, "the bench has done nothing");
+        ensure!(iops > 0.0, "the benchmark completed no operations");
         Ok(Self { iops, cpu_micros: number(&report, "/cpu_micros_per_operation")? })
     }
 }

@@ -122,7 +122,7 @@ impl Baseline {
         nbdkit.args(["--pidfile", "nbdkit.pid", "memory", "size=1G"]);
         let mut program = ChildProcess::start("nbdkit", &mut nbdkit, folder)?;
         programs::wait("the start of nbdkit", READY_WITHIN, || {
-            ensure!(!program.has_ended()?, "nbdkit has ended");
+            ensure!(!program.has_ended()?, "nbdkit exited");
             Ok(folder.join("nbdkit.pid").exists().then_some(()))
         })?;
         Ok(Self { program, export: Fio::nbd(folder, socket) })
@@ -211,6 +211,6 @@ mod tests {
         let is_kept = place.join("ashlar-compare").exists();
         fs::remove_dir_all(&place).unwrap();
         assert!(refused.contains("another comparison"), "{refused}");
-        assert!(is_kept, "it belongs to the other one");
+        assert!(is_kept, "the folder belongs to the other comparison");
     }
 }

@@ -177,8 +177,8 @@ impl PreviousRatios {
     /// If the text is not such a table.
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let table: Value = serde_json::from_str(text)?;
-        let host = table.get("host").and_then(Value::as_str).context("it names no host")?;
-        let rows = table.get("rows").and_then(Value::as_array).context("it has no rows")?;
+        let host = table.get("host").and_then(Value::as_str).context("the table has no host")?;
+        let rows = table.get("rows").and_then(Value::as_array).context("the table has no rows")?;
         let row = |row: &Value| {
             let ratio = |client: &str| row.get("ratios")?.get(client)?.as_f64();
             let name = row.get("name")?.as_str()?.to_owned();

@@ -17,12 +17,12 @@ struct Tool {
 
 const TOOLS: [Tool; 2] = [
     Tool {
-        name: "fio with its engine nbd (package fio)",
+        name: "fio with the nbd engine (package fio)",
         command: &["fio", "--enghelp"],
         line: "nbd",
     },
     Tool {
-        name: "nbdkit with its plugin memory (package nbdkit)",
+        name: "nbdkit with the memory plugin (package nbdkit)",
         command: &["nbdkit", "memory", "--dump-plugin"],
         line: "name=memory",
     },
@@ -59,14 +59,14 @@ pub(super) fn ceph_version() -> Option<String> {
         String::from_utf8_lossy(&output.stdout).split(' ').nth(2).map(str::to_owned)
     };
     let engine =
-        Tool { name: "fio with its engine rbd", command: &["fio", "--enghelp"], line: "rbd" };
+        Tool { name: "fio with the rbd engine", command: &["fio", "--enghelp"], line: "rbd" };
     version("ceph-mon").and(version("rbd")).and(version("ceph-osd")).filter(|_| engine.is_there())
 }
 
 /// Checks that a folder has free space.
 ///
 /// # Errors
-/// If it has less than `needed_mib`, or is no folder.
+/// If it has less than `needed_mib`, or is not a folder.
 pub(super) fn check_space(folder: &Path, needed_mib: u64) -> anyhow::Result<()> {
     let room = statvfs(folder).with_context(|| format!("use {}", folder.display()))?;
     let free_mib = room.blocks_available().saturating_mul(room.fragment_size()) >> 20;

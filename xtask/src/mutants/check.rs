@@ -1,4 +1,4 @@
-//! What must notice that a rule is missing: tests of a package, runs of the simulation, or the verdict about a region.
+//! Checks that must detect a mutant: package tests, simulation runs, or the chaos verdict on a region.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
@@ -15,7 +15,7 @@ use super::region;
 use super::switched::SWITCH;
 use crate::artifacts::{self, Artifact, ArtifactKind};
 
-/// After this many seconds tests count as failed: a rule less may make them wait for ever.
+/// Tests count as failed after this many seconds, because a mutant may hang them.
 const TESTS_SECONDS_MAX: &str = "400";
 /// The same for one run of the simulation, which takes a second or a few.
 const RUN_SECONDS_MAX: &str = "120";
@@ -25,16 +25,16 @@ const SEEDS_OF_SWARM: u64 = 60;
 /// Seeds of a scenario that are tried.
 const SEEDS_OF_SCENARIO: u64 = 12;
 
-/// What must fail without a rule.
+/// A check that must fail when a rule is disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum MutantCheck {
     /// Tests of the package in a folder: those of one file in its `tests`, or all.
     Tests { folder: &'static str, file: &'static str },
-    /// Tests beside a package's code whose name holds a text.
+    /// Unit tests of a package whose names contain a string.
     Unit { folder: &'static str, name: &'static str },
-    /// Tests of the program `cores` whose name holds a text, and those beside the code of the core in a folder.
+    /// Tests of the program `cores` whose names contain a string, and the unit tests of the core in a folder.
     Cores { folder: &'static str, name: &'static str },
-    /// Tests of the program `sockets` whose name holds a text.
+    /// Tests of the program `sockets` whose names contain a string.
     Sockets(&'static str),
     /// Seeds of the swarm, one of the first 60, with these options of `ashlar sim`: with few kinds of faults
     /// few seeds are enough.
@@ -51,12 +51,12 @@ impl MutantCheck {
         Self::Tests { folder, file: "" }
     }
 
-    /// Whether it runs tests that are beside the code.
+    /// Whether it runs unit tests.
     fn runs_units(&self) -> bool {
         matches!(self, Self::Unit { .. } | Self::Cores { .. } | Self::Tests { file: "", .. })
     }
 
-    /// The programs that cargo builds from `tests`; the others are beside the code.
+    /// The programs that cargo builds from `tests`; the others hold unit tests.
     fn programs(&self, sources: &Path) -> anyhow::Result<Vec<String>> {
         match self {
             Self::Tests { folder, file: "" } => {
@@ -105,14 +105,14 @@ impl Display for MutantCheck {
     }
 }
 
-/// What was built, and what is known to pass as it stands.
+/// The built programs, and the checks known to pass without a mutant.
 #[derive(Debug)]
 pub(super) struct BuildCache {
     sources: PathBuf,
     programs: Vec<Artifact>,
     ashlar: PathBuf,
     pass: Mutex<BTreeMap<MutantCheck, Arc<OnceLock<bool>>>>,
-    /// Held alone by a region, whose faults strike by the clock, and shared by everything else.
+    /// Held exclusively by timing-sensitive chaos runs, and shared by all other checks.
     cores: RwLock<()>,
 }
 
@@ -130,7 +130,7 @@ impl BuildCache {
         let files: BTreeSet<String> =
             files.collect::<anyhow::Result<Vec<_>>>()?.into_iter().flatten().collect();
         let files: Vec<&str> = files.iter().flat_map(|file| ["--test", file]).collect();
-        // All packages each time: with others, what they share would be compiled with other features.
+        // Always build all packages: another selection would recompile shared dependencies with other features.
         let binary = [&["build", "--workspace", "--bin", "ashlar"], files.as_slice()].concat();
         let units = ["test", "--workspace", "--no-run", "--lib"];
         let mut built = build(sources, target, &binary)?;
@@ -145,10 +145,10 @@ impl BuildCache {
         Ok(Self { sources, programs, ashlar, pass, cores })
     }
 
-    /// Whether the check fails with this mutant on. One that fails without any mutant says nothing.
+    /// Whether the check fails with this mutant enabled. It must pass without any mutant to be meaningful.
     ///
     /// # Errors
-    /// If it fails anyway, or there is no such test.
+    /// If it fails without a mutant, or there is no such test.
     pub(super) fn notices(&self, check: MutantCheck, mutant: usize) -> anyhow::Result<bool> {
         match check {
             MutantCheck::Region(scenario) => {
@@ -168,7 +168,7 @@ impl BuildCache {
                         .or_default(),
                 );
                 if !*pass.get_or_init(|| matches!(self.tests_pass(check, None), Ok(true))) {
-                    bail!("fails, or has no test, before any rule is taken out: {check}");
+                    bail!("fails without a mutant, or matches no test: {check}");
                 }
                 Ok(!self.tests_pass(check, Some(mutant))?)
             }
@@ -178,7 +178,7 @@ impl BuildCache {
             }
             MutantCheck::Scenario(name) => {
                 let _shared = self.share_cores();
-                // From its file: one that has changed needs no compilation.
+                // Load the scenario from its file, so that changing it needs no rebuild.
                 let file = format!("sim/scenarios/{name}.toml");
                 self.simulation_notices(&["--scenario", &file], SEEDS_OF_SCENARIO, mutant)
             }
@@ -201,7 +201,7 @@ impl BuildCache {
             }
             MutantCheck::Sockets(name) => ("tests", "sockets", Some(name)),
             MutantCheck::Swarm(_) | MutantCheck::Scenario(_) | MutantCheck::Region(_) => {
-                bail!("{check} is no test")
+                bail!("{check} is not a test")
             }
         };
         let is_meant = |program: &&Artifact| {
@@ -221,7 +221,7 @@ impl BuildCache {
                 let line = line.unwrap_or_default();
                 has_tests &= line != "running 0 tests";
                 if line.ends_with("... FAILED") {
-                    // What else it would say is not needed. It leads a group of its own.
+                    // Stop at the first failure: kill its process group.
                     let group = format!("-{}", child.id());
                     Command::new("kill").args(["-KILL", "--", &group]).status()?;
                     break;
@@ -248,7 +248,7 @@ impl BuildCache {
             };
             if !passes(Some(mutant))? {
                 if !passes(None)? {
-                    bail!("breaks a rule before any is taken out: seed {seed} {}", what.join(" "));
+                    bail!("the simulation fails without a mutant: seed {seed} {}", what.join(" "));
                 }
                 return Ok(true);
             }
@@ -257,7 +257,7 @@ impl BuildCache {
     }
 }
 
-/// A program that is ended with all that it started once its time is over.
+/// A command that is killed with its children on timeout.
 fn limited(seconds: &str, program: &Path, mutant: Option<usize>) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=5", seconds]).arg(program).process_group(0);
@@ -275,7 +275,7 @@ fn build(sources: &Path, target: &Path, arguments: &[&str]) -> anyhow::Result<Ve
     let Some(built) = artifacts::build(cargo.stderr(File::create(&log)?))? else {
         let said = std::fs::read_to_string(&log)?;
         let errors: Vec<&str> = said.split("\n\n").filter(|text| text.contains("error")).collect();
-        bail!("does not compile with the mutants in it:\n{}", errors.join("\n\n"));
+        bail!("the sources do not compile with the mutants:\n{}", errors.join("\n\n"));
     };
     Ok(built)
 }

@@ -1,4 +1,4 @@
-//! Configurations and elections, Raft's memory, and what a rescue or a salvage refuses.
+//! Mutants of configurations, elections, Raft's persistent state, and the safety checks of rescue and salvage.
 
 use super::Mutant;
 use super::check::MutantCheck;

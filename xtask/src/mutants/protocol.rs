@@ -1,4 +1,4 @@
-//! Writes, reads, epochs and leases: who may acknowledge what, and when.
+//! Mutants of the acknowledgement rules for writes, reads, epochs and leases.
 
 use super::Mutant;
 use super::check::MutantCheck;

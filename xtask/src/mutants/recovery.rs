@@ -1,4 +1,4 @@
-//! Replicas that return and learners: what they lack, who is filled first, and whom writes wait for.
+//! Mutants of recovery for returning replicas and learners: missing data, fill order, and which replicas writes await.
 
 use super::Mutant;
 use super::check::MutantCheck;

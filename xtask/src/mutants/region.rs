@@ -1,6 +1,6 @@
-//! Real processes that lack a rule, under a scenario of `ashlar chaos`: its verdict must find what that damages.
+//! Runs mutants in real processes under a scenario of `ashlar chaos`, whose verdict must detect the damage.
 //!
-//! Only the region lacks the rule, not the client and the verdict. Checks of time do not count.
+//! The mutant is enabled only in the region, not in the client or the verdict. Timing checks are ignored.
 
 use std::path::Path;
 
@@ -17,10 +17,10 @@ const OF_CONTENT: [&str; 3] = ["nothing-lost", "linearizable", "replicas-equal"]
 /// The one scenario here that needs disks, and root.
 pub(super) const POWER_CUT: &str = "all-nodes-lose-power";
 
-/// Whether the verdict finds damage with this mutant on, and none without it.
+/// Whether the verdict finds damage with this mutant enabled, and none without it.
 ///
 /// # Errors
-/// If it finds some anyway, or there is no verdict.
+/// If it finds damage without a mutant, or there is no verdict.
 pub(super) fn notices(ashlar: &Path, scenario: &str, mutant: usize) -> anyhow::Result<bool> {
     if damaged(ashlar, scenario, Some(mutant))?.is_empty() {
         return Ok(false);
@@ -32,7 +32,7 @@ pub(super) fn notices(ashlar: &Path, scenario: &str, mutant: usize) -> anyhow::R
     Ok(true)
 }
 
-/// What the verdict says of damaged content, on a new region.
+/// Runs the scenario on a new region and returns the content damage that the verdict reports.
 fn damaged(ashlar: &Path, scenario: &str, mutant: Option<usize>) -> anyhow::Result<Vec<String>> {
     let path = std::env::temp_dir().join(format!("ashlar-mutant-{}", std::process::id()));
     let folder = Folder::create(path.clone());
@@ -49,7 +49,7 @@ fn damaged(ashlar: &Path, scenario: &str, mutant: Option<usize>) -> anyhow::Resu
     Ok(checks.iter().filter_map(damage).collect())
 }
 
-/// What a check has found, if it is damaged content.
+/// A check's finding, if it reports damaged content.
 fn damage(check: &Value) -> Option<String> {
     let text = |name: &str| check.get(name).and_then(Value::as_str);
     let (name, found) = (text("name")?, text("found")?);

@@ -1,4 +1,4 @@
-//! The stores of nodes and members, full ones too, and what is never formatted or mounted over.
+//! Mutants of node and member stores (including full ones), and of the guards against formatting or mounting over data.
 
 use super::Mutant;
 use super::check::MutantCheck;

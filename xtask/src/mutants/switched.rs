@@ -10,13 +10,13 @@ use anyhow::{Context, bail};
 
 use super::{Mutant, SourceEdit};
 
-/// Names the mutant that is on in a process; without it none is.
+/// The environment variable that selects a process's mutant; if unset, none is enabled.
 pub(super) const SWITCH: &str = "ASHLAR_MUTANT";
 
-/// Where the switch is: every other crate depends on this one.
+/// Location of the switch: a crate that all others depend on.
 const ROOT: &str = "types/src/lib.rs";
 
-/// The crate has no `std`, the processes that are tested do.
+/// The crate is `no_std`, but the processes under test link `std`.
 const CODE_OF_SWITCH: &str = "
 extern crate self as ashlar_types;
 
@@ -34,7 +34,7 @@ pub mod mutant {
 }
 ";
 
-/// A piece of a file, and what stands there if a mutant is on.
+/// A span of a file, and its replacement while a mutant is enabled.
 #[derive(Debug)]
 struct SourcePiece {
     from: usize,
@@ -43,13 +43,13 @@ struct SourcePiece {
     instead: &'static str,
 }
 
-/// The one place that a change means; a reason if there is none, or more than one.
+/// Locates a change; returns an error unless its text occurs exactly once.
 fn find(text: &str, change: &SourceEdit, mutant: usize) -> Result<SourcePiece, &'static str> {
     let (_, quoted, instead) = *change;
     let whole = quoted.replace(['«', '»'], "");
     let mut places = text.match_indices(&whole);
     let (Some((at, _)), None) = (places.next(), places.next()) else {
-        return Err("does not stand there exactly once");
+        return Err("does not occur exactly once");
     };
     let before = quoted.find('«').unwrap_or(0);
     let marked = quoted.split_once('«').map_or(quoted, |(_, rest)| rest);
@@ -58,7 +58,7 @@ fn find(text: &str, change: &SourceEdit, mutant: usize) -> Result<SourcePiece, &
     Ok(SourcePiece { from, upto: from + marked.len(), mutant, instead })
 }
 
-/// The text with all its mutants, each off until its process is told otherwise.
+/// The text with all its mutants, each enabled by an environment variable.
 fn with_switches(text: &str, mut pieces: Vec<SourcePiece>) -> Result<String, &'static str> {
     pieces.sort_by_key(|piece| (piece.from, piece.upto, piece.mutant));
     let mut all = String::with_capacity(text.len() + 200 * pieces.len());
@@ -86,7 +86,7 @@ fn with_switches(text: &str, mut pieces: Vec<SourcePiece>) -> Result<String, &'s
     Ok(all)
 }
 
-/// The changed files with their new text, and what is wrong with the table.
+/// The changed files with their new text, and any problems in the table.
 pub(super) fn files(
     repository: &Path,
     mutants: &[&'static Mutant],
@@ -108,17 +108,17 @@ pub(super) fn files(
     for (file, pieces) in pieces {
         match with_switches(&text_of(file), pieces) {
             Ok(text) => drop(files.insert(file, text)),
-            Err(why) => wrong.push(format!("{file}: a text of the table of mutants {why}")),
+            Err(why) => wrong.push(format!("{file}: a text in the mutant table {why}")),
         }
     }
     (files, wrong)
 }
 
-/// Brings the copy up to date with what git tracks, and what it would, so that a change can be tried
-/// before its commit. Files that stay as they are are left alone: cargo compiles by their times.
+/// Updates the copy with tracked and unignored files, so that uncommitted changes can be tested.
+/// Unchanged files are not rewritten, because cargo rebuilds by modification time.
 ///
 /// # Errors
-/// If the table does not fit the sources, or a file cannot be read or written.
+/// If the table does not match the sources, or a file cannot be read or written.
 pub(super) fn write(
     repository: &Path,
     to: &Path,
@@ -126,7 +126,7 @@ pub(super) fn write(
 ) -> anyhow::Result<()> {
     let (mut changed, wrong) = files(repository, mutants);
     if !wrong.is_empty() {
-        bail!("the table does not fit the sources:\n  {}", wrong.join("\n  "));
+        bail!("the table does not match the sources:\n  {}", wrong.join("\n  "));
     }
     let root =
         changed.remove(ROOT).map_or_else(|| fs::read_to_string(repository.join(ROOT)), Ok)?;
@@ -153,7 +153,7 @@ pub(super) fn write(
     remove_others(to, &kept)
 }
 
-/// A file that the repository has no more would still be compiled, as a test.
+/// Removes files deleted from the repository, which cargo could otherwise still compile as tests.
 fn remove_others(folder: &Path, kept: &BTreeSet<PathBuf>) -> anyhow::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();

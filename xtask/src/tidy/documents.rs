@@ -32,7 +32,7 @@ pub(crate) fn check(root: &Path, files: &[SourceFile], report: &mut TidyReport) 
         let lines = file.text.lines().count();
         if file.path == "ARCHITECTURE.md" && lines >= ARCHITECTURE_LINES_MAX {
             report.problems.push(format!(
-                "{}: {lines} lines, wanted fewer than {ARCHITECTURE_LINES_MAX}",
+                "{}: {lines} lines, must be fewer than {ARCHITECTURE_LINES_MAX}",
                 file.path
             ));
         }
@@ -74,7 +74,7 @@ fn check_link(root: &Path, file: &SourceFile, link: &str, report: &mut TidyRepor
     let target = link.split('#').next().unwrap_or_default();
     let folder = Path::new(&file.path).parent().unwrap_or(Path::new(""));
     if !root.join(folder).join(target).exists() {
-        report.problems.push(format!("{}: links to {link}, which is not there", file.path));
+        report.problems.push(format!("{}: links to {link}, which does not exist", file.path));
     }
 }
 
@@ -99,7 +99,7 @@ fn files_named_in(prose: &[&str]) -> Vec<String> {
 fn check_named(file: &SourceFile, named: &str, files: &[SourceFile], report: &mut TidyReport) {
     let (path, test) = named.split_once("::").map_or((named, None), |(p, t)| (p, Some(t)));
     let Some(target) = files.iter().find(|other| other.path == path) else {
-        report.problems.push(format!("{}: names {path}, which is not there", file.path));
+        report.problems.push(format!("{}: names {path}, which does not exist", file.path));
         return;
     };
     let Some(test) = test else { return };

@@ -141,7 +141,7 @@ fn check_package(package: &Package, metadata: &Metadata, report: &mut TidyReport
         if pure && !ours && shipped && !PURE_MAY_LINK.contains(&name) {
             report
                 .problems
-                .push(format!("{} links {name}: a core decides and has no effects", package.name));
+                .push(format!("{} links {name}: a core must have no side effects", package.name));
         }
     }
 }

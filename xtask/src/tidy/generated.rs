@@ -19,7 +19,7 @@ pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
         return;
     };
     if head != head_of(files, text) {
-        report.problems.push(format!("{CODE} does not follow from {SCHEMA}: {COMMAND}"));
+        report.problems.push(format!("{CODE} does not match {SCHEMA}: {COMMAND}"));
     }
 }
 

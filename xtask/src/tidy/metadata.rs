@@ -1,4 +1,4 @@
-//! What `cargo metadata` says about this workspace and everything it links.
+//! The output of `cargo metadata` for this workspace and everything it links.
 //!
 //! Only the fields the checks need are kept. The lockfile must be complete: a build that would
 //! change it fails here.
@@ -17,7 +17,7 @@ pub(crate) struct Package {
     pub(crate) name: String,
     /// Version, as text.
     pub(crate) version: String,
-    /// Licence expression; none when the package does not say.
+    /// Licence expression; none if the package declares none.
     pub(crate) licence: Option<String>,
     /// Registry or git address; none for a package of this workspace.
     pub(crate) source: Option<String>,

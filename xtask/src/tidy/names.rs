@@ -1,4 +1,4 @@
-//! Rejects a type name that two files define: a search for a name must find one thing.
+//! Rejects a type name that two files define: a search for a name must find one definition.
 //!
 //! Tests are exempt, and so is the model, whose types are deliberately named after those that they abstract.
 

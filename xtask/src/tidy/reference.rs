@@ -39,7 +39,7 @@ fn compare(page: &str, wanted: &str, files: &[SourceFile], report: &mut TidyRepo
     let differs = lines.find(|(number, line)| found.get(number - 1) != Some(line));
     let (number, line) = differs.unwrap_or((found.len(), "nothing more"));
     report.problems.push(format!(
-        "{page}:{number}: is not what the program prints now (`{line}`): cargo xtask reference"
+        "{page}:{number}: differs from the program's output (`{line}`): cargo xtask reference"
     ));
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn text(root: &Path, name: &str) -> anyhow::Result<String> {
     if !output.status.success() {
         bail!("ashlar reference: {}", String::from_utf8_lossy(&output.stderr));
     }
-    String::from_utf8(output.stdout).context("read what ashlar reference printed")
+    String::from_utf8(output.stdout).context("read the output of ashlar reference")
 }
 
 /// The binary, built with the features of the whole workspace so that nothing is compiled twice.

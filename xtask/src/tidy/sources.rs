@@ -11,7 +11,7 @@ use super::{SourceFile, TidyReport};
 /// Hard limit on the lines of a Rust file.
 const LINES_MAX: usize = 1000;
 
-/// Nine files of ten should stay below this.
+/// Nine in ten files should stay below this.
 const LINES_TYPICAL: usize = 500;
 
 /// The crates whose assertions are counted, by the folder of their sources.
@@ -40,14 +40,16 @@ fn check_text(file: &SourceFile, report: &mut TidyReport) {
         let place = format!("{}:{number}", file.path);
         for machine in MACHINE_PATHS {
             if line.contains(machine) {
-                report.problems.push(format!("{place}: names a path of a machine ({machine})"));
+                report
+                    .problems
+                    .push(format!("{place}: contains a machine-specific path ({machine})"));
             }
         }
         if line.contains(concat!("FIX", "ME")) {
             report.problems.push(format!("{place}: fix it, or open an issue and name it"));
         }
         if has_bare_todo(line) && !file.path.ends_with(".md") {
-            report.problems.push(format!("{place}: a to-do names its issue: TODO(#7)"));
+            report.problems.push(format!("{place}: a to-do needs an issue number: TODO(#7)"));
         }
     }
 }
@@ -64,7 +66,7 @@ fn has_bare_todo(line: &str) -> bool {
 fn check_rust(file: &SourceFile, report: &mut TidyReport) {
     let path = &file.path;
     if !file.text.starts_with("//!") {
-        report.problems.push(format!("{path}: open with `//!`: what the file decides or does"));
+        report.problems.push(format!("{path}: start with a `//!` comment that describes the file"));
     }
     let lines = file.text.lines().count();
     if lines > LINES_MAX {
@@ -73,7 +75,9 @@ fn check_rust(file: &SourceFile, report: &mut TidyReport) {
     for (number, line) in (1..).zip(file.text.lines()) {
         let line = line.trim_start();
         if line.starts_with("#[ignore") {
-            report.problems.push(format!("{path}:{number}: a test is run or deleted, not ignored"));
+            report
+                .problems
+                .push(format!("{path}:{number}: do not ignore tests: run or delete them"));
         }
     }
 }
@@ -95,7 +99,7 @@ fn check_reached(
         })
     });
     if !declared && parents.iter().any(|parent| paths.contains(parent.as_str())) {
-        report.problems.push(format!("{}: no `mod {module};` reaches this file", file.path));
+        report.problems.push(format!("{}: no `mod {module};` declares this file", file.path));
     }
 }
 

@@ -20,7 +20,7 @@ const SHIPPED: &[&str] = &[
 /// Sleeps that are not retries: their purpose, and their number per file.
 const WAITS: &[(&str, &[(&str, usize)])] = &[
     (
-        "something that ends on this host: a process, a mount, a lock, a port in use",
+        "waiting for a local process to exit, or for a mount, lock or port to be released",
         &[
             ("cli/src/attach.rs", 3),
             ("cli/src/chaos/cleanup_process.rs", 1),
@@ -44,7 +44,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
         ],
     ),
     (
-        "file descriptors that become free",
+        "waiting for free file descriptors",
         &[
             ("client/src/daemon/control_socket.rs", 1),
             ("client/src/export/nbd.rs", 1),
@@ -52,7 +52,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
         ],
     ),
     (
-        "news of something that goes on: one question at a time, at a steady pace",
+        "polling at a fixed interval, one request at a time",
         &[
             ("cli/src/chaos/own_region.rs", 1),
             ("cli/src/dev/readiness.rs", 1),
@@ -65,7 +65,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
         ],
     ),
     (
-        "the next time that something is due, or the end of its time",
+        "timers and deadlines",
         &[
             ("cli/src/attach/log.rs", 1),
             ("client/src/daemon.rs", 1),
@@ -78,11 +78,11 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
         ],
     ),
     (
-        "another answer after a refusal that is final unless an operator acts",
+        "asking again after a refusal that only an operator can resolve",
         &[("node/src/control.rs", 1)],
     ),
     (
-        "the moment at which a breaker lets a call through: its backoff is in the core",
+        "waiting for a circuit breaker to allow a call; its backoff is in the core",
         &[("controlplane/src/region/remote_zone.rs", 1)],
     ),
 ];
@@ -92,7 +92,7 @@ pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     let listed = || WAITS.iter().flat_map(|(_, files)| files.iter().copied());
     for (path, _) in listed() {
         if !files.iter().any(|file| file.path == path) {
-            report.problems.push(format!("the list of waits names {path}, which is not there"));
+            report.problems.push(format!("the list of waits names {path}, which does not exist"));
         }
     }
     for file in files.iter().filter(|file| is_shipped(&file.path)) {
@@ -100,8 +100,8 @@ pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
         let found = waits_in(&file.text);
         if found != known {
             report.problems.push(format!(
-                "{}: sleeps {found} times beside its retries, {known} are listed: a retry waits as \
-                 types/src/backoff.rs says; for anything else correct xtask/src/tidy/waits.rs",
+                "{}: has {found} sleeps other than retries, {known} are listed: retries must use \
+                 types/src/backoff.rs; for other sleeps update xtask/src/tidy/waits.rs",
                 file.path
             ));
         }

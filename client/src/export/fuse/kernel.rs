@@ -139,7 +139,7 @@ fn is_lease_refused(file: &File, kind: libc::c_int) -> io::Result<bool> {
 }
 
 fn control(file: &File, what: libc::c_int, value: libc::c_int) -> io::Result<()> {
-    #[allow(unsafe_code, reason = "nix has no leases")]
+    #[allow(unsafe_code, reason = "nix does not support file leases")]
     // SAFETY: both commands used here take a number, not a pointer; the descriptor is open.
     let done = unsafe { libc::fcntl(file.as_raw_fd(), what, value) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }

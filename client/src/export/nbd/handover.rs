@@ -105,7 +105,7 @@ fn receive(front: &UnixStream, bytes: &mut [u8]) -> io::Result<(usize, Option<Ow
     for with in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(descriptors) = with {
             for descriptor in descriptors {
-                #[allow(unsafe_code, reason = "a descriptor that comes by a socket is a number")]
+                #[allow(unsafe_code, reason = "SCM_RIGHTS yields raw descriptors")]
                 // SAFETY: the kernel has just created the descriptor for this process, and nothing else owns it.
                 let owned = unsafe { OwnedFd::from_raw_fd(descriptor) };
                 received = Some(owned);

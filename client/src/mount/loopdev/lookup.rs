@@ -219,7 +219,7 @@ pub(super) fn open_sole_loop_device(
         held = open_verified_loop_devices(file)?;
     }
     match (held.pop(), held.pop()) {
-        (Some(held), Some(_)) => held.refuse("is not the only one"),
+        (Some(held), Some(_)) => held.refuse("is one of several loop devices for this volume"),
         (held, _) => Ok(held),
     }
 }

@@ -149,10 +149,7 @@ impl Followers {
     }
 }
 
-#[expect(
-    clippy::indexing_slicing,
-    reason = "a place that no follower has is a defect of this module"
-)]
+#[expect(clippy::indexing_slicing, reason = "an out-of-range follower index is a bug")]
 impl Index<usize> for Followers {
     type Output = Follower;
 
@@ -161,10 +158,7 @@ impl Index<usize> for Followers {
     }
 }
 
-#[expect(
-    clippy::indexing_slicing,
-    reason = "a place that no follower has is a defect of this module"
-)]
+#[expect(clippy::indexing_slicing, reason = "an out-of-range follower index is a bug")]
 impl IndexMut<usize> for Followers {
     fn index_mut(&mut self, at: usize) -> &mut Follower {
         &mut self.0[at]

@@ -111,7 +111,7 @@ impl Reads {
 
     /// Handles a failed store read. The first time, the read waits for a repair of the range; the second time, it
     /// fails.
-    #[expect(clippy::type_complexity, reason = "whom to tell, of what")]
+    #[expect(clippy::type_complexity, reason = "the range, and the request to fail")]
     pub(super) fn note_failed(
         &mut self,
         number: u64,

@@ -5,7 +5,7 @@
 //! library. On a thread that runs a world they answer from its time and seed; on other threads they call the kernel. So
 //! the production code runs unchanged, and the same seed gives the same run (docs/testing.md).
 
-#![allow(unsafe_code, reason = "functions of the C library have no safe form")]
+#![allow(unsafe_code, reason = "libc functions cannot be overridden in safe code")]
 
 use super::log;
 use libc::{c_int, c_long, c_uint, c_void, clockid_t, size_t, ssize_t, timespec};
