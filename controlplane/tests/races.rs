@@ -110,7 +110,7 @@ const TESTS: [(&str, fn()); 2] =
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with("--")).collect();
-    let orders = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 100_000 } else { 1_000 };
+    let orders = ashlar_test_size::sized(1_000, 100_000);
     for (name, test) in TESTS {
         if !words.is_empty() && !words.iter().any(|word| name.contains(word.as_str())) {
             continue;

@@ -3,13 +3,14 @@
 use ashlar_model::{Scene, explore};
 use std::time::Duration;
 
-/// For each change with few reads and writes; every night whole, and with larger budgets.
+/// For each change with few reads and writes; every night whole, and at full size with larger budgets too.
 fn holds(scene: fn(bool) -> Scene) {
-    if std::env::var_os("ASHLAR_NIGHTLY").is_none() {
+    if !ashlar_test_size::is_night() {
         return holds_within(scene(false).brief(), Duration::from_secs(120));
     }
-    for large in [false, true] {
-        holds_within(scene(large), Duration::from_secs(1_800));
+    holds_within(scene(false), Duration::from_secs(1_800));
+    if ashlar_test_size::is_full_size() {
+        holds_within(scene(true), Duration::from_secs(1_800));
     }
 }
 

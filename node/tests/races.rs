@@ -333,7 +333,7 @@ fn no_mail_is_lost() {
 /// Tries the given number of random interleavings, and a tenth of that with priorities that change at a few points,
 /// which finds bugs that need an unlikely delay of one thread.
 fn try_orders(name: &str, orders: usize, body: impl Fn() + Send + Sync + 'static) {
-    let orders = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 100 * orders } else { orders };
+    let orders = ashlar_test_size::sized(orders, 100 * orders);
     let body = Arc::new(body);
     let again = body.clone();
     let random = shuttle::scheduler::RandomScheduler::new(orders);

@@ -1,12 +1,11 @@
 //! All ordered pairs of faults within one second (F23), which had not been tested in 2011.
 
-use crate::size::is_night;
 use ashlar_sim::{FaultKind, SimOptions, run};
 
-/// Stride through the pairs; nightly runs take all. It exceeds the number of kinds and is coprime to it, so every kind
+/// Stride through the pairs; nightly runs take their share. 37 exceeds the number of kinds and is coprime to it, so every kind
 /// comes first in about one pair and second in another.
 fn step() -> usize {
-    if is_night() { 1 } else { 37 }
+    ashlar_test_size::divisor().map_or(37, |divisor| usize::from(divisor).min(37))
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn a_member_rebuilds_a_damaged_metadata_store_from_snapshot_and_log() {
     (1..=NODES).for_each(|n| zone.register(n));
     zone.member.close().unwrap();
     drop(zone);
-    let flips = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 200 } else { 12 };
+    let flips = sized(12, 200);
     let mut rng = SeededRng::new(12);
     for case in 0..flips + 2 {
         let folder = dir.path().join(format!("case {case}"));

@@ -29,19 +29,4 @@ pub mod wait;
 pub mod writer;
 
 pub use ashlar_chaos::{history, stamp};
-use std::ops::Div;
-
-/// Whether nightly sizes are requested.
-#[must_use]
-pub fn is_night() -> bool {
-    std::env::var_os("ASHLAR_NIGHTLY").is_some()
-}
-
-/// The nightly size instead of CI's, if requested; a quarter of it with `ASHLAR_NIGHTLY=4`.
-#[must_use]
-pub fn sized<T: Ord + Div<Output = T> + From<u8>>(ci: T, nightly: T) -> T {
-    match std::env::var("ASHLAR_NIGHTLY") {
-        Ok(part) => (nightly / T::from(part.parse::<u8>().unwrap_or(1).max(1))).max(ci),
-        Err(_) => ci,
-    }
-}
+pub use ashlar_test_size::{is_full_size, is_night, sized};

@@ -71,8 +71,12 @@ pub fn has_all(test: &str, needs: &[Need]) -> bool {
     if missing.is_empty() {
         return true;
     }
-    let reason = missing.join(", ");
+    skip(test, &missing.join(", "));
+    false
+}
+
+/// Prints why a test is skipped, or fails in CI.
+pub fn skip(test: &str, reason: &str) {
     assert!(std::env::var_os("ASHLAR_CI").is_none(), "{test} cannot run in CI: {reason}");
     eprintln!("SKIP {test}: {reason}");
-    false
 }

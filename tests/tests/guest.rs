@@ -47,7 +47,7 @@ const WITHIN: Duration = Duration::from_secs(3600);
 
 #[test]
 fn a_guest_passes_the_tests_that_hosts_skip() {
-    if std::env::var_os("ASHLAR_NIGHTLY").is_none() {
+    if !ashlar_tests::is_full_size() {
         return eprintln!("a guest takes many minutes: only with ASHLAR_NIGHTLY=1");
     }
     let host = ["qemu-system-x86_64", "apt-get", "dpkg-deb", "ldd", "setpriv"];
@@ -57,7 +57,7 @@ fn a_guest_passes_the_tests_that_hosts_skip() {
     }
     let packages = match Packages::get() {
         Ok(packages) => packages,
-        Err(why) => return eprintln!("SKIP guest: {why}"),
+        Err(why) => return needs::skip("guest", &why),
     };
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let image = folder.path().join("image");

@@ -19,7 +19,7 @@ use ashlar_tests::cluster::Cluster;
 use ashlar_tests::load::{self, BLOCK, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::netns::Netns;
-use ashlar_tests::{is_night, sized, wait};
+use ashlar_tests::{is_full_size, is_night, sized, wait};
 use nix::fcntl::{FallocateFlags, fallocate};
 use serde_json::Value;
 
@@ -62,7 +62,7 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
     }
     let cluster = Cluster::start_in(Some(Netns::new()), &ZONE);
     create(&cluster, "bulk", 1 << 10);
-    let (rates, depths): (&[_], &[_]) = if is_night() {
+    let (rates, depths): (&[_], &[_]) = if is_full_size() {
         (&["1gbit", "200mbit"], &[2, 16, 64, 128, 2])
     } else {
         (&["200mbit"], &[32])
@@ -85,7 +85,10 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
             eprintln!("{rate}, depth {depth}: {speed:.1} MiB/s, {wire:.3} times the bytes needed");
             // Outside nightly runs another test may stall the host for so long that a secondary is removed, and
             // refilled.
-            assert!(wire <= if is_night() { 1.05 } else { 1.25 }, "{wire} times the bytes needed");
+            assert!(
+                wire <= if is_full_size() { 1.05 } else { 1.25 },
+                "{wire} times the bytes needed"
+            );
         }
     }
     if is_night() {

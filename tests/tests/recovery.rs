@@ -16,7 +16,7 @@ use ashlar_tests::load::{BLOCK, MIB};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::netns::Netns;
 use ashlar_tests::writer::{self, Writer};
-use ashlar_tests::{is_night, sized, wait};
+use ashlar_tests::{is_full_size, is_night, sized, wait};
 use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(240);
@@ -83,12 +83,17 @@ fn sent_since(netns: &Netns, began: Instant) -> u64 {
 
 #[test]
 fn a_copy_that_is_cut_again_and_again_sends_little_twice() {
-    let (mibs, cuts): (u64, u64) = if is_night() { (1 << 10, 20) } else { (64, 2) };
+    let (mibs, cuts): (u64, u64) = if is_full_size() { (1 << 10, 20) } else { (64, 2) };
     let Some(cluster) = zone("3", mibs, mibs) else { return };
     let (node, netns) = (lose_a_secondary(&cluster), cluster.netns());
     write_all(&cluster, mibs);
     // Slow enough for all cuts to come before the end.
-    cluster.must(&["remirror", "limit", "--copy-rate", &format!("{}MiB", sized(8, 64))]);
+    cluster.must(&[
+        "remirror",
+        "limit",
+        "--copy-rate",
+        &format!("{}MiB", if is_full_size() { 64 } else { 8 }),
+    ]);
     count_sent(netns, &addresses(&node));
     let began = Instant::now();
     cluster.must(&["dev", "start", &node]);
@@ -114,7 +119,7 @@ fn a_copy_that_is_cut_again_and_again_sends_little_twice() {
     let times = sent_since(netns, began) as f64 / (mibs * MIB) as f64;
     eprintln!("{mibs} MiB cut {cuts} times: {times:.3} times their bytes were sent");
     // Four copies of 256 KiB are in flight at a cut, however small the volume is.
-    assert!((0.99..=if is_night() { 1.05 } else { 1.15 }).contains(&times), "{times}");
+    assert!((0.99..=if is_full_size() { 1.05 } else { 1.15 }).contains(&times), "{times}");
 }
 
 #[test]

@@ -136,7 +136,11 @@ fn fill_again_and_again(mibs: u64) {
 
 #[test]
 fn a_volume_as_large_as_its_stores_is_filled_again_and_again_while_nodes_are_killed() {
-    let sizes = if is_night() { vec![512, 4 << 10, sized(0, 64 << 10)] } else { vec![128] };
+    let sizes = if is_night() {
+        vec![sized(128, 512), sized(192, 4 << 10), sized(0, 64 << 10)]
+    } else {
+        vec![128]
+    };
     sizes.into_iter().for_each(fill_again_and_again);
 }
 

@@ -341,10 +341,10 @@ mod test {
     }
 
     #[test]
-    fn every_long_test_runs_every_night_however_short() {
-        for night in [minutes(1), NIGHT] {
-            assert_eq!(long_tests(night, 5, &[]).len(), tests::names().count());
-        }
+    fn every_divisible_test_runs_even_in_the_shortest_night() {
+        let runs = long_tests(minutes(1), 5, &[]);
+        let missing: Vec<_> = tests::names().filter(|name| !runs.contains(&(name, 20))).collect();
+        assert_eq!(missing, ["guest", "most-replicas"]);
     }
 
     #[test]

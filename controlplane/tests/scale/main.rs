@@ -62,8 +62,8 @@ impl Size {
     fn from_environment() -> Self {
         let variable = |name: &str| std::env::var(name).ok();
         let number = |name: &str| variable(name).map(|text| text.parse::<u64>().unwrap());
-        let nightly = variable("ASHLAR_NIGHTLY")
-            .map(|part| CHUNKS_PER_ZONE_MAX as u64 / part.parse::<u64>().unwrap_or(1).max(1));
+        let nightly =
+            ashlar_test_size::divisor().map(|part| CHUNKS_PER_ZONE_MAX as u64 / u64::from(part));
         // Just enough volumes for one in a hundred to be attached.
         let chunks = number("ASHLAR_SCALE_CHUNKS").or(nightly).unwrap_or(1_200);
         // The maximum number of volumes, provided that each has about ten chunks.

@@ -50,7 +50,7 @@ impl Members {
         let peers: Vec<String> = self.addresses.iter().map(peer).collect();
         let data_dir = self.folder.path().join(id.to_string());
         // So that a small zone needs snapshots too.
-        let is_night = std::env::var_os("ASHLAR_NIGHTLY").is_some();
+        let is_night = ashlar_test_size::is_night();
         let timing = if is_night { "" } else { "[timing]\ncompact_after_entries = 16\n" };
         let text = format!(
             "zone = \"a\"\nmember = {id}\ndata_dir = \"{}\"\nlisten = \"{}\"\nbootstrap = true\n\

@@ -30,7 +30,7 @@ use super::*;
 
 /// `few` in regular runs, `many` with `ASHLAR_NIGHTLY` set.
 fn nightly<T>(few: T, many: T) -> T {
-    if std::env::var_os("ASHLAR_NIGHTLY").is_some() { many } else { few }
+    if ashlar_test_size::is_night() { many } else { few }
 }
 
 /// Blocks of a chunk in these tests: four slots.

@@ -30,7 +30,7 @@ fn mark(block: u32) -> u8 {
 }
 
 fn flips() -> u64 {
-    if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 1_000 } else { 16 }
+    ashlar_tests::sized(16, 1_000)
 }
 
 fn open(folder: &Path, name: &str) -> File {

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::{is_night, sized, wait};
+use ashlar_tests::{is_full_size, sized, wait};
 
 use super::api::{Api, is_whole, run};
 use super::{NODES, create_idle, large_zone, within};
@@ -100,11 +100,11 @@ fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
     print_restarts(&cluster, replicas, sized(2, NODES.len()));
 }
 
-/// Outside nightly runs the limit is tested where replicas are placed (`tests/cores/controlplane/limits.rs`).
+/// Below the full nightly size the limit is tested where replicas are placed (`tests/cores/controlplane/limits.rs`).
 #[test]
 fn nodes_with_all_the_replicas_that_they_may_have_come_back_and_take_no_more() {
     let replicas: u64 = 300_000;
-    if !is_night() {
+    if !is_full_size() {
         return;
     }
     let cluster = large_zone();

@@ -13,11 +13,20 @@ pub(super) struct LongTest {
     pub(super) program: TestProgram,
     /// Selects the program's tests by name; empty for all.
     pub(super) filter: &'static str,
+    /// Otherwise it runs at full size or not at all.
+    is_divisible: bool,
 }
 
 impl LongTest {
+    const fn indivisible(self) -> Self {
+        Self { is_divisible: false, ..self }
+    }
+
     /// How long it takes with its size divided by `part`.
     fn time(&self, part: u32) -> Duration {
+        if part > 1 && !self.is_divisible {
+            return Duration::ZERO;
+        }
         (Duration::from_secs(self.minutes * 60) / part).max(TIME_MIN)
     }
 }
@@ -45,7 +54,7 @@ const fn test(
     program: TestProgram,
     filter: &'static str,
 ) -> LongTest {
-    LongTest { name, minutes, program, filter }
+    LongTest { name, minutes, program, filter, is_divisible: true }
 }
 
 const LIVE: TestProgram = program("tests", "live");
@@ -61,7 +70,7 @@ const TESTS: &[LongTest] = &[
     test("pauses", 50, LIVE, "pauses::"),
     test("member-crash-points", 60, units("controlplane/raft"), "points::"),
     test("databases", 60, LIVE, "databases::"),
-    test("guest", 30, LIVE, "guest::"),
+    test("guest", 30, LIVE, "guest::").indivisible(),
     test("failures", 8, LIVE, "failures::"),
     test("daemon-restarts", 8, LIVE, "daemon_restarts::"),
     test("exchanges", 4, LIVE, "exchanges::"),
@@ -72,7 +81,7 @@ const TESTS: &[LongTest] = &[
     test("network-table", 5, LIVE, "network_table::"),
     test("recovery", 8, LIVE, "recovery"),
     test("many-chunks", 95, LIVE, "many_chunks::"),
-    test("most-replicas", 10, LIVE, "restart::nodes_with_all_the_replicas"),
+    test("most-replicas", 10, LIVE, "restart::nodes_with_all_the_replicas").indivisible(),
     test("short-memory", 4, LIVE, "short_memory::"),
     test("bench", 5, LIVE, "speed::every_workload"),
     test("fio", 5, LIVE, "speed::fio_through_nbd"),
@@ -114,8 +123,8 @@ pub(super) fn of_the_day(day: u64) -> Vec<&'static LongTest> {
     TESTS.iter().cycle().skip(first).take(TESTS.len()).collect()
 }
 
-/// A stage for each of these tests. All run at least at their smallest size, because some run nowhere else; the first
-/// ones get the time that is left.
+/// Stages for these tests. Each divisible one runs at least at its smallest size, because some run nowhere else; the
+/// first ones get the time that is left.
 pub(super) fn sharing(time: Duration, tests: &[&'static LongTest]) -> Vec<Stage> {
     let smallest = tests.iter().map(|test| test.time(PARTS_MAX)).sum();
     let mut spare = time.saturating_sub(smallest);
@@ -123,7 +132,8 @@ pub(super) fn sharing(time: Duration, tests: &[&'static LongTest]) -> Vec<Stage>
         let extra = |part| test.time(part).saturating_sub(test.time(PARTS_MAX));
         let part = (1..PARTS_MAX).find(|part| extra(*part) <= spare).unwrap_or(PARTS_MAX);
         spare -= extra(part);
-        Stage { name: test.name, time: test.time(part), work: StageWork::Test(test, part) }
+        let (time, work) = (test.time(part), StageWork::Test(test, part));
+        (part == 1 || test.is_divisible).then_some(Stage { name: test.name, time, work })
     };
-    tests.iter().map(stage).collect()
+    tests.iter().filter_map(stage).collect()
 }

@@ -95,10 +95,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-client-core",
             "ashlar-client",
             "ashlar-chaos",
+            FOR_ALL_TESTS,
         ],
     ),
+    (FOR_ALL_TESTS, &[]),
     ("xtask", &[]),
 ];
+
+/// The tests of any crate may import this one.
+const FOR_ALL_TESTS: &str = "ashlar-test-size";
 
 /// Crates without I/O. They may link only `no_std` crates without side effects.
 const PURE: &[&str] =
@@ -131,7 +136,8 @@ fn check_package(package: &Package, metadata: &Metadata, report: &mut TidyReport
     for dependency in &package.dependencies {
         let name = dependency.name.as_str();
         let ours = metadata.ours().any(|other| other.name == name);
-        if ours && !allowed.contains(&name) {
+        let is_for_tests = dependency.test_only && name == FOR_ALL_TESTS;
+        if ours && !allowed.contains(&name) && !is_for_tests {
             report.problems.push(format!(
                 "{} imports {name}: the edge is not allowed (xtask/src/tidy/edges.rs)",
                 package.name

@@ -9,7 +9,7 @@ use raft::prelude::{Entry, HardState};
 const PAGE: usize = 4096;
 
 fn flips() -> u64 {
-    if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 1_000 } else { 60 }
+    ashlar_test_size::sized(60, 1_000)
 }
 
 fn content(disk: &MemDisk, name: &str) -> Vec<u8> {

@@ -14,19 +14,14 @@ use crate::message::WireSnapshot;
 use crate::storage::{RaftStorage, StartMode, StorageError};
 use ashlar_env::disk::mem::Survivors;
 use ashlar_env::disk::mem::record::Recorder;
+use ashlar_test_size::sized;
 use raft::prelude::{Entry, HardState};
 use std::collections::BTreeSet;
 
 const LOG: LogOptions = LogOptions { segment_bytes: 16 << 10, spare_segments: 1 };
 
 fn nightly<T>(few: T, many: T) -> T {
-    if std::env::var_os("ASHLAR_NIGHTLY").is_some() { many } else { few }
-}
-
-/// The requested share of the nightly seeds: a quarter with `ASHLAR_NIGHTLY=4`.
-fn seeds(few: u64, many: u64) -> u64 {
-    let part = std::env::var("ASHLAR_NIGHTLY").ok().map(|part| part.parse().unwrap_or(1));
-    part.map_or(few, |part: u64| many.div_ceil(part.max(1)))
+    if ashlar_test_size::is_night() { many } else { few }
 }
 
 fn open(disks: &[MemDisk], start: StartMode) -> Result<RaftStorage, StorageError> {
@@ -285,7 +280,7 @@ fn cut_off_openings(load: &Load, image: &[MemDisk], noted: u64) -> usize {
 
 #[test]
 fn power_may_go_at_every_operation() {
-    for seed in 0..seeds(3, 60) {
+    for seed in 0..sized(3, 60) {
         let mut load = Load::new(seed);
         for _ in 0..nightly(60, 250) {
             load.run_one();

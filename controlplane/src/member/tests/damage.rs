@@ -5,7 +5,7 @@ use super::*;
 use ashlar_env::disk::{Disk, DiskOpenOptions};
 
 fn rounds() -> u64 {
-    if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 1_000 } else { 30 }
+    ashlar_test_size::sized(30, 1_000)
 }
 
 /// Flips a random byte in a non-empty page of a file, and returns its location.

@@ -250,7 +250,7 @@ fn run_with(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(nightly(64, 2_000)))]
+    #![proptest_config(ProptestConfig::with_cases(ashlar_test_size::sized(64, 2_000)))]
     #[test]
     fn nothing_durable_is_lost_wherever_power_goes(
         ops in prop::collection::vec(arbitrary_op(), 1..120),
@@ -262,7 +262,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(nightly(32, 1_000)))]
+    #![proptest_config(ProptestConfig::with_cases(ashlar_test_size::sized(32, 1_000)))]
     #[test]
     fn nothing_large_is_lost_torn_or_leaked_wherever_power_goes(
         ops in prop::collection::vec(arbitrary_large_op(), 1..100),

@@ -12,6 +12,7 @@
 //!
 //! Takes a few seconds. With `ASHLAR_NIGHTLY` set there are more and longer workloads.
 
+use ashlar_test_size::sized;
 use std::collections::BTreeSet;
 
 use ashlar_env::disk::Disk;
@@ -61,12 +62,6 @@ struct Load {
     full: Option<usize>,
     /// How often the state of the replicas left the journal or returned; `None`: it stays there.
     moves: Option<usize>,
-}
-
-/// The number of seeds. `ASHLAR_NIGHTLY=4` selects a quarter of the full nightly count.
-fn seeds(few: u64, many: u64) -> u64 {
-    let part = std::env::var("ASHLAR_NIGHTLY").ok().map(|part| part.parse().unwrap_or(1));
-    part.map_or(few, |part: u64| many.div_ceil(part.max(1)))
 }
 
 fn small(rng: &mut SeededRng, bound: u32) -> u32 {
@@ -415,7 +410,7 @@ fn report(what: &str, tried: &Tried, began: std::time::Instant) {
 #[test]
 fn power_may_go_at_every_operation() {
     let depth = Depth { opening: nightly(97, 11), going_on: nightly(13, 5) };
-    for seed in 0..seeds(2, 40) {
+    for seed in 0..sized(2, 40) {
         let began = std::time::Instant::now();
         let mut load = Load::new(seed);
         for _ in 0..nightly(70, 300) {
@@ -430,7 +425,7 @@ fn power_may_go_at_every_operation() {
 #[test]
 fn power_may_go_while_the_state_is_written_beside_the_journal() {
     let depth = Depth { opening: nightly(97, 11), going_on: nightly(13, 5) };
-    for seed in 0..seeds(2, 40) {
+    for seed in 0..sized(2, 40) {
         let began = std::time::Instant::now();
         let mut load = Load::with_a_large_state(seed);
         for _ in 0..nightly(70, 300) {
@@ -445,7 +440,7 @@ fn power_may_go_while_the_state_is_written_beside_the_journal() {
 #[test]
 fn power_may_go_while_content_waits_for_a_slot() {
     let depth = Depth { opening: nightly(97, 11), going_on: usize::MAX };
-    for seed in 0..seeds(2, 40) {
+    for seed in 0..sized(2, 40) {
         let began = std::time::Instant::now();
         let mut load = Load::without_room(seed);
         for _ in 0..nightly(60, 300) {

@@ -185,7 +185,7 @@ fn a_device_that_another_volume_has_taken_meanwhile_is_left_alone() {
             .unwrap();
         mount::unmount(&fixture.path("mnt")).unwrap();
     }
-    let times = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 50 } else { 3 };
+    let times = ashlar_tests::sized(3, 50);
     for _ in 0..times {
         hand_over_a_device(&fixture, &other);
     }

@@ -40,7 +40,7 @@ pub(crate) fn simulate<F>(
         return;
     }
     let name = &test_name();
-    let seeds = if ashlar_tests::is_night() { 200 } else { 1 };
+    let seeds = ashlar_tests::sized(1, 200);
     for seed in 1..=seeds {
         let log = in_a_process(name, seed);
         if seed == 1 {

@@ -1,0 +1,33 @@
+//! How large a test is. `ASHLAR_NIGHTLY=1` selects the full nightly size, `ASHLAR_NIGHTLY=4` a quarter of it.
+//!
+//! `cargo xtask nightly` plans its time by this divisor, so every test reads it here.
+
+use std::ops::Div;
+
+/// The divisor of the nightly size, at least 1; `None` outside nightly runs.
+#[must_use]
+pub fn divisor() -> Option<u8> {
+    let text = std::env::var_os("ASHLAR_NIGHTLY")?;
+    Some(text.to_str().and_then(|text| text.parse().ok()).unwrap_or(1).max(1))
+}
+
+/// Whether this is a nightly run, of any size.
+#[must_use]
+pub fn is_night() -> bool {
+    divisor().is_some()
+}
+
+/// Whether this is a nightly run at full size. For work that cannot be divided.
+#[must_use]
+pub fn is_full_size() -> bool {
+    divisor() == Some(1)
+}
+
+/// The requested share of the nightly size, and never less than `ci`.
+#[must_use]
+pub fn sized<T: Ord + Div<Output = T> + From<u8>>(ci: T, nightly: T) -> T {
+    match divisor() {
+        Some(divisor) => (nightly / T::from(divisor)).max(ci),
+        None => ci,
+    }
+}
