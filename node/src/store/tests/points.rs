@@ -48,6 +48,8 @@ struct Recording {
     /// `history[k]`: the expected content after k records.
     history: Vec<Model>,
     promises: Vec<Promise>,
+    /// Number of records up to the last one that must be written without delay.
+    urgent: usize,
 }
 
 /// Runs a workload step by step.
@@ -134,7 +136,8 @@ impl Load {
         let (disk, recorder) = (MemDisk::new(), Recorder::new());
         recorder.watch(&disk);
         let first = Promise { durable: 0, start: StartNumber(0) };
-        let made = Recording { recorder, history: vec![Model::default()], promises: vec![first] };
+        let history = vec![Model::default()];
+        let made = Recording { recorder, history, promises: vec![first], urgent: 0 };
         let rig = Rig::try_open(&disk, &RING).unwrap();
         let rng = SeededRng::stream(seed, "points");
         let mut load = Self { disk, rig, rng, base: 0, made, full: None, moves: None };
@@ -203,6 +206,16 @@ impl Load {
         panic!("the store announced space, but there is none");
     }
 
+    /// Kills the idle process and starts another. Only records that may wait are still queued, and they are lost.
+    fn restart(&mut self) {
+        self.rig.settle().unwrap();
+        self.promise();
+        self.base += usize::try_from(self.rig.durable()).unwrap();
+        assert!(self.base >= self.made.urgent, "an idle store has not written an urgent record");
+        self.made.history.truncate(self.base + 1);
+        self.rig = Rig::try_open(&self.disk, &RING).unwrap();
+    }
+
     /// Runs one random operation of the store.
     fn run_one(&mut self) {
         if self.moves.is_some() && self.rng.chance(1, 4) {
@@ -218,12 +231,7 @@ impl Load {
             86..91 => self.rig.parts.committer.seal().unwrap(),
             91..95 => self.rig.checkpoint().unwrap(),
             95..98 => self.rig.parts.shared.lock().verify_at = Some(0),
-            _ => {
-                self.rig.settle().unwrap();
-                self.promise();
-                self.rig = Rig::try_open(&self.disk, &RING).unwrap();
-                self.base = self.made.history.len() - 1;
-            }
+            _ => self.restart(),
         }
         while self.rig.parts.shared.lock().verify_at.is_some() {
             self.rig.parts.applier.verify_some().unwrap();
@@ -244,6 +252,9 @@ impl Recording {
     fn follow(&mut self, record: &Record) {
         let mut next = self.history.last().unwrap().clone();
         next.apply(record);
+        if !record.may_wait() {
+            self.urgent = self.history.len();
+        }
         self.history.push(next);
     }
 
