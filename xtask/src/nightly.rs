@@ -111,11 +111,11 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
         stage("generated-mutants", minutes(20), StageWork::Generated),
     ];
     let taken = first.iter().chain(&last).map(|stage| stage.time).sum();
-    let named = tests::named(only);
+    let named = tests::named(night, only);
     let long = if named.is_empty() {
         tests::sharing(night.saturating_sub(taken), &tests::of_the_day(day))
     } else {
-        tests::sharing(night, &named)
+        named
     };
     first.into_iter().chain(long).chain(last).collect()
 }
@@ -138,6 +138,8 @@ pub(crate) fn run(options: &NightlyOptions) -> anyhow::Result<ExitCode> {
         bail!("no stage `{unknown}`; there are {}", names.collect::<Vec<_>>().join(", "));
     }
     notes.write(&plan, &ended)?;
+    let is_planned = |name: &&str| all.iter().any(|stage| stage.name == *name);
+    let omitted: Vec<_> = tests::names().filter(|name| !is_planned(name)).collect();
     for stage in all {
         let is_due = plan.only.is_empty() || plan.only.iter().any(|name| name == stage.name);
         if !is_due || ended.iter().any(|one| one.name == stage.name) {
@@ -157,6 +159,9 @@ pub(crate) fn run(options: &NightlyOptions) -> anyhow::Result<ExitCode> {
         notes.write(&plan, &ended)?;
     }
     println!("{}", table(&ended, &folder));
+    if plan.only.is_empty() && !omitted.is_empty() {
+        println!("not run, for lack of time: {}", omitted.join(", "));
+    }
     Ok(crate::exit_code(ended.iter().all(|stage| stage.passed)))
 }
 
@@ -360,6 +365,7 @@ mod test {
     #[test]
     fn a_test_that_is_selected_has_the_whole_night() {
         assert_eq!(long_tests(minutes(10), 0, &["hostile".to_owned()]), [("hostile", 2)]);
+        assert_eq!(long_tests(minutes(10), 0, &["guest".to_owned()]), [("guest", 1)]);
     }
 
     #[test]

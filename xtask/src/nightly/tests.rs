@@ -112,9 +112,14 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TESTS.iter().map(|test| test.name)
 }
 
-/// The tests with these names.
-pub(super) fn named(names: &[String]) -> Vec<&'static LongTest> {
-    TESTS.iter().filter(|test| names.iter().any(|name| name == test.name)).collect()
+/// Stages for the tests with these names. An indivisible one runs even if that takes longer.
+pub(super) fn named(time: Duration, names: &[String]) -> Vec<Stage> {
+    let tests = TESTS.iter().filter(|test| names.iter().any(|name| name == test.name));
+    let (divisible, whole): (Vec<_>, Vec<_>) = tests.partition(|test| test.is_divisible);
+    let taken = whole.iter().map(|test| test.time(1)).sum();
+    let mut stages = sharing(taken, &whole);
+    stages.extend(sharing(time.saturating_sub(taken), &divisible));
+    stages
 }
 
 /// All tests, beginning with another one each day.
