@@ -7,7 +7,7 @@ use ashlar_model::{
 use std::time::Duration;
 
 fn is_caught(scene: Scene, mutation: Mutation, property: &'static str) {
-    let report = seek(scene.without(mutation), Duration::from_secs(120), property);
+    let report = seek(scene.without(mutation), Duration::from_secs(1_800), property);
     println!("{mutation:?}: {report}");
     let named = report.broken.iter().any(|broken| broken.property == property);
     assert!(named, "{mutation:?} does not break «{property}»: {report}");

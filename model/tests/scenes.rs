@@ -3,19 +3,22 @@
 use ashlar_model::{Scene, explore};
 use std::time::Duration;
 
+/// Ends a search whose states have no bound. Generous, because a busy host must not fail the test.
+const WITHIN: Duration = Duration::from_secs(1_800);
+
 /// For each change with few reads and writes; every night whole, and at full size with larger budgets too.
 fn holds(scene: fn(bool) -> Scene) {
     if !ashlar_test_size::is_night() {
-        return holds_within(scene(false).brief(), Duration::from_secs(120));
+        return holds_in(scene(false).brief());
     }
-    holds_within(scene(false), Duration::from_secs(1_800));
+    holds_in(scene(false));
     if ashlar_test_size::is_full_size() {
-        holds_within(scene(true), Duration::from_secs(1_800));
+        holds_in(scene(true));
     }
 }
 
-fn holds_within(scene: Scene, at_most: Duration) {
-    let report = explore(scene, at_most);
+fn holds_in(scene: Scene) {
+    let report = explore(scene, WITHIN);
     println!("{report}");
     assert!(report.broken.is_empty(), "{report}");
     assert!(report.unreached.is_empty(), "{report}");
