@@ -364,7 +364,7 @@ mod test {
 
     #[test]
     fn a_test_that_is_selected_has_the_whole_night() {
-        assert_eq!(long_tests(minutes(10), 0, &["hostile".to_owned()]), [("hostile", 2)]);
+        assert_eq!(long_tests(minutes(11), 0, &["hostile".to_owned()]), [("hostile", 2)]);
         assert_eq!(long_tests(minutes(10), 0, &["guest".to_owned()]), [("guest", 1)]);
     }
 

@@ -27,7 +27,7 @@ impl LongTest {
         if part > 1 && !self.is_divisible {
             return Duration::ZERO;
         }
-        (Duration::from_secs(self.minutes * 60) / part).max(TIME_MIN)
+        SETUP + Duration::from_secs(self.minutes * 60).saturating_sub(SETUP) / part
     }
 }
 
@@ -105,8 +105,8 @@ const TESTS: &[LongTest] = &[
 
 /// The largest divisor of a nightly size. Beyond it, a test is no longer than in `cargo test`.
 const PARTS_MAX: u32 = 20;
-/// About what a test takes at its smallest size.
-const TIME_MIN: Duration = Duration::from_secs(60);
+/// The part of a test's time that does not shrink with its size, on average.
+const SETUP: Duration = Duration::from_secs(45);
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TESTS.iter().map(|test| test.name)

@@ -154,6 +154,6 @@ mod tests {
         files.push(of("node/src/new.rs", "sleep(LONG);\n"));
         files.push(of("node/tests/new.rs", "sleep(LONG);\n"));
         let found = problems(&files);
-        assert!(found.len() == 1 && found[0].starts_with("node/src/new.rs: sleeps 1"), "{found:?}");
+        assert!(found.len() == 1 && found[0].starts_with("node/src/new.rs: has 1 "), "{found:?}");
     }
 }
