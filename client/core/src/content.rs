@@ -135,4 +135,22 @@ mod tests {
         let two = Content { pieces: vec![Piece { len: 8, data: Some(data) }, hole] };
         assert_eq!(&two.into_bytes()[..], [7, 7, 7, 7, 7, 7, 7, 7, 0, 0]);
     }
+
+    #[test]
+    fn runs_of_data_and_holes_have_the_length_of_their_blocks() {
+        let runs_of = |count, sums, data_blocks: usize| {
+            let range = ashlar_types::BlockRange::new(5, count);
+            let data = Bytes::from(vec![7; data_blocks * BLOCK_SIZE]);
+            let mut found = Vec::new();
+            runs(&BlockData { range, sums, data }, &mut |bytes, data| {
+                found.push((bytes, data.map(|data| data.len())));
+            });
+            found
+        };
+        let (one, two, three) = (BLOCK_SIZE, 2 * BLOCK_SIZE, 3 * BLOCK_SIZE);
+        assert_eq!(runs_of(3, BlockChecksums::Holes, 0), [(three, None)]);
+        assert_eq!(runs_of(3, BlockChecksums::Full(vec![0; 3]), 3), [(three, Some(three))]);
+        let mixed = BlockChecksums::Mixed(vec![Some(0), Some(0), None, None, None, Some(0)]);
+        assert_eq!(runs_of(6, mixed, 3), [(two, Some(two)), (three, None), (one, Some(one))]);
+    }
 }
