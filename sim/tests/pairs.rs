@@ -2,8 +2,8 @@
 
 use ashlar_sim::{FaultKind, SimOptions, run};
 
-/// Stride through the pairs; nightly runs take their share. 37 exceeds the number of kinds and is coprime to it, so every kind
-/// comes first in about one pair and second in another.
+/// Stride through the pairs; nightly runs take their share. 37 exceeds the number of kinds and is coprime to it,
+/// so every kind comes first in about one pair and second in another.
 fn step() -> usize {
     ashlar_test_size::divisor().map_or(37, |divisor| usize::from(divisor).min(37))
 }

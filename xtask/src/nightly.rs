@@ -328,7 +328,7 @@ mod test {
     #[test]
     fn a_night_takes_the_time_that_it_is_given() {
         for day in 0..40 {
-            for night in [minutes(180), NIGHT, minutes(480)] {
+            for night in [minutes(150), NIGHT, minutes(480)] {
                 let planned: Duration = stages(night, day, &[]).iter().map(|s| s.time).sum();
                 assert!(planned <= night, "day {day}, {night:?}: {planned:?}");
                 assert!(planned >= night / 10 * 9, "day {day}, {night:?}: only {planned:?}");
