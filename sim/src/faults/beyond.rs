@@ -206,7 +206,7 @@ impl World {
         let missed = self.lost.drawn.filter(|loss| self.tally.of(loss.name()) == 0);
         // It depends on the client whether any block is written in every replica.
         if let Some(loss) = missed.filter(|loss| *loss != FatalLoss::Blocks) {
-            self.checker.violated(self.now, "fault was not injected", loss.name().to_owned());
+            self.checker.violated(self.now, "fault did not strike", loss.name().to_owned());
         }
     }
 

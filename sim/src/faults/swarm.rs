@@ -174,7 +174,7 @@ impl World {
         let struck = if first == second { struck / 2 } else { struck };
         if struck < wanted {
             let detail = format!("{} and {}: {struck} injected", first.name(), second.name());
-            self.checker.violated(self.now, "fault was not injected", detail);
+            self.checker.violated(self.now, "fault did not strike", detail);
         }
     }
 

@@ -312,7 +312,7 @@ impl World {
     pub(crate) fn check_script(&mut self, scenario: &SimScenario) {
         let unreached = self.script.as_ref().map(Script::unreached).unwrap_or_default();
         for text in unreached {
-            self.checker.violated(self.now, "fault was not injected", text);
+            self.checker.violated(self.now, "fault did not strike", text);
         }
         for (what, least) in &scenario.expect.at_least {
             let count = self.tally.of(what);
