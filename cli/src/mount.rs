@@ -348,7 +348,8 @@ fn unmount_within(
         .stderr(Stdio::piped())
         .spawn()
         .map_err(failed)?;
-    let within = Duration::from_secs(global.timeout);
+    // A folder in use must not be reported as stuck.
+    let within = Duration::from_secs(global.timeout).max(mount::UNUSED_WITHIN * 3 / 2);
     let attachment = detach::folder_of(file);
     let ask = || daemon::report(attachment.as_deref()?).ok();
     let mut still = StallTimer::new(Instant::now());

@@ -38,14 +38,14 @@ pub(crate) use namespace::{open_outside, outside};
 pub use partition::Partition;
 pub(crate) use unmount::flush_in_subprocess;
 pub use unmount::{
-    Unmounted, abandon, flush, release, try_flush, umount, unmount, unmount_by_force,
+    UNUSED_WITHIN, Unmounted, abandon, flush, release, try_flush, umount, unmount, unmount_by_force,
 };
 pub(crate) use users::name_of_process;
 pub use users::users_of;
 
 /// How long [`mount`] waits for another mount of the same volume.
 const TURN_WITHIN: Duration = Duration::from_secs(60);
-/// Interval between attempts to lock the volume's file.
+/// Interval between attempts to lock the volume's file, or to unmount it.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// A file system that is mounted from a volume.

@@ -2,11 +2,16 @@
 
 use super::elsewhere::{self, ForeignMount};
 use super::loopdev::{self, HeldLoopDevice};
-use super::{MountError, MountFailure, Mounted, filesystem, find, mounts_elsewhere, mounts_of};
+use super::{
+    CHECK_EVERY, MountError, MountFailure, Mounted, filesystem, find, mounts_elsewhere, mounts_of,
+};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+/// How long an unmount waits for a folder that is in use. Some users are about to leave, such as `df`, or the `sync`
+/// of an attach daemon that exited while the volume was stuck.
+pub const UNUSED_WITHIN: Duration = Duration::from_secs(2);
 /// How long programs may take to notice that their file is gone, and the kernel to free loop devices.
 const FREE_WITHIN: Duration = Duration::from_secs(2);
 /// How long a busy host may take to open a loop device.
@@ -31,14 +36,14 @@ pub struct Unmounted {
 /// Unmounts `dir`, and waits until its loop device is free, unless it is also mounted elsewhere.
 ///
 /// # Errors
-/// No Ashlar volume is mounted there, or it is in use. Or its last writes failed ([`MountFailure::LastWrites`]), in
-/// which case it is still unmounted.
+/// No Ashlar volume is mounted there, or it stays in use for [`UNUSED_WITHIN`]. Or its last writes failed
+/// ([`MountFailure::LastWrites`]), in which case it is still unmounted.
 pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
     let (mounted, device) = held(dir)?;
     // Before the unmount, because umount(2) does not report failed writes, and because if this hangs, nothing has
     // changed yet.
     let synced = filesystem::sync(dir);
-    if let Err(error) = filesystem::unmount(dir) {
+    if let Err(error) = unmount_when_unused(dir) {
         // The kernel reports a failed write only once, so it takes precedence over this error.
         return synced.map_err(|cause| device.not_written(cause)).and(Err(error));
     }
@@ -49,6 +54,18 @@ pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
         tracing::warn!(dir = %dir.display(), "the attach daemon had crashed: unsynced writes are lost");
     }
     Ok(Unmounted::of(mounted, device))
+}
+
+fn unmount_when_unused(dir: &Path) -> Result<(), MountFailure> {
+    let deadline = Instant::now() + UNUSED_WITHIN;
+    loop {
+        match filesystem::unmount(dir) {
+            Err(MountFailure::InUse(_)) if Instant::now() < deadline => {
+                std::thread::sleep(CHECK_EVERY);
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// As [`unmount`], but returns the volume's file alone.
@@ -182,7 +199,7 @@ fn unmount_all(file: &Path) -> Result<(), MountFailure> {
     let devices = loopdev::open_loop_devices(file, OPEN_WITHIN);
     let devices = devices.into_iter().collect::<Result<Vec<_>, _>>()?;
     for dir in filesystem::mounted_from(&devices) {
-        filesystem::unmount(&dir)?;
+        unmount_when_unused(&dir)?;
     }
     devices.into_iter().try_for_each(HeldLoopDevice::detach)
 }

@@ -37,6 +37,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
             ("client/src/mount/clients.rs", 1),
             ("client/src/mount/loopdev.rs", 1),
             ("client/src/mount/loopdev/lookup.rs", 1),
+            ("client/src/mount/unmount.rs", 1),
             ("controlplane/src/rescue.rs", 1),
             ("env/src/disk/direct.rs", 1),
             ("env/src/listener.rs", 1),

@@ -19,6 +19,26 @@ fn a_volume_that_a_program_writes_as_a_file_is_not_mounted() {
     drop(reader);
 }
 
+#[test]
+fn an_unmount_waits_for_a_user_that_is_about_to_leave() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
+    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    let used = std::fs::File::open(&dir).unwrap();
+    // So that the unmount's own sync is over before the user leaves.
+    nix::unistd::syncfs(&used).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            std::thread::sleep(mount::UNUSED_WITHIN / 10);
+            drop(used);
+        });
+        mount::unmount(&dir).unwrap();
+    });
+}
+
 /// Mocks the attach daemon of a volume that an NBD client is writing.
 fn daemon_with_a_writer(folder: &Path) {
     let beginning = folder.join("control.new");
