@@ -16,7 +16,7 @@ const CORES: [(&str, &str); 3] = [
     ("ashlar-client-core", "client::"),
 ];
 /// On two processors, with the build and the tests of one core.
-const SECONDS_PER_MUTANT: u64 = 30;
+const SECONDS_PER_MUTANT: u64 = 90;
 /// The first build.
 const SECONDS_BEFORE: u64 = 60;
 /// Timeout of the tests, which a mutant may hang.
@@ -24,7 +24,7 @@ const TESTS_SECONDS_MAX: &str = "300";
 
 const INSTALL: &str = "cargo-mutants is not installed: cargo install --locked cargo-mutants";
 
-/// Tries what fits into the time; whether tests notice all of it.
+/// Tries as many mutants as should fit into the time; whether tests notice them all.
 ///
 /// # Errors
 /// If cargo-mutants is not installed, or cannot go through the sources.
@@ -48,11 +48,8 @@ pub(crate) fn run(repository: &Path, target: &Path, time: Duration) -> anyhow::R
     println!("{package}: shard {shard} of {shards}, of {all} mutants");
     let work = target.join("mutants");
     std::fs::create_dir_all(&work)?;
-    // Interrupted at the end of its time, it still tells what it has found.
-    let mut command = Command::new("timeout");
-    command.args(["--signal=INT", "--kill-after=60", &time.as_secs().to_string()]);
-    let shard = format!("{shard}/{shards}");
-    command.arg(env!("CARGO")).args(["mutants", "--package", package, "--shard", &shard]);
+    // Not interrupted when the time is over: the rest of the shard would never get a turn.
+    let mut command = mutants(&["--shard", &format!("{shard}/{shards}")]);
     command.args(["--test-package", package, "--test-package", "ashlar-core-tests"]);
     // That all tests pass without a mutant is known before a night.
     command.args(["--baseline=skip", "--timeout", TESTS_SECONDS_MAX, "--output"]);
@@ -60,7 +57,7 @@ pub(crate) fn run(repository: &Path, target: &Path, time: Duration) -> anyhow::R
     command.arg(&work).env("CARGO_TARGET_DIR", work.join("generated"));
     let other_tests = CORES.iter().filter(|(other, _)| other != package);
     command.args(["--", "--"]).args(other_tests.flat_map(|(_, prefix)| ["--skip", prefix]));
-    command.env("RUST_BACKTRACE", "0").current_dir(repository);
+    command.env("RUST_BACKTRACE", "0");
     command.status().context("run cargo mutants")?;
     let found = |name| std::fs::read_to_string(work.join("mutants.out").join(name));
     // Tests that never end have noticed something too.
