@@ -36,6 +36,7 @@ fn a_primary_that_agreed_to_follow_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_primary_that_agreed_to_follow_answers_no_stale_read() {
     holds(Scene::agreement_and_leases);
 }
@@ -46,6 +47,7 @@ fn a_secondary_that_is_released_unasked_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_secondary_that_is_released_unasked_shows_nothing_stale() {
     holds(Scene::release_and_leases);
 }
@@ -66,11 +68,13 @@ fn reads_under_leases_are_linearizable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_binds_also_who_skips_an_election() {
     holds(Scene::leases_of_three);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_promoted_learner_counts_for_leases_from_its_proposal_on() {
     holds(Scene::leases_and_promotion);
 }

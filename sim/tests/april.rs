@@ -46,11 +46,13 @@ fn survives(name: &str, figure: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn f01_traffic_that_is_shifted_onto_the_small_network_goes_on() {
     survives("n02-primary-traffic-over-a-slow-replication-net", "longest without writes, ms");
 }
 
 #[test]
+#[ignore = "slow"]
 fn f02_nodes_that_are_isolated_are_struck_and_no_other_zone_notices() {
     let (cut, soon) = (ON.at(ON.cut_at), ON.at(ON.cut_at + 5));
     assert!(cut.stuck >= 10 && soon.degraded >= 10, "nothing was struck: {cut:?}, {soon:?}");
@@ -59,6 +61,7 @@ fn f02_nodes_that_are_isolated_are_struck_and_no_other_zone_notices() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn f03_what_space_is_left_is_kept_for_replicas_and_healing_starts_no_search() {
     let (cut, healed, later) = (ON.at(ON.cut_at), ON.at(ON.healed_at - 1), ON.at(u64::MAX));
     assert_eq!(healed.volumes, cut.volumes, "volumes that were created meanwhile");
@@ -71,6 +74,7 @@ fn f03_what_space_is_left_is_kept_for_replicas_and_healing_starts_no_search() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn f04_nothing_is_stuck_a_minute_after_healing() {
     let later = ON.at(ON.healed_at + 60);
     assert_eq!((later.stuck, later.nodes_down), (0, 0), "{later:?}");
@@ -81,6 +85,7 @@ fn f04_nothing_is_stuck_a_minute_after_healing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn f05_searches_back_off() {
     let searches = |report: &AprilReport| report.at(report.healed_at).searches;
     let (few, many) = (searches(&ON), searches(&OFF));
@@ -90,32 +95,38 @@ fn f05_searches_back_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn f06_nodes_close_all_their_requests_at_once_and_none_crashes() {
     assert!(ON.timeline.iter().all(|seen| seen.nodes_down == 0));
     println!("{} crashes in {} s", ON.crashes, ON.timeline.len());
 }
 
 #[test]
+#[ignore = "slow"]
 fn f07_nodes_that_crash_in_the_outage_make_no_others_crash() {
     survives("n07-more-nodes-die", "elections");
 }
 
 #[test]
+#[ignore = "slow"]
 fn f13_searches_can_be_stopped_while_writes_and_elections_go_on() {
     survives("searches-stopped", "longest without writes, ms");
 }
 
 #[test]
+#[ignore = "slow"]
 fn f15_a_zone_that_runs_out_of_space_serves_reads_and_is_whole_once_there_is_some() {
     survives("n04-full-in-the-storm", "reads judged while space is short");
 }
 
 #[test]
+#[ignore = "slow"]
 fn f16_new_nodes_take_replicas_while_the_old_ones_are_closed() {
     survives("only-new-nodes-take-replicas", "replicas placed under a limit");
 }
 
 #[test]
+#[ignore = "slow"]
 fn f17_elections_wait_for_no_other_work() {
     survives("n08-elections-by-the-dozen", "longest without writes, ms");
 }

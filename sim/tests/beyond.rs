@@ -80,6 +80,7 @@ const SMALLER: &[(u64, usize, u64, &str)] =
     &[(28_944, 1, 5_000, "a restarted client that got its map from a member that lagged behind")];
 
 #[test]
+#[ignore = "slow"]
 fn no_seed_that_failed_once_fails_again() {
     let whole = SEEDS.iter().map(|(seed, found)| (options(*seed), found));
     let smaller = SMALLER.iter().map(|(seed, depth, storm, found)| {

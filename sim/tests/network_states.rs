@@ -11,6 +11,7 @@ fn is_harmless(name: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_two_networks_are_like_roles_do_not_flap() {
     let mut failures = Vec::new();
     let states = network_states().unwrap();

@@ -9,6 +9,7 @@ fn step() -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_pair_of_faults_within_a_second_is_survived() {
     let kinds = FaultKind::injectable();
     assert!(kinds.clone().count() >= 20);

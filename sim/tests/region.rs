@@ -50,6 +50,7 @@ fn seeds_of_a_region_break_no_rule() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_zone_is_the_same_event_by_event_whether_another_has_faults_or_not() {
     let seed = *seeds_of_silence().first().unwrap();
     let options = SimOptions { digest: true, ..SimOptions::of_scene(Topology::Region, seed) };

@@ -145,6 +145,7 @@ fn passes(options: SimOptions, found: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_seed_that_failed_once_fails_again() {
     let mut findings = Findings::default();
     for (seed, kinds, storm, found) in SEEDS {

@@ -42,6 +42,7 @@ fn of_one_zone() -> impl Iterator<Item = &'static SimScenario> {
 const ONLY_AT_NIGHT: &str = "n05-creates-in-a-full-zone";
 
 #[test]
+#[ignore = "slow"]
 fn every_scenario_of_a_region_is_survived_and_its_faults_struck() {
     let of_regions = scenarios().unwrap().iter().filter(|scenario| scenario.has_zones());
     must_be_survived(of_regions.filter(|scenario| is_night() || scenario.name != ONLY_AT_NIGHT));
@@ -51,6 +52,7 @@ fn every_scenario_of_a_region_is_survived_and_its_faults_struck() {
 const OF_LEASES: [&str; 2] = ["n16-granters-restart", "n57-clocks-far-apart"];
 
 #[test]
+#[ignore = "slow"]
 fn leases_outlive_a_restart_and_a_fast_clock() {
     let scenarios =
         scenarios().unwrap().iter().filter(|scenario| OF_LEASES.contains(&scenario.name));
@@ -71,6 +73,7 @@ const GOES_ON: Duration = Duration::from_secs(2);
 
 /// A scenario's expectations are useful only if they fail when its faults do nothing. Only nightly runs try all.
 #[test]
+#[ignore = "slow"]
 fn a_scenario_whose_faults_do_nothing_is_noticed() {
     let mut unnoticed = Vec::new();
     for scenario in of_one_zone().step_by(if is_night() { 1 } else { 4 }) {

@@ -21,7 +21,7 @@ pub(crate) fn in_own_process() -> bool {
     }
     let said = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", &test_name(), "--nocapture"]).env(IS_APART, "1");
+    command.args(["--exact", &test_name(), "--include-ignored", "--nocapture"]).env(IS_APART, "1");
     // Use a file: a pipe would stay open as long as any process that the test leaves behind.
     let file = || said.as_file().try_clone().unwrap();
     let mut child = command.stdin(Stdio::null()).stdout(file()).stderr(file()).spawn().unwrap();

@@ -62,6 +62,7 @@ fn fill_node_5(cluster: &Cluster) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_added_under_load_is_filled_until_all_are_filled_alike() {
     if !needs::has_all("balance", &[needs::Need::Fuse]) {
         return;

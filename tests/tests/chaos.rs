@@ -169,6 +169,7 @@ fn a_bit_that_flips_in_one_replica_fails_the_verdict_which_names_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_silent_zone_costs_neither_the_verdict_nor_the_volume() {
     let arguments = ["--zones", "2", "--members", "1", "--no-mount"];
     let mut cluster = Cluster::start_region(&arguments);
@@ -215,6 +216,7 @@ fn networks_are_cut_both_ways_and_one_way_lose_packets_and_are_slow() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn packets_are_late_and_overtake_each_other() {
     if !needs::has_all("chaos", &[needs::NETWORK, &[Need::Tool("iptables")]].concat()) {
         return;
@@ -243,6 +245,7 @@ fn limits(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_get_no_descriptor_and_no_memory_and_then_have_their_own_limits_again() {
     if !needs::has_all("chaos", &[Need::Tool("prlimit")]) {
         return;
@@ -335,6 +338,7 @@ fn a_clock_is_years_ahead_until_it_is_set_right() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drift_and_another_release_last_until_a_killed_run_is_cleaned_up() {
     if !needs::has_all("chaos", &[Need::Tool("faketime")]) {
         return;
@@ -456,6 +460,7 @@ fn disks_of_containers_stay_as_they_are_until_they_are_unmounted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_region_that_is_stopped_while_it_gets_its_disks_leaves_none_mounted() {
     if !needs::has_all("chaos", DISKS) {
         return;
@@ -481,6 +486,7 @@ fn a_region_that_is_stopped_while_it_gets_its_disks_leaves_none_mounted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_disk_that_stands_still_goes_on_when_its_run_is_killed() {
     if !needs::has_all("chaos", DISKS) {
         return;

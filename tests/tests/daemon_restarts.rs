@@ -164,6 +164,7 @@ fn ext4_outlives_killed_daemons() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn xfs_outlives_killed_daemons() {
     let tools = [needs::MOUNT, &[Need::Tool("mkfs.xfs"), Need::Tool("xfs_repair")]].concat();
     if needs::has_all("xfs under killed daemons", &tools) {
@@ -193,6 +194,7 @@ fn a_daemon_that_is_told_to_end_and_a_holder_that_dies_are_followed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_that_gets_stuck_in_the_last_writes_keeps_no_daemon() {
     if !needs::has_all("a volume that gets stuck", needs::MOUNT) {
         return;
@@ -341,6 +343,7 @@ fn a_mount_never_goes_on_with_another_attachment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_attachment_that_is_over_has_no_further_daemon() {
     if !needs::has_all("an attachment that is over", needs::MOUNT) {
         return;

@@ -287,6 +287,7 @@ fn postgres_outlives_nodes_leaders_and_the_power() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sqlite_outlives_nodes_leaders_and_the_power() {
     if !needs::has_all("sqlite", &[needs::MOUNT, &[Need::Tool("sqlite3")]].concat()) {
         return;

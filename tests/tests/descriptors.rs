@@ -70,6 +70,7 @@ fn crowd(address: &str) -> Vec<TcpStream> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_zone_whose_processes_get_no_descriptor_goes_on_and_they_recover() {
     let needs = [Need::Root, Need::Fuse, Need::Tool("prlimit")];
     if !needs::has_all("descriptors", &needs) {

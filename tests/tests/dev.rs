@@ -93,6 +93,7 @@ fn three_zones_start_together_and_one_that_is_off_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_dev_in_the_same_folder_is_refused() {
     let mut cluster = Cluster::start(&["--no-mount"]);
     let folder = cluster.folder();

@@ -76,6 +76,7 @@ fn see_the_daemon_from_elsewhere(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_broken_in_a_zone_is_found_with_its_remedy() {
     let mut cluster = Cluster::start(&["--no-mount"]);
     let report = wait_until_well(&cluster);

@@ -161,6 +161,7 @@ fn write_and_read(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_disk_of_qemu_sees_no_error_while_its_daemon_is_exchanged() {
     let tools = [Need::Tool("qemu-io"), Need::Tool("qemu-nbd")];
     if !needs::has_all("a disk of QEMU under exchanged daemons", &tools) {

@@ -141,6 +141,7 @@ fn ext4_outlives_killed_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn xfs_outlives_killed_nodes() {
     let tools =
         [needs::MOUNT, &[needs::Need::Tool("mkfs.xfs"), needs::Need::Tool("xfs_repair")]].concat();
@@ -150,6 +151,7 @@ fn xfs_outlives_killed_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_go_on_while_the_whole_control_plane_is_away() {
     if !needs::has_all("control plane away", needs::MOUNT) {
         return;

@@ -167,6 +167,7 @@ fn forced(cluster: &Cluster, arguments: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stuck_mount_is_detached_by_force() {
     let Some(mut scene) = Scene::mounted() else { return };
     let place = scene.folder.to_str().unwrap().to_owned();
@@ -197,6 +198,7 @@ fn a_daemon_that_is_ending_while_its_volume_is_stuck_is_ended_by_force() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stuck_nbd_export_is_detached_by_force() {
     if !needs::has_all("a forced end of NBD", &[Need::Tool("qemu-io")]) {
         return;
@@ -235,6 +237,7 @@ fn a_stuck_nbd_export_is_detached_by_force() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_ends_although_its_mounted_volume_is_stuck() {
     if !needs::has_all("the end of dev", &[needs::MOUNT, &[Need::Tool("dd")]].concat()) {
         return;

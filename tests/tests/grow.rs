@@ -67,6 +67,7 @@ fn wait_for_size(file: &Path, bytes: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_grows_under_load_and_its_client_follows() {
     if !needs::has_all("grow", &[needs::Need::Fuse]) {
         return;

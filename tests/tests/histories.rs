@@ -246,6 +246,7 @@ fn histories_under_kills_and_stops_are_linearizable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kills_in_a_loop_tear_no_block_and_lose_none() {
     if !needs::has_all("kills in a loop", &[needs::Need::Root, needs::Need::Fuse]) {
         return;

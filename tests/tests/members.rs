@@ -207,6 +207,7 @@ fn first_follower(zone: &Zone) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_member_is_replaced_under_load_and_the_first_one_has_a_damaged_log() {
     if !needs::has_all("members", &[needs::Need::Fuse]) {
         return;

@@ -60,6 +60,7 @@ fn some_pair(cluster: &Cluster) -> (String, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pair_without_its_primary_network_goes_on_over_the_other_one() {
     let needs = [needs::NETWORK, &[needs::Need::Fuse]].concat();
     if !needs::has_all("networks", &needs) {
@@ -126,6 +127,7 @@ fn a_pair_without_its_primary_network_goes_on_over_the_other_one() {
 
 /// As with a wrong MTU: beats would pass, and no write does.
 #[test]
+#[ignore = "slow"]
 fn a_node_whose_primary_network_loses_all_large_packets_holds_up_no_write() {
     let needs = [needs::NETWORK, &[needs::Need::Fuse]].concat();
     if !needs::has_all("networks", &needs) {
@@ -207,6 +209,7 @@ fn stays_while_hidden(cluster: &Cluster, writer: &Writer) -> bool {
 /// A node that only the control plane cannot reach stays primary, and a peer relays its requests (design.md sections 5
 /// and 6, N18).
 #[test]
+#[ignore = "slow"]
 fn a_primary_hidden_from_the_control_plane_goes_on_and_loses_a_secondary_through_a_peer() {
     let needs = [needs::NETWORK, &[needs::Need::Fuse]].concat();
     if !needs::has_all("networks", &needs) {
@@ -233,6 +236,7 @@ fn a_primary_hidden_from_the_control_plane_goes_on_and_loses_a_secondary_through
 
 /// TCP hides lost packets from both nodes: only the kernel's counters show them.
 #[test]
+#[ignore = "slow"]
 fn a_network_that_loses_packets_is_named_with_its_node() {
     if !needs::has_all("networks", needs::NETWORK) {
         return;

@@ -96,6 +96,7 @@ fn late_calls(report: &Value) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn f01_to_f05_a_full_zone_loses_nodes_as_in_april_2011_and_its_neighbour_fails_nothing() {
     if !needs::has_all("outages", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
         return;

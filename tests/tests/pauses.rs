@@ -100,16 +100,19 @@ fn a_killed_primary() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_silent_primary() {
     pauses(Hurt::PrimarySilent);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_silent_primary_and_a_killed_leader() {
     pauses(Hurt::PrimarySilentAndLeaderKilled);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_secondary() {
     pauses(Hurt::SecondaryKilled);
 }

@@ -56,6 +56,7 @@ fn bulk(cluster: &Cluster, depth: u32) -> (f64, f64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
     if !needs::has_all("real_sizes", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
         return;
@@ -152,6 +153,7 @@ fn discard(file: &File, end: u64, piece: u64) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
     const SMALL_MIBS: u64 = 64;
     /// The chunk size of a 16 TiB volume, at every size: a debug build is slow with a thousand smaller chunks.
@@ -255,6 +257,7 @@ fn f06_f07_no_node_ends_when_ten_thousand_writes_lose_their_secondary_at_once() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_node_is_killed_while_the_first_one_is_refilled() {
     let mibs: u64 = sized(128, 8 << 10);
     if !needs::has_all("real_sizes", &[Need::Space(mibs * MIB * 33 / 10)]) {

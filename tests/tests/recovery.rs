@@ -82,6 +82,7 @@ fn sent_since(netns: &Netns, began: Instant) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_that_is_cut_again_and_again_sends_little_twice() {
     let (mibs, cuts): (u64, u64) = if is_full_size() { (1 << 10, 20) } else { (64, 2) };
     let Some(cluster) = zone("3", mibs, mibs) else { return };
@@ -123,6 +124,7 @@ fn a_copy_that_is_cut_again_and_again_sends_little_twice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_returns_gets_what_was_written_meanwhile_and_keeps_its_replicas() {
     /// Distance between written blocks, so that none are adjacent.
     const STRIDE: u64 = 7;

@@ -139,6 +139,7 @@ fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_nodes_get_the_copies_of_a_lost_one_and_it_is_reported_how_soon_places_were_found() {
     let mut cluster = impatient_zone();
     if is_night() {

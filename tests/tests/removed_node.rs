@@ -30,6 +30,7 @@ fn refused(cluster: &Cluster, node: &str) -> (String, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_drained_and_shut_down_is_removed_and_refused_when_it_returns() {
     let cluster = Cluster::start(&["--no-mount", "--nodes", "4"]);
     cluster.must(&["volume", "create", "kept", "--size", "64MiB", "--wait", "--timeout", "60"]);

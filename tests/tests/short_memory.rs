@@ -91,6 +91,7 @@ fn end(mut cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writers_that_are_short_of_memory_get_their_pages_written_out() {
     let Some(group) = group() else { return };
     let cluster = Cluster::start(&["--no-mount", "--nodes", "3"]);

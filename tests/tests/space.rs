@@ -135,6 +135,7 @@ fn fill_again_and_again(mibs: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_as_large_as_its_stores_is_filled_again_and_again_while_nodes_are_killed() {
     let sizes = if is_night() {
         vec![sized(128, 512), sized(192, 4 << 10), sized(0, 64 << 10)]
@@ -219,6 +220,7 @@ fn write_scattered(load: &VolumeLoad, mibs: impl Iterator<Item = u64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_overwrites_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space() {
     let Some((cluster, load)) = nearly_full() else { return };
     thread::scope(|threads| {
@@ -248,6 +250,7 @@ fn reads_overwrites_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trim_of_the_whole_volume_ends_the_writes_that_wait_for_space() {
     let Some((cluster, load)) = nearly_full() else { return };
     thread::scope(|threads| {

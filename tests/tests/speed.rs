@@ -66,6 +66,7 @@ fn every_workload_runs_through_the_library_and_reports_its_cost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fio_through_nbd_writes_reads_and_verifies() {
     if !needs::has_all("fio through NBD", &[Need::Tool("fio")]) {
         return;

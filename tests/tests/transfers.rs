@@ -184,6 +184,7 @@ fn content_comes_back_as_it_was_in_every_form_and_holes_stay_holes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_import_goes_on_and_a_changed_file_is_refused() {
     let mut scene = Scene::start();
     let cluster = &scene.cluster;
@@ -221,6 +222,7 @@ fn a_killed_import_goes_on_and_a_changed_file_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_export_goes_on_from_what_is_right_and_not_after_a_stranger() {
     let mut scene = Scene::start();
     let cluster = &scene.cluster;
@@ -392,6 +394,7 @@ impl Counting {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_that_is_written_is_exported_as_it_was_at_one_moment() {
     if !needs::has_all("export of an attached volume", &[Need::Root, Need::Fuse]) {
         return;

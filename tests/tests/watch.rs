@@ -99,6 +99,7 @@ fn tell_of_a_node(cluster: &Cluster, events: &mut Watch) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_watch_goes_on_after_its_leader_was_killed_and_ends_without_a_word() {
     let mut cluster = Cluster::start(&["--no-mount", "--nodes", "3"]);
     let mut volumes = Watch::start(&cluster, &["volume", "list", "--watch", "--timeout", "60"]);

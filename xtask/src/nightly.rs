@@ -24,6 +24,8 @@ mod tests;
 const NIGHT: Duration = Duration::from_secs(6 * 3600);
 /// The release build and that of the tests, however short the night is.
 const BUILD: Duration = Duration::from_secs(15 * 60);
+/// The tests that `cargo test` ignores as slow, however short the night is.
+const SLOW_TESTS: Duration = Duration::from_secs(10 * 60);
 /// The table of mutants, which is always tried whole.
 const MUTANTS: Duration = Duration::from_secs(26 * 60);
 /// Every scenario of `ashlar chaos`, in namespaces and in containers.
@@ -71,6 +73,8 @@ impl NightlyOptions {
 enum StageWork {
     /// Everything that the other stages run.
     Build,
+    /// The tests that `cargo test` ignores as slow, at their small size.
+    SlowTests,
     /// Sweeps of the simulation with these options, so many seeds at a time, until the time is over.
     Seeds(&'static [&'static str], u64),
     /// Seeds of each scenario, two at a time, until the time is over.
@@ -100,6 +104,7 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
     let stage = |name, time, work| Stage { name, time, work };
     let first = [
         stage("build", BUILD, StageWork::Build),
+        stage("slow-tests", SLOW_TESTS, StageWork::SlowTests),
         stage("seeds", minutes(12), StageWork::Seeds(&[], 40)),
         stage("seeds-beyond", minutes(7), StageWork::Seeds(&["--beyond"], 40)),
         stage("seeds-region", minutes(5), StageWork::Seeds(&["--scene", "region"], 10)),
@@ -203,6 +208,18 @@ impl Night {
                 };
                 Ok(build(&["build", "--release"])? && build(&["test", "--workspace", "--no-run"])?)
             }
+            StageWork::SlowTests => {
+                let mut cargo = Command::new(env!("CARGO"));
+                cargo.args([
+                    "test",
+                    "--locked",
+                    "--workspace",
+                    "--no-fail-fast",
+                    "--",
+                    "--ignored",
+                ]);
+                self.passes(cargo.env("ASHLAR_CI", "1"))
+            }
             StageWork::Seeds(options, at_a_time) => self.sweep(&[options], at_a_time, stage.time),
             StageWork::Scenarios => {
                 let names = scenarios()?;
@@ -233,7 +250,7 @@ impl Night {
         let has_tests =
             String::from_utf8_lossy(&listed).lines().any(|line| line.ends_with(": test"));
         ensure!(has_tests, "no test matches `{}`", test.filter);
-        command.args([test.filter, "--nocapture"]);
+        command.args([test.filter, "--include-ignored", "--nocapture"]);
         command.env("ASHLAR_NIGHTLY", part.to_string()).env("ASHLAR_BIN", release_binary());
         // Some tests run only here, so a missing tool fails them instead of skipping them.
         command.env("ASHLAR_CI", "1");
@@ -328,7 +345,7 @@ mod test {
     #[test]
     fn a_night_takes_the_time_that_it_is_given() {
         for day in 0..40 {
-            for night in [minutes(150), NIGHT, minutes(480)] {
+            for night in [minutes(165), NIGHT, minutes(480)] {
                 let planned: Duration = stages(night, day, &[]).iter().map(|s| s.time).sum();
                 assert!(planned <= night, "day {day}, {night:?}: {planned:?}");
                 assert!(planned >= night / 10 * 9, "day {day}, {night:?}: only {planned:?}");

@@ -496,6 +496,7 @@ fn cut_off(mut copy: VolumeCopy) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_command_that_takes_nothing_loses_its_copy_and_no_write_is_lost() {
     const REGIONS: u64 = 80;
     if !in_own_process() {

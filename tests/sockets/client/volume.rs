@@ -167,6 +167,7 @@ async fn under_a_time_limit_requests_fail_instead_of_waiting() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_volumes_own_time_limit_holds_unless_the_attachment_says_otherwise() {
     let zone = Demo::with_error_after(SIZE, ERROR_AFTER_MIN).await;
     let volume = Volume::attach(&zone.endpoints(), "demo", VolumeOptions::default()).await.unwrap();

@@ -169,6 +169,7 @@ impl Stalled {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn nodes_leave_a_member_that_stands_still() {
     let mut member = Stalled::start().await;
     let ended = member.end_of_stream().await;

@@ -167,6 +167,7 @@ fn every_bit_that_flips_in_one_replica_is_found_and_repaired() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_a_store_keeps_for_itself_is_written_anew_when_it_rots() {
     let zone = serving();
     let mut rng = SeededRng::system();

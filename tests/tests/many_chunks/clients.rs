@@ -25,6 +25,7 @@ fn measure(cluster: &Cluster, volumes: usize, depth: usize, reads: u8) -> (f64, 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_load_goes_through_a_thousand_volumes_at_once() {
     let (cluster, most) = (large_zone(), sized(4, 1_000));
     let members = cluster.members();

@@ -135,6 +135,7 @@ impl Clients {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_leader_stays_while_volumes_and_nodes_come_and_go_beside_very_many_chunks() {
     let cluster = large_zone();
     let elections = Arc::new(Elections::watch(&cluster));

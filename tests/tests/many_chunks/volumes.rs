@@ -53,6 +53,7 @@ fn print_calls(cluster: &Cluster, from: usize, to: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_zone_answers_with_as_many_volumes_as_it_may_have() {
     let cluster = large_zone();
     let volumes = sized(20, VOLUMES_MAX);
@@ -83,6 +84,7 @@ fn memory_bytes(cluster: &Cluster, process: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_with_the_smallest_journal_do_not_age_while_volumes_come_and_go() {
     let nodes = &NODES[..3];
     let cluster = empty_zone(nodes.len());

@@ -53,6 +53,7 @@ impl Zone {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_missed_a_change_of_members_is_needed_for_the_next_one() {
     let Some((mut zone, namespaces)) = start() else { return };
     let behind = first_follower(&zone);
@@ -93,6 +94,7 @@ const CUT_SNAPSHOT: &str = "table ip test { counter lost { }; chain in { type fi
      meta length > 1000 quota over 16 kbytes counter name lost drop; }; }";
 
 #[test]
+#[ignore = "slow"]
 fn a_member_whose_snapshot_is_cut_off_and_loses_its_sender_gets_a_whole_one_and_can_lead() {
     let Some((zone, namespaces)) = start() else { return };
     let all = [1, 2, 3].map(name);

@@ -185,6 +185,7 @@ fn connect(hosts: &[Host]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_hosts_are_installed_as_the_page_says() {
     let tools = ["ip", "unshare", "nsenter", "setpriv", "setsid", "useradd", "mkfs.ext4"];
     let needed = [needs::MOUNT, &tools.map(Need::Tool)].concat();

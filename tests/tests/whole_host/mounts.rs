@@ -177,6 +177,7 @@ fn begin_to_format(cluster: &Cluster, place: &Path) -> (Running, Pid, TempDir) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_format_that_is_cut_short_is_made_again() {
     if !needs::has_all("a format that is cut short", needs::MOUNT) {
         return;
@@ -287,6 +288,7 @@ fn a_volume_that_was_deleted_and_made_again_is_attached_anew() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_demo_volume_that_was_deleted_is_made_again() {
     let mut cluster = Cluster::start(&["--nodes", "3"]);
     cluster.must(&["volume", "delete", "demo", "--force"]);
@@ -302,6 +304,7 @@ fn a_demo_volume_that_was_deleted_is_made_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_mounts_a_demo_volume_whose_format_it_had_not_recorded_and_says_why_it_cannot() {
     if !needs::has_all("the mount of dev", needs::MOUNT) {
         return;
@@ -339,6 +342,7 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_mount_waits_for_the_daemon_that_somebody_is_starting() {
     if !needs::has_all("a mount beside a starting daemon", needs::MOUNT) {
         return;
@@ -452,6 +456,7 @@ fn a_forced_unmount_in_another_mount_namespace_unmounts_there() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_that_another_mount_namespace_uses_is_served_until_that_ends() {
     let tools = [needs::MOUNT, &[Need::Tool("unshare")]].concat();
     if !needs::has_all("a file that is used in another namespace", &tools) {
@@ -504,6 +509,7 @@ impl Drop for Connection {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_client_whose_processes_are_all_killed_ends_with_its_mount() {
     let tools = [needs::MOUNT, &[Need::Tool("unshare")]].concat();
     if !needs::has_all("a killed container", &tools) {
@@ -543,6 +549,7 @@ fn a_client_whose_processes_are_all_killed_ends_with_its_mount() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_closed_terminal_ends_a_cluster_as_ctrl_c_does() {
     let mut cluster = Cluster::start(&["--nodes", "3"]);
     let file = cluster.mount_point().join("unsynced");

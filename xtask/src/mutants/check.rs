@@ -213,7 +213,7 @@ impl BuildCache {
         for program in self.programs.iter().filter(is_meant) {
             let mut command = limited(TESTS_SECONDS_MAX, &program.path, mutant);
             program.set_environment(&mut command);
-            command.env("ASHLAR_BIN", &self.ashlar).args(name);
+            command.env("ASHLAR_BIN", &self.ashlar).arg("--include-ignored").args(name);
             let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
             let mut has_tests = true;
             for line in child.stdout.take().map(BufReader::new).into_iter().flat_map(BufRead::lines)

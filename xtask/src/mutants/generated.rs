@@ -56,7 +56,8 @@ pub(crate) fn run(repository: &Path, target: &Path, time: Duration) -> anyhow::R
     // Not where the usual builds are: cargo would take the mutated ones for them.
     command.arg(&work).env("CARGO_TARGET_DIR", work.join("generated"));
     let other_tests = CORES.iter().filter(|(other, _)| other != package);
-    command.args(["--", "--"]).args(other_tests.flat_map(|(_, prefix)| ["--skip", prefix]));
+    command.args(["--", "--", "--include-ignored"]);
+    command.args(other_tests.flat_map(|(_, prefix)| ["--skip", prefix]));
     command.env("RUST_BACKTRACE", "0");
     command.status().context("run cargo mutants")?;
     let found = |name| std::fs::read_to_string(work.join("mutants.out").join(name));

@@ -1,6 +1,6 @@
 //! Checks on every file, and on Rust files in particular.
 //!
-//! Every `.rs` file opens with `//!`, stays below the line limit, ignores no test, is reached by a `mod`, and holds no
+//! Every `.rs` file opens with `//!`, stays below the line limit, ignores only slow tests, is reached by a `mod`, and holds no
 //! bare to-do. No file names a path of the machine it was written on. The density of assertions in the cores is
 //! printed, but not enforced.
 
@@ -63,6 +63,9 @@ fn has_bare_todo(line: &str) -> bool {
     })
 }
 
+/// Marks a test that only the nightly run includes.
+const SLOW: &str = "#[ignore = \"slow\"]";
+
 fn check_rust(file: &SourceFile, report: &mut TidyReport) {
     let path = &file.path;
     if !file.text.starts_with("//!") {
@@ -74,10 +77,8 @@ fn check_rust(file: &SourceFile, report: &mut TidyReport) {
     }
     for (number, line) in (1..).zip(file.text.lines()) {
         let line = line.trim_start();
-        if line.starts_with("#[ignore") {
-            report
-                .problems
-                .push(format!("{path}:{number}: do not ignore tests: run or delete them"));
+        if line.starts_with("#[ignore") && line != SLOW {
+            report.problems.push(format!("{path}:{number}: ignore a test only with {SLOW}"));
         }
     }
 }
@@ -193,6 +194,8 @@ mod tests {
         let text = |line: &str| format!("//! Head.\n{line}\n");
         let found = |line: &str| problems_of(&[("a/src/lib.rs", &text(line))]).len();
         assert_eq!(found(concat!("#[ign", "ore]")), 1);
+        assert_eq!(found(concat!("#[ign", "ore = \"flaky\"]")), 1);
+        assert_eq!(found(SLOW), 0);
         assert_eq!(found(concat!("// TO", "DO: later")), 1);
         assert_eq!(found(concat!("// TO", "DO(#7): later")), 0);
         assert_eq!(found(concat!("let p = \"/ro", "ot/x\";")), 1);

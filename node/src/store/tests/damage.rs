@@ -231,6 +231,7 @@ fn a_store_that_cannot_name_what_it_held_is_kept_aside_and_another_begun() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn setting_a_store_aside_may_be_cut_off_anywhere() {
     // Outside nightly runs each kind of damage takes every fourth cut.
     let step = nightly(4, 1);

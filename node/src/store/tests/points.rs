@@ -434,6 +434,7 @@ fn power_may_go_at_every_operation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_may_go_while_the_state_is_written_beside_the_journal() {
     let depth = Depth { opening: nightly(97, 11), going_on: nightly(13, 5) };
     for seed in 0..sized(2, 40) {

@@ -79,6 +79,7 @@ fn be_silent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_volumes_of_another_mount_namespace_hold_up_neither_a_mount_nor_a_status() {
     const IS_SILENT: &str = "ASHLAR_TEST_IS_SILENT";
     if !(may_mount() && have(&["mkfs.ext4", "unshare"])) {
@@ -90,7 +91,7 @@ fn silent_volumes_of_another_mount_namespace_hold_up_neither_a_mount_nor_a_statu
     let fixture = MountFixture::new(16 << 20);
     let mut other = Command::new("unshare");
     other.args(["--mount", "--propagation", "private"]).arg(std::env::current_exe().unwrap());
-    other.args(["--exact", &test_name(), "--nocapture"]).env(IS_SILENT, "1");
+    other.args(["--exact", &test_name(), "--include-ignored", "--nocapture"]).env(IS_SILENT, "1");
     let mut other = other.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut says = std::io::BufReader::new(other.stdout.take().unwrap()).lines();
     assert!(says.any(|line| line.unwrap() == "silent"));

@@ -14,6 +14,7 @@ fn put_file_system(fixture: &MountFixture, at: u64, size_bytes: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_system_with_blocks_smaller_than_those_of_a_volume_is_mounted() {
     if !(may_mount() && have(&["mkfs.ext4", "fsck.ext4"])) {
         return;
@@ -75,6 +76,7 @@ fn a_partition_is_mounted_and_a_whole_disk_refused_with_a_list() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_an_xfs_is_mounted_beside_its_original() {
     if !(may_mount() && have(&["mkfs.xfs"])) {
         return;

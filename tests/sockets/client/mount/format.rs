@@ -188,6 +188,7 @@ fn a_format_that_was_cut_short_goes_on_unless_there_is_something_else() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_that_is_longer_than_any_file_of_the_host_is_formatted() {
     // The cause is a limit of its file system, or this `ulimit`.
     let few = "ulimit -f 8192; trap '' XFSZ";
@@ -205,6 +206,7 @@ fn a_volume_that_is_longer_than_any_file_of_the_host_is_formatted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_host_without_room_for_a_new_file_system_is_refused_at_once() {
     // Not the whole temporary folder: this program may be in it.
     let folder = tempfile::tempdir().unwrap();

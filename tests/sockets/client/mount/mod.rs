@@ -125,6 +125,7 @@ fn ext4_is_made_filled_unmounted_and_found_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn xfs_is_made_filled_unmounted_and_found_again() {
     if may_mount() && have(&["mkfs.xfs", "fstrim", "xfs_repair"]) {
         filled_and_found_again(FileSystem::Xfs, 320 << 20, &["xfs_repair", "-n", "-f"]);
@@ -190,7 +191,9 @@ fn runs_unshared(prepare: &str) -> bool {
         return false;
     }
     let mut apart = Command::new("unshare");
-    apart.args(["--mount", "sh", "-ec"]).arg(format!("{prepare}\nexec \"$0\" --exact \"$1\""));
+    apart
+        .args(["--mount", "sh", "-ec"])
+        .arg(format!("{prepare}\nexec \"$0\" --include-ignored --exact \"$1\""));
     let said =
         run(apart.arg(std::env::current_exe().unwrap()).arg(test_name()).env(IS_UNSHARED, "1"));
     assert!(has_passed(&said), "{said}");

@@ -53,7 +53,7 @@ pub(crate) fn simulate<F>(
 fn in_a_process(name: &str, seed: u64) -> String {
     let program = std::env::current_exe().expect("the path of this test");
     let output = Command::new(program)
-        .args([name, "--exact", "--nocapture"])
+        .args([name, "--exact", "--include-ignored", "--nocapture"])
         .env(SEED, seed.to_string())
         .output()
         .expect("another process");
