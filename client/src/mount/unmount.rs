@@ -40,10 +40,8 @@ pub struct Unmounted {
 /// ([`MountFailure::LastWrites`]), in which case it is still unmounted.
 pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
     let (mounted, device) = held(dir)?;
-    // Before the unmount, because umount(2) does not report failed writes, and because if this hangs, nothing has
-    // changed yet.
-    let synced = filesystem::sync(dir);
-    if let Err(error) = unmount_when_unused(dir) {
+    let (synced, unmounted) = sync_and_unmount(dir);
+    if let Err(error) = unmounted {
         // The kernel reports a failed write only once, so it takes precedence over this error.
         return synced.map_err(|cause| device.not_written(cause)).and(Err(error));
     }
@@ -56,14 +54,24 @@ pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
     Ok(Unmounted::of(mounted, device))
 }
 
-fn unmount_when_unused(dir: &Path) -> Result<(), MountFailure> {
-    let deadline = Instant::now() + UNUSED_WITHIN;
+/// The results of both steps, which are repeated for [`UNUSED_WITHIN`] while the folder is in use.
+fn sync_and_unmount(dir: &Path) -> (io::Result<()>, Result<(), MountFailure>) {
+    let mount = filesystem::mounted_at(dir);
+    let mut in_use_since = None;
     loop {
-        match filesystem::unmount(dir) {
-            Err(MountFailure::InUse(_)) if Instant::now() < deadline => {
-                std::thread::sleep(CHECK_EVERY);
-            }
-            outcome => return outcome,
+        // Before each attempt, because umount(2) does not report failed writes, and because if this hangs, nothing has
+        // changed yet.
+        let synced = filesystem::sync(dir);
+        let unmounted = filesystem::unmount(dir);
+        let is_in_use = matches!(unmounted, Err(MountFailure::InUse(_)));
+        let waited = in_use_since.get_or_insert_with(Instant::now).elapsed();
+        if !is_in_use || synced.is_err() || waited >= UNUSED_WITHIN {
+            return (synced, unmounted);
+        }
+        std::thread::sleep(CHECK_EVERY);
+        // Something else may have been mounted there meanwhile.
+        if filesystem::mounted_at(dir) != mount {
+            return (synced, unmounted);
         }
     }
 }
@@ -199,7 +207,7 @@ fn unmount_all(file: &Path) -> Result<(), MountFailure> {
     let devices = loopdev::open_loop_devices(file, OPEN_WITHIN);
     let devices = devices.into_iter().collect::<Result<Vec<_>, _>>()?;
     for dir in filesystem::mounted_from(&devices) {
-        unmount_when_unused(&dir)?;
+        filesystem::unmount(&dir)?;
     }
     devices.into_iter().try_for_each(HeldLoopDevice::detach)
 }

@@ -19,26 +19,6 @@ fn a_volume_that_a_program_writes_as_a_file_is_not_mounted() {
     drop(reader);
 }
 
-#[test]
-fn an_unmount_waits_for_a_user_that_is_about_to_leave() {
-    if !(may_mount() && have(&["mkfs.ext4"])) {
-        return;
-    }
-    let fixture = MountFixture::new(16 << 20);
-    let (file, dir) = (fixture.file(), fixture.path("mnt"));
-    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
-    let used = std::fs::File::open(&dir).unwrap();
-    // So that the unmount's own sync is over before the user leaves.
-    nix::unistd::syncfs(&used).unwrap();
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            std::thread::sleep(mount::UNUSED_WITHIN / 10);
-            drop(used);
-        });
-        mount::unmount(&dir).unwrap();
-    });
-}
-
 /// Mocks the attach daemon of a volume that an NBD client is writing.
 fn daemon_with_a_writer(folder: &Path) {
     let beginning = folder.join("control.new");
@@ -133,6 +113,65 @@ fn an_unmount_whose_last_writes_fail_says_so() {
     let said = mount::unmount(&dir);
     assert!(matches!(said, Err(MountFailure::LastWrites { .. })), "{said:?}");
     assert_eq!(mount::find(&dir), None);
+}
+
+/// Formats and mounts the volume, and unmounts it while one of its files is open. Its user does `last` soon after the
+/// unmount has begun.
+fn unmount_while_used<T: Send>(
+    fixture: &MountFixture,
+    last: impl FnOnce(std::fs::File) -> T + Send,
+) -> (Result<mount::Unmounted, MountFailure>, T) {
+    let dir = fixture.path("mnt");
+    mount_volume(&fixture.file(), &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    std::fs::write(dir.join("f"), [1; 4096]).unwrap();
+    let used = std::fs::File::options().write(true).open(dir.join("f")).unwrap();
+    // So that the unmount's first sync takes no time.
+    nix::unistd::syncfs(&used).unwrap();
+    std::thread::scope(|scope| {
+        let user = scope.spawn(move || {
+            std::thread::sleep(mount::UNUSED_WITHIN / 10);
+            last(used)
+        });
+        (mount::unmount(&dir), user.join().unwrap())
+    })
+}
+
+#[test]
+fn an_unmount_waits_for_a_user_that_is_about_to_leave() {
+    if may_mount() && have(&["mkfs.ext4"]) {
+        unmount_while_used(&MountFixture::new(16 << 20), drop).0.unwrap();
+    }
+}
+
+#[test]
+fn an_unmount_says_that_writes_failed_while_it_waited() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let mut fixture = MountFixture::new(16 << 20);
+    let fails = failing(&mut fixture);
+    let (said, _used) = unmount_while_used(&fixture, |mut used| {
+        fails.store(true, Ordering::Relaxed);
+        used.write_all(&[2; 4096]).unwrap();
+        used
+    });
+    assert!(matches!(said, Err(MountFailure::WriteOut { .. })), "{said:?}");
+}
+
+#[test]
+fn an_unmount_that_waits_leaves_a_later_mount_alone() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let fixture = MountFixture::new(16 << 20);
+    let dir = fixture.path("mnt");
+    let (said, _used) = unmount_while_used(&fixture, |used| {
+        run(Command::new("mount").args(["-t", "tmpfs", "later"]).arg(&dir));
+        used
+    });
+    assert!(said.is_err(), "{said:?}");
+    nix::mount::umount(&dir).unwrap();
+    assert!(mount::find(&dir).is_some());
 }
 
 #[test]
