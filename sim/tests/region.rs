@@ -1,7 +1,7 @@
 //! Three zones on one clock: a fault in one must not affect the others (I8), and the checker detects it if it does.
 //! Region scenarios run in `scenarios.rs`.
 
-use crate::size::seeds;
+use crate::size::{is_night, seeds};
 use ashlar_sim::{
     InjectedBug, Kinds, SimOptions, SimOutcome, SimScenario, Topology, run, run_logged, scenario,
 };
@@ -50,7 +50,6 @@ fn seeds_of_a_region_break_no_rule() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_zone_is_the_same_event_by_event_whether_another_has_faults_or_not() {
     let seed = *seeds_of_silence().first().unwrap();
     let options = SimOptions { digest: true, ..SimOptions::of_scene(Topology::Region, seed) };
@@ -63,8 +62,9 @@ fn a_zone_is_the_same_event_by_event_whether_another_has_faults_or_not() {
         assert!(with.len() > 10_000, "{}", with.len());
     }
     assert!(b != calm_b, "seed {seed}: nothing struck zone b");
-    // The same seed gives the same region.
-    assert_eq!(run(options), outcome);
+    if is_night() {
+        assert_eq!(run(options), outcome, "the same seed gives the same region");
+    }
 }
 
 /// With a bug injected into the gateways, one of the first seeds must violate the checker's rule.

@@ -52,9 +52,8 @@ fn no_seed_breaks_a_rule_where_networks_have_ceilings() {
 
 /// Our own load never causes lost beats (design.md section 12, invariant 9).
 #[test]
-#[ignore = "slow"]
 fn load_alone_gets_nobody_removed() {
-    for seed in 0..seeds(4, 16) {
+    for seed in 0..seeds(2, 16) {
         let outcome = run(SimOptions { kinds: Kinds::NONE, ..SimOptions::of_many(seed) });
         assert_eq!(outcome.violations, [], "seed {seed}");
         for what in ["elections", "removals", "placements asked for"] {

@@ -1,6 +1,6 @@
 //! Tests of real processes, in one program so that others can run while one waits.
 //!
-//! To run one file: `cargo test --workspace --test live histories::`.
+//! To run one file: `cargo test --workspace --test live histories:: -- --include-ignored`.
 
 mod bad_input;
 mod balance;

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! ASHLAR_SCALE_CHUNKS=1000000 ASHLAR_SCALE_VOLUMES=10000 ASHLAR_SCALE_NODES=12 \
-//!     cargo test --release -p ashlar-controlplane --test scale -- --nocapture
+//!     cargo test --release -p ashlar-controlplane --test scale -- --ignored --nocapture
 //! ```
 #![allow(
     clippy::unwrap_used,
