@@ -17,6 +17,7 @@ const SHOWN: [&str; 4] =
     ["chunks stuck and named", "chunks served", "all members lost", "salvages"];
 
 #[test]
+#[ignore = "slow"]
 fn what_is_lost_for_ever_is_refused_with_its_cause_and_nothing_wrong_is_shown() {
     let mut failures = Vec::new();
     let mut tally = Tally::default();

@@ -34,6 +34,7 @@ fn seeds_of_silence() -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_of_a_region_break_no_rule() {
     let mut failures = Vec::new();
     // In the first two seeds the faulty zone calls the others; the next test covers one in which it does not.

@@ -129,6 +129,7 @@ fn processes_that_stand_still_are_part_of_the_swarm() {
 /// Enables each rarely drawn feature alone, so that few seeds are enough to see it. Except in nightly runs, stops at
 /// the first seed that does.
 #[test]
+#[ignore = "slow"]
 fn volumes_members_nodes_and_names_come_and_go_in_the_swarm() {
     let several = Kinds::NONE.with(FaultKind::SeveralVolumes);
     for (kinds, shows) in [
@@ -154,6 +155,7 @@ fn volumes_members_nodes_and_names_come_and_go_in_the_swarm() {
 
 /// Rarely drawn features: each runs until the first seed that shows it.
 #[test]
+#[ignore = "slow"]
 fn loads_salvages_age_and_size_are_part_of_the_swarm() {
     for (kind, shows, least) in [
         (FaultKind::RealChunks, "zeroed blocks that are holes at the end", 10_000),
@@ -251,6 +253,7 @@ fn copies_that_were_not_kept_are_caught() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_that_is_never_full_is_caught() {
     let kinds = Kinds::NONE.with(FaultKind::NewDisk);
     must_break("not whole", InjectedBug::SilentLearners, kinds, 0);

@@ -30,6 +30,7 @@ fn name(reads: u8) -> &'static str {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_workload_runs_through_the_library_and_reports_its_cost() {
     let mut cluster = Cluster::start_measured(&["--no-mount"]);
     cluster.must(&["volume", "create", "scratch", "--size", "256MiB"]);

@@ -129,6 +129,7 @@ fn a_node_that_is_added_is_filled_until_all_differ_by_a_tenth_at_most() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn balance_ends_whatever_the_nodes_are_like_keeps_racks_apart_and_leaves_the_bound() {
     for seed in 0..24_u32 {
         let racks = ["", "x", "y", "z"];

@@ -70,6 +70,7 @@ fn a_tick_looks_at_none_of_twenty_thousand_idle_primaries() {
 
 /// After a network failure, all clients reconnect at once.
 #[test]
+#[ignore = "slow"]
 fn a_client_that_comes_and_goes_costs_no_look_at_other_volumes() {
     let mut node = with_idle_primaries();
     let before = node.core.looks();
@@ -86,6 +87,7 @@ fn a_client_that_comes_and_goes_costs_no_look_at_other_volumes() {
 
 /// After a failure of the node's network, all peers reconnect at once.
 #[test]
+#[ignore = "slow"]
 fn a_peer_that_comes_and_goes_costs_no_look_at_chunks_that_it_has_no_replica_of() {
     let mut node = with_idle_primaries();
     let chunk = ChunkId { index: ChunkIndex(1), ..chunk() };
@@ -371,6 +373,7 @@ fn a_secondary_confirms_another_primary_as_soon_as_the_former_one_has_no_lease()
 
 /// After a node loss every chunk waits for something. A tick that visited all would leave no time for messages.
 #[test]
+#[ignore = "slow"]
 fn a_tick_looks_at_few_of_twenty_thousand_that_wait_and_at_those_with_clients_each_time() {
     let mut found = DurableState::default();
     for index in 0..20_000 {

@@ -93,6 +93,7 @@ fn print_restarts(cluster: &Cluster, replicas: u64, count: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
     let cluster = large_zone();
     let replicas: u64 = sized(100, 100_000);

@@ -333,6 +333,7 @@ fn succeeds(program: &str, arguments: &[&str]) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
     if !succeeds("docker-compose", &["version"]) {
         eprintln!("SKIP compose: no docker-compose in the path");

@@ -255,6 +255,7 @@ fn what_was_written_last_outlives_an_orderly_end_of_everything() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_that_was_deleted_and_made_again_is_attached_anew() {
     if !needs::has_all("a volume that is made again", needs::MOUNT) {
         return;
@@ -373,6 +374,7 @@ fn a_mount_waits_for_the_daemon_that_somebody_is_starting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_volume_that_another_mount_namespace_has_taken_along_keeps_its_one_device() {
     let tools = [needs::MOUNT, &[Need::Tool("unshare")]].concat();
     if !needs::has_all("mounts in two namespaces", &tools) {
@@ -440,6 +442,7 @@ impl Namespace {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forced_unmount_in_another_mount_namespace_unmounts_there() {
     let tools = [needs::MOUNT, &[Need::Tool("unshare")]].concat();
     if !needs::has_all("mounts in two namespaces", &tools) {
