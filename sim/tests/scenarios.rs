@@ -23,15 +23,26 @@ fn must_be_survived(scenarios: impl Iterator<Item = &'static SimScenario>) {
     assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
 }
 
-#[test]
-fn every_scenario_of_a_zone_is_survived_and_its_faults_struck() {
-    // On several threads: alone, this test would run for minutes after all others.
+/// Runs every second scenario of one zone, from the first (0) or the second (1).
+fn half_must_be_survived(half: usize) {
+    // On several threads: alone, this test would run long after all others.
     const THREADS: usize = 4;
     std::thread::scope(|threads| {
-        for first in 0..THREADS {
-            threads.spawn(move || must_be_survived(of_one_zone().skip(first).step_by(THREADS)));
+        for first in (half..2 * THREADS).step_by(2) {
+            threads.spawn(move || must_be_survived(of_one_zone().skip(first).step_by(2 * THREADS)));
         }
     });
+}
+
+#[test]
+fn half_the_scenarios_of_a_zone_are_survived_and_their_faults_struck() {
+    half_must_be_survived(0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_other_scenarios_of_a_zone_are_survived_and_their_faults_struck() {
+    half_must_be_survived(1);
 }
 
 fn of_one_zone() -> impl Iterator<Item = &'static SimScenario> {

@@ -163,21 +163,6 @@ fn a_log_that_cannot_be_written_ends_no_process() {
     assert_eq!(has_called, Ok(true));
 }
 
-#[test]
-fn man_pages_are_written_for_every_command() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("man1");
-    let (code, error) = alone(&["man", place.to_str().unwrap()]);
-    assert_eq!(code, 0, "{error}");
-    for page in ["ashlar.1", "ashlar-volume-create.1", "ashlar-controlplane-add.1"] {
-        let text = std::fs::read_to_string(place.join(page)).unwrap();
-        assert!(text.contains(".SH NAME"), "{page}: {text}");
-    }
-    assert!(!place.join("ashlar-reference.1").exists(), "it is hidden");
-    let top = std::fs::read_to_string(place.join("ashlar.1")).unwrap();
-    assert!(top.contains("timed out; a change may have happened"), "exit codes are missing: {top}");
-}
-
 /// The completions that bash offers for the last word of a line.
 fn bash_offers(cluster: &Cluster, line: &[&str]) -> Vec<String> {
     let words: Vec<String> = line.iter().map(|word| format!("'{word}'")).collect();

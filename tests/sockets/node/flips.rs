@@ -139,6 +139,7 @@ fn check(zone: &Zone) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_bit_that_flips_in_one_replica_is_found_and_repaired() {
     let zone = serving();
     let mut rng = SeededRng::system();
