@@ -62,6 +62,10 @@ fn sync_and_unmount(dir: &Path) -> (io::Result<()>, Result<(), MountFailure>) {
         // Before each attempt, because umount(2) does not report failed writes, and because if this hangs, nothing has
         // changed yet.
         let synced = filesystem::sync(dir);
+        // Something else may have been mounted there meanwhile. Checked last, because umount(2) takes only a path.
+        if filesystem::mounted_at(dir) != mount {
+            return (synced, Err(MountFailure::InUse(dir.to_owned())));
+        }
         let unmounted = filesystem::unmount(dir);
         let is_in_use = matches!(unmounted, Err(MountFailure::InUse(_)));
         let waited = in_use_since.get_or_insert_with(Instant::now).elapsed();
@@ -69,10 +73,6 @@ fn sync_and_unmount(dir: &Path) -> (io::Result<()>, Result<(), MountFailure>) {
             return (synced, unmounted);
         }
         std::thread::sleep(CHECK_EVERY);
-        // Something else may have been mounted there meanwhile.
-        if filesystem::mounted_at(dir) != mount {
-            return (synced, unmounted);
-        }
     }
 }
 

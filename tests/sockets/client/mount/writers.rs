@@ -163,15 +163,21 @@ fn an_unmount_that_waits_leaves_a_later_mount_alone() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let fixture = MountFixture::new(16 << 20);
-    let dir = fixture.path("mnt");
-    let (said, _used) = unmount_while_used(&fixture, |used| {
-        run(Command::new("mount").args(["-t", "tmpfs", "later"]).arg(&dir));
-        used
-    });
-    assert!(said.is_err(), "{said:?}");
-    nix::mount::umount(&dir).unwrap();
-    assert!(mount::find(&dir).is_some());
+    let is_left_alone = |_| {
+        let fixture = MountFixture::new(16 << 20);
+        let dir = fixture.path("mnt");
+        let (said, _used) = unmount_while_used(&fixture, |used| {
+            run(Command::new("mount").args(["-t", "tmpfs", "later"]).arg(&dir));
+            used
+        });
+        if said.is_err() {
+            nix::mount::umount(&dir).unwrap();
+        }
+        assert!(mount::find(&dir).is_some());
+        said.is_err()
+    };
+    // A mount in the instant between the check and umount(2) is removed. Without the check, every one is.
+    assert!((0..3).any(is_left_alone));
 }
 
 #[test]
