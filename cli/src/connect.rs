@@ -335,8 +335,8 @@ pub(crate) fn from_control(what: &str, error: &ControlError) -> Failure {
 
 /// Adds all details of the control plane's error.
 fn explain(failure: Failure, error: &ApiError) -> Failure {
-    let mut failure = failure.with_reason(error.reason.text());
-    for (key, value) in &error.metadata {
+    let mut failure = failure.with_reason(error.reason_text());
+    for (key, value) in error.details() {
         // Most messages already include the value; list items may each be followed by a remedy.
         if !value.split("; ").all(|item| names(&error.message, item)) {
             failure = failure.because(format!("{key}: {value}"));

@@ -79,7 +79,7 @@ pub enum ControlError {
         last: String,
     },
     /// Refused with a reason.
-    #[error("{}: {}", .0.reason.text(), .0.message)]
+    #[error("{}: {}", .0.reason_text(), .0.message)]
     Refused(Box<ApiError>),
     /// Refused without one.
     #[error("the control plane answered {code}: {message}")]

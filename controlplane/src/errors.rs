@@ -9,7 +9,7 @@ use ashlar_controlplane_core::removal::RemovalObstacle;
 use ashlar_controlplane_core::salvage::SalvageRefusal;
 use ashlar_controlplane_core::salvage_plan::{ChunkPlan, SalvageRequestError, SalvageStep};
 use ashlar_env::rng::{Rng, SeededRng};
-use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::reason::{AddedReason, ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{ByteSize, NodeId, VolumeId, ZoneId};
 use std::time::Duration;
@@ -301,7 +301,8 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
         }
         CommandRefusal::Unsettled { volume, .. } => {
             let text = format!("{text}; see `ashlar status`");
-            ApiError::new(Reason::RescuePending, text)
+            AddedReason::RescuePending
+                .error(text)
                 .with("volume_id", volume.to_string())
                 .retry_after(Duration::from_secs(1))
         }
@@ -448,16 +449,17 @@ fn not_removed(node: NodeId, text: &str, obstacles: &[RemovalObstacle]) -> ApiEr
             "{obstacle} (stop it permanently, and retry once `ashlar node list` shows it as dead)"
         ),
     };
-    let reason = match obstacles.first() {
-        Some(RemovalObstacle::Holds { .. }) => Reason::NodeHoldsCopies,
-        Some(RemovalObstacle::Unsettled { .. }) => Reason::RescuePending,
-        Some(RemovalObstacle::Lives { .. } | RemovalObstacle::Returned) | None => Reason::NodeLives,
-    };
     let words: Vec<String> = obstacles.iter().map(with_remedy).collect();
+    let text = format!("{text}: {}", words.join("; "));
+    let error = match obstacles.first() {
+        Some(RemovalObstacle::Holds { .. }) => AddedReason::NodeHoldsCopies.error(text),
+        Some(RemovalObstacle::Unsettled { .. }) => AddedReason::RescuePending.error(text),
+        Some(RemovalObstacle::Lives { .. } | RemovalObstacle::Returned) | None => {
+            ApiError::new(Reason::NodeLives, text)
+        }
+    };
     let causes: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
-    ApiError::new(reason, format!("{text}: {}", words.join("; ")))
-        .with("node", node.to_string())
-        .with("cause", causes.join("; "))
+    error.with("node", node.to_string()).with("cause", causes.join("; "))
 }
 
 /// A growth that is not possible, with what to do about it.

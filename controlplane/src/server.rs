@@ -95,7 +95,7 @@ pub enum ServerError {
         cause: io::Error,
     },
     /// The zone refuses to let the member start.
-    #[error("the zone rejected this member: {} [{}]", .0.message, .0.reason.text())]
+    #[error("the zone rejected this member: {} [{}]", .0.message, .0.reason_text())]
     Refused(ApiError),
     /// The rescue failed.
     #[error(transparent)]

@@ -16,13 +16,17 @@ use tonic_types::{ErrorDetails, StatusExt};
 /// Trailer that tells gRPC clients when to retry (gRFC A6).
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
+mod added;
 mod short;
 #[cfg(test)]
 mod tests;
 
+pub use added::AddedReason;
+
 macro_rules! reasons {
     ($($(#[doc = $doc:literal])* $case:ident, $text:literal, $code:ident, $aws:literal;)*) => {
-        /// Why a call was refused. The text form is stable, so programs may compare it.
+        /// Why a call was refused. The text form is stable, so programs may compare it. New reasons go to
+        /// [`AddedReason`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Reason { $($(#[doc = $doc])* $case,)* }
 
@@ -94,9 +98,6 @@ reasons! {
     NotLeader, "NOT_LEADER", Unavailable, "Unavailable";
     /// No leader is known: the members that reach each other are no majority.
     NoQuorum, "NO_QUORUM", Unavailable, "Unavailable";
-    /// The control plane was recovered from a single member, and nodes have not yet reported what
-    /// they hold of the volume; RetryInfo says when to retry.
-    RescuePending, "RESCUE_PENDING", Unavailable, "Unavailable";
     /// Too many calls are waiting; RetryInfo says when to retry.
     Throttled, "THROTTLED", ResourceExhausted, "ThrottlingException";
     /// No member of the control plane has that number.
@@ -133,8 +134,6 @@ reasons! {
     NodeLives, "NODE_LIVES", FailedPrecondition, "";
     /// No stale replica can become primary; metadata `chunk`, and the reason for each of them.
     NoSalvageCandidate, "NO_SALVAGE_CANDIDATE", FailedPrecondition, "";
-    /// The node is to be removed and still holds replicas; metadata `node` and `cause`.
-    NodeHoldsCopies, "NODE_HOLDS_COPIES", FailedPrecondition, "";
     /// No node of the zone has that number.
     NodeNotFound, "NODE_NOT_FOUND", NotFound, "";
     /// Without the node a chunk would have fewer replicas in sync than writes need; metadata `node`
@@ -285,11 +284,12 @@ impl ApiError {
     pub fn to_status(&self) -> Status {
         let short = self.short();
         let mut metadata: HashMap<String, String> =
-            short.metadata.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
-        if !self.reason.aws_code().is_empty() {
-            metadata.insert("aws_code".to_owned(), self.reason.aws_code().to_owned());
+            short.details().map(|(key, value)| (key.clone(), value.clone())).collect();
+        let aws_code = self.added_reason().map_or(self.reason.aws_code(), AddedReason::aws_code);
+        if !aws_code.is_empty() {
+            metadata.insert("aws_code".to_owned(), aws_code.to_owned());
         }
-        let mut details = ErrorDetails::with_error_info(self.reason.text(), ERROR_DOMAIN, metadata);
+        let mut details = ErrorDetails::with_error_info(self.reason_text(), ERROR_DOMAIN, metadata);
         if let Some(wait) = self.retry_after {
             details.set_retry_info(Some(wait));
         }
@@ -321,8 +321,10 @@ impl ApiError {
         let mut metadata: BTreeMap<String, String> =
             info.metadata.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
         metadata.remove("aws_code");
+        let added = AddedReason::from_text(&info.reason);
+        metadata.extend(added.map(|added| (added::KEY.to_owned(), added.text().to_owned())));
         Some(Self {
-            reason: Reason::from_text(&info.reason)?,
+            reason: added.map(AddedReason::closest).or_else(|| Reason::from_text(&info.reason))?,
             message: status.message().to_owned(),
             metadata,
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
