@@ -40,7 +40,7 @@ pub struct Unmounted {
 /// ([`MountFailure::LastWrites`]), in which case it is still unmounted.
 pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
     let (mounted, device) = held(dir)?;
-    let (synced, unmounted) = sync_and_unmount(dir);
+    let (synced, unmounted) = sync_and_unmount(dir, &mounted.device);
     if let Err(error) = unmounted {
         // The kernel reports a failed write only once, so it takes precedence over this error.
         return synced.map_err(|cause| device.not_written(cause)).and(Err(error));
@@ -55,16 +55,29 @@ pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
 }
 
 /// The results of both steps, which are repeated for [`UNUSED_WITHIN`] while the folder is in use.
-fn sync_and_unmount(dir: &Path) -> (io::Result<()>, Result<(), MountFailure>) {
-    let mount = filesystem::mounted_at(dir);
+fn sync_and_unmount(dir: &Path, device: &Path) -> (io::Result<()>, Result<(), MountFailure>) {
+    let full_path = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    let mounts_before = filesystem::mounted_from(&[device]).len();
+    // The outcome, if the folder no longer shows the volume: another process has unmounted, covered or moved it.
+    let superseded = || {
+        filesystem::mounted_at(dir).is_none_or(|(source, _)| source != device).then(|| {
+            let mounts = filesystem::mounted_from(&[device]);
+            let is_unmounted = mounts.len() < mounts_before && !mounts.contains(&full_path);
+            if is_unmounted { Ok(()) } else { Err(MountFailure::InUse(dir.to_owned())) }
+        })
+    };
     let mut in_use_since = None;
     loop {
+        // Otherwise another file system would be synced, and its errors reported.
+        if let Some(outcome) = superseded() {
+            return (Ok(()), outcome);
+        }
         // Before each attempt, because umount(2) does not report failed writes, and because if this hangs, nothing has
         // changed yet.
         let synced = filesystem::sync(dir);
-        // Something else may have been mounted there meanwhile. Checked last, because umount(2) takes only a path.
-        if filesystem::mounted_at(dir) != mount {
-            return (synced, Err(MountFailure::InUse(dir.to_owned())));
+        // Again, because a sync may take long, and umount(2) takes only a path.
+        if let Some(outcome) = superseded() {
+            return (if is_gone(&synced) { Ok(()) } else { synced }, outcome);
         }
         let unmounted = filesystem::unmount(dir);
         let is_in_use = matches!(unmounted, Err(MountFailure::InUse(_)));
@@ -145,7 +158,7 @@ pub(crate) fn flush_in_subprocess(file: &Path) -> Result<(), MountFailure> {
 }
 
 /// Whether a path to a mount no longer exists.
-fn is_gone((_, outcome): &(PathBuf, io::Result<()>)) -> bool {
+fn is_gone(outcome: &io::Result<()>) -> bool {
     outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
@@ -158,17 +171,17 @@ fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), M
             dirs.extend(mounts_elsewhere(file).iter().map(ForeignMount::way));
         }
         let synced: Vec<_> = dirs.into_iter().map(|dir| (dir.clone(), sync(&dir))).collect();
+        let are_all_gone = synced.iter().all(|(_, outcome)| is_gone(outcome));
         // The processes through which it was reached have ended; others may have it mounted too.
-        if !synced.is_empty() && synced.iter().all(is_gone) && searches < SEARCHES_MAX {
+        if !synced.is_empty() && are_all_gone && searches < SEARCHES_MAX {
             searches += 1;
             continue;
         }
-        let one_is_there = !synced.iter().all(is_gone);
         let failed = |(dir, outcome): (PathBuf, io::Result<()>)| {
             outcome.err().map(|cause| MountFailure::Sync { dir, cause })
         };
-        let told = synced.into_iter().filter(|outcome| !(one_is_there && is_gone(outcome)));
-        return told.filter_map(failed).next().map_or(Ok(()), Err);
+        let reported = synced.into_iter().filter(|(_, outcome)| are_all_gone || !is_gone(outcome));
+        return reported.filter_map(failed).next().map_or(Ok(()), Err);
     }
 }
 

@@ -119,10 +119,10 @@ fn an_unmount_whose_last_writes_fail_says_so() {
 /// unmount has begun.
 fn unmount_while_used<T: Send>(
     fixture: &MountFixture,
+    dir: &Path,
     last: impl FnOnce(std::fs::File) -> T + Send,
 ) -> (Result<mount::Unmounted, MountFailure>, T) {
-    let dir = fixture.path("mnt");
-    mount_volume(&fixture.file(), &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&fixture.file(), dir, Some(FileSystem::Ext4.into()), false).unwrap();
     std::fs::write(dir.join("f"), [1; 4096]).unwrap();
     let used = std::fs::File::options().write(true).open(dir.join("f")).unwrap();
     // So that the unmount's first sync takes no time.
@@ -132,14 +132,15 @@ fn unmount_while_used<T: Send>(
             std::thread::sleep(mount::UNUSED_WITHIN / 10);
             last(used)
         });
-        (mount::unmount(&dir), user.join().unwrap())
+        (mount::unmount(dir), user.join().unwrap())
     })
 }
 
 #[test]
 fn an_unmount_waits_for_a_user_that_is_about_to_leave() {
     if may_mount() && have(&["mkfs.ext4"]) {
-        unmount_while_used(&MountFixture::new(16 << 20), drop).0.unwrap();
+        let fixture = MountFixture::new(16 << 20);
+        unmount_while_used(&fixture, &fixture.path("mnt"), drop).0.unwrap();
     }
 }
 
@@ -150,12 +151,48 @@ fn an_unmount_says_that_writes_failed_while_it_waited() {
     }
     let mut fixture = MountFixture::new(16 << 20);
     let fails = failing(&mut fixture);
-    let (said, _used) = unmount_while_used(&fixture, |mut used| {
+    let (said, _used) = unmount_while_used(&fixture, &fixture.path("mnt"), |mut used| {
         fails.store(true, Ordering::Relaxed);
         used.write_all(&[2; 4096]).unwrap();
         used
     });
     assert!(matches!(said, Err(MountFailure::WriteOut { .. })), "{said:?}");
+}
+
+#[test]
+fn an_unmount_that_waits_succeeds_if_another_one_comes_first() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    for removes_folder in [false, true] {
+        let fixture = MountFixture::new(16 << 20);
+        let dir = fixture.path("mnt");
+        let (said, ()) = unmount_while_used(&fixture, &dir, |_used| {
+            nix::mount::umount2(&dir, nix::mount::MntFlags::MNT_DETACH).unwrap();
+            if removes_folder {
+                std::fs::remove_dir(&dir).unwrap();
+            }
+        });
+        said.unwrap();
+    }
+}
+
+#[test]
+fn an_unmount_that_waits_does_not_take_a_moved_mount_for_unmounted() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let fixture = MountFixture::new(16 << 20);
+    let (parent, renamed) = (fixture.path("before"), fixture.path("after"));
+    let dir = parent.join("mnt");
+    std::fs::create_dir_all(&dir).unwrap();
+    let (said, used) = unmount_while_used(&fixture, &dir, |used| {
+        std::fs::rename(&parent, &renamed).unwrap();
+        used
+    });
+    drop(used);
+    mount::unmount(&renamed.join("mnt")).unwrap();
+    assert!(matches!(said, Err(MountFailure::InUse(_))), "{said:?}");
 }
 
 #[test]
@@ -166,7 +203,7 @@ fn an_unmount_that_waits_leaves_a_later_mount_alone() {
     let is_left_alone = |_| {
         let fixture = MountFixture::new(16 << 20);
         let dir = fixture.path("mnt");
-        let (said, _used) = unmount_while_used(&fixture, |used| {
+        let (said, _used) = unmount_while_used(&fixture, &dir, |used| {
             run(Command::new("mount").args(["-t", "tmpfs", "later"]).arg(&dir));
             used
         });
