@@ -19,6 +19,8 @@ const CORES: [(&str, &str); 3] = [
 const SECONDS_PER_MUTANT: u64 = 90;
 /// The first build.
 const SECONDS_BEFORE: u64 = 60;
+/// Shards to go through while none has a mutant that compiles. A short run has one mutant per shard.
+const SHARDS_MAX: u64 = 10;
 /// Timeout of the tests, which a mutant may hang.
 const TESTS_SECONDS_MAX: &str = "300";
 
@@ -44,31 +46,38 @@ pub(crate) fn run(repository: &Path, target: &Path, time: Duration) -> anyhow::R
         bail!("cargo mutants --list: {}", String::from_utf8_lossy(&listed.stderr));
     }
     let all = listed.stdout.iter().filter(|byte| **byte == b'\n').count() as u64;
-    let (shard, shards) = shard(all, time, turn);
-    println!("{package}: shard {shard} of {shards}, of {all} mutants");
     let work = target.join("mutants");
     std::fs::create_dir_all(&work)?;
-    // Not interrupted when the time is over: the rest of the shard would never get a turn.
-    let mut command = mutants(&["--shard", &format!("{shard}/{shards}")]);
+    let found = |name| std::fs::read_to_string(work.join("mutants.out").join(name));
+    for turn in turn..turn + SHARDS_MAX {
+        let (shard, shards) = shard(all, time, turn);
+        println!("{package}: shard {shard} of {shards}, of {all} mutants");
+        // Not interrupted when the time is over: the rest of the shard would never get a turn.
+        let mut command = mutants(&["--shard", &format!("{shard}/{shards}")]);
+        with_tests_of(package, &work, &mut command).status().context("run cargo mutants")?;
+        // Tests that never end have noticed something too.
+        let (missed, caught) =
+            (found("missed.txt")?, found("caught.txt")? + &found("timeout.txt")?);
+        println!("{} noticed, {} missed", caught.lines().count(), missed.lines().count());
+        print!("{missed}");
+        if !(caught.is_empty() && missed.is_empty()) {
+            return Ok(missed.is_empty());
+        }
+    }
+    bail!("no mutant compiles: see {}", work.join("mutants.out/log").display());
+}
+
+/// Tells cargo-mutants which tests to run for a core, and where to work.
+fn with_tests_of<'a>(package: &str, work: &Path, command: &'a mut Command) -> &'a mut Command {
     command.args(["--test-package", package, "--test-package", "ashlar-core-tests"]);
     // That all tests pass without a mutant is known before a night.
     command.args(["--baseline=skip", "--timeout", TESTS_SECONDS_MAX, "--output"]);
     // Not where the usual builds are: cargo would take the mutated ones for them.
-    command.arg(&work).env("CARGO_TARGET_DIR", work.join("generated"));
-    let other_tests = CORES.iter().filter(|(other, _)| other != package);
+    command.arg(work).env("CARGO_TARGET_DIR", work.join("generated"));
+    let other_tests = CORES.iter().filter(|(other, _)| *other != package);
     command.args(["--", "--", "--include-ignored"]);
     command.args(other_tests.flat_map(|(_, prefix)| ["--skip", prefix]));
-    command.env("RUST_BACKTRACE", "0");
-    command.status().context("run cargo mutants")?;
-    let found = |name| std::fs::read_to_string(work.join("mutants.out").join(name));
-    // Tests that never end have noticed something too.
-    let (missed, caught) = (found("missed.txt")?, found("caught.txt")? + &found("timeout.txt")?);
-    println!("{} noticed, {} missed", caught.lines().count(), missed.lines().count());
-    print!("{missed}");
-    if caught.is_empty() && missed.is_empty() {
-        bail!("no mutant was tried: see {}", work.join("mutants.out/log").display());
-    }
-    Ok(missed.is_empty())
+    command.env("RUST_BACKTRACE", "0")
 }
 
 /// Which part of all mutants has its turn on this day, and how many parts there are.
