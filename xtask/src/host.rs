@@ -3,16 +3,24 @@
 use std::fs;
 use std::path::Path;
 
-/// Cores, kernel, and the file system of `folder`.
+/// Cores, processor, kernel, and the file system of `folder`.
 pub(crate) fn describe(folder: &Path) -> String {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     format!(
-        "{cores} cores, Linux {}, replicas on {}",
+        "{cores} cores of {}, Linux {}, replicas on {}",
+        processor(&cpuinfo).unwrap_or("an unknown processor"),
         version(&kernel),
         file_system(&mounts, folder).unwrap_or("an unknown file system")
     )
+}
+
+/// The model name of the first processor. Not every architecture has one.
+fn processor(cpuinfo: &str) -> Option<&str> {
+    let line = cpuinfo.lines().find(|line| line.starts_with("model name"))?;
+    Some(line.split_once(':')?.1.trim())
 }
 
 /// The version without the distribution's suffix.
@@ -44,6 +52,13 @@ mod tests {
         assert_eq!(of("/dev/x"), Some("devtmpfs"));
         assert_eq!(of("/devices"), Some("ext4"));
         assert_eq!(file_system("", Path::new("/")), None);
+    }
+
+    #[test]
+    fn a_processor_is_named_by_its_model() {
+        let cpuinfo = "processor\t: 0\nmodel\t\t: 85\nmodel name\t: Xeon @ 2.00GHz\n";
+        assert_eq!(processor(cpuinfo), Some("Xeon @ 2.00GHz"));
+        assert_eq!(processor("processor\t: 0\n"), None);
     }
 
     #[test]
