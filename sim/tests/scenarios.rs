@@ -23,13 +23,16 @@ fn must_be_survived(scenarios: impl Iterator<Item = &'static SimScenario>) {
     assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
 }
 
-/// Runs every second scenario of one zone, from the first (0) or the second (1).
+/// Runs half (0 or 1) of the scenarios of one zone. They are chosen by name, so that a new one moves no other.
 fn half_must_be_survived(half: usize) {
     // On several threads: alone, this test would run long after all others.
     const THREADS: usize = 4;
+    let is_chosen =
+        move |one: &&SimScenario| one.name.bytes().map(usize::from).sum::<usize>() % 2 == half;
     std::thread::scope(|threads| {
-        for first in (half..2 * THREADS).step_by(2) {
-            threads.spawn(move || must_be_survived(of_one_zone().skip(first).step_by(2 * THREADS)));
+        for first in 0..THREADS {
+            let scenarios = move || of_one_zone().filter(is_chosen).skip(first).step_by(THREADS);
+            threads.spawn(move || must_be_survived(scenarios()));
         }
     });
 }

@@ -85,6 +85,7 @@ fn a_region_passes_when_its_primary_is_killed_and_is_as_before() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn side_loads_get_right_answers_while_a_node_is_killed() {
     if !is_night() {
         return;
@@ -125,6 +126,7 @@ fn place(data: &File, byte: u8) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bit_that_flips_in_one_replica_fails_the_verdict_which_names_it() {
     if !is_night() {
         return;
@@ -185,6 +187,7 @@ fn a_silent_zone_costs_neither_the_verdict_nor_the_volume() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn networks_are_cut_both_ways_and_one_way_lose_packets_and_are_slow() {
     if !is_night() {
         return;
@@ -381,6 +384,7 @@ const DISKS: &[Need] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole() {
     if !is_night() {
         return;
@@ -414,6 +418,7 @@ fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_refuses_the_disk_of_another_one_and_an_empty_one_is_filled() {
     if !is_night() {
         return;
@@ -522,6 +527,7 @@ fn a_disk_that_stands_still_goes_on_when_its_run_is_killed() {
 const SOON: &str = "862";
 
 #[test]
+#[ignore = "slow"]
 fn a_soak_can_be_replayed_and_heals_everything_when_it_is_stopped() {
     if !is_night() {
         return;

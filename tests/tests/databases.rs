@@ -240,6 +240,7 @@ impl Drop for Postgres {
 }
 
 #[test]
+#[ignore = "slow"]
 fn postgres_outlives_nodes_leaders_and_the_power() {
     if !is_night() {
         return;

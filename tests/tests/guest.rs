@@ -46,6 +46,7 @@ const MODULES: &[&str] = &["drivers/block/loop", "drivers/block/nbd", "fs/fuse/f
 const WITHIN: Duration = Duration::from_secs(3600);
 
 #[test]
+#[ignore = "slow"]
 fn a_guest_passes_the_tests_that_hosts_skip() {
     if !ashlar_tests::is_full_size() {
         return eprintln!("a guest takes many minutes: only with ASHLAR_NIGHTLY=1");

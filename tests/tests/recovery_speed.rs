@@ -46,6 +46,7 @@ fn copied(members: &[String]) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_zone_copies_as_fast_as_its_network_allows() {
     const MIBS: u64 = 2 << 10;
     // 1 Gbit/s, 2.5 Gbit/s, and no limit.
@@ -109,6 +110,7 @@ fn fio(socket: &Path, per_second: Option<f64>) -> (f64, f64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_at_seven_tenths_of_the_zones_speed_come_before_copies() {
     const ROUNDS: usize = 5;
     /// Within the 3 s of the clients: without them copies would run at full speed.

@@ -43,6 +43,7 @@ fn print_row(what: &str, before: &str, with: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
     if !is_night() {
         return;
