@@ -481,7 +481,7 @@ fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result
             signals.wait().await;
             stop.orderly.cancel();
             signals.wait().await;
-            stop.hurry.cancel();
+            stop.immediate.cancel();
             std::future::pending::<std::convert::Infallible>().await
         };
         let ready = |status: &DaemonStatus| {

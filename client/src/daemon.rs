@@ -231,12 +231,12 @@ pub struct Shutdown {
     /// Stop after mounted file systems have flushed their dirty data, however long that takes.
     pub orderly: CancellationToken,
     /// Cancelled after `orderly`: stop waiting for that flush.
-    pub hurry: CancellationToken,
+    pub immediate: CancellationToken,
 }
 
 impl From<CancellationToken> for Shutdown {
     fn from(orderly: CancellationToken) -> Self {
-        Self { orderly, hurry: CancellationToken::new() }
+        Self { orderly, immediate: CancellationToken::new() }
     }
 }
 
@@ -414,7 +414,7 @@ impl Daemon {
                 // Check the shutdown first: a service manager stops the holder at the same time, and a new holder would
                 // restart the daemon.
                 biased;
-                () = shutdown.orderly.cancelled() => return self.leave(&shutdown.hurry).await,
+                () = shutdown.orderly.cancelled() => return self.leave(&shutdown.immediate).await,
                 Ok(()) = self.size.changed() => self.on_grown(),
                 () = Self::wait_holder_exit_or_retry(self.holder.as_ref(), next_holder) => {
                     self.restart_holder().await;

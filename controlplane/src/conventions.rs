@@ -28,7 +28,7 @@ const TIME_LEFT_MIN: Duration = Duration::from_millis(1);
 /// # Errors
 /// A mutating call without token or deadline; no time left.
 pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duration, ApiError> {
-    let given = given(metadata);
+    let requested = requested_timeout(metadata);
     if let Some(token) = request.client_token() {
         if token.is_empty() {
             let problem = format!(
@@ -38,7 +38,7 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
             );
             return Err(api_error::invalid("client_token", problem));
         }
-        if given.is_none() {
+        if requested.is_none() {
             let most = call_class_of(request).timeout_max().as_secs();
             let problem = format!(
                 "mutating calls need a deadline: set one in your gRPC client; it is capped at \
@@ -47,10 +47,10 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
             return Err(api_error::invalid(DEADLINE_HEADER, problem));
         }
     }
-    if given.is_some_and(|given| given < TIME_LEFT_MIN) {
+    if requested.is_some_and(|requested| requested < TIME_LEFT_MIN) {
         return Err(api_error::deadline_passed_before_start());
     }
-    Ok(within(given, request))
+    Ok(within(requested, request))
 }
 
 /// Which fields the caller wants; empty: all.
@@ -100,25 +100,25 @@ impl ReadMask {
 
 /// The timeout of a forwarded call.
 pub(crate) fn forwarded(metadata: &MetadataMap, request: &Request) -> Duration {
-    within(given(metadata), request)
+    within(requested_timeout(metadata), request)
 }
 
 /// The timeout for opening a stream.
 pub(crate) fn opening(metadata: &MetadataMap) -> Duration {
-    cut(given(metadata), CallClass::Describe)
+    cut(requested_timeout(metadata), CallClass::Describe)
 }
 
-fn within(given: Option<Duration>, request: &Request) -> Duration {
-    cut(given, call_class_of(request))
+fn within(requested: Option<Duration>, request: &Request) -> Duration {
+    cut(requested, call_class_of(request))
 }
 
-fn cut(given: Option<Duration>, api: CallClass) -> Duration {
-    let given = given.unwrap_or(DEADLINE_DEFAULT).min(api.timeout_max());
-    given.saturating_sub(ANSWER_AHEAD.min(given / 4))
+fn cut(requested: Option<Duration>, api: CallClass) -> Duration {
+    let requested = requested.unwrap_or(DEADLINE_DEFAULT).min(api.timeout_max());
+    requested.saturating_sub(ANSWER_AHEAD.min(requested / 4))
 }
 
 /// The caller's deadline, from the header that gRPC clients set.
-fn given(metadata: &MetadataMap) -> Option<Duration> {
+fn requested_timeout(metadata: &MetadataMap) -> Option<Duration> {
     metadata.get(DEADLINE_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?))
 }
 

@@ -244,9 +244,9 @@ pub(crate) fn start(
     let (to_member, events) = mpsc::channel(INPUTS_MAX);
     let (from_nodes, of_nodes) = mpsc::channel(NODE_MESSAGES_MAX);
     let inbox = Inbox { events, of_nodes };
-    let (told, leadership) = watch::channel(Leadership::default());
+    let (leadership_sender, leadership) = watch::channel(Leadership::default());
     // Peers may send messages before the member has any output.
-    let (told_members, members) = watch::channel(Arc::new(member.members()));
+    let (members_sender, members) = watch::channel(Arc::new(member.members()));
     let (published_out, published_zones) = watch::channel(None);
     let (ended, end) = oneshot::channel();
     let peers = PeerQueues::default();
@@ -265,8 +265,8 @@ pub(crate) fn start(
         ways,
         peers,
         notice,
-        told,
-        told_members,
+        leadership_sender,
+        members_sender,
         published_out,
         calls: BTreeMap::new(),
         nodes: BTreeMap::new(),
@@ -355,8 +355,8 @@ struct MemberLoop {
     peers: PeerQueues,
     /// Whether [`MemberEvent::Raft`] is in the queue.
     notice: Arc<RaftWakeup>,
-    told: watch::Sender<Leadership>,
-    told_members: watch::Sender<Arc<MemberAddresses>>,
+    leadership_sender: watch::Sender<Leadership>,
+    members_sender: watch::Sender<Arc<MemberAddresses>>,
     published_out: watch::Sender<Option<Arc<PublishedZone>>>,
     calls: BTreeMap<CallId, ReplySender>,
     nodes: BTreeMap<SessionKey, NodeSender>,
@@ -425,7 +425,7 @@ impl MemberLoop {
     /// Opens queues to all present members and closes those to former ones.
     fn update_member_queues(&self, members: &MemberAddresses) {
         // First, as the tasks that connect need this member's own address.
-        self.told_members.send_replace(Arc::new(members.clone()));
+        self.members_sender.send_replace(Arc::new(members.clone()));
         self.peers.follow(self.ways.me, members, |peer, address, messages| {
             // The queue has room for twice as many members as there can be.
             self.ways.dials.try_send(Dial { peer, address: address.into(), messages }).is_ok()
@@ -465,7 +465,7 @@ impl MemberLoop {
                 self.published_out.send_replace(published);
             }
             MemberOutput::Leader { leader, serving } => {
-                self.told.send_replace(Leadership { leader, serving });
+                self.leadership_sender.send_replace(Leadership { leader, serving });
             }
         }
         None

@@ -341,7 +341,8 @@ pub struct Member {
     limits_searches: bool,
     /// This member was removed, according to a peer or the log.
     removed: bool,
-    told: Option<(Option<u64>, bool)>,
+    /// The leader, and whether this member serves, as last reported to the shell.
+    reported_leadership: Option<(Option<u64>, bool)>,
 }
 
 impl Member {
@@ -436,7 +437,7 @@ impl Member {
             self.begin_leadership_check();
             let raft = self.raft.settle()?;
             (self.role, self.log) = (raft.role, raft.log);
-            self.known.told = raft.told;
+            self.known.leader_contact = raft.leader_contact;
             for (to, message) in raft.messages {
                 out.push(MemberOutput::Raft { to, bytes: message.into_bytes() });
             }
@@ -559,10 +560,10 @@ impl Member {
             self.clock = CommandClock::default();
             self.lead = Some(LeaderState::new(now.time, term));
         }
-        let told = (leader, self.is_serving());
-        if self.told != Some(told) {
-            self.told = Some(told);
-            out.push(MemberOutput::Leader { leader: told.0, serving: told.1 });
+        let leadership = (leader, self.is_serving());
+        if self.reported_leadership != Some(leadership) {
+            self.reported_leadership = Some(leadership);
+            out.push(MemberOutput::Leader { leader: leadership.0, serving: leadership.1 });
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::sync::{AtomicBool, Ordering};
 
-/// See the module.
+/// Coalesces the wake-ups that Raft sends to the member.
 #[derive(Debug)]
 pub(crate) struct RaftWakeup {
     /// A wake-up is queued, or about to be.

@@ -75,7 +75,7 @@ pub(crate) trait WatchRequest: Clone + Send + Sync + 'static {
     fn news(
         &self,
         published: &PublishedZone,
-        told: WatchPosition,
+        position: WatchPosition,
         due: bool,
     ) -> Vec<Self::WatchMessage>;
 
@@ -95,9 +95,12 @@ fn bookmark(zone: ZoneId, published: &PublishedZone) -> Option<v1::Revision> {
 /// The values that have changed.
 fn changed<'a, T: Clone + 'a>(
     values: impl Iterator<Item = &'a Arc<Revisioned<T>>>,
-    told: WatchPosition,
+    position: WatchPosition,
 ) -> Vec<T> {
-    values.filter(|shown| shown.since > told.published).map(|shown| shown.value.clone()).collect()
+    values
+        .filter(|shown| shown.since > position.published)
+        .map(|shown| shown.value.clone())
+        .collect()
 }
 
 #[tonic::async_trait]
@@ -115,16 +118,18 @@ impl WatchRequest for v1::WatchVolumesRequest {
     fn news(
         &self,
         published: &PublishedZone,
-        told: WatchPosition,
+        position: WatchPosition,
         due: bool,
     ) -> Vec<Self::WatchMessage> {
         let only: Option<VolumeId> = self.volume.parse().ok();
         let is_meant = |id: &VolumeId| only.is_none_or(|only| only == *id);
         let volumes =
             published.volumes.iter().filter(|(id, _)| is_meant(id)).map(|(_, shown)| shown);
-        let volumes = changed(volumes, told);
-        let deleted =
-            published.deleted.iter().filter(|(index, id)| *index > told.revision && is_meant(id));
+        let volumes = changed(volumes, position);
+        let deleted = published
+            .deleted
+            .iter()
+            .filter(|(index, id)| *index > position.revision && is_meant(id));
         let deleted_volume_ids: Vec<String> = deleted.map(|(_, id)| id.to_string()).collect();
         if volumes.is_empty() && deleted_volume_ids.is_empty() && !due {
             return Vec::new();
@@ -167,13 +172,13 @@ impl WatchRequest for v1::WatchNodesRequest {
     fn news(
         &self,
         published: &PublishedZone,
-        told: WatchPosition,
+        position: WatchPosition,
         due: bool,
     ) -> Vec<Self::WatchMessage> {
-        let nodes = changed(published.nodes.values(), told);
+        let nodes = changed(published.nodes.values(), position);
         // Another node may have reused the number.
         let is_gone = |(index, id): &&(u64, NodeId)| {
-            *index > told.revision && !published.nodes.contains_key(&id.0)
+            *index > position.revision && !published.nodes.contains_key(&id.0)
         };
         let removed_nodes: Vec<u32> =
             published.removed.iter().filter(is_gone).map(|(_, id)| id.0).collect();
@@ -215,10 +220,10 @@ impl WatchRequest for v1::WatchEventsRequest {
     fn news(
         &self,
         published: &PublishedZone,
-        told: WatchPosition,
+        position: WatchPosition,
         due: bool,
     ) -> Vec<Self::WatchMessage> {
-        let mut events = changed(published.events.iter(), told);
+        let mut events = changed(published.events.iter(), position);
         events.retain(|event| event.revision >= self.from_revision);
         if events.is_empty() && !due {
             return Vec::new();
@@ -273,13 +278,13 @@ pub(crate) fn serve<W: WatchRequest>(
     let last_word =
         last_word.map_err(|_| Status::internal("a new watch buffer is already full"))?;
     let member = member.clone();
-    let told = async move {
+    let streaming = async move {
         if let Err(WatchEnd::Failed(error)) = follow(&watch, &member, &Buffer(sender)).await {
             last_word.send(Err(error.into()));
         }
         drop(place);
     };
-    drop(spawn_named("watcher", told));
+    drop(spawn_named("watcher", streaming));
     Ok(Box::pin(ReceiverStream::new(news)))
 }
 
@@ -314,7 +319,7 @@ async fn follow<W: WatchRequest>(
 ) -> Result<Infallible, WatchEnd> {
     let mut published_zones = member.published_zones();
     let (began, from) = (Instant::now(), watch.begins_at());
-    let (mut told, mut heard, mut renewed): (Option<WatchPosition>, _, _) = (None, began, None);
+    let (mut position, mut heard, mut renewed): (Option<WatchPosition>, _, _) = (None, began, None);
     loop {
         if renewed.is_none_or(|at: Instant| at.elapsed() >= BOOKMARK_EVERY) {
             renewed = member.input(MemberInput::Watched).then(Instant::now);
@@ -324,8 +329,8 @@ async fn follow<W: WatchRequest>(
             return Err(WatchEnd::Failed(api_error::watch_interrupted()));
         }
         if let Some(published) = published.filter(|published| published.revision >= from) {
-            let so_far = match told {
-                Some(told) => told,
+            let so_far = match position {
+                Some(position) => position,
                 None if from > 0 && from < watch.forgotten(&published) => {
                     let forgotten = watch.forgotten(&published);
                     return Err(WatchEnd::Failed(api_error::compacted(from, forgotten)));
@@ -334,14 +339,14 @@ async fn follow<W: WatchRequest>(
                 None if from == 0 => WatchPosition { published: 0, revision: published.revision },
                 None => WatchPosition { published: 0, revision: from },
             };
-            let due = told.is_none() || heard.elapsed() >= BOOKMARK_EVERY;
+            let due = position.is_none() || heard.elapsed() >= BOOKMARK_EVERY;
             for message in watch.news(&published, so_far, due) {
                 buffer.put(message, SLOW_AFTER).await?;
                 heard = Instant::now();
             }
-            told =
+            position =
                 Some(WatchPosition { published: published.number, revision: published.revision });
-        } else if told.is_none() && began.elapsed() >= CAUGHT_UP_WITHIN {
+        } else if position.is_none() && began.elapsed() >= CAUGHT_UP_WITHIN {
             return Err(WatchEnd::Failed(api_error::revision_not_reached(from)));
         }
         tokio::select! {
@@ -407,14 +412,14 @@ mod tests {
         };
         // States 2 to 6 were published while the watcher was busy.
         let now = published(7, &[(1, 3), (2, 1), (3, 7)], &[(101, 4), (105, 5)]);
-        let told = WatchPosition { published: 1, revision: 101 };
-        let news = all.news(&now, told, false);
+        let position = WatchPosition { published: 1, revision: 101 };
+        let news = all.news(&now, position, false);
         assert_eq!(names(&news), [id(1).to_string(), id(3).to_string()]);
         assert_eq!(news[0].deleted_volume_ids, [id(5).to_string()]);
         assert_eq!(news[0].revision.as_ref().unwrap().index, 107);
-        let told = WatchPosition { published: 7, revision: 107 };
-        assert!(all.news(&now, told, false).is_empty());
-        assert_eq!(all.news(&now, told, true).len(), 1, "a bookmark");
+        let position = WatchPosition { published: 7, revision: 107 };
+        assert!(all.news(&now, position, false).is_empty());
+        assert_eq!(all.news(&now, position, true).len(), 1, "a bookmark");
         let only = v1::WatchVolumesRequest { volume: id(2).to_string(), ..all };
         let news = only.news(&now, WatchPosition { published: 0, revision: 0 }, false);
         assert_eq!((names(&news), news[0].deleted_volume_ids.len()), (vec![id(2).to_string()], 0));
@@ -424,13 +429,13 @@ mod tests {
     fn a_watcher_is_told_of_nodes_that_were_removed_since() {
         let watch = v1::WatchNodesRequest::default();
         let mut now = published(7, &[], &[]);
-        let told = |revision| WatchPosition { published: 7, revision };
+        let position = |revision| WatchPosition { published: 7, revision };
         let removed = |now: &PublishedZone, revision| {
-            let news = watch.news(now, told(revision), false);
+            let news = watch.news(now, position(revision), false);
             news.into_iter().flat_map(|message| message.removed_nodes).collect::<Vec<u32>>()
         };
         assert_eq!((removed(&now, 102), removed(&now, 103)), (vec![4, 5], vec![5]));
-        assert!(watch.news(&now, told(106), false).is_empty());
+        assert!(watch.news(&now, position(106), false).is_empty());
         let again = Revisioned { since: 7, value: v1::Node { id: 5, ..Default::default() } };
         now.nodes.insert(5, Arc::new(again));
         assert!(removed(&now, 103).is_empty(), "another one has the number");
@@ -443,16 +448,16 @@ mod tests {
             Arc::new(Revisioned { since, value: v1::Event { revision, ..Default::default() } })
         };
         now.events = [(2, 101), (5, 104), (7, 104), (7, 106)].map(event).into();
-        let told = |from_revision, published| {
+        let revisions = |from_revision, published| {
             let watch = v1::WatchEventsRequest { from_revision, ..Default::default() };
             let news = watch.news(&now, WatchPosition { published, revision: 0 }, false);
             let events = news.into_iter().flat_map(|message| message.events);
             events.map(|event| event.revision).collect::<Vec<u64>>()
         };
-        assert_eq!(told(0, 0), [101, 104, 104, 106]);
-        assert_eq!(told(0, 5), [104, 106]);
-        assert_eq!(told(104, 0), [104, 104, 106]);
-        assert!(told(0, 7).is_empty());
+        assert_eq!(revisions(0, 0), [101, 104, 104, 106]);
+        assert_eq!(revisions(0, 5), [104, 106]);
+        assert_eq!(revisions(104, 0), [104, 104, 106]);
+        assert!(revisions(0, 7).is_empty());
     }
 
     #[test]

@@ -27,7 +27,7 @@ const VERSION: u32 = 1;
 /// Most attachments that are remembered: the limit of volumes in a zone.
 const ADMITTED_MAX: usize = 10_000;
 
-/// See the module.
+/// Verifies the tokens of clients.
 #[derive(Debug)]
 pub(crate) struct Admission {
     folder: PathBuf,

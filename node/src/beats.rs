@@ -1,6 +1,6 @@
-//! The heartbeat thread. It has its own connections and its own runtime, and does nothing else.
+//! The beat thread. It has its own connections and its own runtime, and does nothing else.
 //!
-//! Heartbeats are therefore sent and answered in time however busy the machine's task is, and never
+//! Beats are therefore sent and answered in time however busy the machine's task is, and never
 //! wait behind data (design.md section 5). `ashlar_node_core::beats` makes the decisions.
 
 use crate::bounded_sender::{self, BoundedReceiver, BoundedSender, DropPolicy};
@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::MissedTickBehavior;
 
-/// Interval between ticks. A heartbeat is due every 150 ms.
+/// Interval between ticks. A beat is due every 150 ms.
 const TICK: Duration = Duration::from_millis(50);
 /// Interval for polling the kernel's packet counters. Loss is evaluated over half a minute.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
@@ -101,7 +101,7 @@ impl BeatsThread {
     }
 }
 
-/// Channel for heartbeat connections that a listener has accepted.
+/// Channel for beat connections that a listener has accepted.
 pub(crate) fn accepted_channel() -> (mpsc::Sender<BeatConnection>, mpsc::Receiver<BeatConnection>) {
     mpsc::channel(ACCEPTED_MAX)
 }
@@ -230,7 +230,7 @@ impl Beats {
         let stream = match TcpStream::from_std(stream) {
             Ok(stream) => Arc::new(stream),
             Err(error) => {
-                tracing::warn!(node = node.0, %error, "cannot take over a heartbeat connection");
+                tracing::warn!(node = node.0, %error, "cannot take over a beat connection");
                 return;
             }
         };
@@ -244,7 +244,7 @@ impl Beats {
             }
             let end = connection::read_frames(connection, &stream, input, None, &events).await;
             if end.is_misbehaviour() {
-                tracing::warn!(node = node.0, error = %end, "heartbeat connection closed");
+                tracing::warn!(node = node.0, error = %end, "beat connection closed");
             }
             events.send(NetEvent::Closed { connection }).await.ok();
             drop(permit);
@@ -276,7 +276,7 @@ impl Beats {
     }
 }
 
-/// An answer lists all exceptions, and each heartbeat or measurement supersedes the last, so these may be dropped. The
+/// An answer lists all exceptions, and each beat or measurement supersedes the last, so these may be dropped. The
 /// confirmation that an exception is in force is sent only once.
 const fn drop_policy_of(news: &BeatEvent) -> DropPolicy {
     match news {
@@ -287,7 +287,7 @@ const fn drop_policy_of(news: &BeatEvent) -> DropPolicy {
     }
 }
 
-/// Converts an input of the data core to one of the heartbeat core; `None` if it is irrelevant
+/// Converts an input of the data core to one of the beat core; `None` if it is irrelevant
 /// there.
 fn to_beat_input(input: NodeInput) -> Option<BeatInput> {
     match input {

@@ -92,7 +92,7 @@ pub struct Control {
     /// To the machine's task.
     pub(crate) events: mpsc::Sender<ControlEvent>,
     /// From the machine's task: messages that a peer relayed while the stream was down.
-    pub(crate) told: mpsc::Receiver<ControlDown>,
+    pub(crate) relayed_orders: mpsc::Receiver<ControlDown>,
 }
 
 /// Why a stream failed to open, or ended.
@@ -155,7 +155,7 @@ impl StreamEnd {
 
 /// Maintains the stream while the node runs. Returns only if the node is rejected permanently and is not serving, or if
 /// it must stop serving.
-pub async fn keep(mut control: Control) -> ApiError {
+pub async fn maintain_stream(mut control: Control) -> ApiError {
     let mut backoff = Backoff::new(REDIAL);
     let mut rng = SeededRng::system();
     // Spread the nodes' first attempts over the members.
@@ -164,8 +164,8 @@ pub async fn keep(mut control: Control) -> ApiError {
     let mut pointers = 0;
     let mut last_error = String::new();
     loop {
-        while let Ok(message) = control.told.try_recv() {
-            control.keep(&message).await;
+        while let Ok(message) = control.relayed_orders.try_recv() {
+            control.persist_order(&message).await;
         }
         let endpoints = control.endpoints();
         let listed = endpoints.get(at % endpoints.len().max(1)).cloned();
@@ -259,14 +259,14 @@ impl Control {
             serves: false,
             startup_gate: startup_gate::channel(false, Duration::ZERO).0,
             events,
-            told: mpsc::channel(1).1,
+            relayed_orders: mpsc::channel(1).1,
         }
     }
 
     /// The members to try, in order. Always includes the configured ones, because the saved list may be older.
     fn endpoints(&self) -> Vec<String> {
-        let told = self.members.iter().filter_map(|member| endpoint(member).ok());
-        let mut all: Vec<String> = told.collect();
+        let learned = self.members.iter().filter_map(|member| endpoint(member).ok());
+        let mut all: Vec<String> = learned.collect();
         let others: Vec<&String> = self.configured.iter().filter(|c| !all.contains(c)).collect();
         let others: Vec<String> = others.into_iter().cloned().collect();
         all.extend(others);
@@ -291,7 +291,7 @@ impl Control {
 
     /// Discards relayed messages, which are older than those on the stream.
     fn discard_relayed(&mut self) {
-        while self.told.try_recv().is_ok() {}
+        while self.relayed_orders.try_recv().is_ok() {}
     }
 
     /// Handles messages from the control plane until the stream ends. Passes `up` to the core with the first message.
@@ -335,7 +335,7 @@ impl Control {
                 last_error.clear();
                 tracing::info!(%member, "registered with the control plane");
             }
-            self.keep(&order.message).await;
+            self.persist_order(&order.message).await;
             if self.events.send(ControlEvent::Down(order)).await.is_err() {
                 return StreamEnd::Stopping;
             }
@@ -387,7 +387,7 @@ impl Control {
         }
     }
 
-    async fn keep(&mut self, message: &ControlDown) {
+    async fn persist_order(&mut self, message: &ControlDown) {
         match message {
             ControlDown::Peers(peers) => self.save_peers(peers).await,
             ControlDown::ZoneKey(key) => self.admission.learn(key).await,

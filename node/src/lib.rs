@@ -29,7 +29,7 @@ mod task;
 
 /// The stream to the control plane on its own, without a store or a machine.
 pub mod stream {
-    pub use crate::control::{Control, keep};
+    pub use crate::control::{Control, maintain_stream};
     pub use crate::task::ControlEvent;
 }
 

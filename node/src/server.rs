@@ -237,7 +237,7 @@ async fn serve(
         startup_gate: gate_control.clone(),
         serves: replicas > 0,
         events: control_events,
-        told: relayed_orders,
+        relayed_orders,
     };
     let background = Background {
         _listeners: [
@@ -245,7 +245,7 @@ async fn serve(
             spawn_named("listen", listen::serve(replication, Network::Replication, network)),
         ],
         _startup_gate: spawn_named("startup-gate", gate_control.open_after_timeout()),
-        stream: spawn_named("control", control::keep(stream)),
+        stream: spawn_named("control", control::maintain_stream(stream)),
     };
     let event_sources = EventSources { net, control, store: store_events, beats: beats_end.news };
     run_machine(machine, event_sources, background.stream, shutdown).await

@@ -29,7 +29,7 @@ const USE_RESERVE_AFTER_TICKS: u32 = 6;
 /// happened already.
 const RECLAIM_INTERVAL_TICKS: u32 = 10;
 
-/// See the module.
+/// A store, with the records and reads that wait for it.
 #[derive(Debug)]
 pub(crate) struct StoreQueue<S> {
     /// Index of the store in this process.

@@ -306,7 +306,7 @@ fn a_failed_sync_ends_all_threads(made: &MemDisk, file: &str) {
 }
 
 /// Threads of two stores push events while the machine's task drains the queue: no event is left behind.
-fn no_mail_is_lost() {
+fn no_event_is_lost() {
     let store_events = Arc::new(StoreEvents::default());
     let putters: Vec<_> = (0..2)
         .flat_map(|store| [(store, 1), (store, 2)])
@@ -321,9 +321,9 @@ fn no_mail_is_lost() {
     shuttle::future::block_on(async {
         while durable != [2, 2] {
             store_events.notified().await;
-            for (store, mail) in store_events.take() {
+            for (store, events) in store_events.take() {
                 let known = durable.get_mut(store).unwrap();
-                *known = mail.durable.map_or(*known, |JournalSeq(seq)| seq.max(*known));
+                *known = events.durable.map_or(*known, |JournalSeq(seq)| seq.max(*known));
             }
         }
     });
@@ -375,7 +375,7 @@ fn main() {
             let name = "a_failed_sync_of_the_map_ends_all_threads";
             try_orders(name, 40, move || a_failed_sync_ends_all_threads(&disk, "map"));
         }),
-        ("no_mail_is_lost", |_| try_orders("no_mail_is_lost", 1_000, no_mail_is_lost)),
+        ("no_event_is_lost", |_| try_orders("no_event_is_lost", 1_000, no_event_is_lost)),
     ];
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let lists = arguments.iter().any(|argument| argument == "--list");

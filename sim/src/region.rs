@@ -61,7 +61,7 @@ enum RegionEvent {
     /// The next call of a zone's callers is due.
     NextCall { zone: usize },
     /// A forwarded call reaches a member of another zone.
-    Arrives { to: usize, member: u64, ask: Request, until: Time, asker: CallOrigin },
+    Arrives { to: usize, member: u64, ask: Request, until: Time, origin: CallOrigin },
     /// A follower's forwarded call reaches the leader of its zone.
     Forwarded { local: u64, leader: u64 },
     /// A call within a zone is retried: there may be a leader now.
@@ -69,7 +69,7 @@ enum RegionEvent {
     /// A call within a zone has reached its deadline.
     LocalEnds { local: u64 },
     /// An answer, or a timeout, reaches the caller.
-    Heard { asker: CallOrigin, answer: CallReply },
+    Heard { origin: CallOrigin, answer: CallReply },
     /// A call has waited in a bulkhead's queue for too long.
     WaitEnds { part: u64 },
     /// A zone's health is to be probed.
@@ -312,13 +312,13 @@ impl SimRegion {
     fn happen(&mut self, event: RegionEvent) {
         match event {
             RegionEvent::NextCall { zone } => self.ask(zone),
-            RegionEvent::Arrives { to, member, ask, until, asker } => {
-                self.arrives(to, member, ask, until, asker);
+            RegionEvent::Arrives { to, member, ask, until, origin } => {
+                self.arrives(to, member, ask, until, origin);
             }
             RegionEvent::Forwarded { local, leader } => self.forwarded(local, leader),
             RegionEvent::Again { local } => self.call_member(local),
             RegionEvent::LocalEnds { local } => self.local_ends(local),
-            RegionEvent::Heard { asker, answer } => self.heard(&asker, answer),
+            RegionEvent::Heard { origin, answer } => self.heard(&origin, answer),
             RegionEvent::WaitEnds { part } => self.wait_ends(part),
             RegionEvent::ProbeDue { gate, life } => self.probe(gate, life),
         }

@@ -642,7 +642,7 @@ impl World {
 const NO_ANSWER: DataMessage = DataMessage::WriteDone { id: RequestId(0) };
 
 impl InjectedBug {
-    /// The answer of a sabotaged member, if it does not handle the message.
+    /// The answer of a member with the injected bug, if it does not handle the message.
     pub(crate) fn answer_instead(
         self,
         node: &SimNode,

@@ -609,7 +609,7 @@ impl World {
         }
     }
 
-    /// The sabotaged primary counts a write as acknowledged when it sends it.
+    /// The primary with the injected bug counts a write as acknowledged when it sends it.
     fn acknowledge_early(&mut self, id: NodeId, to: NodeId, message: &DataMessage) {
         let DataMessage::Mirror { chunk, epoch, lsn, .. } = message else { return };
         let Some(start) = self.nodes.get(&to).map(|node| node.identity.start) else { return };

@@ -14,7 +14,7 @@ use super::{FOLDER, SUBJECT, TIMEOUT, find};
 pub(super) enum Cut {
     NotPossible(String),
     /// Number of acknowledged writes found again, or what is missing.
-    Judged(Result<u64, String>),
+    Checked(Result<u64, String>),
 }
 
 /// A mounted image; unmounted when dropped.
@@ -132,5 +132,5 @@ pub(super) fn cut_once(subject: &str, file_system: &str, writes: u64) -> Cut {
     };
     assert!(acknowledged >= writes, "the writer stopped after {acknowledged} of {writes}");
     let outcome = find(subject, &after.0, acknowledged);
-    Cut::Judged(outcome.map(|()| acknowledged))
+    Cut::Checked(outcome.map(|()| acknowledged))
 }

@@ -62,11 +62,11 @@ fn checked(subject: &str, cut: usize, rng: &mut SeededRng) -> Option<Result<u64,
             eprintln!("SKIP: {why}");
             None
         }
-        Cut::Judged(Ok(acknowledged)) => {
+        Cut::Checked(Ok(acknowledged)) => {
             eprintln!("{subject}, {file_system}: {acknowledged} kept");
             Some(Ok(acknowledged))
         }
-        Cut::Judged(Err(what)) => Some(Err(format!("{subject}, {file_system}: {what}"))),
+        Cut::Checked(Err(what)) => Some(Err(format!("{subject}, {file_system}: {what}"))),
     }
 }
 

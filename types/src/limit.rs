@@ -25,7 +25,7 @@ pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
 /// the memory that one slow connection can hold.
 pub const IO_BLOCKS_MAX: u32 = 256;
 /// A store allocates space in units of this many blocks (1 MiB), when the first of them is written.
-pub const ROOM_BLOCKS: u32 = 256;
+pub const PART_BLOCKS: u32 = 256;
 /// Most blocks of one `BlockStatus` request (16 MiB): the store looks up each of them while other
 /// requests wait.
 pub const BLOCK_STATUS_BLOCKS_MAX: u32 = 4_096;

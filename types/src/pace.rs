@@ -9,7 +9,7 @@ use core::time::Duration;
 /// Longer than a restart: thousands of changes, and as many to undo them, would delay the node's return.
 pub const RESTART_AWAITED: Duration = Duration::from_secs(15);
 
-/// See the module.
+/// Spaces out the starts of one kind of work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     interval: Duration,

@@ -1,10 +1,10 @@
 //! `cargo xtask mutants`: disables one safety rule at a time and expects a test, the simulation or the verdict of
 //! `ashlar chaos` to detect it.
 //!
-//! The tables hold the invariants of the protocol and of the stores; `--generated` (`generated.rs`) covers what the
-//! tables miss. All mutants are compiled at once into a copy of the sources below the target folder, each behind a
-//! switch (`switched.rs`), so that a row costs no more than its tests. The run fails if a mutant survives or its
-//! source text is no longer found.
+//! The tables hold the rules on which the invariants rest: safety, and the progress and bounds of invariants 7 and 10.
+//! `--generated` (`generated.rs`) covers what the tables miss. All mutants are compiled at once into a copy of the
+//! sources below the target folder, each behind a switch (`switched.rs`), so that a row costs no more than its tests.
+//! The run fails if a mutant survives or its source text is no longer found.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};

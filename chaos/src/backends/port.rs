@@ -10,7 +10,7 @@ use super::namespace;
 use super::veth::VethPair;
 use crate::faults::{Direction, Fault, FaultNetwork};
 
-/// See the module.
+/// One process's interface on one network.
 #[derive(Clone, Debug)]
 pub(super) struct Port {
     pub(super) network: FaultNetwork,

@@ -300,9 +300,9 @@ impl Daemon {
     }
 
     /// Stops after a signal. A file in use is left to the next daemon, if there is a holder. Takes as long as
-    /// mounted file systems need for their last writes, unless the volume is stuck, `hurry` is cancelled, or a
+    /// mounted file systems need for their last writes, unless the volume is stuck, `immediate` is cancelled, or a
     /// command forces the stop.
-    pub(super) async fn leave(&mut self, hurry: &CancellationToken) -> Result<(), DaemonError> {
+    pub(super) async fn leave(&mut self, immediate: &CancellationToken) -> Result<(), DaemonError> {
         self.end_copy().await;
         let Err(in_use) = self.end(false).await else { return Ok(()) };
         let Some(progress) = self.volume.as_ref().map(Volume::progress) else {
@@ -311,7 +311,7 @@ impl Daemon {
         let given_up = || async {
             tokio::select! {
                 () = wait_until_stalled(progress.clone(), FLUSH_WITHIN) => {}
-                () = hurry.cancelled() => {}
+                () = immediate.cancelled() => {}
             }
         };
         let mut requests = std::mem::replace(&mut self.asked, mpsc::channel(1).1);

@@ -33,7 +33,7 @@ pub struct CommandClock {
     /// The time of this leader's first reading, and the zone clock at that time.
     began: Option<(Time, u64)>,
     /// While the wall clock is not fully trusted: when the next step is allowed, and the time trusted so far.
-    doubted: Option<(Time, u64)>,
+    untrusted_jump: Option<(Time, u64)>,
     /// Since when the zone clock runs independently of the wall clock, and its value then.
     ahead: Option<(Time, u64)>,
 }
@@ -66,10 +66,11 @@ impl CommandClock {
         }
         let seen = extrapolate(now, *self.began.get_or_insert((now, zone_millis)));
         if wall_millis <= seen.saturating_add(UNSEEN_MAX_MILLIS) {
-            self.doubted = None;
+            self.untrusted_jump = None;
             return wall_millis;
         }
-        let (mut next, mut upto) = self.doubted.unwrap_or((now + JUMP_TRUSTED_AFTER, zone_millis));
+        let (mut next, mut upto) =
+            self.untrusted_jump.unwrap_or((now + JUMP_TRUSTED_AFTER, zone_millis));
         if now >= next {
             let is_new =
                 |called: u64| called.saturating_add(TOKEN_RETENTION_MIN_MILLIS) > zone_millis;
@@ -78,10 +79,10 @@ impl CommandClock {
             next = now + TOKEN_RETENTION_MIN;
         }
         if wall_millis <= upto {
-            (self.began, self.doubted) = (Some((now, wall_millis)), None);
+            (self.began, self.untrusted_jump) = (Some((now, wall_millis)), None);
             return wall_millis;
         }
-        self.doubted = Some((next, upto));
+        self.untrusted_jump = Some((next, upto));
         upto.max(zone_millis)
     }
 }

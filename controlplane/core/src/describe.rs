@@ -282,9 +282,9 @@ fn stuck_chunks_in(
         let config = state.config(chunk);
         config.is_some_and(|config| seen.reports_unusable(chunk, config.primary, config.epoch))
     };
-    let in_doubt = seen.primaries_in_doubt(range);
-    let in_doubt = in_doubt.filter(|(c, says)| *says == ReplicaState::Opening || is_unusable(*c));
-    stuck.extend(in_doubt.map(|(chunk, _)| chunk));
+    let unready = seen.unready_primaries(range);
+    let unready = unready.filter(|(c, says)| *says == ReplicaState::Opening || is_unusable(*c));
+    stuck.extend(unready.map(|(chunk, _)| chunk));
     stuck.into_iter().collect()
 }
 

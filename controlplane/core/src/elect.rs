@@ -274,7 +274,7 @@ impl<'a> Primaries<'a> {
                 chunks.extend(self.urgent_chunks(&held.leads));
             }
         }
-        let unusable = self.seen.primaries_in_doubt(..).filter(|(_, says)| says.is_unusable());
+        let unusable = self.seen.unready_primaries(..).filter(|(_, says)| says.is_unusable());
         chunks.extend(unusable.map(|(chunk, _)| chunk));
         chunks
     }

@@ -32,7 +32,7 @@ enum GatePosition {
     Closed,
 }
 
-/// See the module.
+/// Decides how many nodes may search for space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SearchGate {
     position: GatePosition,

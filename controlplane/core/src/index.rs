@@ -57,7 +57,7 @@ impl StoreContent {
     }
 }
 
-/// See the module.
+/// Lookups into the zone's state, derived from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Indexes {
     /// Whole chunks with stale replicas and no learner. Their stale replicas may be retired.

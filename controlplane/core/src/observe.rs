@@ -83,7 +83,7 @@ pub struct Observations {
     /// Replicas that nodes have erased on order.
     erased: BTreeSet<(ChunkId, ReplicaId)>,
     /// Chunks whose primary reports that it is unusable or still taking over, with that primary and its reported state.
-    in_doubt: BTreeMap<ChunkId, (ReplicaId, ReplicaState)>,
+    unready_primaries: BTreeMap<ChunkId, (ReplicaId, ReplicaState)>,
     proposals: PendingProposals,
     proposed: BTreeMap<ChunkId, (Epoch, Time)>,
     /// Elections in flight, tracked separately because they wait for no other change.
@@ -134,7 +134,7 @@ impl Observations {
             reports: Reports::new(),
             adoption: Adoption::new(),
             erased: BTreeSet::new(),
-            in_doubt: BTreeMap::new(),
+            unready_primaries: BTreeMap::new(),
             proposals: PendingProposals::new(),
             proposed: BTreeMap::new(),
             electing: BTreeMap::new(),
@@ -185,7 +185,8 @@ impl Observations {
     /// The volume of every stored observation about volumes or chunks, for the simulator's checks.
     pub fn volumes(&self) -> impl Iterator<Item = VolumeId> {
         let timed = self.proposed.keys().chain(self.electing.keys()).chain(self.asked.keys());
-        let chunks = self.in_doubt.keys().chain(self.stuck_since.keys()).chain(self.agreed.keys());
+        let chunks =
+            self.unready_primaries.keys().chain(self.stuck_since.keys()).chain(self.agreed.keys());
         let chunks = chunks.chain(timed).copied().chain(self.reports.chunks());
         let chunks = chunks.chain(self.erased().map(|(chunk, _)| chunk));
         let chunks = chunks.chain(self.proposals(usize::MAX, |_| true).map(|one| one.chunk));
@@ -370,7 +371,7 @@ impl Observations {
         self.inquiry.on_connected(node);
         self.reports.forget_node(node);
         self.erased.retain(|(_, replica)| replica.node != node);
-        self.in_doubt.retain(|_, (primary, _)| primary.node != node);
+        self.unready_primaries.retain(|_, (primary, _)| primary.node != node);
         self.proposals.retain(|proposal| proposal.proposer.node != node);
         self.agreed.retain(|_, (_, primary)| primary.node != node);
     }
@@ -487,10 +488,10 @@ impl Observations {
     fn note_primary(&mut self, config: &ChunkConfig, says: Option<ReplicaState>) {
         match says.filter(|state| state.is_unusable() || *state == ReplicaState::Opening) {
             Some(state) => {
-                self.in_doubt.insert(config.chunk, (config.primary, state));
+                self.unready_primaries.insert(config.chunk, (config.primary, state));
             }
             None => {
-                self.in_doubt.remove(&config.chunk);
+                self.unready_primaries.remove(&config.chunk);
             }
         }
     }
@@ -584,7 +585,7 @@ impl Observations {
                     self.proposals.take(*chunk);
                     self.stuck_since.remove(chunk);
                     self.remirrors.forget(*chunk);
-                    self.in_doubt.remove(chunk);
+                    self.unready_primaries.remove(chunk);
                 }
                 Some(config) => {
                     let says = self.report(*chunk, config.primary).map(|said| said.state);
@@ -623,11 +624,11 @@ impl Observations {
 
     /// Chunks whose primary reports, perhaps under an earlier epoch, that it is stale, gone or not serving yet; with
     /// the reported state.
-    pub(crate) fn primaries_in_doubt(
+    pub(crate) fn unready_primaries(
         &self,
         within: impl RangeBounds<ChunkId>,
     ) -> impl Iterator<Item = (ChunkId, ReplicaState)> {
-        self.in_doubt.range(within).map(|(chunk, (_, says))| (*chunk, *says))
+        self.unready_primaries.range(within).map(|(chunk, (_, says))| (*chunk, *says))
     }
 
     /// The last report about a replica in the present connection of its node.

@@ -55,7 +55,7 @@ pub struct RejectedNode {
 #[error(
     "chunk {} of {chunks} can be placed on only {found} of the {wanted} nodes it needs{}",
     chunk.0,
-    headroom::because(*headroom_bytes)
+    headroom::rejection_suffix(*headroom_bytes)
 )]
 pub struct NoPlacement {
     /// The first chunk that found no place.

@@ -259,7 +259,7 @@ fn has_no_urgent_work(state: &ZoneState, seen: &Observations, search: SearchBudg
         && state.degraded_configs().next().is_none()
         && state.configs_with_surplus().next().is_none()
         && state.unsettled().next().is_none()
-        && seen.primaries_in_doubt(..).next().is_none()
+        && seen.unready_primaries(..).next().is_none()
 }
 
 /// Whether a node is healthy enough to lead more chunks.

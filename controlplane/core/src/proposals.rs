@@ -13,7 +13,7 @@ use ashlar_types::message::cluster::Proposal;
 use ashlar_types::{ChunkConfig, ChunkId};
 use core::ops::Bound;
 
-/// See the module.
+/// Proposals that wait for a decision of the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PendingProposals {
     urgent: ProposalQueue,

@@ -22,7 +22,7 @@ const FULL_PUSH_REPLICAS_MAX: usize = 4 * CONFIGS_PER_MESSAGE_MAX;
 /// A replica that is to be erased.
 type DueErasure = (ChunkId, ReplicaId);
 
-/// See the module.
+/// The orders that one node has not been sent yet.
 #[derive(Debug, Default)]
 pub(super) struct DueOrders {
     /// Chunks that have changed.

@@ -100,14 +100,14 @@ pub(super) struct PendingAttach {
     pub(super) deadline: Time,
 }
 
-/// See the module.
+/// What a member keeps only while it leads.
 #[derive(Debug)]
 pub(super) struct LeaderState {
     pub(super) term: u64,
     pub(super) seen: Observations,
     pub(super) sessions: BTreeMap<SessionKey, NodeSession>,
     /// Nodes for which a new process connected while the previous one still seemed alive, and when.
-    pub(super) doubted: BTreeMap<NodeId, Time>,
+    pub(super) suspected_clones: BTreeMap<NodeId, Time>,
     /// Nodes whose stream is gone, and the peers that relay for them.
     pub(super) relays: BTreeMap<NodeId, Relay>,
     /// The last process of each node that has registered, or was relayed.
@@ -149,7 +149,7 @@ pub(super) struct LeaderState {
     /// Tracks the progress of erasures.
     pub(super) erasing: ErasureWatch,
     /// Tracks which events were already reported.
-    told: events::EventDetector,
+    event_detector: events::EventDetector,
 }
 
 impl LeaderState {
@@ -158,7 +158,7 @@ impl LeaderState {
             term,
             seen: Observations::new(now),
             sessions: BTreeMap::new(),
-            doubted: BTreeMap::new(),
+            suspected_clones: BTreeMap::new(),
             relays: BTreeMap::new(),
             starts: BTreeMap::new(),
             pending: BTreeMap::new(),
@@ -181,7 +181,7 @@ impl LeaderState {
             stuck_looked: now,
             erase_repeated: now,
             erasing: ErasureWatch::new(now),
-            told: events::EventDetector::default(),
+            event_detector: events::EventDetector::default(),
         }
     }
 
@@ -222,10 +222,10 @@ impl LeaderState {
         node: NodeId,
     ) -> Result<bool, ApiError> {
         if !liveness::is_fresh(now, node, &self.seen) {
-            self.doubted.remove(&node);
+            self.suspected_clones.remove(&node);
             return Ok(false);
         }
-        let came = self.doubted.entry(node).or_insert(now);
+        let came = self.suspected_clones.entry(node).or_insert(now);
         if now.since(*came) >= SAME_PROCESS_WINDOW {
             *came = now;
         }
@@ -523,7 +523,7 @@ impl Member {
             let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
-            let events = lead.told.detect(LeaderView {
+            let events = lead.event_detector.detect(LeaderView {
                 now: now.time,
                 member: self.options.raft.id,
                 state: &self.state,

@@ -67,7 +67,7 @@ pub(super) struct RaftBatch {
     pub(super) committed: Vec<CommittedEntry>,
     pub(super) confirmed: Option<ReadIndex>,
     /// When the leader was last heard from, and the commit index that it had then.
-    pub(super) told: Option<(Time, u64)>,
+    pub(super) leader_contact: Option<(Time, u64)>,
     pub(super) log: LogSize,
 }
 
@@ -97,7 +97,7 @@ struct LockedRaft {
     awaited: u32,
     /// By member, when it was last heard from.
     heard: BTreeMap<u64, Time>,
-    told: Option<(Time, u64)>,
+    leader_contact: Option<(Time, u64)>,
     /// Removed members. Their messages are ignored, however late they arrive.
     removed: BTreeSet<u64>,
     /// Why this member has to stop.
@@ -117,7 +117,7 @@ impl LockedRaft {
         self.heard.insert(peer, now);
         let committed = self.driver.told_committed();
         if self.driver.leader() == Some(peer) && committed > 0 {
-            self.told = Some((now, committed));
+            self.leader_contact = Some((now, committed));
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl LockedRaft {
     }
 }
 
-/// See the module.
+/// A handle to the Raft node and its lock.
 #[derive(Clone)]
 pub(crate) struct SharedRaft(Arc<FairLock>);
 
@@ -206,7 +206,7 @@ impl SharedRaft {
             known: RaftRole::default(),
             awaited: 0,
             heard: BTreeMap::new(),
-            told: None,
+            leader_contact: None,
             removed: BTreeSet::new(),
             failed: None,
             writer: None,
@@ -305,14 +305,14 @@ impl SharedRaft {
         let RaftOutbox { messages, snapshot, committed, confirmed } = std::mem::take(&mut raft.out);
         raft.awaited = 0;
         raft.known = raft.role();
-        let (role, told) = (raft.known, raft.told);
+        let (role, leader_contact) = (raft.known, raft.leader_contact);
         let log = LogSize {
             entries: raft.driver.entry_count(),
             bytes: raft.driver.entry_bytes(),
             snapshot_wanted: raft.driver.snapshot_wanted(),
         };
         self.0.taken.fetch_add(1, Ordering::Relaxed);
-        Ok(RaftBatch { role, messages, snapshot, committed, confirmed, told, log })
+        Ok(RaftBatch { role, messages, snapshot, committed, confirmed, leader_contact, log })
     }
 
     /// Ignores messages from these members from now on.

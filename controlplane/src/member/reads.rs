@@ -64,15 +64,15 @@ impl UnconfirmedCalls {
 #[derive(Debug, Default)]
 pub(super) struct KnownCommitted {
     /// When the leader was last heard from, and the commit index that it had then.
-    pub(super) told: Option<(Time, u64)>,
-    /// The time in `told`, once everything up to its index is applied here.
+    pub(super) leader_contact: Option<(Time, u64)>,
+    /// The time in `leader_contact`, once everything up to its index is applied here.
     whole: Option<Time>,
 }
 
 impl Member {
     /// Notes whether everything up to the leader's commit index is applied.
     pub(super) fn note_caught_up(&mut self) {
-        if let Some((at, committed)) = self.known.told
+        if let Some((at, committed)) = self.known.leader_contact
             && committed <= self.applied.0
         {
             self.known.whole = Some(at);

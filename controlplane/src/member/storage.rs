@@ -99,7 +99,7 @@ impl Member {
             members_due: true,
             limits_searches: true,
             removed: false,
-            told: None,
+            reported_leadership: None,
         })
     }
 

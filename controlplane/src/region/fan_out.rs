@@ -33,7 +33,7 @@ impl GatewayStep {
     }
 }
 
-/// See the module.
+/// The progress of one call that spans zones.
 #[derive(Debug)]
 pub struct FanOut(FanOutKind);
 

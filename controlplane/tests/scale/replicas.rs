@@ -90,7 +90,7 @@ impl Led {
     }
 }
 
-/// See the module.
+/// All replicas of one simulated node.
 #[derive(Debug)]
 pub(crate) struct Replicas {
     me: u32,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::{Disk, DiskError, DiskFile, DiskOpenOptions};
 
-/// See the module.
+/// Wraps a disk, and skips the syncs of some files.
 #[derive(Debug)]
 pub struct Unsynced {
     disk: Arc<dyn Disk>,

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use super::{KeyValue, MetaBatch, MetaError, MetaOp, MetaStore, check_batch};
 
-/// See the module.
+/// A metadata store in memory that can lose unflushed changes.
 #[derive(Debug, Default)]
 pub struct MemStore {
     state: Mutex<MemMetaState>,

@@ -7,7 +7,7 @@
 //! Chunks with further first writes wait in one queue, which advances when a store acknowledges.
 
 use alloc::collections::{BTreeMap, VecDeque};
-use ashlar_types::limit::{IO_BLOCKS_MAX, ROOM_BLOCKS};
+use ashlar_types::limit::{IO_BLOCKS_MAX, PART_BLOCKS};
 use ashlar_types::{ChunkId, StoreId, Time};
 use core::time::Duration;
 
@@ -17,14 +17,14 @@ pub(crate) const ALLOCATIONS_MAX: usize = 16;
 /// Maximum number of parts that one write touches.
 const PARTS_OF_WRITE_MAX: usize = 2;
 
-const _: () = assert!(IO_BLOCKS_MAX <= ROOM_BLOCKS && 2 * PARTS_OF_WRITE_MAX < ALLOCATIONS_MAX);
+const _: () = assert!(IO_BLOCKS_MAX <= PART_BLOCKS && 2 * PARTS_OF_WRITE_MAX < ALLOCATIONS_MAX);
 
 /// Queue position of the chunk that wants to start a first write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum AllocationCaller {
     /// A chunk served outside the queue. It gets only the capacity that the queue has left over.
     #[default]
-    Nobody,
+    Unqueued,
     /// A queued chunk.
     Queued,
     /// The head of the queue. Capacity for one write is reserved for it: otherwise it would starve if other chunks kept
@@ -49,7 +49,7 @@ pub(crate) struct Allocations {
 impl Allocations {
     /// Whether a first write to all of these stores may get a position.
     pub(crate) fn admits(&self, mut stores: impl Iterator<Item = StoreId>) -> bool {
-        let is_reserved = self.turn == AllocationCaller::Nobody && self.has_news;
+        let is_reserved = self.turn == AllocationCaller::Unqueued && self.has_news;
         !is_reserved && stores.all(|store| self.has_space(store))
     }
 

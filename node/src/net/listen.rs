@@ -85,7 +85,7 @@ async fn handle_connection(
                 let accepted = BeatConnection { stream, input, node, network, process, permit };
                 net.beat_connections.send(accepted).await.ok();
             }
-            Err(error) => tracing::warn!(%from, %error, "cannot pass on a heartbeat connection"),
+            Err(error) => tracing::warn!(%from, %error, "cannot pass on a beat connection"),
         }
         return;
     }

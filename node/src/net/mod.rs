@@ -96,7 +96,7 @@ pub(crate) enum Remote {
     Node { node: NodeId, network: Network, lane: Lane, process: PeerProcess },
 }
 
-/// An accepted heartbeat connection, on its way from the listener to the heartbeat thread.
+/// An accepted beat connection, on its way from the listener to the beat thread.
 #[derive(Debug)]
 pub(crate) struct BeatConnection {
     pub(crate) stream: std::net::TcpStream,
@@ -129,7 +129,7 @@ pub(crate) struct NetContext {
     pub(crate) lane: Lane,
     /// To the task that owns these connections.
     pub(crate) events: mpsc::Sender<NetEvent>,
-    /// To the heartbeat thread: its accepted connections.
+    /// To the beat thread: its accepted connections.
     pub(crate) beat_connections: mpsc::Sender<BeatConnection>,
     numbers: Arc<AtomicU64>,
 }
@@ -147,7 +147,7 @@ impl NetContext {
         Self { me, stores, admission, startup_gate, lane, events, beat_connections, numbers }
     }
 
-    /// A copy for the heartbeat thread, which receives the events of its own connections.
+    /// A copy for the beat thread, which receives the events of its own connections.
     pub(crate) fn for_beats(&self, events: mpsc::Sender<NetEvent>) -> Self {
         Self { lane: Lane::Beats, events, ..self.clone() }
     }

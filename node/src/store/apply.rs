@@ -40,7 +40,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Share of the progress that stands for writing the state of the replicas, in thousandths.
 const STATE_PROGRESS: u64 = 500;
 
-/// See the module.
+/// Moves journalled blocks to the data file.
 #[derive(Debug)]
 pub(crate) struct Applier {
     pub(crate) shared: Arc<StoreShared>,

@@ -51,7 +51,7 @@ pub(crate) enum CommitStep {
     NeedsApply,
 }
 
-/// See the module.
+/// Writes and syncs the journal.
 #[derive(Debug)]
 pub(crate) struct Committer {
     shared: Arc<StoreShared>,

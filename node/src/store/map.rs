@@ -42,7 +42,7 @@ pub(crate) struct PageState {
     pub(crate) checkpoint: u64,
 }
 
-/// See the module.
+/// Maps the parts of chunks to slots of the data file.
 #[derive(Debug, Default)]
 pub(crate) struct SlotMap {
     /// Slots by chunk and part; lists are never empty, and the blocks of their slots never overlap.

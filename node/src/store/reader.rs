@@ -27,7 +27,7 @@ pub(crate) struct ReadJob {
     pub(crate) parity: usize,
 }
 
-/// See the module.
+/// Serves reads from the data file.
 #[derive(Debug)]
 pub(crate) struct StoreReader {
     pub(crate) shared: Arc<StoreShared>,

@@ -32,7 +32,7 @@ pub(crate) fn is_retryable_error(error: &DiskError) -> bool {
     }
 }
 
-/// See the module.
+/// The files that hold the replica state outside the journal.
 #[derive(Debug)]
 pub(crate) struct StateFiles {
     disk: Arc<dyn Disk>,

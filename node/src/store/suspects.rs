@@ -16,7 +16,7 @@ use ashlar_types::{ChunkId, Lsn};
 /// Replicas whose state or content may differ from what was reported durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Suspects {
-    whose: SuspectScope,
+    scope: SuspectScope,
     /// Records with unknown content were lost. Never cleared: such a store may have held chunks
     /// that it no longer knows.
     has_gaps: bool,
@@ -34,9 +34,9 @@ enum SuspectScope {
 impl Suspects {
     /// Marks one replica as suspect.
     pub(crate) fn add(&mut self, chunk: ChunkId) {
-        self.whose = match self.whose {
+        self.scope = match self.scope {
             SuspectScope::None => SuspectScope::Chunk(chunk),
-            SuspectScope::Chunk(known) if known == chunk => self.whose,
+            SuspectScope::Chunk(known) if known == chunk => self.scope,
             // Two at once are rare: it is cheaper to refill all replicas than to maintain a list.
             SuspectScope::Chunk(_) | SuspectScope::All => SuspectScope::All,
         };
@@ -44,29 +44,29 @@ impl Suspects {
 
     /// Marks every replica of the store as suspect.
     pub(crate) const fn mark_all_suspect(&mut self) {
-        self.whose = SuspectScope::All;
+        self.scope = SuspectScope::All;
     }
 
     /// Marks every replica as suspect, and records that the store may have forgotten some.
     pub(crate) const fn add_gap(&mut self) {
-        self.whose = SuspectScope::All;
+        self.scope = SuspectScope::All;
         self.has_gaps = true;
     }
 
     /// Whether there are replicas to be marked.
     pub(crate) fn is_open(&self) -> bool {
-        self.whose != SuspectScope::None
+        self.scope != SuspectScope::None
     }
 
     /// The record after a checkpoint with the marks.
     pub(crate) fn settled(self) -> Self {
-        Self { whose: SuspectScope::None, ..self }
+        Self { scope: SuspectScope::None, ..self }
     }
 
     /// Marks the affected replicas.
     pub(crate) fn mark(&self, state: &mut DurableState) {
         let concerns = |chunk: ChunkId, replica: &ReplicaDurable| {
-            let doubted = match self.whose {
+            let doubted = match self.scope {
                 SuspectScope::None => false,
                 SuspectScope::Chunk(doubted) => doubted == chunk,
                 SuspectScope::All => true,
@@ -94,7 +94,7 @@ impl Suspects {
 /// All zeros mean no damage, as in superblocks written before this field existed.
 impl Wire for Suspects {
     fn put(&self, out: &mut impl BufMut) {
-        let (kind, chunk) = match self.whose {
+        let (kind, chunk) = match self.scope {
             SuspectScope::None => (0, None),
             SuspectScope::Chunk(chunk) => (1, Some(chunk)),
             SuspectScope::All => (2, None),
@@ -108,13 +108,13 @@ impl Wire for Suspects {
     fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
         let kind = u8::get(from)?;
         let has_gaps = bool::get(from)?;
-        let whose = match kind {
+        let scope = match kind {
             0 => SuspectScope::None,
             1 => SuspectScope::Chunk(Wire::get(from)?),
             2 => SuspectScope::All,
             other => return Err(CodecError::Case(other)),
         };
-        Ok(Self { whose, has_gaps })
+        Ok(Self { scope, has_gaps })
     }
 }
 
@@ -135,12 +135,12 @@ mod tests {
         assert!(!suspects.is_open());
         suspects.add(chunk(1));
         suspects.add(chunk(1));
-        assert_eq!(suspects.whose, SuspectScope::Chunk(chunk(1)));
+        assert_eq!(suspects.scope, SuspectScope::Chunk(chunk(1)));
         assert_eq!(decode(&encode(&suspects)), Ok(suspects));
         suspects.add(chunk(2));
-        assert_eq!(suspects.whose, SuspectScope::All);
+        assert_eq!(suspects.scope, SuspectScope::All);
         suspects.add(chunk(1));
-        assert_eq!(suspects.whose, SuspectScope::All);
+        assert_eq!(suspects.scope, SuspectScope::All);
         suspects.add_gap();
         assert_eq!(decode(&encode(&suspects)), Ok(suspects));
         let settled = suspects.settled();

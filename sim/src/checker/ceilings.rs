@@ -14,7 +14,7 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 const NETWORKS: [Network; 2] = [Network::Primary, Network::Replication];
 
-/// See the module.
+/// Traffic counters of the nodes that have ceilings.
 #[derive(Debug, Default)]
 pub(crate) struct Ceilings {
     /// Capacity of the primary and replication networks in bytes per second; 0: unknown to nodes.

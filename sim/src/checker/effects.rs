@@ -7,7 +7,7 @@ use crate::node::store::SimStore;
 use crate::node::{SimNode, WriteMark};
 use crate::world::World;
 use ashlar_node_core::Record;
-use ashlar_types::limit::ROOM_BLOCKS;
+use ashlar_types::limit::PART_BLOCKS;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockRange, ChunkConfig, ChunkId, Lsn, NodeId, ReplicaId, StoreId, Term, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -177,10 +177,10 @@ impl World {
         }
         let known = self.nodes.get(&id).and_then(|node| node.store(store));
         let is_new = |place: u32| {
-            let place = BlockRange::new(place * ROOM_BLOCKS, ROOM_BLOCKS);
+            let place = BlockRange::new(place * PART_BLOCKS, PART_BLOCKS);
             known.is_some_and(|known| !known.live.has_any(*chunk, place))
         };
-        let mut places = data.range.first / ROOM_BLOCKS..data.range.end().div_ceil(ROOM_BLOCKS);
+        let mut places = data.range.first / PART_BLOCKS..data.range.end().div_ceil(PART_BLOCKS);
         if places.any(is_new) {
             self.tally.note("writes that a full store had no room for");
         }

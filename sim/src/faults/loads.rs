@@ -9,7 +9,7 @@ use crate::scenario::ClientLoad;
 use crate::world::{SimEvent, World};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::NodeId;
-use ashlar_types::limit::{CHUNK_BYTES_FLOOR, CHUNK_BYTES_MIN, IO_BLOCKS_MAX, ROOM_BLOCKS};
+use ashlar_types::limit::{CHUNK_BYTES_FLOOR, CHUNK_BYTES_MIN, IO_BLOCKS_MAX, PART_BLOCKS};
 use std::time::Duration;
 
 /// Small requests, and a few trims a second that may be as long as a chunk.
@@ -34,7 +34,7 @@ const BULK: ClientLoad = ClientLoad {
 /// Hundreds of writes end up waiting for space, while those to the hot blocks need none.
 const OF_FULL_STORES: ClientLoad = ClientLoad {
     depth: 600,
-    hot_blocks: ROOM_BLOCKS as u64,
+    hot_blocks: PART_BLOCKS as u64,
     reads: 10,
     zeroes: 20,
     blocks_max: 4,

@@ -198,7 +198,7 @@ impl World {
         }
     }
 
-    /// The sabotaged node accepts every generation as the current one.
+    /// The node with the injected bug accepts every generation as the current one.
     fn forge(&self, node: NodeId, message: DataMessage) -> DataMessage {
         let core = self.nodes.get(&node).and_then(SimNode::core);
         match message {

@@ -310,8 +310,8 @@ impl SimRegion {
         if let Some(gate) = self.gate(key) {
             gate.tried += 1;
         }
-        let asker = CallOrigin::Try { part, nth };
-        self.put(key.zone, to, member, ask, until, asker);
+        let origin = CallOrigin::Try { part, nth };
+        self.put(key.zone, to, member, ask, until, origin);
     }
 
     /// Sends a part of a call to a member of another zone. A timeout is noticed when its deadline passes.
@@ -322,17 +322,17 @@ impl SimRegion {
         at: usize,
         ask: Request,
         until: Time,
-        asker: CallOrigin,
+        origin: CallOrigin,
     ) {
         let silence = RegionEvent::Heard {
-            asker: asker.clone(),
+            origin: origin.clone(),
             answer: Err(Status::deadline_exceeded("timed out")),
         };
         self.schedule(until, silence);
         let wait = self.delay(from, to);
         let member = 1 + at as u64;
         if !self.is_dark(from, to) {
-            self.schedule(self.now + wait, RegionEvent::Arrives { to, member, ask, until, asker });
+            self.schedule(self.now + wait, RegionEvent::Arrives { to, member, ask, until, origin });
         }
     }
 
@@ -343,15 +343,15 @@ impl SimRegion {
         member: u64,
         ask: Request,
         until: Time,
-        asker: CallOrigin,
+        origin: CallOrigin,
     ) {
         let Some(zone) = self.zones.get(to) else { return };
         if !zone.world.control.is_running(member) {
-            return self.answer(to, asker, Err(Status::unavailable("connection refused")));
+            return self.answer(to, origin, Err(Status::unavailable("connection refused")));
         }
         // A zone answers calls from other zones itself, and does not forward them.
         match route(&ask, zone.id, true, |_| false) {
-            Ok(CallRoute::Here) => self.begin_local(to, member, ask, until, asker),
+            Ok(CallRoute::Here) => self.begin_local(to, member, ask, until, origin),
             other => {
                 let text = format!("a forwarded call would be forwarded again: {other:?}");
                 self.violated("a call forwarded twice", text);
@@ -360,8 +360,8 @@ impl SimRegion {
     }
 
     /// Sends an answer to the caller.
-    pub(super) fn answer(&mut self, from: usize, asker: CallOrigin, answer: CallReply) {
-        let to = match &asker {
+    pub(super) fn answer(&mut self, from: usize, origin: CallOrigin, answer: CallReply) {
+        let to = match &origin {
             CallOrigin::Own { .. } => from,
             CallOrigin::Try { part, .. } => {
                 let part = self.parts.get(part).and_then(|part| self.calls.get(&part.call));
@@ -374,12 +374,12 @@ impl SimRegion {
             return;
         }
         let wait = self.delay(from, to);
-        self.schedule(self.now + wait, RegionEvent::Heard { asker, answer });
+        self.schedule(self.now + wait, RegionEvent::Heard { origin, answer });
     }
 
     /// Handles an answer or a timeout. Only the first one for an attempt counts.
-    pub(super) fn heard(&mut self, asker: &CallOrigin, answer: CallReply) {
-        match asker {
+    pub(super) fn heard(&mut self, origin: &CallOrigin, answer: CallReply) {
+        match origin {
             CallOrigin::Own { part } => self.part_ends(*part, answer),
             CallOrigin::Try { part, nth } => self.try_ends(*part, *nth, answer),
             CallOrigin::Probe { gate, life, nth } => {
@@ -446,8 +446,8 @@ impl SimRegion {
         let nth = gate.probes;
         let member = self.preferred(key, key.to);
         let ask = Request::ListMembers(v1::ListMembersRequest::default());
-        let asker = CallOrigin::Probe { gate: key, life, nth };
-        self.put(key.zone, key.to, member, ask, until, asker);
+        let origin = CallOrigin::Probe { gate: key, life, nth };
+        self.put(key.zone, key.to, member, ask, until, origin);
     }
 
     fn probed(&mut self, key: GateKey, life: u64, nth: u64, error: Option<&Status>) {

@@ -20,7 +20,7 @@ pub(super) struct LocalCall {
     member: u64,
     ask: Request,
     until: Time,
-    asker: CallOrigin,
+    origin: CallOrigin,
     /// The leader that it was passed to.
     leader: Option<u64>,
 }
@@ -32,10 +32,10 @@ impl SimRegion {
         member: u64,
         ask: Request,
         until: Time,
-        asker: CallOrigin,
+        origin: CallOrigin,
     ) {
         let local = self.number();
-        self.locals.insert(local, LocalCall { zone, member, ask, until, asker, leader: None });
+        self.locals.insert(local, LocalCall { zone, member, ask, until, origin, leader: None });
         self.schedule(until, RegionEvent::LocalEnds { local });
         self.call_member(local);
     }
@@ -135,7 +135,7 @@ impl SimRegion {
 
     fn local_done(&mut self, id: u64, answer: CallReply) {
         if let Some(local) = self.locals.remove(&id) {
-            self.answer(local.zone, local.asker, answer);
+            self.answer(local.zone, local.origin, answer);
         }
     }
 

@@ -2,7 +2,7 @@
 //! reports every configuration at once.
 
 use super::scripted_node::NodeScript;
-use ashlar_node::stream::{Control, ControlEvent, keep};
+use ashlar_node::stream::{Control, ControlEvent, maintain_stream};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1::NodeUp;
@@ -53,7 +53,7 @@ pub(super) async fn run(
     let core = StubCore::new(registration.node, script);
     let (sender, events) = mpsc::channel(16);
     tokio::select! {
-        refused = keep(Control::alone(registration, members, network, folder, sender)) => refused,
+        refused = maintain_stream(Control::alone(registration, members, network, folder, sender)) => refused,
         () = core.run(events) => unreachable!("the stream holds the sender"),
     }
 }

@@ -84,17 +84,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE],
     },
     Mutant {
-        rule: "votes and entries are durable before anybody hears of them",
+        rule: "votes and entries are durable before they are announced",
         changes: &[(DRIVER, "if «ready.must_sync()» {", "false")],
         noticed_by: &[RAFT],
     },
     Mutant {
-        rule: "who votes outlives a crash",
+        rule: "the set of voters survives a crash",
         changes: &[(DRIVER, "self.node.mut_store().set_members(at, voters, learners)?", "")],
         noticed_by: &[RAFT],
     },
     Mutant {
-        rule: "what a member decided in an earlier term is not proposed",
+        rule: "decisions of a member's earlier term are not proposed",
         changes: &[(
             "controlplane/src/member/raft.rs",
             "self.driver.term() == self.known.term",
@@ -146,27 +146,27 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-with-an-old-configuration")],
     },
     Mutant {
-        rule: "a settled chunk goes on above all epochs that were given",
+        rule: "a settled chunk continues above every epoch ever issued",
         changes: &[("controlplane/core/src/rescue.rs", "self.floor()).0 + «EPOCHS_SKIPPED»", "1")],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
-        rule: "what a fenced node alone may have had is on record",
+        rule: "data that only a fenced node may have had is recorded as at risk",
         changes: &[("controlplane/core/src/rescue.rs", "if «found.at_risk» {", "false")],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-without-two-nodes")],
     },
     Mutant {
-        rule: "where a fenced or an erased replica leaves a doubt, every node has to speak",
+        rule: "if a fenced or erased replica leaves a doubt, every node must report",
         changes: &[(INQUIRY, "!self.is_in_doubt(chunk, &fenced) || is_heard()", "true")],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-all-holders-are-away")],
     },
     Mutant {
-        rule: "a chunk that is settled on erased replicas is on record",
+        rule: "a chunk that is settled on erased replicas is recorded as at risk",
         changes: &[(INQUIRY, "at_risk || «is_outdated»", "false")],
         noticed_by: &[MutantCheck::Scenario("rescued-after-all-holders-are-lost")],
     },
     Mutant {
-        rule: "a node says that a replica is erased which the zone counts on",
+        rule: "a node reports an erased replica that the zone still relies on",
         changes: &[(
             "node/core/src/machine/replica_lifecycle.rs",
             "self.report_erased(chunk, named, out)",
@@ -175,7 +175,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[MutantCheck::Scenario("rescued-after-all-holders-are-lost")],
     },
     Mutant {
-        rule: "a node that lacks a store has not spoken for it",
+        rule: "a node's report does not cover a store that it lacks",
         changes: &[(INQUIRY, "state.has_unfenced_missing_store(record.node)", "false")],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-disk-is-missing")],
     },
@@ -185,7 +185,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[MEMBER, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
-        rule: "a salvage needs every replica that was in sync out of the way",
+        rule: "a salvage needs every formerly in-sync replica to be fenced or lost",
         changes: &[(SALVAGE, "old.in_sync.iter().find(may_serve)", "None::<&ReplicaId>")],
         noticed_by: &[CORE],
     },
@@ -195,7 +195,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE],
     },
     Mutant {
-        rule: "new volumes leave room to lost replicas",
+        rule: "new volumes leave headroom for lost replicas",
         changes: &[(
             "controlplane/core/src/place/headroom.rs",
             "self.needed_by_lost_replicas()",
@@ -223,7 +223,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE],
     },
     Mutant {
-        rule: "what a peer relays for a node that is heard itself is void",
+        rule: "messages relayed for a directly connected node are ignored",
         changes: &[(
             "controlplane/src/member/relay.rs",
             "liveness::is_fresh(now.time, node, &lead.seen)",
@@ -235,7 +235,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ],
     },
     Mutant {
-        rule: "what a peer relays of an earlier process is void",
+        rule: "relayed messages of an earlier process are ignored",
         changes: &[("controlplane/src/member/relay.rs", "start < *last", "false")],
         noticed_by: &[MutantCheck::Unit { folder: "controlplane", name: "what_a_peer_relays" }],
     },

@@ -29,7 +29,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "what rests on a record leaves only when the record is durable",
+        rule: "a message that depends on a record is sent only when the record is durable",
         changes: &[("node/core/src/gate.rs", "self.durable >= self.needed", "true")],
         noticed_by: &[
             NODE,
@@ -134,7 +134,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "a node that has started counts with all that the process before it may have granted",
+        rule: "a restarted node honours every lease that its earlier process may have granted",
         changes: &[(
             "node/core/src/beats.rs",
             "given.until.max(self.started + self.timing.lease_granted)",
@@ -181,7 +181,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "what many chunks propose at once goes in one message",
+        rule: "simultaneous proposals of many chunks share one message",
         changes: &[(
             "node/core/src/outbox.rs",
             "proposals.len() + more.len() <= PROPOSALS_MAX",
@@ -190,7 +190,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "what a disk gives to an earlier term is nothing to a later one",
+        rule: "a term ignores the results of an earlier term's disk reads",
         changes: &[(
             "node/core/src/primary/mod.rs",
             "«term != self.term» {\n            return;\n        }\n        match wanted",
@@ -213,7 +213,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("nodes-meet-on-the-primary-net")],
     },
     Mutant {
-        rule: "nobody is slow for a network that all share",
+        rule: "a slow network that all replicas share marks none of them as slow",
         changes: &[(
             "node/core/src/primary/slow.rs",
             "self.transit_time(&lag, context)",
@@ -222,7 +222,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("bulk-over-any-network")],
     },
     Mutant {
-        rule: "data takes no more than its part of a network",
+        rule: "data stays within its share of a network",
         changes: &[(
             "node/core/src/networks/budget.rs",
             "bytes == 0 || self.busy_until <= now || until <= now + AT_ONCE",
@@ -231,7 +231,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "what a node is told about a chunk keeps its order while data waits",
+        rule: "messages about a chunk keep their order while data waits",
         changes: &[(
             "node/core/src/networks.rs",
             "(chunk.is_none() || !self.waiting.contains_key(&(to, chunk)))",

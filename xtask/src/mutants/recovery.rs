@@ -46,7 +46,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[MutantCheck::Scenario("last-to-leave-is-filled-first")],
     },
     Mutant {
-        rule: "what a replica does not know to be committed is copied to it",
+        rule: "blocks that a replica does not know to be committed are copied to it",
         changes: &[(
             LACKS,
             "new.filter_map(|entry| «entry.range.intersection(all)»)",
@@ -55,7 +55,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("former-primary-forgets-its-writes")],
     },
     Mutant {
-        rule: "what is written while a replica is away is copied to it",
+        rule: "blocks written while a replica is away are copied to it",
         changes: &[("node/core/src/primary/write.rs", "self.record_missed_write(data.range)", "")],
         noticed_by: &[
             NODE,
@@ -83,7 +83,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "who has not seen every configuration does not know what others lack",
+        rule: "a replica that missed a configuration does not know what others lack",
         changes: &[(ABSENT, "next.epoch == config.epoch.next()", "next.epoch > config.epoch")],
         noticed_by: &[NODE],
     },
@@ -102,7 +102,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CONTROL, MutantCheck::Scenario("last-disk-dies-while-it-fills")],
     },
     Mutant {
-        rule: "a node that stands still is not filled before it answers",
+        rule: "a paused node is not filled before it answers",
         changes: &[(
             CHOOSE,
             "context.peers.unresponsive_reason(context.now, node, silence).is_none()",
@@ -111,7 +111,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("n33-paused-secondary-keeps-its-copies")],
     },
     Mutant {
-        rule: "who left the in-sync set last is taken back first",
+        rule: "the replica that left the in-sync set last is resynced first",
         changes: &[(
             CHOOSE,
             "Reverse(«info.last_in_sync»)",
@@ -120,17 +120,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("last-to-leave-is-filled-first")],
     },
     Mutant {
-        rule: "a learner that says nothing keeps no place from others",
+        rule: "a silent learner releases its fill slot",
         changes: &[(FILL, "is_behind || «hangs»", "false")],
         noticed_by: &[NODE, MutantCheck::Scenario("silent-learners-keep-no-places")],
     },
     Mutant {
-        rule: "a learner that says nothing makes way for another while writes wait",
+        rule: "a silent learner yields to another while writes wait",
         changes: &[(CHOOSE, "follower.silence.lasts_for(timeout)", "false")],
         noticed_by: &[NODE, MutantCheck::Scenario("silent-learner-makes-way")],
     },
     Mutant {
-        rule: "a learner that stays silent is given up for another home",
+        rule: "a learner that stays silent is replaced",
         changes: &[(CHOOSE, "!f.in_sync && «f.silence.lasts_for(timeout)»", "false")],
         noticed_by: &[MutantCheck::Scenario("silent-learner-and-another-home")],
     },
@@ -168,7 +168,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("learner-hangs-under-many-trims")],
     },
     Mutant {
-        rule: "what is kept for a learner is bounded in number between two ticks too",
+        rule: "the writes kept for a learner are bounded between two ticks too",
         changes: &[(
             "node/core/src/primary/write.rs",
             "self.in_flight.len() < 2 * context.timing.learner_lag_max",
@@ -187,7 +187,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("full-learner-and-another-home")],
     },
     Mutant {
-        rule: "a learner whose store stays full makes way for another home",
+        rule: "a learner whose store stays full is replaced",
         changes: &[(
             "node/core/src/primary/full_disks.rs",
             "context.now.since(since) >= timeout",
@@ -225,12 +225,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "a chunk whose writes wait is filled before those in which nobody waits",
+        rule: "a chunk whose writes wait is filled before the others",
         changes: &[(BACKLOG, "Urgency::of(config, «self.is_waited_for()»)", "false")],
         noticed_by: &[MutantCheck::Scenario("awaited-chunk-is-filled-first")],
     },
     Mutant {
-        rule: "an urgent fill waits for no place that a less urgent one has",
+        rule: "an urgent fill does not wait for the slot of a less urgent one",
         changes: &[(
             URGENCY,
             "return «self.fills_at_least_as_urgent(urgency)» < max",
@@ -277,7 +277,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "the last room is kept for chunks that are down to one replica",
+        rule: "the last free space is reserved for chunks with one replica",
         changes: &[(
             "controlplane/core/src/place/reserve.rs",
             "urgent.saturating_add(for_next_loss).min(most)",
@@ -313,7 +313,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("thin-chunk-is-filled-again")],
     },
     Mutant {
-        rule: "the longer a fill finds no data, the more it looks at at once",
+        rule: "a fill scans larger ranges while it finds no data",
         changes: &[(COPIES, "if «written.is_empty()» {", "false")],
         noticed_by: &[NODE, MutantCheck::Scenario("thin-chunk-is-filled-again")],
     },

@@ -95,12 +95,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[FULL],
     },
     Mutant {
-        rule: "a large write to a part that has a slot needs no room",
+        rule: "a large write to a part that has a slot needs no free space",
         changes: &[("node/src/store/space.rs", "claim.fresh", "true")],
         noticed_by: &[FULL],
     },
     Mutant {
-        rule: "what an unfinished checkpoint carries on is wiped with it",
+        rule: "records carried over by an unfinished checkpoint are wiped with it",
         changes: &[(
             "node/src/store/journal.rs",
             "!trailing.is_empty() && items.iter().all(|item| to.has(item))",
@@ -109,7 +109,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[FULL],
     },
     Mutant {
-        rule: "what came behind an unfinished checkpoint and is new stays",
+        rule: "new records behind an unfinished checkpoint are kept",
         changes: &[("node/src/store/open.rs", "if «self.layer.has(*chunk, data)»", "true")],
         noticed_by: &[MutantCheck::Unit {
             folder: "node",
@@ -117,7 +117,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }],
     },
     Mutant {
-        rule: "what is carried on leaves room for the state and for what is queued",
+        rule: "carried-over records leave space for the state and for queued records",
         changes: &[(
             "node/src/store/commit.rs",
             "carried_max(self.journal.size(), self.checkpoint_bound + as_u64(PAGE))",
@@ -126,7 +126,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[FULL],
     },
     Mutant {
-        rule: "what finds no slot is journalled once more",
+        rule: "a write that finds no slot is journalled again",
         changes: &[(
             "node/src/store/carry.rs",
             "records.extend(record_of(chunk, range, &content))",
@@ -135,12 +135,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[FULL],
     },
     Mutant {
-        rule: "what was erased or trimmed comes back without another write",
+        rule: "erased and trimmed space is reclaimed without another write",
         changes: &[("node/src/store/space.rs", "self.checkpoint_wanted |= any", "")],
         noticed_by: &[FULL],
     },
     Mutant {
-        rule: "what was erased is waited for before the file gets longer than promised",
+        rule: "erased space is reclaimed before the file outgrows its limit",
         changes: &[("node/src/store/space.rs", "«state.may_reclaim_space()» {", "false")],
         noticed_by: &[FULL],
     },
@@ -154,7 +154,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE_TASK],
     },
     Mutant {
-        rule: "writes over what is there pass those that wait for space",
+        rule: "overwrites pass writes that wait for space",
         changes: &[(
             "node/core/src/primary/full_disks.rs",
             "self.part_state(what) != PartAllocation::Allocated",
@@ -251,17 +251,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[RACES],
     },
     Mutant {
-        rule: "races: mail is put in before its receiver is woken",
+        rule: "races: an event is queued before its receiver is woken",
         changes: &[("node/src/store_events.rs", "self.notified.notify_one()", "")],
         noticed_by: &[RACES],
     },
     Mutant {
-        rule: "races: nobody is let in before the attachment is saved, whoever saves it",
+        rule: "races: no client is admitted before its attachment is saved, by any thread",
         changes: &[("node/src/admission.rs", "known.changes > known.saved", "false")],
         noticed_by: &[MutantCheck::Unit { folder: "node", name: "admission::" }],
     },
     Mutant {
-        rule: "nothing that is written later is in a copy of a volume",
+        rule: "an export contains no write that began after it",
         changes: &[(
             "client/core/src/point_in_time.rs",
             "self.uncopied_of(request).next().is_some()",

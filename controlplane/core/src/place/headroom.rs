@@ -111,7 +111,7 @@ pub(super) fn place<'a>(
 }
 
 /// The suffix of a rejection message if the headroom would have been enough.
-pub(super) fn because(headroom_bytes: u64) -> String {
+pub(super) fn rejection_suffix(headroom_bytes: u64) -> String {
     match headroom_bytes {
         0 => String::new(),
         bytes => format!(", because {} are reserved as headroom", ByteSize(bytes)),

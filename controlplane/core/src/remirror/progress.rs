@@ -12,7 +12,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Bucket width for counting restored chunks.
 const BUCKET_WIDTH: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// What the leader knows about the progress of rebuilds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemirrorProgress {
     /// Since when each of these chunks lacks replicas or is being filled.

@@ -41,7 +41,7 @@ impl DataCore {
                 break;
             }
         }
-        common.allocations.turn = AllocationCaller::Nobody;
+        common.allocations.turn = AllocationCaller::Unqueued;
         busy.into_iter().rev().for_each(|chunk| common.allocations.queue.push_front(chunk));
     }
 }

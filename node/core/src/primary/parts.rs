@@ -4,7 +4,7 @@
 //! querying the store.
 
 use alloc::collections::BTreeMap;
-use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, ROOM_BLOCKS};
+use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, PART_BLOCKS};
 use ashlar_types::{BlockChecksums, BlockData, BlockRange};
 use core::ops::Range;
 
@@ -14,7 +14,7 @@ type PartMask = u16;
 /// Parts of one status query.
 const GROUP_PARTS: u32 = PartMask::BITS;
 
-const _: () = assert!(GROUP_PARTS * ROOM_BLOCKS == BLOCK_STATUS_BLOCKS_MAX);
+const _: () = assert!(GROUP_PARTS * PART_BLOCKS == BLOCK_STATUS_BLOCKS_MAX);
 
 /// A part's allocation state, by increasing risk that a write to it needs a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +58,7 @@ const fn bit_of(part: u32) -> PartMask {
 
 /// The parts that a range touches.
 fn parts_of(range: BlockRange) -> Range<u32> {
-    range.first / ROOM_BLOCKS..range.end().div_ceil(ROOM_BLOCKS)
+    range.first / PART_BLOCKS..range.end().div_ceil(PART_BLOCKS)
 }
 
 fn parts_in(group: u32) -> Range<u32> {
@@ -90,7 +90,7 @@ impl Parts {
             return;
         }
         let only_holes = data.data_blocks() == 0;
-        let whole = data.range.first.div_ceil(ROOM_BLOCKS)..data.range.end() / ROOM_BLOCKS;
+        let whole = data.range.first.div_ceil(PART_BLOCKS)..data.range.end() / PART_BLOCKS;
         let groups = parts.start / GROUP_PARTS..parts.end.div_ceil(GROUP_PARTS);
         for (number, group) in self.0.range_mut(groups) {
             for part in parts_in(*number).filter(|part| parts.contains(part)) {

@@ -76,7 +76,7 @@ pub(super) struct Repairs {
 struct Repair {
     number: u64,
     range: BlockRange,
-    whose: RepairCause,
+    cause: RepairCause,
     step: RepairStep,
 }
 
@@ -131,7 +131,7 @@ impl Primary {
     pub(super) fn queue_repair(
         &mut self,
         range: BlockRange,
-        whose: RepairCause,
+        cause: RepairCause,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
@@ -141,7 +141,7 @@ impl Primary {
         if !inside || known || !self.is_serving() || self.repairs.waiting.len() >= WAITING_MAX {
             return;
         }
-        self.repairs.waiting.push_back((range, whose));
+        self.repairs.waiting.push_back((range, cause));
         self.continue_repairs(durable, context);
     }
 
@@ -156,10 +156,10 @@ impl Primary {
             self.retry_local_read(durable, context);
             return;
         }
-        let Some((range, whose)) = self.repairs.waiting.pop_front() else { return };
+        let Some((range, cause)) = self.repairs.waiting.pop_front() else { return };
         self.repairs.last_number += 1;
         let number = self.repairs.last_number;
-        self.repairs.present = Some(Repair { number, range, whose, step: RepairStep::Reading });
+        self.repairs.present = Some(Repair { number, range, cause, step: RepairStep::Reading });
         let chunk = durable.config.chunk;
         context.read_as_primary(self.term, chunk, range, PrimaryRead::Repair(number));
     }
@@ -175,9 +175,9 @@ impl Primary {
         let Some(repair) = self.repairs.present.as_mut().filter(|r| r.number == number) else {
             return;
         };
-        let (range, whose) = (repair.range, repair.whose);
+        let (range, cause) = (repair.range, repair.cause);
         match content {
-            Some(data) if whose == RepairCause::Secondary => {
+            Some(data) if cause == RepairCause::Secondary => {
                 self.write_repair(data, durable, context)
             }
             // This part of the range is intact.
@@ -185,8 +185,8 @@ impl Primary {
             None if range.count > 1 => {
                 let half = range.count / 2;
                 let second = BlockRange::new(range.first + half, range.count - half);
-                self.repairs.waiting.push_front((second, whose));
-                self.repairs.waiting.push_front((BlockRange::new(range.first, half), whose));
+                self.repairs.waiting.push_front((second, cause));
+                self.repairs.waiting.push_front((BlockRange::new(range.first, half), cause));
                 self.end_repair(durable, context);
             }
             None => match &mut repair.step {

@@ -8,14 +8,14 @@
 //! (`primary/space.rs` of the core), and the reserve serves writes that already have a position. Small writes can
 //! manage with fewer slots, see `carry.rs`.
 
-use ashlar_types::limit::{ROOM_BLOCKS, spare_bytes};
+use ashlar_types::limit::{PART_BLOCKS, spare_bytes};
 use ashlar_types::{BlockRange, ChunkId};
 
 use super::super::format::{SLOT_BLOCKS, SLOT_BYTES, as_u32, as_usize};
 use super::{SlotMap, slots_of};
 
 // Primaries use this size to recognise writes that need a new slot.
-const _: () = assert!(ROOM_BLOCKS == SLOT_BLOCKS);
+const _: () = assert!(PART_BLOCKS == SLOT_BLOCKS);
 
 impl SlotMap {
     /// Slots in use, or reserved for content in memory.
