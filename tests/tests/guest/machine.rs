@@ -8,8 +8,12 @@ use std::time::{Duration, Instant};
 
 /// Enough for a zone whose stores are in memory.
 const MEMORY_MIB: &str = "4096";
-/// On a panic the kernel ends the machine, instead of waiting at the console.
-const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 oops=panic";
+/// Without the features that are slow to emulate: copies byte by byte (`rep movsb`), and five levels of page tables.
+const PROCESSOR: &str = "max,erms=off,fsrm=off,la57=off";
+/// On a panic the kernel ends the machine, instead of waiting at the console. Without `tsc=reliable` it reads an
+/// emulated timer for every timestamp, and an idle zone takes so much CPU that its nodes miss their heartbeats.
+const KERNEL_ARGUMENTS: &str =
+    "console=ttyS0 quiet panic=-1 oops=panic tsc=reliable mitigations=off";
 
 /// Ends with the test.
 struct Running(Child);
@@ -27,7 +31,7 @@ pub(crate) fn run(kernel: &Path, image: &Path, within: Duration) -> Vec<String> 
     // A killed test run leaves no machine behind, and other work on this host has priority.
     let child = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "nice", "-n", "10", "qemu-system-x86_64"])
-        .args(["-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m", MEMORY_MIB])
+        .args(["-accel", "tcg,thread=multi", "-cpu", PROCESSOR, "-smp", "2", "-m", MEMORY_MIB])
         .args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"])
         .args(["-serial", "stdio", "-append", KERNEL_ARGUMENTS, "-kernel"])
         .arg(kernel)
