@@ -218,7 +218,7 @@ pub fn check_replicas_placeable(
         let mut wanted = WantedReplica { bytes, not, ..WantedReplica::default() };
         for _ in 0..placements_needed(config, node, state) {
             let Some(place) = space.claim_any_place(&wanted) else {
-                let candidates = space.rejected(bytes, &wanted.not);
+                let candidates = space.rejected(bytes, &wanted.not).collect();
                 return Err(DrainRefusal::NoHome { node, chunk, bytes, candidates });
             };
             wanted.not.push(place.node);

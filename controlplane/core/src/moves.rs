@@ -91,11 +91,17 @@ pub fn wanted(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> W
     }
 }
 
-/// The message that no node can take a replica, with each node's reason.
+/// Nodes whose reason a refusal gives. A full zone refuses many searches, so their cost must not grow with its size.
+const REASONS_MAX: usize = 5;
+
+/// The message that no node can take a replica, with the reasons of the first nodes.
 pub(crate) fn no_target_message(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_>) -> String {
-    let rejected = space.rejected(bytes, not);
-    let reasons: Vec<String> =
-        rejected.iter().map(|rejected| format!("{}: {}", rejected.node, rejected.why)).collect();
+    let rejected = space.rejected(bytes, not).take(REASONS_MAX);
+    let mut reasons: Vec<String> =
+        rejected.map(|rejected| format!("{}: {}", rejected.node, rejected.why)).collect();
+    if space.node_count() > REASONS_MAX {
+        reasons.push("`ashlar place explain` lists all nodes".into());
+    }
     format!("no node can take another replica: {}", reasons.join("; "))
 }
 

@@ -287,6 +287,10 @@ impl<'a> ZoneSpace<'a> {
     }
 
     fn take(&mut self, wanted: &WantedReplica, rules: &[PlacementRule]) -> Option<StoreLocation> {
+        // In a full zone nearly every search ends here, without trying each rule.
+        if !self.fits(wanted.bytes, &wanted.not) {
+            return None;
+        }
         let mut sharing = self.sharing();
         let mut chosen = self.beside(wanted, &mut sharing);
         let found = self.choose(wanted, rules, &sharing, &chosen);
@@ -422,25 +426,25 @@ impl<'a> ZoneSpace<'a> {
         false
     }
 
-    /// Why each node does not qualify for `bytes` more.
-    #[must_use]
-    pub fn rejected(&self, bytes: u64, not: &[NodeId]) -> Vec<RejectedNode> {
-        let mut rejected = self.unusable.clone();
-        for host in &self.hosts {
-            let (node, Some((_, free))) = (host.node, host.best) else { continue };
-            if not.contains(&node) {
-                rejected.push(RejectedNode {
-                    node,
-                    why: "already holds a replica of the chunk, or is unreachable from its primary"
-                        .into(),
-                });
-            } else if !host.fits(bytes) {
-                rejected
-                    .push(RejectedNode { node, why: host.no_space_message(free, bytes, "next") });
-            }
-        }
-        rejected.sort_unstable_by_key(|rejected| rejected.node);
-        rejected
+    /// Why each node does not qualify for `bytes` more, in order of nodes. The reasons are worded lazily.
+    pub fn rejected(&self, bytes: u64, not: &[NodeId]) -> impl Iterator<Item = RejectedNode> {
+        self.hosts.iter().filter_map(move |host| {
+            let why = match host.best {
+                None => self.unusable_reason(host.node)?.into(),
+                Some(_) if not.contains(&host.node) => {
+                    "already holds a replica of the chunk, or is unreachable from its primary"
+                        .into()
+                }
+                Some(_) if host.fits(bytes) => return None,
+                Some((_, free)) => host.no_space_message(free, bytes, "next"),
+            };
+            Some(RejectedNode { node: host.node, why })
+        })
+    }
+
+    /// Number of nodes in the zone.
+    pub(crate) const fn node_count(&self) -> usize {
+        self.hosts.len()
     }
 }
 
@@ -683,7 +687,7 @@ fn place_chunks(
                 chunks: geometry.chunk_count(),
                 found,
                 wanted: copies,
-                candidates: space.rejected(bytes, &[]),
+                candidates: space.rejected(bytes, &[]).collect(),
                 headroom_bytes: 0,
                 reclaiming_nodes: Vec::new(),
             });

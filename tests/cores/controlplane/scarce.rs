@@ -228,3 +228,16 @@ fn a_node_that_has_failed_gets_no_new_replica_until_its_chunks_have_all_theirs()
     assert_eq!(held_back(&zone), None);
     assert!(gets_some(&zone, 3));
 }
+
+#[test]
+fn a_refusal_does_not_grow_with_the_zone() {
+    let mut zone = filled(30);
+    lose(&mut zone, 1);
+    let closed = (1..=10).map(NodeId).collect();
+    limit(&mut zone, RemirrorLimit { closed, ..RemirrorLimit::default() }).unwrap();
+    let chunk = zone.state.degraded_configs().next().unwrap().chunk.index.0;
+    zone.propose(chunk, Change::SeekLearner);
+    let why = zone.execute().refused.remove(0).1;
+    assert_eq!(why.matches("node-").count(), 5, "{why}");
+    assert!(why.ends_with("`ashlar place explain` lists all nodes"), "{why}");
+}

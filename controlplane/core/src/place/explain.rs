@@ -153,7 +153,7 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
 
 impl ZoneSpace<'_> {
     /// Why a node cannot take any replica now.
-    fn unusable_reason(&self, node: NodeId) -> Option<&str> {
+    pub(super) fn unusable_reason(&self, node: NodeId) -> Option<&str> {
         let at = self.unusable.binary_search_by_key(&node, |rejected| rejected.node).ok()?;
         self.unusable.get(at).map(|rejected| rejected.why.as_str())
     }
