@@ -12,9 +12,11 @@
 //! | `april/protections.rs` | behaviour of a zone with protections off; counters |
 //! | `april/zone.rs` | volumes and their content, before the outage |
 //! | `april/outage.rs` | the steps above, and one sample per second |
+//! | `april/operators.rs` | what operators did afterwards, if asked for |
 //! | `april/shared_api.rs` | what the run would have done to the control plane of 2011 |
 //! | `region/april.rs` | the run: this zone and two others |
 
+mod operators;
 mod outage;
 pub(crate) mod protections;
 mod shared_api;
@@ -102,6 +104,8 @@ pub struct April {
     pub watched: Duration,
     /// Watch for the full time even if the zone recovers.
     pub to_the_end: bool,
+    /// After healing, operators act as those of AWS did. The zone is then watched for four minutes at least.
+    pub operators: bool,
     /// Which protections are on.
     pub protections: Protections,
 }
@@ -114,15 +118,17 @@ impl April {
         cut: Duration::from_secs(120),
         watched: Duration::from_secs(180),
         to_the_end: false,
+        operators: false,
         protections: Protections::ALL,
     };
 
-    /// The same with 100 nodes and 10,000 volumes, watched for ten minutes afterwards.
+    /// The same with 100 nodes and 10,000 volumes and operators, watched for ten minutes afterwards.
     pub const LARGE: Self = Self {
         nodes: 100,
         volumes: 10_000,
         watched: Duration::from_secs(600),
         to_the_end: true,
+        operators: true,
         ..Self::USUAL
     };
 
@@ -133,13 +139,17 @@ impl April {
 
     /// The latest end of the run.
     pub(crate) fn ends_at(self) -> u64 {
-        self.healed_at() + self.watched.as_secs().max(WATCHED_AT_LEAST)
+        self.healed_at() + self.watched.as_secs().max(self.watched_at_least())
+    }
+
+    const fn watched_at_least(self) -> u64 {
+        if self.operators { operators::WATCHED } else { WATCHED_AT_LEAST }
     }
 
     /// Whether the run can end.
     pub(crate) fn is_over(self, seen: &Sample) -> bool {
         let is_whole = seen.stuck == 0 && seen.degraded == 0;
-        is_whole && !self.to_the_end && seen.seconds >= self.healed_at() + WATCHED_AT_LEAST
+        is_whole && !self.to_the_end && seen.seconds >= self.healed_at() + self.watched_at_least()
     }
 
     /// Number of volume creations requested by that time.
@@ -217,6 +227,9 @@ pub struct AprilReport {
     pub cut_at: u64,
     /// When both networks were back.
     pub healed_at: u64,
+    /// Whether operators acted afterwards.
+    #[serde(default)]
+    pub operators: bool,
     /// The zone, second by second.
     pub timeline: Vec<Sample>,
     /// Highest write latency in milliseconds, including writes still pending at the end.
@@ -235,6 +248,18 @@ impl AprilReport {
     pub fn at(&self, seconds: u64) -> Sample {
         let seen = self.timeline.iter().rev().find(|sample| sample.seconds <= seconds);
         seen.copied().unwrap_or_default()
+    }
+
+    /// The steps of the run, each with its time in seconds.
+    #[must_use]
+    pub fn moments(&self) -> Vec<(u64, &'static str)> {
+        let outage = [
+            (self.shifted_at, "traffic shifted"),
+            (self.cut_at, "cut off"),
+            (self.healed_at, "healed"),
+        ];
+        let later = operators::STEPS.map(|(after, step)| (self.healed_at + after, step));
+        outage.into_iter().chain(later.into_iter().filter(|_| self.operators)).collect()
     }
 
     /// The guarantees of Ashlar with all protections on that this run violated.
@@ -320,6 +345,7 @@ mod tests {
             shifted_at: 0,
             cut_at: 0,
             healed_at: 0,
+            operators: false,
             timeline: (0..).zip(seconds).map(sample).collect(),
             longest_write_millis: 0,
             crashes: 0,

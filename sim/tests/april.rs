@@ -6,6 +6,7 @@
 //! | F01, F02 | traffic is shifted onto the small network; nodes are isolated, but have not crashed |
 //! | F03, F04, F05 | all nodes search at once, without backoff, until no space is left; volumes are stuck |
 //! | F06, F07 | nodes crash when they close many requests, which makes others crash |
+//! | F12, F18 | the control plane is cut off, and later gets a backlog of changes |
 //! | F13, F16 | searches have to be stopped, and later allowed for new nodes only |
 //! | F15 | space is short, because failed nodes cannot be reused yet |
 //! | F17 | volumes have their replicas, and wait for an election |
@@ -105,6 +106,22 @@ fn f06_nodes_close_all_their_requests_at_once_and_none_crashes() {
 #[ignore = "slow"]
 fn f07_nodes_that_crash_in_the_outage_make_no_others_crash() {
     survives("n07-more-nodes-die", "elections");
+}
+
+#[test]
+#[ignore = "slow"]
+fn f12_f18_a_cut_of_control_traffic_its_backlog_and_new_nodes_leave_nothing_stuck() {
+    let cut = Duration::from_secs(CUT_SECONDS);
+    let april = April { nodes: 10, volumes: 40, cut, operators: true, ..April::USUAL };
+    let report = replay_april(1, april, &|_| {});
+    assert_eq!([report.broken.clone(), report.missed()].concat(), [""; 0]);
+    let at = |step: &str| {
+        report.at(report.moments().into_iter().find(|(_, name)| *name == step).unwrap().0)
+    };
+    let (joined, last) = (at("new nodes"), report.at(u64::MAX));
+    assert_eq!((last.degraded, last.nodes_down), (0, 0), "{last:?}");
+    assert!(last.copied_bytes > joined.copied_bytes, "the new nodes got nothing: {last:?}");
+    println!("{} volumes degraded when control traffic was cut", at("control cut").degraded);
 }
 
 #[test]

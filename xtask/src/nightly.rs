@@ -17,6 +17,7 @@ use crate::mutants::{generated, minutes};
 use notes::{NightlyPlan, NightlyState, StageResult};
 use tests::{LongTest, TestProgram};
 
+mod april;
 mod notes;
 mod tests;
 
@@ -29,7 +30,7 @@ const SLOW_TESTS: Duration = Duration::from_secs(10 * 60);
 /// The table of mutants, which is always tried whole.
 const MUTANTS: Duration = Duration::from_secs(26 * 60);
 /// Every scenario of `ashlar chaos`, in namespaces and in containers.
-const CHAOS: Duration = Duration::from_secs(70 * 60);
+const CHAOS: Duration = Duration::from_secs(67 * 60);
 
 /// Command-line options.
 #[derive(Debug, PartialEq)]
@@ -79,6 +80,8 @@ enum StageWork {
     Seeds(&'static [&'static str], u64),
     /// Seeds of each scenario, two at a time, until the time is over.
     Scenarios,
+    /// April 2011 in the simulator, with all protections and with none.
+    April,
     /// The table of mutants.
     Mutants,
     Generated,
@@ -109,6 +112,7 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
         stage("seeds-beyond", minutes(7), StageWork::Seeds(&["--beyond"], 40)),
         stage("seeds-region", minutes(5), StageWork::Seeds(&["--scene", "region"], 10)),
         stage("scenarios", minutes(15), StageWork::Scenarios),
+        stage("april-2011", minutes(3), StageWork::April),
     ];
     let last = [
         stage("chaos", if night < NIGHT { minutes(15) } else { CHAOS }, StageWork::Chaos),
@@ -231,6 +235,11 @@ impl Night {
             StageWork::Generated => {
                 let minutes = (stage.time.as_secs_f64() / 60.0).to_string();
                 self.passes(xtask()?.args(["mutants", "--generated", "--minutes", &minutes]))
+            }
+            StageWork::April => {
+                let protected =
+                    self.passes(Command::new(release_binary()).args(april::ARGUMENTS))?;
+                Ok(april::fails_as_in_2011(&release_binary())? && protected)
             }
             StageWork::Chaos if stage.time >= CHAOS => self.passes(xtask()?.arg("chaos")),
             StageWork::Chaos => {

@@ -41,6 +41,9 @@ pub(crate) struct AprilArgs {
     /// Simulated time to observe the zone after healing, at least 60s (default: until it recovers, at most 180s).
     #[arg(long, value_parser = super::span)]
     watch: Option<Duration>,
+    /// After healing, do what AWS's operators did: cut control traffic, stop searches, and add a fifth more nodes.
+    #[arg(long)]
+    operators: bool,
     /// Comma-separated protections to disable.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PROTECTION,...")]
     without: Vec<Protection>,
@@ -93,7 +96,7 @@ impl AprilArgs {
         let (nodes, volumes, cut) = (self.nodes, self.volumes, self.cut);
         let (watched, to_the_end) =
             (self.watch.unwrap_or(April::USUAL.watched), self.watch.is_some());
-        April { nodes, volumes, cut, watched, to_the_end, protections }
+        April { nodes, volumes, cut, watched, to_the_end, operators: self.operators, protections }
     }
 }
 
@@ -107,7 +110,7 @@ pub(crate) fn run(arguments: &AprilArgs, output: &Renderer) -> Result<(), Failur
     let (april, kept) = (arguments.april(), RunCache::open(arguments.keep.as_deref())?);
     let drawn = |curves: &[Curve], report: Option<&AprilReport>| {
         let (Some(file), Some(report)) = (&arguments.plot, report) else { return Ok(()) };
-        write(file, &curves::svg(curves, &moments(report)))
+        write(file, &curves::svg(curves, &report.moments()))
     };
     if let Some(seeds) = &arguments.compare {
         let mut combinations = compare::combinations(april.protections, arguments.one_by_one);
@@ -145,7 +148,7 @@ pub(super) fn begin(seed: u64, april: April) -> AprilReport {
     let without = if off.is_empty() { String::new() } else { format!(" --without {off}") };
     let (nodes, volumes, cut) = (april.nodes, april.volumes, april.cut.as_secs());
     let watch = april.to_the_end.then(|| format!(" --watch {}s", april.watched.as_secs()));
-    let watch = watch.unwrap_or_default();
+    let watch = watch.unwrap_or_default() + if april.operators { " --operators" } else { "" };
     sweep::begin_case(format!(
         "ashlar sim april-2011 --seed {seed} --nodes {nodes} --volumes {volumes} --cut \
          {cut}s{watch}{without}"
@@ -207,15 +210,6 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
 
 fn not_written(file: &Path, error: &io::Error) -> Failure {
     Failure::new(FailureKind::Error, format!("write {}", file.display())).because(error)
-}
-
-/// Times to mark in a plot.
-fn moments(report: &AprilReport) -> [(u64, &'static str); 3] {
-    [
-        (report.shifted_at, "traffic shifted"),
-        (report.cut_at, "cut off"),
-        (report.healed_at, "healed"),
-    ]
 }
 
 /// Stuck volumes over time, in percent, on average over some runs.
@@ -330,7 +324,7 @@ impl AprilView {
     fn timeline(&self) -> String {
         let report = &self.report;
         let what = |second| {
-            let happened = moments(report).into_iter().find(|(at, _)| *at == second);
+            let happened = report.moments().into_iter().find(|(at, _)| *at == second);
             happened.map_or("", |(_, what)| what)
         };
         let is_shown = |seen: &&Sample| {
@@ -425,6 +419,7 @@ mod tests {
             protections: Protections::NONE,
             shifted_at: 0,
             cut_at: 1,
+            operators: false,
             healed_at: 3,
             timeline: (0..).zip(stuck).map(sample).collect(),
             longest_write_millis: 1_500,

@@ -37,7 +37,8 @@ impl RunCache {
             off(april.protections).iter().map(|off| format!("-no-{off}")).collect();
         let watch = april.to_the_end.then(|| format!("-{}s", april.watched.as_secs()));
         let (cut, watch, without) = (cut.as_secs(), watch.unwrap_or_default(), without.concat());
-        let name = format!("{nodes}-{volumes}-{cut}s{watch}-seed-{seed}{without}.json");
+        let operators = if april.operators { "-operators" } else { "" };
+        let name = format!("{nodes}-{volumes}-{cut}s{watch}{operators}-seed-{seed}{without}.json");
         let file = folder.join(name);
         if let Some(report) =
             fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok())
@@ -69,6 +70,7 @@ mod tests {
             protections,
             shifted_at: 1,
             cut_at: 2,
+            operators: false,
             healed_at: 3,
             timeline: Vec::new(),
             longest_write_millis: 4,

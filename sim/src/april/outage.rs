@@ -38,6 +38,9 @@ impl World {
             }
             _nothing_new => {}
         }
+        if let Some(after) = second.checked_sub(april.healed_at()).filter(|_| april.operators) {
+            self.operate_in_april(april, after);
+        }
         for _ in april.created_by(second)..april.created_by(second + 1) {
             self.begin_churn_volume(1, KEPT_FOR);
         }

@@ -54,7 +54,9 @@ impl AprilZone {
 
     /// The order as delivered to a node.
     pub(crate) fn pass_on(&self, order: Order) -> Order {
-        if self.protections.search_budget || !matches!(order.message, ControlDown::Search(_)) {
+        let ControlDown::Search(budget) = order.message else { return order };
+        // An operator's limit stays: AWS built one during the outage.
+        if self.protections.search_budget || budget.most_per_second.is_some() {
             return order;
         }
         Order { message: ControlDown::Search(NO_BUDGET), ..order }

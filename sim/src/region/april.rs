@@ -61,6 +61,7 @@ pub(crate) fn replay(
         shifted_at: SHIFTED_AT,
         cut_at: CUT_AT,
         healed_at: april.healed_at(),
+        operators: april.operators,
         timeline,
         longest_write_millis: zone.map_or(0, |zone| whole(zone.longest_write().as_millis())),
         crashes: zone.map_or(0, |zone| zone.april.crashes),
