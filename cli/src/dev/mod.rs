@@ -356,7 +356,7 @@ pub(crate) fn delete(folder: &Path) -> Result<(), Failure> {
     }
     let cluster = layout.read_cluster().ok().flatten();
     if let Some(networks) = cluster.and_then(|cluster| cluster.networks) {
-        networks.remove();
+        networks.remove_leftovers();
     }
     fs::remove_dir_all(folder)
         .map_err(|error| Failure::new(FailureKind::Error, what).because(error))

@@ -16,10 +16,13 @@
 use std::fmt::Write as _;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixDatagram};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
+use ashlar_env::rng::{Rng, SeededRng};
 use serde::{Deserialize, Serialize};
 
 use super::layout::ClusterSpec;
@@ -46,11 +49,14 @@ pub(crate) struct DevNetworks {
 
 /// Removes the networks on drop. Any process still running then loses its network.
 #[derive(Debug)]
-pub(crate) struct NetworkGuard<'a>(&'a DevNetworks);
+pub(crate) struct NetworkGuard<'a> {
+    networks: &'a DevNetworks,
+    _tag: UnixDatagram,
+}
 
 impl Drop for NetworkGuard<'_> {
     fn drop(&mut self) {
-        self.0.remove();
+        self.networks.remove();
     }
 }
 
@@ -64,9 +70,12 @@ impl DevNetworks {
         let pairs = RANGES.len() / 2;
         let first = usize::try_from(pid)? % pairs;
         let ranges = RANGES.step_by(2).cycle().skip(first).take(pairs);
-        let free = ranges.into_iter().find(|range| !is_used(*range) && !is_used(*range + 1));
-        let range = free.context("this host already uses all of 10.64.0.0/10")?;
-        Ok(Self { tag: format!("{:04x}", pid & 0xffff), range })
+        let mut free = ranges.into_iter().filter(|range| !is_used(*range) && !is_used(*range + 1));
+        let claimed = free.find_map(|range| Some((range, claim(&format!("range-{range}"))?)));
+        let (range, claim) = claimed.context("this host already uses all of 10.64.0.0/10")?;
+        // Kept until this process ends: the range shows as used only once the networks exist.
+        std::mem::forget(claim);
+        Ok(Self { tag: format!("{:08x}", SeededRng::system().below(1 << 32)), range })
     }
 
     /// Address of a member.
@@ -100,6 +109,11 @@ impl DevNetworks {
     /// If `ip` is missing or fails, or another cluster uses the same addresses. Nothing is left then.
     pub(crate) fn create(&self, cluster: &ClusterSpec) -> Result<NetworkGuard<'_>, Failure> {
         let what = "create the cluster's networks";
+        let Some(tag) = claim(&self.tag) else {
+            return Err(Failure::new(FailureKind::Conflict, what)
+                .because("a cluster with the same networks is running: one folder is a copy of the other")
+                .try_next("stop the other cluster, or use --dir for a new one"));
+        };
         self.remove();
         let own = IpAddr::V4(ip(self.range, 0, 1));
         // Two clusters can pick the same range if each was created while the other was stopped. Commands for one would
@@ -109,7 +123,7 @@ impl DevNetworks {
                 .because(format!("another cluster or network already uses {own} on this host"))
                 .try_next("stop the other cluster, or use --dir for a new one"));
         }
-        let created = NetworkGuard(self);
+        let created = NetworkGuard { networks: self, _tag: tag };
         self.create_all(cluster).map_err(|error| {
             Failure::caused_by(what, &error).try_next(
                 "run it as root with iproute2 installed, or without --netns to use loopback",
@@ -161,8 +175,15 @@ impl DevNetworks {
         format!("{address}/{PREFIX_BITS}")
     }
 
+    /// Removes what a killed cluster has left, unless a running one has the same networks.
+    pub(super) fn remove_leftovers(&self) {
+        if let Some(_tag) = claim(&self.tag) {
+            self.remove();
+        }
+    }
+
     /// Removes everything that exists.
-    pub(super) fn remove(&self) {
+    fn remove(&self) {
         let mine = format!("ashlar-{}-", self.tag);
         let Ok(entries) = std::fs::read_dir("/run/netns") else { return };
         for entry in entries.flatten() {
@@ -176,6 +197,12 @@ impl DevNetworks {
         // It is deleted together with the switch, unless the switch was never created.
         drop(ip_command(&["link", "del", &self.own_interface()], None));
     }
+}
+
+/// Claims a name on this host until the result is dropped; `None` if it is taken. An abstract socket leaves no file.
+fn claim(name: &str) -> Option<UnixDatagram> {
+    let address = net::SocketAddr::from_abstract_name(format!("ashlar-networks-{name}")).ok()?;
+    UnixDatagram::bind_addr(&address).ok()
 }
 
 /// Name of the switch-side interface that connects a process to a network.
@@ -260,4 +287,16 @@ pub(crate) fn check_rights() -> Result<(), Failure> {
     Err(Failure::new(FailureKind::Usage, "create networks for the cluster")
         .because("creating network namespaces requires root")
         .try_next("run it as root, or without --netns to use loopback"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clusters_that_are_created_at_once_share_neither_addresses_nor_names() {
+        let [first, second] = [(); 2].map(|()| DevNetworks::choose().unwrap());
+        assert!(first.range != second.range && first.tag != second.tag, "{first:?}, {second:?}");
+        assert!(first.own_interface().len() <= 15, "the longest name of an interface");
+    }
 }
