@@ -563,10 +563,15 @@ impl DataCore {
                 out.push(NodeEffect::Send { to, message: DataMessage::Relayed { order } });
             }
             ControlDown::Ended(volumes) => self.forget_ended(&volumes, out),
+            ControlDown::ProposalRefused { chunk, epoch, .. } => {
+                if let Some(Replica { role: ReplicaRole::Primary(primary), durable, .. }) =
+                    self.replicas.get_mut(&chunk)
+                {
+                    primary.on_proposal_refused(now, epoch, durable);
+                }
+            }
             // The shell handles these: it admits clients and connects to members.
-            ControlDown::ZoneKey(_)
-            | ControlDown::Members(_)
-            | ControlDown::ProposalRefused { .. } => {}
+            ControlDown::ZoneKey(_) | ControlDown::Members(_) => {}
         }
         self.report_changes(out);
     }

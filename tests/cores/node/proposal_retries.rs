@@ -268,3 +268,42 @@ fn chunks_that_are_refused_together_are_not_proposed_again_together() {
     assert!((2_000..=8_000).contains(&all), "{all} in 10 s");
     assert!(most <= 100, "{most} with one tick");
 }
+
+/// What a primary that has only its own replica asks for in ten seconds, while nodes 2 and 3 are back. Node 2 left
+/// last. Each proposal is refused under this epoch, if any.
+fn asked_for(learners: Vec<ReplicaId>, refused_under: Option<u64>) -> Vec<(u64, Change)> {
+    let mut node = serving(config(1));
+    let later = (replica(2), StaleInfo { last_in_sync: Epoch(2), suspect: false });
+    let (in_sync, stale) = (vec![replica(1)], vec![later, left(3)]);
+    adopts(&mut node, ChunkConfig { in_sync, stale, learners, ..config(3) });
+    let mut asked: Vec<(u64, Change)> = Vec::new();
+    for tick in 0..200 {
+        for (_, change) in pass(&mut node, 50, &[2, 3, 4]) {
+            if let Some(epoch) = refused_under.map(Epoch) {
+                let reason = String::new();
+                node.feed(order(ControlDown::ProposalRefused { chunk: chunk(), epoch, reason }));
+            }
+            asked.push((tick * 50, change));
+        }
+    }
+    asked
+}
+
+#[test]
+fn a_replica_that_the_control_plane_does_not_take_back_does_not_keep_another_one_out() {
+    let asked = asked_for(vec![], Some(3));
+    assert_eq!(asked.first().map(|(_, change)| change), Some(&taken_back(2)));
+    let other = asked.iter().find(|(_, change)| *change == taken_back(3));
+    assert!(other.is_some_and(|(at, _)| *at >= 3_000), "{asked:?}");
+}
+
+#[test]
+fn a_replica_is_not_given_up_without_a_refusal_or_while_it_waits_for_a_learner() {
+    for (learners, epoch) in [(vec![], None), (vec![], Some(2)), (vec![replica(4)], Some(3))] {
+        let mut asked = asked_for(learners, epoch);
+        // Later the learner is given up, as it never answers.
+        asked.retain(|(at, _)| *at < 4_800);
+        assert!(asked.iter().all(|(_, change)| *change == taken_back(2)), "{epoch:?}: {asked:?}");
+        assert!(!asked.is_empty());
+    }
+}

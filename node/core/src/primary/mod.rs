@@ -32,6 +32,7 @@ mod parts;
 mod proposal_backoff;
 mod propose;
 mod read;
+mod refused_return;
 mod repair;
 mod requests;
 mod resend;

@@ -6,7 +6,7 @@
 //! different change, a new control-plane leader or route to it, and any change that this node observes in a node that
 //! holds a replica.
 //!
-//! A proposal that yields no later epoch counts as rejected. Explicit refusals are only informational: the control
+//! A proposal that yields no later epoch counts as rejected. Explicit refusals do not affect the backoff: the control
 //! plane omits them under load.
 //!
 //! The backoff applies only to changes that block no client: `propose.rs` decides which.

@@ -18,6 +18,7 @@ use super::Primary;
 use super::choose::GivenUpLearners;
 use super::follower::Follower;
 use super::proposal_backoff::{ProposalBackoff, rng};
+use super::refused_return::AskedReturn;
 use super::search_backoff::SearchBackoff;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
@@ -54,6 +55,7 @@ pub(super) struct ProposalTimers {
     slow: Vec<SlowSecondary>,
     /// Learners abandoned since the chunk last had all wanted replicas in sync.
     pub(super) given_up: GivenUpLearners,
+    pub(super) asked_return: AskedReturn,
     /// The epoch in which this primary was asked to hand over, but could not because of an unresponsive secondary.
     handover_blocked_epoch: Option<Epoch>,
     /// The count of events that reset the search backoff, as of the last check.
@@ -74,6 +76,7 @@ impl ProposalTimers {
     pub(super) fn epoch_changed(&mut self, now: Time) {
         self.removals = Schedule { next_at: now, again: ProposalBackoff::default() };
         self.others = Schedule { next_at: now, again: ProposalBackoff::default() };
+        self.asked_return = AskedReturn::default();
     }
 
     const fn schedule(&self, change: &Change) -> &Schedule {
@@ -90,6 +93,9 @@ impl ProposalTimers {
         self.removals.next_at = self.removals.next_at.max(apart);
         self.others.next_at = self.others.next_at.max(apart);
         self.schedule_mut(change).next_at = now + retry;
+        if !is_removal(change) {
+            self.asked_return.note(change);
+        }
     }
 
     /// Resets the search backoff when a node is reachable again and may have free space, or the zone allows searches
