@@ -60,6 +60,7 @@ config_of_member() {
   echo "listen = \"$ASHLAR_PRIMARY.$z.$((100 + number)):$PORT\""
   # Once all members were up, one with an empty folder has lost something and must not vote.
   if [ ! -e "$ASHLAR_DATA/$zone-formed" ]; then echo "bootstrap = true"; fi
+  if [ -n "${ASHLAR_SMALL:-}" ]; then echo "small_chunks = true"; fi
   echo "[peers]"
   for member in $ASHLAR_MEMBERS; do
     echo "$member = \"$ASHLAR_PRIMARY.$z.$((100 + member)):$PORT\""
@@ -77,8 +78,15 @@ config_of_node() {
   echo "primary_address = \"$ASHLAR_PRIMARY.$z.$number:$NODE_PORT\""
   echo "replication_address = \"$ASHLAR_REPLICATION.$z.$number:$NODE_PORT\""
   echo "control = [$(members_of "$zone" '"http://' '", ')]"
-  echo "capacity_bytes = ${ASHLAR_CAPACITY:-17179869184}"
-  echo "journal_bytes = 67108864"
+  # As in `ashlar dev --small` (`ashlar dev compose --small`).
+  if [ -n "${ASHLAR_SMALL:-}" ]; then
+    echo "capacity_bytes = 134217728"
+    echo "journal_bytes = 33554432"
+    echo "readopt_window_seconds = 30"
+  else
+    echo "capacity_bytes = ${ASHLAR_CAPACITY:-17179869184}"
+    echo "journal_bytes = 67108864"
+  fi
   if [ -d "$DISK" ]; then
     echo "stores = [\"$DISK/store\"]"
     # `ashlar chaos` may damage the disk, and waits for the repair.

@@ -24,6 +24,8 @@ use tonic::{Code, Response, Status};
 
 use crate::backends::ProcessRole;
 
+mod operator;
+
 /// Timeout for connecting to one member.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
@@ -62,8 +64,19 @@ impl NodesByRole {
     }
 }
 
+/// Why a volume was not created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CreateRejection {
+    /// The zone has no space for it.
+    NoSpace,
+    /// The zone that was called rejected it on behalf of one that does not answer in time.
+    Shed,
+    /// The zone was busy, or did not answer.
+    Other,
+}
+
 /// The control plane of one zone.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ZoneApi {
     zone: String,
     endpoints: Vec<String>,
@@ -230,8 +243,7 @@ impl ZoneApi {
         Ok(answer.await?.volume.unwrap_or_default().id)
     }
 
-    /// Requests a volume that does not fit. Returns whether it was rejected for lack of space; otherwise the zone was
-    /// busy or did not answer.
+    /// Requests a volume that does not fit.
     ///
     /// # Errors
     /// If the volume is created, or rejected without a reason.
@@ -239,16 +251,33 @@ impl ZoneApi {
         &mut self,
         name: &str,
         size_bytes: u64,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<CreateRejection> {
+        let (name, client_token, zone) = (name.to_owned(), client_token(), self.zone.clone());
         let request =
-            v1::CreateVolumeRequest { name: name.to_owned(), size_bytes, ..Default::default() };
-        match self.create(ANSWER_WITHIN, request).await {
+            v1::CreateVolumeRequest { name, size_bytes, client_token, zone, ..Default::default() };
+        let rejection = |status: &Status| {
+            ApiError::from_status(status).map(|error| match error.reason {
+                Reason::InsufficientVolumeCapacity => CreateRejection::NoSpace,
+                Reason::ZoneShedding | Reason::ZoneUnreachable => CreateRejection::Shed,
+                _ => CreateRejection::Other,
+            })
+        };
+        let may_ask_next = |failed: &FailedTry<'_>| {
+            let is_shed = failed.status.and_then(rejection) == Some(CreateRejection::Shed);
+            !is_shed && failed.status.is_none_or(is_worth_retrying)
+        };
+        let each = PerMemberTimeout::AtMost(ANSWER_WITHIN);
+        let limits = CallLimits { within: ANSWER_WITHIN, each };
+        let answer = self.client.call(limits, may_ask_next, |channel| {
+            let request = request.clone();
+            async move { VolumeServiceClient::new(channel).create_volume(request).await }
+        });
+        match answer.await {
             Ok(_) => Err(anyhow!("a volume of {size_bytes} bytes was created")),
-            Err(CallError::Refused(status)) => match ApiError::from_status(&status) {
-                Some(error) => Ok(error.reason == Reason::InsufficientVolumeCapacity),
-                None => Err(anyhow!("rejected without a reason: {status}")),
-            },
-            Err(CallError::Unanswered { .. }) => Ok(false),
+            Err(CallError::Refused(status)) => {
+                rejection(&status).with_context(|| format!("rejected without a reason: {status}"))
+            }
+            Err(CallError::Unanswered { .. }) => Ok(CreateRejection::Other),
         }
     }
 
@@ -274,6 +303,14 @@ impl ZoneApi {
     /// If that takes too long, or the control plane does not answer.
     pub(crate) async fn await_volume(&mut self, id: &str) -> anyhow::Result<()> {
         self.await_until(id, |volume| volume.state() != v1::VolumeState::Creating).await
+    }
+
+    /// Waits until every volume of the zone can be attached.
+    pub(crate) async fn await_all_volumes(&mut self) {
+        let is_new = |volume: &v1::Volume| volume.state() == v1::VolumeState::Creating;
+        while !self.quick_status().await.is_ok_and(|status| !status.volumes.iter().any(is_new)) {
+            sleep(ASK_INTERVAL).await;
+        }
     }
 
     /// Waits until `is_ready` reports that the new chunks of a volume are served.

@@ -19,6 +19,7 @@ pub(crate) mod fake;
 mod limits;
 pub mod local;
 mod namespace;
+mod operator;
 mod port;
 pub mod release;
 mod start;
@@ -26,6 +27,7 @@ mod veth;
 
 pub use clock::ClockControl;
 pub use disk::{FaultyDisk, serve_disk};
+pub(crate) use operator::WithOperator;
 pub use release::Release;
 pub use veth::Interface;
 
@@ -82,6 +84,11 @@ impl fmt::Display for Capabilities {
 
 /// Injects faults into the processes of a region. All calls block.
 pub trait Backend: fmt::Debug + Send + Sync {
+    /// Tells this region from others that may use the same state file; empty if there can be none.
+    fn identity(&self) -> &str {
+        ""
+    }
+
     /// Whether the process runs and is not suspended.
     ///
     /// # Errors
@@ -175,6 +182,12 @@ impl RunningRegion {
     pub(crate) fn nodes(&self, zone: &str) -> impl Iterator<Item = &RegionProcess> {
         let in_zone = self.processes.iter().filter(move |process| process.zone == zone);
         in_zone.filter(|process| matches!(process.role, ProcessRole::Node(_)))
+    }
+
+    /// The members of a zone's control plane.
+    pub(crate) fn members(&self, zone: &str) -> impl Iterator<Item = &RegionProcess> {
+        let in_zone = self.processes.iter().filter(move |process| process.zone == zone);
+        in_zone.filter(|process| matches!(process.role, ProcessRole::Member { .. }))
     }
 
     /// Checks that all processes of a zone have this capability, and that faults can be injected into them.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use crate::api::ZoneApi;
-use crate::backends::RunningRegion;
+use crate::backends::{RunningRegion, WithOperator};
 use crate::faults::{Faults, blocking};
 use crate::run::ChaosError;
 use crate::undo::{UndoFile, UndoLog};
+use crate::{crowd, side};
 
 /// Heals the faults left by a killed run, and deletes its volume. Returns what it found.
 ///
@@ -19,23 +20,47 @@ pub async fn clean(region: &RunningRegion) -> Result<UndoLog, ChaosError> {
         return Ok(UndoLog::default());
     }
     let Some((undo, left)) = UndoFile::open(&region.undo)? else { return Err(ChaosError::Busy) };
-    let faults = Faults::new(region.backend.clone(), undo, left.faults.clone());
+    let is_other = |identity: &&String| *identity != region.backend.identity() && !left.is_empty();
+    if let Some(other) = left.region.as_ref().filter(is_other) {
+        return Err(ChaosError::OtherProject(other.clone()));
+    }
+    let faults = Faults::new(Arc::new(WithOperator(region.clone())), undo, left.faults.clone());
     undo_all(region, &faults).await.map_err(ChaosError::Left)?;
     Ok(left)
 }
 
-/// Heals all faults, deletes the volumes, and then the state file.
+/// Heals all faults, deletes the volumes and the added members, and then the state file.
 pub(crate) async fn undo_all(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow::Result<()> {
     let all = faults.clone();
     let healed = blocking(move || all.heal_all()).await;
     // Always attempted, but an unhealed fault is the more important error.
     let deleted = delete_volumes(region, faults).await;
-    healed.and(deleted)?;
+    // After the deletions, which the log orders behind any volume or member that was being added.
+    let deleted = deleted.and(delete_crowds(region, faults).await);
+    let removed = remove_members(region, faults).await;
+    healed.and(deleted).and(removed)?;
     faults.record(|undo| undo.remove())
 }
 
-async fn delete_volumes(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow::Result<()> {
-    let volumes = faults.record(|undo| Ok(undo.volumes().to_vec()))?;
+async fn delete_crowds(region: &RunningRegion, faults: &Faults) -> anyhow::Result<()> {
+    for (zone, prefix) in faults.record(|undo| Ok(undo.left().crowds.clone()))? {
+        let deleted = crowd::delete(ZoneApi::new(&zone, region.endpoints(&zone))?, &prefix).await;
+        deleted.with_context(|| format!("delete the volumes {prefix}*"))?;
+    }
+    Ok(())
+}
+
+async fn remove_members(region: &RunningRegion, faults: &Faults) -> anyhow::Result<()> {
+    for (zone, address) in faults.record(|undo| Ok(undo.left().members.clone()))? {
+        let api = ZoneApi::new(&zone, region.endpoints(&zone))?;
+        let removed = side::remove_member(region, api, &address).await;
+        removed.with_context(|| format!("remove the member at {address}"))?;
+    }
+    Ok(())
+}
+
+async fn delete_volumes(region: &RunningRegion, faults: &Faults) -> anyhow::Result<()> {
+    let volumes = faults.record(|undo| Ok(undo.left().volumes.clone()))?;
     if volumes.is_empty() {
         return Ok(());
     }
@@ -50,4 +75,30 @@ async fn delete_volumes(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow:
         faults.record(|undo| undo.deleted(&volume))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backends::BackendKind;
+    use crate::backends::fake::FakeBackend;
+    use crate::faults::{Fault, ProcessFault};
+    use crate::undo::tests::open_again;
+
+    #[tokio::test]
+    async fn the_faults_of_one_project_are_not_healed_in_another() {
+        let folder = tempfile::tempdir().unwrap();
+        let region = RunningRegion {
+            kind: BackendKind::Compose,
+            processes: Vec::new(),
+            backend: Arc::new(FakeBackend::new(false)),
+            undo: folder.path().join("undo"),
+        };
+        let (mut undo, _) = open_again(&region.undo);
+        undo.region("other").unwrap();
+        undo.fault(&ProcessFault { process: "a-node-1".to_owned(), fault: Fault::Kill }).unwrap();
+        drop(undo);
+        assert!(clean(&region).await.is_err());
+        assert_eq!(open_again(&region.undo).1.faults.len(), 1, "its record is lost");
+    }
 }

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 ///
 /// # Errors
 /// The first error of `work`, which cancels the rest.
-pub(super) async fn at_once<T, R, F>(all: Vec<T>, work: impl Fn(T) -> F) -> anyhow::Result<Vec<R>>
+pub(crate) async fn at_once<T, R, F>(all: Vec<T>, work: impl Fn(T) -> F) -> anyhow::Result<Vec<R>>
 where
     F: Future<Output = anyhow::Result<R>>,
 {

@@ -16,7 +16,9 @@ mod jump;
 mod kinds;
 
 pub use jump::ClockJump;
-pub use kinds::{Direction, DiskFault, Fault, FaultNetwork, Packets, ProcessFault, Resource};
+pub use kinds::{
+    Direction, DiskFault, Fault, FaultNetwork, OperatorLimit, Packets, ProcessFault, Resource,
+};
 
 /// Time allowed for a fault to take effect: a graceful stop in a container may take 20 s.
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_secs(30);
@@ -143,7 +145,10 @@ impl Faults {
         let open: Vec<u64> = {
             let mut state = self.state();
             state.closed = true;
-            state.open.keys().copied().collect()
+            let mut open: Vec<_> = state.open.iter().collect();
+            // An operator's limit can be cleared only once the control plane is back.
+            open.sort_by_key(|(_, injury)| matches!(injury.fault, Fault::Operator(_)));
+            open.into_iter().map(|(id, _)| *id).collect()
         };
         let mut outcome = Ok(());
         for id in open {
@@ -161,7 +166,7 @@ impl Drop for Faults {
     }
 }
 
-/// An injected fault; heals when it is dropped.
+/// An injected fault; heals when it is dropped, or for an operator's limit, when the last fault of its run is.
 #[derive(Debug)]
 pub struct FaultGuard {
     faults: Arc<Faults>,
@@ -197,6 +202,10 @@ impl FaultGuard {
 
 impl Drop for FaultGuard {
     fn drop(&mut self) {
+        // It needs the control plane, whose faults may be dropped later. `heal_all` knows the order.
+        if matches!(self.injury.fault, Fault::Operator(_)) {
+            return;
+        }
         if let Err(error) = self.faults.heal(self.id) {
             tracing::warn!("{error:#}; retrying at the end");
         }

@@ -11,11 +11,14 @@
 mod api;
 pub mod backends;
 mod clean;
+mod concurrent;
+mod crowd;
 pub mod drill;
 pub mod faults;
 pub mod history;
 mod idle;
 mod neighbours;
+mod observed;
 mod outage;
 mod overlap;
 mod plan;
@@ -38,6 +41,7 @@ mod workload;
 pub use clean::clean;
 pub use outage::{
     AprilMilestone, NeighbourReport, NodeWork, OutageReport, P99Comparison, StuckSample,
+    VolumeStall,
 };
 pub use plan::{RunPlan, new_seed};
 pub use record::LoadStatus;

@@ -11,16 +11,17 @@ use tokio::time::sleep_until;
 
 use crate::api::ZoneApi;
 use crate::backends::ProcessRole;
+use crate::concurrent::at_once;
 use crate::record::is_in_doubt;
 use crate::replicas::{not_compared, replicas_equal};
 use crate::report::{Injection, RunReport};
 use crate::run::{ChaosError, END_WITHIN, ScenarioRun, report_load, unsuitable};
 use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Outage};
+use crate::side::SideLoads;
 use crate::storm::some_nodes;
 use crate::verdict::{CheckResult, RunEvidence, check, seconds};
 
 mod april;
-mod concurrent;
 mod copies;
 mod fill;
 mod latency;
@@ -32,9 +33,8 @@ mod verdict;
 
 pub use april::AprilMilestone;
 pub use latency::P99Comparison;
-pub use report::{NeighbourReport, NodeWork, OutageReport, StuckSample};
+pub use report::{NeighbourReport, NodeWork, OutageReport, StuckSample, VolumeStall};
 
-use concurrent::at_once;
 use copies::{ChunkContent, CopyCounts, FULL, written};
 use fill::{CHUNK_BYTES, CHUNKS_IN_USE, IdleVolume, VolumeSpec};
 use load::{LoadOutcome, OutageLoad, volume_of_block};
@@ -103,6 +103,7 @@ struct OutageSetup {
     /// When the load began.
     began: Instant,
     neighbour: Option<Neighbour>,
+    side_loads: SideLoads,
 }
 
 /// The course of the outage.
@@ -133,6 +134,7 @@ impl ScenarioRun<'_> {
         let volumes = Box::pin(self.fill(&mut api, limits, other.as_deref())).await?;
         let promised_percent = fill::promised_percent(&api.status(ANSWER_WITHIN).await?);
         let placed = self.placed(&api, &volumes).await?;
+        let side_loads = SideLoads::start(self, &mut api).await?;
         self.announce("attaching the volumes in use");
         let endpoints = api.endpoints().to_vec();
         let load = Box::pin(OutageLoad::start(&endpoints, &volumes.in_use, PACE)).await?;
@@ -154,6 +156,7 @@ impl ScenarioRun<'_> {
             load,
             began,
             neighbour,
+            side_loads,
         })
     }
 
@@ -222,9 +225,12 @@ impl ScenarioRun<'_> {
                 .filter(|node| node.role == ProcessRole::Node(number))
                 .cloned()
                 .collect(),
-            _ => region.nodes(zone).cloned().collect(),
+            FaultTarget::Nodes => region.nodes(zone).cloned().collect(),
+            _members => Vec::new(),
         };
-        let struck = self.scenario.steps.iter().flat_map(of_step);
+        // A closed node keeps its replicas.
+        let struck = self.scenario.steps.iter().filter(|step| step.fault != FaultVerb::Close);
+        let struck = struck.flat_map(of_step);
         let named = struck.filter_map(|process| match process.role {
             ProcessRole::Node(id) => Some((id, process.name)),
             ProcessRole::Member { .. } => None,
@@ -278,6 +284,7 @@ impl ScenarioRun<'_> {
             mut load,
             began,
             neighbour,
+            side_loads,
             ..
         } = scene;
         let (struck, healed) = span_of(&course.injections, began);
@@ -287,6 +294,9 @@ impl ScenarioRun<'_> {
             None => None,
         };
         load.stop(END_WITHIN).await;
+        let (side_loads, counts) = side_loads.end(self.stall_max()).await;
+        let further: Vec<_> =
+            side_loads.into_iter().chain(self.observed(&course.seen, counts)).collect();
         if self.options.wrong_block {
             load.damage().await?;
         }
@@ -313,7 +323,12 @@ impl ScenarioRun<'_> {
             volumes: placed,
             neighbour,
         };
-        let (stall, stall_without_copy) = stalls(&outcome, &facts.volumes);
+        let stalls = stalls(&outcome, &facts.volumes);
+        let longest = |has_replica| {
+            let meant = stalls.iter().filter(|stall| stall.has_replica == has_replica);
+            Duration::from_millis(meant.map(|stall| stall.longest_millis).max().unwrap_or(0))
+        };
+        let (stall, stall_without_copy) = (longest(true), longest(false));
         let LoadOutcome { events, errors, last } = outcome;
         let (injections, whole_after) = (course.injections, course.whole_after);
         let evidence = RunEvidence {
@@ -328,8 +343,8 @@ impl ScenarioRun<'_> {
         };
         let mut report = self.report(evidence, began, course.lasted);
         amend(&mut report.checks, &lost, volumes.idle.len(), stall_without_copy);
-        let mut outage = facts.report();
-        report.checks.extend(facts.check(&outage));
+        let mut outage = OutageReport { stalls, ..facts.report() };
+        report.checks.extend(facts.check(&outage).into_iter().chain(further));
         report.passed = report.checks.iter().all(|check| check.passed);
         if limits.april {
             let has_lost = |check: &CheckResult| check.name == "nothing-lost" && !check.passed;
@@ -377,18 +392,19 @@ fn ends_process(fault: FaultVerb) -> bool {
     fault.keeps_process_down() || matches!(fault, FaultVerb::NoMemory | FaultVerb::DiskError)
 }
 
-/// The highest latency on volumes where every chunk kept a replica, and on the others.
-fn stalls(outcome: &LoadOutcome, volumes: &[CopyCounts]) -> (Duration, Duration) {
-    let longest = |with_copy: bool| {
-        let is_meant = |block| {
-            let volume = volumes.get(volume_of_block(block));
-            volume.is_none_or(CopyCounts::has_one_left) == with_copy
-        };
-        let ended = outcome.events.iter().filter(|event| !is_in_doubt(event));
-        let ended = ended.filter(|event| is_meant(event.block));
-        ended.map(|event| event.ended.saturating_duration_since(event.began)).max()
+/// The highest latency of each volume in use.
+fn stalls(outcome: &LoadOutcome, volumes: &[CopyCounts]) -> Vec<VolumeStall> {
+    let mut longest: BTreeMap<usize, Duration> = BTreeMap::new();
+    for event in outcome.events.iter().filter(|event| !is_in_doubt(event)) {
+        let most = longest.entry(volume_of_block(event.block)).or_default();
+        *most = event.ended.saturating_duration_since(event.began).max(*most);
+    }
+    let stall = |(volume, longest): (usize, Duration)| VolumeStall {
+        volume: volumes.get(volume).map(|known| known.id.clone()).unwrap_or_default(),
+        longest_millis: u64::try_from(longest.as_millis()).unwrap_or(u64::MAX),
+        has_replica: volumes.get(volume).is_none_or(CopyCounts::has_one_left),
     };
-    (longest(true).unwrap_or_default(), longest(false).unwrap_or_default())
+    longest.into_iter().map(stall).collect()
 }
 
 /// Whether all replicas of these volumes are equal.
@@ -447,7 +463,8 @@ mod tests {
             CopyCounts::new("", std::slice::from_ref(&holders), &struck.iter().copied().collect())
         };
         let volumes = [copies(&[1]), copies(&[1, 2])];
-        let found = stalls(&outcome, &volumes);
-        assert_eq!(found, (Duration::from_secs(3), Duration::from_secs(60)));
+        let found = stalls(&outcome, &volumes).into_iter();
+        let found: Vec<_> = found.map(|stall| (stall.longest_millis, stall.has_replica)).collect();
+        assert_eq!(found, [(3_000, true), (60_000, false)]);
     }
 }

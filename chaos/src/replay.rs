@@ -67,6 +67,9 @@ pub enum ReplayError {
         /// The error, which names the field.
         error: serde_json::Error,
     },
+    /// No run has such a plan.
+    #[error("{0}: it is delayed or repeated for over an hour")]
+    TooLong(String),
     /// Its scenario is invalid in this build.
     #[error(transparent)]
     Scenario(#[from] ScenarioError),
@@ -110,11 +113,17 @@ pub fn read_report(text: &str) -> Result<Vec<Rerun>, ReplayError> {
     rounds.map(|(number, round): (u32, _)| rerun(&format!("round {number}"), round)).collect()
 }
 
+/// Longest delay of a run's faults, and longest time for which they are repeated.
+const MILLIS_MAX: u64 = 3_600_000;
+
 fn rerun(run: &str, report: &Value) -> Result<Rerun, ReplayError> {
     let before = EarlierRun::deserialize(report);
     let before = before.map_err(|error| ReplayError::Unsuitable { run: run.to_owned(), error })?;
     let plan = &before.plan;
     let scenario = Scenario::parse(&before.scenario, &plan.scenario)?;
+    if plan.delay_millis.max(plan.at_least_millis) > MILLIS_MAX {
+        return Err(ReplayError::TooLong(run.to_owned()));
+    }
     let options = RunOptions {
         zone: Some(before.zone.clone()),
         at_least: Duration::from_millis(plan.at_least_millis),

@@ -13,11 +13,13 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::api::{ZoneApi, client};
-use crate::backends::{BackendKind, Capabilities, RunningRegion};
+use crate::backends::{BackendKind, Capabilities, RunningRegion, WithOperator};
 use crate::clean::undo_all;
+use crate::crowd::Crowd;
 use crate::faults::{Faults, blocking};
 use crate::neighbours::Neighbours;
-use crate::outage::poller::{ZonePoller, searches};
+use crate::observed::{self, ObservedCounts};
+use crate::outage::poller::{ZonePoller, ZoneSample, copied, searches};
 use crate::plan::{RunPlan, new_seed};
 use crate::record::{LoadStatus, SharedRecord};
 use crate::replicas::{equal_after_load, not_compared};
@@ -26,7 +28,7 @@ use crate::scenario::Scenario;
 use crate::side::SideLoads;
 use crate::storm::FaultSchedule;
 use crate::undo::UndoFile;
-use crate::verdict::{self, RunEvidence, check_run};
+use crate::verdict::{self, CheckResult, RunEvidence, check_run};
 use crate::workload::{CHUNK_BYTES, LoadResults, VOLUME_BYTES, VerifiedLoad};
 
 /// Time allowed for the first answer of the control plane.
@@ -88,6 +90,9 @@ pub enum ChaosError {
     /// [`clean`](crate::clean()) must run first.
     #[error("an earlier run was killed, and its faults are not healed")]
     NotClean,
+    /// The killed run was about the containers of this other project.
+    #[error("the killed run has left its faults in the Compose project {0}")]
+    OtherProject(String),
     /// No control-plane member is running.
     #[error("the region is not running")]
     NotUp,
@@ -189,7 +194,9 @@ pub(crate) struct RunTarget<'a> {
 
 /// Locks the region for one run, if it is up and not in use by another run.
 pub(crate) async fn begin(region: &RunningRegion) -> Result<Arc<Faults>, ChaosError> {
-    let Some((undo, left)) = UndoFile::open(&region.undo)? else { return Err(ChaosError::Busy) };
+    let Some((mut undo, left)) = UndoFile::open(&region.undo)? else {
+        return Err(ChaosError::Busy);
+    };
     if !left.is_empty() {
         return Err(ChaosError::NotClean);
     }
@@ -198,7 +205,8 @@ pub(crate) async fn begin(region: &RunningRegion) -> Result<Arc<Faults>, ChaosEr
         undo.remove()?;
         return Err(ChaosError::NotUp);
     }
-    Ok(Faults::new(region.backend.clone(), undo, Default::default()))
+    undo.region(region.backend.identity())?;
+    Ok(Faults::new(Arc::new(WithOperator(region.clone())), undo, Default::default()))
 }
 
 /// Runs a scenario until its verdict, or until `stop` completes, and cleans up.
@@ -267,9 +275,7 @@ pub(crate) fn zone_of(
         return Err(ChaosError::Unsupported { scenario: scenario.name.clone(), needs });
     }
     let zone = zone_meant(region, options)?;
-    let nodes = region.nodes(&zone).count();
-    if nodes < scenario.nodes_min {
-        let why = format!("zone {zone} has {nodes} nodes, and {} are needed", scenario.nodes_min);
+    if let Some(why) = scenario.lacks_in(region, &zone) {
         return Err(unsuitable(scenario, why));
     }
     for equipment in scenario.needs() {
@@ -426,6 +432,7 @@ impl ScenarioRun<'_> {
         let mut api = self.whole_zone().await?;
         let (volume, id) = self.volume(&mut api).await?;
         let idle = self.reader(&api, &id).await?;
+        let crowd = Box::pin(Crowd::start(self, &mut api)).await?;
         let side_loads = SideLoads::start(self, &mut api).await?;
         let neighbours = self.neighbours();
         let mut workload = VerifiedLoad::start(volume, idle, self.options.at_least, self.seed);
@@ -445,7 +452,11 @@ impl ScenarioRun<'_> {
         let (lasted, injections) = (began.elapsed(), std::mem::take(&mut storm.injections));
         self.announce("reading every block");
         workload.stop(END_WITHIN).await;
-        let side_loads = side_loads.end(self.stall_max()).await;
+        let (side_loads, counts) = side_loads.end(self.stall_max()).await;
+        let crowd = match crowd {
+            Some(crowd) => Some(Box::pin(crowd.end()).await),
+            None => None,
+        };
         if self.options.wrong_block {
             workload.damage().await?;
         }
@@ -479,11 +490,24 @@ impl ScenarioRun<'_> {
         let seen = looks.seen();
         let chunks = seen.first().map_or(0, |first| first.chunks);
         report.add(searches(&seen, SEARCHES_MAX.saturating_add(chunks)));
-        side_loads.into_iter().for_each(|check| report.add(check));
+        report.add(copied(&seen, report.faults.len()));
+        let further = side_loads.into_iter().chain(crowd).chain(self.observed(&seen, counts));
+        further.for_each(|check| report.add(check));
         Ok(report)
     }
 
-    fn stall_max(&self) -> Duration {
+    /// Checks what the zone was seen doing. `counts` are those of the side loads.
+    pub(crate) fn observed(
+        &self,
+        seen: &[ZoneSample],
+        mut counts: ObservedCounts,
+    ) -> impl Iterator<Item = CheckResult> {
+        counts.extend(observed::of_zone(seen));
+        let minimums = observed::check_minimums(&self.scenario.at_least, &counts);
+        observed::check_closed_nodes(seen).into_iter().chain(minimums)
+    }
+
+    pub(crate) fn stall_max(&self) -> Duration {
         self.options.stall_max.unwrap_or(self.scenario.stall_max)
     }
 
@@ -585,6 +609,10 @@ mod tests {
         let error =
             zone_of(&region(BackendKind::Processes), &cut, &RunOptions::default()).unwrap_err();
         assert!(error.to_string().contains("compose, netns"), "{error}");
+        // A lone member and a new one have no quorum once the run is stopped.
+        let members = Scenario::named("snapshots-cut-off").unwrap();
+        let error = zone_of(&region(BackendKind::Processes), &members, &RunOptions::default());
+        assert!(error.unwrap_err().to_string().contains("fewer than 3 members"));
         let disk = Scenario::named("primary-disk-fails").unwrap();
         let error =
             zone_of(&region(BackendKind::Processes), &disk, &RunOptions::default()).unwrap_err();

@@ -9,20 +9,28 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::backends::{BackendKind, Capabilities};
+use crate::backends::{BackendKind, Capabilities, RunningRegion};
 use crate::overlap;
+use crate::side::MEMBERS_MIN;
 
 mod files;
 mod outage;
 mod step;
 mod target;
 
+pub use crate::observed::{Observed, ObservedCounts};
 pub use crate::side::SideLoad;
 use files::FILES;
 pub use outage::Outage;
 use step::span;
 pub use step::{FaultStep, FaultVerb, StepNetworks};
 pub use target::{FaultTarget, NodeFraction};
+
+/// Latest end of a scenario's last fault. The history of its load is kept in memory.
+const LASTS_MAX: Duration = Duration::from_secs(2 * 3_600);
+
+/// Most idle volumes: with the few other ones of a run, a zone's limit.
+const IDLE_VOLUMES_MAX: usize = 9_990;
 
 /// A scenario.
 #[derive(Clone, Debug, Deserialize)]
@@ -50,6 +58,15 @@ pub struct Scenario {
     /// Stress workloads in addition to the usual load.
     #[serde(default)]
     pub side_loads: Vec<SideLoad>,
+    /// Number of small, idle volumes beside that of the run.
+    #[serde(default)]
+    pub idle_volumes: usize,
+    /// How many of them are attached.
+    #[serde(default)]
+    pub idle_clients: usize,
+    /// What the faults must cause.
+    #[serde(default)]
+    pub at_least: ObservedCounts,
     /// The faults.
     #[serde(rename = "step")]
     pub steps: Vec<FaultStep>,
@@ -114,22 +131,16 @@ impl Scenario {
         if scenario.steps.is_empty() {
             return Err(invalid("it has no [[step]]".to_owned()));
         }
-        let loads = &scenario.side_loads;
-        let is_repeated = |load: &&SideLoad| loads.iter().filter(|other| other == load).count() > 1;
-        if let Some(load) = loads.iter().find(is_repeated) {
-            return Err(invalid(format!("`side-loads` names `{load}` twice")));
-        }
+        scenario.check_loads().map_err(invalid)?;
         if let Some(outage) = &scenario.outage {
-            if !loads.is_empty() {
-                return Err(invalid(
-                    "[outage] has its own loads, and cannot be combined with `side-loads`"
-                        .to_owned(),
-                ));
-            }
             outage.check(&scenario.steps).map_err(|why| invalid(format!("[outage]: {why}")))?;
         }
         for (number, step) in (1..).zip(&scenario.steps) {
             step.check().map_err(|why| invalid(format!("step {number}: {why}")))?;
+        }
+        let end = |(at, _, step): (Duration, usize, &FaultStep)| at.saturating_add(step.lasts);
+        if scenario.schedule().into_iter().map(end).any(|end| end > LASTS_MAX) {
+            return Err(invalid("its faults must end within two hours".to_owned()));
         }
         if let Some((first, second)) = overlap::find(&scenario.schedule()) {
             let why = format!("step {second}: the process still has this fault from step {first}");
@@ -138,17 +149,49 @@ impl Scenario {
         Ok(scenario)
     }
 
+    /// Validates the side loads and the idle volumes.
+    fn check_loads(&self) -> Result<(), String> {
+        let loads = &self.side_loads;
+        let is_repeated = |load: &&SideLoad| loads.iter().filter(|other| other == load).count() > 1;
+        if let Some(load) = loads.iter().find(is_repeated) {
+            return Err(format!("`side-loads` names `{load}` twice"));
+        }
+        if self.idle_volumes > IDLE_VOLUMES_MAX || self.idle_clients > self.idle_volumes {
+            return Err(format!(
+                "`idle-volumes` must be at most {IDLE_VOLUMES_MAX}, and at least `idle-clients`"
+            ));
+        }
+        let has_volumes = self.idle_volumes > 0 || loads.iter().any(|load| load.has_volume());
+        if self.outage.is_some() && has_volumes {
+            return Err("[outage] fills the zone, and leaves no space for `idle-volumes` or the \
+                        volumes of `side-loads`"
+                .to_owned());
+        }
+        Ok(())
+    }
+
     /// The backends that support all its faults.
     #[must_use]
     pub fn backends(&self) -> Vec<BackendKind> {
         let all = [BackendKind::Compose, BackendKind::Netns, BackendKind::Processes];
         let has = |kind: &BackendKind| self.steps.iter().all(|step| step.runs_on(*kind));
-        // It starts its own region, which never uses containers.
-        let is_own = self.outage.is_some() && self.needs().contains(&Capabilities::Access);
-        all.into_iter()
-            .filter(has)
-            .filter(|kind| !is_own || *kind != BackendKind::Compose)
-            .collect()
+        all.into_iter().filter(has).collect()
+    }
+
+    /// What a zone of a region lacks for it, apart from capabilities.
+    pub(crate) fn lacks_in(&self, region: &RunningRegion, zone: &str) -> Option<String> {
+        let (nodes, members) = (region.nodes(zone).count(), region.members(zone).count());
+        if nodes < self.nodes_min {
+            return Some(format!(
+                "zone {zone} has {nodes} nodes, and {} are needed",
+                self.nodes_min
+            ));
+        }
+        if self.side_loads.contains(&SideLoad::Members) && members < MEMBERS_MIN {
+            return Some(format!("zone {zone} has fewer than {MEMBERS_MIN} members"));
+        }
+        let is_alone = self.at_least.contains_key(&Observed::ShedCalls) && region.zones().len() < 2;
+        is_alone.then(|| "it has no second zone".to_owned())
     }
 
     /// The capabilities that the region's processes need.
@@ -271,6 +314,15 @@ mod tests {
             ("[[step]]\nfault = \"kill\"\nof = \"leader\"\nfor = \"1s\"\ntimes = 2", "`every`"),
             ("[[step]]\nfault = \"kill\"\nof = \"leader\"\nfor = \"1s\"\nway = \"in\"", "`cut`"),
             ("[[step]]\nfault = \"kill\"\nof = \"leader\"\nfor = \"1s\"\npercent = 1", "`loss`"),
+            ("[[step]]\nfault = \"close\"\nof = \"leader\"\nfor = \"1s\"", "only nodes"),
+            ("[[step]]\nfault = \"limit-searches\"\nof = \"leader\"", "`per-second`"),
+            ("[[step]]\nfault = \"limit-searches\"\nof = \"nodes\"\nper-second = 0", "whole zone"),
+            (
+                "[[step]]\nfault = \"restart\"\nof = \"leader\"\ntimes = 4\nevery = \"3600s\"",
+                "two hours",
+            ),
+            ("idle-clients = 1\n[[step]]\nfault = \"restart\"\nof = \"leader\"", "`idle-volumes`"),
+            ("[at-least]\nmiracles = 1", "expected one of `dead-nodes`"),
             ("[[step]]\nfault = \"melt\"\nof = \"leader\"", "melt"),
             ("[[step]]\nfault = \"restart\"\nof = \"leader\"\nlong = 1", "long"),
         ] {

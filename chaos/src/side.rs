@@ -1,7 +1,7 @@
 //! Side loads: stress workloads that a scenario runs next to the main load, from before its first fault until the zone
 //! has recovered.
 //!
-//! Each has its own volume, works in rounds, and verifies each round itself.
+//! Each works in rounds, and verifies each round itself.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::ZoneApi;
+use crate::observed::ObservedCounts;
 use crate::replicas::replicas_equal;
 use crate::run::ScenarioRun;
 use crate::verdict::{CheckResult, check, seconds};
@@ -20,9 +21,11 @@ use crate::workload::CHUNK_BYTES;
 
 mod batches;
 mod creates;
+mod members;
 mod progress;
 mod takeovers;
 
+pub(crate) use members::{MEMBERS_MIN, remove as remove_member};
 use progress::SideLoadProgress;
 
 /// Time allowed for the last rounds, and to compare the replicas.
@@ -42,6 +45,15 @@ pub enum SideLoad {
     Takeovers,
     /// Callers that continuously request a volume that does not fit.
     Creates,
+    /// A further member of the control plane is added and removed.
+    Members,
+}
+
+impl SideLoad {
+    /// Whether it needs space for a volume.
+    pub(crate) const fn has_volume(self) -> bool {
+        !matches!(self, Self::Creates | Self::Members)
+    }
 }
 
 impl fmt::Display for SideLoad {
@@ -52,6 +64,7 @@ impl fmt::Display for SideLoad {
             Self::Trims => "trims",
             Self::Takeovers => "takeovers",
             Self::Creates => "creates",
+            Self::Members => "members",
         })
     }
 }
@@ -72,13 +85,14 @@ impl SideLoads {
         Ok(Self(all))
     }
 
-    /// Stops them. Returns their check, if there were any.
-    pub(crate) async fn end(self, stall_max: Duration) -> Option<CheckResult> {
+    /// Stops them. Returns their check, if there were any, and what they have counted.
+    pub(crate) async fn end(self, stall_max: Duration) -> (Option<CheckResult>, ObservedCounts) {
         self.0.iter().for_each(|(_, progress, _)| progress.end());
         let deadline = Instant::now() + END_WITHIN;
-        let (mut found, mut problems) = (Vec::new(), Vec::new());
+        let (mut found, mut problems, mut counts) = (Vec::new(), Vec::new(), ObservedCounts::new());
         for (load, progress, task) in self.0 {
             let ended = timeout_at(deadline, task).await;
+            counts.extend(progress.counts());
             let (wait, waited) = (progress.longest_wait(), seconds(progress.longest_wait()));
             match ended {
                 Ok(Ok(Ok(0))) => problems.push(format!("{load}: no round completed")),
@@ -93,7 +107,7 @@ impl SideLoads {
         let promise =
             format!("side loads get correct answers, at most {} apart", seconds(stall_max));
         let were_any = !found.is_empty() || !problems.is_empty();
-        were_any.then(|| check("side-loads", promise, &problems, found.join("; ")))
+        (were_any.then(|| check("side-loads", promise, &problems, found.join("; "))), counts)
     }
 }
 
@@ -117,7 +131,12 @@ async fn start(
         SideLoad::Creates => {
             // In case the volume fits after all.
             place.faults.record(|undo| undo.volume(&name))?;
-            return Ok(spawn_named(TASK, creates::run(creates::callers(place)?, name, progress)));
+            let (callers, pause) = (creates::callers(place)?, creates::pause(run.scenario));
+            return Ok(spawn_named(TASK, creates::run(callers, name, pause, progress)));
+        }
+        SideLoad::Members => {
+            let newcomers = members::Newcomers::new(place, api.clone())?;
+            return Ok(spawn_named(TASK, newcomers.run(progress)));
         }
     };
     let id = run.create(api, &name, 2 * CHUNK_BYTES).await?;
@@ -149,7 +168,8 @@ mod tests {
                 own.answered();
                 outcome
             });
-            let check = SideLoads(vec![(SideLoad::Trims, progress, task)]).end(stall_max).await;
+            let (check, _) =
+                SideLoads(vec![(SideLoad::Trims, progress, task)]).end(stall_max).await;
             check.filter(|check| !check.passed).map(|check| check.found)
         };
         assert_eq!(end(4, Ok(3)).await, None);
@@ -157,6 +177,6 @@ mod tests {
         assert_eq!(end(4, Ok(0)).await.unwrap(), "trims: no round completed");
         assert!(end(6, Ok(3)).await.unwrap().contains("no answer for 6"));
         assert_eq!(end(600, Ok(3)).await.unwrap(), "trims: a round did not complete");
-        assert_eq!(SideLoads::default().end(stall_max).await, None);
+        assert_eq!(SideLoads::default().end(stall_max).await.0, None);
     }
 }

@@ -91,10 +91,12 @@ impl<'a> RandomRuns<'a> {
         let is_there = |equipment: &Capabilities| region.check(&zone, *equipment).is_ok();
         let there: Vec<Capabilities> =
             Capabilities::OF_SOAKS.into_iter().filter(is_there).collect();
-        let nodes = region.nodes(&zone).count();
         scenarios.retain(|scenario| {
-            // A full zone is unsuitable for the other scenarios.
-            if scenario.outage.is_some() || nodes < scenario.nodes_min {
+            // A full zone is unsuitable for the other scenarios, and idle volumes would use up a day's calls.
+            if scenario.outage.is_some()
+                || scenario.idle_volumes > 0
+                || scenario.lacks_in(region, &zone).is_some()
+            {
                 return false;
             }
             let has_all = scenario.steps.iter().all(|step| has_target(step.of, &processes));
@@ -220,7 +222,10 @@ mod tests {
     fn every_scenario_is_drawn_before_one_comes_again() {
         let all = Scenario::all().unwrap();
         let is_drawn = |scenario: &&Scenario| {
-            scenario.outage.is_none() && !scenario.needs().contains(&Capabilities::Releases)
+            let is_small = scenario.outage.is_none() && scenario.idle_volumes == 0;
+            // This region has no second zone.
+            let is_left_out = scenario.name == "calls-to-a-hung-zone";
+            is_small && !is_left_out && !scenario.needs().contains(&Capabilities::Releases)
         };
         let all = all.iter().filter(is_drawn).count();
         let rounds = drawn(&region(BackendKind::Netns, 4, 3), 7, 2 * all);

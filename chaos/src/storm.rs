@@ -4,6 +4,7 @@
 //! faults miss proves nothing, and fails.
 
 use std::cmp::Reverse;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -132,6 +133,7 @@ impl FaultSchedule<'_> {
     async fn recover(
         &mut self,
         at: Duration,
+        number: usize,
         found: &[AffectedTarget],
         open: &mut Vec<ActiveFault>,
     ) -> anyhow::Result<()> {
@@ -140,7 +142,10 @@ impl FaultSchedule<'_> {
             let lasts = steps.get(found.step).map_or(Duration::ZERO, |step| step.lasts);
             found.at.saturating_add(lasts) < at
         };
-        if !self.is_drill || found.is_empty() || !found.iter().all(is_over) {
+        // A flapping link keeps its pace, as long as it affects nobody else.
+        let keeps_target = steps.get(number).is_some_and(|step| step.same_target)
+            && found.iter().all(|found| found.step == number);
+        if !self.is_drill || found.is_empty() || keeps_target || !found.iter().all(is_over) {
             return Ok(());
         }
         self.heal(open, None).await;
@@ -160,23 +165,27 @@ impl FaultSchedule<'_> {
             if let Some(last) = earlier.map(|fault| fault.until).max() {
                 self.heal(&mut open, Some(last)).await;
             }
+            let asked = Instant::now();
+            self.recover(at, number, &found, &mut open).await?;
+            // Shift the later steps to keep their intervals.
+            began += asked.elapsed();
             let targets = match found.iter().find(|found| found.is_for(at, number, step)) {
                 Some(found) => found.targets.clone(),
-                None => {
-                    let asked = Instant::now();
-                    self.recover(at, &found, &mut open).await?;
-                    // Shift the later steps to keep their intervals.
-                    began += asked.elapsed();
-                    self.find(step.of, &mut open).await?
-                }
+                None => self.find(step.of, &mut open).await?,
             };
             found.push(AffectedTarget { at, step: number, of: step.of, targets: targets.clone() });
             let peer = match step.with {
                 Some(with) => self.find(with, &mut open).await?.pop(),
                 None => None,
             };
-            for target in targets.iter().filter(|target| Some(*target) != peer.as_ref()) {
-                let mut hit = self.hit(number, step, target, peer.as_ref()).await;
+            let targets: Vec<_> =
+                targets.iter().filter(|one| Some(*one) != peer.as_ref()).collect();
+            if targets.is_empty() {
+                let problem = "`of` and `with` are the same process".to_owned();
+                self.record(step.fault.to_string(), step, Some(problem));
+            }
+            for target in targets {
+                let mut hit = self.hit(number, step, (target, peer.as_ref()), &mut open).await;
                 if step.one_by_one {
                     self.heal(&mut hit, None).await;
                     self.next_when_whole(&mut open).await?;
@@ -250,13 +259,14 @@ impl FaultSchedule<'_> {
         !needed.any(|one| self.faults.has(&one.name, hides))
     }
 
-    /// Injects the fault of a step, which has this position in the file, into a process.
+    /// Injects the fault of a step, which has this position in the file, into a process. Heals the `earlier` faults that
+    /// are due meanwhile.
     async fn hit(
         &mut self,
         number: usize,
         step: &FaultStep,
-        target: &RegionProcess,
-        peer: Option<&RegionProcess>,
+        (target, peer): (&RegionProcess, Option<&RegionProcess>),
+        earlier: &mut Vec<ActiveFault>,
     ) -> Vec<ActiveFault> {
         let injuries = injuries(step, target, peer);
         if injuries.is_empty() {
@@ -268,7 +278,15 @@ impl FaultSchedule<'_> {
             let injection = self.record(injury.to_string(), step, None);
             let in_use = self.load.is_active();
             let faults = self.faults.clone();
-            let outcome = blocking(move || inject_and_verify(&faults, injury)).await;
+            let is_empty = self.is_empty_node(step, target).await;
+            let mut verified = pin!(blocking(move || inject_and_verify(&faults, injury)));
+            let outcome = loop {
+                tokio::select! {
+                    biased;
+                    outcome = &mut verified => break outcome,
+                    () = first_due(earlier) => self.heal(earlier, Some(Instant::now())).await,
+                }
+            };
             let problem = match outcome {
                 Ok(injected) => {
                     let is_of_node = matches!(target.role, ProcessRole::Node(_));
@@ -287,7 +305,8 @@ impl FaultSchedule<'_> {
                     });
                     // All load tasks may have been idle if this process was briefly suspended.
                     let in_use = in_use || self.load.is_active();
-                    (!in_use).then(|| "the volume was not in use".to_owned())
+                    let unused = (!in_use).then_some("the volume was not in use");
+                    unused.or(is_empty.then_some("it has no replica")).map(str::to_owned)
                 }
                 Err(error) => Some(format!("{error:#}")),
             };
@@ -296,6 +315,15 @@ impl FaultSchedule<'_> {
             }
         }
         open
+    }
+
+    /// Whether a step names a node for a disk fault that is known to have no replica. A role always has one.
+    async fn is_empty_node(&mut self, step: &FaultStep, target: &RegionProcess) -> bool {
+        if !matches!(step.of, FaultTarget::Node(_)) || step.fault.disk_fault().is_none() {
+            return false;
+        }
+        let nodes = self.api.quick_status().await.map(|status| status.nodes).unwrap_or_default();
+        nodes.iter().any(|node| target.role == ProcessRole::Node(node.id) && node.replicas == 0)
     }
 
     /// Records a fault that begins now; returns its position.
@@ -417,206 +445,4 @@ fn inject_and_verify(faults: &Arc<Faults>, injury: ProcessFault) -> anyhow::Resu
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::backends::BackendKind;
-    use crate::backends::fake::FakeBackend;
-    use crate::undo::UndoFile;
-    use std::cell::Cell;
-    use std::collections::BTreeMap;
-    use std::net::TcpListener;
-    use tokio::sync::Notify;
-
-    /// Executes steps against a node 1 and a control plane that never answers, until this many faults were healed in
-    /// time; returns the injections.
-    async fn injections(fake: FakeBackend, steps: &str, healed_max: usize) -> Vec<Injection> {
-        injections_of(false, fake, steps, healed_max).await
-    }
-
-    async fn injections_of(
-        is_drill: bool,
-        fake: FakeBackend,
-        steps: &str,
-        healed_max: usize,
-    ) -> Vec<Injection> {
-        let folder = tempfile::tempdir().unwrap();
-        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let endpoint = format!("http://{}", silent.local_addr().unwrap());
-        let (load, backend) = (fake.load.clone(), Arc::new(fake));
-        let node = RegionProcess {
-            name: "node-1".to_owned(),
-            zone: "a".to_owned(),
-            role: ProcessRole::Node(1),
-            links: Vec::new(),
-        };
-        let region = RunningRegion {
-            kind: BackendKind::Processes,
-            processes: vec![node],
-            backend: backend.clone(),
-            undo: folder.path().join("undo"),
-        };
-        let (undo, _) = UndoFile::open(&region.undo).unwrap().unwrap();
-        let text = format!("about = \"x\"\nstall-max = \"1s\"\n{steps}");
-        let scenario = Scenario::parse("x", &text).unwrap();
-        let (healed, enough) = (Cell::new(0_usize), Notify::new());
-        let count = |notice: RunNotice| {
-            let is_healed = matches!(notice, RunNotice::Event(what) if what.contains("healed:"));
-            healed.set(healed.get() + usize::from(is_healed));
-            if healed.get() == healed_max {
-                enough.notify_one();
-            }
-        };
-        let mut storm = FaultSchedule {
-            region: &region,
-            is_drill,
-            scenario: &scenario,
-            faults: Faults::new(backend, undo, BTreeMap::new()),
-            load,
-            api: ZoneApi::new("a", vec![endpoint]).unwrap(),
-            zone: "a",
-            seed: 0,
-            volume: String::new(),
-            began: Instant::now(),
-            notice: &count,
-            injections: Vec::new(),
-        };
-        tokio::select! {
-            () = storm.run(Duration::ZERO) => {}
-            () = enough.notified() => {}
-        }
-        std::mem::take(&mut storm.injections)
-    }
-
-    #[tokio::test]
-    async fn a_fault_ends_in_time_while_the_next_target_is_looked_up() {
-        let steps = "[[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"300ms\"\n\
-                     [[step]]\nat = \"100ms\"\nfault = \"kill\"\nof = \"leader\"\nfor = \"1s\"\n";
-        let injections = injections(FakeBackend::new(false), steps, 1).await;
-        let lasted = injections[0].to_seconds - injections[0].from_seconds;
-        assert!(lasted >= 0.3, "it was not healed: {injections:?}");
-        assert_eq!(injections[0].problem, None, "the load had only paused");
-    }
-
-    #[tokio::test]
-    async fn a_strike_that_takes_effect_late_ends_before_the_next_one() {
-        let steps = "[[step]]\nfault = \"pause\"\nof = \"node:1\"\nfor = \"200ms\"\n\
-                     times = 2\nevery = \"250ms\"\n";
-        let slow = FakeBackend::new(false).with_pause(Duration::from_millis(200));
-        let load = slow.load.clone();
-        let injections = injections(slow, steps, 2).await;
-        assert_eq!(injections.len(), 2);
-        assert_eq!(load.lock().healed, 2, "the idle client reads after each fault");
-        let not_hit = |injection: &Injection| injection.to_seconds - injection.from_seconds < 0.2;
-        assert!(!injections.iter().any(not_hit), "{injections:?}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_process_that_is_not_seen_working_as_the_other_release_is_a_problem() {
-        let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"3s\"\n";
-        let injections = injections(FakeBackend::new(false), steps, 1).await;
-        assert!(
-            injections[0].problem.as_ref().unwrap().contains("has not joined"),
-            "{injections:?}"
-        );
-    }
-
-    #[tokio::test]
-    async fn a_drill_takes_no_second_copy_before_the_first_one_is_known_to_be_back() {
-        let steps = "whole-within = \"1s\"\n\
-                     [[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"100ms\"\n\
-                     [[step]]\nat = \"300ms\"\nfault = \"pause\"\nof = \"nodes\"\nfor = \"100ms\"\n";
-        for (is_drill, second) in [(false, "pause node-1"), (true, "the remaining steps")] {
-            let struck = injections_of(is_drill, FakeBackend::new(false), steps, usize::MAX).await;
-            let struck: Vec<&str> =
-                struck.iter().map(|injection| injection.fault.as_str()).collect();
-            assert_eq!(struck, ["kill node-1", second]);
-        }
-    }
-
-    #[test]
-    fn steps_of_the_same_time_strike_the_same_process() {
-        let is_shared = |name: &str| {
-            let scenario = Scenario::named(name).unwrap();
-            let schedule = scenario.schedule();
-            let [(at, number, first), (then, next, second)] = [schedule[0], schedule[1]];
-            let found = AffectedTarget { at, step: number, of: first.of, targets: Vec::new() };
-            found.is_for(then, next, second)
-        };
-        assert!(is_shared("secondary-vanishes") && is_shared("mirror-over-a-slow-network"));
-        assert!(is_shared("flapping-link"), "`same-target`");
-        assert!(!is_shared("cut-two-nodes") && !is_shared("kill-primaries-in-a-row"));
-    }
-
-    #[test]
-    fn a_process_that_may_not_be_struck_is_never_found() {
-        let node = |id: u32| RegionProcess {
-            name: format!("node-{id}"),
-            zone: "a".to_owned(),
-            role: ProcessRole::Node(id),
-            links: Vec::new(),
-        };
-        let holders = |primary, secondaries: [u32; 2]| {
-            let secondaries = secondaries.to_vec();
-            NodesByRole { primary, secondaries, copies_min: 2 }
-        };
-        let chunks = [holders(3, [1, 4]), holders(1, [3, 4]), holders(1, [2, 4])];
-        let [one, two] = [node(1), node(2)];
-        let steps = Scenario::named("kill-and-cut").unwrap().steps;
-        let find = |may_strike: &[&RegionProcess], target| -> Vec<String> {
-            let found = find_in(chunks.to_vec(), may_strike, target, &steps, 0);
-            found.into_iter().map(|process| process.name).collect()
-        };
-        assert_eq!(find(&[&one, &two], FaultTarget::Primary), ["node-1"]);
-        assert_eq!(find(&[&one, &two], FaultTarget::Secondary), ["node-2"], "of the same chunk");
-        assert_eq!(find(&[&one], FaultTarget::Secondary), ["node-1"], "of another one");
-        assert_eq!(find(&[&two], FaultTarget::Primary), Vec::<String>::new());
-        assert_eq!(find(&[&two], FaultTarget::Nodes), ["node-2"]);
-    }
-
-    #[test]
-    fn some_nodes_are_the_same_ones_in_all_steps_of_a_run() {
-        let node = |id: u32| RegionProcess {
-            name: format!("node-{id}"),
-            zone: if id > 9 { "b" } else { "a" }.to_owned(),
-            role: ProcessRole::Node(id),
-            links: Vec::new(),
-        };
-        let region = RunningRegion {
-            kind: BackendKind::Processes,
-            processes: (1..=12).map(node).collect(),
-            backend: Arc::new(FakeBackend::new(false)),
-            undo: std::path::PathBuf::new(),
-        };
-        let draw = |part, seed| -> Vec<String> {
-            let drawn = some_nodes(&region, "a", part, seed).into_iter();
-            drawn.map(|process| process.name).collect()
-        };
-        let third = draw(NodeFraction::OneIn(3), 7);
-        assert_eq!(third.len(), 3);
-        assert_eq!(draw(NodeFraction::OneIn(3), 7), third);
-        assert!((0..50).any(|seed| draw(NodeFraction::OneIn(3), seed) != third));
-        let mut all = draw(NodeFraction::Count(20), 7);
-        all.sort_unstable();
-        all.dedup();
-        assert_eq!(all.len(), 9, "each once, and none of another zone");
-    }
-
-    #[test]
-    fn roles_are_those_of_the_moment() {
-        let holders = NodesByRole { primary: 3, secondaries: vec![1, 4], copies_min: 2 };
-        let member = ProcessRole::Member { id: 3, endpoint: String::new() };
-        let is = |target, role: &ProcessRole| is_meant(target, role, &holders, 3);
-        assert!(
-            is(FaultTarget::Primary, &ProcessRole::Node(3)) && !is(FaultTarget::Primary, &member)
-        );
-        assert!(
-            is(FaultTarget::Secondary, &ProcessRole::Node(1))
-                && !is(FaultTarget::Secondary, &ProcessRole::Node(4))
-        );
-        assert!(is(FaultTarget::OtherSecondary, &ProcessRole::Node(4)));
-        assert!(
-            is(FaultTarget::Leader, &member) && !is(FaultTarget::Leader, &ProcessRole::Node(3))
-        );
-        assert!(is(FaultTarget::Members, &member) && !is(FaultTarget::Nodes, &member));
-    }
-}
+mod tests;

@@ -32,6 +32,12 @@ enum UndoEntry {
     Created { name: String, id: String },
     /// It is deleted.
     Deleted { name: String },
+    /// Volumes whose names have this prefix are about to be created.
+    Crowd { zone: String, prefix: String },
+    /// Members are about to be added at this address.
+    Member { zone: String, address: String },
+    /// The other entries are about this region.
+    Region { identity: String },
 }
 
 /// What is still to be undone.
@@ -43,13 +49,20 @@ pub struct UndoLog {
     pub volumes: Vec<String>,
     /// Their ids, by name; without those whose creation was not confirmed.
     pub ids: BTreeMap<String, String>,
+    /// Zones with further volumes, and the prefix of their names.
+    pub crowds: Vec<(String, String)>,
+    /// Zones that may have a further member, and its address.
+    pub members: Vec<(String, String)>,
+    /// Identity of the region, if several can use this file.
+    pub region: Option<String>,
 }
 
 impl UndoLog {
     /// Whether there is nothing to undo.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.faults.is_empty() && self.volumes.is_empty()
+        let Self { faults, volumes, crowds, members, .. } = self;
+        faults.is_empty() && volumes.is_empty() && crowds.is_empty() && members.is_empty()
     }
 
     fn of(text: &str) -> Self {
@@ -76,6 +89,9 @@ impl UndoLog {
                 self.volumes.retain(|volume| *volume != name);
                 self.ids.remove(&name);
             }
+            UndoEntry::Crowd { zone, prefix } => self.crowds.push((zone, prefix)),
+            UndoEntry::Member { zone, address } => self.members.push((zone, address)),
+            UndoEntry::Region { identity } => self.region = Some(identity),
         }
     }
 }
@@ -166,10 +182,25 @@ impl UndoFile {
         self.left.ids.get(name).map_or(name, String::as_str)
     }
 
-    /// Names of the volumes that are still to be deleted.
+    /// What is still to be undone.
     #[must_use]
-    pub fn volumes(&self) -> &[String] {
-        &self.left.volumes
+    pub const fn left(&self) -> &UndoLog {
+        &self.left
+    }
+
+    /// Records that volumes whose names have this prefix are about to be created.
+    pub(crate) fn crowd(&mut self, zone: &str, prefix: &str) -> anyhow::Result<()> {
+        self.write(UndoEntry::Crowd { zone: zone.to_owned(), prefix: prefix.to_owned() })
+    }
+
+    /// Records that members are about to be added at this address.
+    pub(crate) fn member(&mut self, zone: &str, address: &str) -> anyhow::Result<()> {
+        self.write(UndoEntry::Member { zone: zone.to_owned(), address: address.to_owned() })
+    }
+
+    /// Records which region the run is about.
+    pub(crate) fn region(&mut self, identity: &str) -> anyhow::Result<()> {
+        self.write(UndoEntry::Region { identity: identity.to_owned() })
     }
 
     /// Records that a volume is deleted.
@@ -238,7 +269,7 @@ pub(crate) mod tests {
         undo.fault(&injury("node-2")).unwrap();
         undo.healed(first).unwrap();
         undo.deleted("chaos-1").unwrap();
-        assert_eq!(undo.volumes(), ["chaos-2"]);
+        assert_eq!(undo.left().volumes, ["chaos-2"]);
         assert!(UndoFile::open(&path).unwrap().is_none(), "another run has it");
         drop(undo);
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();

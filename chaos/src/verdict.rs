@@ -85,7 +85,7 @@ pub(crate) fn check_run(
     ];
     if let Some(calls) = &evidence.neighbours {
         let found = format!("{} calls, p99 {}", calls.took.len(), seconds(calls.p99()));
-        let promise = "the other zones answer every call".to_owned();
+        let promise = "the other zones answer every call within 3 s".to_owned();
         let mut other = check("other-zones", promise, &calls.errors, found);
         // Without any answer, nothing is known about them.
         other.passed &= !calls.took.is_empty();

@@ -66,7 +66,7 @@ pub(crate) enum ChaosCommand {
     /// Injects the same faults at the same offsets, with the same workload seed. Targets are roles, so the primary may
     /// now be a different node.
     Replay(replay::ChaosReplayArgs),
-    /// Clean up after a killed run: revert its faults and delete its volume.
+    /// Clean up after a killed run: revert its faults, and delete its volumes and the region that it started.
     Clean {
         /// Kind of region (default: all that have a killed run).
         #[arg(long, value_enum)]
@@ -164,6 +164,7 @@ impl BackendArg {
 /// # Errors
 /// If there is no region or scenario, or the run fails.
 pub(crate) fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failure> {
+    process::allow_all_descriptors();
     match command {
         ChaosCommand::List => {
             process::end_on_broken_pipe();
@@ -193,7 +194,19 @@ fn clean(backend: Option<BackendArg>, dir: &Path, output: &Renderer) -> Result<(
             Ok(left) => {
                 cleaned.healed.extend(left.faults.values().map(ToString::to_string));
                 cleaned.deleted_volumes.extend(left.volumes);
+                let crowds = left.crowds.into_iter().map(|(_, prefix)| format!("{prefix}*"));
+                cleaned.deleted_volumes.extend(crowds);
+                let members = left.members.into_iter();
+                cleaned.healed.extend(members.map(|(_, at)| format!("add a member at {at}")));
             }
+            Err(failure) => outcome = outcome.and(Err(failure)),
+        }
+    }
+    for folder in
+        own_region::abandoned(dir).into_iter().filter(|_| backend != Some(BackendArg::Compose))
+    {
+        match dev::delete(&folder) {
+            Ok(()) => cleaned.deleted_regions.push(folder.display().to_string()),
             Err(failure) => outcome = outcome.and(Err(failure)),
         }
     }
@@ -256,6 +269,8 @@ impl RegionArgs {
                 let dir = self.dir.display();
                 failed(FailureKind::Conflict).try_next(format!("ashlar chaos clean --dir {dir}"))
             }
+            ChaosError::OtherProject(project) => failed(FailureKind::Conflict)
+                .try_next(format!("run it in that project's folder, or with COMPOSE_PROJECT_NAME={project}; if its containers are gone, delete {}", self.dir.join(COMPOSE_FILE).display())),
             ChaosError::Unsupported { .. } => failed(FailureKind::Usage),
             ChaosError::Unequipped { equipment: Capabilities::Disks | Capabilities::Clocks, .. }
                 if self.backend == BackendArg::Compose =>
@@ -273,6 +288,10 @@ impl RegionArgs {
                 .try_next("pass --other-release PROGRAM to `ashlar dev` or `ashlar dev compose`"),
             ChaosError::Unequipped { equipment: Capabilities::Access, .. } => {
                 failed(FailureKind::Usage).try_next("run it as root on the host of the Docker engine")
+            }
+            ChaosError::Unsuitable { region, .. } if self.backend == BackendArg::Compose => {
+                let size = region.replace("--netns ", "");
+                failed(FailureKind::Conflict).try_next(format!("`ashlar dev compose {size}` writes the file of a suitable region"))
             }
             ChaosError::Unsuitable { region, .. } => failed(FailureKind::Conflict).try_next(format!(
                 "`ashlar dev {region} --dir FOLDER` starts a suitable region; use the same --dir here"
@@ -476,18 +495,21 @@ impl Show for ScenarioList {
 struct CleanView {
     healed: Vec<String>,
     deleted_volumes: Vec<String>,
+    /// Folders of the regions that runs had started.
+    deleted_regions: Vec<String>,
 }
 
 impl CleanView {
     fn is_empty(&self) -> bool {
-        self.healed.is_empty() && self.deleted_volumes.is_empty()
+        self.healed.is_empty() && self.deleted_volumes.is_empty() && self.deleted_regions.is_empty()
     }
 }
 
 impl Show for CleanView {
     fn table(&self) -> String {
         let healed = self.healed.iter().map(|fault| format!("healed: {fault}"));
-        let deleted = self.deleted_volumes.iter().map(|volume| format!("deleted: {volume}"));
+        let deleted = self.deleted_volumes.iter().chain(&self.deleted_regions);
+        let deleted = deleted.map(|name| format!("deleted: {name}"));
         let lines: Vec<String> = healed.chain(deleted).collect();
         if lines.is_empty() { "nothing to clean up".to_owned() } else { lines.join("\n") }
     }

@@ -6,6 +6,7 @@ use std::os::fd::{FromRawFd, OwnedFd};
 
 use ashlar_env::clock::{self, DRIFT_MAX, DRIFT_VARIABLE};
 use nix::sys::prctl;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
 use nix::unistd::getppid;
 use tokio::io::Interest;
@@ -14,9 +15,7 @@ use tokio::signal::unix;
 
 use crate::failure::{Failure, FailureKind};
 
-/// Environment variable that a supervisor sets for its children to its process id. A child ends
-/// with that process.
-pub(crate) const PARENT_VARIABLE: &str = "ASHLAR_DIE_WITH_PARENT";
+pub(crate) use ashlar_env::task::PARENT_VARIABLE;
 
 /// Ends the process quietly when the reader of standard output has closed it, as in `ashlar … |
 /// head`.
@@ -95,6 +94,15 @@ pub(crate) fn die_with_parent() {
     if prctl::set_pdeathsig(Signal::SIGKILL).is_err() || getppid().as_raw() != parent {
         // The parent has already ended, so its death sends no signal.
         std::process::exit(1);
+    }
+}
+
+/// Allows this process and its children as many open files as the host does. The usual 1,024 are too few for a region
+/// with hundreds of clients.
+pub(crate) fn allow_all_descriptors() {
+    let files = Resource::RLIMIT_NOFILE;
+    if let Err(error) = getrlimit(files).and_then(|(_, most)| setrlimit(files, most, most)) {
+        tracing::warn!("cannot raise the limit on open files: {error}");
     }
 }
 

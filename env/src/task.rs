@@ -14,6 +14,9 @@ use std::task::{Context, Poll};
 
 use tokio::task::JoinHandle;
 
+/// Environment variable that a supervisor sets for its children to its process id. A child ends with that process.
+pub const PARENT_VARIABLE: &str = "ASHLAR_DIE_WITH_PARENT";
+
 /// Name prefix of sled's own threads and of the thread that opens a store.
 const SLED_PREFIX: &str = "sled-";
 

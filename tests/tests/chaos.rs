@@ -85,6 +85,18 @@ fn a_region_passes_when_its_primary_is_killed_and_is_as_before() {
 }
 
 #[test]
+fn a_region_passes_when_its_primary_is_isolated() {
+    if !needs::has_all("chaos", needs::NETWORK) {
+        return;
+    }
+    let mut cluster = Cluster::start(&["--netns", "--members", "1", "--no-mount"]);
+    let (code, report) = run(&cluster, &["isolate-primary", "--backend", "netns"]);
+    assert_eq!((code, failed(&report)), (0, Vec::new()), "{:#}", report["checks"]);
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+}
+
+#[test]
 #[ignore = "slow"]
 fn side_loads_get_right_answers_while_a_node_is_killed() {
     if !is_night() {
@@ -288,6 +300,35 @@ fn interrupt(cluster: &Cluster, signal: Signal) -> ExitStatus {
     // The state file and a held process.
     wait::until("the fault to be injected", WITHIN, || (traces(cluster).len() == 2).then_some(()));
     end(run, signal)
+}
+
+#[test]
+#[ignore = "slow"]
+fn limits_idle_volumes_and_added_members_of_a_killed_run_are_cleaned_up() {
+    let mut cluster = Cluster::start(&["--no-mount"]);
+    cluster.must(&["remirror", "limit", "--close", "node-4"]);
+    let limit = || Some(cluster.status()?["remirror_limit"].clone());
+    let members = || Some(cluster.status()?["members"].as_array()?.len());
+    let operators = wait::until("a status", WITHIN, limit);
+    assert!(!operators.is_null());
+    let steps = "side-loads = [\"members\"]\nidle-volumes = 5\nidle-clients = 2\n\
+                 [[step]]\nfault = \"limit-searches\"\nof = \"leader\"\nper-second = 0\n\
+                 for = \"600s\"\n";
+    let run = begin(&cluster, steps);
+    let pid = Pid::from_raw(i32::try_from(run.id()).unwrap());
+    wait::until("the limit and a fourth member", WITHIN, || {
+        // So that it cannot remove the member before it is killed.
+        kill(pid, Signal::SIGSTOP).unwrap();
+        let has_both = limit().is_some_and(|limit| limit != operators) && members() == Some(4);
+        has_both.then_some(()).or_else(|| kill(pid, Signal::SIGCONT).err().map(drop))
+    });
+    end(run, Signal::SIGKILL);
+    cluster.must(&["chaos", "clean"]);
+    assert_eq!(wait::until("a status", WITHIN, limit), operators);
+    assert_eq!(wait::until("a status", WITHIN, members), 3);
+    assert!(!cluster.folder().join("chaos.member").exists());
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
 }
 
 #[test]

@@ -10,11 +10,14 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use ashlar_tests::needs::Need;
 use ashlar_tests::permit::ClusterPermit;
-use ashlar_tests::{binary, needs, sized};
+use ashlar_tests::{binary, needs, sized, wait};
 use serde_json::Value;
+
+const WITHIN: Duration = Duration::from_secs(180);
 
 /// One of five nodes is shifted onto a small network, and cut off.
 const SMALL: &str = r#"
@@ -115,6 +118,7 @@ fn f01_to_f05_a_full_zone_loses_nodes_as_in_april_2011_and_its_neighbour_fails_n
     );
     assert_eq!(outage["neighbour"]["errors"], late_calls(&report), "{:#}", report["checks"]);
     assert_eq!(outage["april"].as_array().unwrap().len(), 7);
+    assert_eq!(outage["stalls"].as_array().unwrap().len(), 12, "one for each volume in use");
     assert!(outage["copied_bytes"].as_u64() > Some(0), "the node lacked nothing: {outage:#}");
     fs::remove_file(file).unwrap();
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "its region is still there");
@@ -128,4 +132,34 @@ fn f01_to_f05_a_full_zone_loses_nodes_as_in_april_2011_and_its_neighbour_fails_n
         println!("{scenario}: {:#}", report["checks"]);
         assert!(failed(&report).is_empty(), "{scenario}: {:?}", failed(&report));
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_region_of_a_killed_outage_is_cleaned_up() {
+    if !needs::has_all("outages", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
+        return;
+    }
+    let (_turn, folder) = (ClusterPermit::shared(), tempfile::tempdir().unwrap());
+    let (file, own) = (folder.path().join("small.toml"), folder.path().join("dev-small"));
+    fs::write(&file, SMALL).unwrap();
+    let chaos = |verb: &str| {
+        let mut command = Command::new(binary::ashlar());
+        command.args(["chaos", verb]).env("ASHLAR_DEV_DIR", folder.path().join("dev"));
+        command
+    };
+    let mut run = chaos("run").arg("--file").arg(&file).spawn().unwrap();
+    wait::until("the run to begin", WITHIN, || own.join("chaos.jsonl").exists().then_some(()));
+    let cluster = fs::read_to_string(own.join("cluster.toml")).unwrap();
+    let tag = cluster.lines().find_map(|line| line.strip_prefix("tag = ")).unwrap();
+    let switch = format!("/run/netns/ashlar-{}-switch", tag.trim_matches('"'));
+    assert!(chaos("clean").status().unwrap().success());
+    assert!(Path::new(&switch).exists(), "the region of a running outage was deleted");
+    run.kill().unwrap();
+    run.wait().unwrap();
+    // Its `dev` ends a moment later.
+    wait::until("the region to be deleted", WITHIN, || {
+        (chaos("clean").status().unwrap().success() && !own.exists()).then_some(())
+    });
+    assert!(!Path::new(&switch).exists());
 }

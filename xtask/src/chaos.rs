@@ -2,10 +2,11 @@
 //!
 //! Decides the order of the runs and the output: progress on stderr, the table on stdout, and a report for each failed
 //! run. A region is replaced after a failure, so that the next scenario starts on a healthy one. If a region fails to
-//! start, its kind is skipped. Whole-zone scenarios run last, each on its own region; if time is short, they are left
-//! to the nightly outage test.
+//! start, its kind is skipped. The kinds run side by side, because scenarios mostly wait. Whole-zone scenarios run
+//! last and alone, each on its own region; if time is short, they are left to the nightly outage test.
 
 use std::fs::{self, File};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -94,7 +95,7 @@ pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
     let ashlar = crate::build_release()?;
     let scenarios = scenarios::chosen(&ashlar, &options.scenarios, options.time.is_some())?;
     programs::catch_signals()?;
-    let mut runs: Vec<(RegionKind, &ListedScenario)> = Vec::new();
+    let mut runs: Vec<Run<'_>> = Vec::new();
     for backend in backends {
         runs.extend(scenarios.iter().map(|scenario| (backend, scenario)));
     }
@@ -102,7 +103,9 @@ pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
         begin_elsewhere(&mut runs, time, generated::days()?);
     }
     let mut table = ChaosTable { host: host::describe(&std::env::temp_dir()), rows: Vec::new() };
-    let ended = run_each(&ashlar, &runs, options.time, &mut table);
+    let equipment = regions::equipment(&ashlar, runs.iter().any(|(_, run)| run.other_release))?;
+    let runner = Runner { ashlar: &ashlar, equipment, time: options.time, began: Instant::now() };
+    let ended = runner.run_all(&runs, &mut table.rows);
     if !table.rows.is_empty() {
         print!("{}", table.markdown());
     }
@@ -144,61 +147,91 @@ fn begin_elsewhere<T>(runs: &mut [T], time: Duration, day: u64) {
     runs.rotate_left(usize::try_from(first).unwrap_or(0));
 }
 
-/// Runs the scenarios in order, reusing a region for consecutive runs on the same kind.
-fn run_each(
-    ashlar: &Path,
-    runs: &[(RegionKind, &ListedScenario)],
+/// A scenario on a kind of region.
+type Run<'a> = (RegionKind, &'a ListedScenario);
+
+/// What all runs share.
+struct Runner<'a> {
+    ashlar: &'a Path,
+    equipment: Vec<String>,
+    /// No run starts after this time.
     time: Option<Duration>,
-    table: &mut ChaosTable,
-) -> anyhow::Result<()> {
-    let reports = crate::target_folder().join("chaos");
-    fs::create_dir_all(&reports)?;
-    let equipment = regions::equipment(ashlar, runs.iter().any(|(_, run)| run.other_release))?;
-    let (began, mut last) = (Instant::now(), None::<TestRegion>);
-    let mut broken: Vec<RegionKind> = Vec::new();
-    let count = u32::try_from(runs.len())?;
-    for (number, (backend, scenario)) in (1..).zip(runs) {
-        if time.is_some_and(|time| began.elapsed() >= time) {
-            break;
-        }
-        if broken.contains(backend) {
-            continue;
-        }
-        let own = scenario.own_region.as_deref();
-        if let Some(row) = scenario.impossible_on(*backend) {
-            table.rows.push(row);
-            continue;
-        }
-        // Stop the previous region first.
-        let is_usual = |region: &TestRegion| region.backend() == *backend && own.is_none();
-        let region = match last.take().filter(is_usual) {
-            Some(region) => Ok(region),
-            None => TestRegion::start(ashlar, *backend, own, &equipment),
+    began: Instant,
+}
+
+impl Runner<'_> {
+    /// Runs each kind of region on a thread, and then the scenarios that need the host for themselves.
+    fn run_all(&self, runs: &[Run<'_>], rows: &mut Vec<ChaosRow>) -> anyhow::Result<()> {
+        let (alone, shared): (Vec<Run<'_>>, Vec<Run<'_>>) =
+            runs.iter().partition(|(_, scenario)| scenario.own_region.is_some());
+        let mut outcome = Ok(());
+        let run_kind = |kind: RegionKind| {
+            let runs: Vec<_> = shared.iter().filter(|(of, _)| *of == kind).copied().collect();
+            let mut rows = Vec::new();
+            (self.run_each(&runs, &mut rows), rows)
         };
-        let since = Instant::now();
-        let (outcome, stall) = match &region {
-            Ok(region) => region.run(&scenario.name, &reports)?,
-            Err(error) => {
-                programs::check_signals()?;
-                broken.extend(own.is_none().then_some(*backend));
-                (RunOutcome::Failed(format!("the region failed to start: {error:#}")), None)
+        std::thread::scope(|scope| {
+            for thread in RegionKind::ALL.map(|kind| scope.spawn(move || run_kind(kind))) {
+                let (ended, more) = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+                rows.extend(more);
+                if outcome.is_ok() {
+                    outcome = ended;
+                }
             }
-        };
-        let (scenario, took) = (scenario.name.clone(), since.elapsed());
-        let row = ChaosRow { backend: *backend, scenario, outcome, stall, took };
-        let left = minutes(began.elapsed() / number * (count - number));
-        eprintln!("{number:3} of {count}, {left} left  {row}");
-        if let Ok(region) = region {
-            if row.outcome.is_failure() {
-                region.keep_logs(&row.scenario, &reports)?;
-                eprintln!("  report and logs: {}", reports.display());
-            } else {
-                last = Some(region).filter(|_| own.is_none());
-            }
-        }
-        table.rows.push(row);
+        });
+        outcome.and_then(|()| self.run_each(&alone, rows))
     }
-    Ok(())
+
+    /// Runs the scenarios in order, reusing a region for consecutive runs on the same kind.
+    fn run_each(&self, runs: &[Run<'_>], rows: &mut Vec<ChaosRow>) -> anyhow::Result<()> {
+        let reports = crate::target_folder().join("chaos");
+        fs::create_dir_all(&reports)?;
+        let (began, mut last) = (Instant::now(), None::<TestRegion>);
+        let mut broken: Vec<RegionKind> = Vec::new();
+        let count = u32::try_from(runs.len())?;
+        for (number, (backend, scenario)) in (1..).zip(runs) {
+            if self.time.is_some_and(|time| self.began.elapsed() >= time) {
+                break;
+            }
+            if broken.contains(backend) {
+                continue;
+            }
+            let own = scenario.own_region.as_deref();
+            if let Some(row) = scenario.impossible_on(*backend) {
+                rows.push(row);
+                continue;
+            }
+            // Stop the previous region first.
+            let is_usual = |region: &TestRegion| region.backend() == *backend && own.is_none();
+            let region = match last.take().filter(is_usual) {
+                Some(region) => Ok(region),
+                None => TestRegion::start(self.ashlar, *backend, own, &self.equipment),
+            };
+            let since = Instant::now();
+            let (outcome, stall) = match &region {
+                Ok(region) => region.run(&scenario.name, &reports)?,
+                Err(error) => {
+                    programs::check_signals()?;
+                    broken.extend(own.is_none().then_some(*backend));
+                    (RunOutcome::Failed(format!("the region failed to start: {error:#}")), None)
+                }
+            };
+            let (scenario, took) = (scenario.name.clone(), since.elapsed());
+            let row = ChaosRow { backend: *backend, scenario, outcome, stall, took };
+            let left = minutes(began.elapsed() / number * (count - number));
+            eprintln!("{number:3} of {count}, {left} left  {row}");
+            if let Ok(region) = region {
+                if row.outcome.is_failure() {
+                    region.keep_logs(&row.scenario, &reports)?;
+                    eprintln!("  report and logs: {}", reports.display());
+                } else {
+                    last = Some(region).filter(|_| own.is_none());
+                }
+            }
+            rows.push(row);
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -10,11 +10,12 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use serde_json::Value;
 
 use super::delay::Delays;
 use super::disk::DiskFaultInjector;
+use super::operator::NOT_OF_A_PROCESS;
 use super::port::Port;
 use super::{
     Backend, BackendKind, Capabilities, ProcessRole, RegionProcess, RunningRegion, clock, command,
@@ -183,6 +184,10 @@ fn has(container: &Value, state: &str) -> bool {
 }
 
 impl Backend for ComposeBackend {
+    fn identity(&self) -> &str {
+        &self.project
+    }
+
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
         let shown = self.inspect(process)?;
         Ok(has(&shown, "Running") && !has(&shown, "Paused") && !has(&shown, "Restarting"))
@@ -214,6 +219,7 @@ impl Backend for ComposeBackend {
                 self.start(injury)?.begin()?;
                 self.docker(&["restart", id])
             }
+            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -239,6 +245,7 @@ impl Backend for ComposeBackend {
                 let start = self.start(injury)?;
                 Ok(self.find_pid(&injury.process)?.is_some_and(|pid| start.is_that_of(pid)))
             }
+            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -278,6 +285,7 @@ impl Backend for ComposeBackend {
             Fault::Limit { resource, before } => {
                 limits::restore(|| self.find_pid(&injury.process), resource, before)
             }
+            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::{Backend, Capabilities};
-use crate::faults::ProcessFault;
+use crate::faults::{Fault, ProcessFault};
 use crate::record::SharedRecord;
 
 /// Processes of any name, which run unless they have a fault.
@@ -16,6 +16,8 @@ pub(crate) struct FakeBackend {
     refuses: bool,
     /// How long each injection takes.
     pause: Duration,
+    /// It runs whatever its faults, and a pause never takes effect.
+    is_immune: bool,
     /// A paused load that resumes while a fault is injected.
     pub(crate) load: SharedRecord,
     hurt: Mutex<BTreeSet<String>>,
@@ -27,6 +29,7 @@ impl FakeBackend {
         Self {
             refuses,
             pause: Duration::ZERO,
+            is_immune: false,
             load: SharedRecord::default(),
             hurt: Mutex::default(),
         }
@@ -35,6 +38,11 @@ impl FakeBackend {
     /// Makes each injection take this long.
     pub(crate) fn with_pause(self, pause: Duration) -> Self {
         Self { pause, ..self }
+    }
+
+    /// Makes pauses have no effect.
+    pub(crate) fn immune_to_pauses(self) -> Self {
+        Self { is_immune: true, ..self }
     }
 
     fn hurt(&self) -> MutexGuard<'_, BTreeSet<String>> {
@@ -49,7 +57,7 @@ impl FakeBackend {
 
 impl Backend for FakeBackend {
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
-        Ok(!self.hurt().contains(process))
+        Ok(self.is_immune || !self.hurt().contains(process))
     }
 
     fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()> {
@@ -60,7 +68,8 @@ impl Backend for FakeBackend {
     }
 
     fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
-        self.runs(&injury.process).map(|runs| !runs)
+        let is_ignored = self.is_immune && injury.fault == Fault::Pause;
+        Ok(!is_ignored && self.hurt().contains(&injury.process))
     }
 
     fn heal(&self, injury: &ProcessFault) -> anyhow::Result<()> {

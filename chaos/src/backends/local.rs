@@ -16,6 +16,7 @@ use nix::unistd::{Pid, geteuid};
 
 use super::delay::Delays;
 use super::disk::{DiskFaultInjector, FaultyDisk};
+use super::operator::NOT_OF_A_PROCESS;
 use super::port::Port;
 use super::start::StartOptions;
 use super::veth::{Interface, VethPair};
@@ -107,6 +108,7 @@ impl Backend for LocalBackend {
                 process.start(injury.fault)?.begin()?;
                 process.restart()
             }
+            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -133,6 +135,7 @@ impl Backend for LocalBackend {
                 let start = process.start(injury.fault)?;
                 Ok(process.pid().is_ok_and(|pid| start.is_that_of(pid)))
             }
+            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -140,10 +143,10 @@ impl Backend for LocalBackend {
         let process = self.find(&injury.process)?;
         match injury.fault {
             Fault::Kill | Fault::Stop => process.release(),
-            Fault::Pause => match process.state() {
-                Some((_, SUSPENDED)) => process.signal(Signal::SIGCONT),
-                // It is running, or has exited.
-                _ => Ok(()),
+            // Even if it seems to run: the signal to stop may still be pending, and this one discards it.
+            Fault::Pause => match process.signal(Signal::SIGCONT) {
+                Err(_) if process.state().is_none() => Ok(()),
+                sent => sent,
             },
             Fault::Cut { network, .. }
             | Fault::Loss { network, .. }
@@ -178,6 +181,7 @@ impl Backend for LocalBackend {
                 }
                 Ok(())
             }
+            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -420,6 +424,31 @@ mod tests {
         local.heal(&injury(Fault::Kill)).unwrap();
         local.heal(&injury(Fault::Kill)).unwrap();
         assert!(!hold.exists());
+    }
+
+    #[test]
+    fn a_pause_that_is_healed_before_it_shows_does_not_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut cat = Command::new("cat");
+        let mut child = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let local = local(folder.path(), &child);
+        let dev = File::open(folder.path().join("lock")).unwrap();
+        dev.lock().unwrap();
+        let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
+        let is_stopping = || {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+            let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:\t")).unwrap();
+            let stop = 1 << (Signal::SIGSTOP as u64 - 1);
+            u64::from_str_radix(pending, 16).unwrap() & stop != 0 || status.contains("(stopped)")
+        };
+        let stayed = (0..2_000).any(|_| {
+            local.inject(&injury(Fault::Pause)).unwrap();
+            local.heal(&injury(Fault::Pause)).unwrap();
+            is_stopping()
+        });
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(!stayed);
     }
 
     #[test]

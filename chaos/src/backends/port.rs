@@ -34,10 +34,7 @@ impl Port {
     pub(super) fn has_taken_effect(&self, fault: Fault, delays: &Delays) -> anyhow::Result<bool> {
         match fault {
             Fault::Cut { way: Direction::Both, .. } => Ok(!is_up(&self.link(&["show"])?)),
-            Fault::Cut { way, .. } => {
-                let tables = self.cable.own.filter(&["list", "tables"], "")?;
-                Ok(tables.split_whitespace().any(|word| word == self.table(way)))
-            }
+            Fault::Cut { way, .. } => self.cable.own.has_dropped("inet", &self.table(way)),
             Fault::Loss { way, .. } => self.cable.has_lost(way),
             Fault::Rate { way, .. } => self.cable.has_slowed(way),
             Fault::Delay { .. } => Ok(delays.has_taken_effect(&self.arrivals())),
@@ -84,7 +81,7 @@ impl Port {
             if way == Direction::In { ("input", "iifname") } else { ("output", "oifname") };
         let rules = format!(
             "table inet {table} {{ chain cut {{ type filter hook {hook} priority 0; {interface} \
-             \"{name}\" drop; }}; }}"
+             \"{name}\" counter drop; }}; }}"
         );
         self.cable.own.filter(&["-f", "-"], &rules).map(drop)
     }

@@ -84,7 +84,7 @@ impl VethPair {
 
     /// Whether a packet was dropped.
     pub(super) fn has_lost(&self, way: Direction) -> anyhow::Result<bool> {
-        any(&self.arrivals(way), |end| end.has_lost(&self.table()))
+        any(&self.arrivals(way), |end| end.has_dropped("netdev", &self.table()))
     }
 
     /// Removes the packet loss.
@@ -139,8 +139,9 @@ impl Interface {
         self.filter(&["-f", "-"], &rules).map(drop)
     }
 
-    fn has_lost(&self, table: &str) -> anyhow::Result<bool> {
-        let shown = self.filter(&["list", "table", "netdev", table], "")?;
+    /// Whether the rule in an `nft` table has dropped a packet.
+    pub(super) fn has_dropped(&self, family: &str, table: &str) -> anyhow::Result<bool> {
+        let shown = self.filter(&["list", "table", family, table], "")?;
         Ok(number_after(&shown, "counter packets ") > 0)
     }
 

@@ -83,6 +83,9 @@ pub async fn preview(
     if !scenario.side_loads.is_empty() {
         return Err(too_much("has side loads, which affect all users of the zone".to_owned()));
     }
+    if scenario.idle_volumes > 0 {
+        return Err(too_much("creates idle volumes, which load the whole zone".to_owned()));
+    }
     scope.check(scenario).map_err(too_much)?;
     check_time(scenario, options.lasts_max).map_err(too_much)?;
     let up = region.clone();

@@ -112,6 +112,16 @@ pub enum Resource {
     Memory,
 }
 
+/// A limit that an operator sets on rebuilding replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperatorLimit {
+    /// Every node of the process's zone may start this many searches per second.
+    Searches(u32),
+    /// The node gets no new replicas.
+    Closed,
+}
+
 /// A kind of process fault, with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -176,6 +186,8 @@ pub enum Fault {
     Drift(i8),
     /// Running another release.
     OtherRelease,
+    /// Limited by an operator.
+    Operator(OperatorLimit),
 }
 
 /// A fault of a process.
@@ -269,6 +281,13 @@ impl fmt::Display for ProcessFault {
                 write!(f, "let the clock of {process} drift by {percent:+} %")
             }
             Fault::OtherRelease => write!(f, "run {process} as the other release"),
+            Fault::Operator(OperatorLimit::Searches(0)) => {
+                write!(f, "pause searches in the zone of {process}")
+            }
+            Fault::Operator(OperatorLimit::Searches(rate)) => {
+                write!(f, "allow {rate} searches a second in the zone of {process}")
+            }
+            Fault::Operator(OperatorLimit::Closed) => write!(f, "close {process} to new replicas"),
         }
     }
 }

@@ -8,8 +8,8 @@ use ashlar_proto::v1;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::concurrent::at_once;
 use crate::api::{ZoneApi, client};
+use crate::concurrent::at_once;
 use crate::faults::Faults;
 use crate::stamp::{self, BLOCK_BYTES};
 

@@ -164,6 +164,12 @@ fn rows_written(events: &[HistoryEvent]) -> BTreeMap<u64, u64> {
     rows
 }
 
+/// The version of a task's write with this number. Stamps repeat in each chunk, so the version has to tell chunks and
+/// volumes apart, also from the idle ones.
+const fn version(task: u64, count: u64) -> u64 {
+    ((task + 1) << 24) + count
+}
+
 fn content(block: u64, version: u64) -> Bytes {
     let mut bytes = vec![0; BLOCK_BYTES];
     stamp::fill(&mut bytes, block, version);
@@ -177,7 +183,7 @@ async fn write_and_read(used: ActiveChunk, shared: SharedRecord, pace: Duration)
         if shared.lock().stopped {
             return;
         }
-        let mut goes_on = write(&used, &shared, row, count + 1).await;
+        let mut goes_on = write(&used, &shared, row, version(used.task, count)).await;
         if goes_on && count.is_multiple_of(READ_EVERY) {
             goes_on = !read(&used, &shared, used.task, row, 1).await.is_empty();
         }
@@ -231,6 +237,15 @@ mod tests {
         assert_eq!(volume_of_block(first_of_last_chunk), 2);
         assert_eq!(volume_of_block(0), 0);
         assert_eq!(volume_of_task(2 * CHUNKS_IN_USE), 2);
+    }
+
+    #[test]
+    fn the_same_write_differs_in_every_chunk() {
+        let first = |task| content(task * CHUNK_BLOCKS, version(task, 0));
+        assert!(
+            first(0) != first(1) && first(0) != content(0, 1),
+            "the latter is an idle volume's"
+        );
     }
 
     #[test]

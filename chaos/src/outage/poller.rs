@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::april::mib;
 use super::load::volume_of_task;
 use crate::api::ZoneApi;
+use crate::observed::ZoneFacts;
 use crate::record::SharedRecord;
 use crate::verdict::CheckResult;
 
@@ -25,7 +26,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// A zone at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct ZoneSample {
-    pub(super) at: Instant,
+    pub(crate) at: Instant,
     /// Number of its volumes.
     pub(super) volumes: usize,
     /// Number of their chunks.
@@ -34,7 +35,10 @@ pub(crate) struct ZoneSample {
     pub(super) stuck: BTreeSet<String>,
     /// Number of volumes with a chunk that lacks replicas.
     pub(super) degraded: usize,
+    /// Bytes that the replicas of its fullest node use.
+    used_bytes_max: u64,
     nodes: Vec<Counters>,
+    pub(crate) facts: ZoneFacts,
 }
 
 /// A node's counters since its process started.
@@ -75,7 +79,9 @@ impl ZoneSample {
             chunks: status.chunks.unwrap_or_default().total,
             stuck: stuck.map(|volume| volume.id.clone()).collect(),
             degraded: degraded.count(),
+            used_bytes_max: status.nodes.iter().map(|node| node.used_bytes).max().unwrap_or(0),
             nodes: status.nodes.iter().map(counters).collect(),
+            facts: status.into(),
         }
     }
 }
@@ -174,17 +180,28 @@ fn most_in_a_minute(steps: &[(Instant, RebuildWork)]) -> u64 {
 /// Checks that no node exceeded `max` searches in any minute of these samples.
 pub(crate) fn searches(seen: &[ZoneSample], max: u32) -> CheckResult {
     let most = steps(seen).values().map(|steps| most_in_a_minute(steps)).max();
-    let work = work(seen);
-    let all: u64 = work.values().map(|done| done.searches).sum();
-    let copied = mib(work.values().map(|done| done.copied_bytes).sum());
+    let all: u64 = work(seen).values().map(|done| done.searches).sum();
     CheckResult {
         name: "searches",
         promise: format!("no node searches for space more than {max} times a minute"),
         passed: most.is_some_and(|most| most <= u64::from(max)),
         found: most.map_or_else(
             || "no node was observed".to_owned(),
-            |most| format!("at most {most}; {all} searches in total, and {copied:.1} MiB copied"),
+            |most| format!("at most {most}; {all} searches in total"),
         ),
+    }
+}
+
+/// Checks that each fault costs at most what rebuilding a whole node does: more means that copies start over and over.
+pub(crate) fn copied(seen: &[ZoneSample], faults: usize) -> CheckResult {
+    let node = seen.iter().map(|look| look.used_bytes_max).max().unwrap_or(0);
+    let allowed = node.saturating_mul(faults as u64);
+    let copied: u64 = work(seen).values().map(|done| done.copied_bytes).sum();
+    CheckResult {
+        name: "copied",
+        promise: "at most the data of one node is copied per fault".to_owned(),
+        passed: copied <= allowed,
+        found: format!("{:.1} MiB, of {:.0} MiB allowed", mib(copied), mib(allowed)),
     }
 }
 
@@ -211,11 +228,11 @@ fn since(before: Counters, now: Counters) -> Option<RebuildWork> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A sample of a zone with two volumes and one node, some seconds after the first sample.
-    pub(in crate::outage) fn look(
+    pub(crate) fn look(
         first: Instant,
         seconds: u64,
         stuck: &[&str],
@@ -228,7 +245,9 @@ pub(super) mod tests {
             chunks: 2,
             stuck: stuck.iter().map(|id| (*id).to_owned()).collect(),
             degraded: 0,
+            used_bytes_max: 100,
             nodes: vec![Counters { node: 1, start, done }],
+            facts: ZoneFacts::default(),
         }
     }
 
@@ -253,6 +272,13 @@ pub(super) mod tests {
         assert!(!searches(&[], 20).passed);
         let at = |seconds| look(now, seconds, &[], (1, if seconds == 10 { 0 } else { 500 }));
         assert!(searches(&(0..20).map(at).collect::<Vec<_>>(), 0).passed, "a new leader");
+    }
+
+    #[test]
+    fn more_than_a_node_per_fault_is_too_much_to_copy() {
+        let now = Instant::now();
+        let seen = [look(now, 0, &[], (1, 0)), look(now, 1, &[], (1, 15))];
+        assert_eq!([1, 2].map(|faults| copied(&seen, faults).passed), [false, true]);
     }
 
     #[test]

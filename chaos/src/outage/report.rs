@@ -1,11 +1,14 @@
 //! The effect of an outage on a zone and its neighbour, as data and as a section of the HTML report.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use super::april::{AprilMilestone, mib};
 use super::latency::P99Comparison;
 use crate::plot;
 use crate::report::{Injection, escape};
+use crate::verdict::seconds;
 
 /// The effects of an outage.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -28,6 +31,8 @@ pub struct OutageReport {
     pub stuck_most_percent: f64,
     /// Likewise after the zone's settling time.
     pub settled_stuck_percent: f64,
+    /// The highest latency of each volume in use.
+    pub stalls: Vec<VolumeStall>,
     /// Each node's rebuild work.
     pub work: Vec<NodeWork>,
     /// Searches for space for new replicas, by all nodes.
@@ -53,6 +58,26 @@ pub struct StuckSample {
     pub stuck_percent: f64,
     /// Volumes that lack replicas, in percent.
     pub degraded_percent: f64,
+}
+
+/// The highest latency of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct VolumeStall {
+    /// Its id.
+    pub volume: String,
+    /// Its longest request.
+    pub longest_millis: u64,
+    /// Whether each of its chunks had a replica on an unaffected node.
+    pub has_replica: bool,
+}
+
+impl VolumeStall {
+    /// The volume, its stall, and whether it had a replica left, as cells of a table.
+    #[must_use]
+    pub fn cells(&self) -> [String; 3] {
+        let left = if self.has_replica { "yes" } else { "no" };
+        [self.volume.clone(), seconds(Duration::from_millis(self.longest_millis)), left.to_owned()]
+    }
 }
 
 /// A node's rebuild work.
@@ -95,7 +120,14 @@ impl OutageReport {
             self.nodes,
             escape(&self.struck.join(", ")),
         ));
-        page.push_str("<table><tr><th>Node<th>Searches for space<th>Copied to it</tr>\n");
+        page.push_str("<table><tr><th>Volume<th>Longest stall<th>Had a replica left</tr>\n");
+        for cells in self.stalls.iter().map(VolumeStall::cells) {
+            page.push_str(&format!(
+                "<tr><td>{}</tr>\n",
+                cells.map(|cell| escape(&cell)).join("<td>")
+            ));
+        }
+        page.push_str("</table>\n<table><tr><th>Node<th>Searches for space<th>Copied to it</tr>\n");
         for NodeWork { node, searches, copied_bytes } in &self.work {
             let copied = mib(*copied_bytes);
             page.push_str(&format!("<tr><td>{node}<td>{searches}<td>{copied:.1} MiB</tr>\n"));

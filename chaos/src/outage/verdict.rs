@@ -65,7 +65,7 @@ impl OutageEvidence {
         self.seen.get(first..).unwrap_or_default()
     }
 
-    /// The report, without the comparison with 2011.
+    /// The report, without the stalls and the comparison with 2011.
     pub(super) fn report(&self) -> OutageReport {
         let work = work(self.since_injection());
         let node = |(node, work): (&u32, &RebuildWork)| NodeWork {
@@ -91,6 +91,7 @@ impl OutageEvidence {
             settled_stuck_percent: most_stuck(self.settled()),
             searches: work.values().map(|work| work.searches).sum(),
             copied_bytes: work.values().map(|work| work.copied_bytes).sum(),
+            stalls: Vec::new(),
             work: work.iter().map(node).collect(),
             lacking_bytes: self.lacking_bytes,
             neighbour: self.neighbour.as_ref().map(|beside| beside.report(self.struck)),
@@ -211,7 +212,9 @@ fn isolated(errors: &[String], found: &NeighbourReport) -> CheckResult {
             problems.push(format!("{what}: {}, at most {allowed:.0} ms is allowed", slow(times)));
         }
     }
-    let promise = format!("no request fails in zone {zone}, and its p99 grows by at most 20 %");
+    let promise = format!(
+        "no request fails in zone {zone}, and its p99 grows by at most 20 % or 10 ms more than the host's"
+    );
     let good = format!("calls: {}; writes: {}; host: {}", slow(calls), slow(writes), slow(host));
     check("isolation", promise, &problems, good)
 }

@@ -10,6 +10,10 @@ use super::{FaultStep, FaultTarget};
 /// The highest possible fill level: new volumes leave headroom for lost replicas.
 const PROMISED_PERCENT_MAX: u8 = 88;
 
+/// The options of `ashlar dev` that a scenario may give.
+const OPTIONS: [&str; 8] =
+    ["--zones", "--members", "--nodes", "--stores", "--small", "--netns", "--disks", "--clocks"];
+
 /// An outage of many nodes of a full zone.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -42,10 +46,8 @@ pub struct Outage {
 impl Outage {
     /// Validates it together with the steps.
     pub(super) fn check(&self, steps: &[FaultStep]) -> Result<(), String> {
-        let is_known = |of| {
-            matches!(of, FaultTarget::SomeNodes(_) | FaultTarget::Node(_) | FaultTarget::Nodes)
-        };
-        if let Some(step) = steps.iter().find(|step| !is_known(step.of)) {
+        let roles = [FaultTarget::Primary, FaultTarget::Secondary, FaultTarget::OtherSecondary];
+        if let Some(step) = steps.iter().find(|step| roles.contains(&step.of)) {
             return Err(format!(
                 "its steps must target nodes that are known in advance, such as nodes:1/3, not {}",
                 step.of
@@ -62,7 +64,14 @@ impl Outage {
                 "`region` must give the arguments of `ashlar dev`, such as --small".to_owned()
             );
         }
-        Ok(())
+        // A report that is replayed may come from anybody, and other options name programs and folders.
+        let is_size = |word: &str| word.chars().all(|c| c.is_ascii_digit() || c == ',');
+        let is_allowed =
+            |word: &&str| word.split('=').all(|part| OPTIONS.contains(&part) || is_size(part));
+        match self.region.split_whitespace().find(|word| !is_allowed(word)) {
+            Some(word) => Err(format!("`region` allows only {}, not {word}", OPTIONS.join(", "))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -80,6 +89,7 @@ mod tests {
         };
         assert!(refused("nodes:1/3", "primary").contains("not primary"));
         assert!(refused("promised-percent = 85", "promised-percent = 95").contains("at most 88"));
+        assert!(refused("--small", "--other-release ./x").contains("not --other-release"));
         assert!(refused("nodes-min", "node-min").contains("node-min"));
         assert_eq!(known.region(), "--netns --zones 2 --nodes 12,4 --small");
         assert_eq!(Scenario::named("two-holders-cut-off").unwrap().region(), "--netns --nodes 4");

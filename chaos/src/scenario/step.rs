@@ -20,6 +20,9 @@ const MBIT_MAX: u32 = 10_000;
 /// Longest packet delay in milliseconds: beyond this a network counts as down anyway.
 const MILLIS_MAX: u32 = 10_000;
 
+/// Highest limit on searches that a zone accepts, per node and second.
+const SEARCHES_MAX: u32 = 100;
+
 /// Shortest fault that restarts a process: until then the zone may still show the previous process as up.
 const RESTARTED_MIN: Duration = Duration::from_secs(3);
 
@@ -55,6 +58,8 @@ pub struct FaultStep {
     pub by: Option<ClockJump>,
     /// Clock drift in percent, negative for slow; only with `clock-drift`.
     pub drift: Option<i8>,
+    /// Searches that each node may start per second; only with `limit-searches`.
+    pub per_second: Option<u32>,
     /// How long the fault lasts; not with `restart`.
     #[serde(rename = "for", deserialize_with = "span", default)]
     pub lasts: Duration,
@@ -116,6 +121,10 @@ pub enum FaultVerb {
     ClockDrift,
     /// It is restarted as another release, and at the end as its own.
     OtherRelease,
+    /// An operator limits the searches of its whole zone.
+    LimitSearches,
+    /// An operator closes it to new replicas.
+    Close,
 }
 
 impl FaultVerb {
@@ -173,6 +182,8 @@ impl fmt::Display for FaultVerb {
             Self::ClockJump => "clock-jump",
             Self::ClockDrift => "clock-drift",
             Self::OtherRelease => "other-release",
+            Self::LimitSearches => "limit-searches",
+            Self::Close => "close",
         })
     }
 }
@@ -211,6 +222,7 @@ impl FaultStep {
     pub(super) fn needs(&self) -> Option<Capabilities> {
         match self.fault {
             FaultVerb::Kill | FaultVerb::Stop | FaultVerb::Pause | FaultVerb::Restart => None,
+            FaultVerb::LimitSearches | FaultVerb::Close => None,
             FaultVerb::Cut if self.way.unwrap_or_default() == Direction::Both => None,
             FaultVerb::Cut
             | FaultVerb::Loss
@@ -249,6 +261,7 @@ impl FaultStep {
         {
             return Err("only nodes recover from this: a member with a bad log needs an operator");
         }
+        self.check_limit(is_member)?;
         if self.fault == FaultVerb::DiskStall && self.lasts > DISK_STALL_MAX {
             return Err("`disk-stall` may last at most 60s: it blocks sync(2) on the whole host");
         }
@@ -271,6 +284,23 @@ impl FaultStep {
         }
         if self.one_by_one && (self.times > 1 || self.same_target) {
             return Err("`one-by-one` injects into each target only once");
+        }
+        Ok(())
+    }
+
+    /// Validates the fields specific to an operator's limits.
+    fn check_limit(&self, is_of_member: bool) -> Result<(), &'static str> {
+        if self.per_second.is_some() != (self.fault == FaultVerb::LimitSearches) {
+            return Err("`per-second` is only valid with `limit-searches`, which requires it");
+        }
+        if self.per_second.is_some_and(|rate| rate > SEARCHES_MAX) {
+            return Err("`per-second` must be at most 100");
+        }
+        if self.fault == FaultVerb::LimitSearches && self.of != FaultTarget::Leader {
+            return Err("`limit-searches` affects the whole zone: use `of = \"leader\"`");
+        }
+        if self.fault == FaultVerb::Close && is_of_member {
+            return Err("only nodes can be closed");
         }
         Ok(())
     }

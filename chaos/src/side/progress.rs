@@ -1,9 +1,11 @@
-//! State shared by a side load and its run: reply times, and the stop flag.
+//! State shared by a side load and its run: reply times, counts, and the stop flag.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::observed::{Observed, ObservedCounts};
 
 /// Shared by the tasks of one side load, and the run.
 #[derive(Clone, Debug)]
@@ -14,6 +16,7 @@ struct SideLoadState {
     last_answer: Instant,
     longest_wait: Duration,
     is_ending: bool,
+    counts: ObservedCounts,
 }
 
 impl SideLoadProgress {
@@ -22,6 +25,7 @@ impl SideLoadProgress {
             last_answer: Instant::now(),
             longest_wait: Duration::ZERO,
             is_ending: false,
+            counts: ObservedCounts::new(),
         };
         Self(Arc::new(Mutex::new(state)))
     }
@@ -40,6 +44,15 @@ impl SideLoadProgress {
     /// The longest time between two answers.
     pub(super) fn longest_wait(&self) -> Duration {
         self.state().longest_wait
+    }
+
+    /// Adds to a count that a scenario can require.
+    pub(super) fn count(&self, what: Observed, more: u64) {
+        *self.state().counts.entry(what).or_default() += more;
+    }
+
+    pub(super) fn counts(&self) -> ObservedCounts {
+        self.state().counts.clone()
     }
 
     /// Makes the current round the last.

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::backends::RegionProcess;
-use crate::faults::{Fault, FaultNetwork, Packets, ProcessFault, Resource};
+use crate::faults::{Fault, FaultNetwork, OperatorLimit, Packets, ProcessFault, Resource};
 use crate::scenario::{FaultStep, FaultVerb};
 
 /// A step on both networks yields two faults. `peer` is the process that the step names in `with`.
@@ -24,6 +24,10 @@ pub(super) fn injuries(
         FaultVerb::ClockJump => vec![Fault::Clock(step.by.unwrap_or_default())],
         FaultVerb::ClockDrift => vec![Fault::Drift(step.drift.unwrap_or_default())],
         FaultVerb::OtherRelease => vec![Fault::OtherRelease],
+        FaultVerb::LimitSearches => {
+            vec![Fault::Operator(OperatorLimit::Searches(step.per_second.unwrap_or_default()))]
+        }
+        FaultVerb::Close => vec![Fault::Operator(OperatorLimit::Closed)],
         FaultVerb::DiskStall
         | FaultVerb::DiskFull
         | FaultVerb::DiskError

@@ -1,6 +1,6 @@
 //! The zone-wide part of a result: stuck volumes over time, node activity, and the comparison with April 2011.
 
-use ashlar_chaos::{AprilMilestone, NodeWork, OutageReport, StuckSample};
+use ashlar_chaos::{AprilMilestone, NodeWork, OutageReport, StuckSample, VolumeStall};
 
 use crate::render::columns;
 use crate::size;
@@ -24,7 +24,9 @@ pub(super) fn tables(outage: &OutageReport) -> String {
         [format!("node-{}", work.node), work.searches.to_string(), size::show(work.copied_bytes)]
     };
     let work = columns(["NODE", "SEARCHES", "COPIED TO IT"], outage.work.iter().map(node));
-    let whole = format!("{curve}\n\n{work}");
+    let stalls = outage.stalls.iter().map(VolumeStall::cells);
+    let stalls = columns(["VOLUME", "LONGEST STALL", "HAD A REPLICA LEFT"], stalls);
+    let whole = format!("{curve}\n\n{stalls}\n\n{work}");
     if outage.april.is_empty() {
         return whole;
     }

@@ -1,7 +1,7 @@
 //! A dedicated region for scenarios that need a special setup: `ashlar dev` in a folder next to `--dir`.
 //!
-//! The region is stopped and its folder deleted when the run ends. If the run is killed, the next run deletes the
-//! leftovers. A folder that was not created by a run is never touched.
+//! The region is stopped and its folder deleted when the run ends. If the run is killed, `chaos clean` or the next run
+//! deletes the leftovers. A folder that was not created by a run is never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -24,7 +24,7 @@ use crate::failure::{Failure, FailureKind};
 use crate::process::PARENT_VARIABLE;
 
 /// File in the folder that captures the output of `dev`.
-const SAID: &str = "dev.txt";
+const SAID: &str = "chaos-dev.txt";
 
 /// Prefix of the last line that `dev` prints once everything is up.
 const READY: &str = "Ctrl-C stops everything";
@@ -154,6 +154,8 @@ fn wait_for_end(child: Pid) {
 fn spawn(folder: &Path, arguments: &str) -> io::Result<Child> {
     fs::create_dir_all(folder)?;
     let said = File::create(folder.join(SAID))?;
+    // `dev` inherits the lock with its output.
+    said.lock()?;
     Command::new(std::env::current_exe()?)
         .args(["dev", "--no-mount", "--dir"])
         .arg(folder)
@@ -175,9 +177,37 @@ pub(super) fn folder(dir: &Path, scenario: &str) -> PathBuf {
     dir.with_file_name(format!("{name}-{scenario}"))
 }
 
+/// The folders next to `dir` whose regions were started by runs that have been killed.
+pub(super) fn abandoned(dir: &Path) -> Vec<PathBuf> {
+    let Ok(first) = std::path::absolute(folder(dir, "")) else { return Vec::new() };
+    let prefix = first.file_name().unwrap_or_default().as_encoded_bytes();
+    let siblings = first.parent().and_then(|parent| fs::read_dir(parent).ok());
+    let siblings = siblings.into_iter().flatten().flatten();
+    let named = siblings.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix));
+    // A `dev` holds this lock until it ends.
+    let is_over = |said: File| said.try_lock().is_ok();
+    let folders = named.map(|entry| entry.path());
+    folders.filter(|folder| File::open(folder.join(SAID)).is_ok_and(is_over)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_region_of_a_killed_run_is_abandoned() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join(".dev");
+        let [killed, running, other] =
+            ["killed", "running", "photos"].map(|name| folder(&dir, name));
+        let elsewhere = parent.path().join(".other-killed");
+        for made in [&dir, &killed, &running, &other, &elsewhere] {
+            fs::create_dir(made).unwrap();
+        }
+        let said = [&killed, &elsewhere, &running].map(|of| File::create(of.join(SAID)).unwrap());
+        said[2].lock().unwrap();
+        assert_eq!(abandoned(&dir), [killed]);
+    }
 
     #[test]
     fn the_folder_is_beside_that_of_other_regions() {

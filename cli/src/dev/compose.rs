@@ -35,6 +35,9 @@ pub(super) struct ComposeArgs {
     /// Control-plane members per zone: 1, 3 or 5.
     #[arg(long, default_value_t = MEMBERS_DEFAULT)]
     members: u8,
+    /// Limit each store to 128 MiB and allow small chunks, as `ashlar dev --small` does.
+    #[arg(long)]
+    small: bool,
     #[command(flatten)]
     equipment: ContainerOptions,
     /// Output file.
@@ -95,7 +98,7 @@ impl ComposeArgs {
 
     fn head(&self) -> String {
         let Self { zones, nodes, members, .. } = self;
-        let more = self.equipment.options();
+        let more = if self.small { " --small" } else { "" }.to_owned() + &self.equipment.options();
         format!(
             "# Written by `ashlar dev compose --zones {zones} --nodes {nodes} --members {members}{more}`.\n\
              #\n\
@@ -144,6 +147,9 @@ impl ComposeArgs {
                 let members: Vec<String> = (1..=self.members).map(|id| id.to_string()).collect();
                 format!("    ASHLAR_MEMBERS: \"{}\"", members.join(" "))
             }
+            Some(("ASHLAR_SIZE", _)) if self.small => {
+                "    ASHLAR_SIZE: ${ASHLAR_SIZE:-32MiB}\n    ASHLAR_SMALL: \"yes\"".to_owned()
+            }
             Some(("depends_on", parts)) if parts.contains("a-member-1") => {
                 let members = (1..=self.members).map(|id| format!(", a-member-{id}"));
                 let nodes = (1..=self.nodes.of_zone(0)).map(|id| format!(", a-node-{id}"));
@@ -164,6 +170,7 @@ mod tests {
             zones,
             nodes,
             members,
+            small: false,
             equipment: ContainerOptions::default(),
             file: None,
         };

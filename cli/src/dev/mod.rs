@@ -147,6 +147,7 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
     check_members(arguments.members)?;
     process::die_with_parent();
     logging::start("warn");
+    process::allow_all_descriptors();
     let began = Instant::now();
     let layout = Layout::new(&absolute(&arguments.dir)?);
     let _lock = layout.lock()?;

@@ -19,9 +19,6 @@ const TOOLS: [(&str, &[&str]); 2] = [("docker", &["compose"]), ("docker-compose"
 const PRIMARY: &str = "10.215";
 const REPLICATION: &str = "10.216";
 
-/// Nodes in each of its two zones, as `ashlar dev compose` creates them.
-const NODES: usize = 4;
-
 /// Time limit for all nodes to be up, once their containers have started.
 const READY_WITHIN: Duration = Duration::from_secs(180);
 
@@ -47,7 +44,8 @@ pub(super) fn environment() -> Vec<(&'static str, OsString)> {
         ("ASHLAR_IMAGE", format!("{project}:latest").into()),
         ("ASHLAR_PRIMARY", PRIMARY.into()),
         ("ASHLAR_REPLICATION", REPLICATION.into()),
-        ("ASHLAR_ZONES", "a b".into()),
+        // Empty, so that the file's own zones apply.
+        ("ASHLAR_ZONES", "".into()),
         ("COMPOSE_PROJECT_NAME", project.into()),
     ]
 }
@@ -67,11 +65,14 @@ impl Containers {
     pub(super) fn start(
         ashlar: &Path,
         folder: &Path,
+        size: &str,
         equipment: &[String],
     ) -> anyhow::Result<Self> {
         let containers = Self { ashlar: ashlar.to_owned(), folder: folder.to_owned() };
-        let mut file = dev::command(ashlar, "dev compose --zones 2 --file docker-compose.yml");
-        programs::run("file", file.args(equipment), folder)?;
+        let mut file = dev::command(ashlar, "dev compose --file docker-compose.yml");
+        programs::run("file", file.args(size.split_whitespace()).args(equipment), folder)?;
+        let file = std::fs::read_to_string(folder.join("docker-compose.yml"))?;
+        let nodes = file.matches("command: [\"node\", ").count();
         let mut image = Command::new(crate::repository().join("docker/offline.sh"));
         image.envs(environment()).env("ASHLAR_BIN", ashlar);
         programs::run("image", &mut image, folder)?;
@@ -82,7 +83,7 @@ impl Containers {
             status.arg(format!("{PRIMARY}.1.101:7100"));
             // The command fails until a member answers.
             let Ok(status) = programs::run("status", &mut status, folder) else { return Ok(None) };
-            Ok(is_up(&serde_json::from_str(&status)?).then_some(()))
+            Ok((nodes_up(&serde_json::from_str(&status)?) == nodes).then_some(()))
         })?;
         Ok(containers)
     }
@@ -123,14 +124,13 @@ fn compose(arguments: &[&str]) -> Command {
     command
 }
 
-fn is_up(status: &Value) -> bool {
+/// Number of nodes that are up, in all zones of a status.
+fn nodes_up(status: &Value) -> usize {
+    // A region of one zone shows only that.
     let zones = status.get("zones").and_then(Value::as_array);
-    let is_whole = |zone: &Value| {
-        let nodes = zone.get("nodes").and_then(Value::as_array);
-        let is_up = |node: &Value| node.get("state").and_then(Value::as_str) == Some("up");
-        nodes.is_some_and(|nodes| nodes.len() == NODES && nodes.iter().all(is_up))
-    };
-    zones.is_some_and(|zones| zones.len() == 2 && zones.iter().all(is_whole))
+    let zones = zones.map_or(std::slice::from_ref(status), Vec::as_slice);
+    let nodes = zones.iter().filter_map(|zone| zone.get("nodes")?.as_array()).flatten();
+    nodes.filter(|node| node.get("state").and_then(Value::as_str) == Some("up")).count()
 }
 
 #[cfg(test)]
@@ -138,14 +138,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_region_is_up_when_every_node_of_both_zones_is() {
-        let status = |states: [&str; 4]| {
-            let nodes = states.map(|state| serde_json::json!({ "state": state }));
-            let zone = serde_json::json!({ "nodes": nodes });
-            serde_json::json!({ "zones": [zone, zone] })
-        };
-        assert!(is_up(&status(["up"; 4])));
-        assert!(!is_up(&status(["up", "up", "dead", "up"])));
-        assert!(!is_up(&serde_json::json!({ "zones": [] })));
+    fn nodes_that_are_up_are_counted_in_one_zone_and_in_several() {
+        let nodes = ["up", "dead", "up"].map(|state| serde_json::json!({ "state": state }));
+        let zone = serde_json::json!({ "nodes": nodes });
+        assert_eq!(nodes_up(&zone), 2);
+        assert_eq!(nodes_up(&serde_json::json!({ "zones": [zone, zone] })), 4);
+        assert_eq!(nodes_up(&serde_json::json!({ "zones": [] })), 0);
     }
 }

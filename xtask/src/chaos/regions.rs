@@ -80,7 +80,7 @@ pub(super) fn equipment(ashlar: &Path, other_release: bool) -> anyhow::Result<Ve
         found.push(format!("--other-release={}", program.display()));
     }
     for option in EQUIPMENT {
-        let folder = create_folder()?;
+        let folder = create_folder(RegionKind::Processes)?;
         let arguments = format!("dev --zones 1 --members 1 --no-mount {option}");
         match DevRegion::start(dev::command(ashlar, &arguments), folder.path()) {
             Ok(_region) => found.push(option.to_owned()),
@@ -93,8 +93,9 @@ pub(super) fn equipment(ashlar: &Path, other_release: bool) -> anyhow::Result<Ve
     Ok(found)
 }
 
-fn create_folder() -> anyhow::Result<Folder> {
-    let path = std::env::temp_dir().join(format!("ashlar-chaos-{}", std::process::id()));
+fn create_folder(backend: RegionKind) -> anyhow::Result<Folder> {
+    let name = format!("ashlar-chaos-{}-{}", std::process::id(), backend.name());
+    let path = std::env::temp_dir().join(name);
     Folder::create(path.clone()).with_context(|| format!("create {}", path.display()))
 }
 
@@ -127,8 +128,12 @@ impl TestRegion {
         equipment: &[String],
     ) -> anyhow::Result<Self> {
         eprintln!("starting a region for {}", backend.name());
-        let folder = create_folder()?;
+        let folder = create_folder(backend)?;
         let parts = match (own, backend) {
+            (Some(options), RegionKind::Compose) => {
+                let size = options.replace("--netns", "");
+                RegionParts::Containers(Containers::start(ashlar, folder.path(), &size, &[])?)
+            }
             (Some(options), _) => {
                 let mut command = dev::command(ashlar, &format!("dev --no-mount {options}"));
                 let lacks_networks = backend == RegionKind::Netns && !options.contains("--netns");
@@ -141,7 +146,8 @@ impl TestRegion {
                 RegionParts::Processes { _dev: DevRegion::start(command, folder.path())? }
             }
             (None, RegionKind::Compose) => {
-                RegionParts::Containers(Containers::start(ashlar, folder.path(), equipment)?)
+                let containers = Containers::start(ashlar, folder.path(), "--zones 2", equipment);
+                RegionParts::Containers(containers?)
             }
         };
         Ok(Self { backend, ashlar: ashlar.to_owned(), parts, folder })

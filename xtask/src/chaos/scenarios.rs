@@ -32,10 +32,8 @@ impl ListedScenario {
     pub(super) fn impossible_on(&self, backend: RegionKind) -> Option<ChaosRow> {
         let options = self.own_region.as_deref()?;
         let has_networks = options.split(' ').any(|option| option == "--netns");
-        let is_possible =
-            backend == RegionKind::Netns || (backend == RegionKind::Processes && !has_networks);
-        let why = "an outage has a region of its own".to_owned();
-        (!is_possible).then_some(ChaosRow {
+        let why = "it needs networks".to_owned();
+        (has_networks && backend == RegionKind::Processes).then_some(ChaosRow {
             backend,
             scenario: self.name.clone(),
             outcome: RunOutcome::Impossible(why),
@@ -117,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn a_region_of_its_own_is_never_one_of_containers() {
+    fn plain_processes_have_no_networks_for_a_region_of_its_own() {
         let [april, cut, few, ..]: [ListedScenario; 5] = all().try_into().unwrap();
         let runs_on = |scenario: &ListedScenario| {
             let runs = |backend: &&RegionKind| scenario.impossible_on(**backend).is_none();
             RegionKind::ALL.iter().filter(runs).copied().collect::<Vec<_>>()
         };
-        assert_eq!(runs_on(&april), [RegionKind::Netns]);
-        assert_eq!(runs_on(&few), [RegionKind::Processes, RegionKind::Netns]);
+        assert_eq!(runs_on(&april), [RegionKind::Netns, RegionKind::Compose]);
+        assert_eq!(runs_on(&few), RegionKind::ALL);
         assert_eq!(runs_on(&cut), RegionKind::ALL, "`ashlar chaos run` decides where it can run");
     }
 }

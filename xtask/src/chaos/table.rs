@@ -79,7 +79,7 @@ impl ChaosTable {
     pub(super) fn markdown(&self) -> String {
         let backends = self.backends();
         let mut text = format!(
-            "One scenario after the other, on regions of {SIZE}; outages have larger ones. {}.\n\n\
+            "The backends run side by side, on regions of {SIZE}. Outages run alone, on larger ones. {}.\n\n\
              | scenario |",
             self.host
         );

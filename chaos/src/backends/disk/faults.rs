@@ -145,9 +145,12 @@ impl DiskFaultInjector {
                 self.flips().remove(&disk.folder);
                 Ok(())
             }
-            DiskFault::Error | DiskFault::PowerCut if disk.works() => Ok(()),
+            DiskFault::PowerCut if disk.works() => Ok(()),
             DiskFault::Error | DiskFault::PowerCut => {
-                disk.mount()?;
+                if !disk.works() {
+                    disk.mount()?;
+                }
+                // Even if the disk worked: the run that healed it may have been killed right afterwards.
                 restart();
                 Ok(())
             }
@@ -267,7 +270,8 @@ mod tests {
             let restart = || restarts.set(restarts.get() + 1);
             faults.end(disk, DiskFault::Error, restart).unwrap();
             assert_eq!((fs::read(&path).unwrap(), restarts.get()), (b"synced".to_vec(), 1));
-            faults.end(disk, DiskFault::Error, || panic!("the disk is healthy")).unwrap();
+            faults.end(disk, DiskFault::Error, restart).unwrap();
+            assert_eq!(restarts.get(), 2, "the first healing may have ended before its restart");
             drop(open);
             faults.begin(disk, DiskFault::Error, || Ok(())).unwrap();
         }
