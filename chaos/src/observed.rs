@@ -1,7 +1,7 @@
 //! What a zone was seen doing in a run, and the minimums that a scenario sets for it (`[at-least]`).
 //!
 //! A fault may take effect without causing what its scenario is about, such as a flood of elections. Such a run proves
-//! nothing, and fails. The zone is sampled, so brief states can be missed but are never invented.
+//! nothing, and fails. The zone is sampled, so brief states can be missed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +22,7 @@ pub enum Observed {
     NodesInInterruption,
     /// Most nodes that were quarantined at once.
     QuarantinedNodes,
-    /// Primaries that nodes lost.
+    /// Primaries that nodes lost, for whatever reason.
     Failovers,
     /// Most chunks that lacked replicas or took no writes.
     DegradedChunks,

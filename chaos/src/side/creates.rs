@@ -63,7 +63,10 @@ async fn call(
         let (what, pause) = match api.ask_for_too_much(&name, VOLUME_BYTES).await? {
             CreateRejection::NoSpace => (Observed::RejectedCreates, pause),
             CreateRejection::Shed => (Observed::ShedCalls, pause.max(PAUSE_IF_SHED)),
-            CreateRejection::Other => continue,
+            CreateRejection::Other => {
+                sleep(pause).await;
+                continue;
+            }
         };
         reaches_zone = what == Observed::RejectedCreates;
         refused += u64::from(reaches_zone);

@@ -307,3 +307,38 @@ fn a_replica_is_not_given_up_without_a_refusal_or_while_it_waits_for_a_learner()
         assert!(!asked.is_empty());
     }
 }
+
+#[test]
+fn a_refused_replica_is_preferred_again_once_the_refusals_have_ended() {
+    let mut node = serving(config(1));
+    let later = (replica(2), StaleInfo { last_in_sync: Epoch(2), suspect: false });
+    let (in_sync, stale) = (vec![replica(1)], vec![later, left(3)]);
+    adopts(&mut node, ChunkConfig { in_sync, stale, ..config(3) });
+    let mut ticks = 0..400;
+    while let [] | [(_, Change::ReadoptStale { replica: ReplicaId { node: NodeId(2), .. } })] =
+        pass(&mut node, 50, &[2, 3])[..]
+    {
+        let (epoch, reason) = (Epoch(3), String::new());
+        node.feed(order(ControlDown::ProposalRefused { chunk: chunk(), epoch, reason }));
+        assert!(ticks.next().is_some(), "it never asks for node 3");
+    }
+    let asked = pass(&mut node, 20_000, &[2, 3]);
+    assert_eq!(asked.last().map(|(_, change)| change), Some(&taken_back(2)), "{asked:?}");
+}
+
+/// The control plane replaces a primary that is cut off from a live secondary only on the evidence of a silence.
+#[test]
+fn connections_that_a_firewall_keeps_rejecting_are_reported_as_silence() {
+    let mut node = serving(config(1));
+    for network in [Network::Primary, Network::Replication] {
+        node.feed(NodeInput::LinkDown { node: NodeId(2), network, refused: true });
+    }
+    let reason = |(_, change): &(u64, Change)| match change {
+        Change::RemoveSecondary { reason, .. } => *reason,
+        other => panic!("{other:?}"),
+    };
+    let proposed = pass(&mut node, 3_000, &[3]);
+    assert_eq!(proposed.first().map(reason), Some(RemovalReason::Refused));
+    let last = proposed.last().map(reason);
+    assert!(matches!(last, Some(RemovalReason::Silent { millis: 2_000.. })), "{proposed:?}");
+}

@@ -95,14 +95,20 @@ impl Primary {
         let best = back.min_by_key(|(replica, info)| {
             let given_up = self.proposals.given_up.rank(*replica);
             let is_full = context.is_short_of_space(*replica);
-            (is_full, given_up, info.suspect, Reverse(info.last_in_sync))
+            let refused = self.proposals.refused_returns.last(*replica, context.now);
+            (refused, is_full, given_up, info.suspect, Reverse(info.last_in_sync))
         });
         best.map(|(replica, _)| *replica)
     }
 
-    /// Whether a returned replica has free space and was not abandoned.
+    /// Whether a returned replica has free space, was not abandoned, and is not being refused.
     pub(super) fn is_worth_filling(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
-        !context.is_short_of_space(replica) && !self.proposals.given_up.has(replica)
+        self.can_fill(replica, context) && !self.proposals.given_up.has(replica)
+    }
+
+    fn can_fill(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
+        !context.is_short_of_space(replica)
+            && self.proposals.refused_returns.last(replica, context.now).is_none()
     }
 
     /// While writes wait: a learner that delays them longer than a returned replica would.
@@ -115,7 +121,7 @@ impl Primary {
             return None;
         }
         let other = self.best_returned_replica(config, context)?;
-        if context.is_short_of_space(other) {
+        if !self.can_fill(other, context) {
             return None;
         }
         let timeout = self.proposals.given_up.timeout();

@@ -18,7 +18,7 @@ use super::Primary;
 use super::choose::GivenUpLearners;
 use super::follower::Follower;
 use super::proposal_backoff::{ProposalBackoff, rng};
-use super::refused_return::AskedReturn;
+use super::refused_return::RefusedReturns;
 use super::search_backoff::SearchBackoff;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
@@ -33,6 +33,9 @@ use core::time::Duration;
 
 /// Part of the budget for non-blocking changes that is reserved for chunks with a single responding replica.
 const KEPT_FOR_LAST_REPLICAS: usize = 128;
+
+/// Longer than the control plane takes to declare a node dead whose process has ended.
+const REFUSED_AS_SILENT: Duration = Duration::from_secs(2);
 
 /// When changes of one kind are proposed.
 #[derive(Debug, Default)]
@@ -55,7 +58,7 @@ pub(super) struct ProposalTimers {
     slow: Vec<SlowSecondary>,
     /// Learners abandoned since the chunk last had all wanted replicas in sync.
     pub(super) given_up: GivenUpLearners,
-    pub(super) asked_return: AskedReturn,
+    pub(super) refused_returns: RefusedReturns,
     /// The epoch in which this primary was asked to hand over, but could not because of an unresponsive secondary.
     handover_blocked_epoch: Option<Epoch>,
     /// The count of events that reset the search backoff, as of the last check.
@@ -76,7 +79,6 @@ impl ProposalTimers {
     pub(super) fn epoch_changed(&mut self, now: Time) {
         self.removals = Schedule { next_at: now, again: ProposalBackoff::default() };
         self.others = Schedule { next_at: now, again: ProposalBackoff::default() };
-        self.asked_return = AskedReturn::default();
     }
 
     const fn schedule(&self, change: &Change) -> &Schedule {
@@ -93,9 +95,7 @@ impl ProposalTimers {
         self.removals.next_at = self.removals.next_at.max(apart);
         self.others.next_at = self.others.next_at.max(apart);
         self.schedule_mut(change).next_at = now + retry;
-        if !is_removal(change) {
-            self.asked_return.note(change);
-        }
+        self.refused_returns.note(change);
     }
 
     /// Resets the search backoff when a node is reachable again and may have free space, or the zone allows searches
@@ -322,6 +322,7 @@ impl Primary {
             self.proposals.degraded_since = None;
             self.proposals.search.reset();
             self.proposals.given_up.forget();
+            self.proposals.refused_returns = RefusedReturns::default();
         } else {
             self.proposals.degraded_since.get_or_insert(now);
         }
@@ -332,7 +333,10 @@ impl Primary {
         let in_sync = |follower: &&Follower| durable.config.is_in_sync(follower.replica);
         let removal = |follower: &Follower| {
             let (replica, reason) = (follower.replica, removal_reason(follower, context)?);
-            Some(Change::RemoveSecondary { replica, reason })
+            Some(Change::RemoveSecondary {
+                replica,
+                reason: with_duration(reason, replica, context),
+            })
         };
         let lost = self.followers.iter().filter(in_sync).find_map(removal);
         lost.or_else(|| self.change_for_slow_replica(durable, context))
@@ -399,6 +403,23 @@ impl Primary {
         // A replica with a full store cannot be filled now, and an abandoned one was silent or slow: they are
         // re-adopted if no other placement is available.
         if wanted && may() { Some(Change::SeekLearner) } else { readopt }
+    }
+}
+
+/// Reports refused connections as silence once they have lasted. If the node is not dead by then, a firewall rejects
+/// them, and the control plane needs the duration to replace this primary instead.
+fn with_duration(
+    reason: RemovalReason,
+    replica: ReplicaId,
+    context: &Context<'_>,
+) -> RemovalReason {
+    let lasted = context
+        .waited_since(context.now - context.peers.time_since_heard(context.now, replica.node));
+    match reason {
+        RemovalReason::Refused if lasted >= REFUSED_AS_SILENT => {
+            RemovalReason::Silent { millis: u32::try_from(lasted.as_millis()).unwrap_or(u32::MAX) }
+        }
+        other => other,
     }
 }
 

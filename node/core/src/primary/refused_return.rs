@@ -1,42 +1,69 @@
-//! Gives up on a returned replica that the control plane keeps refusing to take back.
+//! Notices returned replicas that the control plane keeps refusing to take back.
 //!
 //! This node may hear a node that the control plane and most peers do not, such as one that receives no large packets.
-//! Asking for that replica for ever would keep the chunk from using another one. It is abandoned like a silent learner
-//! (`choose.rs`), so it is still taken back if nothing else is left.
+//! Asking for that replica for ever would keep the chunk from using another one. So it ranks last, even behind a new
+//! placement, and displaces no learner (`choose.rs`). That ends soon after the refusals do.
 //!
 //! Only explicit refusals count. Without a control plane no other choice would be granted either.
 
 use super::Primary;
 use crate::durable::ReplicaDurable;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use ashlar_types::message::cluster::Change;
 use ashlar_types::{Epoch, ReplicaId, Time};
 use core::time::Duration;
 
 /// How long refusals must go on. A node that returns reaches its peers a moment before the control plane.
 const REFUSED_FOR: Duration = Duration::from_secs(3);
+/// How many there must be, because each new leader may refuse once.
+const REFUSALS_MIN: u32 = 3;
+/// Time without a refusal after which they are forgotten: twice the longest backoff between two proposals.
+const REMEMBERED: Duration = Duration::from_secs(10);
 
-/// The stale replica that was last asked for, and when that was first refused. Most primaries never ask.
+/// The refusals of a chunk. Most primaries never ask for a replica.
 #[derive(Debug, Default)]
-pub(super) struct AskedReturn(Option<Box<(ReplicaId, Option<Time>)>>);
+pub(super) struct RefusedReturns(Option<Box<ReturnRequests>>);
 
-impl AskedReturn {
-    /// Records a proposal other than a removal.
+#[derive(Debug, Default)]
+struct ReturnRequests {
+    /// The replica that the last proposal asked for, until that is answered.
+    unanswered: Option<ReplicaId>,
+    refused: Vec<RefusedReturn>,
+}
+
+#[derive(Debug)]
+struct RefusedReturn {
+    replica: ReplicaId,
+    first: Time,
+    last: Time,
+    count: u32,
+}
+
+impl RefusedReturn {
+    fn is_remembered(&self, now: Time) -> bool {
+        now.since(self.last) < REMEMBERED
+    }
+
+    fn is_lasting(&self) -> bool {
+        self.count >= REFUSALS_MIN && self.last.since(self.first) >= REFUSED_FOR
+    }
+}
+
+impl RefusedReturns {
+    /// Records a proposal. A refusal does not say which one it is about.
     pub(super) fn note(&mut self, change: &Change) {
-        let Change::ReadoptStale { replica } = *change else {
-            self.0 = None;
-            return;
-        };
-        if self.0.as_ref().is_none_or(|asked| asked.0 != replica) {
-            self.0 = Some(Box::new((replica, None)));
+        if let Change::ReadoptStale { replica } = change {
+            self.0.get_or_insert_default().unanswered = Some(*replica);
+        } else if let Some(requests) = &mut self.0 {
+            requests.unanswered = None;
         }
     }
 
-    /// Records a refusal. Returns the replica if it is time to give up on it.
-    fn refused(&mut self, now: Time) -> Option<ReplicaId> {
-        let (_, since) = self.0.as_deref_mut()?;
-        let is_due = now.since(*since.get_or_insert(now)) >= REFUSED_FOR;
-        self.0.take_if(|_| is_due).map(|asked| asked.0)
+    /// When a replica was last refused, if it keeps being refused.
+    pub(super) fn last(&self, replica: ReplicaId, now: Time) -> Option<Time> {
+        let refused = self.0.as_ref()?.refused.iter().find(|known| known.replica == replica)?;
+        (refused.is_remembered(now) && refused.is_lasting()).then_some(refused.last)
     }
 }
 
@@ -48,12 +75,21 @@ impl Primary {
         epoch: Epoch,
         durable: &ReplicaDurable,
     ) {
-        // Beside a learner, a replica may merely have to wait for its turn.
-        if epoch == durable.config.epoch
-            && durable.config.learners.is_empty()
-            && let Some(replica) = self.proposals.asked_return.refused(now)
-        {
-            self.proposals.given_up.note(replica);
+        let config = &durable.config;
+        let requests = self.proposals.refused_returns.0.as_mut().filter(|_| epoch == config.epoch);
+        let Some(requests) = requests else { return };
+        let Some(replica) = requests.unanswered.take() else { return };
+        requests.refused.retain(|known| known.is_remembered(now));
+        // While a last replica refills one former replica, the others merely wait for their turn.
+        let is_waiting = config.in_sync.len() == 1 && !config.learners.is_empty();
+        match requests.refused.iter_mut().find(|known| known.replica == replica) {
+            Some(known) if known.is_lasting() || !is_waiting => {
+                (known.last, known.count) = (now, known.count.saturating_add(1));
+            }
+            None if !is_waiting => {
+                requests.refused.push(RefusedReturn { replica, first: now, last: now, count: 1 });
+            }
+            _waiting => {}
         }
     }
 }
