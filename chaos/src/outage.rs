@@ -324,11 +324,7 @@ impl ScenarioRun<'_> {
             neighbour,
         };
         let stalls = stalls(&outcome, &facts.volumes);
-        let longest = |has_replica| {
-            let meant = stalls.iter().filter(|stall| stall.has_replica == has_replica);
-            Duration::from_millis(meant.map(|stall| stall.longest_millis).max().unwrap_or(0))
-        };
-        let (stall, stall_without_copy) = (longest(true), longest(false));
+        let (stall, stall_without_copy) = (longest(&stalls, true), longest(&stalls, false));
         let LoadOutcome { events, errors, last } = outcome;
         let (injections, whole_after) = (course.injections, course.whole_after);
         let evidence = RunEvidence {
@@ -343,17 +339,26 @@ impl ScenarioRun<'_> {
         };
         let mut report = self.report(evidence, began, course.lasted);
         amend(&mut report.checks, &lost, volumes.idle.len(), stall_without_copy);
-        let mut outage = OutageReport { stalls, ..facts.report() };
+        let outage = OutageReport { stalls, ..facts.report() };
         report.checks.extend(facts.check(&outage).into_iter().chain(further));
-        report.passed = report.checks.iter().all(|check| check.passed);
-        if limits.april {
-            let has_lost = |check: &CheckResult| check.name == "nothing-lost" && !check.passed;
-            let lost_nothing = !report.checks.iter().any(has_lost);
-            outage.april = april::beside(&outage, whole_after, lost_nothing);
-        }
-        report.outage = Some(outage);
-        Ok(report)
+        Ok(with_outage(report, outage, limits, whole_after))
     }
+}
+
+/// Completes a report that has all its checks.
+fn with_outage(
+    mut report: RunReport,
+    mut outage: OutageReport,
+    limits: &Outage,
+    whole_after: Option<Duration>,
+) -> RunReport {
+    report.passed = report.checks.iter().all(|check| check.passed);
+    if limits.april {
+        let has_lost = |check: &CheckResult| check.name == "nothing-lost" && !check.passed;
+        let lost_nothing = !report.checks.iter().any(has_lost);
+        outage.april = april::beside(&outage, whole_after, lost_nothing);
+    }
+    RunReport { outage: Some(outage), ..report }
 }
 
 /// Adds the outage's own findings to the usual checks.
@@ -405,6 +410,12 @@ fn stalls(outcome: &LoadOutcome, volumes: &[CopyCounts]) -> Vec<VolumeStall> {
         has_replica: volumes.get(volume).is_none_or(CopyCounts::has_one_left),
     };
     longest.into_iter().map(stall).collect()
+}
+
+/// The highest latency on volumes where every chunk kept a replica, or on the others.
+fn longest(stalls: &[VolumeStall], has_replica: bool) -> Duration {
+    let meant = stalls.iter().filter(|stall| stall.has_replica == has_replica);
+    Duration::from_millis(meant.map(|stall| stall.longest_millis).max().unwrap_or(0))
 }
 
 /// Whether all replicas of these volumes are equal.
