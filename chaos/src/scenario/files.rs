@@ -43,7 +43,6 @@ pub(super) const FILES: &[(&str, &str)] = files![
     "kill-primary-and-leader",
     "kill-secondary",
     "large-packets-lost",
-    "large-packets-lost-on-both-networks",
     "large-packets-lost-one-way",
     "late-packets-and-kill",
     "leader-clock-ahead",
