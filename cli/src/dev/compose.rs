@@ -150,6 +150,8 @@ impl ComposeArgs {
             Some(("ASHLAR_SIZE", _)) if self.small => {
                 "    ASHLAR_SIZE: ${ASHLAR_SIZE:-32MiB}\n    ASHLAR_SMALL: \"yes\"".to_owned()
             }
+            // Such a region has many containers, whose health checks would take a core.
+            Some(("interval", _)) if self.small => "    interval: 60s".to_owned(),
             Some(("depends_on", parts)) if parts.contains("a-member-1") => {
                 let members = (1..=self.members).map(|id| format!(", a-member-{id}"));
                 let nodes = (1..=self.nodes.of_zone(0)).map(|id| format!(", a-node-{id}"));
