@@ -26,6 +26,7 @@ mod balance;
 mod drain;
 pub(crate) mod network_use;
 pub(crate) mod networks;
+pub(crate) mod partitions;
 mod remove;
 mod reuse;
 pub(crate) mod space;

@@ -20,6 +20,7 @@ use crate::global::GlobalArgs;
 use crate::node::NodeView;
 use crate::node::network_use;
 use crate::node::networks::PoorNetworkView;
+use crate::node::partitions::PartitionedPairs;
 use crate::node::space::{self, COPIES_USUAL, FullStores};
 use crate::node::unavailable::AwayNode;
 use crate::remirror::limit::LimitView;
@@ -167,6 +168,9 @@ struct StatusView {
     /// Networks that are slow or lossy, if any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     poor_networks: Vec<PoorNetworkView>,
+    /// Nodes that cannot reach each other, if any.
+    #[serde(skip_serializing_if = "PartitionedPairs::is_empty")]
+    partitioned_pairs: PartitionedPairs,
     /// For each network, the node closest to its ceiling.
     #[serde(skip)]
     busiest: Vec<String>,
@@ -251,6 +255,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             nodes: answer.nodes.iter().map(NodeView::from).collect(),
             away: AwayNode::all(told),
             poor_networks: PoorNetworkView::all(answer),
+            partitioned_pairs: PartitionedPairs::of(answer),
             busiest: network_use::busiest(told),
             new_volume_bytes_max: health::knows_nodes(answer).then(room),
             headroom_bytes: space::headroom_bytes(told),
@@ -349,6 +354,7 @@ impl StatusView {
         lines.extend(self.members.iter().filter_map(MemberView::problem_sentence));
         lines.extend(AwayNode::sentences(&self.away));
         lines.extend(PoorNetworkView::sentences(&self.poor_networks));
+        lines.extend(self.partitioned_pairs.sentence());
         lines.extend(self.interruption.as_ref().map(InterruptionView::sentence));
         lines.extend(self.remirror_limit.as_ref().map(LimitView::sentence));
         lines

@@ -50,6 +50,8 @@ pub(crate) enum SimFault {
     CrashAll { away_max: Duration },
     /// These wires are cut.
     Cut { wires: Vec<SimWire>, length: Duration },
+    /// A firewall blocks the connections that are dialled over these wires.
+    Firewall { wires: Vec<SimWire>, length: Duration },
     /// A partition: these nodes and members can reach each other, and no others. The client may be cut off from
     /// them, too.
     Part { apart: Vec<SimHost>, client: bool, length: Duration },
@@ -164,6 +166,7 @@ impl SimFault {
             Self::LoseOtherMembers { .. } => "lose all members but one",
             Self::CrashAll { .. } => "kill all",
             Self::Cut { .. } => "cut",
+            Self::Firewall { .. } => "firewall",
             Self::Part { .. } => "partition",
             Self::Mend { .. } => "mend",
             Self::Pause { .. } => "pause",
@@ -240,6 +243,9 @@ impl World {
                     self.net.cut(*wire);
                 }
                 self.schedule_in(length, SimEvent::Fault(SimFault::Mend { wires }));
+            }
+            SimFault::Firewall { wires, length } => {
+                wires.into_iter().for_each(|wire| self.net.block(wire, self.now + length));
             }
             SimFault::Part { apart, client, length } => {
                 let wires = self.wires_between(&apart, client);

@@ -156,6 +156,8 @@ pub(crate) struct SimNet {
     /// Cut wires, each with its number of cuts.
     cuts: ByWire<u32>,
     clogs: BTreeMap<SimWire, Clog>,
+    /// Wires whose connections a firewall blocks, and until when. Unlike a cut, it spares those of the other direction.
+    firewalls: BTreeMap<SimWire, Time>,
     /// Hosts whose machine refuses connections where the wires are cut, and until when.
     turning_away: BTreeMap<SimHost, Time>,
     /// Slow hosts: how many times as long their messages take.
@@ -193,6 +195,7 @@ impl SimNet {
             links: ByWire::default(),
             cuts: ByWire::default(),
             clogs: BTreeMap::new(),
+            firewalls: BTreeMap::new(),
             turning_away: BTreeMap::new(),
             slow: BTreeMap::new(),
             impairments: ByWire::default(),
@@ -284,6 +287,15 @@ impl SimNet {
         }
     }
 
+    /// Blocks the connections of a wire until then.
+    pub(crate) fn block(&mut self, wire: SimWire, until: Time) {
+        self.firewalls.insert(wire, until);
+    }
+
+    fn is_blocked(&self, now: Time, wire: SimWire) -> bool {
+        self.firewalls.get(&wire).is_some_and(|until| *until > now)
+    }
+
     /// Clogs a wire until then.
     pub(crate) fn clog(&mut self, wire: SimWire, until: Time, breaks: bool) {
         self.clogs.insert(wire, Clog { until, breaks });
@@ -309,6 +321,7 @@ impl SimNet {
         self.impairments.clear();
         self.cuts.clear();
         self.clogs.clear();
+        self.firewalls.clear();
         self.turning_away.clear();
         self.slow.clear();
         self.conditions.loss_one_in = 0;
@@ -343,7 +356,8 @@ impl SimNet {
 
     /// Whether dialling over a wire gets no answer.
     pub(crate) fn is_dark(&self, now: Time, wire: SimWire) -> bool {
-        [wire, wire.back()].into_iter().any(|w| self.is_cut(w) || self.unclogged(now, w) > now)
+        let is_down = |wire| self.is_cut(wire) || self.unclogged(now, wire) > now;
+        self.is_blocked(now, wire) || is_down(wire) || is_down(wire.back())
     }
 
     /// A delay drawn for a message on a wire.
@@ -389,7 +403,7 @@ impl SimNet {
             self.conditions.loss_one_in
         };
         let lost = loss_one_in > 0 && rng.chance(1, loss_one_in);
-        let cut = self.is_cut(wire);
+        let cut = self.is_cut(wire) || self.is_blocked(now, wire);
         let sent = match lane {
             Lane::Data => self.leaves(now, wire, bytes),
             Lane::Beats => now,

@@ -11,6 +11,7 @@ use super::files::{Configs, NamedConfig};
 use super::region::ZoneReplies;
 use crate::connect::unix_millis;
 use crate::node::networks::PoorNetworkView;
+use crate::node::partitions::PartitionedPairs;
 use crate::node::space::{self, FullStores};
 use crate::node::unavailable::AwayNode;
 use crate::remirror::limit::LimitView;
@@ -344,10 +345,15 @@ impl CheckedZone {
 
     fn check_networks_healthy(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let poor = PoorNetworkView::all(status);
-        let next: BTreeSet<&str> = poor.iter().map(PoorNetworkView::next_action).collect();
+        let mut next: BTreeSet<&str> = poor.iter().map(PoorNetworkView::next_action).collect();
+        let mut found = PoorNetworkView::findings(&poor);
+        if let Some(pairs) = PartitionedPairs::of(status).finding() {
+            found.push(pairs);
+            next.insert(PartitionedPairs::NEXT_ACTION);
+        }
         let next: Vec<&str> = next.into_iter().collect();
         let fine = "no network is known to be slow or lossy";
-        self.check("ZONE_NETWORKS", &PoorNetworkView::findings(&poor), fine, &next.join("; "))
+        self.check("ZONE_NETWORKS", &found, fine, &next.join("; "))
     }
 
     /// Clients on this host need the primary network; only nodes need the replication network.

@@ -26,6 +26,8 @@
 //! | [`limit`] | the operator's limit on rebuilds |
 //! | [`gate`] | whether nodes may search while space is short |
 //! | [`plan`] | what the leader proposes next |
+//! | `blame` | whether a primary or the secondary that it reports is at fault |
+//! | [`partitions`] | which healthy nodes cannot reach each other |
 //! | [`moves`] | moves of replicas between working nodes, and release of the old replica |
 //! | [`stages`] | the stage of each move, and counts per node and stage |
 //! | [`drain`] | draining nodes: feasibility and progress |
@@ -52,6 +54,7 @@ extern crate alloc;
 mod adoption;
 pub mod apply;
 pub mod balance;
+mod blame;
 pub mod bulkhead;
 pub mod change;
 pub mod clock;
@@ -75,6 +78,7 @@ mod members;
 pub mod moves;
 pub mod networks;
 pub mod observe;
+pub mod partitions;
 pub mod place;
 pub mod plan;
 pub mod primary_balance;

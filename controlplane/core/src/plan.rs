@@ -4,17 +4,15 @@
 //! Pure: state and observations in, plan out. Planning is idempotent, since every change is a compare-and-set. Changes
 //! already in flight are left out.
 
+use crate::blame::Blame;
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
 use crate::elect::successor;
 use crate::index::in_turn;
 use crate::liveness::{self, Verdict, Verdicts};
 use crate::moves;
-use crate::observe::{
-    Observations, PROBE_EVERY, SILENT_TIEBREAK_MILLIS, SLOW_REPLICAS_MAX, is_down,
-};
+use crate::observe::{Observations, PROBE_EVERY, SLOW_REPLICAS_MAX};
 use crate::place::ZoneSpace;
 use crate::state::ZoneState;
-use crate::votes::votes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -80,9 +78,9 @@ pub fn plan(
     peers_per_node_max: usize,
 ) -> LeaderPlan {
     let mut plan = LeaderPlan::default();
-    let (space, worse) = (None, BTreeMap::new());
+    let (space, blames) = (None, BTreeMap::new());
     let mut planner =
-        ProposalValidator { now, state, seen, verdicts, search, peers_per_node_max, space, worse };
+        ProposalValidator { now, state, seen, verdicts, search, peers_per_node_max, space, blames };
     // A node that would contradict an accusation may not have connected to this leader yet.
     let is_grace_period_over = seen.is_grace_period_over(now);
     let is_due = |proposal: &Proposal| is_grace_period_over || !is_accusation(&proposal.change);
@@ -223,9 +221,9 @@ pub(crate) struct ProposalValidator<'a> {
     pub(crate) search: SearchBudget,
     peers_per_node_max: usize,
     space: Option<ZoneSpace<'a>>,
-    /// Cache, per pair, of whether peers blame the first node rather than the second: thousands of chunks may need the
+    /// Cache, per pair, of whether the first node is at fault rather than the second: thousands of chunks may need the
     /// same answer.
-    worse: BTreeMap<(NodeId, NodeId), bool>,
+    blames: BTreeMap<(NodeId, NodeId), Blame>,
 }
 
 impl<'a> ProposalValidator<'a> {
@@ -407,40 +405,26 @@ impl<'a> ProposalValidator<'a> {
                 config.copies_min, replica.node
             ));
         }
-        if !self.primary_is_worse(proposer.node, replica.node) {
-            return removed(RemovalEvidence::Unreachable {});
-        }
+        let (primary, secondary) = (proposer.node, replica.node);
+        let is_silent = matches!(reason, RemovalReason::Silent { .. } | RemovalReason::Refused);
+        let why = match self.blame(primary, secondary) {
+            Blame::Unreachable => {
+                format!("more peers report {primary} unreachable than {secondary}")
+            }
+            // A secondary that is merely slow has nothing to do with the primary's other peers.
+            Blame::Deaf if is_silent => format!("{primary} has lost more peers than {secondary}"),
+            Blame::Deaf | Blame::None => return removed(RemovalEvidence::Unreachable {}),
+        };
         match reason {
             RemovalReason::Silent { millis } if millis >= REPLACE_PRIMARY_AFTER_MILLIS => {
                 self.replace_primary(config)
             }
-            _for_now => Err(format!(
-                "more peers report {} unreachable than {}",
-                proposer.node, replica.node
-            )),
+            _for_now => Err(why),
         }
     }
 
-    /// Whether the secondary accuses back and the others see the primary fail more than it. A tie
-    /// keeps the primary.
-    fn primary_is_worse(&mut self, primary: NodeId, secondary: NodeId) -> bool {
-        const TIEBREAK_MILLIS: u32 = SILENT_TIEBREAK_MILLIS;
-        if let Some(known) = self.worse.get(&(primary, secondary)) {
-            return *known;
-        }
-        let accuses = liveness::has_vote(self.now, secondary, self.seen)
-            && self.seen.node(secondary).and_then(|view| view.evidence_about(primary)).is_some_and(
-                |evidence| {
-                    is_down(evidence.primary_net, TIEBREAK_MILLIS)
-                        && is_down(evidence.replication_net, TIEBREAK_MILLIS)
-                },
-            );
-        let vote_count = |about, without| {
-            votes(self.now, about, Some(without), TIEBREAK_MILLIS, self.state, self.seen).down
-        };
-        // The two parties do not vote on each other here: their evidence is in question.
-        let is_worse = accuses && vote_count(primary, secondary) > vote_count(secondary, primary);
-        self.worse.insert((primary, secondary), is_worse);
-        is_worse
+    fn blame(&mut self, primary: NodeId, secondary: NodeId) -> Blame {
+        let pair = (primary, secondary);
+        *self.blames.entry(pair).or_insert_with(|| Blame::of(self.now, pair, self.state, self.seen))
     }
 }

@@ -9,7 +9,7 @@
 //!   drained or short of space is not healthy. The cooldown doubles with each relapse, as a node that fails every few
 //!   minutes would otherwise keep gaining and losing primaries;
 //! - the primary agrees first (`AskToFollow`, decisions/0003), so that it stays in sync, and every in-sync replica has
-//!   confirmed under the current epoch that it is. A hand-over thus never costs a replica;
+//!   confirmed under the current epoch that it is, and reaches the others. A hand-over thus never costs a replica;
 //! - rebalancing starts when one node leads clearly more chunks than another, and continues until hardly any difference
 //!   is left. Each hand-over narrows the gap between two nodes, so none is undone and the process terminates;
 //! - at most [`AT_ONCE`] are handed over at a time, idle chunks first. Chunks in use go in a batch, so that their
@@ -21,7 +21,7 @@
 use crate::command::{ChangeKind, ChunkChange, RemovalEvidence};
 use crate::elect::{Elections, Primaries};
 use crate::liveness::{Verdict, Verdicts};
-use crate::observe::{Observations, PROPOSAL_TIMEOUT};
+use crate::observe::{Observations, ObservedNode, PROPOSAL_TIMEOUT};
 use crate::plan::owns;
 use crate::state::ZoneState;
 use alloc::collections::BTreeMap;
@@ -279,9 +279,13 @@ fn is_healthy(
         && !is_short
 }
 
-/// Whether each in-sync replica has confirmed its state under the current epoch.
+/// Whether each in-sync replica has confirmed its state under the current epoch, and reaches all others, as a primary must.
 fn is_sound(config: &ChunkConfig, seen: &Observations) -> bool {
-    config.in_sync.iter().all(|replica| owns(config, *replica, seen))
+    let has_lost_one =
+        |view: &ObservedNode| config.in_sync.iter().any(|other| view.has_lost(other.node));
+    config.in_sync.iter().all(|replica| {
+        owns(config, *replica, seen) && !seen.node(replica.node).is_some_and(has_lost_one)
+    })
 }
 
 /// The difference between the highest and the lowest primary count.

@@ -10,6 +10,7 @@ use ashlar_controlplane_core::filter::VolumeState;
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::networks::{self, PoorNetwork};
 use ashlar_controlplane_core::observe::Observations;
+use ashlar_controlplane_core::partitions::partitioned_pairs;
 use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::quarantine::quarantine;
 use ashlar_controlplane_core::remirror::RemirrorContext;
@@ -20,6 +21,9 @@ use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::message::data::Network;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, ZoneId};
 use std::collections::BTreeSet;
+
+/// Most partitioned pairs of nodes in a status.
+const PAIRS_LISTED_MAX: usize = 100;
 
 /// Most stuck chunks that are listed.
 const STUCK_LISTED_MAX: usize = 100;
@@ -291,6 +295,13 @@ impl<'a> View<'a> {
         found.unwrap_or_default().into_iter().map(wire_network).collect()
     }
 
+    /// Pairs of nodes that cannot reach each other.
+    fn partitioned_pairs(&self) -> Vec<v1::PartitionedPair> {
+        let found = self.seen.map(|seen| partitioned_pairs(self.now.time, seen, &self.verdicts));
+        let pairs = found.unwrap_or_default().into_iter().take(PAIRS_LISTED_MAX);
+        pairs.map(|(node, peer)| v1::PartitionedPair { node: node.0, peer: peer.0 }).collect()
+    }
+
     fn millis_since(&self, at: ashlar_types::Time) -> u64 {
         u64::try_from(self.now.time.since(at).as_millis()).unwrap_or(u64::MAX)
     }
@@ -424,6 +435,7 @@ impl Member {
                 .as_ref()
                 .map(|lead| lead.erasing.stalled_millis(now.time)),
             poor_networks: view.poor_networks(),
+            partitioned_pairs: view.partitioned_pairs(),
             remirror_budget: self.remirror_budget(now),
             revision: None,
         })))

@@ -21,7 +21,8 @@ use overflow::Overflow;
 const BEATS_UNANSWERED_MAX: u32 = 3;
 
 /// A path with no beat reply for this long counts as silent, whatever else arrives over it: large packets may not be
-/// reaching the peer. Replies need both directions, so packet loss delays them more than beats.
+/// reaching the peer, or a firewall may block only the connections of this node. Replies need both directions, so
+/// packet loss delays them more than beats.
 const UNANSWERED_SILENT: Duration = Duration::from_secs(3);
 
 /// The path to one peer over one network.
@@ -35,6 +36,8 @@ struct Path {
     heard: Time,
     /// Time of the last beat reply over this network, or of the connect: both directions worked then.
     answered: Time,
+    /// When watching began, unless a connection has been established since.
+    watched: Time,
     /// The problem that beats have measured on it, if any.
     poor: Option<PoorPath>,
 }
@@ -44,6 +47,14 @@ impl Path {
     fn works(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
         let timeout = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
         self.linked && now.since(self.answered.max(since)) <= timeout
+    }
+
+    /// When the peer was last heard; or when it last answered, if it has answered no beat for long. A peer that this
+    /// node only hears is of no use to it. Silence before `since` does not count.
+    fn last_contact(&self, now: Time, since: Time) -> Time {
+        let answered = self.answered.max(self.watched);
+        let is_deaf = now.since(answered.max(since)) >= UNANSWERED_SILENT;
+        if is_deaf { self.heard.min(answered) } else { self.heard }
     }
 
     /// Whether its first connection may still be established.
@@ -149,6 +160,10 @@ impl Peer {
         }
     }
 
+    fn last_contact(&self, now: Time, since: Time) -> Time {
+        self.primary.last_contact(now, since).max(self.replication.last_contact(now, since))
+    }
+
     const fn path(&mut self, network: Network) -> &mut Path {
         match network {
             Network::Primary => &mut self.primary,
@@ -191,7 +206,7 @@ impl Peers {
 
     /// Adds a peer, unless it is known.
     pub fn watch(&mut self, now: Time, node: NodeId) {
-        let path = Path { heard: now, ..Path::default() };
+        let path = Path { heard: now, watched: now, ..Path::default() };
         let peer = Peer { primary: path, replication: path, ..Peer::default() };
         self.peers.entry(node).or_insert(peer);
     }
@@ -411,7 +426,7 @@ impl Peers {
         if peer.primary.refused && peer.replication.refused {
             return Some(RemovalReason::Refused);
         }
-        let quiet = self.quiet(now, peer.primary.heard.max(peer.replication.heard));
+        let quiet = self.quiet(now, peer.last_contact(now, self.listening_since));
         (quiet >= silence).then(|| RemovalReason::Silent { millis: millis(quiet) })
     }
 
@@ -433,10 +448,10 @@ impl Peers {
         newly_lost
     }
 
-    /// Time since anything was received from a peer, including pauses of this node.
-    pub(crate) fn time_since_heard(&self, now: Time, node: NodeId) -> Duration {
-        let heard = |peer: &Peer| peer.primary.heard.max(peer.replication.heard);
-        now.since(self.peers.get(&node).map_or(Time::ZERO, heard))
+    /// For how long a peer has been silent. If nothing was heard at all, pauses of this node count too.
+    pub(crate) fn silent_for(&self, now: Time, node: NodeId) -> Duration {
+        let contact = |peer: &Peer| peer.last_contact(now, self.listening_since);
+        now.since(self.peers.get(&node).map_or(Time::ZERO, contact))
     }
 
     /// A monotonic count of changes that may affect the control plane's view of a peer: its connections, its stores,
@@ -465,10 +480,7 @@ impl Peers {
     #[must_use]
     pub fn evidence(&self, now: Time, beat: Duration) -> Vec<PeerEvidence> {
         let state = |path: &Path| {
-            let is_deaf =
-                path.answered > Time::ZERO && self.quiet(now, path.answered) >= UNANSWERED_SILENT;
-            let last = if is_deaf { path.heard.min(path.answered) } else { path.heard };
-            let quiet = self.quiet(now, last);
+            let quiet = self.quiet(now, path.last_contact(now, self.listening_since));
             if path.refused {
                 PathState::Refused
             } else if path.linked && quiet <= beat.saturating_mul(3) {
@@ -510,6 +522,18 @@ mod tests {
             peers.evidence(Time::from_millis(millis), beat)[0].primary_net
         });
         assert_eq!(told, [PathState::Up, PathState::Silent { millis: 3_000 }]);
+    }
+
+    #[test]
+    fn so_is_one_that_this_node_could_never_connect_to() {
+        let (node, at) = (NodeId(2), Time::from_millis);
+        let mut peers = Peers::default();
+        peers.watch(at(1_000), node);
+        let reasons = [3_900, 4_000].map(|millis| {
+            peers.heard(at(millis), node, Network::Primary);
+            peers.unresponsive_reason(at(millis), node, Duration::from_secs(1))
+        });
+        assert_eq!(reasons, [None, Some(RemovalReason::Silent { millis: 3_000 })]);
     }
 
     #[test]

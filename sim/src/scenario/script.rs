@@ -152,6 +152,9 @@ impl World {
             StepVerb::Cut => {
                 self.wires_of(step, &targets, &|wires| SimFault::Cut { wires, length })
             }
+            StepVerb::Firewall => {
+                self.wires_of(step, &targets, &|wires| SimFault::Firewall { wires, length })
+            }
             StepVerb::Clog => self.wires_of(step, &targets, &|wires| SimFault::Clog {
                 wires,
                 length,

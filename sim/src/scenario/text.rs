@@ -29,6 +29,8 @@ pub(crate) enum StepVerb {
     Pause,
     /// `of` and `from` are cut off from each other; connections break.
     Cut,
+    /// Connections that are dialled in the direction `way` are blocked; those of the other direction work.
+    Firewall,
     /// Messages are held back, and all arrive afterwards.
     Clog,
     /// Messages are lost, and connections break only when TCP times out.

@@ -2,6 +2,7 @@
 
 use super::*;
 use ashlar_controlplane_core::networks::{PoorNetwork, poor_networks};
+use ashlar_controlplane_core::partitions::partitioned_pairs;
 use ashlar_types::message::cluster::PoorPath;
 use std::collections::BTreeMap;
 
@@ -105,4 +106,22 @@ fn silent_paths_and_silent_nodes_say_nothing_and_a_new_leader_waits() {
     assert_eq!(said(&zone), 0, "one is left that says so");
     zone.seen = Observations::new(zone.now);
     assert_eq!(said(&zone), 0);
+}
+
+#[test]
+fn two_healthy_nodes_that_have_long_lost_each_other_are_named() {
+    let named = |down: &[(u32, u32, PathState)], millis| {
+        let mut zone = Zone::with_volume();
+        zone.down.extend(down);
+        zone.run(millis);
+        let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
+        let pairs = partitioned_pairs(zone.now, &zone.seen, &verdicts);
+        pairs.into_iter().map(|(node, peer)| (node.0, peer.0)).collect::<Vec<_>>()
+    };
+    let silent = |millis| PathState::Silent { millis };
+    assert_eq!(named(&[(3, 1, silent(15_000)), (1, 3, silent(15_000))], 15_000), [(1, 3)]);
+    assert_eq!(named(&[(4, 2, PathState::Refused)], 15_000), [(2, 4)]);
+    assert_eq!(named(&[(4, 2, PathState::Refused)], 300), [], "it may have just started");
+    assert_eq!(named(&[(3, 1, silent(14_000))], 15_000), []);
+    assert_eq!(named(&[2, 3, 4].map(|by| (by, 1, silent(15_000))), 15_000), [], "it is cut off");
 }

@@ -369,3 +369,15 @@ fn a_zone_at_rest_is_not_looked_at_and_an_uneven_one_in_parts() {
     let cost = looks(|| assert_eq!(play.plan().asks.len(), AT_ONCE as usize));
     assert!(cost <= LOOKS, "{cost}");
 }
+
+#[test]
+fn no_chunk_goes_to_a_secondary_that_has_lost_the_other_one() {
+    let mut play = SpreadingZone::of(4, &[[1, 2, 4]; 12]);
+    play.zone.down.push((4, 2, PathState::Silent { millis: 9_000 }));
+    for _ in 0..100 {
+        play.second();
+        assert_eq!(play.plan().asks, []);
+    }
+    play.zone.down.clear();
+    assert!(play.asked_after() <= 60);
+}

@@ -5,8 +5,8 @@ use ashlar_node_core::NodeInput;
 use ashlar_types::message::cluster::{Change, ControlDown, Order, RemovalReason, SearchBudget};
 use ashlar_types::message::data::{DataMessage, History, Network};
 use ashlar_types::{
-    BlockRange, ChunkConfig, ChunkId, ControlTerm, Epoch, NodeId, ReplicaId, RequestId, StaleInfo,
-    StoreId, VolumeId,
+    BlockRange, ChunkConfig, ChunkId, ControlTerm, Epoch, Incarnation, NodeId, ReplicaId,
+    RequestId, StaleInfo, StoreId, VolumeId,
 };
 use std::time::Duration;
 
@@ -341,4 +341,65 @@ fn connections_that_a_firewall_keeps_rejecting_are_reported_as_silence() {
     assert_eq!(proposed.first().map(reason), Some(RemovalReason::Refused));
     let last = proposed.last().map(reason);
     assert!(matches!(last, Some(RemovalReason::Silent { millis: 2_000.. })), "{proposed:?}");
+}
+
+/// A firewall blocks only the connections that this node opens.
+#[test]
+fn a_secondary_that_is_heard_but_answers_no_beat_is_reported_as_silent() {
+    let mut node = serving(config(1));
+    let first = (1..=80).find_map(|tick| {
+        node.deaf_peer_says(2, beat());
+        pass(&mut node, 50, &[3]).pop().map(|(_, change)| (tick * 50, change))
+    });
+    let reason = RemovalReason::Silent { millis: 3_000 };
+    assert_eq!(first, Some((3_000, Change::RemoveSecondary { replica: replica(2), reason })));
+}
+
+/// Like `pass`, while the control plane refuses every proposal.
+fn refuse_all(node: &mut TestNode, millis: u64, beating: &[u32]) -> Vec<Change> {
+    let mut asked = vec![];
+    for _ in 0..millis / 50 {
+        for (_, change) in pass(node, 50, beating) {
+            let (epoch, reason) = (node.core.config(chunk()).unwrap().epoch, String::new());
+            node.feed(order(ControlDown::ProposalRefused { chunk: chunk(), epoch, reason }));
+            asked.push(change);
+        }
+    }
+    asked
+}
+
+/// While a learner is filled from the last replica, the control plane refuses every other replica.
+#[test]
+fn a_replica_that_was_refused_and_then_only_waits_displaces_a_silent_learner() {
+    let mut node = serving(config(1));
+    let alone = ChunkConfig { in_sync: vec![replica(1)], stale: vec![left(2)], ..config(3) };
+    adopts(&mut node, alone.clone());
+    refuse_all(&mut node, 6_000, &[2, 4]);
+    adopts(&mut node, ChunkConfig { epoch: Epoch(4), learners: vec![replica(4)], ..alone });
+    let given_up = Change::RemoveLearner { replica: replica(4) };
+    assert!(
+        !refuse_all(&mut node, 6_000, &[2, 4]).contains(&given_up),
+        "it is still being refused"
+    );
+    assert!(refuse_all(&mut node, 10_000, &[2, 4]).contains(&given_up));
+}
+
+#[test]
+fn a_replica_that_was_refused_does_not_hide_one_that_returns_later() {
+    let mut node = serving(config(1));
+    let later = (replica(2), StaleInfo { last_in_sync: Epoch(2), suspect: false });
+    let alone = ChunkConfig { in_sync: vec![replica(1)], stale: vec![later, left(3)], ..config(3) };
+    adopts(&mut node, alone.clone());
+    refuse_all(&mut node, 6_000, &[2, 4]);
+    adopts(&mut node, ChunkConfig { epoch: Epoch(4), learners: vec![replica(4)], ..alone });
+    refuse_all(&mut node, 2_000, &[2, 4]);
+    // Each learner starts afresh, so that none is silent for long.
+    for epoch in 5..8 {
+        let learner = ReplicaId { incarnation: Incarnation(epoch), ..replica(4) };
+        let config = node.core.config(chunk()).unwrap().clone();
+        adopts(&mut node, ChunkConfig { epoch: Epoch(epoch), learners: vec![learner], ..config });
+        refuse_all(&mut node, 3_000, &[2, 4]);
+    }
+    let asked = refuse_all(&mut node, 1_500, &[2, 3, 4]);
+    assert!(asked.contains(&taken_back(3)), "{asked:?}");
 }

@@ -5,8 +5,8 @@ pub(crate) use super::{config, replica};
 use super::{store_of, zone_id};
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{
-    Alarm, ConnectionId, Endpoint, JournalSeq, NodeCore, NodeEffect, NodeIdentity, NodeInput,
-    NodeOutbox, NodeTiming, PeerProcess, ReadTicket, Record,
+    Alarm, BeatEvent, ConnectionId, Endpoint, JournalSeq, NodeCore, NodeEffect, NodeIdentity,
+    NodeInput, NodeOutbox, NodeTiming, PeerProcess, ReadTicket, Record,
 };
 use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, Heartbeat, NotedVolume, Order, ReplicaReport, ReplicaState,
@@ -203,7 +203,23 @@ impl TestNode {
         self.take(out)
     }
 
+    /// A frame of a peer that also answers this node's beats, without granting a lease.
     pub(crate) fn peer_says(&mut self, peer: u32, message: DataMessage) -> Sent {
+        let (node, network, at) = (NodeId(peer), Network::Primary, self.now);
+        let (answer, granted, except) = (None, false, vec![]);
+        self.feed(NodeInput::Beats(BeatEvent::Answered {
+            node,
+            network,
+            at,
+            answer,
+            granted,
+            except,
+        }));
+        self.deaf_peer_says(peer, message)
+    }
+
+    /// A frame of a peer that receives nothing from this node.
+    pub(crate) fn deaf_peer_says(&mut self, peer: u32, message: DataMessage) -> Sent {
         self.feed(NodeInput::Frame {
             from: Endpoint::Peer(NodeId(peer), Network::Primary),
             message,

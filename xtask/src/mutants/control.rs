@@ -35,6 +35,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE],
     },
     Mutant {
+        rule: "a primary that hears no peer cannot have a secondary removed",
+        changes: &[("controlplane/core/src/blame.rs", "if «is_deaf» {", "false")],
+        noticed_by: &[CORE, MutantCheck::Scenario("n17-firewall-admits-no-peer")],
+    },
+    Mutant {
         rule: "nodes that were lost together are waited for while they are away",
         changes: &[(
             "controlplane/core/src/interruption.rs",

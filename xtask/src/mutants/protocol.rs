@@ -204,6 +204,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, MutantCheck::Scenario("bulk-and-links-that-break")],
     },
     Mutant {
+        rule: "a peer that is heard but answers no beat is silent",
+        changes: &[("node/core/src/peers.rs", "if «is_deaf» {", "false")],
+        noticed_by: &[NODE, MutantCheck::Scenario("n17-firewall-blocks-both-secondaries")],
+    },
+    Mutant {
         rule: "nodes that meet use the primary network, whichever is connected first",
         changes: &[(
             "node/core/src/peers.rs",

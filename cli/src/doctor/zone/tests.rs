@@ -93,6 +93,8 @@ fn nodes_that_are_away_late_or_too_few_are_found() {
     assert_eq!(after("ZONE_NETWORKS_DIFFER", same), Warning);
     let slow = v1::PoorNetwork { node: 2, round_trip_millis: 500, ..Default::default() };
     assert_eq!(after("ZONE_NETWORKS", |s| s.poor_networks.push(slow)), Warning);
+    let apart = v1::PartitionedPair { node: 1, peer: 2 };
+    assert_eq!(after("ZONE_NETWORKS", |s| s.partitioned_pairs.push(apart)), Warning);
 }
 
 /// The configuration of node 1 with two stores and this address.

@@ -118,12 +118,27 @@ impl ObservedNode {
             && self.evidence.iter().all(|e| down(e.primary_net) && down(e.replication_net))
     }
 
+    /// The peers that it has reached on neither network for a few beats.
+    pub(crate) fn lost_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.evidence.iter().filter(|peer| is_lost(peer)).map(|peer| peer.node)
+    }
+
+    /// Whether a peer is one of these.
+    pub(crate) fn has_lost(&self, peer: NodeId) -> bool {
+        self.evidence_about(peer).as_ref().is_some_and(is_lost)
+    }
+
     /// Its evidence about a peer.
     #[must_use]
     pub fn evidence_about(&self, peer: NodeId) -> Option<PeerEvidence> {
         let at = self.evidence.binary_search_by_key(&peer, |evidence| evidence.node).ok()?;
         self.evidence.get(at).copied()
     }
+}
+
+const fn is_lost(peer: &PeerEvidence) -> bool {
+    let silent_millis = super::SILENT_TIEBREAK_MILLIS;
+    is_down(peer.primary_net, silent_millis) && is_down(peer.replication_net, silent_millis)
 }
 
 /// Whether a path counts as down in a vote: its port refuses connections, or it has been silent this long.

@@ -96,14 +96,17 @@ impl Primary {
             let given_up = self.proposals.given_up.rank(*replica);
             let is_full = context.is_short_of_space(*replica);
             let refused = self.proposals.refused_returns.last(*replica, context.now);
-            (refused, is_full, given_up, info.suspect, Reverse(info.last_in_sync))
+            let is_in_doubt = self.proposals.refused_returns.is_in_doubt(*replica, context.now);
+            (refused, is_full, given_up, is_in_doubt, info.suspect, Reverse(info.last_in_sync))
         });
         best.map(|(replica, _)| *replica)
     }
 
-    /// Whether a returned replica has free space, was not abandoned, and is not being refused.
+    /// Whether a returned replica has free space, was not abandoned, and is not known to be refused.
     pub(super) fn is_worth_filling(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
-        self.can_fill(replica, context) && !self.proposals.given_up.has(replica)
+        self.can_fill(replica, context)
+            && !self.proposals.given_up.has(replica)
+            && !self.proposals.refused_returns.is_in_doubt(replica, context.now)
     }
 
     fn can_fill(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
@@ -125,7 +128,8 @@ impl Primary {
             return None;
         }
         let timeout = self.proposals.given_up.timeout();
-        let lacks = self.known_missing_blocks(other);
+        let is_in_doubt = self.proposals.refused_returns.is_in_doubt(other, context.now);
+        let lacks = self.known_missing_blocks(other).filter(|_| !is_in_doubt);
         let soon_copied = REPLACEMENT_COST_COPIES.saturating_mul(context.timing.copy_blocks);
         let is_far_more = |left: u32| {
             lacks.is_some_and(|lacks| {
@@ -171,7 +175,7 @@ impl Primary {
         let left =
             follower.fill.as_deref().map(Fill::left).or_else(|| self.known_missing_blocks(replica));
         let has = left.map_or(0, |left| config.blocks.saturating_sub(left));
-        let away = context.peers.time_since_heard(context.now, replica.node);
+        let away = context.peers.silent_for(context.now, replica.node);
         let filled = context.now.since(follower.since).saturating_sub(away);
         has > SIGNIFICANT_PROGRESS_COPIES.saturating_mul(context.timing.copy_blocks)
             && away < filled.max(AWAITED_MIN).min(context.timing.readopt_window)

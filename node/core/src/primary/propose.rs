@@ -413,8 +413,8 @@ fn with_duration(
     replica: ReplicaId,
     context: &Context<'_>,
 ) -> RemovalReason {
-    let lasted = context
-        .waited_since(context.now - context.peers.time_since_heard(context.now, replica.node));
+    let lasted =
+        context.waited_since(context.now - context.peers.silent_for(context.now, replica.node));
     match reason {
         RemovalReason::Refused if lasted >= REFUSED_AS_SILENT => {
             RemovalReason::Silent { millis: u32::try_from(lasted.as_millis()).unwrap_or(u32::MAX) }
@@ -429,7 +429,7 @@ fn awaits_restart(change: &Change, context: &Context<'_>) -> bool {
         return false;
     };
     context.shared.chunks_shared_with(node) > IDLE_CHANGES_BURST as usize
-        && context.peers.time_since_heard(context.now, node) < RESTART_AWAITED
+        && context.peers.silent_for(context.now, node) < RESTART_AWAITED
 }
 
 /// Whether a replica's node is absent, or still has the replica's store.

@@ -4,6 +4,9 @@
 //! Asking for that replica for ever would keep the chunk from using another one. So it ranks last, even behind a new
 //! placement, and displaces no learner (`choose.rs`). That ends soon after the refusals do.
 //!
+//! While a last replica fills a learner, every other one is refused, so nothing is known about it any more. It may then
+//! displace a learner that is silent, but none that makes progress.
+//!
 //! Only explicit refusals count. Without a control plane no other choice would be granted either.
 
 use super::Primary;
@@ -37,12 +40,14 @@ struct RefusedReturn {
     replica: ReplicaId,
     first: Time,
     last: Time,
+    /// The last refusal of any kind, also one that may only mean that it has to wait for a learner.
+    latest: Time,
     count: u32,
 }
 
 impl RefusedReturn {
     fn is_remembered(&self, now: Time) -> bool {
-        now.since(self.last) < REMEMBERED
+        now.since(self.latest) < REMEMBERED
     }
 
     fn is_lasting(&self) -> bool {
@@ -62,8 +67,19 @@ impl RefusedReturns {
 
     /// When a replica was last refused, if it keeps being refused.
     pub(super) fn last(&self, replica: ReplicaId, now: Time) -> Option<Time> {
+        self.lasting(replica, now)
+            .map(|refused| refused.last)
+            .filter(|last| now.since(*last) < REMEMBERED)
+    }
+
+    /// Whether a replica kept being refused, and has not been free to return since.
+    pub(super) fn is_in_doubt(&self, replica: ReplicaId, now: Time) -> bool {
+        self.lasting(replica, now).is_some()
+    }
+
+    fn lasting(&self, replica: ReplicaId, now: Time) -> Option<&RefusedReturn> {
         let refused = self.0.as_ref()?.refused.iter().find(|known| known.replica == replica)?;
-        (refused.is_remembered(now) && refused.is_lasting()).then_some(refused.last)
+        (refused.is_remembered(now) && refused.is_lasting()).then_some(refused)
     }
 }
 
@@ -83,11 +99,13 @@ impl Primary {
         // While a last replica refills one former replica, the others merely wait for their turn.
         let is_waiting = config.in_sync.len() == 1 && !config.learners.is_empty();
         match requests.refused.iter_mut().find(|known| known.replica == replica) {
-            Some(known) if known.is_lasting() || !is_waiting => {
-                (known.last, known.count) = (now, known.count.saturating_add(1));
+            Some(known) if !is_waiting => {
+                (known.last, known.latest, known.count) = (now, now, known.count.saturating_add(1));
             }
+            Some(known) if known.is_lasting() => known.latest = now,
             None if !is_waiting => {
-                requests.refused.push(RefusedReturn { replica, first: now, last: now, count: 1 });
+                let (first, last, latest) = (now, now, now);
+                requests.refused.push(RefusedReturn { replica, first, last, latest, count: 1 });
             }
             _waiting => {}
         }
