@@ -95,6 +95,12 @@ pub trait Backend: fmt::Debug + Send + Sync {
     /// If there is no such process, or a tool fails.
     fn runs(&self, process: &str) -> anyhow::Result<bool>;
 
+    /// How often the process has exited without being told to.
+    ///
+    /// # Errors
+    /// If there is no such process, or a tool fails.
+    fn crashes(&self, process: &str) -> anyhow::Result<u64>;
+
     /// Completes a fault with the process's current values that healing has to restore.
     ///
     /// # Errors

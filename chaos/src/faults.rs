@@ -3,7 +3,7 @@
 //! The backend implements the faults. This module ensures that every fault is recorded before it is injected
 //! (`undo.rs`), and that none outlives its run. Everything here blocks, so tasks call it on blocking threads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,9 @@ pub use kinds::{
 
 /// Time allowed for a fault to take effect: a graceful stop in a container may take 20 s.
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_secs(30);
+
+/// Time allowed for traffic to reach a rate limit.
+const RATE_REACHED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -48,6 +51,8 @@ struct FaultsState {
     undo: UndoFile,
     /// Injected and not healed.
     open: BTreeMap<u64, ProcessFault>,
+    /// Processes that have had a fault that may make them exit.
+    may_crash: BTreeSet<String>,
     /// The run is ending: no more faults are injected.
     closed: bool,
 }
@@ -60,7 +65,8 @@ impl Faults {
         undo: UndoFile,
         left: BTreeMap<u64, ProcessFault>,
     ) -> Arc<Self> {
-        let state = Mutex::new(FaultsState { undo, open: left, closed: false });
+        let state =
+            Mutex::new(FaultsState { undo, open: left, may_crash: BTreeSet::new(), closed: false });
         Arc::new(Self { backend, state })
     }
 
@@ -92,6 +98,11 @@ impl Faults {
         self.state().open.values().any(|open| open.process == process && is_meant(open.fault))
     }
 
+    /// Whether a fault of this run explains a crash of the process.
+    pub(crate) fn may_have_crashed(&self, process: &str) -> bool {
+        self.state().may_crash.contains(process)
+    }
+
     /// Injects a fault into a running process.
     ///
     /// # Errors
@@ -106,12 +117,19 @@ impl Faults {
         if state.open.values().any(|open| open.is_like(&injury)) {
             bail!("it already has this fault");
         }
-        if !self.backend.runs(&injury.process)? {
+        let is_paused =
+            |open: &ProcessFault| open.process == injury.process && open.fault == Fault::Pause;
+        if state.open.values().any(is_paused) {
+            ensure!(!injury.fault.stops_process(), "it is paused, and cannot stop gracefully");
+        } else if !self.backend.runs(&injury.process)? {
             bail!("it was not running");
         }
         let injury = self.backend.complete(injury)?;
         let id = state.undo.fault(&injury)?;
         state.open.insert(id, injury.clone());
+        if injury.fault.may_crash_process() {
+            state.may_crash.insert(injury.process.clone());
+        }
         let outcome = self.backend.inject(&injury);
         drop(state);
         let injected = FaultGuard { faults: self.clone(), id, injury };
@@ -181,10 +199,14 @@ impl FaultGuard {
     /// # Errors
     /// On timeout, if the fault is healed meanwhile, or if the backend cannot tell.
     pub fn verify(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + TAKES_EFFECT_WITHIN;
+        let (within, why) = match self.injury.fault {
+            Fault::Rate { .. } => (RATE_REACHED_WITHIN, ": the traffic stayed below the limit"),
+            _ => (TAKES_EFFECT_WITHIN, ""),
+        };
+        let deadline = Instant::now() + within;
         while !self.faults.has_taken_effect(self.id, &self.injury)? {
             if Instant::now() >= deadline {
-                bail!("`{}` had no effect within {} s", self.injury, TAKES_EFFECT_WITHIN.as_secs());
+                bail!("`{}` had no effect within {} s{why}", self.injury, within.as_secs());
             }
             std::thread::sleep(CHECK_INTERVAL);
         }

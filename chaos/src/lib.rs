@@ -12,6 +12,7 @@ mod api;
 pub mod backends;
 mod clean;
 mod concurrent;
+mod crashes;
 mod crowd;
 pub mod drill;
 pub mod faults;
@@ -40,8 +41,8 @@ mod workload;
 
 pub use clean::clean;
 pub use outage::{
-    AprilMilestone, NeighbourReport, NodeWork, OutageReport, P99Comparison, StuckSample,
-    VolumeStall,
+    AprilMilestone, HighestLatencies, NeighbourReport, NodeWork, OutageReport, P99Comparison,
+    StuckSample, VolumeStall,
 };
 pub use plan::{RunPlan, new_seed};
 pub use record::LoadStatus;

@@ -33,7 +33,9 @@ mod verdict;
 
 pub use april::AprilMilestone;
 pub use latency::P99Comparison;
-pub use report::{NeighbourReport, NodeWork, OutageReport, StuckSample, VolumeStall};
+pub use report::{
+    HighestLatencies, NeighbourReport, NodeWork, OutageReport, StuckSample, VolumeStall,
+};
 
 use copies::{ChunkContent, CopyCounts, FULL, written};
 use fill::{CHUNK_BYTES, CHUNKS_IN_USE, IdleVolume, VolumeSpec};
@@ -117,15 +119,18 @@ struct OutageTimeline {
 
 impl ScenarioRun<'_> {
     /// The whole run, up to its verdict.
-    pub(crate) async fn outage(&self, limits: &Outage) -> Result<RunReport, ChaosError> {
-        let scene = Box::pin(self.set_up(limits)).await?;
+    pub(crate) async fn outage(
+        &self,
+        api: ZoneApi,
+        limits: &Outage,
+    ) -> Result<RunReport, ChaosError> {
+        let scene = Box::pin(self.set_up(api, limits)).await?;
         let course = Box::pin(self.inject(limits, &scene)).await?;
         Box::pin(self.conclude(limits, scene, course)).await
     }
 
     /// Fills the zone, and starts the load on some volumes.
-    async fn set_up(&self, limits: &Outage) -> Result<OutageSetup, ChaosError> {
-        let mut api = self.whole_zone().await?;
+    async fn set_up(&self, mut api: ZoneApi, limits: &Outage) -> Result<OutageSetup, ChaosError> {
         let (region, zone) = (self.place.region, self.place.zone);
         let other = region.zones().into_iter().find(|other| limits.neighbour && other != zone);
         if limits.neighbour && other.is_none() {
@@ -315,7 +320,6 @@ impl ScenarioRun<'_> {
             struck,
             healed,
             affected_nodes: self.struck().into_values().collect(),
-            kills: self.scenario.steps.iter().any(|step| ends_process(step.fault)),
             nodes: self.place.region.nodes(self.place.zone).count(),
             promised_percent,
             seen: course.seen,
@@ -391,10 +395,6 @@ fn span_of(injections: &[Injection], began: Instant) -> (Instant, Instant) {
     let first = injections.iter().map(|injection| injection.from_seconds).fold(f64::MAX, f64::min);
     let last = injections.iter().map(|injection| injection.to_seconds).fold(0.0, f64::max);
     (at(first), at(last))
-}
-
-fn ends_process(fault: FaultVerb) -> bool {
-    fault.keeps_process_down() || matches!(fault, FaultVerb::NoMemory | FaultVerb::DiskError)
 }
 
 /// The highest latency of each volume in use.

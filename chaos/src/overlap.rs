@@ -1,4 +1,4 @@
-//! Finds scenario steps that inject a fault into a process that already has it.
+//! Finds scenario steps that cannot overlap, such as the same fault twice in one process.
 //!
 //! Covers only processes that are named, or targeted all together. Other roles are resolved at injection time, when
 //! `faults.rs` rejects the duplicate.
@@ -22,6 +22,21 @@ pub(crate) fn find(schedule: &[(Duration, usize, &FaultStep)]) -> Option<(usize,
         }
     }
     None
+}
+
+/// The first operator's limit that begins or ends while a member has a fault, and the step of that fault. The control
+/// plane may not answer then, and waiting for it would hold up all other steps.
+pub(crate) fn find_limit(schedule: &[(Duration, usize, &FaultStep)]) -> Option<(usize, usize)> {
+    let of_members =
+        || schedule.iter().filter(|(.., step)| step.is_of_member() && !step.fault.is_limit());
+    let mut limits = schedule.iter().filter(|(.., step)| step.fault.is_limit());
+    limits.find_map(|(begins, limit, step)| {
+        let moments = [*begins, begins.saturating_add(step.lasts)];
+        let (_, fault, _) = of_members().find(|(at, _, fault)| {
+            moments.iter().any(|moment| (*at..=at.saturating_add(fault.lasts)).contains(moment))
+        })?;
+        Some((limit + 1, fault + 1))
+    })
 }
 
 /// Whether two steps inject the same fault into the same process.

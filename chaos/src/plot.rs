@@ -1,5 +1,5 @@
-//! SVG plots of a run: completed requests and highest latency over time, with faults shaded; and the share of a zone's
-//! volumes that are stuck.
+//! SVG plots of a run: completed requests and highest latency over time, with faults shaded; the share of a zone's
+//! volumes that are stuck; and the latency of the zone next to it.
 
 use crate::report::{Injection, TimelinePoint, escape};
 
@@ -28,10 +28,10 @@ const DECADES: [(f64, &str); 6] = [
 const MARK_SECONDS: [u32; 7] = [1, 2, 5, 10, 30, 60, 600];
 const MARKS_MAX: f64 = 12.0;
 
-/// Height of the plot of stuck volumes.
-const PARTS_HEIGHT: f64 = 240.0;
+/// Height of an image with one plot.
+const SINGLE_HEIGHT: f64 = 240.0;
 
-/// Possible maxima of its axis, in percent.
+/// Possible maxima of the axis of stuck volumes, in percent.
 const PARTS_MOST: [f64; 5] = [5.0, 10.0, 25.0, 50.0, 100.0];
 
 /// The SVG plot of a run.
@@ -40,23 +40,20 @@ pub(crate) fn svg(timeline: &[TimelinePoint], faults: &[Injection]) -> String {
     let x = |seconds: f64| LEFT + (RIGHT - LEFT) * (seconds / end).clamp(0.0, 1.0);
     let most = timeline.iter().map(|point| point.requests_per_second).fold(1.0, f64::max);
     let rate = |value: f64| RATE_TOP + PLOT_HEIGHT * (1.0 - value / most);
-    let mut drawing = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" \
-         font-family=\"system-ui,sans-serif\" font-size=\"12\" fill=\"#444\">\n\
-         <title>Load and latency</title>\n"
-    );
+    let mut drawing = opening("Load and latency", HEIGHT);
     drawing.push_str(&shades(faults, x, WAIT_TOP + PLOT_HEIGHT - RATE_TOP));
     drawing.push_str(&text(LEFT, RATE_TOP - 10.0, "start", "requests per second"));
     drawing.push_str(&level(rate(most), &format!("{most:.0}")));
     drawing.push_str(&level(rate(0.0), "0"));
     drawing.push_str(&text(LEFT, WAIT_TOP - 10.0, "start", "highest request latency"));
     for (millis, name) in DECADES {
-        drawing.push_str(&level(wait(millis), name));
+        drawing.push_str(&level(wait(WAIT_TOP, millis), name));
     }
     drawing.push_str(&times(end, x, HEIGHT - 10.0));
     let rates = timeline.iter().map(|point| (x(point.seconds), rate(point.requests_per_second)));
     drawing.push_str(&line(rates, "#1a5fb4"));
-    let waits = timeline.iter().map(|point| (x(point.seconds), wait(point.longest_millis)));
+    let waits =
+        timeline.iter().map(|point| (x(point.seconds), wait(WAIT_TOP, point.longest_millis)));
     drawing.push_str(&line(waits, "#c64600"));
     drawing.push_str("</svg>\n");
     drawing
@@ -70,23 +67,48 @@ pub(crate) fn parts(stuck: &[(f64, f64)], degraded: &[(f64, f64)], faults: &[Inj
     let most = PARTS_MOST.into_iter().find(|top| *top >= most).unwrap_or(100.0);
     let x = |seconds: f64| LEFT + (RIGHT - LEFT) * (seconds / end).clamp(0.0, 1.0);
     let y = |percent: f64| RATE_TOP + PLOT_HEIGHT * (1.0 - (percent / most).clamp(0.0, 1.0));
-    let mut drawing = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {PARTS_HEIGHT}\" \
-         role=\"img\" font-family=\"system-ui,sans-serif\" font-size=\"12\" fill=\"#444\">\n\
-         <title>Stuck volumes</title>\n"
-    );
+    let mut drawing = opening("Stuck volumes", SINGLE_HEIGHT);
     drawing.push_str(&shades(faults, x, PLOT_HEIGHT));
     let name = "volumes with blocked writes (red), and with missing replicas (blue)";
     drawing.push_str(&text(LEFT, RATE_TOP - 10.0, "start", name));
     for percent in [0.0, most / 2.0, most] {
         drawing.push_str(&level(y(percent), &format!("{percent} %")));
     }
-    drawing.push_str(&times(end, x, PARTS_HEIGHT - 10.0));
+    drawing.push_str(&times(end, x, SINGLE_HEIGHT - 10.0));
     for (curve, colour) in [(degraded, "#1a5fb4"), (stuck, "#b3261e")] {
         drawing.push_str(&line(curve.iter().map(|(at, percent)| (x(*at), y(*percent))), colour));
     }
     drawing.push_str("</svg>\n");
     drawing
+}
+
+/// The SVG plot of a zone's highest latencies over time: of calls, writes and the host.
+pub(crate) fn latencies(zone: &str, curves: [&[(f64, f64)]; 3], faults: &[Injection]) -> String {
+    let end = curves.into_iter().flatten().map(|(seconds, _)| *seconds).fold(1.0, f64::max);
+    let x = |seconds: f64| LEFT + (RIGHT - LEFT) * (seconds / end).clamp(0.0, 1.0);
+    let mut drawing = opening("Latency of the other zone", SINGLE_HEIGHT);
+    drawing.push_str(&shades(faults, x, PLOT_HEIGHT));
+    let name =
+        format!("highest latency in zone {zone}: calls (orange), writes (blue), host (grey)");
+    drawing.push_str(&text(LEFT, RATE_TOP - 10.0, "start", &name));
+    for (millis, name) in DECADES {
+        drawing.push_str(&level(wait(RATE_TOP, millis), name));
+    }
+    drawing.push_str(&times(end, x, SINGLE_HEIGHT - 10.0));
+    for (curve, colour) in curves.into_iter().zip(["#c64600", "#1a5fb4", "#777"]).rev() {
+        let points = curve.iter().map(|(at, millis)| (x(*at), wait(RATE_TOP, *millis)));
+        drawing.push_str(&line(points, colour));
+    }
+    drawing.push_str("</svg>\n");
+    drawing
+}
+
+fn opening(title: &str, height: f64) -> String {
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" \
+         font-family=\"system-ui,sans-serif\" font-size=\"12\" fill=\"#444\">\n\
+         <title>{title}</title>\n"
+    )
 }
 
 /// Shades the fault periods, behind plots of this height.
@@ -114,10 +136,10 @@ fn times(end: f64, x: impl Fn(f64) -> f64, y: f64) -> String {
     marks
 }
 
-/// Height of a latency on the logarithmic scale.
-fn wait(millis: f64) -> f64 {
+/// Height of a latency on the logarithmic scale of the plot with this upper edge.
+fn wait(top: f64, millis: f64) -> f64 {
     let share = millis.max(1.0).log10() / 5.0;
-    WAIT_TOP + PLOT_HEIGHT * (1.0 - share.min(1.0))
+    top + PLOT_HEIGHT * (1.0 - share.min(1.0))
 }
 
 fn line(points: impl Iterator<Item = (f64, f64)>, colour: &str) -> String {
@@ -165,6 +187,13 @@ mod tests {
         assert!(drawing.contains("<title>kill &quot;x&quot;</title>"), "{drawing}");
         assert!(drawing.contains("width=\"440.0\""), "{drawing}");
         assert!(svg(&[], &[]).ends_with("</svg>\n"));
+    }
+
+    #[test]
+    fn latencies_of_the_other_zone_are_on_a_logarithmic_scale() {
+        let drawing = latencies("<b>", [&[(0.0, 0.2), (10.0, 100.0)], &[], &[]], &[]);
+        assert!(drawing.contains("points=\"70.0,200.0 950.0,132.0\""), "{drawing}");
+        assert!(drawing.contains("zone &lt;b&gt;"), "{drawing}");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use crate::api::{ZoneApi, client};
 use crate::backends::{BackendKind, Capabilities, RunningRegion, WithOperator};
 use crate::clean::undo_all;
+use crate::crashes::CrashCounts;
 use crate::crowd::Crowd;
 use crate::faults::{Faults, blocking};
 use crate::neighbours::Neighbours;
@@ -347,7 +348,7 @@ impl ScenarioRun<'_> {
     }
 
     /// The control plane of the zone, once the zone is healthy.
-    pub(crate) async fn whole_zone(&self) -> Result<ZoneApi, ChaosError> {
+    async fn whole_zone(&self) -> Result<ZoneApi, ChaosError> {
         let (mut api, _) = reach(self.place.region, self.place.zone).await?;
         self.announce(&format!("waiting until zone {} is healthy", self.place.zone));
         match api.whole(WHOLE_BEFORE, Duration::ZERO).await {
@@ -426,10 +427,18 @@ impl ScenarioRun<'_> {
 
     /// The whole run, up to its verdict.
     async fn checked_report(&self) -> Result<RunReport, ChaosError> {
-        if let Some(outage) = &self.scenario.outage {
-            return Box::pin(self.outage(outage)).await;
-        }
-        let mut api = self.whole_zone().await?;
+        let api = self.whole_zone().await?;
+        let crashes = CrashCounts::of(self.place.region).await?;
+        let mut report = match &self.scenario.outage {
+            Some(outage) => Box::pin(self.outage(api, outage)).await?,
+            None => Box::pin(self.on_one_volume(api)).await?,
+        };
+        report.add(crashes.check_since(self.place.region, self.place.faults).await);
+        Ok(report)
+    }
+
+    /// A run that is not an outage.
+    async fn on_one_volume(&self, mut api: ZoneApi) -> Result<RunReport, ChaosError> {
         let (volume, id) = self.volume(&mut api).await?;
         let idle = self.reader(&api, &id).await?;
         let crowd = Box::pin(Crowd::start(self, &mut api)).await?;

@@ -146,6 +146,11 @@ impl Scenario {
             let why = format!("step {second}: the process still has this fault from step {first}");
             return Err(invalid(why));
         }
+        if let Some((limit, fault)) = overlap::find_limit(&scenario.schedule()) {
+            return Err(invalid(format!(
+                "step {limit}: an operator's limit cannot begin or end while a member has the fault of step {fault}"
+            )));
+        }
         Ok(scenario)
     }
 
@@ -189,6 +194,11 @@ impl Scenario {
         }
         if self.side_loads.contains(&SideLoad::Members) && members < MEMBERS_MIN {
             return Some(format!("zone {zone} has fewer than {MEMBERS_MIN} members"));
+        }
+        let mut targets =
+            self.steps.iter().flat_map(|step| std::iter::once(step.of).chain(step.with));
+        if let Some(target) = targets.find(|target| !target.is_in(region, zone)) {
+            return Some(format!("zone {zone} has no {target}"));
         }
         let is_alone = self.at_least.contains_key(&Observed::ShedCalls) && region.zones().len() < 2;
         is_alone.then(|| "it has no second zone".to_owned())
@@ -275,6 +285,20 @@ mod tests {
         assert_eq!((scenario.steps.len(), scenario.schedule().len()), (2, 4));
         for known in Scenario::all().unwrap() {
             assert!(page.contains(&format!("`{}`", known.name)), "{}", known.name);
+        }
+    }
+
+    #[test]
+    fn a_limit_needs_the_control_plane_at_its_beginning_and_end() {
+        let with_kill_at = |at: &str| {
+            read(&format!(
+                "[[step]]\nat = \"2s\"\nfault = \"close\"\nof = \"node:1\"\nfor = \"9s\"\n\
+                 [[step]]\nat = \"{at}\"\nfault = \"kill\"\nof = \"members\"\nfor = \"4s\"\n"
+            ))
+        };
+        assert!(with_kill_at("3s").is_ok());
+        for at in ["1s", "8s"] {
+            assert!(with_kill_at(at).unwrap_err().contains("step 1: an operator's limit"), "{at}");
         }
     }
 

@@ -131,8 +131,8 @@ async fn start(
         SideLoad::Creates => {
             // In case the volume fits after all.
             place.faults.record(|undo| undo.volume(&name))?;
-            let (callers, pause) = (creates::callers(place)?, creates::pause(run.scenario));
-            return Ok(spawn_named(TASK, creates::run(callers, name, pause, progress)));
+            let (callers, period) = (creates::callers(place)?, creates::period(run.scenario));
+            return Ok(spawn_named(TASK, creates::run(callers, name, period, progress)));
         }
         SideLoad::Members => {
             let newcomers = members::Newcomers::new(place, api.clone())?;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use ashlar_env::rng::{Rng, SeededRng};
 use serde::Serialize;
 
-use crate::backends::{BackendKind, Capabilities, ProcessRole, RegionProcess, RunningRegion};
+use crate::backends::{BackendKind, Capabilities, RunningRegion};
 use crate::plan::SEEDS;
 use crate::report::{escape, mark, page};
 use crate::rounds::{Round, run_each};
 use crate::run::{ChaosError, RunNotice, RunOptions, zone_meant};
-use crate::scenario::{FaultTarget, Scenario};
+use crate::scenario::Scenario;
 
 /// Largest random delay of the faults, so that they hit different phases of the region's other work, such as beats and
 /// elections.
@@ -86,8 +86,6 @@ impl<'a> RandomRuns<'a> {
     fn new(region: &RunningRegion, seed: u64, options: &'a RunOptions) -> Result<Self, ChaosError> {
         let zone = zone_meant(region, options)?;
         let mut scenarios = Scenario::all().map_err(anyhow::Error::from)?;
-        let processes = region.processes.iter().filter(|process| process.zone == zone);
-        let processes: Vec<&RegionProcess> = processes.collect();
         let is_there = |equipment: &Capabilities| region.check(&zone, *equipment).is_ok();
         let there: Vec<Capabilities> =
             Capabilities::OF_SOAKS.into_iter().filter(is_there).collect();
@@ -99,8 +97,7 @@ impl<'a> RandomRuns<'a> {
             {
                 return false;
             }
-            let has_all = scenario.steps.iter().all(|step| has_target(step.of, &processes));
-            let has_all = has_all && scenario.needs().iter().all(|needed| there.contains(needed));
+            let has_all = scenario.needs().iter().all(|needed| there.contains(needed));
             has_all && scenario.backends().contains(&region.kind)
         });
         let rng = SeededRng::stream(seed, "chaos soak");
@@ -121,22 +118,6 @@ impl Iterator for RandomRuns<'_> {
         let delay = Duration::from_millis(self.rng.below(DELAY_MILLIS_MAX));
         let seed = Some(self.rng.below(SEEDS));
         Some((scenario, RunOptions { delay, seed, ..self.options.clone() }))
-    }
-}
-
-/// Whether a zone with these processes has a target: small ones lack some.
-fn has_target(target: FaultTarget, processes: &[&RegionProcess]) -> bool {
-    let nodes =
-        processes.iter().filter(|process| matches!(process.role, ProcessRole::Node(_))).count();
-    match target {
-        FaultTarget::Primary | FaultTarget::Nodes | FaultTarget::SomeNodes(_) => nodes > 0,
-        FaultTarget::Secondary => nodes > 1,
-        FaultTarget::OtherSecondary => nodes > 2,
-        FaultTarget::Leader | FaultTarget::Members => nodes < processes.len(),
-        FaultTarget::Node(number) => processes.iter().any(|p| p.role == ProcessRole::Node(number)),
-        FaultTarget::Member(number) => processes
-            .iter()
-            .any(|p| matches!(p.role, ProcessRole::Member { id, .. } if id == number)),
     }
 }
 
@@ -174,6 +155,7 @@ impl SoakReport {
 mod tests {
     use super::*;
     use crate::backends::fake::FakeBackend;
+    use crate::backends::{ProcessRole, RegionProcess};
     use crate::report::RunReport;
     use crate::report::tests::report;
     use std::path::PathBuf;

@@ -145,6 +145,11 @@ impl FaultSchedule<'_> {
         // A flapping link keeps its pace, as long as it affects nobody else.
         let keeps_target = steps.get(number).is_some_and(|step| step.same_target)
             && found.iter().all(|found| found.step == number);
+        if self.is_drill && found.is_empty() && !at.is_zero() {
+            // Something else may have failed since the drill began.
+            let since = self.api.whole(self.scenario.whole_within, Duration::ZERO).await;
+            ensure!(since.is_some(), "the zone is no longer healthy, so no fault was injected");
+        }
         if !self.is_drill || found.is_empty() || keeps_target || !found.iter().all(is_over) {
             return Ok(());
         }
@@ -157,6 +162,10 @@ impl FaultSchedule<'_> {
         let mut open: Vec<ActiveFault> = Vec::new();
         let mut found: Vec<AffectedTarget> = Vec::new();
         for (at, number, step) in scenario.schedule() {
+            // After a slow step, the later ones keep their intervals instead of all being due at once.
+            if found.last().is_some_and(|last| last.at < at) {
+                began += Instant::now().saturating_duration_since(began + at);
+            }
             self.heal(&mut open, Some(began + at)).await;
             sleep_until((began + at).into()).await;
             // An earlier injection of this step may have taken effect late. It still lasts its full time, and ends

@@ -4,7 +4,7 @@
 //! single run. See `soak.rs` and `replay.rs` for multiple runs, and `drill.rs` for drills.
 
 use std::fs;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -324,7 +324,7 @@ fn run_scenario(arguments: &ChaosRunArgs, output: &Renderer) -> Result<(), Failu
     };
     let what = format!("run {}", scenario.name);
     let bar = progress(output.format());
-    let notice = |notice| show(&bar, notice);
+    let notice = |notice| show(&bar, output.format(), notice);
     let outcome = connect::runtime()?.block_on(async {
         let mut signals = StopSignals::new()?;
         let mut place = arguments.place.clone();
@@ -435,9 +435,19 @@ fn progress(format: Format) -> ProgressBar {
     if is_shown { ProgressBar::new_spinner() } else { ProgressBar::hidden() }
 }
 
-fn show(bar: &ProgressBar, notice: RunNotice) {
+/// Prints a permanent line, to a log or a terminal.
+fn print_line(bar: &ProgressBar, format: Format, line: &str) {
+    if !bar.is_hidden() {
+        bar.println(line);
+    } else if format == Format::Table {
+        // If standard error is closed, the line is lost.
+        drop(writeln!(io::stderr(), "{line}"));
+    }
+}
+
+fn show(bar: &ProgressBar, format: Format, notice: RunNotice) {
     match notice {
-        RunNotice::Event(line) => bar.println(line),
+        RunNotice::Event(line) => print_line(bar, format, &line),
         RunNotice::Load(load) => bar.set_message(load_text(load)),
         // Only multi-run commands have rounds.
         RunNotice::Round { .. } => {}

@@ -127,6 +127,24 @@ fn a_wrong_block_fails_the_verdict() {
     cluster.stop();
 }
 
+#[test]
+fn a_process_that_crashes_fails_the_verdict() {
+    let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
+    let file = scenario(&cluster, "[[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"3s\"\n");
+    let (held, other) = (cluster.folder().join("hold/node-1"), cluster.pid("node-2").unwrap());
+    let crash = std::thread::spawn(move || {
+        wait::until("the fault to be injected", WITHIN, || held.exists().then_some(()));
+        kill(other, Signal::SIGKILL).unwrap();
+    });
+    let (code, report) = run(&cluster, &["--file", &file]);
+    crash.join().unwrap();
+    assert_eq!((code, failed(&report)), (1, vec!["no-crash"]), "{:#}", report["checks"]);
+    let found = report["checks"].to_string();
+    assert!(found.contains("\"node-2 crashed: see its log\""), "{found}");
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+}
+
 /// The offset in a node's data file of a block full of this byte, if that block starts a slot.
 fn place(data: &File, byte: u8) -> Option<u64> {
     let slots = data.metadata().unwrap().len() >> 20;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, bail};
 use serde_json::Value;
@@ -48,6 +48,8 @@ pub struct ComposeBackend {
     docker: Vec<String>,
     /// Where network faults were injected. A restarted container has new interfaces, without the faults.
     ports: Mutex<Vec<(ProcessFault, Port)>>,
+    /// Crashes that Docker has forgotten, by service.
+    earlier_crashes: Mutex<BTreeMap<String, u64>>,
     delays: Delays,
     disks: DiskFaultInjector,
 }
@@ -161,7 +163,25 @@ impl ComposeBackend {
             // No stop is in progress.
             return Ok(());
         }
-        self.docker(&["start", id])
+        self.start_anew(process, &["start"])
+    }
+
+    /// Starts or restarts a container with this Docker command, which resets its restart count.
+    fn start_anew(&self, process: &str, command: &[&str]) -> anyhow::Result<()> {
+        let before = self.restart_count(process)?;
+        self.docker(&[command, &[self.id(process)?]].concat())?;
+        if before > 0 {
+            let forgotten = before.saturating_sub(self.restart_count(process)?);
+            let mut earlier = self.earlier_crashes.lock().unwrap_or_else(PoisonError::into_inner);
+            *earlier.entry(process.to_owned()).or_default() += forgotten;
+        }
+        Ok(())
+    }
+
+    /// How often the restart policy has restarted a container since it was last started by a command.
+    fn restart_count(&self, process: &str) -> anyhow::Result<u64> {
+        let count = self.inspect(process)?.get("RestartCount").and_then(Value::as_u64);
+        count.context("`docker inspect` shows no restart count")
     }
 
     /// State and networks of a container.
@@ -193,6 +213,12 @@ impl Backend for ComposeBackend {
         Ok(has(&shown, "Running") && !has(&shown, "Paused") && !has(&shown, "Restarting"))
     }
 
+    fn crashes(&self, process: &str) -> anyhow::Result<u64> {
+        let count = self.restart_count(process)?;
+        let earlier = self.earlier_crashes.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(count + earlier.get(process).copied().unwrap_or(0))
+    }
+
     fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
         let Fault::Limit { resource, .. } = injury.fault else { return Ok(injury) };
         let before = limits::soft(self.pid(&injury.process)?, resource)?;
@@ -217,7 +243,7 @@ impl Backend for ComposeBackend {
             Fault::Clock(jump) => self.clock(&injury.process)?.set(jump),
             Fault::Drift(_) | Fault::OtherRelease => {
                 self.start(injury)?.begin()?;
-                self.docker(&["restart", id])
+                self.start_anew(&injury.process, &["restart"])
             }
             Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
         }
@@ -276,7 +302,7 @@ impl Backend for ComposeBackend {
                 // The container may have been recreated without the capability.
                 let Some(start) = self.find_start(injury)? else { return Ok(()) };
                 let is_due = start.end(|| self.find_pid(&injury.process))?;
-                if is_due { self.docker(&["restart", id]) } else { Ok(()) }
+                if is_due { self.start_anew(&injury.process, &["restart"]) } else { Ok(()) }
             }
             Fault::Cut { network, .. }
             | Fault::Loss { network, .. }
@@ -350,12 +376,12 @@ mod tests {
         };
         let stop = ProcessFault { process: "a-node-1".to_owned(), fault: Fault::Stop };
         // The second container keeps running: its stop timeout has passed.
-        for (waited, wanted) in [(0, "wait start "), (124, "wait inspect ")] {
+        for (waited, wanted) in [(0, "wait inspect start "), (124, "wait inspect ")] {
             // Stands in for Docker.
             let script = format!(
                 "printf '%s ' \"$1\" >>\"${{0%/*}}/calls\"\n\
                  [ \"$1\" != wait ] || exit {waited}\n\
-                 echo '[{{\"State\": {{\"Running\": true}}}}]'\n"
+                 echo '[{{\"State\": {{\"Running\": true}}, \"RestartCount\": 0}}]'\n"
             );
             std::fs::write(&program, script).unwrap();
             compose.heal(&stop).unwrap();

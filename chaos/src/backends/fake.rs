@@ -60,6 +60,10 @@ impl Backend for FakeBackend {
         Ok(self.is_immune || !self.hurt().contains(process))
     }
 
+    fn crashes(&self, _process: &str) -> anyhow::Result<u64> {
+        Ok(0)
+    }
+
     fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()> {
         std::thread::sleep(self.pause);
         self.load.begin(0, 0, 1, true);

@@ -40,6 +40,8 @@ pub struct ProcessFiles {
     pub hold: PathBuf,
     /// While it exists, an exit does not count as a crash, and the process is restarted without delay.
     pub signalled: PathBuf,
+    /// Holds the number of its crashes, if there were any.
+    pub crashes: PathBuf,
     /// Name of its network namespace, if it has one.
     pub namespace: Option<String>,
     /// The switch ends of its veth pairs, by network.
@@ -75,6 +77,15 @@ impl LocalBackend {
 impl Backend for LocalBackend {
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
         Ok(matches!(self.find(process)?.state(), Some((_, state)) if state != SUSPENDED))
+    }
+
+    fn crashes(&self, process: &str) -> anyhow::Result<u64> {
+        let path = &self.find(process)?.crashes;
+        let what = || format!("read {}", path.display());
+        match fs::read_to_string(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+            text => text.with_context(what)?.parse().with_context(what),
+        }
     }
 
     fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
@@ -237,14 +248,20 @@ impl ProcessFiles {
     /// Terminates the process. The hold file is created first, or the supervisor might restart it in between.
     fn end(&self, signal: Signal) -> anyhow::Result<()> {
         self.create_hold_file()?;
+        // The hold file may be gone again before the supervisor notices the exit.
+        self.mark_exit_as_intended()?;
         self.signal(signal)
     }
 
     /// Makes the supervisor restart the process.
     fn restart(&self) -> anyhow::Result<()> {
-        let what = || format!("write {}", self.signalled.display());
-        fs::write(&self.signalled, "").with_context(what)?;
+        self.mark_exit_as_intended()?;
         self.signal(Signal::SIGTERM)
+    }
+
+    fn mark_exit_as_intended(&self) -> anyhow::Result<()> {
+        fs::write(&self.signalled, "")
+            .with_context(|| format!("write {}", self.signalled.display()))
     }
 
     /// Creates the hold file atomically with its content: if this run were killed before writing that, the file would
@@ -333,8 +350,20 @@ mod tests {
     /// A process without its own namespace, disk or clock.
     fn supervised(lock: PathBuf, pid: PathBuf, hold: PathBuf) -> ProcessFiles {
         let (namespace, plugs, disk, clock) = (None, Vec::new(), None, None);
-        let signalled = hold.with_extension("signalled");
-        ProcessFiles { lock, pid, hold, signalled, namespace, plugs, disk, clock, release: None }
+        let (signalled, crashes) =
+            (hold.with_extension("signalled"), pid.with_extension("crashes"));
+        ProcessFiles {
+            lock,
+            pid,
+            hold,
+            signalled,
+            crashes,
+            namespace,
+            plugs,
+            disk,
+            clock,
+            release: None,
+        }
     }
 
     /// A region whose node 1 has the id of `child`.

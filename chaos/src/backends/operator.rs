@@ -90,6 +90,10 @@ impl Backend for WithOperator {
         self.0.backend.runs(process)
     }
 
+    fn crashes(&self, process: &str) -> anyhow::Result<u64> {
+        self.0.backend.crashes(process)
+    }
+
     fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
         let Fault::Operator(_) = injury.fault else { return self.0.backend.complete(injury) };
         ensure!(!self.has_taken_effect(&injury)?, "the zone already has such a limit");

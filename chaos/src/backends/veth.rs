@@ -77,6 +77,7 @@ impl VethPair {
         let conditions = [
             only.peer.map(|peer| format!("ip {address} {peer}")),
             only.above.map(|bytes| format!("meta length > {bytes}")),
+            only.port.map(|port| format!("tcp dport {port}")),
             (percent < 100).then(|| format!("numgen random mod 100 < {percent}")),
         ];
         conditions.into_iter().flatten().collect::<Vec<_>>().join(" ")
@@ -206,7 +207,7 @@ mod tests {
         assert_eq!(names(cable.departures(Direction::Out)), ["primary"]);
         assert_eq!(cable.arrivals(Direction::Both).len(), 2);
         assert_eq!(cable.table(), "ashlar_chaos_loss_p_node_1");
-        let only = Packets { peer: "10.1.1.2".parse().ok(), above: Some(900) };
+        let only = Packets { peer: "10.1.1.2".parse().ok(), above: Some(900), port: None };
         assert_eq!(cable.lost_at(&cable.own, 100, only), "ip saddr 10.1.1.2 meta length > 900");
         assert!(cable.lost_at(&cable.far, 100, only).starts_with("ip daddr 10.1.1.2 "));
         assert_eq!(cable.lost_at(&cable.far, 5, Packets::default()), "numgen random mod 100 < 5");

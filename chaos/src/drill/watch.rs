@@ -7,7 +7,7 @@ use std::time::Duration;
 use ashlar_proto::v1;
 use serde::Serialize;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::rules::{AbortLimit, PassedLimit, Rules};
 use crate::faults::{Faults, blocking};
@@ -97,25 +97,26 @@ async fn watch_zone(
     rules: &Rules,
     mut look: impl AsyncFnMut() -> anyhow::Result<v1::GetStatusResponse>,
 ) -> PassedLimit {
-    let mut heard = Instant::now();
-    loop {
-        match look().await {
+    let (mut heard, mut last_error) = (Instant::now(), String::new());
+    while let Ok(answer) = timeout_at(heard + SILENT_MAX, look()).await {
+        match answer {
             Ok(status) => {
-                heard = Instant::now();
+                (heard, last_error) = (Instant::now(), String::new());
                 if let Some(passed) = rules.check(&status) {
                     return passed;
                 }
             }
-            Err(error) if heard.elapsed() >= SILENT_MAX => {
-                let silent = seconds(heard.elapsed());
-                let found = format!("the control plane has been silent for {silent}: {error:#}");
-                return PassedLimit::new(AbortLimit::ControlPlane, found);
-            }
             // An election, most likely.
-            Err(error) => tracing::debug!("{error:#}"),
+            Err(error) => last_error = format!(": {error:#}"),
+        }
+        if heard.elapsed() >= SILENT_MAX {
+            break;
         }
         sleep(LOOK_INTERVAL).await;
     }
+    let found =
+        format!("the control plane has been silent for {}{last_error}", seconds(heard.elapsed()));
+    PassedLimit::new(AbortLimit::ControlPlane, found)
 }
 
 async fn watch_others(mut call: impl AsyncFnMut() -> anyhow::Result<()>) -> PassedLimit {
@@ -205,6 +206,13 @@ mod tests {
         let abort = aborted(says, FINE, pending()).await;
         assert!(ended(&abort, AbortLimit::ControlPlane, 49.5), "{abort:?}");
         assert!(abort.found.ends_with(": no leader"), "{}", abort.found);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_hangs_does_not_delay_the_abort() {
+        let began = Instant::now();
+        let passed = watch_zone(&rules(), async || pending().await).await;
+        assert_eq!((passed.limit, began.elapsed()), (AbortLimit::ControlPlane, SILENT_MAX));
     }
 
     #[tokio::test(start_paused = true)]

@@ -64,12 +64,17 @@ pub struct Packets {
     pub peer: Option<IpAddr>,
     /// Only those larger than this many bytes.
     pub above: Option<u16>,
+    /// Only those to this TCP port, as with a firewall: connections in the other direction still work.
+    pub port: Option<u16>,
 }
 
 impl fmt::Display for Packets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(bytes) = self.above {
             write!(f, ", in packets above {bytes} bytes")?;
+        }
+        if let Some(port) = self.port {
+            write!(f, ", to port {port}")?;
         }
         self.peer.map_or(Ok(()), |peer| write!(f, ", with {peer}"))
     }
@@ -188,6 +193,22 @@ pub enum Fault {
     OtherRelease,
     /// Limited by an operator.
     Operator(OperatorLimit),
+}
+
+impl Fault {
+    /// Whether it asks the process to stop gracefully.
+    pub(super) const fn stops_process(self) -> bool {
+        matches!(self, Self::Stop | Self::Drift(_) | Self::OtherRelease)
+    }
+
+    /// Whether a process may exit because of it, and be restarted by its supervisor.
+    pub(super) const fn may_crash_process(self) -> bool {
+        matches!(
+            self,
+            Self::Limit { .. }
+                | Self::Disk(DiskFault::Full | DiskFault::Error | DiskFault::Foreign)
+        )
+    }
 }
 
 /// A fault of a process.

@@ -57,7 +57,7 @@ pub(super) fn beside(
             report.struck_seconds, report.stuck_most_percent
         ),
         format!(
-            "{:.0} s: the networks are back; {} searches in total, at most {most} by one node",
+            "{:.0} s: all faults are healed; {} searches in total, at most {most} by one node",
             report.healed_seconds, report.searches
         ),
         report.neighbour.as_ref().map_or_else(|| "there is no other zone".to_owned(), of_neighbour),

@@ -1,5 +1,6 @@
 //! Latency before and since the faults, and the allowed increase.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -38,15 +39,28 @@ pub(super) fn compare(times: &[LatencySample], struck: Instant) -> P99Comparison
     };
     let (_, before) = p99(|began, struck| began < struck);
     let (count, since) = p99(|began, struck| began >= struck);
-    let millis = |time: Duration| time.as_secs_f64() * 1e3;
     P99Comparison { count, before_millis: millis(before), since_millis: millis(since) }
+}
+
+/// The highest latency in milliseconds, by the second since `began` in which the operations started.
+pub(super) fn highest_each_second(times: &[LatencySample], began: Instant) -> Vec<(f64, f64)> {
+    let mut highest: BTreeMap<u64, Duration> = BTreeMap::new();
+    for (at, took) in times {
+        let most = highest.entry(at.saturating_duration_since(began).as_secs()).or_default();
+        *most = (*took).max(*most);
+    }
+    highest.into_iter().map(|(second, took)| (second as f64, millis(took))).collect()
+}
+
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
 }
 
 impl P99Comparison {
     /// The allowed p99 in milliseconds, adjusted for the host's own slowdown.
     pub(super) fn allowed_millis(&self, host: &Self) -> f64 {
         let slower = self.before_millis * f64::from(SLOWER_PERCENT) / 100.0;
-        let least = self.before_millis + SLOWER_BY.as_secs_f64() * 1e3;
+        let least = self.before_millis + millis(SLOWER_BY);
         let of_host = (host.since_millis - host.before_millis).max(0.0) * f64::from(TURNS);
         slower.max(least) + of_host
     }
@@ -71,6 +85,14 @@ mod tests {
         let found = compare(&times, struck);
         assert_eq!(found, P99Comparison { count: 200, ..compared(199.0, 597.0) });
         assert_eq!(compare(&[], struck), P99Comparison::default());
+    }
+
+    #[test]
+    fn each_second_shows_its_slowest_operation() {
+        let (began, millis) = (Instant::now(), Duration::from_millis);
+        let times =
+            [(100, 7), (900, 4), (2_500, 3)].map(|(at, took)| (began + millis(at), millis(took)));
+        assert_eq!(highest_each_second(&times, began), [(0.0, 7.0), (2.0, 3.0)]);
     }
 
     #[test]

@@ -205,16 +205,6 @@ pub(crate) fn copied(seen: &[ZoneSample], faults: usize) -> CheckResult {
     }
 }
 
-/// Nodes that restarted between the first and last sample.
-pub(super) fn restarted(seen: &[ZoneSample]) -> Vec<u32> {
-    let Some((first, last)) = seen.first().zip(seen.last()) else { return Vec::new() };
-    let is_other = |now: &&Counters| {
-        let before = first.nodes.iter().find(|before| before.node == now.node);
-        before.is_some_and(|before| before.start != now.start)
-    };
-    last.nodes.iter().filter(is_other).map(|now| now.node).collect()
-}
-
 /// A node's rebuild work between two samples; `None` if the second has no new data on it.
 fn since(before: Counters, now: Counters) -> Option<RebuildWork> {
     if before.start != now.start {
@@ -287,7 +277,6 @@ pub(crate) mod tests {
         let done = |told: &[(u64, u64)]| {
             let looks = (0..).zip(told).map(|(at, node)| look(now, at, &[], *node));
             let looks: Vec<ZoneSample> = looks.collect();
-            assert_eq!(restarted(&looks).len(), usize::from(told[0].0 != told[told.len() - 1].0));
             work(&looks)[&1].searches
         };
         assert_eq!(done(&[(1, 5), (1, 7), (1, 7)]), 2);

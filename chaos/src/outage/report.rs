@@ -104,16 +104,33 @@ pub struct NeighbourReport {
     pub host: P99Comparison,
     /// Calls and requests that failed.
     pub errors: usize,
+    /// When it was slow.
+    pub highest: HighestLatencies,
+}
+
+/// The highest latency in each second, as pairs of seconds since the load began and milliseconds.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct HighestLatencies {
+    /// Of calls to the neighbouring zone's control plane.
+    pub calls: Vec<(f64, f64)>,
+    /// Of writes to its volumes.
+    pub writes: Vec<(f64, f64)>,
+    /// Of the host.
+    pub host: Vec<(f64, f64)>,
 }
 
 impl OutageReport {
-    /// Its section of the page: the plot of stuck volumes, and the comparison with April 2011.
+    /// Its section of the page: the plots of stuck volumes and of the other zone, and the comparison with April 2011.
     pub(crate) fn content(&self, faults: &[Injection]) -> String {
         let curve = |value: fn(&StuckSample) -> f64| {
             self.stuck.iter().map(|at| (at.seconds, value(at))).collect::<Vec<_>>()
         };
         let (stuck, degraded) = (curve(|at| at.stuck_percent), curve(|at| at.degraded_percent));
         let mut page = plot::parts(&stuck, &degraded, faults);
+        if let Some(NeighbourReport { zone, highest, .. }) = &self.neighbour {
+            let HighestLatencies { calls, writes, host } = highest;
+            page.push_str(&plot::latencies(zone, [calls, writes, host], faults));
+        }
         page.push_str(&format!(
             "<p>Faults were injected into {} of {} nodes: {}.</p>\n",
             self.struck.len(),

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use super::april::mib;
 use super::copies::CopyCounts;
-use super::latency::{LatencySample, P99Comparison, compare};
-use super::poller::{RebuildWork, ZoneSample, longest_stuck, restarted, searches, work};
-use super::report::{NeighbourReport, NodeWork, OutageReport, StuckSample};
+use super::latency::{LatencySample, P99Comparison, compare, highest_each_second};
+use super::poller::{RebuildWork, ZoneSample, longest_stuck, searches, work};
+use super::report::{HighestLatencies, NeighbourReport, NodeWork, OutageReport, StuckSample};
 use crate::scenario::Outage;
 use crate::verdict::{CheckResult, check, seconds};
 
@@ -27,8 +27,6 @@ pub(super) struct OutageEvidence {
     pub(super) healed: Instant,
     /// Names of the affected nodes.
     pub(super) affected_nodes: Vec<String>,
-    /// Whether the faults terminate processes.
-    pub(super) kills: bool,
     pub(super) nodes: usize,
     pub(super) promised_percent: f64,
     /// All samples of the zone.
@@ -94,7 +92,7 @@ impl OutageEvidence {
             stalls: Vec::new(),
             work: work.iter().map(node).collect(),
             lacking_bytes: self.lacking_bytes,
-            neighbour: self.neighbour.as_ref().map(|beside| beside.report(self.struck)),
+            neighbour: self.neighbour.as_ref().map(|beside| beside.report(self.began, self.struck)),
             april: Vec::new(),
         }
     }
@@ -107,7 +105,6 @@ impl OutageEvidence {
             self.settles(report),
             searches(self.since_injection(), self.limits.searches_max),
             self.copies(report),
-            self.keeps_running(),
         ];
         let neighbour = self.neighbour.as_ref().zip(report.neighbour.as_ref());
         checks.extend(neighbour.map(|(beside, found)| isolated(&beside.errors, found)));
@@ -175,27 +172,21 @@ impl OutageEvidence {
             found: format!("{copied:.1} MiB were copied, and {lacking:.1} MiB were missing"),
         }
     }
-
-    /// In 2011, nodes crashed when they closed many requests at once.
-    fn keeps_running(&self) -> CheckResult {
-        let was_ended = |node: &u32| {
-            let name = format!("node-{node}");
-            self.kills && self.affected_nodes.iter().any(|struck| struck.ends_with(&name))
-        };
-        let ended = restarted(self.since_injection()).into_iter().filter(|node| !was_ended(node));
-        let problems: Vec<String> = ended.map(|node| format!("node-{node} crashed")).collect();
-        check("no-crash", "no node crashes".to_owned(), &problems, "none crashed".to_owned())
-    }
 }
 
 impl NeighbourEvidence {
-    fn report(&self, struck: Instant) -> NeighbourReport {
+    fn report(&self, began: Instant, struck: Instant) -> NeighbourReport {
         NeighbourReport {
             zone: self.zone.clone(),
             calls: compare(&self.calls, struck),
             writes: compare(&self.writes, struck),
             host: compare(&self.host, struck),
             errors: self.errors.len(),
+            highest: HighestLatencies {
+                calls: highest_each_second(&self.calls, began),
+                writes: highest_each_second(&self.writes, began),
+                host: highest_each_second(&self.host, began),
+            },
         }
     }
 }
@@ -269,7 +260,6 @@ mod tests {
             struck: at(10),
             healed: at(70),
             affected_nodes: vec!["a-node-1".to_owned()],
-            kills: false,
             nodes: 12,
             promised_percent: 84.0,
             seen: seen(began, |second| if second == 12 { "a" } else { "" }, |_| (1, 0)),
@@ -313,9 +303,6 @@ mod tests {
         let late = with(|second| if second > 135 { "a" } else { "" }, |_| (1, 0));
         assert_eq!(failed(&late), ["settled"]);
         assert_eq!(failed(&with(|_| "", |second| (1, second * 3))), ["searches"]);
-        let restarted = with(|_| "", |second| (1 + second / 50, 0));
-        assert_eq!(failed(&restarted), ["no-crash"]);
-        assert_eq!(failed(&OutageEvidence { kills: true, ..restarted }), Vec::<&str>::new());
         let copied = with(|_| "", |second| (1, if second > 20 { 2 << 20 } else { 0 }));
         assert_eq!(failed(&copied), ["searches", "copied"]);
         assert_eq!(failed(&OutageEvidence { promised_percent: 70.0, ..good() }), ["zone-full"]);

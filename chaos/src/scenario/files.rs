@@ -30,6 +30,8 @@ pub(super) const FILES: &[(&str, &str)] = files![
     "distant-primary",
     "empty-node-while-throttled",
     "fast-flapping-link",
+    "firewall-before-primary",
+    "firewalls-before-secondaries",
     "flapping-link",
     "flood-of-creates",
     "flood-of-elections",

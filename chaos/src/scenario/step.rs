@@ -50,6 +50,8 @@ pub struct FaultStep {
     pub with: Option<FaultTarget>,
     /// Only packets larger than this many bytes are lost; only with `loss`.
     pub above: Option<u16>,
+    /// Only packets to this TCP port are lost; only with `loss`.
+    pub port: Option<u16>,
     /// Rate limit per direction, in Mbit/s; only with `rate`.
     pub mbit: Option<u32>,
     /// Packet delay in milliseconds; only with `delay`.
@@ -131,6 +133,11 @@ impl FaultVerb {
     /// Whether it is a network fault.
     fn is_of_network(self) -> bool {
         matches!(self, Self::Cut | Self::Loss | Self::Rate | Self::Delay)
+    }
+
+    /// Whether it is an operator's limit, which is set and cleared through the control plane.
+    pub(crate) const fn is_limit(self) -> bool {
+        matches!(self, Self::LimitSearches | Self::Close)
     }
 
     /// Whether the process is terminated, and stays down until the fault ends.
@@ -242,6 +249,11 @@ impl FaultStep {
         }
     }
 
+    /// Whether it targets members of the control plane.
+    pub(crate) const fn is_of_member(&self) -> bool {
+        matches!(self.of, FaultTarget::Leader | FaultTarget::Members | FaultTarget::Member(_))
+    }
+
     /// Validates the step.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_network()?;
@@ -254,8 +266,7 @@ impl FaultStep {
         if self.drift.is_some_and(|drift| !(1..=DRIFT_MAX).contains(&drift.unsigned_abs())) {
             return Err("`drift` must be 1 to 50 percent, or -1 to -50");
         }
-        let is_member =
-            matches!(self.of, FaultTarget::Leader | FaultTarget::Members | FaultTarget::Member(_));
+        let is_member = self.is_of_member();
         if matches!(self.fault, FaultVerb::FlipBits | FaultVerb::DiskReplace | FaultVerb::DiskSwap)
             && is_member
         {
@@ -317,9 +328,9 @@ impl FaultStep {
         if of_network && self.network.is_none() {
             return Err("a network fault needs `network`: primary, replication or both");
         }
-        let is_partial = self.with.is_some() || self.above.is_some();
+        let is_partial = self.with.is_some() || self.above.is_some() || self.port.is_some();
         if is_partial && self.fault != FaultVerb::Loss {
-            return Err("`with` and `above` are only valid with `loss`");
+            return Err("`with`, `above` and `port` are only valid with `loss`");
         }
         if matches!(
             self.with,
@@ -336,7 +347,7 @@ impl FaultStep {
             (_, None) | (FaultVerb::Loss | FaultVerb::Delay, Some(1..=99)) => {}
             (FaultVerb::Loss | FaultVerb::Delay, Some(_)) => {
                 return Err(
-                    "`percent` must be at least 1 and at most 99; 100 needs `with` or `above`",
+                    "`percent` must be at least 1 and at most 99; 100 needs `with`, `above` or `port`",
                 );
             }
             (_, Some(_)) => return Err("`percent` is only valid with `loss` and `delay`"),

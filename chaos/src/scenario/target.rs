@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer};
 
+use crate::backends::{ProcessRole, RunningRegion};
+
 /// A role, resolved at injection time. Node roles refer to the first chunk of the run's volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultTarget {
@@ -61,6 +63,22 @@ impl fmt::Display for NodeFraction {
         match self {
             Self::Count(count) => write!(f, "{count}"),
             Self::OneIn(parts) => write!(f, "1/{parts}"),
+        }
+    }
+}
+
+impl FaultTarget {
+    /// Whether a zone has it: small ones lack some.
+    pub(super) fn is_in(self, region: &RunningRegion, zone: &str) -> bool {
+        let (mut nodes, mut members) = (region.nodes(zone), region.members(zone));
+        match self {
+            Self::Primary | Self::Nodes | Self::SomeNodes(_) => nodes.count() > 0,
+            Self::Secondary => nodes.count() > 1,
+            Self::OtherSecondary => nodes.count() > 2,
+            Self::Leader | Self::Members => members.count() > 0,
+            Self::Node(number) => nodes.any(|node| node.role == ProcessRole::Node(number)),
+            Self::Member(number) => members
+                .any(|one| matches!(one.role, ProcessRole::Member { id, .. } if id == number)),
         }
     }
 }

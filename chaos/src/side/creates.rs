@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ashlar_env::task::spawn_named;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::SideLoadProgress;
 use crate::api::{CreateRejection, ZoneApi};
@@ -15,17 +15,38 @@ use crate::run::RunTarget;
 use crate::scenario::Scenario;
 
 /// Number of callers, each with its own connections.
-const CALLERS: usize = 64;
+const CALLERS: u32 = 64;
 
 /// The maximum volume size.
 const VOLUME_BYTES: u64 = 64 << 40;
 
-/// Pause of a caller after a call that was shed, which takes no time.
+/// Pause of a caller without a period after a call that was shed, which takes no time.
 const PAUSE_IF_SHED: Duration = Duration::from_millis(100);
 
-/// Pause of a caller after other calls. An outage also measures the other zone, whose cores are the same ones.
-pub(super) const fn pause(scenario: &Scenario) -> Duration {
+/// Time between two turns of a caller. An outage also measures the other zone, whose cores are the same ones.
+pub(super) const fn period(scenario: &Scenario) -> Duration {
     if scenario.outage.is_some() { Duration::from_millis(500) } else { Duration::ZERO }
+}
+
+/// The moments at which a caller may call.
+///
+/// Callers that merely paused after each call would gather behind any delay, and call in bursts from then on. The load
+/// would then differ before and after a fault, and so would the latency of the zone that forwards it.
+#[derive(Clone, Copy, Debug)]
+struct Turns {
+    first: Instant,
+    period: Duration,
+}
+
+impl Turns {
+    /// Time until the next one. Missed turns are skipped.
+    fn next_in(self, now: Instant) -> Duration {
+        if now < self.first {
+            return self.first - now;
+        }
+        let late = (now - self.first).as_nanos().checked_rem(self.period.as_nanos());
+        late.map_or(Duration::ZERO, |late| self.period - Duration::from_nanos_u128(late))
+    }
 }
 
 /// Callers for the zone of a run.
@@ -39,11 +60,15 @@ pub(super) fn callers(place: &RunTarget<'_>) -> anyhow::Result<Vec<ZoneApi>> {
 pub(super) async fn run(
     callers: Vec<ZoneApi>,
     name: String,
-    pause: Duration,
+    period: Duration,
     progress: SideLoadProgress,
 ) -> anyhow::Result<u64> {
-    let start = |api| spawn_named("chaos-caller", call(api, name.clone(), pause, progress.clone()));
-    let tasks: Vec<_> = callers.into_iter().map(|api| start(api).abort_on_drop()).collect();
+    let began = Instant::now();
+    let start = |(number, api): (u32, ZoneApi)| {
+        let turns = Turns { first: began + period * number / CALLERS, period };
+        spawn_named("chaos-caller", call(api, name.clone(), turns, progress.clone()))
+    };
+    let tasks: Vec<_> = (0..).zip(callers).map(|caller| start(caller).abort_on_drop()).collect();
     let mut refused = 0;
     for task in tasks {
         refused += task.await??;
@@ -54,26 +79,42 @@ pub(super) async fn run(
 async fn call(
     mut api: ZoneApi,
     name: String,
-    pause: Duration,
+    turns: Turns,
     progress: SideLoadProgress,
 ) -> anyhow::Result<u64> {
     let (mut refused, mut reaches_zone) = (0, false);
     // The other zone must not go on shedding calls once this one is back.
     while !(progress.is_ending() && reaches_zone) {
-        let (what, pause) = match api.ask_for_too_much(&name, VOLUME_BYTES).await? {
-            CreateRejection::NoSpace => (Observed::RejectedCreates, pause),
-            CreateRejection::Shed => (Observed::ShedCalls, pause.max(PAUSE_IF_SHED)),
-            CreateRejection::Other => {
-                sleep(pause).await;
-                continue;
-            }
+        sleep(turns.next_in(Instant::now())).await;
+        let what = match api.ask_for_too_much(&name, VOLUME_BYTES).await? {
+            CreateRejection::NoSpace => Observed::RejectedCreates,
+            CreateRejection::Shed => Observed::ShedCalls,
+            CreateRejection::Other => continue,
         };
         reaches_zone = what == Observed::RejectedCreates;
         refused += u64::from(reaches_zone);
         progress.count(what, 1);
         progress.answered();
-        sleep(pause).await;
+        if !reaches_zone && turns.period.is_zero() {
+            sleep(PAUSE_IF_SHED).await;
+        }
     }
     progress.answered();
     Ok(refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_that_were_delayed_together_keep_their_distance() {
+        let (began, millis) = (Instant::now(), Duration::from_millis);
+        let turns = |first| Turns { first: began + millis(first), period: millis(500) };
+        let waits = |now| [100, 350].map(|first| turns(first).next_in(began + millis(now)));
+        assert_eq!(waits(0), [millis(100), millis(350)]);
+        assert_eq!(waits(7_050), [millis(50), millis(300)]);
+        let flood = Turns { first: began, period: Duration::ZERO };
+        assert_eq!(flood.next_in(began + millis(3)), Duration::ZERO);
+    }
 }

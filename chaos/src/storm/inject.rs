@@ -56,7 +56,8 @@ fn on_link(
     let (way, percent) = (step.way.unwrap_or_default(), step.percent.unwrap_or(100));
     Some(match step.fault {
         FaultVerb::Loss => {
-            Fault::Loss { network, way, percent, only: Packets { peer, above: step.above } }
+            let only = Packets { peer, above: step.above, port: step.port };
+            Fault::Loss { network, way, percent, only }
         }
         FaultVerb::Rate => Fault::Rate { network, way, mbit: step.mbit? },
         FaultVerb::Delay => Fault::Delay { network, millis: step.millis?, percent },

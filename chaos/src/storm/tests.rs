@@ -94,11 +94,43 @@ async fn a_strike_that_takes_effect_late_ends_before_the_next_one() {
     assert!(!injections.iter().any(not_hit), "{injections:?}");
 }
 
+#[tokio::test]
+async fn steps_after_a_slow_one_keep_their_intervals() {
+    let step = |at, fault| {
+        format!("[[step]]\nat = \"{at}ms\"\nfault = \"{fault}\"\nof = \"node:1\"\nfor = \"1ms\"\n")
+    };
+    let steps = [step(0, "kill"), step(10, "pause"), step(410, "kill")].concat();
+    let slow = FakeBackend::new(false).with_pause(Duration::from_millis(200));
+    let injections = injections(slow, &steps, usize::MAX).await;
+    assert!(injections[2].from_seconds >= 0.6, "{injections:?}");
+}
+
+#[tokio::test]
+async fn a_paused_process_can_be_killed_but_not_stopped() {
+    for (fault, is_possible) in [("kill", true), ("stop", false)] {
+        let steps = format!(
+            "[[step]]\nfault = \"pause\"\nof = \"node:1\"\nfor = \"2s\"\n\
+             [[step]]\nfault = \"{fault}\"\nof = \"node:1\"\nfor = \"1ms\"\n"
+        );
+        let injections = injections(FakeBackend::new(false), &steps, 1).await;
+        assert_eq!(injections[1].problem.is_none(), is_possible, "{injections:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_process_that_is_not_seen_working_as_the_other_release_is_a_problem() {
     let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"3s\"\n";
     let injections = injections(FakeBackend::new(false), steps, 1).await;
     assert!(injections[0].problem.as_ref().unwrap().contains("has not joined"), "{injections:?}");
+}
+
+#[tokio::test]
+async fn a_drill_injects_nothing_into_a_zone_that_is_no_longer_healthy() {
+    let steps = "whole-within = \"1s\"\n\
+                 [[step]]\nat = \"1s\"\nfault = \"kill\"\nof = \"node:1\"\nfor = \"100ms\"\n";
+    let struck = injections_of(true, FakeBackend::new(false), steps, usize::MAX).await;
+    let struck: Vec<&str> = struck.iter().map(|injection| injection.fault.as_str()).collect();
+    assert_eq!(struck, ["the remaining steps"]);
 }
 
 #[tokio::test]

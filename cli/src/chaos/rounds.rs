@@ -1,7 +1,6 @@
 //! Progress display for multiple runs: one live status line, plus a permanent line per finished run.
 
 use std::cell::RefCell;
-use std::io::{self, Write};
 use std::time::Instant;
 
 use ashlar_chaos::RunNotice;
@@ -29,12 +28,7 @@ impl RoundsProgress {
 
     /// Prints a permanent line, to a log or a terminal.
     pub(super) fn print_line(&self, line: &str) {
-        if !self.bar.is_hidden() {
-            self.bar.println(line);
-        } else if self.format == Format::Table {
-            // If standard error is closed, the line is lost.
-            drop(writeln!(io::stderr(), "{line}"));
-        }
+        super::print_line(&self.bar, self.format, line);
     }
 
     /// Shows what has happened.

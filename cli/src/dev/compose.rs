@@ -20,6 +20,9 @@ const DEFINITION: &str = include_str!("../../../docker-compose.yml");
 /// The template section that assigns a profile to all zones but the first.
 const PROFILE: &str = "x-other-zone:";
 
+/// The last key of the template section that all members and nodes share.
+const HEALTH_CHECK: &str = "\n  healthcheck:\n";
+
 /// The last address octet is the member number plus this offset; for nodes it is the node number (`docker/entry.sh`).
 const MEMBER_FIRST: u8 = 100;
 
@@ -35,7 +38,7 @@ pub(super) struct ComposeArgs {
     /// Control-plane members per zone: 1, 3 or 5.
     #[arg(long, default_value_t = MEMBERS_DEFAULT)]
     members: u8,
-    /// Limit each store to 128 MiB and allow small chunks, as `ashlar dev --small` does.
+    /// Limit each store to 128 MiB and allow small chunks, as `ashlar dev --small` does. Disables Docker's health checks.
     #[arg(long)]
     small: bool,
     #[command(flatten)]
@@ -150,8 +153,6 @@ impl ComposeArgs {
             Some(("ASHLAR_SIZE", _)) if self.small => {
                 "    ASHLAR_SIZE: ${ASHLAR_SIZE:-32MiB}\n    ASHLAR_SMALL: \"yes\"".to_owned()
             }
-            // Such a region has many containers, whose health checks would take a core.
-            Some(("interval", _)) if self.small => "    interval: 60s".to_owned(),
             Some(("depends_on", parts)) if parts.contains("a-member-1") => {
                 let members = (1..=self.members).map(|id| format!(", a-member-{id}"));
                 let nodes = (1..=self.nodes.of_zone(0)).map(|id| format!(", a-node-{id}"));
@@ -159,6 +160,10 @@ impl ComposeArgs {
             }
             _ => line.to_owned(),
         };
+        // Docker checks all containers at about the same time. That takes a core for seconds, and an outage would
+        // count it against the other zone.
+        let unchecked = paragraph.split_once(HEALTH_CHECK).filter(|_| self.small);
+        let paragraph = unchecked.map_or(paragraph, |(before, _)| before);
         paragraph.lines().map(line).collect::<Vec<_>>().join("\n")
     }
 }
@@ -167,16 +172,17 @@ impl ComposeArgs {
 mod tests {
     use super::*;
 
+    fn args(zones: u8, nodes: NodeCounts, members: u8) -> ComposeArgs {
+        let equipment = ContainerOptions::default();
+        ComposeArgs { zones, nodes, members, small: false, equipment, file: None }
+    }
+
+    fn text(args: &ComposeArgs) -> String {
+        args.text(&Layout::new("/nonexistent".as_ref())).unwrap()
+    }
+
     fn file(zones: u8, nodes: NodeCounts, members: u8) -> String {
-        let plain = ComposeArgs {
-            zones,
-            nodes,
-            members,
-            small: false,
-            equipment: ContainerOptions::default(),
-            file: None,
-        };
-        plain.text(&Layout::new("/nonexistent".as_ref())).unwrap()
+        text(&args(zones, nodes, members))
     }
 
     /// The text after the header comment.
@@ -191,6 +197,15 @@ mod tests {
         let own = own.replace("*other-zone", "*part");
         let written = file(ZONES_DEFAULT, NODES_DEFAULT, MEMBERS_DEFAULT);
         assert_eq!(body(&written), body(&own));
+    }
+
+    #[test]
+    fn a_small_region_has_no_health_checks() {
+        let small = text(&ComposeArgs { small: true, ..args(1, NodeCounts::each(3), 1) });
+        assert!(!small.contains("health"), "{small}");
+        let (_, dropped) = DEFINITION.split_once(HEALTH_CHECK).unwrap();
+        let mut dropped = dropped.lines().take_while(|line| !line.is_empty());
+        assert!(dropped.all(|line| line.starts_with("    ")), "another key follows it");
     }
 
     #[test]

@@ -383,11 +383,19 @@ impl Layout {
         self.root.join("run").join(format!("{process}.pid"))
     }
 
-    /// Atomically writes the PID file of a started process.
+    /// Writes the PID file of a started process.
     pub(crate) fn note_pid(&self, process: &str, pid: u32) -> std::io::Result<()> {
-        let new = self.root.join("run").join(format!("{process}.new"));
-        fs::write(&new, pid.to_string())?;
-        fs::rename(new, self.pid(process))
+        write_number(&self.pid(process), pid)
+    }
+
+    /// Holds how often a process has crashed since `dev` started, if it has.
+    pub(crate) fn crashes(&self, process: &str) -> PathBuf {
+        self.pid(process).with_extension("crashes")
+    }
+
+    /// Writes that file.
+    pub(crate) fn note_crashes(&self, process: &str, count: u32) -> std::io::Result<()> {
+        write_number(&self.crashes(process), count)
     }
 
     /// While this file exists, the process is not restarted.
@@ -544,6 +552,13 @@ impl Ports {
         }
         bail!("no free port on {address}")
     }
+}
+
+/// Replaces a file atomically, because other processes read it.
+fn write_number(path: &Path, number: u32) -> std::io::Result<()> {
+    let new = path.with_extension("new");
+    fs::write(&new, number.to_string())?;
+    fs::rename(new, path)
 }
 
 #[cfg(test)]

@@ -44,7 +44,22 @@ fn region_of(layout: &Layout, cluster: &ClusterSpec) -> RunningRegion {
         let (lock, pid, hold) = (layout.root().join("lock"), layout.pid(&name), layout.hold(&name));
         let (disk, clock) = (disk_of(layout, &name), clock_of(layout, &name));
         let (release, signalled) = (release_of(layout, &name), layout.signalled(&name));
-        (name, ProcessFiles { lock, pid, hold, signalled, namespace, plugs, disk, clock, release })
+        let crashes = layout.crashes(&name);
+        (
+            name,
+            ProcessFiles {
+                lock,
+                pid,
+                hold,
+                signalled,
+                crashes,
+                namespace,
+                plugs,
+                disk,
+                clock,
+                release,
+            },
+        )
     };
     let files: BTreeMap<String, ProcessFiles> = processes.iter().map(files).collect();
     RunningRegion {

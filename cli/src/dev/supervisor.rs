@@ -54,6 +54,8 @@ struct SupervisedProcess {
     wait: Duration,
     /// Number of consecutive exits within [`STEADY_AFTER`].
     failures: u32,
+    /// Number of panics, and of exits that nobody asked for.
+    crashes: u32,
 }
 
 /// The processes of one cluster.
@@ -89,9 +91,11 @@ impl Supervisor {
             start_again_at: None,
             wait: RESTART_WAIT_FIRST,
             failures: 0,
+            crashes: 0,
         };
         // Stale PID file of a killed `dev`: the PID may have been reused.
         drop(fs::remove_file(self.layout.pid(name)));
+        drop(fs::remove_file(self.layout.crashes(name)));
         if !self.layout.hold(name).exists() {
             process.spawn(&self.layout)?;
         }
@@ -190,6 +194,7 @@ impl SupervisedProcess {
         drop(layout.note_pid(&self.name, child.id()));
         // A stop or a change of release or clock, requested before the PID file existed, missed this process.
         if layout.hold(&self.name).exists() || wanted().ok() != Some((program, environment)) {
+            drop(fs::write(layout.signalled(&self.name), ""));
             drop(child.kill());
         }
         self.child = Some(child);
@@ -220,6 +225,9 @@ impl SupervisedProcess {
         self.child = None;
         let was_stopped = layout.signalled(&self.name).exists() || layout.hold(&self.name).exists();
         self.forget(layout);
+        if !was_stopped || has_panicked(status) {
+            self.note_crash(layout);
+        }
         if was_stopped {
             tracing::info!("{} stopped ({})", self.name, describe(status));
             return;
@@ -235,6 +243,13 @@ impl SupervisedProcess {
             self.wait.as_millis(),
             layout.log(&self.name).display()
         );
+    }
+
+    fn note_crash(&mut self, layout: &Layout) {
+        self.crashes = self.crashes.saturating_add(1);
+        if let Err(error) = layout.note_crashes(&self.name, self.crashes) {
+            tracing::warn!("`ashlar chaos` will not see that {} crashed: {error}", self.name);
+        }
     }
 
     fn start_failure(&self, layout: &Layout) -> Failure {
@@ -271,6 +286,11 @@ impl SupervisedProcess {
         drop(child.wait());
         self.forget(layout);
     }
+}
+
+/// A panic aborts the process, or ends its main thread with this code.
+fn has_panicked(status: ExitStatus) -> bool {
+    status.signal() == Some(Signal::SIGABRT as i32) || status.code() == Some(101)
 }
 
 fn describe(status: ExitStatus) -> String {

@@ -101,7 +101,7 @@ impl ComposeBackend {
         let id = self.id(process)?;
         // Fails if the container has just exited on its own.
         self.docker(&["kill", id]).ok();
-        self.docker(&["restart", "-t", "0", id])
+        self.start_anew(process, &["restart", "-t", "0"])
     }
 }
 
