@@ -244,9 +244,7 @@ impl World {
                 }
                 self.schedule_in(length, SimEvent::Fault(SimFault::Mend { wires }));
             }
-            SimFault::Firewall { wires, length } => {
-                wires.into_iter().for_each(|wire| self.net.block(wire, self.now + length));
-            }
+            SimFault::Firewall { wires, length } => self.net.block(wires, self.now + length),
             SimFault::Part { apart, client, length } => {
                 let wires = self.wires_between(&apart, client);
                 self.inject(SimFault::Cut { wires, length });

@@ -287,9 +287,9 @@ impl SimNet {
         }
     }
 
-    /// Blocks the connections of a wire until then.
-    pub(crate) fn block(&mut self, wire: SimWire, until: Time) {
-        self.firewalls.insert(wire, until);
+    /// Blocks the connections of these wires until then.
+    pub(crate) fn block(&mut self, wires: Vec<SimWire>, until: Time) {
+        self.firewalls.extend(wires.into_iter().map(|wire| (wire, until)));
     }
 
     fn is_blocked(&self, now: Time, wire: SimWire) -> bool {

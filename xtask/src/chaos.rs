@@ -163,7 +163,7 @@ impl Runner<'_> {
     /// Runs each kind of region on a thread, and then the scenarios that need the host for themselves.
     fn run_all(&self, runs: &[Run<'_>], rows: &mut Vec<ChaosRow>) -> anyhow::Result<()> {
         let (alone, shared): (Vec<Run<'_>>, Vec<Run<'_>>) =
-            runs.iter().partition(|(_, scenario)| scenario.own_region.is_some());
+            runs.iter().partition(|(_, scenario)| scenario.needs_whole_host());
         let mut outcome = Ok(());
         let run_kind = |kind: RegionKind| {
             let runs: Vec<_> = shared.iter().filter(|(of, _)| *of == kind).copied().collect();

@@ -25,7 +25,7 @@ const PAUSE_IF_SHED: Duration = Duration::from_millis(100);
 
 /// Time between two turns of a caller. An outage also measures the other zone, whose cores are the same ones.
 pub(super) const fn period(scenario: &Scenario) -> Duration {
-    if scenario.outage.is_some() { Duration::from_millis(500) } else { Duration::ZERO }
+    if scenario.outage.is_some() { Duration::from_secs(2) } else { Duration::ZERO }
 }
 
 /// The moments at which a caller may call.

@@ -10,6 +10,9 @@ use serde_json::Value;
 use super::regions::RegionKind;
 use super::table::{ChaosRow, RunOutcome};
 
+/// Its thousand clients take two cores by themselves.
+const CROWDED: &str = "ten-thousand-volumes";
+
 /// A scenario of `ashlar chaos`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ListedScenario {
@@ -26,6 +29,11 @@ impl ListedScenario {
         let text = |name: &str| Some(entry.get(name)?.as_str()?.to_owned());
         let other_release = entry.get("other_release") == Some(&Value::Bool(true));
         Some(Self { name: text("name")?, own_region: text("own_region"), other_release })
+    }
+
+    /// Whether no other run may share the host with it.
+    pub(super) fn needs_whole_host(&self) -> bool {
+        self.own_region.is_some() || self.name == CROWDED
     }
 
     /// Its table row if this kind of region cannot run it; otherwise `None`.

@@ -79,7 +79,8 @@ impl ChaosTable {
     pub(super) fn markdown(&self) -> String {
         let backends = self.backends();
         let mut text = format!(
-            "The backends run side by side, on regions of {SIZE}. Outages run alone, on larger ones. {}.\n\n\
+            "The backends run side by side, on regions of {SIZE}. `ten-thousand-volumes` runs alone, and so do outages, \
+             on larger regions. {}.\n\n\
              | scenario |",
             self.host
         );
