@@ -7,7 +7,7 @@ use crate::liveness::has_vote;
 use crate::observe::{Observations, ObservedNode, SILENT_TIEBREAK_MILLIS};
 use crate::state::ZoneState;
 use crate::votes::votes;
-use ashlar_types::{NodeId, Time};
+use ashlar_types::{ChunkConfig, NodeId, Time};
 
 /// What the evidence says about the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,4 +47,21 @@ impl Blame {
         let is_deaf = peers_lost(primary) > peers_lost(secondary).max(against_secondary as usize);
         if is_deaf { Self::Deaf } else { Self::None }
     }
+}
+
+/// Whether the only other secondary can work with the primary, but not with this one. An election would then leave two
+/// replicas that cannot open a term together, whoever is to blame. Of more replicas, one could still be removed.
+pub(crate) fn is_odd_one_out(
+    now: Time,
+    config: &ChunkConfig,
+    secondary: NodeId,
+    seen: &Observations,
+) -> bool {
+    let has_lost = |node, peer| seen.node(node).is_some_and(|view| view.has_lost(peer));
+    let are_apart = |one, other| has_lost(one, other) || has_lost(other, one);
+    let mut others = config.secondaries().map(|other| other.node).filter(|node| *node != secondary);
+    let (Some(other), None) = (others.next(), others.next()) else { return false };
+    has_vote(now, other, seen)
+        && are_apart(other, secondary)
+        && !are_apart(other, config.primary.node)
 }

@@ -4,7 +4,7 @@
 //! Pure: state and observations in, plan out. Planning is idempotent, since every change is a compare-and-set. Changes
 //! already in flight are left out.
 
-use crate::blame::Blame;
+use crate::blame::{Blame, is_odd_one_out};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
 use crate::elect::successor;
 use crate::index::in_turn;
@@ -406,6 +406,9 @@ impl<'a> ProposalValidator<'a> {
             ));
         }
         let (primary, secondary) = (proposer.node, replica.node);
+        if is_odd_one_out(self.now, config, secondary, self.seen) {
+            return removed(RemovalEvidence::Unreachable {});
+        }
         let is_silent = matches!(reason, RemovalReason::Silent { .. } | RemovalReason::Refused);
         let why = match self.blame(primary, secondary) {
             Blame::Unreachable => {

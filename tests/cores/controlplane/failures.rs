@@ -331,60 +331,6 @@ fn a_primary_cut_off_from_its_peers_cannot_accuse_them_and_is_replaced() {
 }
 
 #[test]
-fn a_primary_that_others_see_fail_too_cannot_accuse_even_if_it_is_not_cut_off() {
-    let mut zone = Zone::with_volume();
-    let config = zone.config(0);
-    let (primary, replica) = (config.primary.node.0, config.secondaries().next().unwrap());
-    let third = config.secondaries().nth(1).unwrap().node.0;
-    let silent = PathState::Silent { millis: 1_000 };
-    // The fourth node still reaches the primary.
-    let accused = replica.node.0;
-    zone.down.extend([(primary, accused, silent), (accused, primary, silent)]);
-    zone.down.push((third, primary, silent));
-    zone.run(300);
-    let reason = RemovalReason::Silent { millis: 1_000 };
-    zone.propose(0, Change::RemoveSecondary { replica, reason });
-    let plan = zone.execute();
-    assert!(plan.changes.is_empty(), "{plan:?}");
-    assert!(plan.refused[0].1.contains("more peers report"), "{plan:?}");
-    // No write can be completed as long as both are in sync.
-    let reason = RemovalReason::Silent { millis: 2_000 };
-    zone.propose(0, Change::RemoveSecondary { replica, reason });
-    zone.execute();
-    assert_ne!(zone.config(0).primary, config.primary);
-    assert!(zone.config(0).is_in_sync(replica) && zone.config(0).is_stale(config.primary));
-}
-
-/// Its peers hear it, and blame it only seconds later. Without the secondary it could no longer be replaced.
-#[test]
-fn a_primary_that_hears_no_peer_is_replaced_although_none_accuses_it() {
-    let deaf_to_all = |reason, has_company: bool| {
-        let mut zone = Zone::with_volume();
-        let config = zone.config(0);
-        let (primary, replica) = (config.primary.node.0, config.secondaries().next().unwrap());
-        let silent = PathState::Silent { millis: 1_000 };
-        zone.down
-            .extend((1..=4).filter(|peer| *peer != primary).map(|peer| (primary, peer, silent)));
-        if has_company {
-            // Another node has the same firewall, and so it reports the secondary too.
-            let other =
-                (1..=4).find(|node| config.in_sync.iter().all(|r| r.node.0 != *node)).unwrap();
-            zone.down
-                .extend((1..=4).filter(|peer| *peer != other).map(|peer| (other, peer, silent)));
-        }
-        zone.run(300);
-        zone.propose(0, Change::RemoveSecondary { replica, reason });
-        zone.execute();
-        (zone.config(0).is_in_sync(replica), zone.config(0).primary == config.primary)
-    };
-    for has_company in [false, true] {
-        let after = |millis| deaf_to_all(RemovalReason::Silent { millis }, has_company);
-        assert_eq!([after(1_000), after(2_000)], [(true, true), (true, false)]);
-    }
-    assert_eq!(deaf_to_all(RemovalReason::Slow { millis: 2_000 }, false), (false, true));
-}
-
-#[test]
 fn a_living_primary_is_not_replaced_at_the_price_of_a_copy_that_writes_need() {
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
@@ -415,20 +361,6 @@ fn a_chunk_is_not_stuck_because_the_leader_is_new() {
     zone.seen = Observations::new(zone.now);
     let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     assert_eq!(stuck_chunks(&zone.state, &zone.seen, &verdicts).len(), 0);
-}
-
-#[test]
-fn when_each_accuses_the_other_and_nobody_else_knows_the_primary_is_kept() {
-    let mut zone = Zone::with_volume();
-    let config = zone.config(0);
-    let (primary, replica) = (config.primary.node.0, config.secondaries().next().unwrap());
-    let silent = PathState::Silent { millis: 1_000 };
-    zone.down.extend([(primary, replica.node.0, silent), (replica.node.0, primary, silent)]);
-    zone.run(300);
-    let reason = RemovalReason::Silent { millis: 1_000 };
-    zone.propose(0, Change::RemoveSecondary { replica, reason });
-    zone.execute();
-    assert!(zone.config(0).is_stale(replica));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The rules of the committed state, and the leader's plans.
 
 mod balance;
+mod blame;
 mod deleted_volumes;
 mod describe;
 mod drain;

@@ -40,6 +40,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE, MutantCheck::Scenario("n17-firewall-admits-no-peer")],
     },
     Mutant {
+        rule: "no election leaves secondaries that cannot reach each other while the primary reaches one",
+        changes: &[(
+            "controlplane/core/src/plan.rs",
+            "if «is_odd_one_out(self.now, config, secondary, self.seen)» {",
+            "false && is_odd_one_out(self.now, config, secondary, self.seen)",
+        )],
+        noticed_by: &[CORE],
+    },
+    Mutant {
         rule: "nodes that were lost together are waited for while they are away",
         changes: &[(
             "controlplane/core/src/interruption.rs",
