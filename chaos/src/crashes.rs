@@ -27,8 +27,12 @@ impl CrashCounts {
 
     /// Checks the crashes since these counts, except those that the run's faults explain.
     pub(crate) async fn check_since(&self, region: &RunningRegion, faults: &Faults) -> CheckResult {
+        let is_explained = |name: &str| {
+            let mut named = region.processes.iter().filter(|process| process.name == name);
+            named.any(|process| faults.may_have_crashed(process))
+        };
         let problems = match Self::of(region).await {
-            Ok(now) => now.since(self, |process| faults.may_have_crashed(process)),
+            Ok(now) => now.since(self, is_explained),
             Err(error) => vec![format!("{error:#}")],
         };
         let promise = "no process crashes, unless a fault takes its disk, memory or descriptors";

@@ -3,13 +3,13 @@
 //! The backend implements the faults. This module ensures that every fault is recorded before it is injected
 //! (`undo.rs`), and that none outlives its run. Everything here blocks, so tasks call it on blocking threads.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-use crate::backends::Backend;
+use crate::backends::{Backend, ProcessRole, RegionProcess};
 use crate::undo::UndoFile;
 
 mod jump;
@@ -51,8 +51,8 @@ struct FaultsState {
     undo: UndoFile,
     /// Injected and not healed.
     open: BTreeMap<u64, ProcessFault>,
-    /// Processes that have had a fault that may make them exit.
-    may_crash: BTreeSet<String>,
+    /// The different faults that each process has had.
+    injected: BTreeMap<String, Vec<Fault>>,
     /// The run is ending: no more faults are injected.
     closed: bool,
 }
@@ -66,7 +66,7 @@ impl Faults {
         left: BTreeMap<u64, ProcessFault>,
     ) -> Arc<Self> {
         let state =
-            Mutex::new(FaultsState { undo, open: left, may_crash: BTreeSet::new(), closed: false });
+            Mutex::new(FaultsState { undo, open: left, injected: BTreeMap::new(), closed: false });
         Arc::new(Self { backend, state })
     }
 
@@ -99,8 +99,11 @@ impl Faults {
     }
 
     /// Whether a fault of this run explains a crash of the process.
-    pub(crate) fn may_have_crashed(&self, process: &str) -> bool {
-        self.state().may_crash.contains(process)
+    pub(crate) fn may_have_crashed(&self, process: &RegionProcess) -> bool {
+        let is_member = matches!(process.role, ProcessRole::Member { .. });
+        let state = self.state();
+        let mut injected = state.injected.get(&process.name).into_iter().flatten();
+        injected.any(|fault| fault.may_crash_process(is_member))
     }
 
     /// Injects a fault into a running process.
@@ -127,8 +130,9 @@ impl Faults {
         let injury = self.backend.complete(injury)?;
         let id = state.undo.fault(&injury)?;
         state.open.insert(id, injury.clone());
-        if injury.fault.may_crash_process() {
-            state.may_crash.insert(injury.process.clone());
+        let injected = state.injected.entry(injury.process.clone()).or_default();
+        if !injected.contains(&injury.fault) {
+            injected.push(injury.fault);
         }
         let outcome = self.backend.inject(&injury);
         drop(state);
@@ -259,6 +263,16 @@ mod tests {
         assert_eq!(faults.inject(other).unwrap_err().to_string(), "it was not running");
         first.heal().unwrap();
         faults.inject(again).unwrap().heal().unwrap();
+    }
+
+    #[test]
+    fn a_full_disk_explains_only_the_crash_of_a_member() {
+        let explains =
+            |fault| [false, true].map(|is_member| Fault::Disk(fault).may_crash_process(is_member));
+        assert_eq!(
+            [DiskFault::Full, DiskFault::Error].map(explains),
+            [[false, true], [true, true]]
+        );
     }
 
     #[test]

@@ -31,6 +31,8 @@ const SLOW_TESTS: Duration = Duration::from_secs(10 * 60);
 const MUTANTS: Duration = Duration::from_secs(26 * 60);
 /// Every scenario of `ashlar chaos`, in namespaces and in containers.
 const CHAOS: Duration = Duration::from_secs(67 * 60);
+/// The backends are named, so that a missing one fails the stage instead of being skipped.
+const CHAOS_ARGUMENTS: [&str; 4] = ["chaos", "--backend", "netns", "compose"];
 
 /// Command-line options.
 #[derive(Debug, PartialEq)]
@@ -241,10 +243,10 @@ impl Night {
                     self.passes(Command::new(release_binary()).args(april::ARGUMENTS))?;
                 Ok(april::fails_as_in_2011(&release_binary())? && protected)
             }
-            StageWork::Chaos if stage.time >= CHAOS => self.passes(xtask()?.arg("chaos")),
+            StageWork::Chaos if stage.time >= CHAOS => self.passes(xtask()?.args(CHAOS_ARGUMENTS)),
             StageWork::Chaos => {
                 let minutes = (stage.time.as_secs_f64() / 60.0).to_string();
-                self.passes(xtask()?.args(["chaos", "--minutes", &minutes]))
+                self.passes(xtask()?.args(CHAOS_ARGUMENTS).args(["--minutes", &minutes]))
             }
             StageWork::Test(test, part) => self.run_test(test, part),
         }

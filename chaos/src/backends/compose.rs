@@ -34,6 +34,9 @@ const MEMBER_PORT: u16 = 7_100;
 /// Seconds to wait for a stopping container: `stop_grace_period` plus a margin.
 const ENDS_WITHIN: &str = "25";
 
+/// A panic of the main thread, SIGILL, SIGABRT, SIGBUS and SIGSEGV.
+const CRASH_EXIT_CODES: [u64; 5] = [101, 132, 134, 135, 139];
+
 /// The two Compose programs, newer first.
 const TOOLS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 
@@ -166,22 +169,26 @@ impl ComposeBackend {
         self.start_anew(process, &["start"])
     }
 
-    /// Starts or restarts a container with this Docker command, which resets its restart count.
+    /// Starts or restarts a container with this Docker command, after which Docker forgets its crashes.
     fn start_anew(&self, process: &str, command: &[&str]) -> anyhow::Result<()> {
-        let before = self.restart_count(process)?;
+        let before = self.recent_crashes(process)?;
         self.docker(&[command, &[self.id(process)?]].concat())?;
         if before > 0 {
-            let forgotten = before.saturating_sub(self.restart_count(process)?);
+            let forgotten = before.saturating_sub(self.recent_crashes(process)?);
             let mut earlier = self.earlier_crashes.lock().unwrap_or_else(PoisonError::into_inner);
             *earlier.entry(process.to_owned()).or_default() += forgotten;
         }
         Ok(())
     }
 
-    /// How often the restart policy has restarted a container since it was last started by a command.
-    fn restart_count(&self, process: &str) -> anyhow::Result<u64> {
-        let count = self.inspect(process)?.get("RestartCount").and_then(Value::as_u64);
-        count.context("`docker inspect` shows no restart count")
+    /// Crashes since a command last started the container. The restart policy counts them, except during a stop.
+    fn recent_crashes(&self, process: &str) -> anyhow::Result<u64> {
+        let shown = self.inspect(process)?;
+        let restarts = shown.get("RestartCount").and_then(Value::as_u64);
+        let restarts = restarts.context("`docker inspect` shows no restart count")?;
+        let code = shown.pointer("/State/ExitCode").and_then(Value::as_u64);
+        let has_crashed = code.is_some_and(|code| CRASH_EXIT_CODES.contains(&code));
+        Ok(restarts + u64::from(has_crashed && !has(&shown, "Running")))
     }
 
     /// State and networks of a container.
@@ -214,7 +221,7 @@ impl Backend for ComposeBackend {
     }
 
     fn crashes(&self, process: &str) -> anyhow::Result<u64> {
-        let count = self.restart_count(process)?;
+        let count = self.recent_crashes(process)?;
         let earlier = self.earlier_crashes.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(count + earlier.get(process).copied().unwrap_or(0))
     }
@@ -364,20 +371,24 @@ mod tests {
         assert_eq!(region.processes[1].links, wanted);
     }
 
+    /// A project with one node, and a script that stands in for Docker.
+    fn with_docker(script: &std::path::Path) -> ComposeBackend {
+        ComposeBackend {
+            project: "mine".to_owned(),
+            containers: BTreeMap::from([("a-node-1".to_owned(), "id".to_owned())]),
+            docker: vec!["sh".to_owned(), script.display().to_string()],
+            ..ComposeBackend::default()
+        }
+    }
+
     #[test]
     fn a_container_that_is_being_stopped_is_started_after_its_end() {
         let folder = tempfile::tempdir().unwrap();
         let [program, calls] = ["docker.sh", "calls"].map(|name| folder.path().join(name));
-        let compose = ComposeBackend {
-            project: "mine".to_owned(),
-            containers: BTreeMap::from([("a-node-1".to_owned(), "id".to_owned())]),
-            docker: vec!["sh".to_owned(), program.display().to_string()],
-            ..ComposeBackend::default()
-        };
+        let compose = with_docker(&program);
         let stop = ProcessFault { process: "a-node-1".to_owned(), fault: Fault::Stop };
         // The second container keeps running: its stop timeout has passed.
         for (waited, wanted) in [(0, "wait inspect start "), (124, "wait inspect ")] {
-            // Stands in for Docker.
             let script = format!(
                 "printf '%s ' \"$1\" >>\"${{0%/*}}/calls\"\n\
                  [ \"$1\" != wait ] || exit {waited}\n\
@@ -388,6 +399,25 @@ mod tests {
             assert_eq!(std::fs::read_to_string(&calls).unwrap(), wanted);
             std::fs::remove_file(&calls).unwrap();
         }
+    }
+
+    #[test]
+    fn a_panic_during_a_stop_counts_as_a_crash_also_after_the_next_start() {
+        let folder = tempfile::tempdir().unwrap();
+        let program = folder.path().join("docker.sh");
+        let compose = with_docker(&program);
+        let crashes_after = |code: u8| {
+            let script = format!(
+                r#"case $1 in stop) echo 'false, "ExitCode": {code}' ;; start) echo true ;; *) false ;; esac >"$0.new" &&
+                     mv "$0.new" "$0.state"
+                   echo "[{{\"State\": {{\"Running\": $(cat "$0.state")}}, \"RestartCount\": 0}}]""#
+            );
+            std::fs::write(&program, script).unwrap();
+            let stop = ProcessFault { process: "a-node-1".to_owned(), fault: Fault::Stop };
+            compose.inject(&stop).and_then(|()| compose.heal(&stop)).unwrap();
+            compose.crashes("a-node-1").unwrap()
+        };
+        assert_eq!([0, 134, 137, 101].map(crashes_after), [0, 1, 1, 2]);
     }
 
     #[test]

@@ -201,13 +201,15 @@ impl Fault {
         matches!(self, Self::Stop | Self::Drift(_) | Self::OtherRelease)
     }
 
-    /// Whether a process may exit because of it, and be restarted by its supervisor.
-    pub(super) const fn may_crash_process(self) -> bool {
-        matches!(
-            self,
-            Self::Limit { .. }
-                | Self::Disk(DiskFault::Full | DiskFault::Error | DiskFault::Foreign)
-        )
+    /// Whether a process may exit because of it, and be restarted by its supervisor. A node must outlive a full disk.
+    pub(super) const fn may_crash_process(self, is_member: bool) -> bool {
+        match self {
+            Self::Disk(DiskFault::Full) => is_member,
+            _ => matches!(
+                self,
+                Self::Limit { .. } | Self::Disk(DiskFault::Error | DiskFault::Foreign)
+            ),
+        }
     }
 }
 

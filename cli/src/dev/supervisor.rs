@@ -225,7 +225,7 @@ impl SupervisedProcess {
         self.child = None;
         let was_stopped = layout.signalled(&self.name).exists() || layout.hold(&self.name).exists();
         self.forget(layout);
-        if !was_stopped || has_panicked(status) {
+        if !was_stopped || has_crashed(status) {
             self.note_crash(layout);
         }
         if was_stopped {
@@ -288,9 +288,11 @@ impl SupervisedProcess {
     }
 }
 
-/// A panic aborts the process, or ends its main thread with this code.
-fn has_panicked(status: ExitStatus) -> bool {
-    status.signal() == Some(Signal::SIGABRT as i32) || status.code() == Some(101)
+/// No stop ends a process like this. A panic aborts it, or ends its main thread with code 101.
+fn has_crashed(status: ExitStatus) -> bool {
+    let signals = [Signal::SIGILL, Signal::SIGABRT, Signal::SIGBUS, Signal::SIGSEGV];
+    signals.iter().any(|signal| status.signal() == Some(*signal as i32))
+        || status.code() == Some(101)
 }
 
 fn describe(status: ExitStatus) -> String {

@@ -1,7 +1,7 @@
 //! `docker-compose.yml` as the README promises it: a zone in containers, and a client that mounts.
 //!
-//! Runs wherever a Docker engine and `docker-compose` are available, CI included; elsewhere it prints SKIP. Builds its
-//! image from this host (`docker/offline.sh`), so it needs no network.
+//! A slow test that needs a Docker engine and `docker-compose`; without them it prints SKIP. Builds its image from this
+//! host (`docker/offline.sh`), so it needs no network.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stderr,
