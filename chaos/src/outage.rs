@@ -29,6 +29,7 @@ mod load;
 mod neighbour;
 pub(crate) mod poller;
 mod report;
+mod saturation;
 mod verdict;
 
 pub use april::AprilMilestone;

@@ -3,8 +3,8 @@
 //! Callers also ask its members for volumes in the affected zone. In 2011 such calls exhausted a control plane that all
 //! zones shared.
 //!
-//! Unlike real zones, both share one host's CPUs and disk. So the host is measured too: slower wake-ups and synced
-//! writes there are not held against the zones.
+//! Unlike real zones, both share one host's CPUs and disk. So the host is measured too: slower wake-ups, slower synced
+//! writes and saturated CPUs there are not held against the zones.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use super::fill::CHUNK_BYTES;
 use super::latency::LatencySample;
 use super::load::{LoadOutcome, OutageLoad};
+use super::saturation::{CpuTicks, Saturation};
 use super::verdict::NeighbourEvidence;
 use crate::api::ZoneApi;
 use crate::backends::RunningRegion;
@@ -77,6 +78,7 @@ impl Neighbour {
     pub(super) async fn end(mut self) -> NeighbourEvidence {
         let (calls, host, mut errors) =
             (self.calls.times(), self.host.times(), self.calls.errors());
+        let saturation = Saturation { periods: all(&self.host.saturated), measured: host.len() };
         self.load.stop(END_WITHIN).await;
         let LoadOutcome { events, errors: failed, last } = self.load.finish().await;
         errors.extend(failed);
@@ -86,7 +88,14 @@ impl Neighbour {
         }
         let writes = events.iter().filter(|event| event.write && !is_in_doubt(event));
         let took = writes.map(|event| (event.began, event.ended.duration_since(event.began)));
-        NeighbourEvidence { zone: self.zone, calls, writes: took.collect(), host, errors }
+        NeighbourEvidence {
+            zone: self.zone,
+            calls,
+            writes: took.collect(),
+            host,
+            saturation,
+            errors,
+        }
     }
 }
 
@@ -140,6 +149,8 @@ async fn call(mut api: ZoneApi, times: Samples, errors: Arc<Mutex<Vec<String>>>)
 #[derive(Debug)]
 struct HostMonitor {
     times: Samples,
+    /// Periods in which the CPUs were saturated.
+    saturated: Samples,
     ends: Arc<AtomicBool>,
 }
 
@@ -153,9 +164,11 @@ impl HostMonitor {
         let file = File::create(&path)?;
         // The file lives as long as it is open, so it needs no cleanup.
         fs::remove_file(path)?;
-        let host = Self { times: Samples::default(), ends: Arc::default() };
-        let (times, ends) = (host.times.clone(), host.ends.clone());
-        spawn_thread("chaos-host", move || measure(&file, &times, &ends))?;
+        let host =
+            Self { times: Samples::default(), saturated: Samples::default(), ends: Arc::default() };
+        let (times, saturated, ends) =
+            (host.times.clone(), host.saturated.clone(), host.ends.clone());
+        spawn_thread("chaos-host", move || measure(&file, &times, &saturated, &ends))?;
         Ok(host)
     }
 
@@ -170,7 +183,8 @@ impl Drop for HostMonitor {
     }
 }
 
-fn measure(file: &File, times: &Samples, ends: &AtomicBool) {
+fn measure(file: &File, times: &Samples, saturated: &Samples, ends: &AtomicBool) {
+    let mut last = (Instant::now(), CpuTicks::now());
     while !ends.load(Ordering::Relaxed) {
         let due = Instant::now() + PACE;
         // The wake-up delay is part of the measurement.
@@ -179,6 +193,10 @@ fn measure(file: &File, times: &Samples, ends: &AtomicBool) {
         // Ignore write errors, such as a full disk.
         written.ok();
         add(times, due, due.elapsed());
+        let (began, before) = std::mem::replace(&mut last, (Instant::now(), CpuTicks::now()));
+        if last.1.zip(before).is_some_and(|(now, before)| now.is_saturated_since(before)) {
+            add(saturated, began, last.0 - began);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use super::copies::CopyCounts;
 use super::latency::{LatencySample, P99Comparison, compare, highest_each_second};
 use super::poller::{RebuildWork, ZoneSample, longest_stuck, searches, work};
 use super::report::{HighestLatencies, NeighbourReport, NodeWork, OutageReport, StuckSample};
+use super::saturation::Saturation;
 use crate::scenario::Outage;
 use crate::verdict::{CheckResult, check, seconds};
 
@@ -45,6 +46,7 @@ pub(super) struct NeighbourEvidence {
     pub(super) calls: Vec<LatencySample>,
     pub(super) writes: Vec<LatencySample>,
     pub(super) host: Vec<LatencySample>,
+    pub(super) saturation: Saturation,
     /// Calls and requests that failed.
     pub(super) errors: Vec<String>,
 }
@@ -107,7 +109,7 @@ impl OutageEvidence {
             self.copies(report),
         ];
         let neighbour = self.neighbour.as_ref().zip(report.neighbour.as_ref());
-        checks.extend(neighbour.map(|(beside, found)| isolated(&beside.errors, found)));
+        checks.extend(neighbour.map(|(beside, found)| isolated(beside, self.struck, found)));
         checks
     }
 
@@ -192,21 +194,26 @@ impl NeighbourEvidence {
 }
 
 /// Checks that the neighbouring zone was unaffected.
-fn isolated(errors: &[String], found: &NeighbourReport) -> CheckResult {
+fn isolated(seen: &NeighbourEvidence, struck: Instant, found: &NeighbourReport) -> CheckResult {
     let NeighbourReport { zone, calls, writes, host, .. } = found;
-    let mut problems = errors.to_vec();
-    for (what, times) in [("calls", calls), ("writes", writes)] {
+    let (mut problems, mut good) = (seen.errors.clone(), String::new());
+    for (what, times, samples) in [("calls", calls, &seen.calls), ("writes", writes, &seen.writes)]
+    {
         let allowed = times.allowed_millis(host);
+        let own = compare(&seen.saturation.subtracted_from(samples), struck).since_millis;
+        let text = format!("{what}: {}, {own:.0} ms without saturation", slow(times));
         if times.count == 0 {
             problems.push(format!("no {what} were answered"));
-        } else if times.since_millis > allowed {
-            problems.push(format!("{what}: {}, at most {allowed:.0} ms is allowed", slow(times)));
+        } else if own > allowed {
+            problems.push(format!("{text}, at most {allowed:.0} ms is allowed"));
         }
+        good += &format!("{text}; ");
     }
     let promise = format!(
         "no request fails in zone {zone}, and its p99 grows by at most 20 % or 10 ms more than the host's"
     );
-    let good = format!("calls: {}; writes: {}; host: {}", slow(calls), slow(writes), slow(host));
+    let percent = seen.saturation.percent();
+    good += &format!("host: {}, CPUs saturated {percent:.0} % of the time", slow(host));
     check("isolation", promise, &problems, good)
 }
 
@@ -270,6 +277,7 @@ mod tests {
                 calls: times(),
                 writes: times(),
                 host: times(),
+                saturation: Saturation::default(),
                 errors: Vec::new(),
             }),
         }
@@ -310,5 +318,9 @@ mod tests {
         let beside = slow.neighbour.as_mut().unwrap();
         beside.calls.last_mut().unwrap().1 = Duration::from_millis(60);
         assert_eq!(failed(&slow), ["isolation"]);
+        let beside = slow.neighbour.as_mut().unwrap();
+        beside.saturation =
+            Saturation { periods: vec![*beside.calls.last().unwrap()], measured: 10 };
+        assert_eq!(failed(&slow), Vec::<&str>::new());
     }
 }

@@ -1,0 +1,109 @@
+//! When the host's CPUs were saturated, and how long operations took apart from that.
+//!
+//! Docker needs seconds of CPU time to cut containers off, and on a small host the other zone then waits for a core. A
+//! probe that only wakes up does not notice, because the scheduler prefers it. Saturated time is subtracted, rather than
+//! the operations dropped, so that one that blocks for long still counts.
+
+use std::time::{Duration, Instant};
+
+use super::latency::LatencySample;
+
+/// CPUs that are idle for less than this part of the time are saturated.
+const IDLE_PERCENT_MIN: u64 = 10;
+
+/// A host that is saturated for more of the time excuses nothing, or no run could fail on it.
+const SATURATED_PERCENT_MAX: f64 = 50.0;
+
+/// Idle and total time of all CPUs since boot, in ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CpuTicks {
+    idle: u64,
+    all: u64,
+}
+
+impl CpuTicks {
+    pub(super) fn now() -> Option<Self> {
+        Self::parse(&std::fs::read_to_string("/proc/stat").ok()?)
+    }
+
+    /// See proc_stat(5). The fields after the eighth repeat part of the first two.
+    fn parse(stat: &str) -> Option<Self> {
+        let fields = stat.lines().next()?.split_whitespace().skip(1).take(8);
+        let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
+        let (idle, waiting_for_io) = (ticks.get(3)?, ticks.get(4)?);
+        Some(Self { idle: idle + waiting_for_io, all: ticks.iter().sum() })
+    }
+
+    pub(super) fn is_saturated_since(self, before: Self) -> bool {
+        let (idle, all) =
+            (self.idle.saturating_sub(before.idle), self.all.saturating_sub(before.all));
+        idle * 100 < all * IDLE_PERCENT_MIN
+    }
+}
+
+/// The saturated periods of a run, in order.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Saturation {
+    pub(super) periods: Vec<LatencySample>,
+    /// How many periods were measured.
+    pub(super) measured: usize,
+}
+
+impl Saturation {
+    pub(super) fn percent(&self) -> f64 {
+        self.periods.len() as f64 * 100.0 / self.measured.max(1) as f64
+    }
+
+    /// The operations, each shortened by the time in which the host was saturated.
+    pub(super) fn subtracted_from(&self, times: &[LatencySample]) -> Vec<LatencySample> {
+        if self.percent() > SATURATED_PERCENT_MAX {
+            return times.to_vec();
+        }
+        let shortened = |&(began, took): &LatencySample| {
+            (began, took.saturating_sub(self.within(began, began + took)))
+        };
+        times.iter().map(shortened).collect()
+    }
+
+    fn within(&self, from: Instant, to: Instant) -> Duration {
+        let earlier = self.periods.partition_point(|(began, took)| *began + *took <= from);
+        let periods = self.periods.iter().skip(earlier).take_while(|(began, _)| *began < to);
+        periods.map(|&(began, took)| to.min(began + took) - from.max(began)).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpus_that_are_hardly_idle_are_saturated() {
+        let ticks = |busy: u64, idle: u64, io: u64| {
+            CpuTicks::parse(&format!("cpu  {busy} 0 0 {idle} {io} 0 0 0 99 0\ncpu0 1")).unwrap()
+        };
+        let after = [ticks(19, 1, 0), ticks(18, 1, 1), ticks(0, 0, 0)];
+        assert_eq!(
+            after.map(|after| after.is_saturated_since(ticks(0, 0, 0))),
+            [true, false, false]
+        );
+        assert!(CpuTicks::now().is_some() && CpuTicks::parse("cpu 1 2").is_none());
+    }
+
+    #[test]
+    fn only_the_saturated_part_of_an_operation_is_excused() {
+        let (start, millis) = (Instant::now(), Duration::from_millis);
+        let span = |(at, took)| (start + millis(at), millis(took));
+        let times = [(0, 100), (120, 50), (150, 100), (50, 3_000)].map(span);
+        let left = |measured| {
+            let saturation =
+                Saturation { periods: [(100, 100), (300, 100)].map(span).into(), measured };
+            saturation
+                .subtracted_from(&times)
+                .iter()
+                .map(|(_, took)| took.as_millis())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(left(10), [100, 0, 50, 2_800]);
+        assert_eq!(left(3), [100, 50, 100, 3_000], "the host is nearly always saturated");
+    }
+}
