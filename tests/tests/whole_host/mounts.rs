@@ -1,6 +1,11 @@
 //! Careless mounts: over content, twice, or next to volumes whose daemons die; and mounts whose processes are all
 //! killed or lose their terminal.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
 
 use std::ffi::OsString;
 use std::fs;
@@ -554,6 +559,13 @@ fn a_client_whose_processes_are_all_killed_ends_with_its_mount() {
 #[test]
 #[ignore = "slow"]
 fn a_closed_terminal_ends_a_cluster_as_ctrl_c_does() {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+    if u64::from_str_radix(ignored.trim(), 16).unwrap() & 1 << (Signal::SIGHUP as u32 - 1) != 0 {
+        return eprintln!(
+            "SKIP closed terminal: under `nohup`, `dev` ignores SIGHUP as this process does"
+        );
+    }
     let mut cluster = Cluster::start(&["--nodes", "3"]);
     let file = cluster.mount_point().join("unsynced");
     let is_mounted = is_mounted(&cluster.mount_point());
