@@ -15,4 +15,4 @@ pub use fill::fill;
 pub use joined::ConcatDevice;
 pub use report::{BenchReport, Latency};
 pub use run::{BenchError, Device, run};
-pub use workload::{Operation, Pattern, Workload};
+pub use workload::{Operation, Pattern, Sequence, Workload};

@@ -49,7 +49,7 @@ pub struct Workload {
 
 /// The sequence of operations of a workload.
 #[derive(Debug)]
-pub(crate) struct Sequence {
+pub struct Sequence {
     rng: SmallRng,
     pattern: Pattern,
     read_percent: u8,
@@ -60,7 +60,8 @@ pub(crate) struct Sequence {
 
 impl Sequence {
     /// The sequence of `workload`; `None` if its area is smaller than a block.
-    pub(crate) fn new(workload: &Workload) -> Option<Self> {
+    #[must_use]
+    pub fn new(workload: &Workload) -> Option<Self> {
         let block_bytes = u64::from(workload.block_bytes);
         let blocks = workload.span_bytes.checked_div(block_bytes)?;
         (blocks > 0).then(|| Self {
@@ -74,7 +75,7 @@ impl Sequence {
     }
 
     /// The next operation and its offset in bytes.
-    pub(crate) fn draw(&mut self) -> (Operation, u64) {
+    pub fn draw(&mut self) -> (Operation, u64) {
         let block = match self.pattern {
             Pattern::Random => self.rng.random_range(0..self.blocks),
             Pattern::Sequential => {

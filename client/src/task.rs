@@ -14,6 +14,7 @@ use ashlar_client_core::{
     ClientEffect, ClientInput, ClientOutbox, OpId, Progress, ReleasedRequests, VolumeCore,
     VolumeStatus,
 };
+use ashlar_env::busy_poll::BusyPoll;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_proto::frame::{FrameQueue, push_message};
@@ -106,6 +107,7 @@ pub(crate) struct VolumeTask {
 struct Running {
     task: VolumeTask,
     clock: SystemClock,
+    busy_poll: BusyPoll,
     links: BTreeMap<NodeId, NodeConnection>,
     touched: Vec<NodeId>,
     requests: OpenRequests,
@@ -141,6 +143,7 @@ impl VolumeTask {
         let mut running = Running {
             task: self,
             clock,
+            busy_poll: BusyPoll::from_environment(),
             links: BTreeMap::new(),
             touched: Vec::new(),
             requests: OpenRequests::default(),
@@ -189,6 +192,7 @@ impl VolumeTask {
                     }
                 }
                 () = &mut alarm => {}
+                () = running.busy_poll.keep_awake() => {}
             }
             running.tick_if_due();
             running.finish_turn();
@@ -499,6 +503,9 @@ impl Running {
             self.begin_waiting(self.now());
         }
         let mut touched = std::mem::take(&mut self.touched);
+        if !touched.is_empty() || !self.completions.is_empty() {
+            self.busy_poll.note_request();
+        }
         touched.sort_unstable();
         touched.dedup();
         for node in touched.drain(..) {

@@ -7,6 +7,7 @@
 //! data formats beyond keys and values.
 
 pub mod address;
+pub mod busy_poll;
 pub mod clock;
 pub mod disk;
 pub mod listener;

@@ -20,6 +20,7 @@ use crate::net::table::ConnectionTable;
 use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreFailure, StoreUsage};
 use crate::store_events::{MergedEvents, StoreEvents};
 use crate::store_queue::{StoreQueue, take_reads};
+use ashlar_env::busy_poll::BusyPoll;
 use ashlar_env::clock::Clock;
 use ashlar_env::task::spawn_thread;
 use ashlar_node_core::{Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOutbox};
@@ -192,7 +193,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
         let mut shutdown = pin!(shutdown);
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut events = Vec::new();
+        let (mut events, mut busy_poll) = (Vec::new(), BusyPoll::from_environment());
         let mut yielded = self.last_tick;
         loop {
             if std::mem::replace(&mut yielded, self.last_tick) != self.last_tick {
@@ -215,6 +216,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     Some(event) = sources.control.recv() => self.on_control(event),
                     () = self.control.room() => self.control.flush(),
                     _ = ticks.tick() => {}
+                    () = busy_poll.keep_awake() => {}
                 }
             } else {
                 // The last round left work; let the connection readers run first.
@@ -241,6 +243,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 events.as_slice(),
                 [NetEvent::Frames { messages, .. }] if messages.len() == 1
             );
+            let has_frames = !events.is_empty();
             for event in events.drain(..) {
                 self.table.on_event(event, &mut self.inputs);
             }
@@ -254,6 +257,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 self.round();
             }
             self.table.flush(&mut self.inputs);
+            if has_frames {
+                busy_poll.note_request();
+            }
         }
     }
 

@@ -19,6 +19,7 @@ use table::{CompareRow, CompareTable, PreviousRatios};
 mod bars;
 mod ceph;
 mod fio;
+pub(crate) mod floor;
 pub(crate) mod ladder;
 mod loads;
 mod subjects;

@@ -43,6 +43,8 @@ usage: cargo xtask <command>
                                      --page updates docs/performance.md
   ladder [--turns N] [--dir FOLDER] [--page]
                                      where the CPU time of a write goes: each stage alone, beside a whole zone
+  floor [--turns N] [--page]
+                                     the same loads on a bare replicator without a protocol, beside a whole zone
   chaos [--backend NAME...] [--scenario NAME...] [--minutes N] [--json FILE] [--page]
                                      every scenario of `ashlar chaos` on each kind of region that this host can
                                      have (processes, netns, compose), or on those that are named: verdict, longest
@@ -70,6 +72,10 @@ fn main() -> ExitCode {
         },
         ["ladder", options @ ..] => match compare::CompareOptions::parse(options) {
             Some(options) => compare::ladder::run(&options),
+            None => return not_understood(),
+        },
+        ["floor", options @ ..] => match compare::CompareOptions::parse(options) {
+            Some(options) => compare::floor::run(&options),
             None => return not_understood(),
         },
         ["chaos", options @ ..] => match chaos::ChaosOptions::parse(options) {

@@ -25,6 +25,11 @@ const VARIABLES: &[(&str, &str)] = &[
         "ASHLAR_CONFIG",
         "Path of the configuration file for commands and clients. Empty: none is read.",
     ),
+    (
+        ashlar_env::busy_poll::VARIABLE,
+        "How long a node or client [polls](performance.md#busy-polling) after a request before it sleeps: \
+         0 (default) to 10000 microseconds.",
+    ),
     ("NO_COLOR", "If set, output has no colours."),
 ];
 

@@ -74,10 +74,20 @@ impl BenchLoad {
         [self.block_kib, self.depth].map(|number| number.to_string())
     }
 
+    /// Arguments of the bare replicator. It needs no flush, because its writes are durable.
+    pub(super) fn for_bare(&self) -> String {
+        let Self { reads, block_kib, depth, .. } = self;
+        format!("{block_kib} {depth} {} {reads} {}", self.access(), RUN_TIME.as_secs())
+    }
+
+    const fn access(&self) -> &'static str {
+        if self.is_sequential { "sequential" } else { "random" }
+    }
+
     /// Options of `ashlar bench`.
     pub(super) fn for_bench(&self) -> String {
         let Self { reads, block_kib, depth, .. } = self;
-        let access = if self.is_sequential { "sequential" } else { "random" };
+        let access = self.access();
         let flush = if self.flush { " --flush" } else { "" };
         format!(
             "--access {access} --reads {reads} --block {block_kib}KiB --depth {depth} \
