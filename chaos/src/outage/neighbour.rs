@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::fill::CHUNK_BYTES;
 use super::latency::LatencySample;
 use super::load::{LoadOutcome, OutageLoad};
-use super::saturation::{CpuTicks, Saturation};
+use super::saturation::{IdleTicks, Saturation};
 use super::verdict::NeighbourEvidence;
 use crate::api::ZoneApi;
 use crate::backends::RunningRegion;
@@ -184,7 +184,7 @@ impl Drop for HostMonitor {
 }
 
 fn measure(file: &File, times: &Samples, saturated: &Samples, ends: &AtomicBool) {
-    let mut last = (Instant::now(), CpuTicks::now());
+    let mut last = (Instant::now(), IdleTicks::now());
     while !ends.load(Ordering::Relaxed) {
         let due = Instant::now() + PACE;
         // The wake-up delay is part of the measurement.
@@ -193,7 +193,7 @@ fn measure(file: &File, times: &Samples, saturated: &Samples, ends: &AtomicBool)
         // Ignore write errors, such as a full disk.
         written.ok();
         add(times, due, due.elapsed());
-        let (began, before) = std::mem::replace(&mut last, (Instant::now(), CpuTicks::now()));
+        let (began, before) = std::mem::replace(&mut last, (Instant::now(), IdleTicks::now()));
         if last.1.zip(before).is_some_and(|(now, before)| now.is_saturated_since(before)) {
             add(saturated, began, last.0 - began);
         }

@@ -16,12 +16,12 @@ const SATURATED_PERCENT_MAX: f64 = 50.0;
 
 /// Idle and total time of all CPUs since boot, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct CpuTicks {
+pub(super) struct IdleTicks {
     idle: u64,
     all: u64,
 }
 
-impl CpuTicks {
+impl IdleTicks {
     pub(super) fn now() -> Option<Self> {
         Self::parse(&std::fs::read_to_string("/proc/stat").ok()?)
     }
@@ -79,14 +79,14 @@ mod tests {
     #[test]
     fn cpus_that_are_hardly_idle_are_saturated() {
         let ticks = |busy: u64, idle: u64, io: u64| {
-            CpuTicks::parse(&format!("cpu  {busy} 0 0 {idle} {io} 0 0 0 99 0\ncpu0 1")).unwrap()
+            IdleTicks::parse(&format!("cpu  {busy} 0 0 {idle} {io} 0 0 0 99 0\ncpu0 1")).unwrap()
         };
         let after = [ticks(19, 1, 0), ticks(18, 1, 1), ticks(0, 0, 0)];
         assert_eq!(
             after.map(|after| after.is_saturated_since(ticks(0, 0, 0))),
             [true, false, false]
         );
-        assert!(CpuTicks::now().is_some() && CpuTicks::parse("cpu 1 2").is_none());
+        assert!(IdleTicks::now().is_some() && IdleTicks::parse("cpu 1 2").is_none());
     }
 
     #[test]
