@@ -78,7 +78,8 @@ impl Neighbour {
     pub(super) async fn end(mut self) -> NeighbourEvidence {
         let (calls, host, mut errors) =
             (self.calls.times(), self.host.times(), self.calls.errors());
-        let saturation = Saturation { periods: all(&self.host.saturated), measured: host.len() };
+        let measured = host.first().map_or(Duration::ZERO, |(began, _)| began.elapsed());
+        let saturation = Saturation { periods: all(&self.host.saturated), measured };
         self.load.stop(END_WITHIN).await;
         let LoadOutcome { events, errors: failed, last } = self.load.finish().await;
         errors.extend(failed);

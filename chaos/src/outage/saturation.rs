@@ -1,8 +1,8 @@
 //! When the host's CPUs were saturated, and how long operations took apart from that.
 //!
 //! Docker needs seconds of CPU time to cut containers off, and on a small host the other zone then waits for a core. A
-//! probe that only wakes up does not notice, because the scheduler prefers it. Saturated time is subtracted, rather than
-//! the operations dropped, so that one that blocks for long still counts.
+//! probe that only wakes up does not notice, because the scheduler prefers it. It is not known who uses the CPUs, so only a
+//! little is excused: an operation that blocks for long still counts, and so does lasting saturation.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,10 @@ use super::latency::LatencySample;
 const IDLE_PERCENT_MIN: u64 = 10;
 
 /// A host that is saturated for more of the time excuses nothing, or no run could fail on it.
-const SATURATED_PERCENT_MAX: f64 = 50.0;
+const SATURATED_PERCENT_MAX: f64 = 25.0;
+
+/// The most that is subtracted from one operation. None waits longer for a core.
+const EXCUSED_MAX: Duration = Duration::from_millis(200);
 
 /// Idle and total time of all CPUs since boot, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,13 +48,14 @@ impl IdleTicks {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Saturation {
     pub(super) periods: Vec<LatencySample>,
-    /// How many periods were measured.
-    pub(super) measured: usize,
+    /// For how long the host was measured.
+    pub(super) measured: Duration,
 }
 
 impl Saturation {
     pub(super) fn percent(&self) -> f64 {
-        self.periods.len() as f64 * 100.0 / self.measured.max(1) as f64
+        let saturated: Duration = self.periods.iter().map(|(_, took)| *took).sum();
+        100.0 * saturated.div_duration_f64(self.measured.max(Duration::from_nanos(1)))
     }
 
     /// The operations, each shortened by the time in which the host was saturated.
@@ -60,7 +64,7 @@ impl Saturation {
             return times.to_vec();
         }
         let shortened = |&(began, took): &LatencySample| {
-            (began, took.saturating_sub(self.within(began, began + took)))
+            (began, took.saturating_sub(self.within(began, began + took).min(EXCUSED_MAX)))
         };
         times.iter().map(shortened).collect()
     }
@@ -95,15 +99,17 @@ mod tests {
         let span = |(at, took)| (start + millis(at), millis(took));
         let times = [(0, 100), (120, 50), (150, 100), (50, 3_000)].map(span);
         let left = |measured| {
-            let saturation =
-                Saturation { periods: [(100, 100), (300, 100)].map(span).into(), measured };
+            let saturation = Saturation {
+                periods: [(100, 100), (300, 900)].map(span).into(),
+                measured: millis(measured),
+            };
             saturation
                 .subtracted_from(&times)
                 .iter()
                 .map(|(_, took)| took.as_millis())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(left(10), [100, 0, 50, 2_800]);
-        assert_eq!(left(3), [100, 50, 100, 3_000], "the host is nearly always saturated");
+        assert_eq!(left(4_000), [100, 0, 50, 2_800]);
+        assert_eq!(left(3_900), [100, 50, 100, 3_000], "the host is saturated too often");
     }
 }

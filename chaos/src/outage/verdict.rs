@@ -319,8 +319,10 @@ mod tests {
         beside.calls.last_mut().unwrap().1 = Duration::from_millis(60);
         assert_eq!(failed(&slow), ["isolation"]);
         let beside = slow.neighbour.as_mut().unwrap();
-        beside.saturation =
-            Saturation { periods: vec![*beside.calls.last().unwrap()], measured: 10 };
+        beside.saturation = Saturation {
+            periods: vec![*beside.calls.last().unwrap()],
+            measured: Duration::from_secs(10),
+        };
         assert_eq!(failed(&slow), Vec::<&str>::new());
     }
 }
