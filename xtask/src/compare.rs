@@ -5,9 +5,9 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use crate::figures::FiguresPage;
 use crate::mutants::minutes;
@@ -114,6 +114,15 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
         PAGE.write(&crate::repository(), &figures)?;
     }
     Ok(crate::exit_code(former.is_none_or(|former| is_as_fast(&table, &former))))
+}
+
+/// Builds a program of `bench/` together with the binary's package, so that they share compiled dependencies.
+fn build_bench(target: [&str; 2], path: &str) -> anyhow::Result<PathBuf> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);
+    cargo.args(["-p", "ashlar-cli", "-p", "ashlar-bench"]).args(target);
+    ensure!(cargo.status().context("run cargo build")?.success(), "cargo build failed");
+    Ok(crate::target_folder().join("release").join(path))
 }
 
 fn read_former(path: &Path) -> anyhow::Result<PreviousRatios> {

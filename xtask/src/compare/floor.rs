@@ -3,7 +3,7 @@
 //! Alternates a bare replicator (`bench/src/bin/bare/`) with nbdkit and a whole zone.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
@@ -34,7 +34,7 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     // On a disk, the bare replicator would gain from the page cache, and lose by its growing journal.
     ensure!(options.place == Path::new(super::PLACE), "the floor is measured only in memory");
     super::tools::check_tools()?;
-    let (ashlar, bare) = (crate::build_release()?, build()?);
+    let (ashlar, bare) = (crate::build_release()?, super::build_bench(["--bin", "bare"], "bare")?);
     programs::catch_signals()?;
     eprintln!("starting nbdkit and a zone in {}", options.place.display());
     let subjects = Subjects::start(&ashlar, &options.place, false)?;
@@ -64,15 +64,6 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
         PAGE.write(&crate::repository(), &figures)?;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Builds the program together with the binary's package, so that they share compiled dependencies.
-fn build() -> anyhow::Result<PathBuf> {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);
-    cargo.args(["-p", "ashlar-cli", "-p", "ashlar-bench", "--bin", "bare"]);
-    ensure!(cargo.status().context("run cargo build")?.success(), "cargo build failed");
-    Ok(crate::target_folder().join("release/bare"))
 }
 
 fn measure(subjects: &Subjects, bare: &Path, load: &BenchLoad) -> anyhow::Result<FloorRound> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail, ensure};
@@ -56,7 +56,8 @@ struct Column {
 pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     ensure!(options.json.is_none() && options.before.is_none(), "only `compare` keeps results");
     super::tools::check_tools()?;
-    let (ashlar, ladder) = (crate::build_release()?, build()?);
+    let (ashlar, ladder) =
+        (crate::build_release()?, super::build_bench(["--example", "ladder"], "examples/ladder")?);
     programs::catch_signals()?;
     eprintln!("starting nbdkit and a zone in {}", options.place.display());
     let subjects = Subjects::start(&ashlar, &options.place, false)?;
@@ -78,15 +79,6 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
         fs::write(crate::repository().join(DRAWING), bars::svg(&bars)).context(DRAWING)?;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Builds the ladder together with the binary's package, so that they share compiled dependencies.
-fn build() -> anyhow::Result<PathBuf> {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);
-    cargo.args(["-p", "ashlar-cli", "-p", "ashlar-bench", "--example", "ladder"]);
-    ensure!(cargo.status().context("run cargo build")?.success(), "cargo build failed");
-    Ok(crate::target_folder().join("release/examples/ladder"))
 }
 
 fn measure(subjects: &Subjects, ladder: &Path, load: &BenchLoad) -> anyhow::Result<LadderRound> {
