@@ -120,7 +120,7 @@ pub enum BeatEvent {
 /// Inputs of the beat core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BeatInput {
-    /// Timer tick, about every 50 ms.
+    /// Timer tick. Sends a beat if one is due.
     Tick,
     /// A frame of a peer.
     Frame(NodeId, Network, DataMessage),

@@ -10,7 +10,8 @@
 
 use crate::outbox::NodeEffect;
 use crate::record::JournalSeq;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Epoch, Generation, Lsn, NodeId, ReplicaId};
 
@@ -26,7 +27,7 @@ pub struct DurabilityGate {
     left: usize,
     /// Absolute queue index of the newest held reply for each key.
     answers: BTreeMap<AnswerKey, usize>,
-    /// Absolute queue index of each chunk's newest held acknowledgement.
+    /// Absolute queue index of each chunk's acknowledgement that is held for the record `needed`.
     acks: BTreeMap<ChunkId, usize>,
 }
 
@@ -36,8 +37,9 @@ pub type AnswerKey = (ChunkId, ReplicaId);
 
 #[derive(Debug)]
 enum HeldEffects {
-    Effect(NodeEffect),
-    Answer(AnswerKey, NodeEffect),
+    // Boxed, because the frequent ones are half as large.
+    Effect(Box<NodeEffect>),
+    Answer(Box<(AnswerKey, NodeEffect)>),
     Ack(ChunkId, Acknowledge),
     Own(ChunkId),
     Adopted(ChunkId, Epoch, Generation),
@@ -61,10 +63,10 @@ pub struct Acknowledge {
 pub struct ReleasedEffects {
     /// Effects, in order.
     pub effects: Vec<NodeEffect>,
-    /// The newest acknowledgement of each chunk.
-    pub acks: BTreeMap<ChunkId, Acknowledge>,
-    /// Chunks whose local writes have become durable.
-    pub own: BTreeSet<ChunkId>,
+    /// The newest acknowledgement of each chunk, by chunk.
+    pub acks: Vec<(ChunkId, Acknowledge)>,
+    /// Chunks whose local writes have become durable, each once and in order.
+    pub own: Vec<ChunkId>,
     /// Epochs, with their generations, that have become durable.
     pub adopted: BTreeMap<ChunkId, (Epoch, Generation)>,
 }
@@ -76,8 +78,14 @@ impl DurabilityGate {
         self.numbered.0 += 1;
         if !may_wait {
             self.needed = self.numbered;
+            self.forget_acks();
         }
         self.numbered
+    }
+
+    /// Unlike `clear`, this keeps the tree's root for the next write.
+    fn forget_acks(&mut self) {
+        while self.acks.pop_first().is_some() {}
     }
 
     /// The last record numbered.
@@ -109,7 +117,7 @@ impl DurabilityGate {
         if self.open() {
             return Some(effect);
         }
-        self.held.push_back((self.needed, HeldEffects::Effect(effect)));
+        self.held.push_back((self.needed, HeldEffects::Effect(Box::new(effect))));
         None
     }
 
@@ -123,13 +131,13 @@ impl DurabilityGate {
         let place = self.left + self.held.len();
         let known = self.answers.insert(key, place);
         if let Some(known) = known
-            && let Some((_, HeldEffects::Answer(_, held))) = self.held.get(known - self.left)
-            && *held == answer
+            && let Some((_, HeldEffects::Answer(held))) = self.held.get(known - self.left)
+            && held.1 == answer
         {
             self.answers.insert(key, known);
             return None;
         }
-        self.held.push_back((self.needed, HeldEffects::Answer(key, answer)));
+        self.held.push_back((self.needed, HeldEffects::Answer(Box::new((key, answer)))));
         None
     }
 
@@ -141,9 +149,7 @@ impl DurabilityGate {
             return Some(ack);
         }
         let known = self.acks.get(&chunk).and_then(|place| self.held.get_mut(place - self.left));
-        if let Some((at, HeldEffects::Ack(_, known))) = known
-            && *at == self.needed
-        {
+        if let Some((_, HeldEffects::Ack(_, known))) = known {
             *known = ack;
         } else {
             self.acks.insert(chunk, self.left + self.held.len());
@@ -200,27 +206,30 @@ impl DurabilityGate {
         while let Some((_, held)) = self.held.pop_front_if(|(at, _)| *at <= self.durable) {
             self.left += 1;
             match held {
-                HeldEffects::Effect(effect) => released.effects.push(effect),
-                HeldEffects::Answer(key, effect) => {
+                HeldEffects::Effect(effect) => released.effects.push(*effect),
+                HeldEffects::Answer(answer) => {
+                    let (key, effect) = *answer;
                     if self.answers.get(&key).is_some_and(|place| *place < self.left) {
                         self.answers.remove(&key);
                     }
                     released.effects.push(effect);
                 }
-                HeldEffects::Ack(chunk, ack) => {
-                    if self.acks.get(&chunk).is_some_and(|place| *place < self.left) {
-                        self.acks.remove(&chunk);
-                    }
-                    released.acks.insert(chunk, ack);
-                }
-                HeldEffects::Own(chunk) => {
-                    released.own.insert(chunk);
-                }
+                HeldEffects::Ack(chunk, ack) => released.acks.push((chunk, ack)),
+                HeldEffects::Own(chunk) => released.own.push(chunk),
                 HeldEffects::Adopted(chunk, epoch, generation) => {
                     released.adopted.insert(chunk, (epoch, generation));
                 }
             }
         }
+        if self.open() {
+            self.forget_acks();
+        }
+        // Newest first, as the sort is stable and the first of each chunk stays.
+        released.acks.reverse();
+        released.acks.sort_by_key(|(chunk, _)| *chunk);
+        released.acks.dedup_by_key(|(chunk, _)| *chunk);
+        released.own.sort_unstable();
+        released.own.dedup();
         released
     }
 }
@@ -268,8 +277,23 @@ mod tests {
             assert_eq!(released.effects.len(), 100_001);
             assert_eq!(released.effects[100_000..], vec![answer(chunk(7), 2)]);
             assert_eq!(released.acks.len(), 100_000);
-            assert!(released.acks.values().all(|last| *last == ack(2)));
+            assert!(released.acks.iter().all(|(_, last)| *last == ack(2)));
             assert!(gate.answers.is_empty() && gate.acks.is_empty());
         }
+    }
+
+    #[test]
+    fn an_acknowledgement_waits_for_its_own_record_and_only_the_newest_durable_one_is_sent() {
+        let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
+        let chunk = |index| ChunkId { volume, index: ChunkIndex(index) };
+        let ack =
+            |epoch| Acknowledge { to: NodeId(2), epoch: Epoch(epoch), lsn: Lsn::ZERO, fill: None };
+        let mut gate = DurabilityGate::default();
+        for (index, epoch) in [(1, 1), (0, 2), (1, 3), (1, 4)] {
+            gate.number(false);
+            assert_eq!(gate.hold_ack(chunk(index), ack(epoch)), None);
+        }
+        assert_eq!(gate.release(JournalSeq(3)).acks, [(chunk(0), ack(2)), (chunk(1), ack(3))]);
+        assert_eq!(gate.release(JournalSeq(4)).acks, [(chunk(1), ack(4))]);
     }
 }

@@ -86,8 +86,8 @@ pub struct DataCore {
     quiet_changes: Pace,
     /// Newest session of each volume's attachment.
     sessions: BTreeMap<VolumeId, (Generation, SessionId)>,
-    /// Chunks that had reads or writes since the last end of a batch.
-    touched: BTreeSet<ChunkId>,
+    /// Chunks that had reads or writes since the last end of a batch, once for each.
+    touched: Vec<ChunkId>,
     last_tick: Time,
     last_heartbeat: Time,
     /// Replicas that were erased here or lost with their store: they are never recreated.
@@ -133,7 +133,7 @@ impl DataCore {
             copied_bytes: 0,
             quiet_changes: Pace::new(IDLE_CHANGES_PER_SECOND, IDLE_CHANGES_BURST),
             sessions: BTreeMap::new(),
-            touched: BTreeSet::new(),
+            touched: Vec::new(),
             last_tick: now,
             last_heartbeat: now,
             erased: ErasedReplicas::default(),
@@ -608,15 +608,18 @@ impl DataCore {
     }
 
     fn on_batch_end(&mut self, now: Time, out: &mut NodeOutbox) {
-        let touched = core::mem::take(&mut self.touched);
+        let mut touched = core::mem::take(&mut self.touched);
+        touched.sort_unstable();
+        touched.dedup();
         let (replicas, mut common) = self.split(now, out);
-        for chunk in touched {
+        for chunk in touched.drain(..) {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let store = replica.store();
             if let ReplicaRole::Primary(primary) = &mut replica.role {
                 primary.end_of_batch(&replica.durable, &mut common.at(store));
             }
         }
+        self.touched = touched;
         self.begin_next_openings(now, out);
         self.begin_next_fills(now, out);
         self.continue_copies(now, out);

@@ -52,7 +52,7 @@ impl DataCore {
             out.push(reply(DataMessage::Refused { id, refusal }));
             return;
         }
-        self.touched.insert(stamp.chunk);
+        self.touched.push(stamp.chunk);
         self.with_replica(now, stamp.chunk, out, |replica, context| match &mut replica.role {
             ReplicaRole::Primary(primary) => {
                 primary.on_client(connection, message, &mut replica.durable, context);

@@ -224,7 +224,6 @@ impl DataCore {
         let upto = ended.durable.highest_refused_incarnation();
         self.erased.note(now, chunk, upto, &self.timing);
         self.dirty.remove(&chunk);
-        self.touched.remove(&chunk);
         self.searches.times.forget(chunk);
         let volume = chunk.volume;
         if !self.has_replica_of_volume(volume) {
