@@ -1,31 +1,24 @@
-//! One connection to a node on the primary network: dials, exchanges hellos, then reads frames in batches.
-//!
-//! Each connection has a reader task, which forwards all frames of one read as one batch. The volume's task writes
-//! directly, with one vectored write per batch. When the socket buffer is full, the reader task reports when it becomes
-//! writable again. This module knows nothing about requests.
+//! Opens a connection to a node on the primary network: dials, and exchanges hellos. It knows nothing about requests.
 
-use ashlar_client_core::ClientInput;
-use ashlar_env::disk::RecycledBuf;
-use ashlar_env::tcp::{read_ready, read_ready_into};
-use ashlar_proto::frame::{Frame, FrameError, FrameInput, FrameQueue, next_frame, push_frame};
+use ashlar_env::tcp::{self, read_ready};
+use ashlar_proto::frame::{Frame, FrameError, FrameQueue, next_frame, push_frame};
 use ashlar_types::message::data::{Hello, HelloRefusal, HelloReply, HelloRole};
 use ashlar_types::{Generation, NodeId, SessionId, VolumeId};
 use bytes::BytesMut;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, mpsc};
 
 /// Timeout for dialling and hellos. A busy node may be slow; the core queries other nodes meanwhile.
 const DIAL_WITHIN: Duration = Duration::from_secs(3);
 /// A connection is dropped when bytes stay unacknowledged this long: the host died without closing it.
 const SILENT_HOST_MILLIS: i32 = 5_000;
 /// Buffer space for each read of a socket.
-const READ_BYTES: usize = 256 << 10;
+pub(crate) const READ_BYTES: usize = 256 << 10;
 
 /// The client's identity, sent in the hello.
 #[derive(Clone, Debug)]
@@ -35,19 +28,6 @@ pub(crate) struct ClientIdentity {
     pub(crate) volume: VolumeId,
     pub(crate) generation: Generation,
     pub(crate) token: Vec<u8>,
-}
-
-/// Events of connections, for the task of the volume.
-#[derive(Debug)]
-pub(crate) enum LinkEvent {
-    /// The node has admitted the client. The stream is for writing.
-    Up { node: NodeId, session: SessionId, stream: Arc<TcpStream> },
-    /// Dialling failed, or the connection ended.
-    Down { node: NodeId, session: SessionId },
-    /// Messages that arrived, as inputs for the core.
-    Messages { inputs: Vec<ClientInput> },
-    /// The socket's buffer has room again.
-    Writable { node: NodeId, session: SessionId },
 }
 
 /// Why a connection failed or ended.
@@ -69,32 +49,6 @@ pub(crate) enum ConnectError {
     NoHello,
     #[error("the node closed the connection")]
     Closed,
-}
-
-/// Runs one connection from dialling to its end.
-pub(crate) async fn run(
-    node: NodeId,
-    session: SessionId,
-    address: Option<SocketAddr>,
-    identity: ClientIdentity,
-    want_write: Arc<Notify>,
-    events: mpsc::Sender<LinkEvent>,
-) {
-    let error = match connect(node, session, address, identity).await {
-        Ok((stream, input)) => {
-            let stream = Arc::new(stream);
-            let up = LinkEvent::Up { node, session, stream: stream.clone() };
-            if events.send(up).await.is_err() {
-                return;
-            }
-            read_all(node, session, &stream, input, &want_write, &events).await
-        }
-        Err(error) => error,
-    };
-    tracing::info!(%node, %session, %error, "no connection to the node");
-    if events.send(LinkEvent::Down { node, session }).await.is_err() {
-        tracing::debug!(%node, "the connection closed after the volume was closed");
-    }
 }
 
 /// Dials a node. Once the node has admitted the client, returns the connection and any bytes received after that.
@@ -146,60 +100,6 @@ fn welcome(frame: Frame, dialled: NodeId) -> Result<(), ConnectError> {
     }
 }
 
-async fn read_all(
-    node: NodeId,
-    session: SessionId,
-    stream: &TcpStream,
-    input: BytesMut,
-    want_write: &Notify,
-    events: &mpsc::Sender<LinkEvent>,
-) -> ConnectError {
-    let mut input = FrameInput::new(input, READ_BYTES, RecycledBuf::new);
-    let mut wants_write = false;
-    loop {
-        let mut inputs = Vec::new();
-        let parsed = loop {
-            match input.next_frame() {
-                Ok(Some(Frame::Message(message))) => {
-                    inputs.push(ClientInput::Message { node, session, message });
-                }
-                Ok(Some(Frame::Hello(_) | Frame::HelloReply(_))) => {
-                    break Err(ConnectError::NoHello);
-                }
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(error.into()),
-            }
-        };
-        // Frames before a malformed one are valid.
-        if !inputs.is_empty() && events.send(LinkEvent::Messages { inputs }).await.is_err() {
-            return ConnectError::Closed;
-        }
-        if let Err(error) = parsed {
-            return error;
-        }
-        let append = |buffer: &mut BytesMut| read_ready(stream, buffer);
-        let read = || input.read(append, |places| read_ready_into(stream, places));
-        tokio::select! {
-            biased;
-            read = read_when_ready(stream, read) => {
-                if let Err(error) = read {
-                    return error;
-                }
-            }
-            () = want_write.notified(), if !wants_write => wants_write = true,
-            ready = stream.writable(), if wants_write => {
-                wants_write = false;
-                if let Err(error) = ready {
-                    return error.into();
-                }
-                if events.send(LinkEvent::Writable { node, session }).await.is_err() {
-                    return ConnectError::Closed;
-                }
-            }
-        }
-    }
-}
-
 /// Waits for bytes and reads what has arrived.
 pub(crate) async fn read_some(
     stream: &TcpStream,
@@ -208,17 +108,9 @@ pub(crate) async fn read_some(
     if input.capacity() - input.len() < READ_BYTES / 4 {
         input.reserve(READ_BYTES);
     }
-    read_when_ready(stream, || read_ready(stream, input)).await
-}
-
-/// Waits until `read` finds something in the socket.
-async fn read_when_ready(
-    stream: &TcpStream,
-    mut read: impl FnMut() -> io::Result<usize>,
-) -> Result<(), ConnectError> {
     loop {
         stream.readable().await?;
-        match read() {
+        match read_ready(stream, input) {
             Ok(0) => return Err(ConnectError::Closed),
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -229,20 +121,7 @@ async fn read_when_ready(
 
 /// Writes as much as the socket accepts without waiting. Returns whether everything is written.
 pub(crate) fn write_some(stream: &TcpStream, queue: &mut FrameQueue) -> io::Result<bool> {
-    while !queue.is_empty() {
-        let written = {
-            let mut slices = [io::IoSlice::new(&[]); 64];
-            let used = queue.io_slices(&mut slices);
-            stream.try_write_vectored(slices.get(..used).unwrap_or_default())
-        };
-        match written {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(count) => queue.advance(count),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(true)
+    queue.write(|slices| stream.try_io(Interest::WRITABLE, || tcp::send(stream, slices)))
 }
 
 /// Makes the kernel drop the connection when the peer acknowledges nothing for this long, even while it is idle.

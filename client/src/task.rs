@@ -3,11 +3,14 @@
 //! One task owns the core. Each turn it feeds the pending inputs (submissions, messages, connection events, the map) to
 //! the core, then writes once to every connection that has output, and sends every submitter one batch of completions.
 
+mod node_connection;
 mod point_in_time;
 mod poll;
+mod rare;
 mod requests;
+mod wake_list;
 
-use crate::connection::{self, ClientIdentity, LinkEvent, write_some};
+use crate::connection::ClientIdentity;
 use crate::control::{Attached, ControlError, ControlPlane};
 use crate::device::{Command, Completion, Io, IoError, Sink, Submission};
 use ashlar_client_core::{
@@ -16,26 +19,26 @@ use ashlar_client_core::{
 };
 use ashlar_env::busy_poll::BusyPoll;
 use ashlar_env::clock::{Clock, SystemClock};
-use ashlar_env::task::{Task, spawn_named};
-use ashlar_proto::frame::{FrameQueue, push_message};
+use ashlar_env::task::spawn_named;
+use ashlar_proto::frame::push_message;
 use ashlar_proto::reason::Reason;
 use ashlar_types::{ChunkConfig, NodeId, SessionId, Time};
+use node_connection::NodeConnection;
 use point_in_time::CopyInProgress;
 pub(crate) use point_in_time::{CopyError, CopyStarter, PointInTimeReader};
 use poll::{PollUpdate, poll_control_plane};
+use rare::{RareInput, RareInputs};
 use requests::OpenRequests;
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc::error::TryRecvError;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
+use wake_list::WakeList;
 
-/// Capacity of the task's queue of message batches.
-const EVENTS_MAX: usize = 256;
 /// Limit on the data held for requests in progress; beyond it, submitters wait. More than 256 writes of 1 MiB, so that
 /// a trim can pass a queue of that depth that waits for space.
 pub(crate) const BYTES_IN_PROGRESS_MAX: usize = 320 << 20;
@@ -76,18 +79,6 @@ pub struct CachedMap {
     pub members: Vec<String>,
 }
 
-/// One connection, dialled or up.
-struct NodeConnection {
-    session: SessionId,
-    stream: Option<Arc<TcpStream>>,
-    queue: FrameQueue,
-    want_write: Arc<Notify>,
-    /// The socket's buffer is full: nothing is written until the connection's task reports it writable.
-    blocked: bool,
-    /// Ends the connection when dropped.
-    _task: Task<()>,
-}
-
 /// Everything that the task owns.
 pub(crate) struct VolumeTask {
     pub(crate) core: VolumeCore,
@@ -95,7 +86,6 @@ pub(crate) struct VolumeTask {
     pub(crate) addresses: BTreeMap<NodeId, SocketAddr>,
     pub(crate) control: ControlPlane,
     pub(crate) queue: mpsc::Receiver<Submission>,
-    pub(crate) asks: mpsc::Receiver<TaskRequest>,
     /// Size of the volume, for exports.
     pub(crate) size: watch::Sender<u64>,
     /// Newest map, for the state on disk.
@@ -109,6 +99,10 @@ struct Running {
     clock: SystemClock,
     busy_poll: BusyPoll,
     links: BTreeMap<NodeId, NodeConnection>,
+    /// The nodes whose connections have something to receive.
+    woken_links: WakeList<NodeId>,
+    /// What one connection has received; kept for its allocation.
+    received: Vec<ClientInput>,
     touched: Vec<NodeId>,
     requests: OpenRequests,
     /// The point-in-time copy in progress, if any.
@@ -116,7 +110,6 @@ struct Running {
     /// Requests released by a copy that now wait for capacity in the core. Later requests do not overtake them.
     released: ReleasedRequests,
     completions: Vec<(Arc<dyn Sink>, Vec<Completion>)>,
-    events: mpsc::Sender<LinkEvent>,
     maps: mpsc::Sender<Result<Attached, ControlError>>,
     /// When the token is to be renewed.
     renew_at: Time,
@@ -131,12 +124,11 @@ struct Running {
 
 impl VolumeTask {
     /// Runs until closed, or until all submitters are gone.
-    pub(crate) async fn run(self) {
-        let (events, mut events_in) = mpsc::channel(EVENTS_MAX);
-        let (maps, mut maps_in) = mpsc::channel(1);
+    pub(crate) async fn run(self, asks: mpsc::Receiver<TaskRequest>) {
+        let (maps, maps_in) = mpsc::channel(1);
         let clock = SystemClock;
         let renew_at = Time::from_nanos(clock.now_nanos()) + RENEW_EVERY;
-        let (news, mut news_in) = mpsc::channel(1);
+        let (news, news_in) = mpsc::channel(1);
         let attached = (self.identity.volume, self.identity.generation);
         let _around =
             poll_control_plane(self.control.clone(), attached, self.size.subscribe(), news);
@@ -145,12 +137,13 @@ impl VolumeTask {
             clock,
             busy_poll: BusyPoll::from_environment(),
             links: BTreeMap::new(),
+            woken_links: WakeList::new(),
+            received: Vec::new(),
             touched: Vec::new(),
             requests: OpenRequests::default(),
             copy: None,
             released: ReleasedRequests::new(),
             completions: Vec::new(),
-            events,
             maps,
             renew_at,
             tick_at: NEVER,
@@ -160,46 +153,7 @@ impl VolumeTask {
             last_error: IoError::Closed,
         };
         running.publish();
-        let mut alarm = pin!(tokio::time::sleep(Duration::ZERO));
-        loop {
-            if let Some(wait) = running.sooner_tick() {
-                alarm.as_mut().reset(tokio::time::Instant::now() + wait);
-            }
-            let room = running.takes_more();
-            let room_for_copies = running.task.core.has_room();
-            tokio::select! {
-                biased;
-                Some(event) = events_in.recv() => running.on_events(event, &mut events_in),
-                // Before submissions, because writes wait for it.
-                step = point_in_time::next_step(running.copy.as_mut()), if room_for_copies => {
-                    running.on_copy_step(step);
-                }
-                submission = running.task.queue.recv(), if room => {
-                    let Some(submission) = submission else { break };
-                    let now = running.now();
-                    running.on_submission(now, submission);
-                    for _ in 1..BATCHES_PER_TURN_MAX {
-                        if !running.takes_more() { break }
-                        let Ok(submission) = running.task.queue.try_recv() else { break };
-                        running.on_submission(now, submission);
-                    }
-                }
-                Some(map) = maps_in.recv() => running.on_map(map),
-                Some(news) = news_in.recv() => running.on_poll_update(&news),
-                ask = running.task.asks.recv() => {
-                    if running.on_ask(ask).is_break() {
-                        break;
-                    }
-                }
-                () = &mut alarm => {}
-                () = running.busy_poll.keep_awake() => {}
-            }
-            running.tick_if_due();
-            running.finish_turn();
-            if running.closing.is_some() && running.is_quiet() {
-                break;
-            }
-        }
+        running.run(RareInputs::new(maps_in, news_in, asks)).await;
     }
 
     /// Closes the queue, and fails the requests in it. Does not wait.
@@ -237,7 +191,62 @@ impl Drop for VolumeTask {
 }
 
 impl Running {
+    async fn run(&mut self, mut rare: RareInputs) {
+        let (mut now, mut nodes) = (self.now(), Vec::new());
+        loop {
+            if let Some(wait) = self.sooner_tick(now) {
+                rare.set_alarm(wait);
+            }
+            let room = self.takes_more();
+            let may_copy = self.copy.is_some() && self.task.core.has_room();
+            tokio::select! {
+                biased;
+                () = poll_fn(|context| self.woken_links.poll_take(context, &mut nodes)) => {
+                    now = self.now();
+                    nodes.drain(..).for_each(|node| self.receive(now, node));
+                }
+                // Before submissions, because writes wait for it.
+                step = point_in_time::next_step(self.copy.as_mut()), if may_copy => {
+                    self.on_copy_step(step);
+                    now = self.now();
+                }
+                submission = self.task.queue.recv(), if room => {
+                    let Some(submission) = submission else { break };
+                    now = self.now();
+                    self.on_submission(now, submission);
+                    for _ in 1..BATCHES_PER_TURN_MAX {
+                        if !self.takes_more() { break }
+                        let Ok(submission) = self.task.queue.try_recv() else { break };
+                        self.on_submission(now, submission);
+                    }
+                }
+                input = rare.next() => {
+                    if self.on_rare(input).is_break() {
+                        break;
+                    }
+                    now = self.now();
+                }
+                () = self.busy_poll.keep_awake() => {}
+            }
+            self.tick_if_due(now);
+            self.finish_turn();
+            if self.closing.is_some() && self.is_quiet() {
+                break;
+            }
+        }
+    }
+
     /// Breaks if the task is to end at once.
+    fn on_rare(&mut self, input: RareInput) -> ControlFlow<()> {
+        match input {
+            RareInput::Map(map) => self.on_map(map),
+            RareInput::News(news) => self.on_poll_update(&news),
+            RareInput::Ask(ask) => return self.on_ask(ask),
+            RareInput::Alarm => {}
+        }
+        ControlFlow::Continue(())
+    }
+
     fn on_ask(&mut self, ask: Option<TaskRequest>) -> ControlFlow<()> {
         match ask {
             Some(TaskRequest::Status(answer)) => self.reply_with_status(answer),
@@ -280,17 +289,15 @@ impl Running {
 
     /// The time until the next tick, if it is due earlier than scheduled. New requests never postpone the tick, because
     /// others may need it for a retry.
-    fn sooner_tick(&mut self) -> Option<Duration> {
-        let now = self.now();
+    fn sooner_tick(&mut self, now: Time) -> Option<Duration> {
         let wake = self.next_wake(now);
         (wake < self.tick_at).then(|| {
             self.tick_at = wake;
-            wake.since(now)
+            wake.since(self.now())
         })
     }
 
-    fn tick_if_due(&mut self) {
-        let now = self.now();
+    fn tick_if_due(&mut self, now: Time) {
         if now >= self.tick_at {
             self.tick_at = NEVER;
             self.renew_if_due(now);
@@ -338,41 +345,29 @@ impl Running {
         }
     }
 
-    /// Handles an event, and those queued behind it.
-    fn on_events(&mut self, first: LinkEvent, more: &mut mpsc::Receiver<LinkEvent>) {
-        let now = self.now();
-        self.on_event(now, first);
-        for _ in 1..BATCHES_PER_TURN_MAX {
-            let Ok(event) = more.try_recv() else { break };
-            self.on_event(now, event);
+    /// Handles what has happened on the connection to a node.
+    fn receive(&mut self, now: Time, node: NodeId) {
+        let Some(link) = self.links.get_mut(&node) else { return };
+        let (session, mut inputs) = (link.session, std::mem::take(&mut self.received));
+        let outcome = link.receive(&mut inputs);
+        for input in inputs.drain(..) {
+            self.handle(now, input);
+        }
+        self.received = inputs;
+        match outcome {
+            Ok(is_writable) => self.touched.extend(is_writable.then_some(node)),
+            Err(error) => {
+                tracing::info!(%node, %session, %error, "no connection to the node");
+                self.on_link_lost(now, node, session);
+            }
         }
     }
 
-    fn on_event(&mut self, now: Time, event: LinkEvent) {
-        match event {
-            LinkEvent::Messages { inputs } => {
-                for input in inputs {
-                    self.handle(now, input);
-                }
-            }
-            LinkEvent::Up { node, session, stream } => {
-                if let Some(link) = self.links.get_mut(&node).filter(|l| l.session == session) {
-                    link.stream = Some(stream);
-                    self.handle(now, ClientInput::LinkUp { node, session });
-                }
-            }
-            LinkEvent::Down { node, session } => {
-                if self.links.get(&node).is_some_and(|link| link.session == session) {
-                    self.links.remove(&node);
-                    self.handle(now, ClientInput::LinkDown { node, session });
-                }
-            }
-            LinkEvent::Writable { node, session } => {
-                if let Some(link) = self.links.get_mut(&node).filter(|l| l.session == session) {
-                    link.blocked = false;
-                    self.touched.push(node);
-                }
-            }
+    fn on_link_lost(&mut self, now: Time, node: NodeId, session: SessionId) {
+        // The core may have ended this connection meanwhile, and dialled another.
+        if self.links.get(&node).is_some_and(|link| link.session == session) {
+            self.links.remove(&node);
+            self.handle(now, ClientInput::LinkDown { node, session });
         }
     }
 
@@ -451,26 +446,10 @@ impl Running {
     }
 
     fn connect(&mut self, node: NodeId, session: SessionId) {
-        let want_write = Arc::new(Notify::new());
-        let address = self.task.addresses.get(&node).copied();
-        let run = connection::run(
-            node,
-            session,
-            address,
-            self.task.identity.clone(),
-            want_write.clone(),
-            self.events.clone(),
-        );
-        let task = spawn_named("client-link", run).abort_on_drop();
-        let link = NodeConnection {
-            session,
-            stream: None,
-            queue: FrameQueue::default(),
-            want_write,
-            blocked: false,
-            _task: task,
-        };
-        self.links.insert(node, link);
+        let (address, identity) =
+            (self.task.addresses.get(&node).copied(), self.task.identity.clone());
+        let waker = self.woken_links.waker(node);
+        self.links.insert(node, NodeConnection::new((node, session), address, identity, waker));
     }
 
     fn refresh_map(&self) {
@@ -528,20 +507,10 @@ impl Running {
 
     fn write(&mut self, node: NodeId) {
         let Some(link) = self.links.get_mut(&node) else { return };
-        let Some(stream) = link.stream.as_ref().filter(|_| !link.blocked) else { return };
-        match write_some(stream, &mut link.queue) {
-            Ok(true) => {}
-            Ok(false) => {
-                link.blocked = true;
-                link.want_write.notify_one();
-            }
-            Err(error) => {
-                let session = link.session;
-                tracing::info!(%node, %error, "connection lost while writing");
-                self.links.remove(&node);
-                let now = self.now();
-                self.handle(now, ClientInput::LinkDown { node, session });
-            }
+        if let Err(error) = link.flush() {
+            let session = link.session;
+            tracing::info!(%node, %error, "connection lost while writing");
+            self.on_link_lost(self.now(), node, session);
         }
     }
 

@@ -138,7 +138,6 @@ impl Volume {
             addresses: map.addresses,
             control: control.clone(),
             queue: queue_in,
-            asks: asks_in,
             cached_map: cached_map_out,
             progress: progress_out,
         };
@@ -154,7 +153,7 @@ impl Volume {
             id: map.volume,
             geometry: map.geometry,
             generation: map.generation,
-            _task: spawn_named("client-volume", task.run()).abort_on_drop(),
+            _task: spawn_named("client-volume", task.run(asks_in)).abort_on_drop(),
         }
     }
 

@@ -69,14 +69,25 @@ impl BusyPoll {
         }
     }
 
+    /// Whether to check the sockets again instead of sleeping.
+    #[must_use]
+    pub fn is_polling(&self) -> bool {
+        !self.window.is_zero() && Instant::now() < self.until
+    }
+
+    /// Lets other processes run, after a check that has brought no work.
+    pub fn yield_core(&mut self) {
+        let began = Instant::now();
+        std::thread::yield_now();
+        self.note_yield(began, Instant::now());
+    }
+
     /// Never completes. As the last branch of a biased `select!`, it keeps the runtime from sleeping for a while.
     pub async fn keep_awake(&mut self) {
-        while !self.window.is_zero() && Instant::now() < self.until {
-            // The runtime polls the sockets and runs its other tasks. Only if they bring no work, other processes run.
+        while self.is_polling() {
+            // The runtime polls the sockets and runs its other tasks.
             tokio::task::yield_now().await;
-            let began = Instant::now();
-            std::thread::yield_now();
-            self.note_yield(began, Instant::now());
+            self.yield_core();
         }
         std::future::pending().await
     }

@@ -3,8 +3,8 @@
 //! Cores do no I/O at all; shells do it only through this crate, so that tests and the simulator
 //! can replace it with faulty implementations. Contains [`clock::Clock`], [`rng::Rng`],
 //! [`disk::Disk`] with batch I/O, [`meta::MetaStore`], [`task::spawn_named`], [`span::parse_span`],
-//! [`syscall::retry_on_eintr`], [`listener::listen`], [`tcp::sent_packets`] and [`text::read`]; no protocols, and no
-//! data formats beyond keys and values.
+//! [`syscall::retry_on_eintr`], [`listener::listen`], [`poller::Poller`], [`tcp::sent_packets`] and [`text::read`]; no
+//! protocols, and no data formats beyond keys and values.
 
 pub mod address;
 pub mod busy_poll;
@@ -12,6 +12,7 @@ pub mod clock;
 pub mod disk;
 pub mod listener;
 pub mod meta;
+pub mod poller;
 pub mod rng;
 pub mod span;
 pub mod syscall;

@@ -1,10 +1,10 @@
-//! Socket reads with few system calls, and the kernel's packet counters.
+//! Socket reads and writes with few system calls, and the kernel's packet counters.
 //!
 //! TCP hides packet loss by retransmitting, so only these counters reveal it.
 
 use bytes::BytesMut;
 use socket2::SockRef;
-use std::io::{self, IoSliceMut, Read};
+use std::io::{self, IoSlice, IoSliceMut, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd};
 use tokio::io::Interest;
@@ -41,19 +41,37 @@ impl ReadableStream for UnixStream {
 ///
 /// # Errors
 /// `WouldBlock` if nothing has arrived, or the OS error.
-#[allow(unsafe_code, reason = "no safe API reads into uninitialised memory and reports its size")]
 pub fn read_ready(from: &impl ReadableStream, input: &mut BytesMut) -> io::Result<usize> {
     if input.len() == input.capacity() {
         input.reserve(READ_BYTES_MIN);
     }
-    read_until_short(from, || {
-        let free = input.spare_capacity_mut();
-        let size = free.len();
-        let count = SockRef::from(from).recv(free)?;
-        // SAFETY: the kernel has written `count` bytes to the spare capacity, which begins at the current length.
-        unsafe { input.set_len(input.len() + count) };
-        Ok((count, size))
-    })
+    let size = input.capacity() - input.len();
+    read_until_short(from, || Ok((receive(from, input)?, size)))
+}
+
+/// Reads once into the spare capacity of `input`, which must have some. Returns 0 if the other side has closed the
+/// connection.
+///
+/// # Errors
+/// As for [`read_ready`].
+#[allow(unsafe_code, reason = "no safe API reads into uninitialised memory and reports its size")]
+pub fn receive(from: &impl AsFd, input: &mut BytesMut) -> io::Result<usize> {
+    let count = SockRef::from(from).recv(input.spare_capacity_mut())?;
+    // SAFETY: the kernel has written `count` bytes to the spare capacity, which begins at the current length.
+    unsafe { input.set_len(input.len() + count) };
+    Ok(count)
+}
+
+/// Writes once. Unlike `writev`, it bypasses the file layer and raises no `SIGPIPE`.
+///
+/// # Errors
+/// `WouldBlock` if the socket is full, or the OS error.
+pub fn send(to: &impl AsFd, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    let socket = SockRef::from(to);
+    match slices {
+        [one] => socket.send_with_flags(one, libc::MSG_NOSIGNAL),
+        several => socket.send_vectored_with_flags(several, libc::MSG_NOSIGNAL),
+    }
 }
 
 /// Vectored [`read_ready`]. The buffers must not all be empty.

@@ -1,14 +1,15 @@
-//! The beat thread. It has its own connections and its own runtime, and does nothing else.
+//! The beat thread. It has its own connections, and does nothing else.
 //!
-//! Beats are therefore sent and answered in time however busy the machine's task is, and never
+//! Beats are therefore sent and answered in time however busy the machine's thread is, and never
 //! wait behind data (design.md section 5). `ashlar_node_core::beats` makes the decisions.
 
-use crate::bounded_sender::{self, BoundedReceiver, BoundedSender, DropPolicy};
-use crate::net::dial::{Diallers, Sources};
+use crate::bounded_sender::{self, BoundedSender, DropPolicy};
+use crate::net::dial::Diallers;
 use crate::net::table::ConnectionTable;
-use crate::net::{BeatConnection, EVENTS_MAX, NetContext, NetEvent, connection};
+use crate::net::{NetEvent, take_events};
 use ashlar_env::clock::{Clock, SystemClock};
-use ashlar_env::task::{spawn_named, spawn_thread};
+use ashlar_env::poller::{Doorbell, Poller};
+use ashlar_env::task::spawn_thread;
 use ashlar_env::tcp::SentPackets;
 use ashlar_node_core::{
     BeatCore, BeatEffect, BeatEvent, BeatInput, BeatOrder, Endpoint, NodeIdentity, NodeInput,
@@ -17,24 +18,19 @@ use ashlar_node_core::{
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::{StoreId, Time};
 use std::io;
-use std::sync::Arc;
+use std::task::Waker;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
-use tokio::time::MissedTickBehavior;
 
-/// Interval between ticks. A beat is due every 150 ms.
-const TICK: Duration = Duration::from_millis(50);
-/// Interval for polling the kernel's packet counters. Loss is evaluated over half a minute.
-const COUNT_EVERY: Duration = Duration::from_secs(1);
-/// Ticks between padding messages on a connection (`net/padding.rs`): 2 s. Staggered across peers.
-const PAD_EVERY: u32 = 40;
-/// Accepted connections that may wait for this thread.
-const ACCEPTED_MAX: usize = 64;
+/// Beats between polls of the kernel's packet counters: 1 s. Loss is evaluated over half a minute.
+const COUNT_EVERY: u32 = 7;
+/// Beats between padding messages on a connection (`net/padding.rs`): 2 s. Staggered across peers.
+const PAD_EVERY: u32 = 2 * COUNT_EVERY;
 
-/// Messages from the machine's task to this thread.
+/// Messages from the machine's thread to this thread.
 #[derive(Debug)]
 pub(crate) enum ToBeats {
     /// An order of the data core.
@@ -86,7 +82,7 @@ impl BeatOrders {
 #[derive(Debug)]
 pub(crate) struct BeatsEnd {
     pub(crate) orders: BeatOrders,
-    pub(crate) news: BoundedReceiver<BeatEvent>,
+    pub(crate) news: mpsc::Receiver<BeatEvent>,
 }
 
 /// The running thread. It ends when the [`BeatsEnd`] is dropped.
@@ -101,32 +97,28 @@ impl BeatsThread {
     }
 }
 
-/// Channel for beat connections that a listener has accepted.
-pub(crate) fn accepted_channel() -> (mpsc::Sender<BeatConnection>, mpsc::Receiver<BeatConnection>) {
-    mpsc::channel(ACCEPTED_MAX)
-}
-
-/// Starts the thread.
+/// Starts the thread. `machine` is woken for its news. Call it in the context of the runtime.
 ///
 /// # Errors
-/// If the host refuses a thread or a runtime.
+/// If the host refuses a thread or a file descriptor.
 pub(crate) fn start(
-    me: NodeIdentity,
-    timing: NodeTiming,
-    net: &NetContext,
-    sources: Sources,
-    accepted: mpsc::Receiver<BeatConnection>,
+    (me, timing): (NodeIdentity, NodeTiming),
+    diallers: Diallers,
+    net: mpsc::Receiver<NetEvent>,
+    machine: Waker,
 ) -> io::Result<(BeatsEnd, BeatsThread)> {
-    let (events, received) = mpsc::channel(EVENTS_MAX);
-    let net = net.for_beats(events.clone());
-    let table = ConnectionTable::new(Diallers::new(net.clone(), sources), events);
-    let (orders, ordered) = bounded_sender::channel();
-    let (tells, news) = bounded_sender::channel();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let core = BeatCore::new(now(), me, timing);
-    let beats = Beats { core, table, net, tells, turn: 0, inputs: Vec::new(), effects: Vec::new() };
+    let mut poller = Poller::new(timing.beat)?;
+    let doorbell = poller.doorbell();
+    let table = ConnectionTable::new(diallers, poller.registry());
+    let (orders, ordered) = bounded_sender::channel(doorbell.waker());
+    let (tells, news) = bounded_sender::channel(machine);
+    // The thread ticks only to beat, so the core must not skip a tick that follows a late one.
+    let core = BeatCore::new(now(), me, NodeTiming { beat: Duration::ZERO, ..timing });
+    let beats = Beats { core, table, tells, turn: 0, inputs: Vec::new(), effects: Vec::new() };
+    let runtime = Handle::current();
     let thread = spawn_thread("beats", move || {
-        runtime.block_on(beats.run(ordered, received, accepted));
+        let _context = runtime.enter();
+        beats.run((poller, &doorbell), ordered, net);
     })?;
     Ok((BeatsEnd { orders: BeatOrders::new(orders), news }, BeatsThread(thread)))
 }
@@ -139,7 +131,6 @@ fn now() -> Time {
 struct Beats {
     core: BeatCore,
     table: ConnectionTable,
-    net: NetContext,
     tells: BoundedSender<BeatEvent>,
     /// Counts ticks, up to [`PAD_EVERY`].
     turn: u32,
@@ -148,28 +139,23 @@ struct Beats {
 }
 
 impl Beats {
-    async fn run(
+    fn run(
         mut self,
-        mut orders: BoundedReceiver<ToBeats>,
+        (mut poller, doorbell): (Poller, &Doorbell),
+        mut orders: mpsc::Receiver<ToBeats>,
         mut net: mpsc::Receiver<NetEvent>,
-        mut accepted: mpsc::Receiver<BeatConnection>,
     ) {
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut counts = tokio::time::interval(COUNT_EVERY);
-        counts.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut events = Vec::new();
+        let (waker, mut frames) = (doorbell.waker(), Vec::new());
+        // The channel rings only after it has been polled.
+        waker.wake_by_ref();
         loop {
-            let mut is_tick = false;
-            tokio::select! {
-                () = orders.woken() => {}
-                _ = net.recv_many(&mut events, EVENTS_MAX) => {}
-                Some(connection) = accepted.recv() => self.take_over(connection),
-                _ = ticks.tick() => is_tick = true,
-                _ = counts.tick() => self.count_packets(),
+            let is_tick = poller.poll(!self.table.has_unread());
+            if doorbell.take() {
+                take_events(&mut net, &waker).into_iter().for_each(|event| self.on_event(event));
             }
-            // Handle all orders first: a lease requested now must respect the latest exceptions, and a beat must report
-            // the latest progress.
+            self.table.receive(poller.ready(), &mut frames);
+            // Handle all orders before the frames: a lease requested now must respect the latest exceptions, and a beat
+            // must report the latest progress.
             loop {
                 match orders.try_recv() {
                     Ok(order) => self.on_order(order),
@@ -180,9 +166,7 @@ impl Beats {
             if is_tick {
                 self.on_tick();
             }
-            for event in events.drain(..) {
-                self.on_event(event);
-            }
+            self.inputs.extend(frames.drain(..).filter_map(to_beat_input));
             self.round();
         }
     }
@@ -193,6 +177,9 @@ impl Beats {
         self.table.pad(|node, _| node.0 % PAD_EVERY == turn, &mut inputs);
         self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
         self.inputs.push(BeatInput::Tick);
+        if turn.is_multiple_of(COUNT_EVERY) {
+            self.count_packets();
+        }
     }
 
     /// The kernel retransmits lost packets, so only its counters reveal loss.
@@ -224,41 +211,14 @@ impl Beats {
         self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
     }
 
-    /// Takes over a connection from the listener, which has already read its hello.
-    fn take_over(&mut self, accepted: BeatConnection) {
-        let BeatConnection { stream, input, node, network, process, permit } = accepted;
-        let stream = match TcpStream::from_std(stream) {
-            Ok(stream) => Arc::new(stream),
-            Err(error) => {
-                tracing::warn!(node = node.0, %error, "cannot take over a beat connection");
-                return;
-            }
-        };
-        let (connection, events) = (self.net.number(), self.net.events.clone());
-        drop(spawn_named("beats-in", async move {
-            let stream_too = Arc::clone(&stream);
-            let opened =
-                NetEvent::PeerOpen { connection, stream: stream_too, node, network, process };
-            if events.send(opened).await.is_err() {
-                return;
-            }
-            let end = connection::read_frames(connection, &stream, input, None, &events).await;
-            if end.is_misbehaviour() {
-                tracing::warn!(node = node.0, error = %end, "beat connection closed");
-            }
-            events.send(NetEvent::Closed { connection }).await.ok();
-            drop(permit);
-        }));
-    }
-
     fn round(&mut self) {
         self.tells.flush();
-        while !self.inputs.is_empty() {
+        let mut inputs = Vec::new();
+        loop {
             let now = now();
             for input in self.inputs.drain(..) {
                 self.core.handle(now, input, &mut self.effects);
             }
-            let mut inputs = Vec::new();
             for effect in self.effects.drain(..) {
                 match effect {
                     BeatEffect::Send(node, network, message) => {
@@ -271,7 +231,10 @@ impl Beats {
                 }
             }
             self.table.flush(&mut inputs);
-            self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
+            self.inputs.extend(inputs.drain(..).filter_map(to_beat_input));
+            if self.inputs.is_empty() {
+                return;
+            }
         }
     }
 }
@@ -303,12 +266,12 @@ fn to_beat_input(input: NodeInput) -> Option<BeatInput> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::task::{Context, Waker};
 
     /// Otherwise a store would acknowledge writes into its spare slots before primaries learn that it is full.
     #[test]
     fn progress_wakes_the_thread_only_when_a_store_gets_full_or_has_room_again() {
-        let (sender, inbox) = bounded_sender::channel();
+        let doorbell = Poller::new(crate::task::TICK).unwrap().doorbell();
+        let (sender, _inbox) = bounded_sender::channel(doorbell.waker());
         let mut orders = BeatOrders::new(sender);
         let wakes = |short: &[StoreId]| {
             let (at, short_of_space) = (Time::ZERO, short.to_vec());
@@ -317,7 +280,7 @@ mod tests {
                 short_of_space,
                 has_control: true,
             }));
-            std::pin::pin!(inbox.woken()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+            doorbell.take()
         };
         let (none, one): (&[StoreId], &[StoreId]) = (&[], &[StoreId(1)]);
         assert_eq!([none, one, one, none].map(wakes), [false, true, false, true]);

@@ -7,9 +7,9 @@
 //! before handling any frame. Wake-ups are most of the cost of an idle node.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-use tokio::sync::mpsc::error::{TryRecvError, TrySendError};
-use tokio::sync::{Notify, mpsc};
+use std::task::Waker;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 
 /// Capacity of the channel.
 const MESSAGES_MAX: usize = 1_024;
@@ -33,38 +33,18 @@ pub(crate) struct BoundedSender<T> {
 }
 
 #[derive(Debug)]
-struct SenderWaker(Arc<Notify>);
+struct SenderWaker(Waker);
 
 impl Drop for SenderWaker {
     fn drop(&mut self) {
-        self.0.notify_one();
+        self.0.wake_by_ref();
     }
 }
 
-/// The receiving side.
-#[derive(Debug)]
-pub(crate) struct BoundedReceiver<T> {
-    from: mpsc::Receiver<T>,
-    wake: Arc<Notify>,
-}
-
-/// Creates the channel.
-pub(crate) fn channel<T>() -> (BoundedSender<T>, BoundedReceiver<T>) {
-    let ((to, from), wake) = (mpsc::channel(MESSAGES_MAX), Arc::new(Notify::new()));
-    let sender = BoundedSender { to, kept: VecDeque::new(), wake: SenderWaker(Arc::clone(&wake)) };
-    (sender, BoundedReceiver { from, wake })
-}
-
-impl<T> BoundedReceiver<T> {
-    /// Waits until the channel must be drained, or the sender is dropped.
-    pub(crate) async fn woken(&self) {
-        self.wake.notified().await;
-    }
-
-    /// Takes the next message.
-    pub(crate) fn try_recv(&mut self) -> Result<T, TryRecvError> {
-        self.from.try_recv()
-    }
+/// Creates the channel. `waker` is woken when the channel must be drained, or the sender is dropped.
+pub(crate) fn channel<T>(waker: Waker) -> (BoundedSender<T>, mpsc::Receiver<T>) {
+    let (to, from) = mpsc::channel(MESSAGES_MAX);
+    (BoundedSender { to, kept: VecDeque::new(), wake: SenderWaker(waker) }, from)
 }
 
 impl<T> BoundedSender<T> {
@@ -83,7 +63,7 @@ impl<T> BoundedSender<T> {
             self.kept.push_back(message);
         }
         if loss == DropPolicy::Never || self.to.capacity() < MESSAGES_MAX / 2 {
-            self.wake.0.notify_one();
+            self.wake.0.wake_by_ref();
         }
     }
 
@@ -94,7 +74,7 @@ impl<T> BoundedSender<T> {
                 self.kept.push_front(message);
                 return;
             }
-            self.wake.0.notify_one();
+            self.wake.0.wake_by_ref();
         }
     }
 }
@@ -102,10 +82,12 @@ impl<T> BoundedSender<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ashlar_env::poller::Poller;
+    use tokio::sync::mpsc::error::TryRecvError;
 
     #[test]
     fn what_must_arrive_waits_in_order_and_the_rest_is_dropped() {
-        let (mut sender, mut inbox) = channel();
+        let (mut sender, mut inbox) = channel(Waker::noop().clone());
         for number in 0..MESSAGES_MAX {
             sender.send(number, DropPolicy::Allowed);
         }
@@ -130,22 +112,19 @@ mod tests {
 
     #[test]
     fn the_receiver_is_woken_by_what_must_arrive_by_many_others_and_by_the_end() {
-        let (mut sender, mut inbox) = channel();
-        let is_woken = |inbox: &BoundedReceiver<usize>| {
-            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-            std::pin::pin!(inbox.woken()).poll(&mut context).is_ready()
-        };
+        let doorbell = Poller::new(crate::task::TICK).unwrap().doorbell();
+        let (mut sender, mut inbox) = channel(doorbell.waker());
         sender.send(0, DropPolicy::Allowed);
-        assert!(!is_woken(&inbox));
+        assert!(!doorbell.take());
         sender.send(1, DropPolicy::Never);
-        assert!(is_woken(&inbox));
+        assert!(doorbell.take());
         (2..MESSAGES_MAX / 2).for_each(|number| sender.send(number, DropPolicy::Allowed));
-        assert!(!is_woken(&inbox));
+        assert!(!doorbell.take());
         sender.send(0, DropPolicy::Allowed);
-        assert!(is_woken(&inbox), "long before any is dropped");
+        assert!(doorbell.take(), "long before any is dropped");
         while inbox.try_recv().is_ok() {}
         drop(sender);
-        assert!(is_woken(&inbox));
+        assert!(doorbell.take());
         assert_eq!(inbox.try_recv(), Err(TryRecvError::Disconnected));
     }
 }

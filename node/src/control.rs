@@ -89,9 +89,9 @@ pub struct Control {
     pub(crate) serves: bool,
     /// Opened for clients by the first message from the control plane.
     pub(crate) startup_gate: StartupGateControl,
-    /// To the machine's task.
+    /// To the machine's thread.
     pub(crate) events: mpsc::Sender<ControlEvent>,
-    /// From the machine's task: messages that a peer relayed while the stream was down.
+    /// From the machine's thread: messages that a peer relayed while the stream was down.
     pub(crate) relayed_orders: mpsc::Receiver<ControlDown>,
 }
 
@@ -119,7 +119,7 @@ enum StreamEnd {
     /// A store has failed, so the node must register again without it.
     #[error("the node's stores changed")]
     OtherStores,
-    /// The machine's task has ended.
+    /// The machine's thread has ended.
     #[error("the node is stopping")]
     Stopping,
 }

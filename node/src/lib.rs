@@ -1,8 +1,7 @@
-//! A storage node: its stores, its networks, and the task that drives its core.
+//! A storage node: its stores, its networks, and the loop that drives its core.
 //!
-//! `ashlar-node-core` makes all decisions; this crate does the I/O. A single task owns the machine
-//! ([`run_until`]); connection readers, diallers and the stream to the control plane send it
-//! batches of events.
+//! `ashlar-node-core` makes all decisions; this crate does the I/O. A single thread owns the machine and its
+//! connections ([`run_until`]); listeners, diallers and the stream to the control plane send it events.
 
 pub mod config;
 pub mod huge_pages;

@@ -1,28 +1,27 @@
-//! Completes the reads that the machine's task has submitted to a store's io_uring.
+//! Gives the machine's thread a store's io_uring, to submit and complete small reads itself.
 
 use crate::store::{OpenedStore, RingReader};
 use ashlar_env::clock::SystemClock;
 use ashlar_env::disk::EngineChoice;
-use ashlar_env::task::spawn_named;
+use ashlar_env::poller::{PolledSource, Registry};
 use std::io;
 use std::sync::Arc;
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+
+/// The ring's token in the poller. No connection has this number.
+pub(crate) const TOKEN: u64 = 0;
 
 /// Enables io_uring for small reads, where that is allowed.
 ///
 /// # Errors
-/// If the runtime cannot poll the ring.
-pub(crate) fn start(stores: &mut [(usize, OpenedStore)], engine: EngineChoice) -> io::Result<()> {
+/// If the ring cannot be polled.
+pub(crate) fn start(
+    stores: &mut [(usize, OpenedStore)],
+    engine: EngineChoice,
+    registry: &Registry,
+) -> io::Result<Option<PolledSource<Arc<RingReader>>>> {
     let store = with_ring(stores, engine).map(|(_, opened)| &mut opened.store);
-    let Some(ring) = store.and_then(|store| store.read_through_ring(Arc::new(SystemClock))) else {
-        return Ok(());
-    };
-    #[allow(unsafe_code, reason = "tokio requires the descriptor to stay open")]
-    // SAFETY: the reader owns its descriptor, and keeps the same one for its whole lifetime.
-    let ring = unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) }?;
-    drop(spawn_named("ring-reads", complete(ring)));
-    Ok(())
+    let ring = store.and_then(|store| store.read_through_ring(Arc::new(SystemClock)));
+    ring.map(|ring| registry.watch(ring, TOKEN)).transpose()
 }
 
 /// The node's store, if it has only one. Several stores use their read threads: the kernel may block the caller on a
@@ -31,15 +30,6 @@ fn with_ring<T>(stores: &mut [T], engine: EngineChoice) -> Option<&mut T> {
     match (stores, engine) {
         ([only], EngineChoice::Auto | EngineChoice::Uring) => Some(only),
         _otherwise => None,
-    }
-}
-
-async fn complete(ring: AsyncFd<Arc<RingReader>>) {
-    // It fails only when the runtime shuts down.
-    while let Ok(mut ready) = ring.readable().await {
-        // Clear readiness first, so that a read that completes meanwhile sets it again.
-        ready.clear_ready();
-        ring.get_ref().complete();
     }
 }
 

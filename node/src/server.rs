@@ -1,11 +1,11 @@
 //! Runs a node from start to end: stores, listeners, stream to the control plane, machine.
 //!
-//! Except for the stores' own threads and the heartbeat thread, everything runs on one thread: the
-//! machine's task, the connection readers and the diallers share a runtime, so a frame passes from
-//! socket to machine to socket without waking another thread.
+//! The calling thread runs the machine, so a frame passes from socket to machine to socket without waking another
+//! thread. The stores and the beats have their own threads. One more runs the async runtime, for all that is rare:
+//! listeners, diallers, handshakes, and the stream to the control plane.
 
 use crate::admission::Admission;
-use crate::beats::{self, BeatsThread};
+use crate::beats::{self, BeatsEnd, BeatsThread};
 use crate::config::NodeSettings;
 use crate::control::{self, Control};
 use crate::known_members;
@@ -22,15 +22,16 @@ use crate::store::{
 use crate::store_events::StoreEvents;
 use crate::store_queue::StoreQueue;
 use crate::stores;
-use crate::task::{CONTROL_EVENTS_MAX, ControlEvent, EventSources, Links, NodeLoop, Storage};
+use crate::task::{CONTROL_EVENTS_MAX, ControlEvent, EventSources, Links, NodeLoop, Storage, TICK};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::listener;
-use ashlar_env::task::{Task, spawn_named};
+use ashlar_env::poller::{Doorbell, Poller};
+use ashlar_env::task::{Task, spawn_named, spawn_thread};
 use ashlar_node_core::{DataCore, NodeIdentity, NodeOutbox, NodeTiming};
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
-use ashlar_types::message::data::Network;
+use ashlar_types::message::data::{Lane, Network};
 use ashlar_types::{ControlTerm, StoreId, Time};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -135,19 +136,38 @@ pub fn run_blocking(config: &NodeSettings) -> Result<(), NodeError> {
 /// See [`NodeError`].
 pub fn run_until(
     config: &NodeSettings,
-    shutdown: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), NodeError> {
-    let store_events = Arc::new(StoreEvents::default());
+    let mut poller = Poller::new(TICK)?;
+    let store_doorbell = poller.doorbell();
+    let store_events = Arc::new(StoreEvents::new(config.stores.len(), store_doorbell.waker()));
     let opened = stores::open_all(config, &store_events)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut beats = None;
-    let outcome = runtime.block_on(serve(config, opened, store_events, &mut beats, shutdown));
-    // Close all connections first; then the journal writes what is queued.
-    drop(runtime);
-    beats.into_iter().for_each(BeatsThread::join);
+    let started = start(config, opened, poller, (store_events, store_doorbell));
+    let StartedNode { machine, sources, beats, background } = runtime.block_on(started)?;
+    let handle = runtime.handle().clone();
+    let thread = spawn_thread("connections", move || runtime.block_on(background.run(shutdown)))?;
+    let outcome = {
+        let _context = handle.enter();
+        machine.run(sources)
+    };
+    // Close all connections first; then the journal writes what is queued. A panic has already aborted the process.
+    let refusal = thread.join().ok().flatten();
+    beats.join();
     drop(outcome?);
+    if let Some(refusal) = refusal {
+        return Err(NodeError::Refused(refusal));
+    }
     tracing::info!(node = config.node.0, "stopped");
     Ok(())
+}
+
+/// A node whose machine is ready to run.
+struct StartedNode {
+    machine: NodeLoop<Store>,
+    sources: EventSources,
+    beats: BeatsThread,
+    background: Background,
 }
 
 /// Tasks that run beside the machine.
@@ -155,6 +175,19 @@ struct Background {
     _listeners: [Task<()>; 2],
     _startup_gate: Task<()>,
     stream: Task<ApiError>,
+    /// Stops the machine when it is dropped.
+    stop: oneshot::Sender<()>,
+}
+
+impl Background {
+    /// Runs until `shutdown` or the end of the machine, or until the control plane rejects the node with this error.
+    async fn run(mut self, shutdown: impl Future<Output = ()>) -> Option<ApiError> {
+        tokio::select! {
+            () = shutdown => None,
+            () = self.stop.closed() => None,
+            Ok(refusal) = &mut self.stream => Some(refusal),
+        }
+    }
 }
 
 fn log_start(
@@ -174,13 +207,12 @@ fn log_start(
     }
 }
 
-async fn serve(
+async fn start(
     config: &NodeSettings,
     mut opened: Vec<(usize, OpenedStore)>,
-    store_events: Arc<StoreEvents>,
-    beats: &mut Option<BeatsThread>,
-    shutdown: impl Future<Output = ()>,
-) -> Result<Vec<Store>, NodeError> {
+    mut poller: Poller,
+    (store, store_doorbell): (Arc<StoreEvents>, Doorbell),
+) -> Result<StartedNode, NodeError> {
     let start = opened.iter().map(|(_, opened)| opened.start).max().unwrap_or_default();
     let me = NodeIdentity { zone: config.zone, node: config.node, start };
     let replicas: usize = opened.iter().map(|(_, opened)| opened.state.len()).sum();
@@ -192,32 +224,22 @@ async fn serve(
     let addresses = (primary.local_addr()?, replication.local_addr()?);
     log_start(me, addresses, &opened, &folders);
 
-    let (net_events, net) = mpsc::channel(EVENTS_MAX);
+    let ((data_events, net), (beat_events, beat_net)) =
+        (mpsc::channel(EVENTS_MAX), mpsc::channel(EVENTS_MAX));
     let (control_events, control) = mpsc::channel(CONTROL_EVENTS_MAX);
     let admission = Arc::new(Admission::load(&config.data_dir));
-    let (beat_connections, accepted) = beats::accepted_channel();
-    let (gate_control, gate) = startup_gate::channel(replicas > 0, config.hears_first);
-    let network = NetContext::new(
-        me,
-        stores.clone(),
-        admission.clone(),
-        gate,
-        net_events.clone(),
-        beat_connections,
-    );
+    let (gate_control, startup_gate) = startup_gate::channel(replicas > 0, config.hears_first);
+    let network = NetContext { me, stores, admission, startup_gate, data_events, beat_events };
     let sources = Sources { primary: addresses.0.ip(), replication: addresses.1.ip() };
-    let table = ConnectionTable::new(Diallers::new(network.clone(), sources), net_events);
-    let (beats_end, thread) = beats::start(me, timing(config), &network, sources, accepted)?;
-    *beats = Some(thread);
+    let diallers = |lane| Diallers::new(network.clone(), lane, sources);
+    let table = ConnectionTable::new(diallers(Lane::Data), poller.registry());
+    let ring = crate::ring_reads::start(&mut opened, config.io_engine, &poller.registry())?;
+    let doorbell = poller.doorbell();
+    let (BeatsEnd { orders, news }, beats) =
+        beats::start((me, timing(config)), diallers(Lane::Beats), beat_net, doorbell.waker())?;
     let (relayed, relayed_orders) = mpsc::channel(CONTROL_EVENTS_MAX);
-    let links = Links {
-        table,
-        beats: beats_end.orders,
-        working_stores,
-        admission: Arc::clone(&admission),
-        relayed,
-    };
-    crate::ring_reads::start(&mut opened, config.io_engine)?;
+    let (admission, waker) = (Arc::clone(&network.admission), doorbell.waker());
+    let links = Links { table, beats: orders, working_stores, admission, relayed, waker };
     let mut machine = machine(config, me, opened, links);
     let known = known_peers::load(&config.data_dir);
     machine.on_control(ControlEvent::KnownPeers(known.clone()));
@@ -227,9 +249,9 @@ async fn serve(
         configured: config.control.clone(),
         members: known_members::load(&config.data_dir),
         registration: registration(config, me, ids, addresses),
-        stores,
+        stores: network.stores.clone(),
         source: addresses.0.ip(),
-        admission,
+        admission: Arc::clone(&network.admission),
         folder: config.data_dir.clone(),
         folders,
         term: ControlTerm::default(),
@@ -239,6 +261,7 @@ async fn serve(
         events: control_events,
         relayed_orders,
     };
+    let (stop_sender, stop) = oneshot::channel();
     let background = Background {
         _listeners: [
             spawn_named("listen", listen::serve(primary, Network::Primary, network.clone())),
@@ -246,36 +269,20 @@ async fn serve(
         ],
         _startup_gate: spawn_named("startup-gate", gate_control.open_after_timeout()),
         stream: spawn_named("control", control::maintain_stream(stream)),
+        stop: stop_sender,
     };
-    let event_sources = EventSources { net, control, store: store_events, beats: beats_end.news };
-    run_machine(machine, event_sources, background.stream, shutdown).await
-}
-
-/// Runs the machine until `shutdown`, or until the control plane rejects the node (`stream`).
-///
-/// The machine gets its own task. The runtime polls all sockets when it switches between its tasks and its root future,
-/// which would cost an extra poll per message.
-async fn run_machine(
-    machine: NodeLoop<Store>,
-    sources: EventSources,
-    stream: Task<ApiError>,
-    shutdown: impl Future<Output = ()>,
-) -> Result<Vec<Store>, NodeError> {
-    let (stop, stopped) = oneshot::channel::<()>();
-    let stopped = async move {
-        stopped.await.ok();
+    let sources = EventSources {
+        poller,
+        doorbell,
+        net,
+        control,
+        beats: news,
+        stop,
+        store,
+        store_doorbell,
+        ring,
     };
-    let mut machine = spawn_named("machine", machine.run(sources, stopped)).abort_on_drop();
-    let ended = tokio::select! {
-        ended = &mut machine => ended,
-        () = shutdown => {
-            drop(stop);
-            machine.await
-        }
-        Ok(refusal) = stream => return Err(NodeError::Refused(refusal)),
-    };
-    let Ok(stores) = ended else { unreachable!("the machine's task is never cancelled") };
-    Ok(stores?)
+    Ok(StartedNode { machine, sources, beats, background })
 }
 
 /// The first message to the control plane.
@@ -304,14 +311,17 @@ fn folders(config: &NodeSettings, opened: &[(usize, OpenedStore)]) -> BTreeMap<S
 }
 
 fn timing(config: &NodeSettings) -> NodeTiming {
+    let default = NodeTiming::default();
     NodeTiming {
+        // The tick that is due for it may come a little early, and the next one is too late.
+        heartbeat: default.heartbeat - TICK / 2,
         readopt_window: config.readopt_window,
         primary_bytes_per_second: config.primary_bytes_per_second,
         replication_bytes_per_second: config.replication_bytes_per_second,
         copy_bytes_per_second_min: config.copy_bytes_per_second_min,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         scrub_cycle: config.scrub_cycle,
-        ..NodeTiming::default()
+        ..default
     }
 }
 

@@ -1,4 +1,4 @@
-//! Collects the events of all stores for the machine's task, merged per store.
+//! Collects the events of all stores for the machine's thread, merged per store.
 //!
 //! A store never waits for the machine, and the machine wakes once for everything that has arrived.
 //! A later durable position replaces an earlier one; the number of reads is limited by the core's
@@ -7,8 +7,7 @@
 use crate::store::{ReadDone, StoreEvent, StoreFailure};
 use crate::sync::{Mutex, PoisonError};
 use ashlar_node_core::JournalSeq;
-use std::collections::BTreeMap;
-use tokio::sync::Notify;
+use std::task::Waker;
 
 /// Events of one store since the last [`StoreEvents::take`].
 #[derive(Debug, Default)]
@@ -24,19 +23,24 @@ pub(crate) struct MergedEvents {
 }
 
 /// The collected events.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct StoreEvents {
     /// By index of the store in this process.
-    events: Mutex<BTreeMap<usize, MergedEvents>>,
-    notified: Notify,
+    events: Mutex<Vec<MergedEvents>>,
+    /// Woken after each event.
+    waker: Waker,
 }
 
 impl StoreEvents {
+    pub(crate) fn new(stores: usize, waker: Waker) -> Self {
+        Self { events: Mutex::new((0..stores).map(|_| MergedEvents::default()).collect()), waker }
+    }
+
     /// Adds an event of a store; called from its threads.
     pub(crate) fn put(&self, store: usize, event: StoreEvent) {
         // A panic while the lock is held aborts the process.
         let mut all = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        let events = all.entry(store).or_default();
+        let Some(events) = all.get_mut(store) else { unreachable!("there is no store {store}") };
         match event {
             StoreEvent::Durable(seq) => events.durable = events.durable.max(Some(seq)),
             StoreEvent::Read(done) => events.reads.extend(done),
@@ -46,18 +50,13 @@ impl StoreEvents {
             }
         }
         drop(all);
-        self.notified.notify_one();
+        self.waker.wake_by_ref();
     }
 
-    /// Takes all events.
-    pub(crate) fn take(&self) -> BTreeMap<usize, MergedEvents> {
-        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        core::mem::take(&mut events)
-    }
-
-    /// Waits until an event has been added since the last wait.
-    pub(crate) async fn notified(&self) {
-        self.notified.notified().await;
+    /// Takes the events of a store.
+    pub(crate) fn take(&self, store: usize) -> MergedEvents {
+        let mut all = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get_mut(store).map(core::mem::take).unwrap_or_default()
     }
 }
 
@@ -65,9 +64,10 @@ impl StoreEvents {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn events_of_many_threads_are_merged_and_none_is_lost() {
-        let store_events = StoreEvents::default();
+    #[test]
+    fn events_of_many_threads_are_merged_and_none_is_lost() {
+        let doorbell = ashlar_env::poller::Poller::new(crate::task::TICK).unwrap().doorbell();
+        let store_events = StoreEvents::new(2, doorbell.waker());
         std::thread::scope(|scope| {
             for seq in [3, 9, 5] {
                 let store_events = &store_events;
@@ -75,9 +75,8 @@ mod tests {
             }
         });
         store_events.put(0, StoreEvent::Durable(JournalSeq(20)));
-        store_events.notified().await;
-        let durable = store_events.take().into_values().map(|events| events.durable);
-        assert!(durable.eq([Some(JournalSeq(20)), Some(JournalSeq(9))]));
-        assert!(store_events.take().is_empty());
+        assert!(doorbell.take());
+        let durable = [0, 1, 1].map(|store| store_events.take(store).durable);
+        assert_eq!(durable, [Some(JournalSeq(20)), Some(JournalSeq(9)), None]);
     }
 }

@@ -1,27 +1,30 @@
-//! The task that owns the machine of a node: collect events, let the core decide, apply the effects.
+//! The loop that owns the machine of a node: collect events, let the core decide, apply the effects.
 //!
-//! Each turn takes everything that is ready (frames of all connections, events of the stores and the control plane),
-//! passes it to the core with a single reading of the clock, and applies the effects in batches: all records to the
-//! journal at once, all reads at once. Output is flushed at the end of the turn, with one vectored write per
-//! connection, because each write wakes another process. The task makes no decisions, and never blocks on a disk (but
-//! see `ring_reads.rs`).
+//! It has a thread to itself, and reads and writes the sockets without a runtime. Each turn takes everything that is
+//! ready (frames of all connections, events of the stores and the control plane), passes it to the core with a single
+//! reading of the clock, and applies the effects in batches: all records to the journal at once, all reads at once.
+//! Output is flushed at the end of the turn, with one vectored write per connection, because each write wakes another
+//! process. The loop makes no decisions, and never blocks on a disk (but see `ring_reads.rs`).
 //!
 //! When a store fails, the state of its disk is unknown: the store and its replicas are removed, and the node registers
-//! again without them. When the last store fails, the task and the process end with its error; its replicas become
+//! again without them. When the last store fails, the loop and the process end with its error; its replicas become
 //! stale because they are unreachable.
 
 use crate::admission::Admission;
 use crate::beats::{BeatOrders, ToBeats};
-use crate::bounded_sender::BoundedReceiver;
 use crate::huge_pages::HugePages;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
-use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreFailure, StoreUsage};
+use crate::ring_reads;
+use crate::store::{
+    NoSpace, NumberedRecord, ReadDone, ReadRequest, RingReader, StoreFailure, StoreUsage,
+};
 use crate::store_events::{MergedEvents, StoreEvents};
 use crate::store_queue::{StoreQueue, take_reads};
 use ashlar_env::busy_poll::BusyPoll;
 use ashlar_env::clock::Clock;
+use ashlar_env::poller::{Doorbell, PolledSource, Poller};
 use ashlar_env::task::spawn_thread;
 use ashlar_node_core::{Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOutbox};
 use ashlar_proto::v1;
@@ -29,23 +32,23 @@ use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
 use ashlar_types::{StoreId, Time};
 use start::StartPhase;
 use std::fmt;
-use std::future::Future;
-use std::pin::pin;
+use std::ops::ControlFlow;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use to_control::ToControl;
-use tokio::sync::{mpsc, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::sync::{mpsc, oneshot, watch};
 
 mod start;
 mod to_control;
 
-/// Interval between ticks of the core, whose shortest timer is the heartbeat of 150 ms.
-const TICK: Duration = Duration::from_millis(50);
-/// Passes over the core before the task checks its event sources again. Answers from memory return
+/// Interval between ticks of the core, whose shortest timer is 200 ms.
+pub(crate) const TICK: Duration = Duration::from_millis(50);
+/// Passes over the core before the loop checks its event sources again. Answers from memory return
 /// within the same round, and a long chain of them must not delay frames and heartbeats.
 const PASSES_MAX: usize = 8;
-/// Events of the control plane that may wait for this task.
+/// Events of the control plane that may wait for the loop.
 pub(crate) const CONTROL_EVENTS_MAX: usize = 16;
 
 /// What the machine needs from a store. There is one real implementation; tests use others that
@@ -98,13 +101,21 @@ pub enum ControlEvent {
     KnownPeers(Vec<PeerAddress>),
 }
 
-/// Where the task gets its events from.
+/// Where the loop gets its events from.
 #[derive(Debug)]
 pub(crate) struct EventSources {
+    pub(crate) poller: Poller,
+    /// Rings for all channels below.
+    pub(crate) doorbell: Doorbell,
     pub(crate) net: mpsc::Receiver<NetEvent>,
     pub(crate) control: mpsc::Receiver<ControlEvent>,
+    pub(crate) beats: mpsc::Receiver<BeatEvent>,
+    /// The loop ends when the sender is dropped.
+    pub(crate) stop: oneshot::Receiver<()>,
     pub(crate) store: Arc<StoreEvents>,
-    pub(crate) beats: BoundedReceiver<BeatEvent>,
+    /// Rings for the stores, whose events are frequent.
+    pub(crate) store_doorbell: Doorbell,
+    pub(crate) ring: Option<PolledSource<Arc<RingReader>>>,
 }
 
 /// What the machine is connected to, except for its stores.
@@ -119,6 +130,8 @@ pub(crate) struct Links {
     pub(crate) admission: Arc<Admission>,
     /// To the task that connects to the control plane: orders that a peer has relayed.
     pub(crate) relayed: mpsc::Sender<ControlDown>,
+    /// Rings [`EventSources::doorbell`].
+    pub(crate) waker: Waker,
 }
 
 /// The core, and everything that its effects reach.
@@ -141,6 +154,8 @@ pub(crate) struct NodeLoop<S> {
     relayed: mpsc::Sender<ControlDown>,
     inputs: Vec<NodeInput>,
     last_tick: Time,
+    /// The poller has reported a tick.
+    has_timer_fired: bool,
     /// Set until the node serves all chunks that it is primary of.
     start: Option<StartPhase>,
     huge_pages: HugePages,
@@ -157,11 +172,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
         links: Links,
         stores: Vec<StoreQueue<S>>,
     ) -> Self {
-        // Long ago, so that the first round reports the available space to the core.
-        let last_tick = Time::ZERO;
         let now = Time::from_nanos(clock.now_nanos());
         let start = StartPhase::new(now, core.unserved());
-        let Links { table, beats, working_stores, admission, relayed } = links;
+        let Links { table, beats, working_stores, admission, relayed, waker } = links;
         Self {
             core,
             out,
@@ -171,115 +184,121 @@ impl<S: Storage + 'static> NodeLoop<S> {
             stores,
             working_stores,
             admission,
-            control: ToControl::default(),
+            control: ToControl::new(waker),
             relayed,
             inputs: Vec::new(),
-            last_tick,
+            // Long ago, so that the first round reports the available space to the core.
+            last_tick: Time::ZERO,
+            has_timer_fired: false,
             start,
             huge_pages: HugePages::new(now),
             is_alone: false,
         }
     }
 
-    /// Runs until `shutdown`, and returns the stores so that the caller can close them.
+    /// Runs until it is stopped, and returns the stores so that the caller can close them.
     ///
     /// # Errors
     /// If the last store has failed; the process must stop.
-    pub(crate) async fn run(
-        mut self,
-        mut sources: EventSources,
-        shutdown: impl Future<Output = ()>,
-    ) -> Result<Vec<S>, StoreFailure> {
-        let mut shutdown = pin!(shutdown);
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut events, mut busy_poll) = (Vec::new(), BusyPoll::from_environment());
-        let mut yielded = self.last_tick;
+    pub(crate) fn run(mut self, mut sources: EventSources) -> Result<Vec<S>, StoreFailure> {
+        let mut busy_poll = BusyPoll::from_environment();
+        // Channels ring only after they have been polled.
+        sources.doorbell.waker().wake();
         loop {
-            if std::mem::replace(&mut yielded, self.last_tick) != self.last_tick {
-                // A round that started slightly too early would miss the tick.
-                let now = Time::from_nanos(self.clock.now_nanos());
-                ticks.reset_after((self.last_tick + TICK).since(now));
-                // During long rounds other threads always have new events, so nothing below would ever yield, and the
-                // connections would starve.
-                tokio::task::yield_now().await;
+            let has_work = !self.inputs.is_empty() || self.table.has_unread();
+            let is_polling = busy_poll.is_polling();
+            self.has_timer_fired |= sources.poller.poll(!has_work && !is_polling);
+            let left_over = self.inputs.len();
+            if sources.doorbell.take() && self.poll_channels(&mut sources).is_break() {
+                return Ok(self.stores.into_iter().map(|queue| queue.store).collect());
             }
-            if self.inputs.is_empty() {
-                tokio::select! {
-                    biased;
-                    () = &mut shutdown => {
-                        return Ok(self.stores.into_iter().map(|queue| queue.store).collect());
-                    }
-                    _ = sources.net.recv_many(&mut events, crate::net::EVENTS_MAX) => {}
-                    () = sources.beats.woken() => {}
-                    () = sources.store.notified() => {}
-                    Some(event) = sources.control.recv() => self.on_control(event),
-                    () = self.control.room() => self.control.flush(),
-                    _ = ticks.tick() => {}
-                    () = busy_poll.keep_awake() => {}
-                }
-            } else {
-                // The last round left work; let the connection readers run first.
-                tokio::task::yield_now().await;
-            }
-            // Handle heartbeat events before frames: they tell which peers answer and which leases
-            // are valid now.
-            while let Ok(news) = sources.beats.try_recv() {
-                self.inputs.push(NodeInput::Beats(news));
-            }
-            while events.len() < crate::net::EVENTS_MAX
-                && let Ok(event) = sources.net.try_recv()
+            if let Some(ring) = &sources.ring
+                && sources.poller.ready().any(|ready| ready.token == ring_reads::TOKEN)
             {
-                events.push(event);
+                ring.get().complete();
             }
-            // One at a time, as an order may concern thousands of chunks.
-            if let Ok(event) = sources.control.try_recv() {
-                self.on_control(event);
+            self.take_store_events(&sources)?;
+            let before = self.inputs.len();
+            self.table.receive(sources.poller.ready(), &mut self.inputs);
+            let frames = self.inputs.len() - before;
+            // Heartbeat events are taken after frames and handled before them: they tell which peers answer and which
+            // leases are valid now.
+            if !sources.beats.is_empty() {
+                let news = std::iter::from_fn(|| sources.beats.try_recv().ok());
+                self.inputs.splice(left_over..left_over, news.map(NodeInput::Beats));
             }
-            for (number, events) in sources.store.take() {
-                self.on_store_events(number, events)?;
+            if is_polling && self.inputs.is_empty() {
+                busy_poll.yield_core();
             }
-            self.is_alone = matches!(
-                events.as_slice(),
-                [NetEvent::Frames { messages, .. }] if messages.len() == 1
-            );
-            let has_frames = !events.is_empty();
-            for event in events.drain(..) {
-                self.table.on_event(event, &mut self.inputs);
-            }
+            self.is_alone = frames == 1;
             self.round();
             // Acknowledge the inline writes of in-memory stores in the same flush.
-            let written = sources.store.take();
-            if !written.is_empty() {
-                for (number, events) in written {
-                    self.on_store_events(number, events)?;
-                }
+            if self.take_store_events(&sources)? {
                 self.round();
             }
             self.table.flush(&mut self.inputs);
-            if has_frames {
+            if frames > 0 {
                 busy_poll.note_request();
             }
         }
     }
 
+    /// Takes the rare events. Breaks if the loop is to end.
+    fn poll_channels(&mut self, sources: &mut EventSources) -> ControlFlow<()> {
+        let waker = sources.doorbell.waker();
+        let mut context = Context::from_waker(&waker);
+        if Pin::new(&mut sources.stop).poll(&mut context).is_ready() {
+            return ControlFlow::Break(());
+        }
+        self.control.flush();
+        // One at a time, as an order may concern thousands of chunks.
+        if let Poll::Ready(Some(event)) = sources.control.poll_recv(&mut context) {
+            self.on_control(event);
+            waker.wake_by_ref();
+        }
+        for event in crate::net::take_events(&mut sources.net, &waker) {
+            self.table.on_event(event, &mut self.inputs);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Handles the events of all stores. Returns whether there may have been any.
+    fn take_store_events(&mut self, sources: &EventSources) -> Result<bool, StoreFailure> {
+        let has_events = sources.store_doorbell.take();
+        // Backwards, because a failed store is removed.
+        for at in (0..self.stores.len()).rev().filter(|_| has_events) {
+            let Some(number) = self.stores.get(at).map(|queue| queue.number) else { continue };
+            self.on_store_events(number, sources.store.take(number))?;
+        }
+        Ok(has_events)
+    }
+
+    /// Does the periodic work, and adds the core's tick to the inputs.
+    fn tick(&mut self, now: Time) {
+        self.last_tick = now;
+        let unserved = self.core.unserved();
+        self.start.take_if(|start| start.note(now, unserved));
+        self.huge_pages.on_tick(now, unserved);
+        let slots_to_keep = self.core.slots_to_keep();
+        for queue in &mut self.stores {
+            queue.store.reserve_for_writes(slots_to_keep);
+            queue.report_space(&mut self.inputs);
+            queue.verify_after_scrub(&self.core);
+        }
+        self.inputs.push(NodeInput::Tick);
+        self.beats.flush();
+        self.stores.iter_mut().for_each(|queue| queue.on_tick(&mut self.inputs));
+    }
+
     /// Passes everything collected through the core, and applies the effects.
     fn round(&mut self) {
         let now = Time::from_nanos(self.clock.now_nanos());
-        if now.since(self.last_tick) >= TICK {
-            self.last_tick = now;
-            let unserved = self.core.unserved();
-            self.start.take_if(|start| start.note(now, unserved));
-            self.huge_pages.on_tick(now, unserved);
-            let slots_to_keep = self.core.slots_to_keep();
-            for queue in &mut self.stores {
-                queue.store.reserve_for_writes(slots_to_keep);
-                queue.report_space(&mut self.inputs);
-                queue.verify_after_scrub(&self.core);
-            }
-            self.inputs.push(NodeInput::Tick);
-            self.beats.flush();
-            self.stores.iter_mut().for_each(|queue| queue.on_tick(&mut self.inputs));
+        // The timer waits for its turn among hundreds of busy sockets, so the clock counts too. Just after a late tick
+        // it is ignored: rates measured over such a short time would be noise.
+        let least =
+            if core::mem::take(&mut self.has_timer_fired) { TICK / 4 } else { TICK * 3 / 2 };
+        if now.since(self.last_tick) >= least {
+            self.tick(now);
         }
         for _pass in 0..PASSES_MAX {
             if self.inputs.is_empty() && self.out.is_empty() {

@@ -47,7 +47,9 @@ use ashlar_types::{
     Generation, Incarnation, NodeId, ReplicaId, StartNumber, StoreId, VolumeId,
 };
 use bytes::Bytes;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use store::{OpenedStore, Owner, ReadRequest, Store, StoreEvent, StoreOptions, StoreUsage};
 use store_events::StoreEvents;
 use sync::{Condvar, Mutex};
@@ -305,9 +307,10 @@ fn a_failed_sync_ends_all_threads(made: &MemDisk, file: &str) {
     assert!(heard.durable < 26, "nothing counts after it");
 }
 
-/// Threads of two stores push events while the machine's task drains the queue: no event is left behind.
+/// Threads of two stores push events while the machine's thread drains the queue: no event is left behind.
 fn no_event_is_lost() {
-    let store_events = Arc::new(StoreEvents::default());
+    let waker = shuttle::future::block_on(poll_fn(|context| Poll::Ready(context.waker().clone())));
+    let store_events = Arc::new(StoreEvents::new(2, waker));
     let putters: Vec<_> = (0..2)
         .flat_map(|store| [(store, 1), (store, 2)])
         .map(|(store, seq)| {
@@ -318,15 +321,13 @@ fn no_event_is_lost() {
         })
         .collect();
     let mut durable = [0; 2];
-    shuttle::future::block_on(async {
-        while durable != [2, 2] {
-            store_events.notified().await;
-            for (store, events) in store_events.take() {
-                let known = durable.get_mut(store).unwrap();
-                *known = events.durable.map_or(*known, |JournalSeq(seq)| seq.max(*known));
-            }
+    shuttle::future::block_on(poll_fn(|_| {
+        for (store, known) in durable.iter_mut().enumerate() {
+            let events = store_events.take(store);
+            *known = events.durable.map_or(*known, |JournalSeq(seq)| seq.max(*known));
         }
-    });
+        if durable == [2, 2] { Poll::Ready(()) } else { Poll::Pending }
+    }));
     putters.into_iter().for_each(|putter| putter.join().unwrap());
 }
 

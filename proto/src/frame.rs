@@ -21,6 +21,7 @@ mod input;
 mod message;
 mod queue;
 
+use crate::checksum;
 use ashlar_types::blocks::{BLOCK_SIZE, BlockChecksums, BlockData, BlockDataError};
 use ashlar_types::codec::{CodecError, Reader, Wire};
 use ashlar_types::limit::IO_BYTES_MAX;
@@ -129,7 +130,7 @@ impl FrameHeader {
         let body_crc = u32::get(&mut fields)?;
         let header_crc = u32::get(&mut fields)?;
         let (summed, _) = header.split_at(HEADER_BYTES - 4);
-        if crc32c::crc32c(summed) != header_crc {
+        if checksum::of_bytes(summed) != header_crc {
             return Err(FrameError::HeaderChecksum);
         }
         let (body_bytes, data_bytes) = (body_len as usize, data_len as usize);
@@ -149,7 +150,7 @@ impl FrameHeader {
     fn take_body(&self, input: &mut BytesMut) -> Result<BytesMut, FrameError> {
         input.advance(HEADER_BYTES);
         let body = input.split_to(self.body_bytes);
-        if crc32c::crc32c(&body) != self.body_crc {
+        if checksum::of_bytes(&body) != self.body_crc {
             return Err(FrameError::BodyChecksum);
         }
         Ok(body)
@@ -159,7 +160,7 @@ impl FrameHeader {
 /// Checks the structure and checksums of received content.
 fn verified(data: BlockData) -> Result<BlockData, FrameError> {
     data.check()?;
-    let mut found = crate::checksum::of_blocks(&data.data);
+    let mut found = checksum::of_blocks(&data.data);
     let mut is_wrong = |sum: &u32| found.next() != Some(*sum);
     let wrong = match &data.sums {
         // A range of holes has nothing to verify. Iterating over it would let a frame of 41 bytes, with
@@ -192,13 +193,13 @@ pub fn push_message(message: &DataMessage, out: &mut FrameQueue) {
 fn header(kind: u8, body: &[u8], data_len: usize) -> [u8; HEADER_BYTES] {
     let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
     let fields =
-        [MAGIC, u32::from(kind), length(body.len()), length(data_len), crc32c::crc32c(body)];
+        [MAGIC, u32::from(kind), length(body.len()), length(data_len), checksum::of_bytes(body)];
     let mut header = [0; HEADER_BYTES];
     let (summed, sum) = header.split_at_mut(HEADER_BYTES - 4);
     for (bytes, field) in summed.chunks_exact_mut(4).zip(fields) {
         bytes.copy_from_slice(&field.to_le_bytes());
     }
-    sum.copy_from_slice(&crc32c::crc32c(summed).to_le_bytes());
+    sum.copy_from_slice(&checksum::of_bytes(summed).to_le_bytes());
     header
 }
 

@@ -142,6 +142,7 @@ impl BlockData {
 
     /// Number of blocks that have data.
     #[must_use]
+    #[inline]
     pub fn data_blocks(&self) -> usize {
         match &self.sums {
             BlockChecksums::Holes => 0,

@@ -59,6 +59,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`CodecError::Short`] if there are fewer.
+    #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], CodecError> {
         let (head, rest) = self.rest.split_at_checked(count).ok_or(CodecError::Short)?;
         self.rest = rest;
@@ -69,6 +70,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`CodecError::Short`] if there are fewer.
+    #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
         let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(CodecError::Short)?;
         self.rest = rest;
@@ -131,9 +133,11 @@ pub fn encode<T: Wire>(value: &T) -> Vec<u8> {
 macro_rules! wire_numbers {
     ($($number:ty => $put:ident),*) => {$(
         impl Wire for $number {
+            #[inline]
             fn put(&self, out: &mut impl BufMut) {
                 out.$put(*self);
             }
+            #[inline]
             fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
                 Ok(Self::from_le_bytes(from.array()?))
             }
@@ -151,6 +155,7 @@ macro_rules! wire_struct {
             fn put(&self, out: &mut impl $crate::codec::BufMut) {
                 $($crate::codec::Wire::put(&self.$field, out);)*
             }
+            #[inline]
             fn get(
                 from: &mut $crate::codec::Reader<'_>,
             ) -> Result<Self, $crate::codec::CodecError> {
@@ -262,9 +267,11 @@ impl Wire for ZoneId {
 macro_rules! wire_newtype {
     ($($name:ident),*) => {$(
         impl Wire for $name {
+            #[inline]
             fn put(&self, out: &mut impl BufMut) {
                 self.0.put(out);
             }
+            #[inline]
             fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
                 Wire::get(from).map(Self)
             }

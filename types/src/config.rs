@@ -87,6 +87,7 @@ impl ChunkConfig {
 
     /// Whether the replica has every acknowledged write.
     #[must_use]
+    #[inline]
     pub fn is_in_sync(&self, replica: ReplicaId) -> bool {
         self.in_sync.contains(&replica)
     }

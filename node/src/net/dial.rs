@@ -5,7 +5,6 @@
 //! once, because a dead process shows itself quickly by refusing; later attempts use backoff. A
 //! connection from the peer proves that it is up, and ends the wait.
 
-use super::connection::read_to_end;
 use super::hello::{self, HelloError};
 use super::{DiallerNumber, NetContext, NetEvent, name, set_socket_options};
 use ashlar_env::rng::{Rng, SeededRng};
@@ -14,14 +13,14 @@ use ashlar_node_core::PeerProcess;
 use ashlar_types::NodeId;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::PeerAddress;
-use ashlar_types::message::data::Network;
+use ashlar_types::message::data::{Lane, Network};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::Notify;
+use tokio::net::TcpSocket;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 /// Reconnect backoff. A restarted peer is found within a second; jitter keeps its peers from all connecting at once.
@@ -39,10 +38,11 @@ pub(crate) struct Sources {
     pub(crate) replication: IpAddr,
 }
 
-/// All outgoing connections of a node.
+/// Opens all outgoing connections of one lane. Use it in the context of the runtime.
 #[derive(Debug)]
 pub(crate) struct Diallers {
     net: NetContext,
+    lane: Lane,
     sources: Sources,
     last: u64,
     running: BTreeMap<(NodeId, Network), Dialler>,
@@ -57,8 +57,8 @@ struct Dialler {
 }
 
 impl Diallers {
-    pub(crate) fn new(net: NetContext, sources: Sources) -> Self {
-        Self { net, sources, last: 0, running: BTreeMap::new() }
+    pub(crate) fn new(net: NetContext, lane: Lane, sources: Sources) -> Self {
+        Self { net, lane, sources, last: 0, running: BTreeMap::new() }
     }
 
     /// Applies the zone's list of nodes: starts, replaces and stops diallers. Returns the
@@ -110,7 +110,7 @@ impl Diallers {
             Network::Primary => self.sources.primary,
             Network::Replication => self.sources.replication,
         };
-        let target = DialTarget { number, peer, network, address, source };
+        let target = DialTarget { number, peer, network, lane: self.lane, address, source };
         let task =
             spawn_named("dial", keep_connected(self.net.clone(), target, Arc::clone(&reconnect)));
         Dialler { number, address, reconnect, _task: task.abort_on_drop() }
@@ -135,6 +135,7 @@ struct DialTarget {
     number: DiallerNumber,
     peer: NodeId,
     network: Network,
+    lane: Lane,
     address: SocketAddr,
     source: IpAddr,
 }
@@ -143,28 +144,23 @@ async fn keep_connected(net: NetContext, target: DialTarget, reconnect: Arc<Noti
     let mut backoff = Backoff::new(REDIAL);
     let mut rng = SeededRng::system();
     let mut last_error = None;
+    let events = net.events(target.lane);
     loop {
         let number = target.number;
         match connect(&net, target).await {
             Ok((stream, process)) => {
-                let (connection, began) = (net.number(), Instant::now());
+                let began = Instant::now();
                 if last_error.take().is_some() {
                     let (node, network) = (target.peer.0, name(target.network));
                     tracing::info!(node, network, "reconnected to a peer");
                 }
-                let linked = NetEvent::Linked {
-                    dialler: number,
-                    connection,
-                    stream: Arc::clone(&stream),
-                    process,
-                };
-                if net.events.send(linked).await.is_err() {
+                let (ended, end) = oneshot::channel();
+                let linked = NetEvent::Linked { dialler: number, stream, process, ended };
+                if events.send(linked).await.is_err() {
                     return;
                 }
-                let end = read_to_end(&stream).await;
-                log_end(target, &end.to_string());
-                if net.events.send(NetEvent::Closed { connection }).await.is_err() {
-                    return;
+                if let Ok(end) = end.await {
+                    log_end(target, &end.to_string());
                 }
                 if began.elapsed() >= LINK_STABLE_AFTER {
                     backoff.reset();
@@ -174,7 +170,7 @@ async fn keep_connected(net: NetContext, target: DialTarget, reconnect: Arc<Noti
             Err(error) => {
                 log_failure(target, &error, &mut last_error);
                 let failed = NetEvent::DialFailed { dialler: number, refused: error.is_refused() };
-                if net.events.send(failed).await.is_err() {
+                if events.send(failed).await.is_err() {
                     return;
                 }
             }
@@ -208,7 +204,7 @@ impl DialError {
 async fn connect(
     net: &NetContext,
     target: DialTarget,
-) -> Result<(Arc<TcpStream>, PeerProcess), DialError> {
+) -> Result<(TcpStream, PeerProcess), DialError> {
     let socket = if target.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
         .map_err(DialError::Connect)?;
     // Bind to this node's address on that network, so that the host routes the connection there and
@@ -219,8 +215,9 @@ async fn connect(
         .map_err(|_elapsed| DialError::Silent)?
         .map_err(DialError::Connect)?;
     set_socket_options(&stream);
-    let process = hello::introduce(&stream, net, target.peer, target.network).await?;
-    Ok((Arc::new(stream), process))
+    let process =
+        hello::introduce(&stream, net, target.peer, (target.network, target.lane)).await?;
+    Ok((stream.into_std().map_err(DialError::Connect)?, process))
 }
 
 fn log_end(target: DialTarget, end: &str) {

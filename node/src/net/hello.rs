@@ -2,19 +2,20 @@
 //!
 //! Limited in time and size, so that a connection that sends nothing, or too much, costs little.
 
-use super::connection::{ReadEnd, read_some};
+use super::connection::CloseReason;
 use super::{ClientAttachment, NetContext, Remote, name};
 use ashlar_env::clock::{Clock, SystemClock};
+use ashlar_env::tcp;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame};
 use ashlar_types::NodeId;
 use ashlar_types::limit::STORES_PER_NODE_MAX;
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, Hello, HelloRefusal, HelloReply, HelloRole, INSPECT_PROTOCOL_VERSION,
-    Network,
+    Lane, Network,
 };
 use bytes::BytesMut;
-use std::io::{self, IoSlice};
+use std::io;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::net::TcpStream;
@@ -31,10 +32,13 @@ pub(crate) enum HelloError {
     /// No complete hello arrived in time.
     #[error("no hello within {} s", HELLO_WITHIN.as_secs())]
     Late,
+    /// The thread that would serve the connection hangs, or has ended.
+    #[error("this node is stalled or stopping")]
+    Stalled,
     /// The connection was closed, or did not carry valid frames.
     #[error("{0}")]
-    Read(#[from] ReadEnd),
-    /// The socket failed while writing.
+    Read(#[from] CloseReason),
+    /// The socket failed.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The first frame is not a hello, or a hello that is too large.
@@ -60,7 +64,7 @@ impl HelloError {
     pub(crate) const fn is_misbehaviour(&self) -> bool {
         match self {
             Self::Read(end) => end.is_misbehaviour(),
-            Self::Io(_) => false,
+            Self::Io(_) | Self::Stalled => false,
             Self::Late
             | Self::NotAHello
             | Self::Refused(_)
@@ -106,6 +110,10 @@ pub(crate) async fn receive(
             Err(HelloError::Invalid("the hello lists no stores, or too many"))
         }
         Ok(remote) => {
+            // Peers take a welcome as proof that the node serves, and its thread may hang on a disk.
+            if timeout(HELLO_WITHIN, net.ping(remote.lane())).await != Ok(true) {
+                return Err(HelloError::Stalled);
+            }
             let version = DATA_PROTOCOL_VERSION;
             let (node, PeerProcess { stores, start }) = (me.node, net.process());
             let welcome = HelloReply::Welcome { version, node, stores, start };
@@ -164,10 +172,10 @@ pub(crate) async fn introduce(
     stream: &TcpStream,
     net: &NetContext,
     peer: NodeId,
-    network: Network,
+    (network, lane): (Network, Lane),
 ) -> Result<PeerProcess, HelloError> {
     let (me, PeerProcess { stores, start }) = (net.me, net.process());
-    let role = HelloRole::Node { node: me.node, stores, start, network, lane: net.lane };
+    let role = HelloRole::Node { node: me.node, stores, start, network, lane };
     let hello = Hello { version: DATA_PROTOCOL_VERSION, zone: me.zone, role };
     send(stream, &Frame::Hello(hello)).await?;
     let mut input = BytesMut::with_capacity(256);
@@ -194,13 +202,18 @@ pub(crate) async fn introduce(
 async fn first_frame(stream: &TcpStream, input: &mut BytesMut) -> Result<Frame, HelloError> {
     let read = async {
         loop {
-            if let Some(frame) = next_frame(input).map_err(ReadEnd::from)? {
+            if let Some(frame) = next_frame(input).map_err(CloseReason::from)? {
                 return Ok(frame);
             }
             if input.len() >= HELLO_BYTES_MAX {
                 return Err(HelloError::NotAHello);
             }
-            read_some(stream, input).await?;
+            stream.readable().await?;
+            match tcp::read_ready(stream, input) {
+                Ok(0) => return Err(CloseReason::Closed.into()),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
+                Ok(_) | Err(_) => {}
+            }
         }
     };
     timeout(HELLO_WITHIN, read).await.unwrap_or(Err(HelloError::Late))
@@ -210,15 +223,8 @@ async fn send(stream: &TcpStream, frame: &Frame) -> Result<(), HelloError> {
     let mut queue = FrameQueue::default();
     push_frame(frame, &mut queue);
     let write = async {
-        while !queue.is_empty() {
+        while !queue.write(|slices| stream.try_write_vectored(slices))? {
             stream.writable().await?;
-            let mut slices = [IoSlice::new(&[]); 2];
-            let used = queue.io_slices(&mut slices);
-            match stream.try_write_vectored(slices.get(..used).unwrap_or_default()) {
-                Ok(count) => queue.advance(count),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error.into()),
-            }
         }
         Ok(())
     };
@@ -228,8 +234,31 @@ async fn send(stream: &TcpStream, frame: &Frame) -> Result<(), HelloError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ashlar_types::message::data::Lane;
     use ashlar_types::{Generation, SessionId, StartNumber, StoreId, VolumeId};
+
+    #[tokio::test]
+    async fn a_peer_is_welcomed_only_while_the_machines_thread_runs() {
+        for is_running in [true, false] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let far = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (near, (net, mut events)) =
+                (listener.accept().await.unwrap().0, NetContext::of_test());
+            let peer = NetContext { me: NodeIdentity { node: NodeId(2), ..net.me }, ..net.clone() };
+            let node = async move {
+                receive(&near, &net, Network::Primary, false, &mut BytesMut::new()).await.is_ok()
+            };
+            let machine = async {
+                if let Some(super::super::NetEvent::Ping(answer)) = events.recv().await
+                    && is_running
+                {
+                    answer.send(()).unwrap();
+                }
+            };
+            let dialler = introduce(&far, &peer, NodeId(1), (Network::Primary, Lane::Data));
+            let (is_accepted, (), welcome) = tokio::join!(node, machine, dialler);
+            assert_eq!([is_accepted, welcome.is_ok()], [is_running; 2]);
+        }
+    }
 
     #[test]
     fn what_is_wrong_is_named_in_a_fixed_order() {

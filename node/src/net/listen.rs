@@ -1,14 +1,14 @@
 //! The listener of one network: accepts a limited number of connections.
 //!
-//! Each connection is handled by one task from its hello to its end. Connections beyond the limit
+//! Each connection has a task until its handshake is complete. Connections beyond the limit
 //! are refused with a reply if that is cheap, and closed otherwise.
 
-use super::connection::{Credit, read_frames};
 use super::{
-    BeatConnection, ConnectionNumber, NetContext, NetEvent, Remote, hello, name, set_socket_options,
+    AcceptedConnection, AcceptedOrigin, NetContext, NetEvent, Remote, hello, name,
+    set_socket_options,
 };
 use ashlar_env::task::spawn_named;
-use ashlar_types::message::data::{Lane, Network};
+use ashlar_types::message::data::Network;
 use bytes::BytesMut;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(crate) async fn serve(listener: TcpListener, network: Network, net: NetConte
     }
 }
 
-/// Handles one connection from its hello to its end.
+/// Handles the hello, and hands the connection to its thread.
 async fn handle_connection(
     stream: TcpStream,
     from: SocketAddr,
@@ -79,52 +79,17 @@ async fn handle_connection(
             return;
         }
     };
-    if let Remote::Node { node, network, lane: Lane::Beats, process } = remote {
-        match stream.into_std() {
-            Ok(stream) => {
-                let accepted = BeatConnection { stream, input, node, network, process, permit };
-                net.beat_connections.send(accepted).await.ok();
-            }
-            Err(error) => tracing::warn!(%from, %error, "cannot pass on a beat connection"),
-        }
-        return;
-    }
     if matches!(remote, Remote::Client(_)) && !net.startup_gate.admits_clients().await {
         return;
     }
-    let stream = Arc::new(stream);
-    let connection = net.number();
-    let credit = matches!(remote, Remote::Client(_)).then(Credit::new);
-    let opened = opened(connection, &stream, remote, credit.clone());
-    if net.events.send(opened).await.is_err() {
-        return;
-    }
-    let end = read_frames(connection, &stream, input, credit.as_deref(), &net.events).await;
-    if end.is_misbehaviour() {
-        tracing::warn!(
-            %from, network = name(network), error = %end,
-            "connection closed because of a protocol violation"
-        );
-    } else {
-        tracing::debug!(%from, network = name(network), end = %end, "connection closed");
-    }
-    net.events.send(NetEvent::Closed { connection }).await.ok();
-}
-
-fn opened(
-    connection: ConnectionNumber,
-    stream: &Arc<TcpStream>,
-    remote: Remote,
-    credit: Option<Arc<Credit>>,
-) -> NetEvent {
-    let stream = Arc::clone(stream);
-    match remote {
-        Remote::Client(attachment) => {
-            let credit = credit.unwrap_or_else(Credit::new);
-            NetEvent::ClientOpen { connection, stream, credit, attachment }
+    let lane = remote.lane();
+    match stream.into_std() {
+        Ok(stream) => {
+            let origin = AcceptedOrigin { address: from, network, _permit: permit };
+            let accepted = AcceptedConnection { stream, arrived: input, remote, origin };
+            // Without a receiver the node is stopping.
+            net.events(lane).send(NetEvent::Accepted(accepted)).await.ok();
         }
-        Remote::Node { node, network, process, .. } => {
-            NetEvent::PeerOpen { connection, stream, node, network, process }
-        }
+        Err(error) => tracing::warn!(%from, %error, "cannot pass on a connection"),
     }
 }

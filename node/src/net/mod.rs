@@ -1,14 +1,14 @@
 //! The two data networks of a node: listeners, outgoing connections, accepted connections.
 //!
-//! This module knows frames and hellos, but nothing about chunks. Everything that happens here
-//! reaches the machine's task as a [`NetEvent`] on one bounded channel; everything sent goes
-//! through the [`connection::Outbound`] that the machine's task owns. There are no shared locks,
-//! and no tasks, timers or channels per request.
+//! This module knows frames and hellos, but nothing about chunks. Tasks of the runtime accept, dial and exchange
+//! hellos. They then hand the socket, in a [`NetEvent`], to the thread that reads and writes it from then on
+//! ([`table::ConnectionTable`]). There are no shared locks, and no tasks, timers or channels per request.
 //!
 //! The primary and the replication network have separate listeners, connections and queues, so that
 //! an overload of one does not affect the other (design.md section 2).
 
-pub(crate) mod connection;
+mod client;
+mod connection;
 pub(crate) mod dial;
 pub(crate) mod hello;
 pub(crate) mod listen;
@@ -19,21 +19,20 @@ use crate::admission::Admission;
 use crate::startup_gate::StartupGate;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::token::Rights;
-use ashlar_types::message::data::{DataMessage, Lane, Network};
+use ashlar_types::message::data::{Lane, Network};
 use ashlar_types::{Generation, NodeId, SessionId, StoreId, VolumeId};
 use bytes::BytesMut;
 use socket2::{SockRef, TcpKeepalive};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
-use connection::Credit;
+use connection::CloseReason;
 
-/// Events that may wait for the machine's task. Each holds at most the result of one read, so this
-/// limits what was read and is not handled yet. A reader that finds the channel full stops reading,
-/// and TCP slows the sender down.
+/// Events that may wait for a thread, and the most that it takes in one turn.
 pub(crate) const EVENTS_MAX: usize = 64;
 
 /// How long a peer may leave data unacknowledged before its connection is closed. Longer than any
@@ -41,43 +40,37 @@ pub(crate) const EVENTS_MAX: usize = 64;
 /// TCP retransmission could back off for longer than a new connection takes.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
 
-/// Number of a connection within this process, in either direction; never reused.
+/// Number of a connection within its table, in either direction: from 1, and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ConnectionNumber(pub(crate) u64);
+struct ConnectionNumber(u64);
 
 /// Events of the networks.
 #[derive(Debug)]
 pub(crate) enum NetEvent {
-    /// A client has connected, and the handshake is complete.
-    ClientOpen {
-        connection: ConnectionNumber,
-        stream: Arc<TcpStream>,
-        credit: Arc<Credit>,
-        attachment: ClientAttachment,
-    },
-    /// Another node has connected; its frames follow. This node never sends on the connection.
-    PeerOpen {
-        connection: ConnectionNumber,
-        stream: Arc<TcpStream>,
-        node: NodeId,
-        network: Network,
-        process: PeerProcess,
-    },
-    /// Frames from an accepted connection, in order.
-    Frames { connection: ConnectionNumber, messages: Vec<DataMessage> },
-    /// A connection whose socket was full is writable again.
-    Writable { connection: ConnectionNumber },
-    /// A connection has ended, in either direction.
-    Closed { connection: ConnectionNumber },
-    /// This node has connected to a peer, and the handshake is complete.
+    /// A client or another node has connected, and the handshake is complete.
+    Accepted(AcceptedConnection),
+    /// This node has connected to a peer, and the handshake is complete. The dialler waits until `ended` is used or
+    /// dropped.
     Linked {
         dialler: DiallerNumber,
-        connection: ConnectionNumber,
-        stream: Arc<TcpStream>,
+        stream: std::net::TcpStream,
         process: PeerProcess,
+        ended: oneshot::Sender<CloseReason>,
     },
+    /// Asks whether the thread is running.
+    Ping(oneshot::Sender<()>),
     /// A connection attempt failed; `refused`: no process is listening.
     DialFailed { dialler: DiallerNumber, refused: bool },
+}
+
+/// Takes the waiting events. `waker` is woken when there may be more.
+pub(crate) fn take_events(from: &mut mpsc::Receiver<NetEvent>, waker: &Waker) -> Vec<NetEvent> {
+    let mut events = Vec::new();
+    let taken = from.poll_recv_many(&mut Context::from_waker(waker), &mut events, EVENTS_MAX);
+    if matches!(taken, Poll::Ready(1..)) {
+        waker.wake_by_ref();
+    }
+    events
 }
 
 /// The attachment of a client's connection, as stated in its hello and proven by its token.
@@ -96,17 +89,47 @@ pub(crate) enum Remote {
     Node { node: NodeId, network: Network, lane: Lane, process: PeerProcess },
 }
 
-/// An accepted beat connection, on its way from the listener to the beat thread.
+impl Remote {
+    const fn lane(&self) -> Lane {
+        match self {
+            Self::Client(_) => Lane::Data,
+            Self::Node { lane, .. } => *lane,
+        }
+    }
+}
+
+/// An accepted connection after its handshake. This node never sends on one that another node has opened.
 #[derive(Debug)]
-pub(crate) struct BeatConnection {
-    pub(crate) stream: std::net::TcpStream,
+pub(crate) struct AcceptedConnection {
+    stream: std::net::TcpStream,
     /// What arrived after the hello.
-    pub(crate) input: BytesMut,
-    pub(crate) node: NodeId,
-    pub(crate) network: Network,
-    pub(crate) process: PeerProcess,
+    arrived: BytesMut,
+    remote: Remote,
+    origin: AcceptedOrigin,
+}
+
+/// Where an accepted connection comes from.
+#[derive(Debug)]
+struct AcceptedOrigin {
+    address: SocketAddr,
+    network: Network,
     /// Counts it among the open connections.
-    pub(crate) permit: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AcceptedOrigin {
+    fn log_end(&self, end: &CloseReason) {
+        let (from, network) = (self.address, name(self.network));
+        if end.is_misbehaviour() {
+            tracing::warn!(
+                %from, network, error = %end, "connection closed because of a protocol violation"
+            );
+        } else if matches!(end, CloseReason::TooSlow(_)) {
+            tracing::warn!(%from, network, error = %end, "closing a client's connection");
+        } else {
+            tracing::debug!(%from, network, %end, "connection closed");
+        }
+    }
 }
 
 /// Number of a dialler within this process; never reused, so that late events of a stopped one are
@@ -125,31 +148,25 @@ pub(crate) struct NetContext {
     pub(crate) admission: Arc<Admission>,
     /// Makes clients wait after a start.
     pub(crate) startup_gate: StartupGate,
-    /// The kind of connections that it opens to peers.
-    pub(crate) lane: Lane,
-    /// To the task that owns these connections.
-    pub(crate) events: mpsc::Sender<NetEvent>,
-    /// To the beat thread: its accepted connections.
-    pub(crate) beat_connections: mpsc::Sender<BeatConnection>,
-    numbers: Arc<AtomicU64>,
+    /// To the machine's thread.
+    pub(crate) data_events: mpsc::Sender<NetEvent>,
+    /// To the beat thread.
+    pub(crate) beat_events: mpsc::Sender<NetEvent>,
 }
 
 impl NetContext {
-    pub(crate) fn new(
-        me: NodeIdentity,
-        stores: watch::Receiver<Vec<StoreId>>,
-        admission: Arc<Admission>,
-        startup_gate: StartupGate,
-        events: mpsc::Sender<NetEvent>,
-        beat_connections: mpsc::Sender<BeatConnection>,
-    ) -> Self {
-        let (lane, numbers) = (Lane::Data, Arc::new(AtomicU64::new(1)));
-        Self { me, stores, admission, startup_gate, lane, events, beat_connections, numbers }
+    /// To the thread that owns the connections of this kind.
+    const fn events(&self, lane: Lane) -> &mpsc::Sender<NetEvent> {
+        match lane {
+            Lane::Data => &self.data_events,
+            Lane::Beats => &self.beat_events,
+        }
     }
 
-    /// A copy for the beat thread, which receives the events of its own connections.
-    pub(crate) fn for_beats(&self, events: mpsc::Sender<NetEvent>) -> Self {
-        Self { lane: Lane::Beats, events, ..self.clone() }
+    /// Waits until the thread that owns the connections of this kind has had a turn; `false` if it has ended.
+    async fn ping(&self, lane: Lane) -> bool {
+        let (ping, answer) = oneshot::channel();
+        self.events(lane).send(NetEvent::Ping(ping)).await.is_ok() && answer.await.is_ok()
     }
 
     /// This process, as it is described in hellos now.
@@ -157,8 +174,20 @@ impl NetContext {
         PeerProcess { stores: self.stores.borrow().clone(), start: self.me.start }
     }
 
-    pub(crate) fn number(&self) -> ConnectionNumber {
-        ConnectionNumber(self.numbers.fetch_add(1, Ordering::Relaxed))
+    /// Of node 1, and the receiver of its data connections.
+    #[cfg(test)]
+    pub(crate) fn of_test() -> (Self, mpsc::Receiver<NetEvent>) {
+        let (zone, start) = ("t".parse().unwrap(), ashlar_types::StartNumber(1));
+        let (data_events, received) = mpsc::channel(EVENTS_MAX);
+        let net = Self {
+            me: NodeIdentity { zone, node: NodeId(1), start },
+            stores: watch::channel(vec![StoreId(5)]).1,
+            admission: Arc::new(Admission::empty()),
+            startup_gate: crate::startup_gate::channel(false, Duration::ZERO).1,
+            data_events,
+            beat_events: mpsc::channel(1).0,
+        };
+        (net, received)
     }
 }
 

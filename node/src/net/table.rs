@@ -1,94 +1,84 @@
-//! All open data connections of a node.
+//! All open connections of one thread: the machine's, or the beat thread's.
 //!
-//! Converts network events to inputs of the core, and sends the core's messages on the right
-//! connection. Owned by the machine's task.
+//! Converts frames and network events to inputs of the core, and sends the core's messages on the right connection.
 //!
 //! Rules:
-//! - A peer's newer connection on the same network replaces the older one, and nothing more that
-//!   was read from the older one is handled.
-//! - A connection that fails, or whose other side reads too slowly, is closed at once, and the core
-//!   is told.
+//! - A peer's newer connection on the same network replaces the older one, and nothing more is read from the older one.
+//! - A connection that fails, or whose other side reads too slowly, is closed at once, and the core is told.
 
-use super::connection::{
-    CLIENT_OUTBOUND_BYTES_MAX, Credit, Outbound, PEER_OUTBOUND_BYTES_MAX, SendError, hang_up,
-    request_bytes,
-};
+use super::client::Client;
+use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
 use super::dial::Diallers;
 use super::padding::padding;
-use super::{ClientAttachment, ConnectionNumber, DiallerNumber, NetEvent, name};
-use ashlar_env::tcp::SentPackets;
+use super::{AcceptedConnection, AcceptedOrigin, ConnectionNumber, NetEvent, Remote, name};
+use ashlar_env::poller::{ReadySource, Registry};
+use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess};
-use ashlar_proto::token::Rights;
-use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
+use ashlar_types::NodeId;
 use ashlar_types::message::cluster::PeerAddress;
-use ashlar_types::message::data::{DataMessage, Network, Refusal};
-use ashlar_types::{NodeId, RequestId};
+use ashlar_types::message::data::{DataMessage, Network};
+use socket2::SockRef;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use std::net::TcpStream;
+use std::ops::ControlFlow;
+use tokio::sync::oneshot;
 
-/// While more than this is waiting for a client, answers return no credit: the client must not
-/// request faster than it reads.
-const CREDIT_HELD_ABOVE: usize = 4 << 20;
+/// Most bytes that may wait for one peer. The blocks are shared with the writes in flight, so this
+/// costs little memory; it must hold everything that is sent again after a reconnect.
+const PEER_OUTBOUND_BYTES_MAX: usize = 256 << 20;
 
-const _: () = assert!(CREDIT_HELD_ABOVE < CLIENT_OUTBOUND_BYTES_MAX);
+/// On a connection that carries no data back, TCP acknowledges each small message with a packet of its own. With delayed
+/// acknowledgements it is every second one. Linux forgets the request after a pause, so it is repeated this often.
+const DELAY_ACKS_EVERY: u32 = 64;
 
-/// All open connections.
+/// All open connections. Each is watched with its number as the token.
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
     diallers: Diallers,
-    events: mpsc::Sender<NetEvent>,
+    registry: Registry,
+    last: ConnectionNumber,
     clients: BTreeMap<ConnectionNumber, Client>,
     /// Accepted from peers: this node only reads from them.
     accepted: BTreeMap<ConnectionNumber, InboundPeer>,
     /// Opened by this node: it only writes to them.
-    links: BTreeMap<(NodeId, Network), Outbound>,
+    links: BTreeMap<(NodeId, Network), OutboundPeer>,
     /// Connections with frames to flush.
     touched: Vec<Endpoint>,
-}
-
-#[derive(Debug)]
-struct Client {
-    outbound: Outbound,
-    credit: Arc<Credit>,
-    /// The attachment that the connection belongs to.
-    attachment: ClientAttachment,
-    /// Credit used by each unanswered request.
-    unanswered: BTreeMap<RequestId, usize>,
-    /// Credit to return once the answers have been sent.
-    owed: usize,
+    /// Connections whose buffer may hold frames: new ones, and clients that have credit again.
+    unread: Vec<ConnectionNumber>,
 }
 
 #[derive(Debug)]
 struct InboundPeer {
-    stream: Arc<TcpStream>,
+    socket: DataSocket,
+    inbound: Inbound,
+    origin: AcceptedOrigin,
     node: NodeId,
-    network: Network,
     process: PeerProcess,
+    /// Counts the turns in which it was read.
+    reads: u32,
 }
 
-impl Drop for Client {
-    fn drop(&mut self) {
-        self.credit.close();
-    }
-}
-
-impl Drop for InboundPeer {
-    fn drop(&mut self) {
-        hang_up(&self.stream);
-    }
+#[derive(Debug)]
+struct OutboundPeer {
+    connection: ConnectionNumber,
+    socket: DataSocket,
+    outbound: Outbound,
+    /// Tells the dialler to connect again.
+    ended: oneshot::Sender<CloseReason>,
 }
 
 impl ConnectionTable {
-    pub(crate) fn new(diallers: Diallers, events: mpsc::Sender<NetEvent>) -> Self {
+    pub(crate) fn new(diallers: Diallers, registry: Registry) -> Self {
         Self {
             diallers,
-            events,
+            registry,
+            last: ConnectionNumber(0),
             clients: BTreeMap::new(),
             accepted: BTreeMap::new(),
             links: BTreeMap::new(),
             touched: Vec::new(),
+            unread: Vec::new(),
         }
     }
 
@@ -104,24 +94,18 @@ impl ConnectionTable {
     /// Handles a network event; adds the resulting inputs of the core to `inputs`.
     pub(crate) fn on_event(&mut self, event: NetEvent, inputs: &mut Vec<NodeInput>) {
         match event {
-            NetEvent::Frames { connection, messages } => {
-                self.on_frames(connection, messages, inputs);
+            NetEvent::Accepted(accepted) => self.on_accepted(accepted),
+            NetEvent::Linked { dialler, stream, process, ended } => {
+                if let Some((node, network)) = self.diallers.peer_of(dialler)
+                    && let Some((connection, socket)) = self.watch(stream)
+                {
+                    let outbound = Outbound::new(PEER_OUTBOUND_BYTES_MAX);
+                    let link = OutboundPeer { connection, socket, outbound, ended };
+                    self.links.insert((node, network), link);
+                    inputs.push(NodeInput::LinkUp { node, network, process });
+                }
             }
-            NetEvent::ClientOpen { connection, stream, credit, attachment } => {
-                let events = self.events.clone();
-                let outbound = Outbound::new(connection, stream, CLIENT_OUTBOUND_BYTES_MAX, events);
-                let unanswered = BTreeMap::new();
-                let client = Client { outbound, credit, attachment, unanswered, owed: 0 };
-                self.clients.insert(connection, client);
-            }
-            NetEvent::PeerOpen { connection, stream, node, network, process } => {
-                self.on_peer_open(connection, InboundPeer { stream, node, network, process });
-            }
-            NetEvent::Writable { connection } => self.on_writable(connection, inputs),
-            NetEvent::Closed { connection } => self.on_closed(connection, inputs),
-            NetEvent::Linked { dialler, connection, stream, process } => {
-                self.on_linked(dialler, connection, stream, process, inputs);
-            }
+            NetEvent::Ping(answer) => _ = answer.send(()),
             NetEvent::DialFailed { dialler, refused } => {
                 if let Some((node, network)) = self.diallers.peer_of(dialler) {
                     inputs.push(NodeInput::LinkDown { node, network, refused });
@@ -130,41 +114,26 @@ impl ConnectionTable {
         }
     }
 
-    fn on_frames(
-        &mut self,
-        connection: ConnectionNumber,
-        messages: Vec<DataMessage>,
-        inputs: &mut Vec<NodeInput>,
-    ) {
-        if let Some(peer) = self.accepted.get(&connection) {
-            let from = Endpoint::Peer(peer.node, peer.network);
-            inputs.extend(messages.into_iter().map(|message| NodeInput::Frame { from, message }));
-            return;
-        }
-        let Some(client) = self.clients.get_mut(&connection) else { return };
-        let from = Endpoint::Client(ConnectionId(connection.0));
-        for message in messages {
-            match client.admit(&message) {
-                RequestAdmission::Yes => inputs.push(NodeInput::Frame { from, message }),
-                RequestAdmission::TooMany(id, bytes) => {
-                    client.owed += bytes;
-                    let refusal = Refusal::BadRequest;
-                    match client.outbound.push(&DataMessage::Refused { id, refusal }) {
-                        Ok(true) => self.touched.push(from),
-                        Ok(false) => {}
-                        // The next answer fails in the same way and closes the connection.
-                        Err(_) => break,
-                    }
-                }
-                RequestAdmission::Never(problem) => {
-                    tracing::warn!(
-                        connection = connection.0,
-                        problem,
-                        "closing a client's connection because of a protocol violation"
-                    );
-                    self.close(from, inputs);
-                    return;
-                }
+    /// Numbers a new connection, and has the poller watch it.
+    fn watch(&mut self, stream: TcpStream) -> Option<(ConnectionNumber, DataSocket)> {
+        self.last.0 += 1;
+        let watched = self.registry.watch(stream, self.last.0);
+        let watched = watched.inspect_err(|error| tracing::warn!(%error, "cannot poll a socket"));
+        Some((self.last, DataSocket(watched.ok()?)))
+    }
+
+    fn on_accepted(&mut self, accepted: AcceptedConnection) {
+        let AcceptedConnection { stream, arrived, remote, origin } = accepted;
+        let Some((connection, socket)) = self.watch(stream) else { return };
+        self.unread.push(connection);
+        let inbound = Inbound::new(arrived);
+        match remote {
+            Remote::Client(attachment) => {
+                self.clients.insert(connection, Client::new((socket, inbound, origin), attachment));
+            }
+            Remote::Node { node, process, .. } => {
+                let peer = InboundPeer { socket, inbound, origin, node, process, reads: 0 };
+                self.on_peer_open(connection, peer);
             }
         }
     }
@@ -173,7 +142,7 @@ impl ConnectionTable {
         let known = self
             .accepted
             .iter()
-            .find(|(_, old)| old.node == new.node && old.network == new.network)
+            .find(|(_, old)| old.node == new.node && old.origin.network == new.origin.network)
             .map(|(number, old)| (*number, &old.process));
         if let Some((number, old)) = known {
             let same_disks = old.stores.iter().any(|store| new.process.stores.contains(store));
@@ -183,54 +152,67 @@ impl ConnectionTable {
             }
             self.accepted.remove(&number);
         }
-        self.diallers.reconnect(new.node, new.network);
+        self.diallers.reconnect(new.node, new.origin.network);
         self.accepted.insert(connection, new);
     }
 
-    fn on_linked(
+    /// Whether [`Self::receive`] has work that the poller does not report.
+    pub(crate) const fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    /// Reads the connections that are ready. Those that are writable again continue with the next flush.
+    pub(crate) fn receive(
         &mut self,
-        dialler: DiallerNumber,
-        connection: ConnectionNumber,
-        stream: Arc<TcpStream>,
-        process: PeerProcess,
+        ready: impl Iterator<Item = ReadySource>,
         inputs: &mut Vec<NodeInput>,
     ) {
-        let Some((node, network)) = self.diallers.peer_of(dialler) else {
-            hang_up(&stream);
-            return;
-        };
-        let events = self.events.clone();
-        let link = Outbound::new(connection, stream, PEER_OUTBOUND_BYTES_MAX, events);
-        self.links.insert((node, network), link);
-        inputs.push(NodeInput::LinkUp { node, network, process });
-    }
-
-    fn link_of(&self, connection: ConnectionNumber) -> Option<Endpoint> {
-        if self.clients.contains_key(&connection) {
-            return Some(Endpoint::Client(ConnectionId(connection.0)));
-        }
-        let linked = self.links.iter().find(|(_, link)| link.connection() == connection);
-        linked.map(|((node, network), _)| Endpoint::Peer(*node, *network))
-    }
-
-    fn on_closed(&mut self, connection: ConnectionNumber, inputs: &mut Vec<NodeInput>) {
-        if self.accepted.remove(&connection).is_none()
-            && let Some(link) = self.link_of(connection)
-        {
-            self.close(link, inputs);
+        let unread = core::mem::take(&mut self.unread).into_iter().map(|connection| ReadySource {
+            token: connection.0,
+            is_readable: true,
+            is_writable: false,
+            is_broken: false,
+        });
+        for ready in unread.chain(ready) {
+            self.on_ready(ready, inputs);
         }
     }
 
-    fn on_writable(&mut self, connection: ConnectionNumber, inputs: &mut Vec<NodeInput>) {
-        let Some(link) = self.link_of(connection) else { return };
-        let outcome = match link {
-            Endpoint::Client(_) => self.clients.get_mut(&connection).map(Client::on_writable),
-            Endpoint::Peer(node, network) => {
-                self.links.get_mut(&(node, network)).map(Outbound::on_writable)
+    fn on_ready(&mut self, ready: ReadySource, inputs: &mut Vec<NodeInput>) {
+        let connection = ConnectionNumber(ready.token);
+        if let Some(peer) = self.accepted.get_mut(&connection) {
+            let from = Endpoint::Peer(peer.node, peer.origin.network);
+            if peer.reads.is_multiple_of(DELAY_ACKS_EVERY) {
+                // It only saves packets.
+                SockRef::from(peer.socket.0.get()).set_tcp_quickack(false).ok();
             }
-        };
-        if let Some(Err(error)) = outcome {
-            self.close_failed(link, &error, inputs);
+            peer.reads = peer.reads.wrapping_add(1);
+            let take = |message| {
+                inputs.push(NodeInput::Frame { from, message });
+                Ok(ControlFlow::Continue(()))
+            };
+            if let Err(end) = peer.inbound.receive(&peer.socket, take) {
+                peer.origin.log_end(&end);
+                self.accepted.remove(&connection);
+            }
+        } else if let Some(client) = self.clients.get_mut(&connection) {
+            let from = Endpoint::Client(ConnectionId(connection.0));
+            let is_touched = ready.is_writable && client.outbound.on_writable();
+            let outcome = if ready.is_broken && !client.has_credit() {
+                // It is not read, so nothing else would notice.
+                Err(CloseReason::Closed)
+            } else if ready.is_readable {
+                client.receive(|message| inputs.push(NodeInput::Frame { from, message }))
+            } else {
+                Ok(false)
+            };
+            self.note(from, outcome.map(|has_refused| has_refused || is_touched), inputs);
+        } else if let Some((&(node, network), link)) =
+            self.links.iter_mut().find(|(_, link)| link.connection == connection)
+        {
+            let outcome = if ready.is_readable { link.socket.expect_silence() } else { Ok(()) };
+            let outcome = outcome.map(|()| ready.is_writable && link.outbound.on_writable());
+            self.note(Endpoint::Peer(node, network), outcome, inputs);
         }
     }
 
@@ -248,13 +230,23 @@ impl ConnectionTable {
             }
             Endpoint::Peer(node, network) => {
                 let Some(link) = self.links.get_mut(&(node, network)) else { return };
-                link.push(message)
+                link.outbound.push(message)
             }
         };
+        self.note(to, outcome, inputs);
+    }
+
+    /// Notes that a connection now needs a flush (`Ok(true)`), or closes it.
+    fn note(
+        &mut self,
+        link: Endpoint,
+        outcome: Result<bool, CloseReason>,
+        inputs: &mut Vec<NodeInput>,
+    ) {
         match outcome {
-            Ok(true) => self.touched.push(to),
+            Ok(true) => self.touched.push(link),
             Ok(false) => {}
-            Err(error) => self.close_failed(to, &error, inputs),
+            Err(end) => self.close(link, end, inputs),
         }
     }
 
@@ -264,8 +256,9 @@ impl ConnectionTable {
         is_meant: impl Fn(NodeId, Network) -> bool,
         inputs: &mut Vec<NodeInput>,
     ) {
+        let segment_bytes = |link: &OutboundPeer| SockRef::from(link.socket.0.get()).tcp_mss().ok();
         let meant = self.links.iter().filter(|((node, network), _)| is_meant(*node, *network));
-        let padded = meant.filter_map(|(to, link)| Some((*to, padding(link.segment_bytes()?)?)));
+        let padded = meant.filter_map(|(to, link)| Some((*to, padding(segment_bytes(link)?)?)));
         for ((node, network), message) in padded.collect::<Vec<_>>() {
             self.send(Endpoint::Peer(node, network), &message, inputs);
         }
@@ -278,151 +271,54 @@ impl ConnectionTable {
         for to in touched.drain(..) {
             let outcome = match to {
                 Endpoint::Client(ConnectionId(number)) => {
-                    self.clients.get_mut(&ConnectionNumber(number)).map(Client::flush)
+                    let connection = ConnectionNumber(number);
+                    let Some(client) = self.clients.get_mut(&connection) else { continue };
+                    client.flush().map(|resumes| self.unread.extend(resumes.then_some(connection)))
                 }
                 Endpoint::Peer(node, network) => {
-                    self.links.get_mut(&(node, network)).map(Outbound::flush)
+                    let Some(link) = self.links.get_mut(&(node, network)) else { continue };
+                    link.outbound.flush(&mut link.socket)
                 }
             };
-            if let Some(Err(error)) = outcome {
-                self.close_failed(to, &error, inputs);
+            if let Err(end) = outcome {
+                self.close(to, end, inputs);
             }
         }
         // Reuse the allocation for the next batch.
         self.touched = touched;
     }
 
-    /// The packet counters of each connection to a peer.
+    /// The packet counters of each connection to a peer, if the kernel provides them.
     pub(crate) fn sent_packets(&self) -> impl Iterator<Item = (NodeId, Network, SentPackets)> {
-        let links = self.links.iter();
-        links.filter_map(|((node, network), link)| Some((*node, *network, link.sent_packets()?)))
+        self.links.iter().filter_map(|((node, network), link)| {
+            Some((*node, *network, tcp::sent_packets(link.socket.0.get()).ok()?))
+        })
     }
 
-    fn close_failed(&mut self, link: Endpoint, error: &SendError, inputs: &mut Vec<NodeInput>) {
-        match (link, error) {
-            (Endpoint::Peer(node, network), _) => {
-                tracing::warn!(
-                    node = node.0, network = name(network), %error,
-                    "closing the connection to a peer"
-                );
-            }
-            (Endpoint::Client(connection), SendError::TooSlow(_)) => {
-                tracing::warn!(connection = connection.0, %error, "closing a client's connection");
-            }
-            (Endpoint::Client(_), SendError::Io(_)) => {}
-        }
-        self.close(link, inputs);
-    }
-
-    fn close(&mut self, link: Endpoint, inputs: &mut Vec<NodeInput>) {
+    #[cold]
+    fn close(&mut self, link: Endpoint, end: CloseReason, inputs: &mut Vec<NodeInput>) {
         match link {
             Endpoint::Client(connection) => {
                 if let Some(client) = self.clients.remove(&ConnectionNumber(connection.0)) {
+                    client.origin.log_end(&end);
                     let volume = client.attachment.volume;
                     inputs.push(NodeInput::ClientGone { connection, volume });
                 }
             }
             Endpoint::Peer(node, network) => {
-                if self.links.remove(&(node, network)).is_some() {
+                if let Some(link) = self.links.remove(&(node, network)) {
+                    if matches!(end, CloseReason::TooSlow(_)) {
+                        tracing::warn!(
+                            node = node.0, network = name(network), error = %end,
+                            "closing the connection to a peer"
+                        );
+                    }
+                    // Without a dialler the node is stopping.
+                    link.ended.send(end).ok();
                     inputs.push(NodeInput::LinkDown { node, network, refused: false });
                 }
             }
         }
-    }
-}
-
-/// What to do with a client's request.
-enum RequestAdmission {
-    Yes,
-    /// Too many requests are in flight: reject this one. Holds its id and the credit that it used.
-    TooMany(RequestId, usize),
-    /// The request violates the protocol: close the connection.
-    Never(&'static str),
-}
-
-impl Client {
-    fn admit(&mut self, message: &DataMessage) -> RequestAdmission {
-        let (Some(id), Some(bytes)) = (request_id(message), request_bytes(message)) else {
-            return RequestAdmission::Yes;
-        };
-        if self.unanswered.contains_key(&id) {
-            return RequestAdmission::Never("it reused the number of an unanswered request");
-        }
-        if !self.is_allowed(message) {
-            return RequestAdmission::Never("its attachment does not allow the request");
-        }
-        if self.unanswered.len() >= REQUESTS_PER_CONNECTION_MAX {
-            return RequestAdmission::TooMany(id, bytes);
-        }
-        self.unanswered.insert(id, bytes);
-        RequestAdmission::Yes
-    }
-
-    /// Whether the request matches the attachment and rights of the connection.
-    fn is_allowed(&self, message: &DataMessage) -> bool {
-        let ClientAttachment { volume, generation, session, rights } = self.attachment;
-        match message {
-            DataMessage::Read { stamp, .. }
-            | DataMessage::BlockStatus { stamp, .. }
-            | DataMessage::Inspect { stamp, .. }
-            | DataMessage::Write { stamp, .. } => {
-                let reads = !matches!(message, DataMessage::Write { .. });
-                (stamp.chunk.volume, stamp.generation, stamp.session)
-                    == (volume, generation, session)
-                    && (reads || rights == Rights::ReadWrite)
-            }
-            DataMessage::FindConfig { chunk, .. } => chunk.volume == volume,
-            _not_a_request => true,
-        }
-    }
-
-    fn answer(&mut self, message: &DataMessage) -> Result<bool, SendError> {
-        if let Some(bytes) = answered_id(message).and_then(|id| self.unanswered.remove(&id)) {
-            self.owed += bytes;
-        }
-        self.outbound.push(message)
-    }
-
-    fn flush(&mut self) -> Result<(), SendError> {
-        let outcome = self.outbound.flush();
-        self.return_credit();
-        outcome
-    }
-
-    fn on_writable(&mut self) -> Result<(), SendError> {
-        let outcome = self.outbound.on_writable();
-        self.return_credit();
-        outcome
-    }
-
-    /// Returns the credit of answers that have been sent.
-    fn return_credit(&mut self) {
-        if self.outbound.waiting_bytes() <= CREDIT_HELD_ABOVE {
-            self.credit.release(core::mem::take(&mut self.owed));
-        }
-    }
-}
-
-fn request_id(message: &DataMessage) -> Option<RequestId> {
-    match message {
-        DataMessage::Read { id, .. }
-        | DataMessage::BlockStatus { id, .. }
-        | DataMessage::Inspect { id, .. }
-        | DataMessage::Write { id, .. }
-        | DataMessage::FindConfig { id, .. } => Some(*id),
-        _not_a_request => None,
-    }
-}
-
-fn answered_id(message: &DataMessage) -> Option<RequestId> {
-    match message {
-        DataMessage::ReadDone { id, .. }
-        | DataMessage::BlockStatusReply { id, .. }
-        | DataMessage::Inspected { id, .. }
-        | DataMessage::WriteDone { id }
-        | DataMessage::ConfigIs { id, .. }
-        | DataMessage::Refused { id, .. } => Some(*id),
-        _not_an_answer => None,
     }
 }
 

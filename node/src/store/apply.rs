@@ -285,11 +285,11 @@ impl Applier {
             let slot = work.change.slot;
             let old = self.shared.lock().map.page(slot);
             let copy = old.map_or(0, |old| old.copy ^ 1);
-            let page = work.change.page(number, store);
-            let crc = page.get(8..12).and_then(|b| b.first_chunk()).copied().unwrap_or_default();
-            pages.push(PageState { copy, crc: u32::from_le_bytes(crc), checkpoint: number });
+            let mut page = self.spare.pop().unwrap_or_else(|| RecycledBuf::new(PAGE));
+            let crc = work.change.page(number).encode(store, &mut page);
+            pages.push(PageState { copy, crc, checkpoint: number });
             let offset = (u64::from(slot) * 2 + u64::from(copy)) * as_u64(PAGE);
-            ops.push(IoOp::new(self.shared.map_file.clone(), offset, IoBuf::Write(page.into())));
+            ops.push(IoOp::new(self.shared.map_file.clone(), offset, IoBuf::Write(page)));
             // Write in batches: a deleted volume may have a million slots.
             if ops.len() >= BATCH_OPS {
                 self.run_batch(std::mem::take(&mut ops))?;

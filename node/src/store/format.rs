@@ -7,6 +7,7 @@
 //! that holds it.
 
 use ashlar_env::disk::{AlignedBuf, IO_ALIGN};
+use ashlar_proto::checksum;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
 use ashlar_types::{BLOCK_SIZE, ChunkId, NodeId, StartNumber, StoreId, ZoneId};
 use bytes::Bytes;
@@ -251,13 +252,13 @@ impl GroupHead {
 /// Map page: which part of which chunk a slot holds, and which of its blocks, with their checksums.
 /// A free slot has no owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MapPage {
+pub(crate) struct MapPage<B = SlotBlocks> {
     pub(crate) slot: u32,
     /// Number of the checkpoint that wrote the page.
     pub(crate) checkpoint: u64,
     /// Chunk, and index of the part within it.
     pub(crate) owner: Option<(ChunkId, u32)>,
-    pub(crate) blocks: SlotBlocks,
+    pub(crate) blocks: B,
 }
 
 /// The blocks that a slot holds, with their checksums.
@@ -307,21 +308,27 @@ impl SlotBlocks {
     }
 }
 
-impl MapPage {
-    pub(crate) fn encode(&self, store: StoreId) -> AlignedBuf {
-        let mut body = Vec::with_capacity(PAGE);
-        body.put_slice(&MAP_MAGIC);
-        body.put_u32_le(0);
-        self.slot.put(&mut body);
-        store.put(&mut body);
-        self.checkpoint.put(&mut body);
-        self.owner.map(|(chunk, _)| chunk).put(&mut body);
-        self.owner.map_or(0, |(_, index)| index).put(&mut body);
-        self.blocks.present.iter().for_each(|word| word.put(&mut body));
-        self.blocks.sums.iter().for_each(|sum| sum.put(&mut body));
-        sealed(&body)
+impl MapPage<&SlotBlocks> {
+    /// Overwrites all of `page`, and returns its CRC. A checkpoint of random writes encodes one for almost each of them.
+    pub(crate) fn encode(&self, store: StoreId, page: &mut [u8]) -> u32 {
+        let mut rest = &mut *page;
+        rest.put_slice(&MAP_MAGIC);
+        rest.put_u32_le(0);
+        self.slot.put(&mut rest);
+        store.put(&mut rest);
+        self.checkpoint.put(&mut rest);
+        self.owner.map(|(chunk, _)| chunk).put(&mut rest);
+        self.owner.map_or(0, |(_, index)| index).put(&mut rest);
+        self.blocks.present.iter().for_each(|word| word.put(&mut rest));
+        rest.put_slice(self.blocks.sums.map(u32::to_le_bytes).as_flattened());
+        rest.fill(0);
+        let crc = checksum::of_bytes(page);
+        put(page, CRC_AT, &crc.to_le_bytes());
+        crc
     }
+}
 
+impl MapPage {
     /// Parses a page; also returns its CRC.
     pub(crate) fn decode(page: &[u8], store: StoreId) -> Option<(Self, u32)> {
         let mut reader = Reader::new(opened(page, &MAP_MAGIC).ok()?);
@@ -408,7 +415,7 @@ pub(crate) fn as_u32(n: usize) -> u32 {
 /// Verifies the blocks of `bytes` against `sums`; returns the index of the first damaged block, if
 /// any.
 pub(crate) fn first_corrupt_block(bytes: &[u8], sums: impl Iterator<Item = u32>) -> Option<usize> {
-    let blocks = bytes.chunks(BLOCK_SIZE).zip(ashlar_proto::checksum::of_blocks(bytes));
+    let blocks = bytes.chunks(BLOCK_SIZE).zip(checksum::of_blocks(bytes));
     blocks.zip(sums).position(|((block, found), sum)| block.len() != BLOCK_SIZE || found != sum)
 }
 
@@ -488,11 +495,17 @@ mod tests {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let owner = Some((ChunkId { volume, index: ChunkIndex(3) }, 9));
         let page = MapPage { slot: 4, checkpoint: 8, owner, blocks };
-        let bytes = page.encode(StoreId(7));
+        let encode = |MapPage { slot, checkpoint, owner, blocks }: &MapPage| {
+            let (slot, checkpoint, owner, mut bytes) = (*slot, *checkpoint, *owner, [0xff; PAGE]);
+            let crc = MapPage { slot, checkpoint, owner, blocks }.encode(StoreId(7), &mut bytes);
+            assert!(crc == crc_of(&bytes) && bytes.ends_with(&[0; PAGE / 2]));
+            bytes
+        };
+        let bytes = encode(&page);
         assert_eq!(MapPage::decode(&bytes, StoreId(7)).unwrap().0, page);
         assert_eq!(MapPage::decode(&bytes, StoreId(8)), None);
         let free = MapPage { owner: None, blocks: SlotBlocks::default(), ..page };
-        assert_eq!(MapPage::decode(&free.encode(StoreId(7)), StoreId(7)).unwrap().0, free);
+        assert_eq!(MapPage::decode(&encode(&free), StoreId(7)).unwrap().0, free);
     }
 
     #[test]

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile};
-use ashlar_types::{BlockRange, ChunkId, ChunkIndex, StoreId, VolumeId, ZoneId};
+use ashlar_types::{BlockRange, ChunkId, ChunkIndex, VolumeId, ZoneId};
 
 use super::OpenError;
 use super::format::{MapPage, PAGE, SLOT_BLOCKS, SlotBlocks, Superblock, as_u64, as_usize};
@@ -442,10 +442,9 @@ pub(crate) struct SlotChange {
 
 impl SlotChange {
     /// The map page to be written.
-    pub(crate) fn page(&self, checkpoint: u64, store: StoreId) -> AlignedBuf {
+    pub(crate) fn page(&self, checkpoint: u64) -> MapPage<&SlotBlocks> {
         let owner = (!self.blocks.is_empty()).then_some((self.chunk, self.index));
-        let blocks = self.blocks.clone();
-        MapPage { slot: self.slot, checkpoint, owner, blocks }.encode(store)
+        MapPage { slot: self.slot, checkpoint, owner, blocks: &self.blocks }
     }
 }
 

@@ -100,6 +100,15 @@ pub(crate) struct ChunkLayer {
 impl ChunkLayer {
     fn put(&mut self, range: BlockRange, content: BlockContent) {
         let (first, end) = (range.first, range.end());
+        if self.extents.range(..end).next_back().is_some_and(|(_, last)| last.end > first) {
+            self.cut_out(range);
+        }
+        self.extents.insert(first, Extent { end, content });
+    }
+
+    /// Removes the content of a range, and splits the extents that reach beyond it.
+    fn cut_out(&mut self, range: BlockRange) {
+        let (first, end) = (range.first, range.end());
         let before = self.extents.range_mut(..first).next_back();
         let mut tail = None;
         if let Some((start, extent)) = before
@@ -121,7 +130,6 @@ impl ChunkLayer {
             }
         }
         self.extents.extend(tail);
-        self.extents.insert(first, Extent { end, content });
     }
 
     /// The sections of `range` that this layer covers, in order, with their content.
@@ -143,11 +151,14 @@ impl ChunkLayer {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Layer {
     pub(crate) chunks: BTreeMap<ChunkId, ChunkLayer>,
+    /// Whether any chunk is cleared. Each write asks for its own, and the answer is nearly always no.
+    has_cleared: bool,
 }
 
 impl Layer {
     /// Discards all content of the chunk, here and in the layers below.
     pub(crate) fn clear(&mut self, chunk: ChunkId) {
+        self.has_cleared = true;
         self.chunks.insert(chunk, ChunkLayer { cleared: true, extents: BTreeMap::new() });
     }
 
@@ -211,11 +222,7 @@ impl Layer {
         let Some(layer) = self.chunks.get_mut(&chunk) else { return Vec::new() };
         let mut data: Vec<_> = layer.covered(range).collect();
         data.retain(|(_, content)| matches!(content, BlockContent::Data { .. }));
-        for (part, _) in &data {
-            // Splits the extents that overlap the part.
-            layer.put(*part, BlockContent::Hole);
-            layer.extents.remove(&part.first);
-        }
+        data.iter().for_each(|(part, _)| layer.cut_out(*part));
         data
     }
 
@@ -252,7 +259,7 @@ impl Layer {
     /// Whether exactly this content is here as journalled data.
     pub(crate) fn has(&self, chunk: ChunkId, data: &BlockData) -> bool {
         let Some(layer) = self.chunks.get(&chunk) else { return false };
-        runs(data).into_iter().all(|(range, content)| {
+        runs(data).all(|(range, content)| {
             let same = |(part, here): &(BlockRange, BlockContent)| {
                 let wanted = content.part(part.first - range.first, part.count);
                 matches!((here, wanted), (BlockContent::Data { bytes: a, .. }, BlockContent::Data { bytes: b, .. }) if *a == b)
@@ -264,20 +271,24 @@ impl Layer {
 
     /// Whether content of `chunk` below this layer is outdated.
     pub(crate) fn is_cleared(&self, chunk: ChunkId) -> bool {
-        self.chunks.get(&chunk).is_some_and(|c| c.cleared)
+        self.has_cleared && self.chunks.get(&chunk).is_some_and(|c| c.cleared)
     }
 }
 
 /// Splits content into runs of data and runs of holes.
-fn runs(data: &BlockData) -> Vec<(BlockRange, BlockContent)> {
-    let sums = match &data.sums {
-        BlockChecksums::Holes => return vec![(data.range, BlockContent::Hole)],
-        BlockChecksums::Full(sums) => {
-            let content = BlockContent::Data { sums: SumRun::of(sums), bytes: data.data.clone() };
-            return vec![(data.range, content)];
-        }
-        BlockChecksums::Mixed(sums) => sums,
+fn runs(data: &BlockData) -> impl Iterator<Item = (BlockRange, BlockContent)> {
+    let (whole, several) = match &data.sums {
+        BlockChecksums::Holes => (Some(BlockContent::Hole), Vec::new()),
+        BlockChecksums::Full(sums) => (
+            Some(BlockContent::Data { sums: SumRun::of(sums), bytes: data.data.clone() }),
+            Vec::new(),
+        ),
+        BlockChecksums::Mixed(sums) => (None, mixed_runs(data, sums)),
     };
+    whole.map(|content| (data.range, content)).into_iter().chain(several)
+}
+
+fn mixed_runs(data: &BlockData, sums: &[Option<u32>]) -> Vec<(BlockRange, BlockContent)> {
     let mut out = Vec::new();
     let mut first = data.range.first;
     let mut used = 0;

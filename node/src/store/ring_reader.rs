@@ -7,7 +7,7 @@
 //! The kernel blocks the caller while the disk's queue is full. After such a stall, the read thread handles all reads
 //! for a while.
 
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -35,7 +35,8 @@ const REST: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct RingReader {
     ring: Mutex<ReadRing<ReadJob>>,
-    descriptor: RawFd,
+    /// A duplicate of the ring's descriptor, which can be borrowed without the lock.
+    descriptor: OwnedFd,
     clock: Arc<dyn Clock>,
     /// Until when the ring is bypassed, in nanoseconds of the clock.
     rests_until: AtomicU64,
@@ -53,7 +54,8 @@ impl RingReader {
         let ring = ReadRing::new(shared.data.fd().filter(|_| shared.data.is_direct())?);
         let refused = |error: &_| tracing::info!(%error, "no io_uring for small reads; they use the read thread");
         let ring = ring.inspect_err(refused).ok()?;
-        let (descriptor, rests_until) = (ring.as_fd().as_raw_fd(), AtomicU64::new(0));
+        let descriptor = ring.as_fd().try_clone_to_owned().inspect_err(refused).ok()?;
+        let rests_until = AtomicU64::new(0);
         Some(Self { ring: Mutex::new(ring), descriptor, clock, rests_until, shared, reporter })
     }
 
@@ -120,8 +122,8 @@ impl RingReader {
     }
 }
 
-impl AsRawFd for RingReader {
-    fn as_raw_fd(&self) -> RawFd {
-        self.descriptor
+impl AsFd for RingReader {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.descriptor.as_fd()
     }
 }

@@ -169,16 +169,10 @@ impl LockedState {
 }
 
 /// The sections of a range that have data.
-fn data_ranges(content: &BlockData) -> Vec<BlockRange> {
-    match &content.sums {
-        BlockChecksums::Holes => Vec::new(),
-        BlockChecksums::Full(_) => vec![content.range],
-        BlockChecksums::Mixed(sums) => content
-            .range
-            .blocks()
-            .zip(sums)
-            .filter(|(_, sum)| sum.is_some())
-            .map(|(block, _)| BlockRange::new(block, 1))
-            .collect(),
-    }
+fn data_ranges(content: &BlockData) -> impl Iterator<Item = BlockRange> {
+    let (whole, several) = match &content.sums {
+        BlockChecksums::Full(_) => (Some(content.range), Vec::new()),
+        BlockChecksums::Holes | BlockChecksums::Mixed(_) => (None, content.written()),
+    };
+    whole.into_iter().chain(several)
 }

@@ -10,7 +10,7 @@ use ashlar_env::disk::AlignedBuf;
 
 use super::StoreFailure;
 use super::apply::{Applier, write_superblock};
-use super::format::{MapPage, PAGE, Superblock, as_u64, as_usize, stored_crc};
+use super::format::{MapPage, PAGE, Superblock, as_u64, as_usize};
 
 /// Number of slots whose pages are read at once (4 MiB).
 const SLOTS_PER_READ: u32 = 512;
@@ -56,8 +56,10 @@ impl Applier {
                 continue;
             }
             let change = self.shared.lock().map.unchanged(slot, self.superblock.zone);
-            let page = change.page(current.checkpoint, self.superblock.store);
-            if stored_crc(&page) != current.crc {
+            let mut page = AlignedBuf::zeroed(PAGE);
+            if change.page(current.checkpoint).encode(self.superblock.store, &mut page)
+                != current.crc
+            {
                 tracing::error!(slot, "cannot repair a damaged page of the store's map");
                 continue;
             }

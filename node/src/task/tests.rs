@@ -1,24 +1,21 @@
-//! The machine's task with a core and a store that misbehaves.
+//! The machine's loop with a core and a store that misbehaves.
 
 use super::*;
 use crate::admission::Admission;
 use crate::net::NetContext;
 use crate::net::dial::{Diallers, Sources};
-use crate::startup_gate;
 use ashlar_env::clock::ManualClock;
 use ashlar_env::disk::DiskError;
 use ashlar_node_core::record::Record;
-use ashlar_node_core::{ConnectionId, Endpoint, JournalSeq, NodeIdentity, NodeTiming};
+use ashlar_node_core::{ConnectionId, Endpoint, JournalSeq, NodeTiming};
 use ashlar_types::ControlTerm;
-use ashlar_types::message::data::{DataMessage, RequestFence};
+use ashlar_types::message::data::{DataMessage, Lane, RequestFence};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch,
-    Generation, Incarnation, NodeId, ReplicaId, RequestId, SessionId, StartNumber, StoreId,
-    VolumeId,
+    Generation, Incarnation, NodeId, ReplicaId, RequestId, SessionId, StoreId, VolumeId,
 };
 use bytes::Bytes;
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
 
 /// An order of the control plane.
 fn order(message: ControlDown) -> Order {
@@ -113,27 +110,14 @@ struct Rig {
 impl Rig {
     /// A node that serves two chunks.
     fn new() -> Self {
-        let zone = "t".parse().unwrap();
-        let me = NodeIdentity { zone, node: NodeId(1), start: StartNumber(1) };
-        let (living, stores) = watch::channel(vec![StoreId(5)]);
-        let (events, _) = mpsc::channel(1);
-        let (beat_connections, _) = crate::beats::accepted_channel();
-        let beats = BeatOrders::new(crate::bounded_sender::channel().0);
+        let (net, _) = NetContext::of_test();
+        let (me, living) = (net.me, watch::channel(vec![StoreId(5)]).0);
+        let beats = BeatOrders::new(crate::bounded_sender::channel(Waker::noop().clone()).0);
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let sources = Sources { primary: ip, replication: ip };
+        let diallers = Diallers::new(net, Lane::Data, Sources { primary: ip, replication: ip });
         let table = ConnectionTable::new(
-            Diallers::new(
-                NetContext::new(
-                    me,
-                    stores,
-                    Arc::new(Admission::empty()),
-                    startup_gate::channel(false, Duration::ZERO).1,
-                    events.clone(),
-                    beat_connections,
-                ),
-                sources,
-            ),
-            events,
+            diallers,
+            Poller::new(Duration::from_secs(1_000_000_000)).unwrap().registry(),
         );
         let mut out = NodeOutbox::default();
         let state = ashlar_node_core::durable::DurableState::default();
@@ -147,6 +131,7 @@ impl Rig {
             working_stores: living,
             admission: Arc::new(Admission::empty()),
             relayed: mpsc::channel(1).0,
+            waker: Waker::noop().clone(),
         };
         let machine = NodeLoop::new(core, out, clock.clone(), links, stores);
         let mut rig = Self { machine, clock, next: 0 };
@@ -155,6 +140,12 @@ impl Rig {
         rig.machine.round();
         rig.sync();
         rig
+    }
+
+    fn tick(&mut self) {
+        self.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
+        self.machine.has_timer_fired = true;
+        self.machine.round();
     }
 
     /// Reports everything accepted as durable.
@@ -297,8 +288,7 @@ fn a_store_that_lacks_room_for_a_record_counts_as_full_at_once_whatever_it_says(
 /// Waits until blocked records may use the store's reserve.
 fn wait_a_second(rig: &mut Rig) {
     for _ in 0..20 {
-        rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
-        rig.machine.round();
+        rig.tick();
     }
 }
 
@@ -349,34 +339,37 @@ fn a_trim_behind_writes_that_find_no_room_is_taken_within_a_second() {
     rig.write(0);
     rig.trim(0);
     rig.read(0);
-    let tick = |rig: &mut Rig| {
-        rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
-        rig.machine.round();
-    };
     for _ in 0..4 {
-        tick(&mut rig);
+        rig.tick();
     }
     assert_eq!(rig.machine.stores[0].store.writes, 0, "others may still get a position");
     for _ in 4..20 {
-        tick(&mut rig);
+        rig.tick();
     }
     let store = &rig.machine.stores[0].store;
     assert_eq!(store.contents, [(chunk(0), 1), (chunk(0), 1), (chunk(0), 0)]);
     assert_eq!(store.reads.len(), 1, "and the read behind it");
 }
 
-#[tokio::test]
-async fn a_failed_store_ends_the_task() {
-    let rig = Rig::new();
-    let (_keep, net) = mpsc::channel(1);
-    let (_keep_too, control) = mpsc::channel(1);
-    let (_keep_as_well, beats) = crate::bounded_sender::channel();
-    let store_events = Arc::new(StoreEvents::default());
-    let sources = EventSources { net, control, store: Arc::clone(&store_events), beats };
+/// Sources with these events of the control plane, and the sender that keeps the loop running.
+fn sources(control: mpsc::Receiver<ControlEvent>) -> (EventSources, oneshot::Sender<()>) {
+    let mut poller = Poller::new(Duration::from_secs(1_000_000_000)).unwrap();
+    let (doorbell, store_doorbell) = (poller.doorbell(), poller.doorbell());
+    let store = Arc::new(StoreEvents::new(1, store_doorbell.waker()));
+    let (net, beats, (runs, stop)) = (mpsc::channel(1).1, mpsc::channel(1).1, oneshot::channel());
+    let ring = None;
+    (
+        EventSources { poller, doorbell, net, control, beats, stop, store, store_doorbell, ring },
+        runs,
+    )
+}
+
+#[test]
+fn a_failed_store_ends_the_loop() {
+    let (sources, _runs) = sources(mpsc::channel(1).1);
     let disk = DiskError::NotFound { name: "journal".into() };
-    store_events.put(0, crate::store::StoreEvent::Failed(StoreFailure::Disk(disk.clone())));
-    let ended = rig.machine.run(sources, std::future::pending()).await;
-    assert_eq!(ended.err(), Some(StoreFailure::Disk(disk)));
+    sources.store.put(0, crate::store::StoreEvent::Failed(StoreFailure::Disk(disk.clone())));
+    assert_eq!(Rig::new().machine.run(sources).err(), Some(StoreFailure::Disk(disk)));
 }
 
 #[test]
@@ -404,48 +397,42 @@ fn a_control_plane_that_reads_nothing_for_a_minute_keeps_its_stream() {
     let (stream, mut messages) = mpsc::channel(4);
     rig.machine.on_control(ControlEvent::Open(stream));
     for _ in 0..1_200 {
-        rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
-        rig.machine.round();
+        rig.tick();
     }
     let mut said = 0;
     while messages.try_recv().is_ok() {
         said += 1;
-        rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
-        rig.machine.round();
+        rig.tick();
     }
     assert!((5..10).contains(&said), "{said} messages of a minute");
     assert_eq!(messages.try_recv().err(), Some(mpsc::error::TryRecvError::Empty));
 }
 
-/// Advances by one tick per reading, so every round is long.
-#[derive(Debug)]
-struct Overloaded(Arc<ManualClock>);
-
-impl Clock for Overloaded {
-    fn now_nanos(&self) -> u64 {
-        self.0.advance(TICK.as_nanos().try_into().unwrap());
-        self.0.now_nanos()
-    }
-
-    fn wall_millis(&self) -> u64 {
-        0
-    }
+/// The channel wakes the loop only for an event that arrives after it was found empty.
+#[test]
+fn all_waiting_orders_are_handled_without_a_tick_or_another_event() {
+    let (events, control) = mpsc::channel(1_000);
+    (1..1_000).for_each(|_| events.try_send(ControlEvent::Closed).unwrap());
+    let (stream, mut messages) = mpsc::channel(1);
+    events.try_send(ControlEvent::Open(stream)).unwrap();
+    let (sources, runs) = sources(control);
+    let machine = std::thread::spawn(|| Rig::new().machine.run(sources));
+    assert!(messages.blocking_recv().is_some(), "the node reports its replicas");
+    drop(runs);
+    assert!(machine.join().unwrap().is_ok());
 }
 
-/// Otherwise no heartbeat is sent, and a busy node is declared dead.
-#[tokio::test]
-async fn other_tasks_run_between_long_rounds_however_many_events_wait() {
-    let Rig { mut machine, clock, .. } = Rig::new();
-    machine.clock = Arc::new(Overloaded(clock.clone()));
-    let (events, control) = mpsc::channel(1_000);
-    (0..1_000).for_each(|_| events.try_send(ControlEvent::Closed).unwrap());
-    let ((_net, net), (_beats, beats)) = (mpsc::channel(1), crate::bounded_sender::channel());
-    let sources = EventSources { net, control, store: Arc::default(), beats };
-    let other = ashlar_env::task::spawn_named("other", async move { clock.now_nanos() });
-    let ran_at = tokio::select! {
-        biased;
-        ran_at = other => Duration::from_nanos(ran_at.unwrap()),
-        _ = machine.run(sources, std::future::pending()) => unreachable!(),
+/// Otherwise a node with hundreds of busy connections would look silent.
+#[test]
+fn a_tick_comes_although_the_timer_is_not_reported_but_never_just_after_another() {
+    let mut rig = Rig::new();
+    let mut ticks_after = |millis: u64, has_timer_fired| {
+        rig.clock.advance(millis * 1_000_000);
+        rig.machine.has_timer_fired = has_timer_fired;
+        let before = rig.machine.last_tick;
+        rig.machine.round();
+        rig.machine.last_tick > before
     };
-    assert!(ran_at <= TICK * 2, "after {ran_at:?}");
+    let turns = [(60, false), (20, false), (5, true), (45, true)];
+    assert_eq!(turns.map(|(millis, timer)| ticks_after(millis, timer)), [false, true, false, true]);
 }

@@ -12,28 +12,35 @@ use ashlar_types::message::cluster::{
 use ashlar_types::{ChunkId, NodeId, ReplicaId, StartNumber, StoreId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::task::{Context, Poll, Waker};
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
+use tokio_util::sync::PollSender;
 
 /// Most reports, proposals or volumes with notes in one message.
 const ITEMS_PER_MESSAGE_MAX: usize = 1_024;
 
 /// The node's end of the stream.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ToControl {
-    stream: Option<mpsc::Sender<v1::NodeUp>>,
+    stream: Option<PollSender<v1::NodeUp>>,
     waiting: PendingReports,
+    /// Woken when a pending message can be sent: call [`Self::flush`] then.
+    waker: Waker,
 }
 
 impl ToControl {
+    pub(super) fn new(waker: Waker) -> Self {
+        Self { stream: None, waiting: PendingReports::default(), waker }
+    }
+
     /// Switches to a new stream. What was pending for the previous one is reported afresh.
     pub(super) fn open(&mut self, stream: mpsc::Sender<v1::NodeUp>) {
-        *self = Self { stream: Some(stream), waiting: PendingReports::default() };
+        (self.stream, self.waiting) = (Some(PollSender::new(stream)), PendingReports::default());
     }
 
     /// The stream has ended.
     pub(super) fn close(&mut self) {
-        *self = Self::default();
+        (self.stream, self.waiting) = (None, PendingReports::default());
     }
 
     /// Sends a message, or queues it until the stream has capacity. Without a stream it is dropped: the core resends
@@ -45,31 +52,24 @@ impl ToControl {
         }
     }
 
-    /// Waits until a pending message can be sent; forever if none is pending.
-    pub(super) async fn room(&self) {
-        match &self.stream {
-            Some(stream) if !self.waiting.is_empty() => drop(stream.reserve().await),
-            Some(_) | None => std::future::pending().await,
-        }
-    }
-
     /// Sends as many pending messages as fit the stream.
     pub(super) fn flush(&mut self) {
-        while let Some(stream) = &self.stream {
-            if self.waiting.is_empty() {
+        while let Some(stream) = &mut self.stream
+            && !self.waiting.is_empty()
+        {
+            let Poll::Ready(room) = stream.poll_reserve(&mut Context::from_waker(&self.waker))
+            else {
                 return;
+            };
+            if room.is_err() {
+                return self.close();
             }
-            match stream.try_reserve() {
-                Ok(room) => {
-                    if let Some(up) = self.waiting.take() {
-                        room.send(v1::NodeUp::from(&up));
-                    }
-                }
-                Err(TrySendError::Full(())) => return,
-                Err(TrySendError::Closed(())) => break,
+            match self.waiting.take() {
+                // There is room, so this cannot fail.
+                Some(up) => drop(stream.send_item(v1::NodeUp::from(&up))),
+                None => _ = stream.abort_send(),
             }
         }
-        self.close();
     }
 }
 
@@ -213,8 +213,6 @@ mod tests {
     use ashlar_proto::convert::NodeMessage;
     use ashlar_types::message::cluster::{NotedVolume, ReplicaState};
     use ashlar_types::{ChunkIndex, Epoch, Generation};
-    use std::time::Duration;
-    use tokio::time::timeout;
 
     fn chunk(index: u32) -> ChunkId {
         let volume = VolumeId { zone: "t".parse().unwrap(), uuid: 1 };
@@ -253,7 +251,7 @@ mod tests {
     #[test]
     fn a_slow_control_plane_gets_the_newest_state_once_on_the_same_stream() {
         let (stream, mut messages) = mpsc::channel(2);
-        let mut control = ToControl::default();
+        let mut control = ToControl::new(Waker::noop().clone());
         control.open(stream);
         for epoch in 1..=5_000 {
             (0..3).for_each(|index| control.enqueue(report(index, epoch)));
@@ -363,7 +361,7 @@ mod tests {
     #[test]
     fn a_node_without_replicas_says_so() {
         let (stream, mut messages) = mpsc::channel(1);
-        let mut control = ToControl::default();
+        let mut control = ToControl::new(Waker::noop().clone());
         control.enqueue(report(1, 1));
         control.open(stream);
         control.enqueue(ControlUp::Heartbeat(Heartbeat::default()));
@@ -377,7 +375,7 @@ mod tests {
     #[test]
     fn a_heartbeat_waits_behind_few_reports_however_many_there_are() {
         let (stream, mut messages) = mpsc::channel(STREAM_QUEUE_MAX);
-        let mut control = ToControl::default();
+        let mut control = ToControl::new(Waker::noop().clone());
         control.open(stream);
         (0..20_000).for_each(|index| control.enqueue(report(index, 1)));
         control.enqueue(ControlUp::Heartbeat(Heartbeat::default()));
@@ -386,25 +384,37 @@ mod tests {
         assert_eq!(at, Some(2));
     }
 
-    #[tokio::test]
-    async fn what_waits_follows_as_soon_as_there_is_room() {
+    #[test]
+    fn what_waits_follows_as_soon_as_there_is_room() {
         let (stream, mut messages) = mpsc::channel(1);
-        let mut control = ToControl::default();
+        let doorbell = ashlar_env::poller::Poller::new(crate::task::TICK).unwrap().doorbell();
+        let mut control = ToControl::new(doorbell.waker());
         control.open(stream);
         (1..=2).for_each(|index| control.enqueue(report(index, 1)));
-        let soon = Duration::ZERO;
-        assert!(timeout(soon, control.room()).await.is_err(), "the stream is full");
+        assert!(!doorbell.take(), "the stream is full");
         assert!(messages.try_recv().is_ok());
-        control.room().await;
+        assert!(doorbell.take());
         control.flush();
         assert!(messages.try_recv().is_ok());
-        assert!(timeout(soon, control.room()).await.is_err(), "nothing waits");
+        assert!(!doorbell.take(), "nothing waits");
+    }
+
+    #[test]
+    fn a_relayed_message_without_content_does_not_end_the_stream() {
+        let (stream, mut messages) = mpsc::channel(1);
+        let mut control = ToControl::new(Waker::noop().clone());
+        control.open(stream);
+        let message = Box::new(ControlUp::Propose(Vec::new()));
+        let relayed = Relayed { node: NodeId(2), store: StoreId(2), start: None, message };
+        control.enqueue(ControlUp::Relayed(relayed));
+        control.enqueue(report(0, 1));
+        assert_eq!(read(&mut control, &mut messages), [report(0, 1)]);
     }
 
     #[test]
     fn many_reports_are_cut_into_messages() {
         let (stream, mut messages) = mpsc::channel(1);
-        let mut control = ToControl::default();
+        let mut control = ToControl::new(Waker::noop().clone());
         control.open(stream);
         control.enqueue(ControlUp::Heartbeat(Heartbeat::default()));
         (0..2_500).for_each(|index| control.enqueue(report(index, 1)));

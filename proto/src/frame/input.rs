@@ -94,6 +94,10 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
         append: impl FnOnce(&mut BytesMut) -> io::Result<usize>,
         fill: impl FnOnce(&mut [IoSliceMut<'_>]) -> io::Result<usize>,
     ) -> io::Result<usize> {
+        if self.shared.is_empty() {
+            // If no frame uses the buffer any more, begin again at its start, which is in the CPU's cache.
+            let _is_reclaimed = self.shared.try_reclaim(self.read_bytes);
+        }
         let least = if self.was_large { AHEAD_BYTES } else { self.read_bytes / 4 };
         if self.shared.capacity() - self.shared.len() < least {
             self.shared.reserve(self.read_bytes);

@@ -8,7 +8,7 @@ use ashlar_types::blocks::BlockData;
 use ashlar_types::codec::{CodecError, Reader, Wire};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order};
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply, HelloRole};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use prost::Message as _;
 
 const HELLO: u8 = 1;
@@ -101,11 +101,11 @@ macro_rules! put {
     }};
 }
 
-fn put_content(data: &BlockData, out: &mut BytesMut) {
+fn put_content(data: &BlockData, out: &mut Vec<u8>) {
     put!(out, data.range, data.sums);
 }
 
-pub(super) fn put_body(frame: &Frame, out: &mut BytesMut) {
+pub(super) fn put_body(frame: &Frame, out: &mut Vec<u8>) {
     match frame {
         Frame::Hello(hello) => put_hello(hello, out),
         Frame::HelloReply(reply) => match reply {
@@ -118,7 +118,7 @@ pub(super) fn put_body(frame: &Frame, out: &mut BytesMut) {
     }
 }
 
-fn put_hello(hello: &Hello, out: &mut BytesMut) {
+fn put_hello(hello: &Hello, out: &mut Vec<u8>) {
     put!(out, hello.version, hello.zone);
     match &hello.role {
         HelloRole::Client { volume, generation, session, token } => {
@@ -130,7 +130,7 @@ fn put_hello(hello: &Hello, out: &mut BytesMut) {
     }
 }
 
-pub(super) fn put_message_body(message: &DataMessage, out: &mut BytesMut) {
+pub(super) fn put_message_body(message: &DataMessage, out: &mut Vec<u8>) {
     match message {
         DataMessage::Read { id, stamp, range }
         | DataMessage::BlockStatus { id, stamp, range }
@@ -191,7 +191,7 @@ pub(super) fn put_message_body(message: &DataMessage, out: &mut BytesMut) {
 }
 
 /// A relayed message is encoded as on the control-plane stream that it replaces.
-fn put_relay(store: StoreId, message: &ControlUp, out: &mut BytesMut) {
+fn put_relay(store: StoreId, message: &ControlUp, out: &mut Vec<u8>) {
     store.put(out);
     out.extend_from_slice(&v1::NodeUp::from(message).encode_to_vec());
 }

@@ -1,19 +1,26 @@
-//! Encoded frames waiting for a socket. Headers and bodies of many frames share a buffer; blocks
+//! Encoded frames waiting for a socket. Headers and bodies of all frames share a buffer; blocks
 //! are not copied.
 
 use super::{HEADER_BYTES, header};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
-use std::io::IoSlice;
+use std::io::{self, IoSlice};
 
-/// Size of the buffers that collect headers and bodies.
-const HEADS_BYTES: usize = 32 << 10;
+/// Size of the buffer of headers and bodies that is kept for later frames.
+const HEADS_KEPT_BYTES: usize = 32 << 10;
+/// Slices per vectored write: headers and blocks of 64 writes.
+const SLICES_MAX: usize = 128;
+/// The same for a short queue, where clearing a long list would take longer than filling it.
+const SLICES_FEW: usize = 8;
 
 /// Frames encoded and not yet written, as a list of slices for one vectored write.
 #[derive(Debug, Default)]
 pub struct FrameQueue {
-    slices: VecDeque<Bytes>,
-    heads: BytesMut,
+    heads: Vec<u8>,
+    /// Bytes at the start of `heads` that have been written.
+    written: usize,
+    /// The blocks of each frame that has any, and the position in `heads` that they follow.
+    blocks: VecDeque<(usize, Bytes)>,
     waiting_bytes: usize,
 }
 
@@ -23,12 +30,8 @@ impl FrameQueue {
         &mut self,
         kind: u8,
         data: Option<&Bytes>,
-        put_body: impl FnOnce(&mut BytesMut),
+        put_body: impl FnOnce(&mut Vec<u8>),
     ) {
-        if self.heads.capacity() - self.heads.len() < 256 {
-            self.seal();
-            self.heads.reserve(HEADS_BYTES);
-        }
         let start = self.heads.len();
         self.heads.extend_from_slice(&[0; HEADER_BYTES]);
         put_body(&mut self.heads);
@@ -40,15 +43,7 @@ impl FrameQueue {
         }
         self.waiting_bytes += self.heads.len() - start + data_len;
         if let Some(data) = data.filter(|data| !data.is_empty()) {
-            self.seal();
-            self.slices.push_back(data.clone());
-        }
-    }
-
-    /// Turns the headers and bodies collected so far into a slice of their own.
-    fn seal(&mut self) {
-        if !self.heads.is_empty() {
-            self.slices.push_back(self.heads.split().freeze());
+            self.blocks.push_back((self.heads.len(), data.clone()));
         }
     }
 
@@ -64,44 +59,85 @@ impl FrameQueue {
         self.waiting_bytes
     }
 
+    /// Calls `write`, a vectored write, until it would block. Returns whether everything is written.
+    ///
+    /// # Errors
+    /// Any other error of `write`.
+    pub fn write(
+        &mut self,
+        mut write: impl FnMut(&[IoSlice<'_>]) -> io::Result<usize>,
+    ) -> io::Result<bool> {
+        while !self.is_empty() {
+            let written = if 2 * self.blocks.len() < SLICES_FEW {
+                self.write_once::<SLICES_FEW>(&mut write)
+            } else {
+                self.write_once::<SLICES_MAX>(&mut write)
+            };
+            match written {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(count) => self.advance(count),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    fn write_once<const SLICES: usize>(
+        &self,
+        write: impl FnOnce(&[IoSlice<'_>]) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        let mut slices = [IoSlice::new(&[]); SLICES];
+        let used = self.io_slices(&mut slices);
+        write(slices.get(..used).unwrap_or_default())
+    }
+
     /// Fills `slices` from the front of the queue for one vectored write, and returns how many were
     /// filled.
-    pub fn io_slices<'a>(&'a mut self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.seal();
-        let mut used = 0;
-        for (slot, bytes) in slices.iter_mut().zip(&self.slices) {
-            *slot = IoSlice::new(bytes);
-            used += 1;
+    pub fn io_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        let (mut from, mut used) = (self.written, 0);
+        let blocks = self.blocks.iter().map(|(at, blocks)| (*at, &blocks[..]));
+        for (at, blocks) in blocks.chain([(self.heads.len(), &[][..])]) {
+            let heads = self.heads.get(std::mem::replace(&mut from, at)..at).unwrap_or_default();
+            for part in [heads, blocks].into_iter().filter(|part| !part.is_empty()) {
+                let Some(slice) = slices.get_mut(used) else { return used };
+                *slice = IoSlice::new(part);
+                used += 1;
+            }
         }
         used
     }
 
     /// Removes the first `count` bytes after they were written.
     pub fn advance(&mut self, mut count: usize) {
-        self.waiting_bytes = self.waiting_bytes.saturating_sub(count);
-        while count > 0 {
-            let Some(front) = self.slices.front_mut() else { return };
-            if front.len() > count {
-                front.advance(count);
-                return;
+        if count >= self.waiting_bytes {
+            return self.clear();
+        }
+        self.waiting_bytes -= count;
+        while let Some((at, blocks)) = self.blocks.front_mut()
+            && count > *at - self.written
+        {
+            count -= *at - std::mem::replace(&mut self.written, *at);
+            if count < blocks.len() {
+                blocks.advance(std::mem::take(&mut count));
+            } else {
+                count -= blocks.len();
+                self.blocks.pop_front();
             }
-            count -= front.len();
-            self.slices.pop_front();
+        }
+        self.written += count;
+        // A queue that is never empty must not grow forever.
+        if self.written > HEADS_KEPT_BYTES.max(self.heads.len() / 2) {
+            self.heads.drain(..self.written);
+            self.blocks.iter_mut().for_each(|(at, _)| *at -= self.written);
+            self.written = 0;
         }
     }
 
-    /// Moves everything from `other` to the end of this queue.
-    pub fn append(&mut self, other: &mut Self) {
-        self.seal();
-        other.seal();
-        self.slices.append(&mut other.slices);
-        self.waiting_bytes += core::mem::take(&mut other.waiting_bytes);
-    }
-
-    /// Drops everything, because the connection is closed.
-    pub fn clear(&mut self) {
-        self.slices.clear();
+    fn clear(&mut self) {
         self.heads.clear();
-        self.waiting_bytes = 0;
+        self.heads.shrink_to(HEADS_KEPT_BYTES);
+        self.blocks.clear();
+        (self.written, self.waiting_bytes) = (0, 0);
     }
 }

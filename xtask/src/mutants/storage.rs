@@ -252,7 +252,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "races: an event is queued before its receiver is woken",
-        changes: &[("node/src/store_events.rs", "self.notified.notify_one()", "")],
+        changes: &[("node/src/store_events.rs", "self.waker.wake_by_ref()", "")],
         noticed_by: &[RACES],
     },
     Mutant {

@@ -72,7 +72,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
             ("client/src/daemon.rs", 1),
             ("client/src/daemon/held.rs", 1),
             ("client/src/replicas.rs", 2),
-            ("client/src/task.rs", 1),
+            ("client/src/task/rare.rs", 1),
             ("controlplane/src/machine.rs", 1),
             ("controlplane/src/watch.rs", 1),
             ("node/src/startup_gate.rs", 1),

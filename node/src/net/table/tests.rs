@@ -1,57 +1,67 @@
 //! Which connection is used, and when one is closed.
 
 use super::super::dial::Sources;
-use super::super::{EVENTS_MAX, NetContext};
+use super::super::{ClientAttachment, DiallerNumber, NetContext};
 use super::*;
-use crate::admission::Admission;
-use crate::startup_gate;
-use ashlar_node_core::NodeIdentity;
-use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, StartNumber, StoreId};
-use bytes::Bytes;
-use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
-use tokio::net::TcpListener;
-use tokio::sync::watch;
+use ashlar_env::poller::Poller;
+use ashlar_proto::frame::{FrameQueue, push_message};
+use ashlar_proto::token::Rights;
+use ashlar_types::message::data::{Lane, RequestFence};
+use ashlar_types::{
+    BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, Epoch, Generation,
+    RequestId, SessionId, StartNumber, StoreId, VolumeId,
+};
+use bytes::{Bytes, BytesMut};
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 
 const PEER: NodeId = NodeId(2);
+const WITHIN: Duration = Duration::from_secs(60);
 
 struct Rig {
     table: ConnectionTable,
-    events: mpsc::Receiver<NetEvent>,
+    poller: Poller,
     listener: TcpListener,
-    /// The other ends; kept open, but never read.
-    far: Vec<TcpStream>,
+}
+
+fn process(start: u64) -> PeerProcess {
+    PeerProcess { stores: vec![StoreId(9)], start: StartNumber(start) }
+}
+
+fn chunk() -> ChunkId {
+    ChunkId { volume: VolumeId { zone: "t".parse().unwrap(), uuid: 1 }, index: ChunkIndex(0) }
+}
+
+fn encoded(messages: impl IntoIterator<Item = DataMessage>) -> BytesMut {
+    let (mut queue, mut bytes) = (FrameQueue::default(), Vec::new());
+    messages.into_iter().for_each(|message| push_message(&message, &mut queue));
+    queue.write(|slices| bytes.write_vectored(slices)).unwrap();
+    bytes.as_slice().into()
+}
+
+fn committed(epoch: u64) -> DataMessage {
+    DataMessage::Committed { chunk: chunk(), epoch: Epoch(epoch), lsn: ashlar_types::Lsn::ZERO }
 }
 
 impl Rig {
-    async fn new() -> Self {
-        let zone = "t".parse().unwrap();
-        let me = NodeIdentity { zone, node: NodeId(1), start: StartNumber(1) };
-        let (_, stores) = watch::channel(vec![StoreId(5)]);
-        let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let (beat_connections, _) = crate::beats::accepted_channel();
+    fn new() -> Self {
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let sources = Sources { primary: ip, replication: ip };
-        let diallers = Diallers::new(
-            NetContext::new(
-                me,
-                stores,
-                Arc::new(Admission::empty()),
-                startup_gate::channel(false, Duration::ZERO).1,
-                sender.clone(),
-                beat_connections,
-            ),
-            sources,
-        );
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        Self { table: ConnectionTable::new(diallers, sender), events, listener, far: Vec::new() }
+        let diallers = Diallers::new(NetContext::of_test().0, Lane::Data, sources);
+        let (poller, listener) =
+            (Poller::new(Duration::from_millis(20)).unwrap(), TcpListener::bind((ip, 0)).unwrap());
+        Self { table: ConnectionTable::new(diallers, poller.registry()), poller, listener }
     }
 
-    async fn stream(&mut self) -> Arc<TcpStream> {
-        let far = TcpStream::connect(self.listener.local_addr().unwrap()).await.unwrap();
-        let (near, _) = self.listener.accept().await.unwrap();
-        self.far.push(far);
-        Arc::new(near)
+    /// The two ends of a connection: the node's, and the other.
+    fn connection(&self) -> (TcpStream, TcpStream) {
+        let far = TcpStream::connect(self.listener.local_addr().unwrap()).unwrap();
+        let (near, _) = self.listener.accept().unwrap();
+        near.set_nonblocking(true).and_then(|()| far.set_read_timeout(Some(WITHIN))).unwrap();
+        (near, far)
     }
 
     fn on(&mut self, event: NetEvent) -> Vec<NodeInput> {
@@ -60,77 +70,186 @@ impl Rig {
         inputs
     }
 
-    async fn peer_open(&mut self, number: u64, start: u64) {
-        let stream = self.stream().await;
-        let process = PeerProcess { stores: vec![StoreId(9)], start: StartNumber(start) };
-        let (connection, network) = (ConnectionNumber(number), Network::Primary);
-        self.on(NetEvent::PeerOpen { connection, stream, node: PEER, network, process });
+    /// One turn of the thread.
+    fn turn(&mut self, may_sleep: bool) -> Vec<NodeInput> {
+        let mut inputs = Vec::new();
+        self.poller.poll(may_sleep && !self.table.has_unread());
+        self.table.receive(self.poller.ready(), &mut inputs);
+        self.table.flush(&mut inputs);
+        inputs
     }
 
-    fn beat(&mut self, number: u64) -> usize {
-        let messages = vec![DataMessage::Beat {
-            number: 1,
-            adopted: vec![],
-            short_of_space: vec![],
-            has_control: false,
-            behind_millis: 0,
-        }];
-        self.on(NetEvent::Frames { connection: ConnectionNumber(number), messages }).len()
+    fn next_inputs(&mut self) -> Vec<NodeInput> {
+        let began = Instant::now();
+        let turns = std::iter::from_fn(|| (began.elapsed() < WITHIN).then(|| self.turn(true)));
+        turns.into_iter().find(|inputs| !inputs.is_empty()).unwrap()
     }
 
-    /// Starts a dialler and reports its connection as open.
-    async fn linked(&mut self) {
-        let address = self.listener.local_addr().unwrap().to_string();
+    /// Returns the other end.
+    fn accept(&mut self, remote: Remote, arrived: BytesMut) -> TcpStream {
+        let (stream, far) = self.connection();
+        let origin = AcceptedOrigin {
+            address: far.local_addr().unwrap(),
+            network: Network::Primary,
+            _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
+        };
+        self.on(NetEvent::Accepted(AcceptedConnection { stream, arrived, remote, origin }));
+        far
+    }
+
+    /// Accepts a connection of the peer's process, on which a message with this epoch has followed the hello.
+    fn peer_open(&mut self, start: u64, epoch: u64) -> TcpStream {
+        let (network, lane, process) = (Network::Primary, Lane::Data, process(start));
+        self.accept(
+            Remote::Node { node: PEER, network, lane, process },
+            encoded([committed(epoch)]),
+        )
+    }
+
+    /// Accepts a client whose first 100 reads, of 1 MiB each, have followed the hello.
+    fn greedy_client(&mut self) -> TcpStream {
+        let (volume, generation, session) = (chunk().volume, Generation(1), SessionId(1));
+        let stamp = RequestFence { chunk: chunk(), epoch: Epoch(1), generation, session };
+        let read =
+            |id| DataMessage::Read { id: RequestId(id), stamp, range: BlockRange::new(0, 256) };
+        let attachment = ClientAttachment { volume, generation, session, rights: Rights::Read };
+        self.accept(Remote::Client(attachment), encoded((0..100).map(read)))
+    }
+
+    /// Starts a dialler and reports its connection as open. Returns the other end, and what the dialler waits for.
+    fn linked(&mut self) -> (TcpStream, oneshot::Receiver<CloseReason>) {
         let peer = PeerAddress {
             node: PEER,
             store: StoreId(9),
-            primary_address: address,
+            primary_address: self.listener.local_addr().unwrap().to_string(),
             replication_address: "not an address".into(),
         };
-        let mut inputs = Vec::new();
-        self.table.update_peers(&[peer], &mut inputs);
-        let (connection, stream) = (ConnectionNumber(70), self.stream().await);
-        let process = PeerProcess { stores: vec![StoreId(9)], start: StartNumber(1) };
-        let dialler = DiallerNumber(1);
-        let inputs = self.on(NetEvent::Linked { dialler, connection, stream, process });
+        self.table.update_peers(&[peer], &mut Vec::new());
+        let ((stream, far), (ended, end)) = (self.connection(), oneshot::channel());
+        let inputs = self.on(NetEvent::Linked {
+            dialler: DiallerNumber(1),
+            stream,
+            process: process(1),
+            ended,
+        });
         assert!(matches!(inputs.as_slice(), [NodeInput::LinkUp { node: PEER, .. }]), "{inputs:?}");
+        (far, end)
     }
 }
 
-#[tokio::test]
-async fn a_peers_newer_connection_ends_the_older_one_and_what_it_still_says() {
-    let mut rig = Rig::new().await;
-    rig.peer_open(10, 3).await;
-    assert_eq!(rig.beat(10), 1);
-    rig.peer_open(11, 3).await;
-    assert_eq!((rig.beat(10), rig.beat(11)), (0, 1));
-    // A late connection of an earlier process is ignored.
-    rig.peer_open(12, 2).await;
-    assert_eq!((rig.beat(11), rig.beat(12)), (1, 0));
-    rig.peer_open(13, 4).await;
-    assert_eq!((rig.beat(11), rig.beat(13)), (0, 1));
-    assert_eq!(rig.table.accepted.len(), 1);
+fn messages(inputs: Vec<NodeInput>) -> Vec<DataMessage> {
+    let message = |input| match input {
+        NodeInput::Frame { message, .. } => message,
+        other => panic!("{other:?}"),
+    };
+    inputs.into_iter().map(message).collect()
 }
 
+#[test]
+fn a_peers_newer_connection_ends_the_older_one_and_what_it_still_says() {
+    let mut rig = Rig::new();
+    let mut first = rig.peer_open(3, 1);
+    assert_eq!(messages(rig.next_inputs()), [committed(1)]);
+    first.write_all(&encoded([committed(2)])).unwrap();
+    while rig.poller.ready().count() == 0 {
+        rig.poller.poll(true);
+    }
+    let mut second = rig.peer_open(3, 3);
+    let mut inputs = Vec::new();
+    rig.table.receive(rig.poller.ready(), &mut inputs);
+    assert_eq!(messages(inputs), [committed(3)]);
+    // A late connection of an earlier process is ignored.
+    let _late = rig.peer_open(2, 4);
+    second.write_all(&encoded([committed(5)])).unwrap();
+    assert_eq!(messages(rig.next_inputs()), [committed(5)]);
+    let _next = rig.peer_open(4, 6);
+    assert_eq!(messages(rig.next_inputs()), [committed(6)]);
+    assert_eq!((second.read(&mut [0]).unwrap(), rig.table.accepted.len()), (0, 1));
+}
+
+#[test]
+fn a_client_is_read_only_while_it_has_credit_and_what_is_buffered_follows_its_answers() {
+    let mut rig = Rig::new();
+    let _far = rig.greedy_client();
+    assert_eq!(rig.next_inputs().len(), 32);
+    assert!(rig.turn(false).is_empty());
+    let (to, mut inputs) = (Endpoint::Client(ConnectionId(1)), Vec::new());
+    for id in (0..3).map(RequestId) {
+        let data = BlockData::holes(BlockRange::new(0, 256));
+        rig.table.send(to, &DataMessage::ReadDone { id, data }, &mut inputs);
+    }
+    rig.table.flush(&mut inputs);
+    assert_eq!(rig.next_inputs().len(), 3);
+}
+
+#[test]
+fn a_client_without_credit_wakes_the_thread_only_when_its_connection_breaks() {
+    let mut rig = Rig::new();
+    let mut far = rig.greedy_client();
+    rig.next_inputs();
+    far.write_all(b"more").unwrap();
+    rig.poller.poll(true);
+    assert_eq!(rig.poller.ready().count(), 0);
+    SockRef::from(&far).set_linger(Some(Duration::ZERO)).unwrap();
+    drop(far);
+    assert!(matches!(rig.next_inputs().as_slice(), [NodeInput::ClientGone { .. }]));
+}
+
+// Diallers need a runtime. It never runs them, as these tests never await.
 #[tokio::test]
 async fn the_link_to_a_peer_that_has_left_is_closed_and_its_dialler_counts_no_more() {
-    let mut rig = Rig::new().await;
-    rig.linked().await;
+    let mut rig = Rig::new();
+    let _open = rig.linked();
     let mut inputs = Vec::new();
     rig.table.update_peers(&[], &mut inputs);
     assert!(matches!(inputs.as_slice(), [NodeInput::LinkDown { node: PEER, .. }]), "{inputs:?}");
-    let (connection, stream) = (ConnectionNumber(71), rig.stream().await);
-    let process = PeerProcess { stores: vec![StoreId(9)], start: StartNumber(1) };
-    let late = NetEvent::Linked { dialler: DiallerNumber(1), connection, stream, process };
+    let (stream, ended) = (rig.connection().0, oneshot::channel().0);
+    let late = NetEvent::Linked { dialler: DiallerNumber(1), stream, process: process(1), ended };
     assert!(rig.on(late).is_empty());
     let failed = NetEvent::DialFailed { dialler: DiallerNumber(1), refused: true };
     assert!(rig.on(failed).is_empty());
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_nothing_is_given_up_when_too_much_waits() {
-    let mut rig = Rig::new().await;
-    rig.linked().await;
+async fn the_core_and_the_dialler_learn_that_a_link_was_closed_or_used_in_the_wrong_direction() {
+    for sends in [false, true] {
+        let mut rig = Rig::new();
+        let (mut far, mut end) = rig.linked();
+        if sends {
+            far.write_all(b"x").unwrap()
+        } else {
+            drop(far)
+        }
+        assert!(matches!(rig.next_inputs().as_slice(), [NodeInput::LinkDown { node: PEER, .. }]));
+        assert_eq!(end.try_recv().unwrap().is_misbehaviour(), sends);
+    }
+}
+
+#[tokio::test]
+async fn what_a_full_socket_did_not_take_follows_and_then_the_thread_sleeps() {
+    let mut rig = Rig::new();
+    let (mut far, _end) = rig.linked();
+    let to = Endpoint::Peer(PEER, Network::Primary);
+    (0..32).for_each(|_| rig.table.send(to, &large(), &mut Vec::new()));
+    assert!(rig.turn(false).is_empty());
+    let is_sent =
+        |rig: &Rig| rig.table.links.values().all(|link| link.outbound.waiting_bytes() == 0);
+    assert!(!is_sent(&rig));
+    let expected = encoded((0..32).map(|_| large()));
+    let mut arrived = vec![0; expected.len()];
+    std::thread::scope(|threads| {
+        let reader = threads.spawn(|| far.read_exact(&mut arrived).unwrap());
+        while !is_sent(&rig) && !reader.is_finished() {
+            assert!(rig.turn(true).is_empty());
+        }
+    });
+    assert!(arrived == expected);
+    rig.poller.poll(false);
+    assert_eq!(rig.poller.ready().count(), 0);
+}
+
+/// A message of 1 MiB.
+fn large() -> DataMessage {
     let blocks = 256_usize;
     let bytes = vec![0; blocks * BLOCK_SIZE];
     let sum = crc32c::crc32c(&bytes[..BLOCK_SIZE]);
@@ -139,10 +258,13 @@ async fn a_peer_that_takes_nothing_is_given_up_when_too_much_waits() {
         sums: BlockChecksums::Full(vec![sum; blocks]),
         data: Bytes::from(bytes),
     };
-    let zone = "t".parse().unwrap();
-    let volume = ashlar_types::VolumeId { zone, uuid: 1 };
-    let chunk = ashlar_types::ChunkId { volume, index: ashlar_types::ChunkIndex(0) };
-    let message = DataMessage::Fetched { chunk, term: ashlar_types::Term::default(), data };
+    DataMessage::Fetched { chunk: chunk(), term: ashlar_types::Term::default(), data }
+}
+
+#[tokio::test]
+async fn a_peer_that_takes_nothing_is_given_up_when_too_much_waits() {
+    let mut rig = Rig::new();
+    let ((_far, mut end), message) = (rig.linked(), large());
     let to = Endpoint::Peer(PEER, Network::Primary);
     let mut inputs = Vec::new();
     let mut sent = 0;
@@ -154,10 +276,5 @@ async fn a_peer_that_takes_nothing_is_given_up_when_too_much_waits() {
     }
     assert!(matches!(inputs.as_slice(), [NodeInput::LinkDown { node: PEER, .. }]), "{inputs:?}");
     assert!(sent * 256 * BLOCK_SIZE > PEER_OUTBOUND_BYTES_MAX);
-    // The task that waits for the socket ends with the connection.
-    while let Some(event) = rig.events.recv().await {
-        if matches!(event, NetEvent::Writable { connection: ConnectionNumber(70) }) {
-            break;
-        }
-    }
+    assert!(matches!(end.try_recv(), Ok(CloseReason::TooSlow(_))));
 }

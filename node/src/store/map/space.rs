@@ -87,15 +87,20 @@ impl SlotMap {
     pub(crate) fn missing(&self, chunk: ChunkId, range: BlockRange, cleared: bool) -> Vec<u32> {
         slots_of(range)
             .map(|(index, _)| index)
-            .filter(|index| cleared || self.get(chunk, *index).is_empty())
+            .filter(|index| cleared || !self.has_slot(chunk, *index))
             .filter(|index| !self.reserved.contains(&(chunk, *index)))
             .collect()
+    }
+
+    /// Every write asks this, so it spares the cache miss of looking at the slots.
+    fn has_slot(&self, chunk: ChunkId, index: u32) -> bool {
+        self.chunks.get(&chunk).is_some_and(|parts| parts.contains_key(&index))
     }
 
     /// Whether data in `range` of `chunk` touches a part without a slot; a reservation does not
     /// count.
     pub(crate) fn lacks_slot(&self, chunk: ChunkId, range: BlockRange, cleared: bool) -> bool {
-        cleared || slots_of(range).any(|(index, _)| self.get(chunk, index).is_empty())
+        cleared || slots_of(range).any(|(index, _)| !self.has_slot(chunk, index))
     }
 
     /// Whether any part that `range` touches has a slot or a reservation.

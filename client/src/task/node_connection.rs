@@ -1,0 +1,112 @@
+//! The connection to one node, from dialling to its end. The volume's task reads and writes it itself.
+
+use crate::connection::{self, ClientIdentity, ConnectError, READ_BYTES, write_some};
+use ashlar_client_core::ClientInput;
+use ashlar_env::disk::RecycledBuf;
+use ashlar_env::tcp::{read_ready, read_ready_into};
+use ashlar_proto::frame::{Frame, FrameInput, FrameQueue};
+use ashlar_types::{NodeId, SessionId};
+use bytes::BytesMut;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker};
+use tokio::net::TcpStream;
+
+/// A connection is read no further in a turn once it has delivered this much, so that other inputs and tasks
+/// get theirs.
+const TURN_BYTES: usize = 512 << 10;
+
+type PendingDial =
+    Pin<Box<dyn Future<Output = Result<(TcpStream, BytesMut), ConnectError>> + Send>>;
+
+/// One connection, dialled or up. Dropping it ends the connection.
+pub(super) struct NodeConnection {
+    node: NodeId,
+    pub(super) session: SessionId,
+    pub(super) queue: FrameQueue,
+    stage: ConnectionStage,
+    /// The socket's buffer is full: nothing is written until it is writable.
+    blocked: bool,
+    /// Woken when [`Self::receive`] has work.
+    waker: Waker,
+}
+
+enum ConnectionStage {
+    Dialling(PendingDial),
+    Up(TcpStream, FrameInput<RecycledBuf>),
+}
+
+impl NodeConnection {
+    /// Begins to dial with the first [`Self::receive`].
+    pub(super) fn new(
+        (node, session): (NodeId, SessionId),
+        address: Option<SocketAddr>,
+        identity: ClientIdentity,
+        waker: Waker,
+    ) -> Self {
+        let stage = ConnectionStage::Dialling(Box::pin(connection::connect(
+            node, session, address, identity,
+        )));
+        Self { node, session, queue: FrameQueue::default(), stage, blocked: false, waker }
+    }
+
+    /// Adds what has happened to the inputs for the core. Returns whether a blocked [`Self::flush`] can continue.
+    ///
+    /// # Errors
+    /// If the connection has ended. The inputs added before are valid.
+    pub(super) fn receive(&mut self, inputs: &mut Vec<ClientInput>) -> Result<bool, ConnectError> {
+        let (node, session) = (self.node, self.session);
+        let context = &mut Context::from_waker(&self.waker);
+        if let ConnectionStage::Dialling(handshake) = &mut self.stage
+            && let Poll::Ready(connected) = handshake.as_mut().poll(context)
+        {
+            let (stream, arrived) = connected?;
+            let input = FrameInput::new(arrived, READ_BYTES, RecycledBuf::new);
+            self.stage = ConnectionStage::Up(stream, input);
+            inputs.push(ClientInput::LinkUp { node, session });
+        }
+        let ConnectionStage::Up(stream, input) = &mut self.stage else { return Ok(false) };
+        let mut bytes = 0;
+        loop {
+            while let Some(frame) = input.next_frame()? {
+                let Frame::Message(message) = frame else { return Err(ConnectError::NoHello) };
+                inputs.push(ClientInput::Message { node, session, message });
+            }
+            if bytes >= TURN_BYTES {
+                // Has the runtime wake this connection once the other tasks have run.
+                let _pending = pin!(tokio::task::yield_now()).poll(context);
+                break;
+            }
+            if stream.poll_read_ready(context)?.is_pending() {
+                break;
+            }
+            let append = |buffer: &mut BytesMut| read_ready(stream, buffer);
+            match input.read(append, |places| read_ready_into(stream, places)) {
+                Ok(0) => return Err(ConnectError::Closed),
+                Ok(count) => bytes += count,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let is_writable = self.blocked && stream.poll_write_ready(context)?.is_ready();
+        self.blocked &= !is_writable;
+        Ok(is_writable)
+    }
+
+    /// Writes as much as the socket accepts.
+    ///
+    /// # Errors
+    /// If the connection has ended.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        if let ConnectionStage::Up(stream, _) = &self.stage
+            && !self.blocked
+            && !write_some(stream, &mut self.queue)?
+        {
+            self.blocked = true;
+            // `receive` has the socket announce when it is writable.
+            self.waker.wake_by_ref();
+        }
+        Ok(())
+    }
+}
