@@ -199,8 +199,9 @@ fn isolated(seen: &NeighbourEvidence, struck: Instant, found: &NeighbourReport) 
     let (mut problems, mut good) = (seen.errors.clone(), String::new());
     for (what, times, samples) in [("calls", calls, &seen.calls), ("writes", writes, &seen.writes)]
     {
-        let allowed = times.allowed_millis(host);
-        let own = compare(&seen.saturation.subtracted_from(samples), struck).since_millis;
+        // Before the faults too, or a saturated start would raise the limit.
+        let own = compare(&seen.saturation.subtracted_from(samples), struck);
+        let (allowed, own) = (own.allowed_millis(host), own.since_millis);
         let text = format!("{what}: {}, {own:.0} ms without saturation", slow(times));
         if times.count == 0 {
             problems.push(format!("no {what} were answered"));
@@ -324,5 +325,15 @@ mod tests {
             measured: Duration::from_secs(10),
         };
         assert_eq!(failed(&slow), Vec::<&str>::new());
+    }
+
+    #[test]
+    fn saturation_before_the_faults_does_not_raise_the_limit() {
+        let mut facts = good();
+        let beside = facts.neighbour.as_mut().unwrap();
+        beside.calls.iter_mut().for_each(|(_, took)| *took = Duration::from_millis(60));
+        let (periods, measured) = (vec![beside.calls[0]], Duration::from_secs(10));
+        beside.saturation = Saturation { periods, measured };
+        assert_eq!(failed(&facts), ["isolation"]);
     }
 }
