@@ -141,3 +141,35 @@ impl FrameQueue {
         (self.written, self.waiting_bytes) = (0, 0);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_that_is_never_empty_sends_every_byte_once_and_stays_small() {
+        let (mut queue, mut expected, mut sent) = (FrameQueue::default(), Vec::new(), Vec::new());
+        for nth in 0..5_000_usize {
+            let (body, data) = (nth.to_le_bytes(), Bytes::from(vec![7; nth % 3 * 50]));
+            queue.push(1, Some(&data), |out| out.extend(body));
+            expected.extend([&header(1, &body, data.len())[..], &body, &data].concat());
+            // The socket takes all but a remainder that varies.
+            let mut room = queue.waiting_bytes().saturating_sub(1 + nth * 7 % 900);
+            let write = |slices: &[IoSlice<'_>]| {
+                let bytes: Vec<u8> =
+                    slices.iter().flat_map(|slice| slice.to_vec()).take(room).collect();
+                sent.extend(&bytes);
+                room -= bytes.len();
+                if bytes.is_empty() {
+                    Err(io::ErrorKind::WouldBlock.into())
+                } else {
+                    Ok(bytes.len())
+                }
+            };
+            assert!(!queue.write(write).unwrap());
+            assert!(queue.heads.len() < 2 * HEADS_KEPT_BYTES);
+        }
+        assert!(queue.write(|slices| io::Write::write_vectored(&mut sent, slices)).unwrap());
+        assert!(sent == expected);
+    }
+}
