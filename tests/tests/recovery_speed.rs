@@ -112,13 +112,31 @@ fn fio(socket: &Path, per_second: Option<f64>) -> (f64, f64) {
 #[test]
 #[ignore = "slow"]
 fn clients_at_seven_tenths_of_the_zones_speed_come_before_copies() {
+    copy_beside_clients(None);
+}
+
+#[test]
+#[ignore = "slow"]
+fn busy_nodes_copy_faster_if_they_are_configured_to() {
+    copy_beside_clients(Some(320));
+}
+
+/// `least_mibs`: the rate per second that busy nodes are configured to keep.
+fn copy_beside_clients(least_mibs: Option<u64>) {
     const ROUNDS: usize = 5;
     /// Within the 3 s of the clients: without them copies would run at full speed.
     const COPIED_FOR: Duration = Duration::from_millis(2_400);
     if is_night() && !needs::has_all("recovery_speed", &[Need::Tool("fio")]) {
         return;
     }
-    let Some((cluster, cold)) = zone_with_a_gap(2 << 10, |_, _| {}) else { return };
+    let configure = |cluster: &Cluster, node: &str| {
+        if let Some(mibs) = least_mibs {
+            cluster.configure(node, "copy_bytes_per_second_min", mibs * MIB);
+        }
+    };
+    // More than all rounds can copy.
+    let mibs = least_mibs.map_or(2 << 10, |mibs| mibs * 12);
+    let Some((cluster, cold)) = zone_with_a_gap(mibs, configure) else { return };
     let (members, socket) = (cluster.members(), cluster.socket());
     let hold_copies = || drop(cluster.must(&["remirror", "limit", "--copy-rate", "1MiB"]));
     hold_copies();

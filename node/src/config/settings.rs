@@ -96,7 +96,7 @@ pub const SETTINGS: &[Setting] = &[
         "33554432",
         "bytes per second",
         "0: copies never wait for clients",
-        "Guaranteed rate, sent and received, to [rebuild replicas](operate.md#how-fast-replicas-are-rebuilt) \
+        "Lowest limit, sent and received, on the rate to [rebuild replicas](operate.md#how-fast-replicas-are-rebuilt) \
          under any load. A less busy node copies faster.",
     ),
     Setting::optional(
