@@ -1,4 +1,4 @@
-//! Busy polling: after a request, a task checks its sockets for a moment instead of sleeping.
+//! Busy polling: after a request, a thread or task checks its sockets for a moment instead of sleeping.
 //!
 //! Waking a sleeping process costs more than handling a small request, so this shortens requests at low queue depths. It
 //! costs up to a core, and is therefore off unless [`VARIABLE`] is set (`docs/decisions/0022-data-path.md`).
@@ -28,7 +28,7 @@ fn parse(micros: &str) -> Option<Duration> {
     micros.parse().ok().filter(|micros| *micros <= MICROS_MAX).map(Duration::from_micros)
 }
 
-/// The polling state of one task.
+/// The polling state of one thread or task.
 #[derive(Debug)]
 pub struct BusyPoll {
     window: Duration,

@@ -88,7 +88,7 @@ pub struct NodeSettings {
     pub io_engine: EngineChoice,
     /// How long readopting a stale replica is preferred to placing a new one.
     pub readopt_window: Duration,
-    /// Guaranteed rate of copies for learners, sent and received, under any load; 0 disables throttling.
+    /// Lowest rate to which load throttles copies for learners, sent and received; 0 disables throttling.
     pub copy_bytes_per_second_min: u64,
     /// Background scrub rate on an idle node; 0 disables the scrub.
     pub scrub_bytes_per_second: u64,

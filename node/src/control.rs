@@ -14,6 +14,7 @@ use crate::config::endpoint;
 use crate::known_members;
 use crate::known_peers;
 use crate::log_line::log_line;
+use crate::net::{self, NetEvent};
 use crate::revoked;
 use crate::startup_gate::{self, StartupGateControl};
 use crate::task::ControlEvent;
@@ -91,6 +92,8 @@ pub struct Control {
     pub(crate) startup_gate: StartupGateControl,
     /// To the machine's thread.
     pub(crate) events: mpsc::Sender<ControlEvent>,
+    /// For pings of the machine's thread.
+    pub(crate) machine: mpsc::Sender<NetEvent>,
     /// From the machine's thread: messages that a peer relayed while the stream was down.
     pub(crate) relayed_orders: mpsc::Receiver<ControlDown>,
 }
@@ -172,6 +175,8 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
         let Some(member) = pointed.take().or(listed) else {
             return std::future::pending().await;
         };
+        // A registration counts as a sign of life, and the machine may hang on a disk.
+        net::ping(&control.machine).await;
         let began = Instant::now();
         let end = control.stream(&member, &mut last_error).await;
         control.admission.note_stream(false);
@@ -259,6 +264,7 @@ impl Control {
             serves: false,
             startup_gate: startup_gate::channel(false, Duration::ZERO).0,
             events,
+            machine: mpsc::channel(1).0,
             relayed_orders: mpsc::channel(1).1,
         }
     }
@@ -422,5 +428,43 @@ impl Control {
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "cannot save the list of peers");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ashlar_proto::connector::TcpConnector;
+    use ashlar_types::{NodeId, StartNumber};
+
+    #[tokio::test]
+    async fn a_node_registers_only_after_its_machine_has_answered() {
+        let member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let registration = Registration {
+            version: 1,
+            zone: "t".parse().unwrap(),
+            node: NodeId(1),
+            stores: vec![StoreId(1)],
+            start: StartNumber(1),
+            primary_address: String::new(),
+            replication_address: String::new(),
+            rack: String::new(),
+        };
+        let (members, folder) =
+            ([member.local_addr().unwrap().to_string()], tempfile::tempdir().unwrap());
+        let ((events, _events), (machine, mut pings)) = (mpsc::channel(1), mpsc::channel(1));
+        let alone =
+            Control::alone(registration, &members, Arc::new(TcpConnector), folder.path(), events);
+        let stream = maintain_stream(Control { machine, ..alone });
+        let _stream = ashlar_env::task::spawn_named("control", stream).abort_on_drop();
+        tokio::select! {
+            Some(NetEvent::Ping(answer)) = pings.recv() => {
+                let early = timeout(Duration::from_millis(50), member.accept()).await;
+                assert!(early.is_err(), "it did not wait for the answer");
+                answer.send(()).unwrap();
+            }
+            _ = member.accept() => panic!("it did not ask"),
+        }
+        member.accept().await.unwrap();
     }
 }

@@ -215,7 +215,7 @@ async fn start(
 ) -> Result<StartedNode, NodeError> {
     let start = opened.iter().map(|(_, opened)| opened.start).max().unwrap_or_default();
     let me = NodeIdentity { zone: config.zone, node: config.node, start };
-    let replicas: usize = opened.iter().map(|(_, opened)| opened.state.len()).sum();
+    let serves = opened.iter().any(|(_, opened)| !opened.state.is_empty());
     let ids: Vec<StoreId> = opened.iter().map(|(_, opened)| opened.id).collect();
     let folders = folders(config, &opened);
     let (working_stores, stores) = watch::channel(ids.clone());
@@ -224,11 +224,10 @@ async fn start(
     let addresses = (primary.local_addr()?, replication.local_addr()?);
     log_start(me, addresses, &opened, &folders);
 
-    let ((data_events, net), (beat_events, beat_net)) =
-        (mpsc::channel(EVENTS_MAX), mpsc::channel(EVENTS_MAX));
+    let [(data_events, net), (beat_events, beat_net)] = [EVENTS_MAX; 2].map(mpsc::channel);
     let (control_events, control) = mpsc::channel(CONTROL_EVENTS_MAX);
     let admission = Arc::new(Admission::load(&config.data_dir));
-    let (gate_control, startup_gate) = startup_gate::channel(replicas > 0, config.hears_first);
+    let (gate_control, startup_gate) = startup_gate::channel(serves, config.hears_first);
     let network = NetContext { me, stores, admission, startup_gate, data_events, beat_events };
     let sources = Sources { primary: addresses.0.ip(), replication: addresses.1.ip() };
     let diallers = |lane| Diallers::new(network.clone(), lane, sources);
@@ -257,8 +256,9 @@ async fn start(
         term: ControlTerm::default(),
         known,
         startup_gate: gate_control.clone(),
-        serves: replicas > 0,
+        serves,
         events: control_events,
+        machine: network.data_events.clone(),
         relayed_orders,
     };
     let (stop_sender, stop) = oneshot::channel();

@@ -1,10 +1,10 @@
 //! The loop that owns the machine of a node: collect events, let the core decide, apply the effects.
 //!
-//! It has a thread to itself, and reads and writes the sockets without a runtime. Each turn takes everything that is
-//! ready (frames of all connections, events of the stores and the control plane), passes it to the core with a single
-//! reading of the clock, and applies the effects in batches: all records to the journal at once, all reads at once.
-//! Output is flushed at the end of the turn, with one vectored write per connection, because each write wakes another
-//! process. The loop makes no decisions, and never blocks on a disk (but see `ring_reads.rs`).
+//! It has a thread to itself, and reads and writes the sockets without a runtime. Each turn takes a bounded batch of what
+//! is ready (frames, events of the stores and the control plane), passes it to the core with a single reading of the
+//! clock, and applies the effects in batches: all records to the journal at once, all reads at once. Output is flushed
+//! at the end of the turn, with one vectored write per connection, because each write wakes another process. The loop
+//! makes no decisions, and never blocks on a disk (but see `ring_reads.rs`).
 //!
 //! When a store fails, the state of its disk is unknown: the store and its replicas are removed, and the node registers
 //! again without them. When the last store fails, the loop and the process end with its error; its replicas become

@@ -117,7 +117,7 @@ fn clients_at_seven_tenths_of_the_zones_speed_come_before_copies() {
 
 #[test]
 #[ignore = "slow"]
-fn busy_nodes_copy_faster_if_they_are_configured_to() {
+fn clients_and_copies_share_nodes_with_a_high_lowest_rate() {
     copy_beside_clients(Some(320));
 }
 

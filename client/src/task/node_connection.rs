@@ -74,7 +74,8 @@ impl NodeConnection {
                 inputs.push(ClientInput::Message { node, session, message });
             }
             if bytes >= TURN_BYTES {
-                // Has the runtime wake this connection once the other tasks have run.
+                // Has the runtime wake this connection once the other tasks have run. The first poll queues the waker,
+                // and dropping the future does not take it back.
                 let _pending = pin!(tokio::task::yield_now()).poll(context);
                 break;
             }

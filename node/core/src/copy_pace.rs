@@ -1,7 +1,7 @@
 //! Throttles copies for learners at source and target, so that clients come first (design.md section 7).
 //!
 //! - An idle node copies as fast as disks and networks allow. The more requests it handles, from its own clients or
-//!   mirrored, the less it copies, down to a guaranteed minimum ([`NodeTiming::copy_bytes_per_second_min`]).
+//!   mirrored, the less it copies, down to a minimum ([`NodeTiming::copy_bytes_per_second_min`]).
 //! - A source delays each copy until it is due. The zone may set a lower rate.
 //! - A target delays each acknowledgement until it is due. Sources have few copies in flight, so this limits their
 //!   total rate, however many there are. No acknowledgement is delayed so long that its copy times out.

@@ -58,7 +58,7 @@ pub struct NodeTiming {
     pub copies_in_flight_max: u32,
     /// Blocks of one copy.
     pub copy_blocks: u32,
-    /// Guaranteed rate at which a node sends and accepts copies, under any request load (`copy_pace.rs`). 0: requests
+    /// The lowest rate to which requests throttle the copies that a node sends and accepts (`copy_pace.rs`). 0: requests
     /// never throttle copies.
     pub copy_bytes_per_second_min: u64,
     /// Requests that may wait for one chunk (opening a term, too few replicas).

@@ -3,7 +3,7 @@
 //! Limited in time and size, so that a connection that sends nothing, or too much, costs little.
 
 use super::connection::CloseReason;
-use super::{ClientAttachment, NetContext, Remote, name};
+use super::{ClientAttachment, NetContext, Remote, name, ping};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::tcp;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
@@ -32,9 +32,12 @@ pub(crate) enum HelloError {
     /// No complete hello arrived in time.
     #[error("no hello within {} s", HELLO_WITHIN.as_secs())]
     Late,
-    /// The thread that would serve the connection hangs, or has ended.
-    #[error("this node is stalled or stopping")]
+    /// The thread that would serve the connection hangs.
+    #[error("this node has been stalled for {} s", HELLO_WITHIN.as_secs())]
     Stalled,
+    /// That thread has ended.
+    #[error("this node is stopping")]
+    Stopping,
     /// The connection was closed, or did not carry valid frames.
     #[error("{0}")]
     Read(#[from] CloseReason),
@@ -59,13 +62,13 @@ pub(crate) enum HelloError {
 }
 
 impl HelloError {
-    /// Whether the other side violated the protocol or was refused, which is worth a warning in the
-    /// log.
-    pub(crate) const fn is_misbehaviour(&self) -> bool {
+    /// Whether it is worth a warning in the log: a protocol violation, a refusal, or a stall.
+    pub(crate) const fn is_alarming(&self) -> bool {
         match self {
             Self::Read(end) => end.is_misbehaviour(),
-            Self::Io(_) | Self::Stalled => false,
+            Self::Io(_) | Self::Stopping => false,
             Self::Late
+            | Self::Stalled
             | Self::NotAHello
             | Self::Refused(_)
             | Self::RefusedByPeer(_)
@@ -111,8 +114,10 @@ pub(crate) async fn receive(
         }
         Ok(remote) => {
             // Peers take a welcome as proof that the node serves, and its thread may hang on a disk.
-            if timeout(HELLO_WITHIN, net.ping(remote.lane())).await != Ok(true) {
-                return Err(HelloError::Stalled);
+            match timeout(HELLO_WITHIN, ping(net.events(remote.lane()))).await {
+                Ok(true) => {}
+                Ok(false) => return Err(HelloError::Stopping),
+                Err(_elapsed) => return Err(HelloError::Stalled),
             }
             let version = DATA_PROTOCOL_VERSION;
             let (node, PeerProcess { stores, start }) = (me.node, net.process());
@@ -234,6 +239,7 @@ async fn send(stream: &TcpStream, frame: &Frame) -> Result<(), HelloError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::NetEvent;
     use ashlar_types::{Generation, SessionId, StartNumber, StoreId, VolumeId};
 
     #[tokio::test]
@@ -248,14 +254,14 @@ mod tests {
                 receive(&near, &net, Network::Primary, false, &mut BytesMut::new()).await.is_ok()
             };
             let machine = async {
-                if let Some(super::super::NetEvent::Ping(answer)) = events.recv().await
-                    && is_running
-                {
-                    answer.send(()).unwrap();
+                match events.recv().await {
+                    Some(NetEvent::Ping(answer)) if is_running => answer.send(()).unwrap(),
+                    hanging => return hanging,
                 }
+                None
             };
             let dialler = introduce(&far, &peer, NodeId(1), (Network::Primary, Lane::Data));
-            let (is_accepted, (), welcome) = tokio::join!(node, machine, dialler);
+            let (is_accepted, _unanswered, welcome) = tokio::join!(node, machine, dialler);
             assert_eq!([is_accepted, welcome.is_ok()], [is_running; 2]);
         }
     }

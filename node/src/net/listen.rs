@@ -64,7 +64,7 @@ async fn handle_connection(
     let mut input = BytesMut::with_capacity(1024);
     let remote = match hello::receive(&stream, &net, network, full, &mut input).await {
         Ok(remote) => remote,
-        Err(error) if error.is_misbehaviour() => {
+        Err(error) if error.is_alarming() => {
             tracing::warn!(
                 %from, network = name(network), %error,
                 "connection rejected or closed during the handshake"

@@ -63,6 +63,12 @@ pub(crate) enum NetEvent {
     DialFailed { dialler: DiallerNumber, refused: bool },
 }
 
+/// Waits until the thread that receives these events has had a turn; `false` if it has ended.
+pub(crate) async fn ping(events: &mpsc::Sender<NetEvent>) -> bool {
+    let (ping, answer) = oneshot::channel();
+    events.send(NetEvent::Ping(ping)).await.is_ok() && answer.await.is_ok()
+}
+
 /// Takes the waiting events. `waker` is woken when there may be more.
 pub(crate) fn take_events(from: &mut mpsc::Receiver<NetEvent>, waker: &Waker) -> Vec<NetEvent> {
     let mut events = Vec::new();
@@ -161,12 +167,6 @@ impl NetContext {
             Lane::Data => &self.data_events,
             Lane::Beats => &self.beat_events,
         }
-    }
-
-    /// Waits until the thread that owns the connections of this kind has had a turn; `false` if it has ended.
-    async fn ping(&self, lane: Lane) -> bool {
-        let (ping, answer) = oneshot::channel();
-        self.events(lane).send(NetEvent::Ping(ping)).await.is_ok() && answer.await.is_ok()
     }
 
     /// This process, as it is described in hellos now.

@@ -1,7 +1,7 @@
 //! Behaviour of a zone with protections off, and the related counters.
 //!
 //! The search budget, headroom and backoff are Ashlar features, which are disabled in the zone's members and nodes
-//! (`control.rs`, `region/april.rs`, `april.rs`). The race on closing requests does not exist in Ashlar, where one task
+//! (`control.rs`, `region/april.rs`, `april.rs`). The race on closing requests does not exist in Ashlar, where one thread
 //! owns all state of a node, so with that protection off the simulator itself crashes nodes. All other runs enable
 //! everything except the headroom (`control/member.rs`), and draw no random numbers here.
 
