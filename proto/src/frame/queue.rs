@@ -1,5 +1,5 @@
 //! Encoded frames waiting for a socket. Headers and bodies of all frames share a buffer; blocks
-//! are not copied.
+//! are not copied. The NBD export queues its replies in the same way.
 
 use super::{HEADER_BYTES, header};
 use bytes::{Buf, Bytes};
@@ -22,9 +22,32 @@ pub struct FrameQueue {
     /// The blocks of each frame that has any, and the position in `heads` that they follow.
     blocks: VecDeque<(usize, Bytes)>,
     waiting_bytes: usize,
+    /// Added to [`HEADS_KEPT_BYTES`].
+    more_kept_bytes: usize,
 }
 
 impl FrameQueue {
+    /// An empty queue that keeps a larger buffer, for callers that copy short content into it.
+    #[must_use]
+    pub fn keeping_more(bytes: usize) -> Self {
+        Self { more_kept_bytes: bytes, ..Self::default() }
+    }
+
+    /// Queues what `put` appends to the shared buffer. It must leave the earlier bytes alone.
+    pub fn push_head(&mut self, put: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.heads.len();
+        put(&mut self.heads);
+        self.waiting_bytes += self.heads.len() - start;
+    }
+
+    /// Queues bytes without copying them.
+    pub fn push_blocks(&mut self, blocks: Bytes) {
+        if !blocks.is_empty() {
+            self.waiting_bytes += blocks.len();
+            self.blocks.push_back((self.heads.len(), blocks));
+        }
+    }
+
     /// Encodes a frame at the end of the queue. `put_body` appends the bytes of its body.
     pub(super) fn push(
         &mut self,
@@ -32,18 +55,18 @@ impl FrameQueue {
         data: Option<&Bytes>,
         put_body: impl FnOnce(&mut Vec<u8>),
     ) {
-        let start = self.heads.len();
-        self.heads.extend_from_slice(&[0; HEADER_BYTES]);
-        put_body(&mut self.heads);
-        let data_len = data.map_or(0, Bytes::len);
-        if let Some((head, body)) =
-            self.heads.get_mut(start..).and_then(|frame| frame.split_at_mut_checked(HEADER_BYTES))
-        {
-            head.copy_from_slice(&header(kind, body, data_len));
-        }
-        self.waiting_bytes += self.heads.len() - start + data_len;
-        if let Some(data) = data.filter(|data| !data.is_empty()) {
-            self.blocks.push_back((self.heads.len(), data.clone()));
+        self.push_head(|heads| {
+            let start = heads.len();
+            heads.extend_from_slice(&[0; HEADER_BYTES]);
+            put_body(heads);
+            if let Some((head, body)) =
+                heads.get_mut(start..).and_then(|frame| frame.split_at_mut_checked(HEADER_BYTES))
+            {
+                head.copy_from_slice(&header(kind, body, data.map_or(0, Bytes::len)));
+            }
+        });
+        if let Some(data) = data {
+            self.push_blocks(data.clone());
         }
     }
 
@@ -136,7 +159,7 @@ impl FrameQueue {
 
     fn clear(&mut self) {
         self.heads.clear();
-        self.heads.shrink_to(HEADS_KEPT_BYTES);
+        self.heads.shrink_to(HEADS_KEPT_BYTES + self.more_kept_bytes);
         self.blocks.clear();
         (self.written, self.waiting_bytes) = (0, 0);
     }

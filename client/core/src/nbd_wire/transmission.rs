@@ -248,7 +248,7 @@ pub fn simple_reply(cookie: u64, errno: u32) -> [u8; SIMPLE_REPLY_BYTES] {
 }
 
 /// The reply to a rejected request.
-pub fn error_reply(out: &mut BytesMut, cookie: u64, errno: NbdErrno, structured: bool) {
+pub fn error_reply(out: &mut impl BufMut, cookie: u64, errno: NbdErrno, structured: bool) {
     if structured {
         out.put_slice(&error_chunk(cookie, errno));
     } else {
@@ -287,7 +287,7 @@ pub struct StatusExtent {
 }
 
 /// Reply to BLOCK_STATUS: where there is data, from the requested offset on. Needs at least one extent.
-pub fn status_chunk(out: &mut BytesMut, cookie: u64, extents: &[StatusExtent]) {
+pub fn status_chunk(out: &mut impl BufMut, cookie: u64, extents: &[StatusExtent]) {
     let bytes: u32 = narrow(4 + 8 * extents.len());
     let mut head = [0; CHUNK_HEAD_BYTES];
     chunk_head(&mut &mut head[..], true, CHUNK_BLOCK_STATUS, cookie, bytes);

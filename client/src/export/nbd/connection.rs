@@ -83,7 +83,7 @@ async fn serve(
         device,
         sink: Arc::new(CompletionSink(sink)),
         open: Requests::default(),
-        replies: Replies::default(),
+        replies: Replies::new(),
         bytes: 0,
         write_bytes: 0,
         loans: Vec::new(),
@@ -152,7 +152,7 @@ impl NbdConnection {
                 sent.map_err(|_| ConnectionError::DeviceGone)?;
             }
             let written = self.replies.write(socket)?;
-            if self.leaving && self.open.len == 0 && self.replies.is_empty() {
+            if self.leaving && self.open.len == 0 && self.replies.queue.is_empty() {
                 return Ok(());
             }
             let reads = !self.leaving && self.has_room();
@@ -197,7 +197,8 @@ impl NbdConnection {
 
     fn has_room(&self) -> bool {
         let lent = self.write_bytes.min(self.loans.len() * LOAN_BYTES);
-        self.open.len < REQUESTS_MAX && self.bytes - lent + self.replies.bytes < BYTES_MAX
+        let waiting = self.replies.queue.waiting_bytes();
+        self.open.len < REQUESTS_MAX && self.bytes - lent + waiting < BYTES_MAX
     }
 
     /// Borrows budget for writes beyond half of the connection's own limit, and returns what it no longer needs.
@@ -219,7 +220,7 @@ impl NbdConnection {
             match parsed {
                 ParsedRequest::Refuse { cookie, errno, chunked } => {
                     let structured = chunked && self.agreed.structured;
-                    error_reply(&mut self.replies.heads, cookie, errno, structured);
+                    self.replies.queue.push_head(|out| error_reply(out, cookie, errno, structured));
                 }
                 ParsedRequest::Request(request) => commands.extend(self.command(request)),
             }
@@ -284,7 +285,7 @@ impl NbdConnection {
                 }
                 (Ok(content), ReplyKind::Extents { one }) => {
                     let extents = extents(&content, if one { 1 } else { EXTENTS_MAX });
-                    status_chunk(&mut self.replies.heads, cookie, &extents);
+                    self.replies.queue.push_head(|out| status_chunk(out, cookie, &extents));
                 }
                 (Ok(_), ReplyKind::Simple) => self.replies.head(&simple_reply(cookie, 0)),
                 (Err(error), ReplyKind::Content { .. } | ReplyKind::Extents { .. })
