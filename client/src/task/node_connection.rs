@@ -14,8 +14,8 @@ use std::task::{Context, Poll, Waker};
 use tokio::net::TcpStream;
 
 /// A connection is read no further in a turn once it has delivered this much, so that other inputs and tasks
-/// get theirs.
-const TURN_BYTES: usize = 512 << 10;
+/// get theirs. Small in tests.
+const TURN_BYTES: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
 
 type PendingDial =
     Pin<Box<dyn Future<Output = Result<(TcpStream, BytesMut), ConnectError>> + Send>>;
@@ -109,5 +109,53 @@ impl NodeConnection {
             self.waker.wake_by_ref();
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::wake_list::WakeList;
+    use super::*;
+    use ashlar_proto::frame::push_message;
+    use ashlar_types::RequestId;
+    use ashlar_types::message::data::DataMessage;
+    use futures::FutureExt;
+    use std::future::poll_fn;
+    use std::io::Write;
+
+    #[tokio::test]
+    async fn a_connection_with_much_to_read_lets_others_run_and_then_continues() {
+        const MESSAGES: u64 = 1_000;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let ((mut far, _), mut replies) = (listener.accept().unwrap(), FrameQueue::default());
+        for id in (0..MESSAGES).map(RequestId) {
+            push_message(&DataMessage::WriteDone { id }, &mut replies);
+        }
+        assert!(replies.waiting_bytes() > 2 * TURN_BYTES);
+        assert!(replies.write(|slices| far.write_vectored(slices)).unwrap());
+        stream.readable().await.unwrap();
+
+        let (woken, node) = (WakeList::new(), NodeId(1));
+        let mut connection = NodeConnection {
+            node,
+            session: SessionId(1),
+            queue: FrameQueue::default(),
+            stage: ConnectionStage::Up(
+                stream,
+                FrameInput::new(BytesMut::new(), 1_024, RecycledBuf::new),
+            ),
+            blocked: false,
+            waker: woken.waker(node),
+        };
+        let (mut inputs, mut nodes) = (Vec::new(), Vec::new());
+        while (inputs.len() as u64) < MESSAGES {
+            poll_fn(|context| woken.poll_take(context, &mut nodes)).await;
+            let before = inputs.len();
+            connection.receive(&mut inputs).unwrap();
+            assert!(((inputs.len() - before) as u64) < MESSAGES, "one turn has read everything");
+            let at_once = poll_fn(|context| woken.poll_take(context, &mut nodes)).now_or_never();
+            assert!(at_once.is_none(), "it has its next turn before other inputs have theirs");
+        }
     }
 }
