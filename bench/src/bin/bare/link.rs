@@ -5,14 +5,19 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use ashlar_env::disk::AlignedBuf;
 use ashlar_proto::checksum;
+use ashlar_types::limit::IO_BYTES_MAX;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::NODES;
 
 /// How long a process that spins polls before it sleeps: several round trips.
 const SPIN_FOR: Duration = Duration::from_micros(500);
-pub(crate) const HEAD_BYTES: usize = 16;
+/// A cache line, most of it padding: some processors copy unaligned content at half the speed.
+pub(crate) const HEAD_BYTES: usize = 64;
+/// Limit on the content in a receive buffer, which is to stay in the cache.
+const RECEIVED_BYTES_MAX: usize = IO_BYTES_MAX;
 
 /// Kinds of frames. A write is mirrored unchanged.
 pub(crate) const WRITE: u8 = 1;
@@ -59,10 +64,12 @@ impl Head {
     pub(crate) fn encode(self) -> [u8; HEAD_BYTES] {
         let Self { kind, slot, digest, offset } = self;
         let low = u64::from(kind) | u64::from(slot) << 16 | u64::from(digest) << 32;
-        (u128::from(offset) << 64 | u128::from(low)).to_le_bytes()
+        let (fields, mut head) = (u128::from(offset) << 64 | u128::from(low), [0; HEAD_BYTES]);
+        head[..16].copy_from_slice(&fields.to_le_bytes());
+        head
     }
 
-    fn decode(bytes: [u8; HEAD_BYTES]) -> Self {
+    fn decode(bytes: [u8; 16]) -> Self {
         let [kind, _, s0, s1, d0, d1, d2, d3, offset @ ..] = bytes;
         let (slot, digest) = (u16::from_le_bytes([s0, s1]), u32::from_le_bytes([d0, d1, d2, d3]));
         Self { kind, slot, digest, offset: u64::from_le_bytes(offset) }
@@ -71,7 +78,9 @@ impl Head {
 
 /// Received bytes. Frames are used where they arrived.
 pub(crate) struct Input {
-    buffer: Vec<u8>,
+    buffer: AlignedBuf,
+    /// The part of it that is used: whole frames, so that none has to be moved.
+    capacity: usize,
     parsed: usize,
     filled: usize,
 }
@@ -92,12 +101,12 @@ impl Input {
 
     /// Returns false at the end of the connection.
     fn receive(&mut self, mut stream: &TcpStream, shape: RunShape) -> bool {
-        let fits = self.parsed + HEAD_BYTES + shape.bytes <= self.buffer.len();
+        let fits = self.parsed + HEAD_BYTES + shape.bytes <= self.capacity;
         if self.parsed == self.filled || !fits {
             self.buffer.copy_within(self.parsed..self.filled, 0);
             (self.parsed, self.filled) = (0, self.filled - self.parsed);
         }
-        match stream.read(self.buffer.split_at_mut(self.filled).1) {
+        match stream.read(self.buffer.get_mut(self.filled..self.capacity).unwrap_or_default()) {
             Ok(count) => {
                 self.filled += count;
                 count > 0
@@ -167,8 +176,14 @@ impl BareLinks {
     fn add(&mut self, stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        let buffer = vec![0; (usize::from(self.shape.depth) + 1) * (HEAD_BYTES + self.shape.bytes)];
-        self.inputs.push(Input { buffer, parsed: 0, filled: 0 });
+        let frames = (usize::from(self.shape.depth) + 1).min(RECEIVED_BYTES_MAX / self.shape.bytes);
+        let capacity = frames * (HEAD_BYTES + self.shape.bytes);
+        self.inputs.push(Input {
+            buffer: AlignedBuf::zeroed(capacity),
+            capacity,
+            parsed: 0,
+            filled: 0,
+        });
         self.outputs.push(Output { stream, backlog: Vec::new(), sent: 0 });
         Ok(())
     }

@@ -10,6 +10,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use ashlar_env::disk::AlignedBuf;
 use nix::fcntl::OFlag;
 use nix::sys::uio::pwritev;
 
@@ -40,7 +41,7 @@ struct Files {
 
 /// Frames to be sent. The buffer is reused, so that reads need not clear it.
 struct ReplyBuffer {
-    buffer: Vec<u8>,
+    buffer: AlignedBuf,
     filled: usize,
 }
 
@@ -72,7 +73,7 @@ impl BareNode {
         };
         let (journal, data) = (open("journal", OFlag::O_DSYNC)?, open("data", OFlag::empty())?);
         let replies = |_| ReplyBuffer {
-            buffer: vec![0; depth * (HEAD_BYTES + links.shape.bytes)],
+            buffer: AlignedBuf::zeroed(depth * (HEAD_BYTES + links.shape.bytes)),
             filled: 0,
         };
         let (replies, awaited) = ((0..NODES).map(replies).collect(), vec![0; depth]);
