@@ -175,8 +175,11 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
         let Some(member) = pointed.take().or(listed) else {
             return std::future::pending().await;
         };
-        // A registration counts as a sign of life, and the machine may hang on a disk.
-        net::ping(&control.machine).await;
+        // A registration counts as a sign of life, and the machine may hang on a disk. But a revoked store must be
+        // refused before the gate's timeout, however long the machine takes to start.
+        if !control.startup_gate.is_waiting() {
+            net::ping(&control.machine).await;
+        }
         let began = Instant::now();
         let end = control.stream(&member, &mut last_error).await;
         control.admission.note_stream(false);
@@ -436,10 +439,13 @@ mod tests {
     use super::*;
     use ashlar_proto::connector::TcpConnector;
     use ashlar_types::{NodeId, StartNumber};
+    use tokio::net::TcpListener;
 
-    #[tokio::test]
-    async fn a_node_registers_only_after_its_machine_has_answered() {
-        let member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    /// Starts the stream of a node. Returns the pings that its machine gets, and what keeps it running.
+    fn start(
+        member: &TcpListener,
+        clients_wait: bool,
+    ) -> (mpsc::Receiver<NetEvent>, impl Sized + use<>) {
         let registration = Registration {
             version: 1,
             zone: "t".parse().unwrap(),
@@ -452,11 +458,29 @@ mod tests {
         };
         let (members, folder) =
             ([member.local_addr().unwrap().to_string()], tempfile::tempdir().unwrap());
-        let ((events, _events), (machine, mut pings)) = (mpsc::channel(1), mpsc::channel(1));
+        let ((events, received), (machine, pings)) = (mpsc::channel(1), mpsc::channel(1));
         let alone =
             Control::alone(registration, &members, Arc::new(TcpConnector), folder.path(), events);
-        let stream = maintain_stream(Control { machine, ..alone });
-        let _stream = ashlar_env::task::spawn_named("control", stream).abort_on_drop();
+        let (startup_gate, _) = startup_gate::channel(clients_wait, Duration::MAX);
+        let stream = maintain_stream(Control { machine, startup_gate, ..alone });
+        let stream = ashlar_env::task::spawn_named("control", stream).abort_on_drop();
+        (pings, (stream, received, folder))
+    }
+
+    #[tokio::test]
+    async fn a_node_whose_clients_wait_for_the_control_plane_asks_it_at_once() {
+        let member = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (mut pings, _running) = start(&member, true);
+        tokio::select! {
+            _ = pings.recv() => panic!("it waits for its machine"),
+            accepted = member.accept() => drop(accepted.unwrap()),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_registers_only_after_its_machine_has_answered() {
+        let member = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (mut pings, _running) = start(&member, false);
         tokio::select! {
             Some(NetEvent::Ping(answer)) = pings.recv() => {
                 let early = timeout(Duration::from_millis(50), member.accept()).await;

@@ -51,6 +51,11 @@ impl StartupGateControl {
         });
     }
 
+    /// Whether clients still wait for the control plane's answer.
+    pub(crate) fn is_waiting(&self) -> bool {
+        *self.state.borrow() == StartupState::Waiting
+    }
+
     /// Closes the gate for good, because a store was revoked.
     pub(crate) fn shut(&self) {
         self.state.send_replace(StartupState::Shut);
