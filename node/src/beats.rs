@@ -20,7 +20,6 @@ use ashlar_types::{StoreId, Time};
 use std::io;
 use std::task::Waker;
 use std::thread::JoinHandle;
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -112,8 +111,7 @@ pub(crate) fn start(
     let table = ConnectionTable::new(diallers, poller.registry());
     let (orders, ordered) = bounded_sender::channel(doorbell.waker());
     let (tells, news) = bounded_sender::channel(machine);
-    // The thread ticks only to beat, so the core must not skip a tick that follows a late one.
-    let core = BeatCore::new(now(), me, NodeTiming { beat: Duration::ZERO, ..timing });
+    let core = BeatCore::new(now(), me, timing);
     let beats = Beats { core, table, tells, turn: 0, inputs: Vec::new(), effects: Vec::new() };
     let runtime = Handle::current();
     let thread = spawn_thread("beats", move || {

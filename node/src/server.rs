@@ -311,17 +311,14 @@ fn folders(config: &NodeSettings, opened: &[(usize, OpenedStore)]) -> BTreeMap<S
 }
 
 fn timing(config: &NodeSettings) -> NodeTiming {
-    let default = NodeTiming::default();
     NodeTiming {
-        // The tick that is due for it may come a little early, and the next one is too late.
-        heartbeat: default.heartbeat - TICK / 2,
         readopt_window: config.readopt_window,
         primary_bytes_per_second: config.primary_bytes_per_second,
         replication_bytes_per_second: config.replication_bytes_per_second,
         copy_bytes_per_second_min: config.copy_bytes_per_second_min,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         scrub_cycle: config.scrub_cycle,
-        ..default
+        ..NodeTiming::default()
     }
 }
 

@@ -120,7 +120,7 @@ pub enum BeatEvent {
 /// Inputs of the beat core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BeatInput {
-    /// Timer tick. Sends a beat if one is due.
+    /// Sends a beat. Due every [`NodeTiming::beat`], also if the last one was late.
     Tick,
     /// A frame of a peer.
     Frame(NodeId, Network, DataMessage),
@@ -175,7 +175,6 @@ pub struct BeatCore {
     /// When this process began to grant leases.
     started: Time,
     links: BTreeMap<(NodeId, Network), Quality>,
-    last_beat: Time,
     /// Start of the current measurement window of all paths.
     window_began: Time,
     number: u64,
@@ -199,7 +198,6 @@ impl BeatCore {
             timing,
             started: now,
             links: BTreeMap::new(),
-            last_beat: now,
             window_began: now,
             number: 0,
             sent: VecDeque::new(),
@@ -216,10 +214,7 @@ impl BeatCore {
     pub fn handle(&mut self, now: Time, input: BeatInput, out: &mut Vec<BeatEffect>) {
         match input {
             BeatInput::Tick => {
-                if now.since(self.last_beat) >= self.timing.beat {
-                    self.last_beat = now;
-                    self.beat(now, out);
-                }
+                self.beat(now, out);
                 if now.since(self.window_began) >= WINDOW {
                     self.window_began = now;
                     self.report_path_quality(now, out);
@@ -251,7 +246,6 @@ impl BeatCore {
                 (self.short_of_space, self.has_control) = (short_of_space, has_control);
                 if is_news {
                     // Primaries must learn that a store is full before it acknowledges writes that use its spare slots.
-                    self.last_beat = now;
                     self.beat(now, out);
                 }
             }

@@ -12,12 +12,16 @@ use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{NodeId, StoreId, Time};
 use core::ops::Deref;
+use core::time::Duration;
 
 /// A node.
 #[derive(Debug)]
 pub struct NodeCore {
     data: DataCore,
     beats: BeatCore,
+    /// The timer of the beat core: its interval, and when it last fired.
+    beat_interval: Duration,
+    last_beat: Time,
     /// Input for the data core, buffered while it was stalled.
     news: Vec<BeatEvent>,
     /// The data core is stalled.
@@ -36,7 +40,14 @@ impl NodeCore {
     ) -> Self {
         let data = DataCore::new(now, me, timing, recovered, out);
         let beats = BeatCore::new(now, me, timing);
-        let mut node = Self { data, beats, news: Vec::new(), stalled: false };
+        let mut node = Self {
+            data,
+            beats,
+            beat_interval: timing.beat,
+            last_beat: now,
+            news: Vec::new(),
+            stalled: false,
+        };
         node.exchange(now, out);
         node
     }
@@ -59,7 +70,10 @@ impl NodeCore {
                     self.data.handle(now, NodeInput::Tick, out);
                     self.exchange(now, out);
                 }
-                self.beat(now, BeatInput::Tick, out);
+                if now.since(self.last_beat) >= self.beat_interval {
+                    self.last_beat = now;
+                    self.beat(now, BeatInput::Tick, out);
+                }
             }
             NodeInput::LinkUp { node, network, process } => {
                 self.beat(now, BeatInput::LinkUp(node, network), out);

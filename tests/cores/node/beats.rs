@@ -6,7 +6,7 @@ use ashlar_node_core::{
     BeatCore, BeatEffect, BeatEvent, BeatInput, BeatOrder, DataCore, Endpoint, JournalSeq,
     NodeEffect, NodeIdentity, NodeInput, NodeOutbox, NodeTiming,
 };
-use ashlar_types::message::cluster::{Change, ControlDown, PoorPath};
+use ashlar_types::message::cluster::{Change, ControlDown, ControlUp, PoorPath};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{ChunkConfig, Epoch, NodeId, StartNumber, StoreId, Time};
 use std::time::Duration;
@@ -62,11 +62,23 @@ fn a_beat_says_for_how_long_the_data_core_has_not_moved() {
     let moved = |at| BeatOrder::Progress { at, short_of_space: vec![], has_control: true };
     beats.order(1_140, moved(at(1_140)));
     assert_eq!(behind(&beats.take(1_150, BeatInput::Tick)), Some(10));
-    assert_eq!(behind(&beats.take(1_200, BeatInput::Tick)), None, "too early");
     assert_eq!(behind(&beats.take(1_900, BeatInput::Tick)), Some(760));
     // The progress report arrives late: it proves only that the data core was running at that earlier time.
     beats.order(2_000, moved(at(1_150)));
-    assert_eq!(behind(&beats.take(2_050, BeatInput::Tick)), Some(900));
+    assert_eq!(behind(&beats.take(2_010, BeatInput::Tick)), Some(860));
+}
+
+#[test]
+fn no_heartbeat_misses_its_tick_because_the_one_before_was_late() {
+    let mut out = NodeOutbox::default();
+    let mut core = DataCore::new(at(0), me(1), NodeTiming::default(), [], &mut out);
+    core.handle(at(0), NodeInput::ControlUp, &mut out);
+    let sends = |tick: &u64| {
+        let lateness = if tick % 12 == 6 { 20 } else { 0 };
+        core.handle(at(50 * tick + lateness), NodeInput::Tick, &mut out);
+        out.drain().any(|effect| matches!(effect, NodeEffect::Control(ControlUp::Heartbeat(_))))
+    };
+    assert_eq!((1..=24).filter(sends).collect::<Vec<_>>(), [6, 12, 18, 24]);
 }
 
 /// The reported quality of the only path after 16 s in which each answer lagged by `behind` beats and `resent_percent`

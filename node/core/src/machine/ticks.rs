@@ -10,6 +10,10 @@ use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlUp, Heartbeat};
 use ashlar_types::{ChunkId, Time};
 use core::cmp::Reverse;
+use core::time::Duration;
+
+/// A heartbeat may be this early. Otherwise, after one late tick, the next heartbeat would just miss its own.
+const TICK_JITTER: Duration = Duration::from_millis(25);
 
 impl DataCore {
     pub(super) fn on_tick(&mut self, now: Time, out: &mut NodeOutbox) {
@@ -41,7 +45,7 @@ impl DataCore {
             part.scrub.on_tick(now, work, part.space.1, &self.timing);
             self.continue_scrubbing(now, store, out);
         }
-        if now.since(self.last_heartbeat) >= self.timing.heartbeat {
+        if now.since(self.last_heartbeat) + TICK_JITTER >= self.timing.heartbeat {
             self.last_heartbeat = now;
             self.send_heartbeat(now, out);
         }
