@@ -295,4 +295,38 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ],
         noticed_by: &[MutantCheck::Scenario("small-writes-wait-in-the-client")],
     },
+    Mutant {
+        rule: "a node whose loop hangs welcomes no peer",
+        changes: &[(
+            "node/src/net/hello.rs",
+            "match «timeout(HELLO_WITHIN, ping(net.events(remote.lane()))).await» {",
+            "Ok(true)",
+        )],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "a_peer_is_welcomed" }],
+    },
+    Mutant {
+        rule: "a node whose loop hangs does not register",
+        changes: &[("node/src/control.rs", "!«control.startup_gate.is_waiting()»", "true")],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "a_node_registers" }],
+    },
+    Mutant {
+        rule: "a slow start does not delay the refusal of a revoked store",
+        changes: &[("node/src/control.rs", "!«control.startup_gate.is_waiting()»", "false")],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "a_node_whose_clients_wait" }],
+    },
+    Mutant {
+        rule: "busy sockets do not delay a tick",
+        changes: &[("node/src/task.rs", "«TICK * 3 / 2»", "Duration::MAX")],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "a_tick_comes" }],
+    },
+    Mutant {
+        rule: "large reads of one connection let a client's other requests pass",
+        changes: &[("client/src/task/node_connection.rs", "if «bytes >= TURN_BYTES» {", "false")],
+        noticed_by: &[MutantCheck::Unit { folder: "client", name: "much_to_read" }],
+    },
+    Mutant {
+        rule: "a late tick does not delay the next heartbeat",
+        changes: &[("node/core/src/machine/ticks.rs", "+ «TICK_JITTER» >=", "Duration::ZERO")],
+        noticed_by: &[NODE],
+    },
 ];
