@@ -5,6 +5,7 @@ use crate::control::ControlPlaneEvent;
 use crate::net::{SimHost, SimWire};
 use crate::state::StateDump;
 use crate::world::SimEvent;
+use ashlar_node_core::CopyNumber;
 use ashlar_types::Time;
 use ashlar_types::message::data::{DataMessage, Network, Refusal};
 use std::fmt;
@@ -211,6 +212,7 @@ impl fmt::Display for MessageSummary<'_> {
                 write!(f, "Mirror {chunk} {epoch} {lsn} {range:?}, committed {committed}")
             }
             DataMessage::Copy { chunk, number, read_at, data, .. } => {
+                let number = CopyNumber::decode(*number).count;
                 write!(f, "Copy {number} {chunk} {:?} read at {read_at}", data.range)
             }
             DataMessage::Fetched { chunk, term, data } => {

@@ -39,7 +39,7 @@ use crate::tally::Tally;
 use crate::trace::Trace;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core as node;
-use ashlar_node_core::{Endpoint, JournalSeq, ReadTicket, Record};
+use ashlar_node_core::{CopyNumber, Endpoint, JournalSeq, ReadTicket, Record};
 use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{BlockChecksums, BlockData, BlockRange, ChunkId, NodeId, StoreId, Time};
@@ -390,8 +390,9 @@ impl World {
                 self.april.copied_bytes += data.data.len() as u64;
                 self.moment(*chunk, ProtocolTrigger::Filling);
             }
-            // The highest bit of the number is a flag.
-            DataMessage::CopyAck { chunk, number, .. } if number & (u64::MAX >> 1) >= 26 => {
+            DataMessage::CopyAck { chunk, number, .. }
+                if CopyNumber::decode(*number).count >= 26 =>
+            {
                 self.moment(*chunk, ProtocolTrigger::FarFilled);
             }
             _other => {}

@@ -39,6 +39,11 @@ fn zone_with_a_gap(mibs: u64, configure: impl Fn(&Cluster, &str)) -> Option<(Clu
     Some((cluster, cold))
 }
 
+/// A hypervisor may take free memory back. Its first use is then slower than a rebuild, and tmpfs would measure that.
+fn touch_memory(mibs: u64) {
+    std::hint::black_box(vec![1_u8; usize::try_from(mibs * MIB).unwrap()]);
+}
+
 /// MiB that replicas have received so far.
 fn copied(members: &[String]) -> f64 {
     let status = api::run(async { Api::new(members).status().await });
@@ -57,6 +62,7 @@ fn an_idle_zone_copies_as_fast_as_its_network_allows() {
             }
         };
         let Some((cluster, cold)) = zone_with_a_gap(MIBS, configure) else { return };
+        touch_memory(2 * MIBS);
         let began = Instant::now();
         cluster.must(&["dev", "start", ABSENT]);
         cluster.wait_whole(WITHIN);
@@ -112,31 +118,14 @@ fn fio(socket: &Path, per_second: Option<f64>) -> (f64, f64) {
 #[test]
 #[ignore = "slow"]
 fn clients_at_seven_tenths_of_the_zones_speed_come_before_copies() {
-    copy_beside_clients(None);
-}
-
-#[test]
-#[ignore = "slow"]
-fn clients_and_copies_share_nodes_with_a_high_lowest_rate() {
-    copy_beside_clients(Some(320));
-}
-
-/// `least_mibs`: the rate per second that busy nodes are configured to keep.
-fn copy_beside_clients(least_mibs: Option<u64>) {
     const ROUNDS: usize = 5;
     /// Within the 3 s of the clients: without them copies would run at full speed.
     const COPIED_FOR: Duration = Duration::from_millis(2_400);
     if is_night() && !needs::has_all("recovery_speed", &[Need::Tool("fio")]) {
         return;
     }
-    let configure = |cluster: &Cluster, node: &str| {
-        if let Some(mibs) = least_mibs {
-            cluster.configure(node, "copy_bytes_per_second_min", mibs * MIB);
-        }
-    };
-    // More than all rounds can copy.
-    let mibs = least_mibs.map_or(2 << 10, |mibs| mibs * 12);
-    let Some((cluster, cold)) = zone_with_a_gap(mibs, configure) else { return };
+    // More than all rounds copy at 320 MiB/s.
+    let Some((cluster, cold)) = zone_with_a_gap(3_840, |_, _| {}) else { return };
     let (members, socket) = (cluster.members(), cluster.socket());
     let hold_copies = || drop(cluster.must(&["remirror", "limit", "--copy-rate", "1MiB"]));
     hold_copies();
@@ -151,6 +140,7 @@ fn copy_beside_clients(least_mibs: Option<u64>) {
     let (mut alone, mut beside, mut rates) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         alone.push(p99());
+        touch_memory(2 << 10);
         let before = copied(&members);
         std::thread::scope(|threads| {
             let clients = threads.spawn(p99);

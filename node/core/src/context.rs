@@ -1,7 +1,7 @@
 //! The context in which a replica handles one input: the time, the peers, and methods that emit effects.
 
 use crate::allocations::Allocations;
-use crate::copy_pace::{CopyPace, CopyPriority};
+use crate::copy_pace::{CopyPace, PacedCopy};
 use crate::durable::ReplicaDurable;
 use crate::gate::{Acknowledge, DurabilityGate};
 use crate::lease::Leases;
@@ -284,14 +284,13 @@ impl Context<'_> {
         &mut self,
         to: NodeId,
         (chunk, place): (ChunkId, FillPermit),
-        (bytes, priority): (usize, CopyPriority),
+        copy: PacedCopy,
     ) -> bool {
-        let (now, to) = (self.now, self.peer(to));
-        let is_due =
-            bytes == 0 || self.copy_pace.may_send(now, chunk, (bytes, priority), self.timing);
+        let (now, to, bytes) = (self.now, self.peer(to), copy.bytes);
+        let is_due = bytes == 0 || self.copy_pace.may_send(now, chunk, copy, self.timing);
         let is_let = is_due && self.networks.try_admit_copy(now, to, (bytes, place.is_awaited()));
         if is_let && bytes > 0 {
-            self.copy_pace.note_sent(now, (bytes, priority), self.timing);
+            self.copy_pace.note_sent(now, copy, self.timing);
         }
         is_let
     }

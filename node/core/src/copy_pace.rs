@@ -1,17 +1,19 @@
 //! Throttles copies for learners at source and target, so that clients come first (design.md section 7).
 //!
 //! - An idle node copies as fast as disks and networks allow. The more requests it handles, from its own clients or
-//!   mirrored, the less it copies, down to a minimum ([`NodeTiming::copy_bytes_per_second_min`]).
+//!   mirrored, the less it copies, down to a minimum ([`NodeTiming::copy_bytes_per_second_min`]). On fast networks and
+//!   disks, full-length copies get a share of the measured speed (`copy_speed.rs`) if that is more.
 //! - A source delays each copy until it is due. The zone may set a lower rate.
 //! - A target delays each acknowledgement until it is due. Sources have few copies in flight, so this limits their
 //!   total rate, however many there are. No acknowledgement is delayed so long that its copy times out.
-//! - Only the source knows whether a copy can wait, and flags it ([`DEFERRABLE_FLAG`]). Unflagged copies are sent and
-//!   acknowledged at once, but count against the rate. They come from chunks that are down to one replica or whose
-//!   writes wait, and from earlier releases, which have shorter timeouts.
+//! - Only the source knows whether a copy can wait, and flags it as deferrable. Other copies are acknowledged at once,
+//!   but count against the rate. They are probes, or come from chunks that are down to one replica or whose writes
+//!   wait, or from earlier releases, which have shorter timeouts.
 //! - A fill that writes have outrun before might never finish if it yielded to them, so only the zone's rate limits it.
 //!   It may last as long as the writes, so its source charges it to no other limit.
 //! - A source sends short copies first. Returning replicas get these, and are soon complete.
 
+use crate::copy_speed::{CopyAckTiming, CopyNumber, CopySpeed, CopySpeeds};
 use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -19,8 +21,8 @@ use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkId, NodeId, ReplicaId, Time};
 use core::time::Duration;
 
-/// Flag in the number of a copy that can wait. Learners of earlier releases echo it as part of the number.
-pub(crate) const DEFERRABLE_FLAG: u64 = 1 << 63;
+/// Share of the speed that copies get under any load. So a busy node has a copy in flight for half of the time.
+const BUSY_PERCENT: u64 = 50;
 /// Maximum size of a short copy.
 const SHORT_BYTES: usize = 32 << 10;
 /// Cost of one request: 4,000 small requests per second are full load.
@@ -43,6 +45,14 @@ pub(crate) enum CopyPriority {
     Outrun,
     /// Nothing.
     Urgent,
+}
+
+/// A copy that its source wants to send.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PacedCopy {
+    pub(crate) bytes: usize,
+    pub(crate) priority: CopyPriority,
+    pub(crate) speed: CopySpeed,
 }
 
 /// The acknowledgement of a copy that is not due yet.
@@ -73,6 +83,7 @@ pub(crate) struct CopyPace {
     /// Queue of chunks with a copy that is not due yet.
     waiting: VecDeque<ChunkId>,
     held: VecDeque<(Time, HeldAck)>,
+    pub(crate) speeds: CopySpeeds,
 }
 
 impl CopyPace {
@@ -101,18 +112,23 @@ impl CopyPace {
     }
 
     /// Bytes per second that the request load leaves for copies; `None`: unlimited. Half load leaves four times the
-    /// minimum.
-    fn bandwidth_left_for_copies(&self, timing: &NodeTiming) -> Option<u64> {
-        let least = timing.copy_bytes_per_second_min;
-        (least > 0 && self.load >= LOAD_MIN)
-            .then(|| least.saturating_mul(1_000_000) / (self.load * self.load))
+    /// minimum. Any load leaves a share of `speed`.
+    fn bandwidth_left_for_copies(&self, speed: CopySpeed, timing: &NodeTiming) -> Option<u64> {
+        self.is_throttled(timing).then(|| {
+            let least = timing.copy_bytes_per_second_min;
+            let by_load = least.saturating_mul(1_000_000) / (self.load * self.load);
+            by_load.max(speed.bytes_per_second() * BUSY_PERCENT / 100)
+        })
     }
 
-    fn send_rate(&self, priority: CopyPriority, timing: &NodeTiming) -> Option<u64> {
+    const fn is_throttled(&self, timing: &NodeTiming) -> bool {
+        timing.copy_bytes_per_second_min > 0 && self.load >= LOAD_MIN
+    }
+
+    fn send_rate(&self, copy: PacedCopy, timing: &NodeTiming) -> Option<u64> {
         let of_zone = Some(self.zone_bytes_per_second).filter(|rate| *rate > 0);
-        let left =
-            self.bandwidth_left_for_copies(timing).filter(|_| priority != CopyPriority::Outrun);
-        left.into_iter().chain(of_zone).min()
+        let left = self.bandwidth_left_for_copies(copy.speed, timing);
+        left.filter(|_| copy.priority != CopyPriority::Outrun).into_iter().chain(of_zone).min()
     }
 
     /// Whether a copy may be sent now. If not, the chunk is queued ([`Self::next_waiting`]).
@@ -120,11 +136,11 @@ impl CopyPace {
         &mut self,
         now: Time,
         chunk: ChunkId,
-        (bytes, priority): (usize, CopyPriority),
+        copy: PacedCopy,
         timing: &NodeTiming,
     ) -> bool {
-        let ahead = if bytes <= SHORT_BYTES { SHORT_BYTES } else { 0 };
-        let rate = self.send_rate(priority, timing).filter(|_| priority != CopyPriority::Urgent);
+        let ahead = if copy.bytes <= SHORT_BYTES { SHORT_BYTES } else { 0 };
+        let rate = self.send_rate(copy, timing).filter(|_| copy.priority != CopyPriority::Urgent);
         let may = rate.is_none_or(|rate| self.send_at <= now + transfer_time(ahead, rate));
         if !may && !self.waiting.contains(&chunk) {
             self.waiting.push_back(chunk);
@@ -133,13 +149,9 @@ impl CopyPace {
     }
 
     /// Accounts for a sent copy.
-    pub(crate) fn note_sent(
-        &mut self,
-        now: Time,
-        (bytes, priority): (usize, CopyPriority),
-        timing: &NodeTiming,
-    ) {
-        let Some(rate) = self.send_rate(priority, timing) else {
+    pub(crate) fn note_sent(&mut self, now: Time, copy: PacedCopy, timing: &NodeTiming) {
+        let PacedCopy { bytes, priority, .. } = copy;
+        let Some(rate) = self.send_rate(copy, timing) else {
             if priority != CopyPriority::Outrun {
                 self.send_at = now;
             }
@@ -162,7 +174,8 @@ impl CopyPace {
 
     /// The next queued chunk, if a copy is due.
     pub(crate) fn next_waiting(&mut self, now: Time, timing: &NodeTiming) -> Option<ChunkId> {
-        let is_due = self.send_at <= now || self.send_rate(CopyPriority::CanWait, timing).is_none();
+        let is_limited = self.is_throttled(timing) || self.zone_bytes_per_second > 0;
+        let is_due = self.send_at <= now || !is_limited;
         self.waiting.pop_front_if(|_| is_due)
     }
 
@@ -171,23 +184,24 @@ impl CopyPace {
         self.woken = now;
     }
 
-    /// Accounts for a received copy of this size. Returns the acknowledgements that are now due, in order: one that
-    /// overtook others of its chunk would make those look lost.
+    /// Accounts for a received copy of this size. Returns the acknowledgements that are now due, in order: except for a
+    /// probe's, one that overtook others of its chunk would make those look lost.
     pub(crate) fn hold(
         &mut self,
         now: Time,
         ack: HeldAck,
-        (bytes, can_wait): (usize, bool),
+        (bytes, number): (usize, CopyNumber),
         timing: &NodeTiming,
     ) -> Vec<HeldAck> {
-        let rate = self.bandwidth_left_for_copies(timing);
+        let rate = self.bandwidth_left_for_copies(number.speed, timing);
+        let can_wait = number.ack == CopyAckTiming::Deferrable;
         let due = if rate.is_some() { self.take_at.max(now) } else { now };
         let takes = rate.map_or(Duration::ZERO, |rate| transfer_time(bytes, rate));
         self.take_at = (due + takes).min(now + HELD_MAX);
         let (chunk, is_due) = (ack.chunk, due <= now || bytes == 0);
         let is_of_chunk = |(_, held): &(Time, HeldAck)| held.chunk == chunk;
         let is_first = !self.held.iter().any(is_of_chunk);
-        if is_first && (is_due || !can_wait) {
+        if number.ack == CopyAckTiming::Probe || (is_first && (is_due || !can_wait)) {
             return alloc::vec![ack];
         }
         self.held.push_back((due, ack));
@@ -223,6 +237,15 @@ mod tests {
         }
     }
 
+    const fn deferrable(bytes: usize) -> PacedCopy {
+        PacedCopy { bytes, priority: CopyPriority::CanWait, speed: CopySpeed(0) }
+    }
+
+    const fn number(is_deferrable: bool) -> CopyNumber {
+        let ack = if is_deferrable { CopyAckTiming::Deferrable } else { CopyAckTiming::Prompt };
+        CopyNumber { count: 1, ack, speed: CopySpeed(0) }
+    }
+
     fn timing() -> NodeTiming {
         NodeTiming { copy_bytes_per_second_min: 10 * COPY as u64, ..NodeTiming::default() }
     }
@@ -248,8 +271,8 @@ mod tests {
         let (mut pace, mut sent) = (CopyPace::default(), 0);
         pace.set_zone_rate(Time::ZERO, zone_copies * COPY as u64);
         run(&mut pace, requests, |pace, now| {
-            if pace.may_send(now, chunk(0), (COPY, CopyPriority::CanWait), &timing()) {
-                pace.note_sent(now, (COPY, CopyPriority::CanWait), &timing());
+            if pace.may_send(now, chunk(0), deferrable(COPY), &timing()) {
+                pace.note_sent(now, deferrable(COPY), &timing());
                 sent += 1;
             }
         });
@@ -279,7 +302,9 @@ mod tests {
         let (mut pace, mut free, mut taken) = (CopyPace::default(), in_flight, 0);
         run(&mut pace, requests, |pace, now| {
             for source in 0..core::mem::take(&mut free) {
-                free += u32::from(!pace.hold(now, ack(source), (COPY, true), &timing()).is_empty());
+                free += u32::from(
+                    !pace.hold(now, ack(source), (COPY, number(true)), &timing()).is_empty(),
+                );
                 taken += 1;
             }
             while pace.next_held(now).is_some() {
@@ -302,7 +327,7 @@ mod tests {
         (0..1_000).for_each(|_| pace.note_request(0));
         pace.on_tick(now);
         let mut released =
-            |index, can_wait| pace.hold(now, ack(index), (COPY, can_wait), &timing()).len();
+            |index, can_wait| pace.hold(now, ack(index), (COPY, number(can_wait)), &timing()).len();
         assert_eq!([released(0, true), released(2, true), released(0, true)], [1, 0, 0]);
         assert_eq!([released(1, false), released(0, false), released(0, false)], [1, 2, 1]);
         assert_eq!(pace.held.len(), 1);
@@ -313,16 +338,15 @@ mod tests {
         let (mut pace, at) =
             (CopyPace::default(), |seconds: u64| Time::from_millis(1_000 * seconds));
         pace.set_zone_rate(at(1), COPY as u64 / 16);
-        pace.note_sent(at(1), (COPY, CopyPriority::CanWait), &timing());
+        pace.note_sent(at(1), deferrable(COPY), &timing());
         pace.set_zone_rate(at(1), COPY as u64 / 32);
-        let mut may = |seconds, bytes| {
-            pace.may_send(at(seconds), chunk(0), (bytes, CopyPriority::CanWait), &timing())
-        };
+        let mut may =
+            |seconds, bytes| pace.may_send(at(seconds), chunk(0), deferrable(bytes), &timing());
         assert_eq!(
             [may(28, 4096), may(30, 4096), may(30, COPY), may(33, COPY)],
             [false, true, false, true]
         );
         pace.set_zone_rate(at(2), 0);
-        assert!(pace.may_send(at(2), chunk(0), (COPY, CopyPriority::CanWait), &timing()));
+        assert!(pace.may_send(at(2), chunk(0), deferrable(COPY), &timing()));
     }
 }

@@ -24,6 +24,7 @@ mod by_chunk;
 mod chunk_pages;
 mod context;
 mod copy_pace;
+mod copy_speed;
 mod discovered_replicas;
 mod drift;
 mod erased;
@@ -46,6 +47,7 @@ mod urgency;
 
 pub use beats::{BeatCore, BeatEffect, BeatEvent, BeatInput, BeatOrder};
 pub use context::NodeIdentity;
+pub use copy_speed::CopyNumber;
 pub use input::NodeInput;
 pub use lease::BeatAnswer;
 pub use log_line::{Level, LogLine};

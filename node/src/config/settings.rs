@@ -97,7 +97,7 @@ pub const SETTINGS: &[Setting] = &[
         "bytes per second",
         "0: copies never wait for clients",
         "Lowest limit, sent and received, on the rate to [rebuild replicas](operate.md#how-fast-replicas-are-rebuilt) \
-         under any load. A less busy node copies faster.",
+         under any load. Nodes copy faster if they are less busy, or have fast networks and disks.",
     ),
     Setting::optional(
         "hears_first_seconds",

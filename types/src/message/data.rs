@@ -457,7 +457,7 @@ pub enum DataMessage {
         read_at: Lsn,
         /// The learner process that this copy is for; any other ignores it.
         learner_start: StartNumber,
-        /// Number of the copy within this fill. With its highest bit set, a busy learner may answer late.
+        /// Number of the copy within this fill. Its highest 18 bits tell a busy learner how late it may answer.
         number: u64,
         /// The content, holes included.
         data: BlockData,

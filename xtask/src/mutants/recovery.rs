@@ -262,9 +262,37 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "copies give way to the requests of their source",
         changes: &[(
             "node/core/src/context.rs",
-            "self.copy_pace.may_send(now, chunk, (bytes, priority), self.timing)",
+            "self.copy_pace.may_send(now, chunk, copy, self.timing)",
             "true",
         )],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a learner delays no probe",
+        changes: &[("node/core/src/primary/fill/copies.rs", "CanWait if «is_probe»", "false")],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a probe releases no other acknowledgement",
+        changes: &[(
+            "node/core/src/copy_pace.rs",
+            "if «number.ack == CopyAckTiming::Probe»",
+            "false",
+        )],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a probe includes the disk of its source",
+        changes: &[(
+            "node/core/src/primary/fill/copies.rs",
+            "«read_time».max(now.since(at))",
+            "read_time.min(Duration::ZERO)",
+        )],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "short copies do not use the speed of long ones",
+        changes: &[("node/core/src/primary/fill/copies.rs", "if «is_full_length» {", "true")],
         noticed_by: &[NODE],
     },
     Mutant {

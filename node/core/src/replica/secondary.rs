@@ -12,7 +12,8 @@
 
 use super::{Replica, ReplicaRole};
 use crate::context::{Context, ReadPurpose};
-use crate::copy_pace::{DEFERRABLE_FLAG, HeldAck};
+use crate::copy_pace::HeldAck;
+use crate::copy_speed::CopyNumber;
 use crate::durable::ReplicaDurable;
 use crate::gate::Acknowledge;
 use crate::primary::is_question;
@@ -426,7 +427,7 @@ impl Replica {
         let (learner_start, number) = (copy.learner_start, copy.number);
         let message = DataMessage::CopyAck { chunk, term, learner_start, number };
         let ack = HeldAck { chunk, replica: self.durable.replica, to: from, message };
-        let taken = (copy.data.data.len(), number & DEFERRABLE_FLAG != 0);
+        let taken = (copy.data.data.len(), CopyNumber::decode(number));
         for ack in context.copy_pace.hold(context.now, ack, taken, context.timing) {
             context.send(ack.to, ack.message);
         }

@@ -6,9 +6,9 @@
 //! may contain. This works even while an unresponsive replica blocks all commits.
 //!
 //! A live connection loses nothing, and a disk may take seconds to sync. So a copy counts as lost only if the
-//! connection to the learner has changed, or a later copy is acknowledged. An acknowledgement can also be lost with one
-//! of the learner's connections, unnoticed here. So after a long timeout the copy is retried, and the timeout doubles
-//! if the retry was spurious.
+//! connection to the learner has changed, or a later copy other than a probe is acknowledged. An acknowledgement can also
+//! be lost with one of the learner's connections, unnoticed here. So after a long timeout the copy is retried, and the
+//! timeout doubles if the retry was spurious.
 //!
 //! Copies wait until the request load allows them (`copy_pace.rs`). On a network with a ceiling they also wait for
 //! spare bandwidth or their guaranteed share (`networks.rs`).
@@ -20,7 +20,8 @@
 
 use super::Fill;
 use crate::context::{Context, PrimaryRead};
-use crate::copy_pace::{CopyPriority, DEFERRABLE_FLAG};
+use crate::copy_pace::{CopyPriority, PacedCopy};
+use crate::copy_speed::{CopyAckTiming, CopyNumber, CopySpeed};
 use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
 use crate::primary::repair::RepairCause;
@@ -30,7 +31,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::message::data::DataMessage;
-use ashlar_types::{BlockData, BlockRange, Lsn, ReplicaId, StartNumber, Time};
+use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Lsn, ReplicaId, StartNumber, Time};
 use core::time::Duration;
 
 /// Maximum status query size in blocks, after status queries that found only holes (4 GiB).
@@ -67,11 +68,11 @@ struct PendingCopy {
 #[derive(Debug)]
 enum CopyState {
     /// The store is reading or querying it.
-    Reading,
+    Reading { since: Time },
     /// Read; held until the newest write that it may contain is committed, or acknowledged by the learner.
-    Read { data: BlockData, seen: Lsn },
+    Read { data: BlockData, seen: Lsn, read_time: Duration },
     /// Sent to the learner. `read`: since when it is known to have arrived.
-    Sent { nth: u64, at: Time, read: Option<Time> },
+    Sent { nth: u64, at: Time, read: Option<Time>, probe_read_time: Option<Duration> },
 }
 
 impl PendingCopies {
@@ -129,11 +130,22 @@ impl PendingCopies {
         }
     }
 
+    /// If this is a probe: its size, and the longer of its read time and its round trip.
+    fn probe_result(&self, number: u64, now: Time) -> Option<(usize, Duration)> {
+        let copy = self.under_way.get(&number)?;
+        let CopyState::Sent { at, probe_read_time: Some(read_time), .. } = copy.state else {
+            return None;
+        };
+        Some((copy.range.count as usize * BLOCK_SIZE, read_time.max(now.since(at))))
+    }
+
     /// Records that the copy sent under `number` is durable at the learner.
     fn acknowledge(&mut self, number: u64) -> Option<BlockRange> {
         let present = self.replaced.get(&number).copied();
         let copy = self.under_way.remove(&present.unwrap_or(number))?;
         match (present, copy.state) {
+            // Its acknowledgement may have overtaken others.
+            (None, CopyState::Sent { probe_read_time: Some(_), .. }) => {}
             (None, CopyState::Sent { nth, .. }) => {
                 self.acknowledged = self.acknowledged.max(nth);
             }
@@ -159,7 +171,7 @@ impl PendingCopies {
             {
                 Some((*number, copy.range))
             }
-            CopyState::Sent { .. } | CopyState::Read { .. } | CopyState::Reading => None,
+            CopyState::Sent { .. } | CopyState::Read { .. } | CopyState::Reading { .. } => None,
         };
         self.under_way.iter().filter_map(lost).collect()
     }
@@ -182,7 +194,8 @@ impl Fill {
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let copy = PendingCopy { range, read_at: durable.last, state: CopyState::Reading };
+        let state = CopyState::Reading { since: context.now };
+        let copy = PendingCopy { range, read_at: durable.last, state };
         self.copies.under_way.insert(number, copy);
         let (start, is_long) = (self.learner_start, range.count > context.timing.copy_blocks);
         let wanted = if is_long {
@@ -287,7 +300,11 @@ impl Primary {
         let Some(copy) = fill.copies.under_way.get_mut(&of.2) else { return };
         match content {
             Some(data) => {
-                copy.state = CopyState::Read { data, seen: durable.last };
+                let read_time = match copy.state {
+                    CopyState::Reading { since } => context.now.since(since),
+                    CopyState::Read { .. } | CopyState::Sent { .. } => Duration::ZERO,
+                };
+                copy.state = CopyState::Read { data, seen: durable.last, read_time };
                 self.send_ready_copies(durable, context);
             }
             // Unreadable here: the fill continues after the repair.
@@ -330,7 +347,8 @@ impl Primary {
                 fill.known_data.extend(data);
                 for hole in holes {
                     number += 1;
-                    let state = CopyState::Read { data: BlockData::holes(hole), seen };
+                    let (data, read_time) = (BlockData::holes(hole), Duration::ZERO);
+                    let state = CopyState::Read { data, seen, read_time };
                     fill.copies
                         .under_way
                         .insert(number, PendingCopy { range: hole, read_at, state });
@@ -354,23 +372,35 @@ impl Primary {
             let known = committed.max(follower.acked);
             let Some(fill) = &mut follower.fill else { continue };
             let (to, learner_start) = (follower.replica.node, fill.learner_start);
-            let (priority, mark) = match (fill.place.is_urgent(), follower.was_outrun) {
-                (true, _) => (CopyPriority::Urgent, 0),
-                (false, true) => (CopyPriority::Outrun, 0),
-                (false, false) => (CopyPriority::CanWait, DEFERRABLE_FLAG),
+            let priority = match (fill.place.is_urgent(), follower.was_outrun) {
+                (true, _) => CopyPriority::Urgent,
+                (false, true) => CopyPriority::Outrun,
+                (false, false) => CopyPriority::CanWait,
             };
             for (number, copy) in &mut fill.copies.under_way {
-                let CopyState::Read { data, seen } = &copy.state else { continue };
+                let CopyState::Read { data, seen, read_time } = &copy.state else { continue };
+                // Shorter copies take much longer for each byte.
+                let is_full_length = data.data_blocks() == context.timing.copy_blocks as usize;
+                let speed =
+                    if is_full_length { context.copy_pace.speeds.to(to) } else { CopySpeed(0) };
+                let paced = PacedCopy { bytes: data.data.len(), priority, speed };
                 let is_ready = *seen <= known;
-                if !is_ready
-                    || !context.try_admit_copy(to, (chunk, fill.place), (data.data.len(), priority))
-                {
+                if !is_ready || !context.try_admit_copy(to, (chunk, fill.place), paced) {
                     continue;
                 }
                 fill.copies.sent += 1;
-                let sent = CopyState::Sent { nth: fill.copies.sent, at: context.now, read: None };
+                let nth = fill.copies.sent;
+                let is_probe = is_full_length && context.copy_pace.speeds.count_copy(to);
+                let probe_read_time = is_probe.then_some(*read_time);
+                let sent = CopyState::Sent { nth, at: context.now, read: None, probe_read_time };
                 if let CopyState::Read { data, .. } = core::mem::replace(&mut copy.state, sent) {
-                    let (number, read_at) = (mark | *number, copy.read_at);
+                    let ack = match priority {
+                        CopyPriority::CanWait if is_probe => CopyAckTiming::Probe,
+                        CopyPriority::CanWait => CopyAckTiming::Deferrable,
+                        CopyPriority::Outrun | CopyPriority::Urgent => CopyAckTiming::Prompt,
+                    };
+                    let number = CopyNumber { count: *number, ack, speed }.encode();
+                    let read_at = copy.read_at;
                     let message =
                         DataMessage::Copy { chunk, epoch, read_at, learner_start, number, data };
                     context.send_ungated(to, message);
@@ -394,7 +424,11 @@ impl Primary {
         else {
             return;
         };
-        if let Some(range) = fill.copies.acknowledge(number & !DEFERRABLE_FLAG) {
+        let number = CopyNumber::decode(number).count;
+        if let Some((bytes, took)) = fill.copies.probe_result(number, context.now) {
+            context.copy_pace.speeds.note_probe(follower.replica.node, bytes, took);
+        }
+        if let Some(range) = fill.copies.acknowledge(number) {
             fill.copied.pieces.note(range);
         }
         self.continue_filling(at, durable, context);
