@@ -14,7 +14,7 @@ use crate::NODES;
 
 /// How long a process that spins polls before it sleeps: several round trips.
 const SPIN_FOR: Duration = Duration::from_micros(500);
-/// A cache line, most of it padding: some processors copy unaligned content at half the speed.
+/// A cache line, most of it padding, so that the kernel copies content to aligned addresses.
 pub(crate) const HEAD_BYTES: usize = 64;
 /// Limit on the content in a receive buffer, which is to stay in the cache.
 const RECEIVED_BYTES_MAX: usize = IO_BYTES_MAX;
