@@ -49,6 +49,9 @@ const STALLED_AFTER_POLLS: u32 = 10;
 /// Poll interval of the stall check.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
+/// Interval between the ticks of a member that they have no work for. It adds to the staleness that a follower reports.
+const QUIET_TICK: Duration = Duration::from_millis(300);
+
 /// What runs the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberExecutor {
@@ -262,6 +265,7 @@ pub(crate) fn start(
     let turns = member.shared_raft().turns();
     let machine = MemberLoop {
         member,
+        executor,
         ways,
         peers,
         notice,
@@ -351,6 +355,7 @@ impl Inbox {
 
 struct MemberLoop {
     member: Member,
+    executor: MemberExecutor,
     ways: OutputChannels,
     peers: PeerQueues,
     /// Whether [`MemberEvent::Raft`] is in the queue.
@@ -365,10 +370,10 @@ struct MemberLoop {
 
 impl MemberLoop {
     async fn run(mut self, mut inbox: Inbox) -> Result<(), MemberError> {
-        let tick = Duration::from_millis(TICK_MILLIS);
-        let mut next_tick = now().time + tick;
+        let mut last_tick = now().time;
         let (mut events, mut inputs, mut outputs) = (Vec::new(), Vec::new(), Vec::new());
         loop {
+            let next_tick = last_tick + self.tick_interval();
             let wait = next_tick.since(now().time);
             let mut is_running = inbox.next(wait, &mut events).await;
             for event in events.drain(..) {
@@ -383,7 +388,7 @@ impl MemberLoop {
                 inputs.extend(self.nodes.iter().map(room));
                 inputs.push(MemberInput::Tick);
                 // Only one tick after a stall: while this process was paused, the silence of others meant nothing.
-                next_tick = now.time + tick;
+                last_tick = now.time;
             }
             self.member.handle_all(now, inputs.drain(..), &mut outputs)?;
             // Inputs that result from an output are handled in the next round.
@@ -394,6 +399,12 @@ impl MemberLoop {
                 return self.member.close();
             }
         }
+    }
+
+    fn tick_interval(&self) -> Duration {
+        // Without a thread of its own, Raft gets the member's ticks.
+        let is_quiet = self.executor == MemberExecutor::Thread && !self.member.has_timed_work();
+        if is_quiet { QUIET_TICK } else { Duration::from_millis(TICK_MILLIS) }
     }
 
     /// Turns an event into an input. False when the thread has to stop.

@@ -598,6 +598,11 @@ impl Member {
         self.lead.as_ref().is_some_and(|lead| lead.term == self.applied.1)
     }
 
+    /// Whether ticks have work for it, other than driving Raft: it leads, or takes a snapshot.
+    pub(crate) fn has_timed_work(&self) -> bool {
+        self.lead.is_some() || self.wants_compaction()
+    }
+
     /// The error that redirects a caller to the leader.
     fn not_leader(&self) -> ApiError {
         let leader = self.role.leader.filter(|leader| *leader != self.options.raft.id);

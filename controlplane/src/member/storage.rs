@@ -138,8 +138,9 @@ impl Member {
 
     /// Takes a snapshot and compacts the log when it is long or another member needs a snapshot.
     pub(super) fn compact_if_due(&mut self) -> Result<(), MemberError> {
-        let is_due = self.draft.is_some() || self.is_compaction_due();
-        if !is_due || !self.raft.may_compact(self.applied.0, self.options.keep_entries) {
+        if !self.wants_compaction()
+            || !self.raft.may_compact(self.applied.0, self.options.keep_entries)
+        {
             return Ok(());
         }
         let draft = self.draft.get_or_insert_default();
@@ -148,6 +149,11 @@ impl Member {
         } else {
             Ok(())
         }
+    }
+
+    /// Whether a snapshot is in progress or due.
+    pub(super) fn wants_compaction(&self) -> bool {
+        self.draft.is_some() || self.is_compaction_due()
     }
 
     fn is_compaction_due(&self) -> bool {
