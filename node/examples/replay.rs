@@ -74,7 +74,7 @@ fn fill(folder: &Path, options: StoreOptions) -> anyhow::Result<()> {
     let disk = Arc::new(StuckDisk(Arc::new(RealDisk::open(folder)?)));
     let (opened, events) = open(disk, options)?;
     let block = Bytes::from(vec![0x5a; BLOCK_SIZE]);
-    let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block)]);
+    let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block)].into());
     let zone = "bench".parse()?;
     let (mut seq, mut durable) = (0, 0);
     loop {

@@ -99,7 +99,7 @@ impl StoreBench {
         let range = BlockRange::new(block, 1);
         let data = BlockData {
             range,
-            sums: BlockChecksums::Full(vec![self.sum]),
+            sums: BlockChecksums::Full(vec![self.sum].into()),
             data: self.block.clone(),
         };
         (JournalSeq(self.seq), Record::Fill { chunk, data })
@@ -179,7 +179,7 @@ impl StoreBench {
                 self.seq += 1;
                 let (chunk, block) = place(self.rng.below(self.blocks));
                 let range = BlockRange::new(block / request * request, request);
-                let sums = BlockChecksums::Full(vec![self.sum; count]);
+                let sums = BlockChecksums::Full(vec![self.sum; count].into());
                 let data = BlockData { range, sums, data: bytes.clone() };
                 records.push((JournalSeq(self.seq), Record::Fill { chunk, data }));
             }

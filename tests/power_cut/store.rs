@@ -74,7 +74,7 @@ pub(super) fn write_store(subject: &str, folder: &Path) {
             bytes.resize(BLOCK_SIZE, 7);
             let range = range_of(n);
             let count = range.blocks().count();
-            let sums = BlockChecksums::Full(vec![crc32c::crc32c(&bytes); count]);
+            let sums = BlockChecksums::Full(vec![crc32c::crc32c(&bytes); count].into());
             let bytes = bytes.repeat(count);
             let data = BlockData { range, sums, data: bytes.into() };
             records.push((JournalSeq(n), Record::Fill { chunk: chunk(), data }));

@@ -140,7 +140,7 @@ impl Client {
     fn send_write(&mut self, config: &ChunkConfig, byte: u8) {
         let (id, stamp) = self.stamp(config);
         let data = vec![byte; BLOCK_SIZE];
-        let sums = BlockChecksums::Full(vec![crc32c::crc32c(&data)]);
+        let sums = BlockChecksums::Full(vec![crc32c::crc32c(&data)].into());
         let data = BlockData { range: BlockRange::new(0, 1), sums, data: Bytes::from(data) };
         self.send(&Frame::Message(DataMessage::Write { id, stamp, data }));
     }

@@ -1,5 +1,6 @@
 //! Blocks: the 4 KiB unit of the data path, ranges of them, and their content with checksums.
 
+use crate::checksums::Checksums;
 use crate::limit::IO_BLOCKS_MAX;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -84,7 +85,7 @@ pub enum BlockChecksums {
     /// Every block is a hole: a trim, a write of zeroes, or a range that was never written.
     Holes,
     /// Every block has data, one checksum each.
-    Full(Vec<u32>),
+    Full(Checksums),
     /// One entry for each block of the range; `None` is a hole.
     Mixed(Vec<Option<u32>>),
 }
@@ -160,8 +161,8 @@ impl BlockData {
         let (sums, from, bytes) = match &self.sums {
             BlockChecksums::Holes => return Some(Self::holes(range)),
             BlockChecksums::Full(sums) => {
-                let part = sums.get(skipped..skipped + count)?;
-                (BlockChecksums::Full(part.to_vec()), skipped * BLOCK_SIZE, count * BLOCK_SIZE)
+                let part = sums.part(range.first - self.range.first, range.count)?;
+                (BlockChecksums::Full(part), skipped * BLOCK_SIZE, count * BLOCK_SIZE)
             }
             BlockChecksums::Mixed(sums) => {
                 let part = sums.get(skipped..skipped + count)?;
@@ -252,7 +253,7 @@ mod tests {
         };
         let full = BlockData {
             range,
-            sums: BlockChecksums::Full(vec![0, 1, 2, 3]),
+            sums: BlockChecksums::Full(vec![0, 1, 2, 3].into()),
             data: Bytes::from([bytes(0), bytes(1), bytes(2), bytes(3)].concat()),
         };
         for whole in [mixed, full, BlockData::holes(range)] {
@@ -278,7 +279,7 @@ mod tests {
         assert_eq!(good.iter().count(), 2);
         let short = BlockData { data: Bytes::new(), ..good.clone() };
         assert_eq!(short.check(), Err(BlockDataError::Length));
-        let few = BlockData { sums: BlockChecksums::Full(vec![1]), ..good };
+        let few = BlockData { sums: BlockChecksums::Full(vec![1].into()), ..good };
         assert_eq!(few.check(), Err(BlockDataError::Length));
         assert_eq!(
             BlockData::holes(BlockRange::new(u32::MAX, 2)).check(),

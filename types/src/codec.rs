@@ -322,7 +322,7 @@ impl Wire for BlockChecksums {
     fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
         match u8::get(from)? {
             0 => Ok(Self::Holes),
-            1 => Vec::get(from).map(Self::Full),
+            1 => Wire::get(from).map(Self::Full),
             2 => Vec::get(from).map(Self::Mixed),
             other => Err(CodecError::Case(other)),
         }

@@ -9,6 +9,7 @@ extern crate alloc;
 pub mod backoff;
 pub mod blocks;
 pub mod byte_size;
+pub mod checksums;
 pub mod codec;
 pub mod config;
 pub mod epoch;
@@ -22,6 +23,7 @@ pub mod time;
 
 pub use blocks::{BLOCK_SIZE, BlockChecksums, BlockData, BlockDataError, BlockRange};
 pub use byte_size::ByteSize;
+pub use checksums::Checksums;
 pub use config::{ChunkConfig, ConfigError, StaleInfo};
 pub use epoch::{ControlTerm, Epoch, Generation, Lsn, SessionId, StartNumber, Term};
 pub use geometry::{ChunkPart, Geometry, GeometryError};

@@ -88,7 +88,7 @@ impl WriteLoad {
         let skipped = usize::from(self.bytes < ashlar_proto::frame::LARGE_BYTES);
         let data = Bytes::from_owner(AlignedBuf::copied(&vec![0x5a; skipped + self.bytes]));
         let data = data.slice(skipped..skipped + self.bytes);
-        let sums: Vec<u32> = data.chunks(BLOCK_SIZE).map(crc32c::crc32c).collect();
+        let sums: ashlar_types::Checksums = data.chunks(BLOCK_SIZE).map(crc32c::crc32c).collect();
         let range = BlockRange::new(0, u32::try_from(sums.len()).unwrap_or(u32::MAX));
         BlockData { range, sums: BlockChecksums::Full(sums), data }
     }

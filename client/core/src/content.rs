@@ -149,7 +149,7 @@ mod tests {
         };
         let (one, two, three) = (BLOCK_SIZE, 2 * BLOCK_SIZE, 3 * BLOCK_SIZE);
         assert_eq!(runs_of(3, BlockChecksums::Holes, 0), [(three, None)]);
-        assert_eq!(runs_of(3, BlockChecksums::Full(vec![0; 3]), 3), [(three, Some(three))]);
+        assert_eq!(runs_of(3, BlockChecksums::Full(vec![0; 3].into()), 3), [(three, Some(three))]);
         let mixed = BlockChecksums::Mixed(vec![Some(0), Some(0), None, None, None, Some(0)]);
         assert_eq!(runs_of(6, mixed, 3), [(two, Some(two)), (three, None), (one, Some(one))]);
     }

@@ -155,6 +155,7 @@ impl VolumeCore {
         }
         // The map may list new chunks before the client learns the new size.
         self.find_chunk(config.chunk.index)?;
+        self.map_version += 1;
         let chunk = self.chunk_mut(config.chunk.index);
         chunk.config = Some(Box::new(config));
         chunk.lookup = None;

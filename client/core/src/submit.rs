@@ -15,6 +15,7 @@ use ashlar_types::{
 };
 use bytes::Bytes;
 use core::ops::Range;
+use smallvec::SmallVec;
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 /// Maximum number of parts per zeroing step: far below the limit per request, so that zeroing a large volume leaves
@@ -49,12 +50,13 @@ impl Default for ZeroStep {
 struct SubmitPlan {
     /// Accumulates the result.
     kind: OpKind,
-    parts: Vec<PlannedPart>,
+    parts: PlannedParts,
     /// The range left for later steps of a zeroing; empty for all other requests.
     rest: Range<u64>,
 }
 
-type PlannedPart = (PartPosition, PartContent);
+/// Most requests have one part.
+type PlannedParts = SmallVec<[(PartPosition, PartContent); 1]>;
 
 impl VolumeCore {
     /// `zeroes` is the mode of a zeroing; other requests ignore it.
@@ -150,13 +152,7 @@ impl VolumeCore {
         Ok(Some(SubmitPlan { kind, parts, rest }))
     }
 
-    fn begin_parts(
-        &mut self,
-        now: Time,
-        id: OpId,
-        parts: Vec<PlannedPart>,
-        out: &mut ClientOutbox,
-    ) {
+    fn begin_parts(&mut self, now: Time, id: OpId, parts: PlannedParts, out: &mut ClientOutbox) {
         self.op_mut(id).parts_left = narrow(parts.len());
         for (position, content) in parts {
             let PartPosition { chunk: index, range, skipped_blocks } = position;
@@ -227,9 +223,9 @@ impl VolumeCore {
     }
 
     /// The parts of a zeroing's next step; none if nothing remains, or for other requests.
-    fn next_step(&mut self, number: u64, zeroes: Zeroes) -> Vec<PlannedPart> {
+    fn next_step(&mut self, number: u64, zeroes: Zeroes) -> PlannedParts {
         let parts_max = self.zero_parts_max(zeroes);
-        let mut parts = Vec::new();
+        let mut parts = PlannedParts::new();
         while parts.len() < parts_max
             && let Some(range) = self.held.next_of(number, self.zero_part_bytes(zeroes))
         {
@@ -277,11 +273,11 @@ impl VolumeCore {
         bytes: &Range<u64>,
         zeroes: Zeroes,
         parts_max: usize,
-    ) -> (Vec<PlannedPart>, u64) {
+    ) -> (PlannedParts, u64) {
         let (mut at, end) = (bytes.start, bytes.end);
         let (chunk_bytes, part_bytes) =
             (self.settings.geometry.chunk_bytes(), self.zero_part_bytes(zeroes));
-        let mut parts = Vec::new();
+        let mut parts = PlannedParts::new();
         while at < end && parts.len() < parts_max {
             let block_end = (at / BLOCK + 1) * BLOCK;
             let whole_blocks_end = (end / BLOCK * BLOCK).min((at / part_bytes + 1) * part_bytes);
@@ -336,8 +332,8 @@ fn positions(
     first: u64,
     count: u32,
     blocks_max: u32,
-) -> Result<Vec<PartPosition>, OpError> {
-    let mut positions = Vec::new();
+) -> Result<SmallVec<[PartPosition; 1]>, OpError> {
+    let mut positions = SmallVec::new();
     for part in geometry.split(first, count).map_err(OpError::Range)? {
         for range in
             split_at_zeroing_boundaries(part.range).flat_map(|range| range.pieces(blocks_max))
@@ -365,7 +361,7 @@ fn write_parts(
     checksum: Checksum,
     offset: u64,
     mut data: Bytes,
-) -> Result<Vec<PlannedPart>, OpError> {
+) -> Result<PlannedParts, OpError> {
     let TouchedBlocks { first, count, mut skip } = touched(offset, data.len() as u64)?;
     let positions = positions(geometry, first, count, IO_BLOCKS_MAX)?;
     let part = |position: PartPosition| {

@@ -23,7 +23,7 @@ use crate::submit::ZeroStep;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use ashlar_types::{ChunkConfig, ChunkIndex, Epoch, Geometry, NodeId, SessionId, Time};
+use ashlar_types::{Checksums, ChunkConfig, ChunkIndex, Epoch, Geometry, NodeId, SessionId, Time};
 use core::fmt;
 use core::time::Duration;
 
@@ -35,7 +35,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(10);
 pub type RandomSource = Box<dyn FnMut() -> u64 + Send>;
 
 /// CRC32C of each of these blocks. Nodes store it with the block and verify it.
-pub type Checksum = fn(&[u8]) -> Vec<u32>;
+pub type Checksum = fn(&[u8]) -> Checksums;
 
 /// One attached volume.
 pub struct VolumeCore {
@@ -59,6 +59,8 @@ pub struct VolumeCore {
     pub(crate) request_next: u64,
     pub(crate) ticket_next: u64,
     pub(crate) map: MapRefresh,
+    /// Number of configurations adopted.
+    pub(crate) map_version: u64,
     /// Chunks that may have a primary lookup in progress; checked on every tick.
     pub(crate) pending_lookups: BTreeSet<ChunkIndex>,
     pub(crate) fenced: Option<Fence>,
@@ -141,6 +143,7 @@ impl VolumeCore {
             request_next: 1,
             ticket_next: 1,
             map: MapRefresh::default(),
+            map_version: 0,
             pending_lookups: BTreeSet::new(),
             fenced: None,
             looked: Time::ZERO,
@@ -229,10 +232,10 @@ impl VolumeCore {
         self.chunks.iter().filter_map(|chunk| chunk.config.as_deref())
     }
 
-    /// Sum of the epochs of all chunks: changes whenever any configuration does.
+    /// Changes whenever any configuration does.
     #[must_use]
-    pub fn map_version(&self) -> u64 {
-        self.configs().fold(0, |sum, config| sum.wrapping_add(config.epoch.0))
+    pub const fn map_version(&self) -> u64 {
+        self.map_version
     }
 
     /// The current progress. Cheap: visits only the chunks with a primary lookup.

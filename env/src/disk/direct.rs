@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use smallvec::SmallVec;
 
 use super::{Disk, DiskError, DiskFile, DiskOpenOptions, check_aligned, check_name};
 use crate::syscall::retry_on_eintr;
@@ -291,7 +292,7 @@ impl DiskFile for RealFile {
 
 /// `pwritev2` with `RWF_DSYNC`: the bytes are durable on return. It is short if there are too many parts for one call.
 fn pwrite_dsync(file: &File, parts: &[&[u8]], offset: u64) -> io::Result<usize> {
-    let slices: Vec<IoSlice<'_>> =
+    let slices: SmallVec<[IoSlice<'_>; 16]> =
         parts.iter().take(PARTS_MAX).map(|part| IoSlice::new(part)).collect();
     let count = i32::try_from(slices.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let offset = i64::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;

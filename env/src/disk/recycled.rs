@@ -1,21 +1,31 @@
-//! A pool of large buffers.
+//! A pool of large buffers, and of single pages.
 //!
 //! The C library returns large blocks to the kernel when they are freed. The next allocation then takes a page fault
-//! for every 4 KiB, which costs more than all processing of its content.
+//! for every 4 KiB, which costs more than all processing of its content. A new page, which each small read needs, must be
+//! zeroed together with its padding.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{AlignedBuf, IO_ALIGN};
 
-/// Smaller buffers are not pooled: the C library reuses them itself.
+/// Smaller buffers are not pooled, except for single pages: the C library reuses them itself.
 const BYTES_MIN: usize = 64 << 10;
 
 /// Most bytes that a process keeps in unused buffers.
 const SPARE_BYTES_MAX: usize = 8 << 20;
 
+/// Most unused pages that a process keeps: enough for one batch of a checkpoint.
+const SPARE_PAGES_MAX: usize = 256;
+
 static SPARE: Mutex<Spare> = Mutex::new(Spare { buffers: VecDeque::new(), bytes: 0 });
+static SPARE_PAGES: Mutex<Vec<AlignedBuf>> = Mutex::new(Vec::new());
+
+fn lock<T>(pool: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Plain data, consistent after each statement.
+    pool.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Unused buffers, oldest first.
 #[derive(Debug, Default)]
@@ -63,8 +73,11 @@ impl RecycledBuf {
     #[must_use]
     pub fn new(len: usize) -> Self {
         let len = len.max(1).next_multiple_of(IO_ALIGN);
-        let spare = || SPARE.lock().unwrap_or_else(PoisonError::into_inner).take(len);
-        let spare = (len >= BYTES_MIN).then(spare).flatten();
+        let spare = match len {
+            IO_ALIGN => lock(&SPARE_PAGES).pop(),
+            BYTES_MIN.. => lock(&SPARE).take(len),
+            _between => None,
+        };
         Self { memory: Some(spare.unwrap_or_else(|| AlignedBuf::zeroed(len))), len }
     }
 
@@ -91,10 +104,16 @@ impl From<AlignedBuf> for RecycledBuf {
 
 impl Drop for RecycledBuf {
     fn drop(&mut self) {
-        if let Some(buffer) = self.memory.take_if(|buffer| buffer.len() >= BYTES_MIN) {
-            let surplus = SPARE.lock().unwrap_or_else(PoisonError::into_inner).keep(buffer);
+        let Some(buffer) = self.memory.take() else { return };
+        if buffer.len() >= BYTES_MIN {
+            let surplus = lock(&SPARE).keep(buffer);
             // Free them outside the lock: it may take a system call.
             drop(surplus);
+        } else if buffer.len() == IO_ALIGN {
+            let mut pages = lock(&SPARE_PAGES);
+            if pages.len() < SPARE_PAGES_MAX {
+                pages.push(buffer);
+            }
         }
     }
 }
@@ -146,6 +165,12 @@ mod tests {
         drop(RecycledBuf::new(longer));
         let buffer = RecycledBuf::new(longer - 2 * IO_ALIGN + 1);
         assert_eq!((buffer.len(), buffer.as_ptr().addr() % IO_ALIGN), (longer - IO_ALIGN, 0));
+    }
+
+    #[test]
+    fn only_a_limited_number_of_pages_is_kept() {
+        drop((0..4 * SPARE_PAGES_MAX).map(|_| RecycledBuf::new(IO_ALIGN)).collect::<Vec<_>>());
+        assert!(lock(&SPARE_PAGES).len() <= SPARE_PAGES_MAX);
     }
 
     #[test]

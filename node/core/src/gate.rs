@@ -14,6 +14,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Epoch, Generation, Lsn, NodeId, ReplicaId};
+use smallvec::SmallVec;
 
 /// Holds effects until the records that they depend on are durable.
 #[derive(Debug, Default)]
@@ -64,9 +65,9 @@ pub struct ReleasedEffects {
     /// Effects, in order.
     pub effects: Vec<NodeEffect>,
     /// The newest acknowledgement of each chunk, by chunk.
-    pub acks: Vec<(ChunkId, Acknowledge)>,
+    pub acks: SmallVec<[(ChunkId, Acknowledge); 4]>,
     /// Chunks whose local writes have become durable, each once and in order.
-    pub own: Vec<ChunkId>,
+    pub own: SmallVec<[ChunkId; 4]>,
     /// Epochs, with their generations, that have become durable.
     pub adopted: BTreeMap<ChunkId, (Epoch, Generation)>,
 }
@@ -293,7 +294,7 @@ mod tests {
             gate.number(false);
             assert_eq!(gate.hold_ack(chunk(index), ack(epoch)), None);
         }
-        assert_eq!(gate.release(JournalSeq(3)).acks, [(chunk(0), ack(2)), (chunk(1), ack(3))]);
-        assert_eq!(gate.release(JournalSeq(4)).acks, [(chunk(1), ack(4))]);
+        assert_eq!(gate.release(JournalSeq(3)).acks[..], [(chunk(0), ack(2)), (chunk(1), ack(3))]);
+        assert_eq!(gate.release(JournalSeq(4)).acks[..], [(chunk(1), ack(4))]);
     }
 }

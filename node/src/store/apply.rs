@@ -20,13 +20,14 @@ use std::sync::Arc;
 
 use ashlar_env::disk::{DiskError, DiskFile, IoBuf, IoEngine, IoOp, RecycledBuf, accepts};
 use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
+use smallvec::SmallVec;
 
 use super::format::{
     PAGE, SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, StateEnd, Superblock, as_u64, as_usize,
 };
 use super::journal_bypass::{Bits, Claims};
 use super::map::{PageState, SlotChange, SlotMap, digest_of, slots_of};
-use super::overlay::{BlockContent, ChunkLayer, SumRun};
+use super::overlay::{BlockContent, ChunkLayer};
 use super::shared::{ApplyJob, LockedState, StoreShared};
 use super::state_files::{StateFiles, is_retryable_error};
 use super::{Reporter, StoreEvent, StoreFailure};
@@ -50,8 +51,6 @@ pub(crate) struct Applier {
     /// Progress when the state of the replicas is written.
     pub(crate) begun: u64,
     pub(crate) engine: IoEngine,
-    /// Buffers of one block, for reuse.
-    pub(crate) spare: Vec<RecycledBuf>,
     pub(crate) reporter: Reporter,
 }
 
@@ -65,7 +64,7 @@ pub(crate) struct SlotWork {
 /// The slots of one part of a chunk, as planned so far.
 #[derive(Debug, Default)]
 struct SlotPart {
-    slots: Vec<DirtySlot>,
+    slots: SmallVec<[DirtySlot; 1]>,
     /// Blocks to be written to one of the slots.
     writes: Vec<(BlockRange, BlockContent)>,
 }
@@ -105,12 +104,12 @@ impl SlotPart {
     }
 
     /// Moves the blocks to this slot.
-    fn put(&mut self, slot: u32, range: BlockRange, sums: &SumRun) {
+    fn put(&mut self, slot: u32, range: BlockRange, sums: &[u32]) {
         self.drop_blocks(range);
         let Some(touched) = self.slot(slot) else { return };
         touched.changed = true;
-        for (nth, block) in range.blocks().enumerate() {
-            touched.blocks.set(block, Some(sums.get(nth)));
+        for (block, sum) in range.blocks().zip(sums) {
+            touched.blocks.set(block, Some(*sum));
         }
     }
 
@@ -285,7 +284,7 @@ impl Applier {
             let slot = work.change.slot;
             let old = self.shared.lock().map.page(slot);
             let copy = old.map_or(0, |old| old.copy ^ 1);
-            let mut page = self.spare.pop().unwrap_or_else(|| RecycledBuf::new(PAGE));
+            let mut page = RecycledBuf::new(PAGE);
             let crc = work.change.page(number).encode(store, &mut page);
             pages.push(PageState { copy, crc, checkpoint: number });
             let offset = (u64::from(slot) * 2 + u64::from(copy)) * as_u64(PAGE);
@@ -310,29 +309,19 @@ impl Applier {
     }
 
     fn run_batch(&mut self, ops: Vec<IoOp>) -> Result<(), DiskError> {
-        for op in self.engine.run(ops) {
-            op.result?;
-            if let IoBuf::Write(buf) = op.buf
-                && buf.len() == BLOCK_SIZE
-                && self.spare.len() < BATCH_OPS
-            {
-                self.spare.push(buf);
-            }
-        }
-        Ok(())
+        self.engine.run(ops).into_iter().try_for_each(|op| op.result)
     }
 
     /// Combines adjacent contents into one write. Copies them, unless there is only one and the file accepts it
     /// directly.
-    fn gather(&mut self, run: &[(BlockRange, BlockContent)]) -> IoBuf {
+    fn gather(&self, run: &[(BlockRange, BlockContent)]) -> IoBuf {
         if let [(_, BlockContent::Data { bytes, .. })] = run
             && accepts(&*self.shared.data, bytes)
         {
             return IoBuf::WriteShared(bytes.clone());
         }
         let blocks: usize = run.iter().map(|(range, _)| as_usize(u64::from(range.count))).sum();
-        let spare = if blocks == 1 { self.spare.pop() } else { None };
-        let mut buf = spare.unwrap_or_else(|| RecycledBuf::new(blocks * BLOCK_SIZE));
+        let mut buf = RecycledBuf::new(blocks * BLOCK_SIZE);
         buf.copy_from(run.iter().map(|(_, content)| match content {
             BlockContent::Data { bytes, .. } => &bytes[..],
             BlockContent::Hole | BlockContent::Placed { .. } => unreachable!("nothing to write"),

@@ -20,7 +20,7 @@ use super::NumberedRecord;
 use super::commit::group_limit;
 use super::format::{SLOT_BLOCKS, as_u32, as_u64, as_usize};
 use super::map::slots_of;
-use super::overlay::{BlockContent, SumRun};
+use super::overlay::BlockContent;
 use super::shared::LockedState;
 
 /// Most bytes that may be carried over, for this size of journal and of a checkpoint: an eighth of
@@ -127,10 +127,6 @@ fn bytes_of(blocks: u32) -> u64 {
 /// A record for content in memory; `None` unless it is journalled data.
 fn record_of(chunk: ChunkId, range: BlockRange, content: &BlockContent) -> Option<Record> {
     let BlockContent::Data { sums, bytes } = content else { return None };
-    let sums = all_of(sums, range);
+    let sums = BlockChecksums::Full(sums.clone());
     Some(Record::Fill { chunk, data: BlockData { range, sums, data: bytes.clone() } })
-}
-
-fn all_of(sums: &SumRun, range: BlockRange) -> BlockChecksums {
-    BlockChecksums::Full((0..as_usize(u64::from(range.count))).map(|nth| sums.get(nth)).collect())
 }

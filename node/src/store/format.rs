@@ -9,7 +9,9 @@
 use ashlar_env::disk::{AlignedBuf, IO_ALIGN};
 use ashlar_proto::checksum;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
-use ashlar_types::{BLOCK_SIZE, ChunkId, NodeId, StartNumber, StoreId, ZoneId};
+use ashlar_types::{
+    BLOCK_SIZE, BlockRange, Checksums, ChunkId, NodeId, StartNumber, StoreId, ZoneId,
+};
 use bytes::Bytes;
 
 use super::journal_bypass::Bits;
@@ -174,7 +176,7 @@ impl GroupHead {
     /// Writes the header to the first [`GROUP_HEAD`] bytes of `block`, which already has the
     /// entries, and sets the checksum over `head_bytes`. Returns the CRC.
     pub(crate) fn seal(&self, block: &mut [u8]) -> u32 {
-        let mut head = Vec::with_capacity(GROUP_HEAD);
+        let (mut head, _) = block.split_at_mut(GROUP_HEAD);
         head.put_slice(&GROUP_MAGIC);
         head.put_u32_le(0);
         head.put_u32_le(self.head_bytes);
@@ -192,9 +194,8 @@ impl GroupHead {
         };
         part.put(&mut head);
         parts.put(&mut head);
-        head.resize(GROUP_HEAD, 0);
-        put(block, 0, &head);
-        let crc = crc_of(block.get(..as_usize(u64::from(self.head_bytes))).unwrap_or_default());
+        head.fill(0);
+        let crc = checksum::of_bytes(block.split_at(as_usize(u64::from(self.head_bytes))).0);
         put(block, CRC_AT, &crc.to_le_bytes());
         crc
     }
@@ -280,6 +281,12 @@ impl SlotBlocks {
         let word = self.present.get(as_usize(u64::from(block / 64)))?;
         let there = word & (1 << (block % 64)) != 0;
         if there { self.sums.get(as_usize(u64::from(block))).copied() } else { None }
+    }
+
+    /// The checksums of blocks that are not holes.
+    pub(crate) fn sums(&self, range: BlockRange) -> Checksums {
+        let (front, _) = self.sums.split_at(as_usize(u64::from(range.end())));
+        front.split_at(as_usize(u64::from(range.first))).1.into()
     }
 
     /// Sets the checksum of a block, or makes it a hole.

@@ -20,6 +20,7 @@ use ashlar_node_core::record::Record;
 use ashlar_types::codec::Reader;
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, StartNumber, StoreId};
 use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
 
 use super::OpenError;
 use super::format::{
@@ -159,7 +160,7 @@ impl Journal {
 
     /// Copies header and entries into the group buffer, along with contents that the file does not accept directly.
     /// Returns the parts of the group.
-    fn prepare<'a>(&mut self, contents: impl Iterator<Item = &'a Bytes> + Clone) -> Vec<GroupPart> {
+    fn prepare<'a>(&mut self, contents: impl Iterator<Item = &'a Bytes> + Clone) -> GroupParts {
         let contents = contents.filter(|content| !content.is_empty());
         let is_accepted = |content: &Bytes| accepts(&*self.file, content);
         let mut at = self.head.len().next_multiple_of(PAGE);
@@ -172,7 +173,7 @@ impl Journal {
         if let Some(padding) = self.group.get_mut(self.head.len()..at) {
             padding.fill(0);
         }
-        let mut parts = vec![GroupPart::Buffered(0..at)];
+        let mut parts: GroupParts = smallvec![GroupPart::Buffered(0..at)];
         for content in contents {
             if is_accepted(content) {
                 parts.push(GroupPart::Shared(content.clone()));
@@ -192,7 +193,7 @@ impl Journal {
     fn staged(
         &self,
         entries: u32,
-        (blocks, parts): (usize, Vec<GroupPart>),
+        (blocks, parts): (usize, GroupParts),
         kind: GroupKind,
     ) -> StagedGroup {
         let Cursor { end, number, chain } = self.cursor;
@@ -238,7 +239,7 @@ impl Journal {
             GroupPart::Buffered(range) => self.group.get(range.clone()).unwrap_or_default(),
             GroupPart::Shared(content) => content,
         });
-        let parts: Vec<&[u8]> = parts.collect();
+        let parts: SmallVec<[&[u8]; 16]> = parts.collect();
         debug_assert_eq!(as_u64(parts.iter().map(|part| part.len()).sum()), head.len());
         self.file.write_parts_durable(&parts, head.position % self.size)?;
         self.cursor = Cursor { end: staged.end(), number: head.number + 1, chain };
@@ -252,8 +253,11 @@ impl Journal {
 #[derive(Debug)]
 pub(crate) struct StagedGroup {
     head: GroupHead,
-    parts: Vec<GroupPart>,
+    parts: GroupParts,
 }
+
+/// Where latency matters, a group has few parts.
+type GroupParts = SmallVec<[GroupPart; 4]>;
 
 /// A part of a group that is to be written.
 #[derive(Debug)]

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile};
 use ashlar_types::{BlockRange, ChunkId, ChunkIndex, VolumeId, ZoneId};
+use smallvec::SmallVec;
 
 use super::OpenError;
 use super::format::{MapPage, PAGE, SLOT_BLOCKS, SlotBlocks, Superblock, as_u64, as_usize};
@@ -46,7 +47,10 @@ pub(crate) struct PageState {
 #[derive(Debug, Default)]
 pub(crate) struct SlotMap {
     /// Slots by chunk and part; lists are never empty, and the blocks of their slots never overlap.
-    chunks: BTreeMap<ChunkId, BTreeMap<u32, Vec<MappedSlot>>>,
+    chunks: BTreeMap<ChunkId, BTreeMap<u32, SmallVec<[MappedSlot; 1]>>>,
+    /// Which parts have slots, one bit each, by chunk and group of 64 parts. Every write asks this, and `chunks` does
+    /// not fit the CPU's cache.
+    allocated: BTreeMap<(ChunkId, u32), u64>,
     /// Parts of chunks that lie in more than one slot.
     split: BTreeSet<(ChunkId, u32)>,
     /// Number of slots of these parts, not counting one for each part.
@@ -87,6 +91,11 @@ pub(crate) fn slots_of(range: BlockRange) -> impl Iterator<Item = (u32, BlockRan
         let to = end.min(start.saturating_add(SLOT_BLOCKS));
         (index, BlockRange::new(from - start, to - from))
     })
+}
+
+/// The key and the bit of a part in [`SlotMap::allocated`].
+const fn allocation_bit((chunk, index): (ChunkId, u32)) -> ((ChunkId, u32), u64) {
+    ((chunk, index / u64::BITS), 1 << (index % u64::BITS))
 }
 
 impl SlotMap {
@@ -218,7 +227,7 @@ impl SlotMap {
         rivals.pop();
         slots.retain(|m| !rivals.contains(&m.slot));
         let after = slots.len();
-        self.note_split((chunk, index), before, after);
+        self.note_slots((chunk, index), before, after);
         for slot in rivals {
             tracing::error!(
                 %chunk, index, slot,
@@ -235,8 +244,8 @@ impl SlotMap {
         }
     }
 
-    /// Updates the counters after the number of slots of a part has changed.
-    fn note_split(&mut self, part: (ChunkId, u32), before: usize, after: usize) {
+    /// Updates the indexes after the number of slots of a part has changed.
+    fn note_slots(&mut self, part: (ChunkId, u32), before: usize, after: usize) {
         let extra = |slots: usize| super::format::as_u32(slots.saturating_sub(1));
         self.extra = self.extra + extra(after) - extra(before);
         if after > 1 {
@@ -244,11 +253,25 @@ impl SlotMap {
         } else {
             self.split.remove(&part);
         }
+        let (group, bit) = allocation_bit(part);
+        let bits = self.allocated.entry(group).or_default();
+        *bits = if after > 0 { *bits | bit } else { *bits & !bit };
+        if *bits == 0 {
+            self.allocated.remove(&group);
+        }
+    }
+
+    /// Whether the part has any slot.
+    fn has_slot(&self, chunk: ChunkId, index: u32) -> bool {
+        let (group, bit) = allocation_bit((chunk, index));
+        let has_slot = self.allocated.get(&group).is_some_and(|bits| bits & bit != 0);
+        debug_assert_eq!(has_slot, !self.get(chunk, index).is_empty());
+        has_slot
     }
 
     /// The slots of one part of a chunk; empty if it has no content.
     pub(crate) fn get(&self, chunk: ChunkId, index: u32) -> &[MappedSlot] {
-        self.chunks.get(&chunk).and_then(|slots| slots.get(&index)).map_or(&[], Vec::as_slice)
+        self.chunks.get(&chunk).and_then(|slots| slots.get(&index)).map_or(&[], SmallVec::as_slice)
     }
 
     /// Whether the slot belongs to the part.
@@ -426,7 +449,7 @@ impl SlotMap {
         if parts.is_empty() {
             self.chunks.remove(&chunk);
         }
-        self.note_split((chunk, index), held, holds);
+        self.note_slots((chunk, index), held, holds);
         emptied
     }
 }

@@ -16,7 +16,7 @@ use super::format::{
 };
 use super::journal_bypass::add_claim;
 use super::map::{MappedSlot, SlotChange};
-use super::overlay::{BlockContent, SumRun};
+use super::overlay::BlockContent;
 use super::shared::LockedState;
 
 /// Parts merged by one checkpoint: at most 16 MiB to read and to write.
@@ -74,7 +74,7 @@ impl Applier {
                 }
                 run.blocks().for_each(|b| blocks.set(b, from.blocks.get(b)));
                 let bytes = read.buf.into_bytes();
-                writes.push((run, BlockContent::Data { sums: SumRun::of(&sums), bytes }));
+                writes.push((run, BlockContent::Data { sums: sums.into(), bytes }));
             }
             let change =
                 SlotChange { chunk, index, slot: from.slot, blocks: SlotBlocks::default() };

@@ -193,7 +193,6 @@ fn open_found(
         state_files: StateFiles::new(shared_disk.clone(), &superblock, outgrown),
         begun: 0,
         engine: IoEngine::start(options.engine)?,
-        spare: Vec::new(),
         reporter: reporter.clone(),
     };
     let reader = StoreReader { shared: shared.clone(), engine: IoEngine::start(options.engine)? };

@@ -8,9 +8,8 @@
 //! Invariant: the extents of a chunk in a layer are not empty and do not overlap.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, Checksums, ChunkId};
 use bytes::Bytes;
 
 use super::format::{SLOT_BLOCKS, as_usize, slice};
@@ -22,43 +21,24 @@ pub(crate) enum BlockContent {
     /// Reads as zero.
     Hole,
     /// Bytes with one checksum per block.
-    Data { sums: SumRun, bytes: Bytes },
+    Data { sums: Checksums, bytes: Bytes },
     /// A large write with its own place in the data file, starting at block `at`. The bytes stay
     /// here until they are durable there.
-    Placed { sums: SumRun, at: u64, bytes: Option<Bytes> },
+    Placed { sums: Checksums, at: u64, bytes: Option<Bytes> },
 }
 
-/// Checksums of a run; cheap to split.
-#[derive(Clone, Debug)]
-pub(crate) enum SumRun {
-    /// The most frequent case: one block, no allocation.
-    One(u32),
-    /// A shared list, from the given index on.
-    Many(Arc<[u32]>, usize),
-}
-
-impl SumRun {
-    pub(crate) fn of(sums: &[u32]) -> Self {
-        match sums {
-            [one] => Self::One(*one),
-            many => Self::Many(many.into(), 0),
-        }
-    }
-
-    /// The checksum of the `nth` block of the run.
-    pub(crate) fn get(&self, nth: usize) -> u32 {
-        match self {
-            Self::One(sum) => *sum,
-            Self::Many(all, from) => all.get(from + nth).copied().unwrap_or(0),
-        }
-    }
-
-    fn skip(&self, blocks: usize) -> Self {
-        match self {
-            Self::One(sum) => Self::One(*sum),
-            Self::Many(all, from) => Self::Many(all.clone(), from + blocks),
-        }
-    }
+/// The checksums and the bytes of `count` blocks after the first `skip`.
+fn blocks_of(
+    (sums, bytes): (&Checksums, Option<&Bytes>),
+    skip: u32,
+    count: u32,
+) -> (Checksums, Option<Bytes>) {
+    let Some(sums) = sums.part(skip, count) else {
+        unreachable!("blocks {skip}+{count} lie beyond a run of {}", sums.len())
+    };
+    let from = as_usize(u64::from(skip)) * BLOCK_SIZE;
+    let to = from + sums.len() * BLOCK_SIZE;
+    (sums, bytes.map(|bytes| slice(bytes, from, to)))
 }
 
 impl BlockContent {
@@ -67,15 +47,12 @@ impl BlockContent {
         match self {
             Self::Hole => Self::Hole,
             Self::Data { sums, bytes } => {
-                let (skip, count) = (as_usize(u64::from(skip)), as_usize(u64::from(count)));
-                let (from, to) = (skip * BLOCK_SIZE, (skip + count) * BLOCK_SIZE);
-                Self::Data { sums: sums.skip(skip), bytes: slice(bytes, from, to) }
+                let (sums, bytes) = blocks_of((sums, Some(bytes)), skip, count);
+                Self::Data { sums, bytes: bytes.unwrap_or_default() }
             }
             Self::Placed { sums, at, bytes } => {
-                let (from, count) = (as_usize(u64::from(skip)), as_usize(u64::from(count)));
-                let (begin, end) = (from * BLOCK_SIZE, (from + count) * BLOCK_SIZE);
-                let bytes = bytes.as_ref().map(|bytes| slice(bytes, begin, end));
-                Self::Placed { sums: sums.skip(from), at: at + u64::from(skip), bytes }
+                let (sums, bytes) = blocks_of((sums, bytes.as_ref()), skip, count);
+                Self::Placed { sums, at: at + u64::from(skip), bytes }
             }
         }
     }
@@ -165,25 +142,20 @@ impl Layer {
     /// Adds new content.
     pub(crate) fn write(&mut self, chunk: ChunkId, data: &BlockData) {
         let layer = self.chunks.entry(chunk).or_default();
-        for (range, content) in runs(data) {
-            layer.put(range, content);
-        }
+        runs(data).for_each(|(range, content)| layer.put(range, content));
     }
 
     /// Adds new content that has its own slots, one for each part of the range.
     pub(crate) fn place(&mut self, chunk: ChunkId, data: &BlockData, slots: &[u32]) {
         let BlockChecksums::Full(sums) = &data.sums else { return };
-        let sums = SumRun::of(sums);
+        // Content found by replay has no bytes; it is already durable in its slots.
+        let bytes = Some(&data.data).filter(|bytes| !bytes.is_empty());
         let layer = self.chunks.entry(chunk).or_default();
         for ((index, part), slot) in slots_of(data.range).zip(slots) {
             let first = index * SLOT_BLOCKS + part.first;
-            let skip = as_usize(u64::from(first - data.range.first));
-            let count = as_usize(u64::from(part.count));
-            // Content found by replay has no bytes; it is already durable in its slots.
-            let bytes = (!data.data.is_empty())
-                .then(|| slice(&data.data, skip * BLOCK_SIZE, (skip + count) * BLOCK_SIZE));
+            let (sums, bytes) = blocks_of((sums, bytes), first - data.range.first, part.count);
             let at = u64::from(*slot) * u64::from(SLOT_BLOCKS) + u64::from(part.first);
-            let content = BlockContent::Placed { sums: sums.skip(skip), at, bytes };
+            let content = BlockContent::Placed { sums, at, bytes };
             layer.put(BlockRange::new(first, part.count), content);
         }
     }
@@ -279,10 +251,9 @@ impl Layer {
 fn runs(data: &BlockData) -> impl Iterator<Item = (BlockRange, BlockContent)> {
     let (whole, several) = match &data.sums {
         BlockChecksums::Holes => (Some(BlockContent::Hole), Vec::new()),
-        BlockChecksums::Full(sums) => (
-            Some(BlockContent::Data { sums: SumRun::of(sums), bytes: data.data.clone() }),
-            Vec::new(),
-        ),
+        BlockChecksums::Full(sums) => {
+            (Some(BlockContent::Data { sums: sums.clone(), bytes: data.data.clone() }), Vec::new())
+        }
         BlockChecksums::Mixed(sums) => (None, mixed_runs(data, sums)),
     };
     whole.map(|content| (data.range, content)).into_iter().chain(several)
@@ -300,7 +271,7 @@ fn mixed_runs(data: &BlockData, sums: &[Option<u32>]) -> Vec<(BlockRange, BlockC
         } else {
             let bytes = slice(&data.data, used, used + some.len() * BLOCK_SIZE);
             used += some.len() * BLOCK_SIZE;
-            BlockContent::Data { sums: SumRun::of(&some), bytes }
+            BlockContent::Data { sums: some.into(), bytes }
         };
         out.push((BlockRange::new(first, count), content));
         first += count;
@@ -308,27 +279,24 @@ fn mixed_runs(data: &BlockData, sums: &[Option<u32>]) -> Vec<(BlockRange, BlockC
     out
 }
 
-/// Looks up `range` of `chunk` in `layers`, newest first. Adds to `out` every section in order,
+/// Looks up `range` of `chunk` in `layers`, newest first. Passes `out` every section in order,
 /// with its content if a layer has it.
 pub(crate) fn resolve<'l>(
     mut layers: impl Iterator<Item = &'l Layer> + Clone,
     chunk: ChunkId,
     range: BlockRange,
-    out: &mut Vec<(BlockRange, Option<BlockContent>)>,
+    out: &mut dyn FnMut(BlockRange, Option<BlockContent>),
 ) {
-    let Some(layer) = layers.next() else {
-        out.push((range, None));
-        return;
-    };
+    let Some(layer) = layers.next() else { return out(range, None) };
     let Some(of_chunk) = layer.chunks.get(&chunk) else {
         return resolve(layers, chunk, range, out);
     };
     let mut at = range.first;
-    let gap = |from: u32, to: u32, out: &mut Vec<_>| {
+    let gap = |from: u32, to: u32, out: &mut dyn FnMut(_, _)| {
         if from < to {
             let gap = BlockRange::new(from, to - from);
             if of_chunk.cleared {
-                out.push((gap, Some(BlockContent::Hole)));
+                out(gap, Some(BlockContent::Hole));
             } else {
                 resolve(layers.clone(), chunk, gap, out);
             }
@@ -337,7 +305,7 @@ pub(crate) fn resolve<'l>(
     for (part, content) in of_chunk.covered(range) {
         gap(at, part.first, out);
         at = part.end();
-        out.push((part, Some(content)));
+        out(part, Some(content));
     }
     gap(at, range.end(), out);
 }
@@ -402,7 +370,7 @@ mod tests {
                     Op::Place(first, count, settle) => {
                         let range = BlockRange::new(first, count);
                         let data = content(first, count, mark, false);
-                        let sums = BlockChecksums::Full(vec![u32::from(mark); count as usize]);
+                        let sums = BlockChecksums::Full(vec![u32::from(mark); count as usize].into());
                         top.place(chunk(), &BlockData { sums, ..data }, &[u32::from(mark)]);
                         if settle {
                             top.settle(chunk(), range, &[u32::from(mark)]);
@@ -423,7 +391,8 @@ mod tests {
                     Op::Freeze => layers.push(Layer::default()),
                 }
                 let mut parts = Vec::new();
-                resolve(layers.iter().rev(), chunk(), BlockRange::new(0, 80), &mut parts);
+                let mut add = |range, content| parts.push((range, content));
+                resolve(layers.iter().rev(), chunk(), BlockRange::new(0, 80), &mut add);
                 let mut at = 0;
                 for (range, content) in parts {
                     prop_assert_eq!(range.first, at);
@@ -434,12 +403,12 @@ mod tests {
                             Some(BlockContent::Hole) => 0,
                             Some(BlockContent::Placed { sums, at, bytes: None }) => {
                                 prop_assert_eq!(*at % 256, u64::from(range.first));
-                                u8::try_from(sums.get(nth)).unwrap()
+                                u8::try_from(sums[nth]).unwrap()
                             }
                             Some(BlockContent::Placed { bytes: Some(_), .. }) => 254,
                             Some(BlockContent::Data { sums, bytes }) => {
                                 prop_assert_eq!(bytes.len(), range.count as usize * BLOCK_SIZE);
-                                prop_assert_eq!(sums.get(nth), u32::from(bytes[nth * BLOCK_SIZE]));
+                                prop_assert_eq!(sums[nth], u32::from(bytes[nth * BLOCK_SIZE]));
                                 bytes[nth * BLOCK_SIZE]
                             }
                         };

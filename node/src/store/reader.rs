@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::format::{as_usize, first_corrupt_block};
 use super::overlay::BlockContent;
-use super::shared::{ReadSection, StoreShared};
+use super::shared::{ReadSection, ReadSections, StoreShared};
 use crate::log_line::log_line;
 
 use super::{ReadDone, ReadError, ReadRequest};
@@ -22,7 +22,7 @@ const IN_MEMORY_BLOCKS: u32 = 64;
 #[derive(Debug)]
 pub(crate) struct ReadJob {
     pub(crate) request: ReadRequest,
-    pub(crate) pieces: Vec<(BlockRange, ReadSection)>,
+    pub(crate) pieces: ReadSections,
     /// See `LockedState::reading`.
     pub(crate) parity: usize,
 }
@@ -106,8 +106,7 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
             failed = failed.or(Some(ReadError::Damaged { chunk, range }));
             continue;
         }
-        let sums = std::mem::take(sums);
-        let sums = super::overlay::SumRun::of(&sums);
+        let sums = sums.clone();
         *piece = ReadSection::Memory(BlockContent::Data { sums, bytes: op.buf.into_bytes() });
     }
     let result = failed.map_or_else(|| Ok(assemble(job.request.range, &job.pieces)), Err);
@@ -142,8 +141,7 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) 
     });
     if let [(_, ReadSection::Memory(BlockContent::Data { sums, bytes }))] = pieces {
         // The most frequent case: no copy.
-        let sums = (0..as_usize(u64::from(range.count))).map(|nth| sums.get(nth)).collect();
-        return BlockData { range, sums: BlockChecksums::Full(sums), data: bytes.clone() };
+        return BlockData { range, sums: BlockChecksums::Full(sums.clone()), data: bytes.clone() };
     }
     let mut all = Vec::with_capacity(as_usize(u64::from(range.count)));
     let mut data = Vec::new();
@@ -153,7 +151,7 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) 
             // Never occurs: `ReadSection::of` turns it into data or a disk read.
             BlockContent::Placed { .. } => {}
             BlockContent::Data { sums, bytes } => {
-                all.extend((0..part.blocks().count()).map(|nth| Some(sums.get(nth))));
+                all.extend(sums.iter().copied().map(Some));
                 data.push(bytes);
             }
         }
@@ -190,7 +188,7 @@ mod tests {
         let hole =
             |first, count| (BlockRange::new(first, count), ReadSection::Memory(BlockContent::Hole));
         let data = |first| {
-            let sums = crate::store::overlay::SumRun::of(&[1]);
+            let sums = vec![1].into();
             let bytes = Bytes::from(vec![0; BLOCK_SIZE]);
             (BlockRange::new(first, 1), ReadSection::Memory(BlockContent::Data { sums, bytes }))
         };

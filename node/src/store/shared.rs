@@ -8,14 +8,15 @@ use ashlar_env::disk::DiskFile;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, ReplicaId};
+use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Checksums, ChunkId, ReplicaId};
+use smallvec::SmallVec;
 
 use super::carry::carried_max;
-use super::format::{PAGE, as_u64};
+use super::format::{PAGE, SLOT_BLOCKS, as_u64};
 use super::growth::Growth;
 use super::journal::{Mark, entry_len};
 use super::journal_bypass::{Claims, NewClaim, PLACED_BYTES, QueuedRecord, void_claims};
-use super::map::{SlotMap, slots_of};
+use super::map::{MappedSlot, SlotMap, slots_of};
 use super::overlay::{BlockContent, Layer, resolve};
 use super::reader::ReadJob;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
@@ -337,7 +338,7 @@ impl StoreShared {
 
     /// Resolves a read: its content, if all of it is in memory, or otherwise a job for the disk.
     pub(crate) fn begin_read(state: &mut LockedState, request: ReadRequest) -> ResolvedRead {
-        let mut pieces = Vec::new();
+        let mut pieces = ReadSections::new();
         if request.status_only {
             // A long status query ends at the first data, because others are waiting for the lock.
             for range in request.range.pieces(BLOCK_STATUS_BLOCKS_MAX) {
@@ -374,8 +375,11 @@ pub(crate) enum ReadSection {
     /// The content is in memory.
     Memory(BlockContent),
     /// The content is at `offset` of the data file; one checksum per block.
-    Disk { offset: u64, sums: Vec<u32> },
+    Disk { offset: u64, sums: Checksums },
 }
+
+/// The sections of a read, in order. Most reads have one.
+pub(crate) type ReadSections = SmallVec<[(BlockRange, ReadSection); 1]>;
 
 impl ReadSection {
     pub(super) const fn is_hole(&self) -> bool {
@@ -383,13 +387,12 @@ impl ReadSection {
     }
 
     /// Where to read the content of a layer.
-    fn of(content: BlockContent, range: BlockRange) -> Self {
+    fn of(content: BlockContent) -> Self {
         match content {
             BlockContent::Placed { sums, bytes: Some(bytes), .. } => {
                 Self::Memory(BlockContent::Data { sums, bytes })
             }
             BlockContent::Placed { sums, at, bytes: None } => {
-                let sums = (0..range.blocks().count()).map(|nth| sums.get(nth)).collect();
                 Self::Disk { offset: at * as_u64(BLOCK_SIZE), sums }
             }
             content @ (BlockContent::Hole | BlockContent::Data { .. }) => Self::Memory(content),
@@ -399,22 +402,12 @@ impl ReadSection {
 
 impl LockedState {
     /// Where to read the content of a range.
-    fn locate(
-        &self,
-        chunk: ChunkId,
-        range: BlockRange,
-        pieces: &mut Vec<(BlockRange, ReadSection)>,
-    ) {
-        let mut parts = Vec::new();
+    fn locate(&self, chunk: ChunkId, range: BlockRange, pieces: &mut ReadSections) {
         let layers = self.periods.iter().rev().map(|p| &*p.layer);
-        resolve(layers, chunk, range, &mut parts);
-        pieces.reserve(parts.len());
-        for (range, content) in parts {
-            match content {
-                Some(content) => pieces.push((range, ReadSection::of(content, range))),
-                None => self.locate_on_disk(chunk, range, pieces),
-            }
-        }
+        resolve(layers, chunk, range, &mut |range, content| match content {
+            Some(content) => pieces.push((range, ReadSection::of(content))),
+            None => self.locate_on_disk(chunk, range, pieces),
+        });
     }
 
     /// Worst-case journal size of all queued records.
@@ -523,35 +516,27 @@ impl LockedState {
     }
 
     /// Adds the sections of `range` that are in the data file, and the holes between them.
-    fn locate_on_disk(
-        &self,
-        chunk: ChunkId,
-        range: BlockRange,
-        out: &mut Vec<(BlockRange, ReadSection)>,
-    ) {
+    fn locate_on_disk(&self, chunk: ChunkId, range: BlockRange, out: &mut ReadSections) {
         for (index, part) in slots_of(range) {
-            let start = index * super::format::SLOT_BLOCKS;
             let mapped = self.map.get(chunk, index);
-            if mapped.is_empty() {
-                let hole = BlockRange::new(start + part.first, part.count);
-                out.push((hole, ReadSection::Memory(BlockContent::Hole)));
-                continue;
-            }
-            // Each block with its slot and checksum.
-            let found = |b| mapped.iter().find_map(|m| Some((m.slot, m.blocks.get(b)?)));
-            let blocks: Vec<_> = part.blocks().map(|b| (b, found(b))).collect();
-            for run in blocks.chunk_by(|(_, a), (_, b)| a.map(|a| a.0) == b.map(|b| b.0)) {
-                let Some((first, found)) = run.first() else { continue };
-                let count = super::format::as_u32(run.len());
-                let piece = if let Some((slot, _)) = found {
-                    let block = u64::from(*slot) * u64::from(super::format::SLOT_BLOCKS)
-                        + u64::from(*first);
-                    let sums = run.iter().filter_map(|(_, found)| Some((*found)?.1)).collect();
-                    ReadSection::Disk { offset: block * as_u64(BLOCK_SIZE), sums }
-                } else {
-                    ReadSection::Memory(BlockContent::Hole)
+            let holder = |block| mapped.iter().position(|m| m.blocks.get(block).is_some());
+            let mut first = part.first;
+            while first < part.end() {
+                let held_by = holder(first);
+                // A status query may cover millions of parts without a slot.
+                let mut rest = (first + 1..part.end()).take_while(|_| !mapped.is_empty());
+                let end = rest.find(|block| holder(*block) != held_by).unwrap_or(part.end());
+                let run = BlockRange::new(first, end - first);
+                let piece = match held_by.and_then(|nth| mapped.get(nth)) {
+                    Some(MappedSlot { slot, blocks }) => {
+                        let block = u64::from(*slot) * u64::from(SLOT_BLOCKS) + u64::from(first);
+                        let offset = block * as_u64(BLOCK_SIZE);
+                        ReadSection::Disk { offset, sums: blocks.sums(run) }
+                    }
+                    None => ReadSection::Memory(BlockContent::Hole),
                 };
-                out.push((BlockRange::new(start + first, count), piece));
+                out.push((BlockRange::new(index * SLOT_BLOCKS + first, run.count), piece));
+                first = end;
             }
         }
     }

@@ -44,8 +44,7 @@ impl StoreShared {
             let chunk = record.chunk();
             for range in data_ranges(content) {
                 let cleared = state.periods.iter().any(|p| p.layer.is_cleared(chunk));
-                let missing = state.map.missing(chunk, range, cleared);
-                new.extend(missing.into_iter().map(|index| (chunk, index)));
+                new.extend(state.map.missing(chunk, range, cleared));
                 without_slot |= overfull && state.map.lacks_slot(chunk, range, cleared);
             }
         }

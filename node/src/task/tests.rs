@@ -178,7 +178,7 @@ impl Rig {
         let space = NodeInput::Space { store: ME.store, capacity_bytes: 4, used_bytes: 1 };
         self.machine.inputs.push(space);
         let block = vec![7; BLOCK_SIZE];
-        let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block)]);
+        let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block)].into());
         let data = BlockData { range: BlockRange::new(0, 1), sums, data: Bytes::from(block) };
         self.ask(|id, stamp| DataMessage::Write { id, stamp, data }, index);
     }
@@ -279,8 +279,11 @@ fn a_store_that_lacks_room_for_a_record_counts_as_full_at_once_whatever_it_says(
     rig.machine.stores[0].store.full = true;
     rig.write(0);
     let data = BlockData::holes(BlockRange::new(0, 1));
-    let data =
-        BlockData { sums: BlockChecksums::Full(vec![0]), data: vec![0; BLOCK_SIZE].into(), ..data };
+    let data = BlockData {
+        sums: BlockChecksums::Full(vec![0].into()),
+        data: vec![0; BLOCK_SIZE].into(),
+        ..data
+    };
     rig.ask(|id, stamp| DataMessage::Write { id, stamp, data }, 1);
     assert_eq!(rig.machine.stores[0].full.records.len(), 1, "the second one has a position");
 }

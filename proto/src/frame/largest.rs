@@ -47,7 +47,7 @@ fn the_largest_messages_are_frames() {
     arrives(&DataMessage::BlockStatusReply { id: RequestId(1), range, written });
     let block = vec![7; BLOCK_SIZE];
     let data = Bytes::from(block.repeat(IO_BLOCKS_MAX as usize));
-    let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block); IO_BLOCKS_MAX as usize]);
+    let sums = BlockChecksums::Full(vec![crc32c::crc32c(&block); IO_BLOCKS_MAX as usize].into());
     let data = BlockData { range: BlockRange::new(0, IO_BLOCKS_MAX), sums, data };
     arrives(&DataMessage::Mirror { chunk, epoch, lsn, committed: lsn, data });
 }

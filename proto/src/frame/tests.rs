@@ -24,7 +24,7 @@ fn content_of(blocks: u8) -> BlockData {
     }
     BlockData {
         range: BlockRange::new(9, u32::from(blocks)),
-        sums: BlockChecksums::Full(sums),
+        sums: BlockChecksums::Full(sums.into()),
         data: data.freeze(),
     }
 }

@@ -7,7 +7,7 @@ use ashlar_client_core::{
     ClientEffect, ClientInput, ClientOutbox, Content, Fence, Io, OpError, OpId, WaitPolicy,
 };
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal};
-use ashlar_types::{BLOCK_SIZE, Generation, Geometry, NodeId, SessionId, Time};
+use ashlar_types::{BLOCK_SIZE, ChunkConfig, Generation, Geometry, NodeId, SessionId, Time};
 use std::time::Duration;
 
 /// Which rule of the core is disabled.
@@ -402,6 +402,20 @@ fn an_older_configuration_never_replaces_a_newer_one() {
     zone.core.handle(zone.now, ClientInput::Map { configs }, &mut out);
     assert!(zone.core.configs().any(|known| *known == newer));
     assert_eq!(zone.core.configs().count(), CHUNKS as usize);
+}
+
+/// The task saves the map when its version changes.
+#[test]
+fn the_version_of_the_map_changes_only_with_a_newer_configuration() {
+    let mut zone = ModelZone::new(1, WaitPolicy::Wait);
+    first_sent(&mut zone);
+    let newer = ChunkConfig { epoch: config(1).epoch.next(), ..config(1) };
+    let changes_version = |config| {
+        let (before, configs) = (zone.core.map_version(), vec![config]);
+        zone.core.handle(zone.now, ClientInput::Map { configs }, &mut ClientOutbox::new());
+        zone.core.map_version() != before
+    };
+    assert_eq!([config(1), newer.clone(), newer].map(changes_version), [false, true, false]);
 }
 
 #[test]

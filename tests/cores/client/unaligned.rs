@@ -114,7 +114,7 @@ fn write_cell(block: u64, at: u32, tag: u64) -> Io {
 
 fn block_of(tags: [u64; CELLS as usize], range: BlockRange) -> BlockData {
     let data: Vec<u8> = tags.iter().flat_map(|tag| cell(*tag)).collect();
-    let sums = BlockChecksums::Full(vec![crate::zone::client::checksum(&data)]);
+    let sums = BlockChecksums::Full(vec![crate::zone::client::checksum(&data)].into());
     BlockData { range, sums, data: Bytes::from(data) }
 }
 

@@ -26,7 +26,7 @@ fn on_a_network_with_a_ceiling() -> TestNode {
 fn content(range: BlockRange) -> BlockData {
     let count = range.count as usize;
     let data = Bytes::from(vec![1; count * BLOCK_SIZE]);
-    BlockData { range, sums: BlockChecksums::Full(vec![1; count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![1; count].into()), data }
 }
 
 /// 64 KiB.

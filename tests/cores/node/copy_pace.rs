@@ -203,7 +203,7 @@ impl Way {
                 let (ticket, range) = source.reads.remove(0);
                 let mut content = BlockData {
                     range,
-                    sums: BlockChecksums::Full(vec![1; 64]),
+                    sums: BlockChecksums::Full(vec![1; 64].into()),
                     data: blocks.clone(),
                 };
                 if self.becomes_sparse && is_late {

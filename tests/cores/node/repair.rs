@@ -39,7 +39,7 @@ fn answer(node: &mut TestNode, bad: &[u32]) -> Sent {
 fn filled(range: BlockRange, fill: u8) -> BlockData {
     let count = range.count as usize;
     let data = Bytes::from(vec![fill; count * ashlar_types::BLOCK_SIZE]);
-    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill); count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill); count].into()), data }
 }
 
 fn read(id: u64, first: u32, count: u32) -> DataMessage {

@@ -19,7 +19,7 @@ const MIB: u64 = 1 << 20;
 fn filled(range: BlockRange, fill: u8) -> BlockData {
     let count = range.count as usize;
     let data = Bytes::from(vec![fill; count * BLOCK_SIZE]);
-    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill); count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill); count].into()), data }
 }
 
 /// The store answers all reads; `None`: damaged.

@@ -108,7 +108,7 @@ fn a_learner_is_not_sent_again_what_is_still_on_its_way() {
 fn large(at: u32) -> BlockData {
     let (range, count) = (BlockRange::new(at, 16), 16);
     let data = Bytes::from(vec![1; count * BLOCK_SIZE]);
-    BlockData { range, sums: BlockChecksums::Full(vec![1; count]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![1; count].into()), data }
 }
 
 #[test]

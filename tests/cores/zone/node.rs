@@ -61,7 +61,7 @@ pub(crate) fn process(node: u32, start: u64) -> PeerProcess {
 pub(crate) fn block(at: u32, fill: u8) -> BlockData {
     let range = BlockRange::new(at, 1);
     let data = Bytes::from(vec![fill; BLOCK_SIZE]);
-    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill)]), data }
+    BlockData { range, sums: BlockChecksums::Full(vec![u32::from(fill)].into()), data }
 }
 
 pub(crate) fn term(elected: u64, start: u64) -> Term {

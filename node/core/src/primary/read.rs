@@ -269,16 +269,12 @@ impl Primary {
         let leased = self.has_all_read_leases(durable, context);
         let proven = |op: &ReadOp| leased || op.round <= confirmed;
         let ready = |op: &ReadOp| proven(op) && op.seen <= committed && op.content.is_some();
-        let done: Vec<u64> =
-            self.reads.ops.iter().filter(|(_, op)| ready(op)).map(|(number, _)| *number).collect();
         debug_assert!(
             durable.config.primary == durable.replica,
             "a replica that is not the primary serves reads"
         );
-        for number in done {
-            if let Some(ReadOp { to: (connection, id), content: Some(data), status_only, .. }) =
-                self.reads.ops.remove(&number)
-            {
+        for (_, op) in self.reads.ops.extract_if(.., |_, op| ready(op)) {
+            if let ReadOp { to: (connection, id), content: Some(data), status_only, .. } = op {
                 let answer = if status_only {
                     DataMessage::BlockStatusReply { id, range: data.range, written: data.written() }
                 } else {

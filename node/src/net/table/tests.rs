@@ -255,7 +255,7 @@ fn large() -> DataMessage {
     let sum = crc32c::crc32c(&bytes[..BLOCK_SIZE]);
     let data = BlockData {
         range: BlockRange::new(0, 256),
-        sums: BlockChecksums::Full(vec![sum; blocks]),
+        sums: BlockChecksums::Full(vec![sum; blocks].into()),
         data: Bytes::from(bytes),
     };
     DataMessage::Fetched { chunk: chunk(), term: ashlar_types::Term::default(), data }

@@ -84,17 +84,16 @@ impl SlotMap {
 
     /// The parts that data in `range` of `chunk` touches and that have neither a slot nor a
     /// reservation. `cleared`: ignore the present slots, whose content is outdated.
-    pub(crate) fn missing(&self, chunk: ChunkId, range: BlockRange, cleared: bool) -> Vec<u32> {
+    pub(crate) fn missing(
+        &self,
+        chunk: ChunkId,
+        range: BlockRange,
+        cleared: bool,
+    ) -> impl Iterator<Item = (ChunkId, u32)> {
         slots_of(range)
-            .map(|(index, _)| index)
-            .filter(|index| cleared || !self.has_slot(chunk, *index))
-            .filter(|index| !self.reserved.contains(&(chunk, *index)))
-            .collect()
-    }
-
-    /// Every write asks this, so it spares the cache miss of looking at the slots.
-    fn has_slot(&self, chunk: ChunkId, index: u32) -> bool {
-        self.chunks.get(&chunk).is_some_and(|parts| parts.contains_key(&index))
+            .map(move |(index, _)| (chunk, index))
+            .filter(move |(chunk, index)| cleared || !self.has_slot(*chunk, *index))
+            .filter(|part| !self.reserved.contains(part))
     }
 
     /// Whether data in `range` of `chunk` touches a part without a slot; a reservation does not
