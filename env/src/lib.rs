@@ -11,6 +11,7 @@ pub mod busy_poll;
 pub mod clock;
 pub mod disk;
 pub mod listener;
+pub mod memory;
 pub mod meta;
 pub mod poller;
 pub mod rng;

@@ -371,6 +371,10 @@ impl Storage for Store {
         Self::release_space(self);
     }
 
+    fn release_memory(&mut self) {
+        Self::release_memory(self);
+    }
+
     fn reserve_for_writes(&mut self, slots: usize) {
         Self::reserve_for_writes(self, slots);
     }

@@ -30,6 +30,7 @@ use ashlar_node_core::{Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOu
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
 use ashlar_types::{StoreId, Time};
+use idle_memory::{IdleMemory, MemoryStep};
 use start::StartPhase;
 use std::fmt;
 use std::ops::ControlFlow;
@@ -40,6 +41,7 @@ use std::time::Duration;
 use to_control::ToControl;
 use tokio::sync::{mpsc, oneshot, watch};
 
+mod idle_memory;
 mod start;
 mod to_control;
 
@@ -77,6 +79,9 @@ pub(crate) trait Storage: Send + fmt::Debug {
 
     /// Reclaims the space of erased and trimmed data, if there is any.
     fn release_space(&mut self);
+
+    /// Starts a checkpoint, which frees the memory of journalled content.
+    fn release_memory(&mut self) {}
 
     /// Reserves this many slots for writes that already have a position when the file system fills up.
     fn reserve_for_writes(&mut self, _slots: usize) {}
@@ -159,6 +164,7 @@ pub(crate) struct NodeLoop<S> {
     /// Set until the node serves all chunks that it is primary of.
     start: Option<StartPhase>,
     huge_pages: HugePages,
+    idle_memory: IdleMemory,
     /// The turn has a single message, so its output is flushed before a journal is written inline.
     is_alone: bool,
 }
@@ -192,6 +198,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             has_timer_fired: false,
             start,
             huge_pages: HugePages::new(now),
+            idle_memory: IdleMemory::default(),
             is_alone: false,
         }
     }
@@ -279,6 +286,13 @@ impl<S: Storage + 'static> NodeLoop<S> {
         let unserved = self.core.unserved();
         self.start.take_if(|start| start.note(now, unserved));
         self.huge_pages.on_tick(now, unserved);
+        match self.idle_memory.on_tick() {
+            Some(MemoryStep::Checkpoint) => {
+                self.stores.iter_mut().for_each(|queue| queue.store.release_memory());
+            }
+            Some(MemoryStep::Release) => ashlar_env::memory::release_free_pages(),
+            None => {}
+        }
         let slots_to_keep = self.core.slots_to_keep();
         for queue in &mut self.stores {
             queue.store.reserve_for_writes(slots_to_keep);
@@ -323,6 +337,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
             match effect {
                 NodeEffect::Send { to, message } => self.table.send(to, &message, &mut self.inputs),
                 NodeEffect::Persist { store, seq, record } => {
+                    if let Some(content) = record.content() {
+                        self.idle_memory.note_content(content.data.len());
+                    }
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
                         queue.records.push((seq, record));
                     }

@@ -26,6 +26,7 @@ mod hostile;
 mod kernel_nbd;
 mod many_chunks;
 mod members;
+mod memory;
 mod network_table;
 mod networks;
 mod outages;

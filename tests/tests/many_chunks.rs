@@ -26,13 +26,13 @@ use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, GROWTH_CHUNKS
 
 use api::{Api, run};
 
-const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
+pub(crate) const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
 /// Capacity of a node. Every replica counts at its full size, but uses almost no space while it is empty.
 const CAPACITY_BYTES: u64 = 64 << 40;
 /// As in an installation. With the 30 s of `dev`, other nodes would rebuild replicas that are about to return.
 const READOPT_WINDOW_SECONDS: u64 = 600;
 /// As in an installation, too.
-const JOURNAL_BYTES: u64 = 256 << 20;
+pub(crate) const JOURNAL_BYTES: u64 = 256 << 20;
 /// How long a node is down: longer than every time-out.
 const AWAY: Duration = Duration::from_secs(6);
 /// Name prefix of short-lived volumes.
@@ -44,14 +44,14 @@ fn within() -> Duration {
 }
 
 /// A zone of this many nodes, without a volume.
-fn empty_zone(nodes: usize) -> Cluster {
+pub(crate) fn empty_zone(nodes: usize) -> Cluster {
     let cluster = Cluster::start_measured(&["--no-mount", "--nodes", &nodes.to_string()]);
     cluster.must(&["volume", "delete", "demo", "--force", "--wait"]);
     cluster
 }
 
 /// Empties nodes, so that their next start creates stores with this journal size.
-fn set_journal(cluster: &Cluster, nodes: &[&str], bytes: u64) {
+pub(crate) fn set_journal(cluster: &Cluster, nodes: &[&str], bytes: u64) {
     cluster.must(&[&["dev", "stop"], nodes].concat());
     for node in nodes {
         wait::until("the node to end", within(), || cluster.pid(node).is_none().then_some(()));

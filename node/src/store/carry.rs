@@ -76,7 +76,11 @@ impl LockedState {
         let mut records = Vec::new();
         for (_, (chunk, index)) in smallest_parts(without_slot, over) {
             let part = BlockRange::new(index.saturating_mul(SLOT_BLOCKS), SLOT_BLOCKS);
-            for (range, content) in from.take_data(chunk, part) {
+            for (range, mut content) in from.take_data(chunk, part) {
+                if let BlockContent::Data { bytes, .. } = &mut content {
+                    // Otherwise it would keep a slab of the old period.
+                    self.slabs.adopt(bytes);
+                }
                 records.extend(record_of(chunk, range, &content));
                 to.insert_older(chunk, range, &content);
             }

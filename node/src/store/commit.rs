@@ -37,6 +37,12 @@ const SHARE_MAX: u64 = 4 << 20;
 /// more than replaying them. A million would fit into a period, and each node start adds some for every replica.
 const SMALL_RECORDS_MAX: usize = 1 << 16;
 
+/// Content that closes a period, because it stays in memory until the checkpoint: this part of the journal, which
+/// keeps a loaded node with the default one below 80 MiB. Shorter periods would write more map pages.
+const CONTENT_SHARE: u64 = 12;
+/// Small journals are limited by their size alone.
+const CONTENT_LIMIT_MIN: u64 = 16 << 20;
+
 /// How much of a period may be written before the previous one is applied at all, in thousandths.
 const HEAD_START: u64 = 400;
 
@@ -70,6 +76,10 @@ pub(crate) struct Committer {
     written: JournalSeq,
     /// Where this period begins in the journal.
     period_start: u64,
+    /// Bytes of content journalled in it, and their limit. Content that was carried over does not count, or it would
+    /// close each period at once.
+    period_content: u64,
+    pub(super) content_limit: u64,
     /// Records without content in it.
     pub(super) small_records: usize,
     /// Largest checkpoint that is written to the journal, in bytes.
@@ -106,6 +116,7 @@ impl Committer {
         // Replayed records count as part of the first period.
         let period_start = journal.cursor().end - journal.used();
         let (share, share_at_need) = ((journal.size() / 8).min(SHARE_MAX), journal.size() / 3);
+        let content_limit = (journal.size() / CONTENT_SHARE).max(CONTENT_LIMIT_MIN);
         let mut committer = Self {
             shared,
             journal,
@@ -118,6 +129,8 @@ impl Committer {
             batch_placed: false,
             written: JournalSeq(0),
             period_start,
+            period_content: 0,
+            content_limit,
             small_records: 0,
             share,
             share_at_need,
@@ -222,6 +235,7 @@ impl Committer {
             self.batch_placed = true;
         }
         self.write_group(&staged)?;
+        self.period_content += staged.content_bytes();
         for QueuedRecord { record, .. } in &self.batch {
             self.state.apply(record);
             self.small_records += usize::from(record.content().is_none());
@@ -321,12 +335,13 @@ impl Committer {
         }
     }
 
-    /// Closes the period if the journal is filling up, its replay would take long, or a checkpoint was requested.
+    /// Closes the period if the journal or the memory is filling up, its replay would take long, or a checkpoint was requested.
     /// Returns the end of a closed period once all of its records are written.
     fn boundary(&mut self) -> Option<JournalSeq> {
         let mut state = self.shared.lock();
         let first = usize::from(state.is_applying());
-        let filling = self.period_bytes() > self.period_limit();
+        let filling =
+            self.period_bytes() > self.period_limit() || self.period_content > self.content_limit;
         let is_long = self.small_records > SMALL_RECORDS_MAX.max(2 * self.state.len());
         let wanted = (state.checkpoint_wanted || is_long) && first == 0;
         if (filling || wanted) && state.periods.len() == first + 1 {
@@ -350,6 +365,7 @@ impl Committer {
     fn is_ahead(&self) -> bool {
         let state = self.shared.lock();
         let filled = self.period_bytes() * 1000 / self.period_limit();
+        let filled = filled.max(self.period_content * 1000 / self.content_limit);
         state.is_applying() && filled > state.progress + HEAD_START
     }
 
@@ -431,7 +447,7 @@ impl Committer {
             self.write_group(&staged)?;
         }
         let carried = self.write_carried_over(whole)?;
-        (self.period_start, self.small_records) = (mark.end, 0);
+        (self.period_start, self.period_content, self.small_records) = (mark.end, 0, 0);
         self.outgrown = outgrown.is_some();
         self.checkpoint_bound = if self.outgrown { 0 } else { whole };
         // Reserve space for the state files before the state outgrows the journal.

@@ -15,12 +15,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile, IO_ALIGN, accepts};
+use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile, IO_ALIGN};
 use ashlar_node_core::record::Record;
 use ashlar_types::codec::Reader;
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, StartNumber, StoreId};
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::OpenError;
 use super::format::{
@@ -58,7 +58,7 @@ pub(crate) struct Journal {
     tail: u64,
     /// Whether the last group has no content of its own, so that none needs to follow it.
     sealed: bool,
-    /// Buffers for reuse: header and entries, then these with the blocks that have to be copied.
+    /// Buffers for reuse: header and entries, and their aligned copy.
     head: Vec<u8>,
     group: AlignedBuf,
 }
@@ -123,7 +123,6 @@ impl Journal {
     pub(crate) fn stage_records(&mut self, records: &[QueuedRecord]) -> StagedGroup {
         self.head.clear();
         self.head.resize(GROUP_HEAD, 0);
-        let mut blocks = 0usize;
         for QueuedRecord { record, slots, .. } in records {
             let at = self.head.len();
             self.head.resize(at + ENTRY_HEAD, 0);
@@ -137,12 +136,11 @@ impl Journal {
             let kept = if slots.is_empty() { as_u32(count) } else { PLACED | as_u32(slots.len()) };
             put(&mut self.head, at, &fields.to_le_bytes());
             put(&mut self.head, at + 4, &kept.to_le_bytes());
-            blocks += count;
         }
         let journalled = records.iter().filter(|queued| queued.slots.is_empty());
         let contents = journalled.filter_map(|queued| queued.record.content());
-        let parts = self.prepare(contents.map(|content| &content.data));
-        self.staged(as_u32(records.len()), (blocks, parts), GroupKind::Records)
+        let contents = contents.map(|content| &content.data).filter(|blocks| !blocks.is_empty());
+        self.staged(as_u32(records.len()), contents.cloned().collect(), GroupKind::Records)
     }
 
     /// Encodes one part of a checkpoint.
@@ -154,48 +152,20 @@ impl Journal {
             self.head.extend_from_slice(&[0; 4]);
             self.head.extend_from_slice(bytes);
         }
-        let parts = self.prepare(std::iter::empty());
-        self.staged(as_u32(part.len()), (0, parts), kind)
+        self.staged(as_u32(part.len()), GroupContents::new(), kind)
     }
 
-    /// Copies header and entries into the group buffer, along with contents that the file does not accept directly.
-    /// Returns the parts of the group.
-    fn prepare<'a>(&mut self, contents: impl Iterator<Item = &'a Bytes> + Clone) -> GroupParts {
-        let contents = contents.filter(|content| !content.is_empty());
-        let is_accepted = |content: &Bytes| accepts(&*self.file, content);
-        let mut at = self.head.len().next_multiple_of(PAGE);
-        let copied = contents.clone().filter(|content| !is_accepted(content));
-        let whole = at + copied.map(Bytes::len).sum::<usize>();
-        if self.group.len() < whole {
-            self.group = AlignedBuf::zeroed(whole.next_power_of_two());
+    /// Copies header and entries into the group buffer. The contents are aligned (`slabs.rs`).
+    fn staged(&mut self, entries: u32, contents: GroupContents, kind: GroupKind) -> StagedGroup {
+        let padded = self.head.len().next_multiple_of(PAGE);
+        if self.group.len() < padded {
+            self.group = AlignedBuf::zeroed(padded.next_power_of_two());
         }
         put(&mut self.group, 0, &self.head);
-        if let Some(padding) = self.group.get_mut(self.head.len()..at) {
+        if let Some(padding) = self.group.get_mut(self.head.len()..padded) {
             padding.fill(0);
         }
-        let mut parts: GroupParts = smallvec![GroupPart::Buffered(0..at)];
-        for content in contents {
-            if is_accepted(content) {
-                parts.push(GroupPart::Shared(content.clone()));
-                continue;
-            }
-            put(&mut self.group, at, content);
-            let end = at + content.len();
-            match parts.last_mut() {
-                Some(GroupPart::Buffered(before)) => before.end = end,
-                _shared => parts.push(GroupPart::Buffered(at..end)),
-            }
-            at = end;
-        }
-        parts
-    }
-
-    fn staged(
-        &self,
-        entries: u32,
-        (blocks, parts): (usize, GroupParts),
-        kind: GroupKind,
-    ) -> StagedGroup {
+        let blocks = contents.iter().map(|content| content.len() / BLOCK_SIZE).sum();
         let Cursor { end, number, chain } = self.cursor;
         let mut head = GroupHead {
             head_bytes: as_u32(self.head.len()),
@@ -213,7 +183,7 @@ impl Journal {
         if into + head.len() > self.size {
             head.position = end - into + self.size;
         }
-        StagedGroup { head, parts }
+        StagedGroup { head, contents }
     }
 
     /// Whether the staged group can be written without overwriting what replay needs.
@@ -235,11 +205,10 @@ impl Journal {
     pub(crate) fn write(&mut self, staged: &StagedGroup) -> Result<(), DiskError> {
         let head = &staged.head;
         let chain = head.seal(&mut self.group);
-        let parts = staged.parts.iter().map(|part| match part {
-            GroupPart::Buffered(range) => self.group.get(range.clone()).unwrap_or_default(),
-            GroupPart::Shared(content) => content,
-        });
-        let parts: SmallVec<[&[u8]; 16]> = parts.collect();
+        let padded = as_usize(u64::from(head.head_bytes)).next_multiple_of(PAGE);
+        let mut parts: SmallVec<[&[u8]; 16]> = SmallVec::new();
+        parts.push(self.group.split_at(padded).0);
+        parts.extend(staged.contents.iter().map(|content| &content[..]));
         debug_assert_eq!(as_u64(parts.iter().map(|part| part.len()).sum()), head.len());
         self.file.write_parts_durable(&parts, head.position % self.size)?;
         self.cursor = Cursor { end: staged.end(), number: head.number + 1, chain };
@@ -253,22 +222,18 @@ impl Journal {
 #[derive(Debug)]
 pub(crate) struct StagedGroup {
     head: GroupHead,
-    parts: GroupParts,
+    contents: GroupContents,
 }
 
-/// Where latency matters, a group has few parts.
-type GroupParts = SmallVec<[GroupPart; 4]>;
-
-/// A part of a group that is to be written.
-#[derive(Debug)]
-enum GroupPart {
-    /// These bytes of the group buffer.
-    Buffered(Range<usize>),
-    /// Content written directly from its receive buffer.
-    Shared(Bytes),
-}
+/// The blocks of a group's records. Where latency matters, there are few.
+type GroupContents = SmallVec<[Bytes; 4]>;
 
 impl StagedGroup {
+    /// Bytes of its blocks.
+    pub(crate) fn content_bytes(&self) -> u64 {
+        u64::from(self.head.payload_blocks) * as_u64(BLOCK_SIZE)
+    }
+
     /// Position after the group.
     pub(crate) fn end(&self) -> u64 {
         self.head.position + self.head.len()

@@ -33,6 +33,7 @@ mod reader;
 mod ring_reader;
 mod scan;
 mod shared;
+mod slabs;
 mod space;
 mod state_files;
 mod suspects;

@@ -19,6 +19,7 @@ use super::journal_bypass::{Claims, NewClaim, PLACED_BYTES, QueuedRecord, void_c
 use super::map::{MappedSlot, SlotMap, slots_of};
 use super::overlay::{BlockContent, Layer, resolve};
 use super::reader::ReadJob;
+use super::slabs::ContentSlabs;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
 use crate::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError};
 
@@ -142,6 +143,7 @@ pub(crate) struct LockedState {
     pub(crate) last: JournalSeq,
     /// Oldest first; the last one accepts writes.
     pub(crate) periods: VecDeque<Period>,
+    pub(super) slabs: ContentSlabs,
     pub(crate) map: SlotMap,
     pub(super) growth: Growth,
     /// Replicas as of the last appended record. A new incarnation starts empty.
@@ -215,6 +217,7 @@ impl StoreShared {
             newest_bytes: 0,
             last: JournalSeq(0),
             periods: VecDeque::from([period]),
+            slabs: ContentSlabs::default(),
             map,
             growth: Growth::default(),
             replicas,
@@ -279,7 +282,12 @@ impl StoreShared {
         }
         let was_empty = state.queue.is_empty();
         let mut urgent = false;
-        for ((seq, record), slots) in records.drain(..).zip(places.drain(..)) {
+        for ((seq, mut record), slots) in records.drain(..).zip(places.drain(..)) {
+            if let Record::Write { data, .. } | Record::Fill { data, .. } = &mut record
+                && slots.is_empty()
+            {
+                state.slabs.adopt(&mut data.data);
+            }
             state.note(&record, &slots);
             let cost = journal_cost(&record, &slots);
             let may_wait = record.may_wait();

@@ -6,6 +6,7 @@ mod damage;
 mod faults;
 mod full;
 mod large;
+mod memory;
 mod outgrown;
 mod points;
 mod running;
@@ -59,7 +60,7 @@ pub(super) fn content(first: u32, count: u32, mark: u8, mixed: bool) -> BlockDat
     let sums: Vec<_> =
         range.blocks().map(|b| (!(mixed && b.is_multiple_of(3))).then_some(sum)).collect();
     let blocks = sums.iter().flatten().count();
-    // Content with an even mark is aligned, and written without a copy. Other content has to be copied.
+    // Content with an even mark is aligned, so that large content is written without a copy.
     let (skipped, bytes) = (usize::from(mark % 2), blocks * BLOCK_SIZE);
     let data = Bytes::from_owner(AlignedBuf::copied(&vec![mark; skipped + bytes]));
     let data = data.slice(skipped..skipped + bytes);

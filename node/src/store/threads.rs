@@ -231,6 +231,17 @@ impl Store {
         }
     }
 
+    /// Starts a checkpoint if content is in memory. Not if the data file cannot grow, because the checkpoint might find
+    /// no space either.
+    pub fn release_memory(&self) {
+        let mut state = self.shared.lock();
+        let has_content = state.periods.back().is_some_and(|p| !p.layer.chunks.is_empty());
+        if has_content && !state.growth.failed {
+            state.checkpoint_wanted = true;
+            self.shared.journal_wake.notify();
+        }
+    }
+
     /// Reserves this many slots for writes that already have a position when the file system fills up.
     pub fn reserve_for_writes(&self, slots: usize) {
         self.shared.lock().map.reserve_for_writes(u32::try_from(slots).unwrap_or(u32::MAX));

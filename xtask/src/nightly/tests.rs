@@ -84,6 +84,7 @@ const TESTS: &[LongTest] = &[
     test("most-replicas", 10, LIVE, "restart::nodes_with_all_the_replicas").indivisible(),
     test("short-memory", 4, LIVE, "short_memory::"),
     test("bench", 5, LIVE, "speed::every_workload"),
+    test("memory", 2, LIVE, "memory::nodes_need"),
     test("fio", 5, LIVE, "speed::fio_through_nbd"),
     test("remirror", 4, LIVE, "remirror::"),
     test("log-cases", 3, units("log"), ""),

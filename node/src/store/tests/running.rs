@@ -189,6 +189,29 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
+#[test]
+fn an_idle_store_drops_its_content_from_memory_on_request_unless_its_file_system_is_full() {
+    let dir = folder_on_disk();
+    let mut live = Live::new(open_in(dir.path(), SMALL), Model::default());
+    let shared = live.opened.store.shared().clone();
+    let begins_checkpoint = |live: &Live| {
+        live.opened.store.release_memory();
+        let state = shared.lock();
+        state.checkpoint_wanted || state.periods.len() > 1 || state.checkpoints > 0
+    };
+    assert!(!begins_checkpoint(&live));
+    live.append(fill(0, 0, 2, 2));
+    live.await_durable();
+    shared.lock().growth.failed = true;
+    assert!(!begins_checkpoint(&live));
+    shared.lock().growth.failed = false;
+    assert!(begins_checkpoint(&live));
+    wait_until("the checkpoint", || shared.lock().checkpoints == 1);
+    assert!(shared.lock().periods.iter().all(|period| period.layer.chunks.is_empty()));
+    live.begin_read(1, 0, 1);
+    assert_eq!(live.answer(1), Some(2));
+}
+
 fn begin_checkpoint(shared: &StoreShared) {
     shared.lock().checkpoint_wanted = true;
     shared.journal_wake.notify();
