@@ -195,9 +195,9 @@ fn three_hosts_are_installed_as_the_page_says() {
     let _turn = ClusterPermit::alone();
     let folder = tempfile::tempdir().unwrap();
     // Where the page's build would have put it.
-    fs::create_dir_all(folder.path().join("target/release")).unwrap();
+    fs::create_dir_all(folder.path().join("target/dist")).unwrap();
     let binary = binary::ashlar().canonicalize().unwrap();
-    symlink(binary, folder.path().join("target/release/ashlar")).unwrap();
+    symlink(binary, folder.path().join("target/dist/ashlar")).unwrap();
     let hosts = [1, 2, 3].map(|number| Host::start(number, folder.path()));
     connect(&hosts);
 
