@@ -5,7 +5,9 @@ use super::stub_core::{self, registration};
 use ashlar_node::NodeSettings;
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame, push_message};
-use ashlar_types::message::data::{DATA_PROTOCOL_VERSION, DataMessage, HelloReply, HelloRole};
+use ashlar_types::message::data::{
+    DATA_PROTOCOL_VERSION, DataMessage, HelloReply, HelloRole, Refusal,
+};
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, NodeId, StartNumber, StoreId};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
@@ -142,6 +144,10 @@ impl Heard {
                     }
                 }
                 DataMessage::WriteDone { id }
+            }
+            // A client asks when a reply is late, as on a loaded host.
+            DataMessage::FindConfig { id, .. } => {
+                DataMessage::Refused { id, refusal: Refusal::UnknownChunk }
             }
             other => panic!("a client sent {other:?}"),
         }
