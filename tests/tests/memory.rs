@@ -1,9 +1,15 @@
 //! The memory of nodes with the default journal: under load, and after it.
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests panic and print diagnostics")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "tests panic and print diagnostics"
+)]
 
 use std::time::Duration;
 
 use ashlar_tests::wait;
+use serde_json::Value;
 
 use crate::many_chunks::{JOURNAL_BYTES, NODES, empty_zone, set_journal};
 
@@ -33,8 +39,16 @@ fn nodes_need_little_memory_under_load_and_return_it_afterwards() {
         };
         NODES.map(of_node).into_iter().max().unwrap()
     };
-    for load in ["--reads 0", "--reads 90", "--reads 0 --block 64KiB"] {
-        run(&format!("bench scratch --overwrite --depth 32 --seconds 10 {load}"));
+    // Each load fills at least one period of every node.
+    let loads =
+        [("--reads 0", 40_000), ("--reads 90", 100_000), ("--reads 0 --block 64KiB", 4_000)];
+    for (load, operations_min) in loads {
+        let bench = format!("bench scratch --overwrite --depth 32 --seconds 3 -o json {load}");
+        let mut operations = 0;
+        while operations < operations_min {
+            let report: Value = serde_json::from_str(&run(&bench)).unwrap();
+            operations += report["operations"].as_u64().unwrap();
+        }
         let mib = most_mib("VmHWM:");
         eprintln!("{load}: {mib} MiB");
         assert!(mib <= LOADED_MIB_MAX, "{load}: {mib} MiB");

@@ -78,7 +78,7 @@ impl LockedState {
             let part = BlockRange::new(index.saturating_mul(SLOT_BLOCKS), SLOT_BLOCKS);
             for (range, mut content) in from.take_data(chunk, part) {
                 if let BlockContent::Data { bytes, .. } = &mut content {
-                    // Otherwise it would keep a slab of the old period.
+                    // Replayed content is not aligned, and other content would keep a slab of the old period.
                     self.slabs.adopt(bytes);
                 }
                 records.extend(record_of(chunk, range, &content));

@@ -38,7 +38,7 @@ const SHARE_MAX: u64 = 4 << 20;
 const SMALL_RECORDS_MAX: usize = 1 << 16;
 
 /// Content that closes a period, because it stays in memory until the checkpoint: this part of the journal, which
-/// keeps a loaded node with the default one below 80 MiB. Shorter periods would write more map pages.
+/// keeps a node with the default one below 80 MiB at depth 32. Shorter periods would write more map pages.
 const CONTENT_SHARE: u64 = 12;
 /// Small journals are limited by their size alone.
 const CONTENT_LIMIT_MIN: u64 = 16 << 20;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  append -> queue + overlay (at once readable) -> journal thread: one write, one sync -> Durable
-//!                     |                                   |  when three eighths of the ring are full
+//!                     |                                   |  when much of the ring or of the memory is used
 //!                     v                                   v
 //!  read  <- overlay, else data file <---- apply thread: data, sync, map, sync, superblock
 //! ```

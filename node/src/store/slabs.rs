@@ -2,7 +2,7 @@
 //!
 //! Small content arrives as a slice of a receive buffer, and would keep all of that allocated: with the requests around
 //! it, and the content of other stores. So it is copied once, into slabs that the store fills in order. There it is
-//! aligned, and goes to the journal and to the data file without another copy.
+//! aligned, as the journal requires.
 
 use ashlar_env::disk::IO_ALIGN;
 use ashlar_proto::frame::LARGE_BYTES;
@@ -16,7 +16,7 @@ const SLAB_BYTES: usize = 256 << 10;
 pub(crate) struct ContentSlabs(BytesMut);
 
 impl ContentSlabs {
-    /// Makes whole blocks fit to be kept: aligned, and in a buffer that holds nothing else.
+    /// Makes whole blocks fit to be kept: aligned, and either large or in a slab.
     pub(crate) fn adopt(&mut self, blocks: &mut Bytes) {
         let has_own_buffer =
             blocks.len() >= LARGE_BYTES && blocks.as_ptr().addr().is_multiple_of(IO_ALIGN);

@@ -422,8 +422,8 @@ fn apply_thread(mut applier: Applier, reporter: &Reporter) {
 }
 
 /// Runs a checkpoint. If there is no space for the replica state, retries until there is, or until the store stops; the
-/// next start then replays from the same position as this one. Meanwhile the store serves reads, and journals what fits
-/// the ring.
+/// next start then replays from the same position as this one. Meanwhile the store serves reads, and journals the start
+/// of the next period.
 fn run_job(applier: &mut Applier, job: &ApplyJob, reporter: &Reporter) -> Result<(), StoreFailure> {
     let shared = applier.shared.clone();
     while !applier.run(job)? {

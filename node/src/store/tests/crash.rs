@@ -42,6 +42,8 @@ enum Op {
     Seal,
     Checkpoint,
     Reopen,
+    /// Until the next start, content closes periods, as in a large journal.
+    LimitContent,
 }
 
 /// The journal has space for several large records, should they be journalled.
@@ -85,6 +87,7 @@ fn arbitrary_op() -> impl Strategy<Value = Op> {
         2 => Just(Op::Seal),
         1 => Just(Op::Checkpoint),
         1 => Just(Op::Reopen),
+        1 => Just(Op::LimitContent),
     ]
 }
 
@@ -121,7 +124,9 @@ fn record(op: &Op, model: &Model, mark: u8) -> Option<Record> {
             adopt(n, Epoch(epoch).next().0, if again { incarnation } else { incarnation + 1 })
         }
         Op::Erase { n } => Record::Erase { chunk: chunk(n) },
-        Op::Step | Op::Apply | Op::Seal | Op::Checkpoint | Op::Reopen => return None,
+        Op::Step | Op::Apply | Op::Seal | Op::Checkpoint | Op::Reopen | Op::LimitContent => {
+            return None;
+        }
     })
 }
 
@@ -161,6 +166,10 @@ impl Run {
             Op::Apply => self.rig.apply().map(|_| ()),
             Op::Seal => self.rig.parts.committer.seal(),
             Op::Checkpoint => self.rig.checkpoint(),
+            Op::LimitContent => {
+                self.rig.parts.committer.content_limit = 4 * BLOCK_SIZE as u64;
+                Ok(())
+            }
             Op::Reopen => {
                 self.rig.settle()?;
                 match Rig::try_open(disk, &self.options) {

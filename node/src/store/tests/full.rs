@@ -288,6 +288,16 @@ fn kills_in_the_middle_of_checkpoints_that_carry_content_on_use_up_no_journal() 
 }
 
 #[test]
+fn content_that_is_carried_on_does_not_close_the_next_period() {
+    let mut rig = without_more(&MemDisk::new());
+    (SLOTS / 8 * 7..SLOTS + 60).for_each(|nth| rig.append_as([slot(nth, 2)], true).unwrap());
+    rig.checkpoint().unwrap();
+    assert_eq!(rig.parts.shared.lock().map.overfull(), 60);
+    rig.parts.committer.content_limit = BLOCK_SIZE as u64;
+    assert_eq!(rig.step(), Ok(CommitStep::Idle));
+}
+
+#[test]
 fn the_larger_the_state_the_less_is_carried_on_and_load_ends_no_store() {
     let mut rig = without_more(&MemDisk::new());
     // A checkpoint of them takes a twelfth of the journal.
