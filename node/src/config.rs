@@ -38,10 +38,12 @@ const NETWORK_BYTES_PER_SECOND_MIN: u64 = 1_250_000;
 const JOURNAL_BYTES_DEFAULT: u64 = 256 << 20;
 /// Smallest journal: a few of the largest records must fit, or writers block each other.
 const JOURNAL_BYTES_MIN: u64 = 16 << 20;
-/// Largest journal: its content stays in memory until it is applied.
+/// Largest journal: the start reads it into memory.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
 /// The journal size must be a multiple of this.
 const JOURNAL_BYTES_STEP: u64 = 64 << 10;
+/// With less, each of the largest records would cause a checkpoint.
+const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
 /// Smallest store that makes sense: one chunk of a volume.
 const CAPACITY_BYTES_MIN: u64 = 64 << 20;
 /// How long readopting a stale replica is preferred to placing a new one (design.md section 7).
@@ -82,6 +84,8 @@ pub struct NodeSettings {
     pub control: Vec<String>,
     /// Bytes of each store's journal, preallocated.
     pub journal_bytes: u64,
+    /// Bytes of journalled content that cause a checkpoint of a store.
+    pub checkpoint_bytes: u64,
     /// Capacity of each store for replicas, in bytes.
     pub capacity_bytes: u64,
     /// How disk I/O is submitted to the kernel.
@@ -148,6 +152,8 @@ struct RawConfig {
     control: Vec<String>,
     #[serde(default = "default_journal_bytes")]
     journal_bytes: u64,
+    #[serde(default = "default_checkpoint_bytes")]
+    checkpoint_bytes: u64,
     capacity_bytes: u64,
     #[serde(default = "default_engine")]
     io_engine: String,
@@ -167,6 +173,10 @@ struct RawConfig {
 
 const fn default_journal_bytes() -> u64 {
     JOURNAL_BYTES_DEFAULT
+}
+
+const fn default_checkpoint_bytes() -> u64 {
+    crate::store::CHECKPOINT_BYTES_DEFAULT
 }
 
 fn default_engine() -> String {
@@ -273,6 +283,7 @@ impl FromStr for NodeSettings {
             rack: rack(raw.rack)?,
             control: raw.control.iter().map(|one| endpoint(one)).collect::<Result<_, _>>()?,
             journal_bytes: raw.journal_bytes,
+            checkpoint_bytes: raw.checkpoint_bytes,
             capacity_bytes: raw.capacity_bytes,
             io_engine,
             readopt_window: Duration::from_secs(raw.readopt_window_seconds),
@@ -326,6 +337,13 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
             "journal_bytes",
             format!("{} is not a supported size", raw.journal_bytes),
             "use 16 MiB (16777216) to 1 GiB, a multiple of 64 KiB",
+        ));
+    }
+    if raw.checkpoint_bytes < CHECKPOINT_BYTES_MIN {
+        return Err(wrong(
+            "checkpoint_bytes",
+            format!("{} is too small", raw.checkpoint_bytes),
+            "use 1 MiB (1048576) or more",
         ));
     }
     if raw.capacity_bytes < CAPACITY_BYTES_MIN {
@@ -428,7 +446,7 @@ mod tests {
         assert_eq!(config.stores, [Path::new("/tmp/node-3/store")]);
         assert_eq!(config.rack, "");
         assert_eq!(config.clone().with_rack("r7".into()).unwrap().rack, "r7");
-        assert_eq!(config.journal_bytes, 256 << 20);
+        assert_eq!((config.journal_bytes, config.checkpoint_bytes), (256 << 20, 24 << 20));
         assert_eq!(config.readopt_window, Duration::from_secs(600));
         assert_eq!(config.scrub_bytes_per_second, 16 << 20);
         assert_eq!(config.scrub_cycle, Duration::from_secs(604_800));
@@ -452,6 +470,7 @@ mod tests {
             ("http://127.3.1.1:7100", "http://127.3.1.1", "control"),
             ("17179869184", "4096", "capacity_bytes"),
             ("node = 3", "node = 3\njournal_bytes = 1", "journal_bytes"),
+            ("node = 3", "node = 3\ncheckpoint_bytes = 24", "checkpoint_bytes"),
             ("node = 3", "node = 3\nio_engine = \"magic\"", "io_engine"),
             ("node = 3", "node = 3\nstores = [\"/a\", \"\"]", "stores"),
             ("node = 3", "node = 3\nstores = [\"/a\", \"/b\", \"/a\"]", "stores"),

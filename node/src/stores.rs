@@ -119,6 +119,7 @@ fn open(
 ) -> Result<OpenedStore, OpenError> {
     let options = StoreOptions {
         journal_bytes: config.journal_bytes,
+        checkpoint_bytes: config.checkpoint_bytes,
         capacity_bytes: config.capacity_bytes,
         engine: config.io_engine,
         start_above: floor,

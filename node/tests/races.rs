@@ -56,6 +56,7 @@ use sync::{Condvar, Mutex};
 
 const OPTIONS: StoreOptions = StoreOptions {
     journal_bytes: 256 << 10,
+    checkpoint_bytes: store::CHECKPOINT_BYTES_DEFAULT,
     capacity_bytes: 24 << 20,
     engine: EngineChoice::Inline,
     start_above: StartNumber(0),

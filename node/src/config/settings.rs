@@ -130,6 +130,14 @@ pub const SETTINGS: &[Setting] = &[
          it. Startup reads the whole journal: about half a second for 256 MiB.",
     ),
     Setting::optional(
+        "checkpoint_bytes",
+        "25165824",
+        "bytes",
+        "from 1 MiB",
+        "Journalled data that a store keeps in [memory](performance.md#memory) before a checkpoint. More saves \
+         disk writes, up to three eighths of the journal.",
+    ),
+    Setting::optional(
         "io_engine",
         "\"auto\"",
         "",

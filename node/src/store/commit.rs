@@ -37,12 +37,6 @@ const SHARE_MAX: u64 = 4 << 20;
 /// more than replaying them. A million would fit into a period, and each node start adds some for every replica.
 const SMALL_RECORDS_MAX: usize = 1 << 16;
 
-/// Content that closes a period, because it stays in memory until the checkpoint: this part of the journal, which
-/// keeps a node with the default one below 80 MiB at depth 32. Shorter periods would write more map pages.
-const CONTENT_SHARE: u64 = 12;
-/// Small journals are limited by their size alone.
-const CONTENT_LIMIT_MIN: u64 = 16 << 20;
-
 /// How much of a period may be written before the previous one is applied at all, in thousandths.
 const HEAD_START: u64 = 400;
 
@@ -106,17 +100,18 @@ pub(super) const fn group_limit(journal_bytes: u64) -> u64 {
 
 impl Committer {
     /// `data` is a separate descriptor, see [`write_placed`]. `outgrown`: the state is in the state files.
+    /// `content_limit` is [`super::StoreOptions::checkpoint_bytes`].
     pub(crate) fn new(
         shared: Arc<StoreShared>,
         journal: Journal,
         (data, engine): (Arc<dyn DiskFile>, IoEngine),
         (state, outgrown): (DurableState, bool),
+        content_limit: u64,
         reporter: Reporter,
     ) -> Self {
         // Replayed records count as part of the first period.
         let period_start = journal.cursor().end - journal.used();
         let (share, share_at_need) = ((journal.size() / 8).min(SHARE_MAX), journal.size() / 3);
-        let content_limit = (journal.size() / CONTENT_SHARE).max(CONTENT_LIMIT_MIN);
         let mut committer = Self {
             shared,
             journal,
@@ -130,7 +125,7 @@ impl Committer {
             written: JournalSeq(0),
             period_start,
             period_content: 0,
-            content_limit,
+            content_limit: content_limit.max(1),
             small_records: 0,
             share,
             share_at_need,

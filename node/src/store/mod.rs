@@ -51,12 +51,18 @@ use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StartNumber, StoreId,
 pub use ring_reader::RingReader;
 pub use threads::Store;
 
+/// Default of [`StoreOptions::checkpoint_bytes`]. It keeps a node with one store below 80 MiB at depth 32. Less would
+/// write more map pages.
+pub const CHECKPOINT_BYTES_DEFAULT: u64 = 24 << 20;
+
 /// Options of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
     /// Size of the journal in bytes; fixed at creation. A multiple of 64 KiB from 16 MiB to 1 GiB.
     /// Replay reads all of it, at about 1 GiB/s.
     pub journal_bytes: u64,
+    /// Bytes of journalled content that cause a checkpoint. It stays in memory until then.
+    pub checkpoint_bytes: u64,
     /// Bytes that the zone may reserve for replicas. The data file grows in steps, and may
     /// temporarily be larger.
     pub capacity_bytes: u64,
@@ -70,6 +76,7 @@ impl Default for StoreOptions {
     fn default() -> Self {
         Self {
             journal_bytes: 32 << 20,
+            checkpoint_bytes: CHECKPOINT_BYTES_DEFAULT,
             capacity_bytes: 16 << 30,
             engine: EngineChoice::Auto,
             start_above: StartNumber(0),

@@ -39,6 +39,7 @@ const CHUNK_BLOCKS: u32 = 1024;
 
 pub(super) const SMALL: StoreOptions = StoreOptions {
     journal_bytes: 256 << 10,
+    checkpoint_bytes: CHECKPOINT_BYTES_DEFAULT,
     capacity_bytes: 64 << 20,
     engine: EngineChoice::Threads,
     start_above: StartNumber(0),

@@ -15,8 +15,8 @@ fn journalled_content_does_not_keep_the_buffer_that_it_arrived_in() {
 
 #[test]
 fn much_content_closes_a_period_and_holds_the_next_one_back() {
-    let mut rig = Rig::open(&MemDisk::new());
-    rig.parts.committer.content_limit = 4 * BLOCK_SIZE as u64;
+    let options = StoreOptions { checkpoint_bytes: 4 * BLOCK_SIZE as u64, ..SMALL };
+    let mut rig = Rig::try_open(&MemDisk::new(), &options).unwrap();
     let mut write = |blocks| {
         rig.append([fill(0, 0, blocks, 2)]).unwrap();
         let steps = std::iter::repeat_with(|| rig.step().unwrap());
