@@ -184,14 +184,9 @@ fn open_found(
     // A separate descriptor for the journal thread: see `journal_bypass::write_placed`.
     let own = (part(disk, DATA)?, IoEngine::start(options.engine)?);
     let known = (state.clone(), outgrown.is_some());
-    let mut committer = Committer::new(
-        shared.clone(),
-        journal,
-        own,
-        known,
-        options.checkpoint_bytes,
-        reporter.clone(),
-    );
+    let limit = options.checkpoint_bytes;
+    let mut committer =
+        Committer::new(shared.clone(), journal, own, known, limit, reporter.clone());
     committer.small_records = small_records;
     let applier = Applier {
         shared: shared.clone(),
