@@ -173,8 +173,11 @@ impl Applier {
         };
         let mut work = self.plan(job)?;
         self.merge(&mut work);
-        self.write_data(&work)?;
-        let pages = self.write_map(&work)?;
+        // Progress counts runs of blocks and pages alike. A large trim has only pages.
+        let runs: usize = work.iter().map(|work| work.writes.len()).sum();
+        let steps = runs + work.len();
+        self.write_data(&work, steps)?;
+        let pages = self.write_map(&work, steps)?;
         let mut digest = self.superblock.map_digest;
         let used = {
             let state = self.shared.lock();
@@ -244,14 +247,11 @@ impl Applier {
         Ok(out)
     }
 
-    /// Writes all blocks to the data file and syncs it.
-    fn write_data(&mut self, work: &[SlotWork]) -> Result<(), DiskError> {
-        // Progress counts data as three quarters of the work, and map pages as the rest.
-        let of = work.len() * 4 / 3;
+    /// Writes all blocks to the data file and syncs it. They are the first of the checkpoint's `steps`.
+    fn write_data(&mut self, work: &[SlotWork], steps: usize) -> Result<(), DiskError> {
         let mut ops = Vec::new();
-        let mut bytes = 0;
-        let mut any = false;
-        for (nth, work) in work.iter().enumerate() {
+        let (mut bytes, mut done) = (0, 0);
+        for work in work {
             let base = u64::from(work.change.slot) * SLOT_BYTES;
             let adjacent = |a: &(BlockRange, BlockContent), b: &(BlockRange, BlockContent)| {
                 a.0.end() == b.0.first
@@ -261,25 +261,26 @@ impl Applier {
                 let buf = self.gather(run);
                 let offset = base + u64::from(first.first) * as_u64(BLOCK_SIZE);
                 bytes += buf.len();
-                any = true;
+                done += run.len();
                 ops.push(IoOp::new(self.shared.data.clone(), offset, buf));
                 if bytes >= BATCH_BYTES || ops.len() >= BATCH_OPS {
                     self.run_batch(std::mem::take(&mut ops))?;
                     bytes = 0;
-                    self.report_progress(nth, of);
+                    self.report_progress(done, steps);
                 }
             }
         }
         self.run_batch(ops)?;
-        if any { self.shared.data.sync_data() } else { Ok(()) }
+        if done > 0 { self.shared.data.sync_data() } else { Ok(()) }
     }
 
-    /// Writes the changed map pages and syncs the map file.
-    fn write_map(&mut self, work: &[SlotWork]) -> Result<Vec<PageState>, DiskError> {
+    /// Writes the changed map pages and syncs the map file. They are the last of the checkpoint's `steps`.
+    fn write_map(&mut self, work: &[SlotWork], steps: usize) -> Result<Vec<PageState>, DiskError> {
         let (store, number) = (self.superblock.store, self.superblock.checkpoint + 1);
         let mut pages = Vec::with_capacity(work.len());
         let mut ops = Vec::new();
-        self.report_progress(3, 4);
+        let first_step = steps - work.len();
+        self.report_progress(first_step, steps);
         for work in work {
             let slot = work.change.slot;
             let old = self.shared.lock().map.page(slot);
@@ -292,6 +293,7 @@ impl Applier {
             // Write in batches: a deleted volume may have a million slots.
             if ops.len() >= BATCH_OPS {
                 self.run_batch(std::mem::take(&mut ops))?;
+                self.report_progress(first_step + pages.len(), steps);
             }
         }
         self.run_batch(ops)?;

@@ -51,6 +51,25 @@ pub(crate) enum CommitStep {
     NeedsApply,
 }
 
+/// What a period has journalled.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PeriodCounts {
+    /// Content that a checkpoint has carried over does not count, or it would close each period at once.
+    content_bytes: u64,
+    /// Records without content.
+    pub(super) small_records: usize,
+}
+
+impl PeriodCounts {
+    /// Counts a record that is in the journal together with its content, if it has any.
+    pub(super) fn add(&mut self, record: &Record) {
+        match record.content() {
+            Some(content) => self.content_bytes += as_u64(content.data.len()),
+            None => self.small_records += 1,
+        }
+    }
+}
+
 /// Writes and syncs the journal.
 #[derive(Debug)]
 pub(crate) struct Committer {
@@ -70,12 +89,12 @@ pub(crate) struct Committer {
     written: JournalSeq,
     /// Where this period begins in the journal.
     period_start: u64,
-    /// Bytes of content journalled in it, and their limit. Content that was carried over does not count, or it would
-    /// close each period at once.
-    period_content: u64,
+    pub(super) period: PeriodCounts,
+    /// See [`super::StoreOptions::checkpoint_bytes`].
     pub(super) content_limit: u64,
-    /// Records without content in it.
-    pub(super) small_records: usize,
+    /// Bytes that the last checkpoint has journalled. A period may take as much content, so that checkpoints never
+    /// make up most of the journal.
+    checkpoint_cost: u64,
     /// Largest checkpoint that is written to the journal, in bytes.
     pub(super) share: u64,
     /// The same limit while there is no space for the state files.
@@ -124,9 +143,9 @@ impl Committer {
             batch_placed: false,
             written: JournalSeq(0),
             period_start,
-            period_content: 0,
+            period: PeriodCounts::default(),
             content_limit: content_limit.max(1),
-            small_records: 0,
+            checkpoint_cost: 0,
             share,
             share_at_need,
             outgrown,
@@ -230,10 +249,11 @@ impl Committer {
             self.batch_placed = true;
         }
         self.write_group(&staged)?;
-        self.period_content += staged.content_bytes();
-        for QueuedRecord { record, .. } in &self.batch {
+        for QueuedRecord { record, slots, .. } in &self.batch {
             self.state.apply(record);
-            self.small_records += usize::from(record.content().is_none());
+            if slots.is_empty() {
+                self.period.add(record);
+            }
             // The state grows by less than four times the fields of a record.
             self.checkpoint_bound += 4 * as_u64(record_fields_len(record));
         }
@@ -335,9 +355,8 @@ impl Committer {
     fn boundary(&mut self) -> Option<JournalSeq> {
         let mut state = self.shared.lock();
         let first = usize::from(state.is_applying());
-        let filling =
-            self.period_bytes() > self.period_limit() || self.period_content > self.content_limit;
-        let is_long = self.small_records > SMALL_RECORDS_MAX.max(2 * self.state.len());
+        let filling = self.period_use().into_iter().any(|(used, limit)| used > limit);
+        let is_long = self.period.small_records > SMALL_RECORDS_MAX.max(2 * self.state.len());
         let wanted = (state.checkpoint_wanted || is_long) && first == 0;
         if (filling || wanted) && state.periods.len() == first + 1 {
             state.checkpoint_wanted = false;
@@ -348,20 +367,21 @@ impl Committer {
         (end <= self.written).then_some(end)
     }
 
-    fn period_bytes(&self) -> u64 {
-        self.journal.cursor().end - self.period_start
+    /// The bytes that this period uses in the journal and in memory, each with its limit.
+    fn period_use(&self) -> [(u64, u64); 2] {
+        [
+            (self.journal.cursor().end - self.period_start, self.journal.size() / 8 * 3),
+            (self.period.content_bytes, self.content_limit.max(self.checkpoint_cost)),
+        ]
     }
 
-    fn period_limit(&self) -> u64 {
-        self.journal.size() / 8 * 3
-    }
-
-    /// Whether this period has filled faster than the previous one is being applied.
+    /// Whether this period has filled faster than the previous one is being applied. It may be full only when that is
+    /// done, because then all writes wait.
     fn is_ahead(&self) -> bool {
         let state = self.shared.lock();
-        let filled = self.period_bytes() * 1000 / self.period_limit();
-        let filled = filled.max(self.period_content * 1000 / self.content_limit);
-        state.is_applying() && filled > state.progress + HEAD_START
+        let allowed = HEAD_START + state.progress * (1000 - HEAD_START) / 1000;
+        state.is_applying()
+            && self.period_use().into_iter().any(|(used, limit)| used * 1000 / limit > allowed)
     }
 
     /// Takes the next records; `false` if there are none, or all of them can still wait.
@@ -442,7 +462,8 @@ impl Committer {
             self.write_group(&staged)?;
         }
         let carried = self.write_carried_over(whole)?;
-        (self.period_start, self.period_content, self.small_records) = (mark.end, 0, 0);
+        (self.period_start, self.period) = (mark.end, PeriodCounts::default());
+        self.checkpoint_cost = whole + carried;
         self.outgrown = outgrown.is_some();
         self.checkpoint_bound = if self.outgrown { 0 } else { whole };
         // Reserve space for the state files before the state outgrows the journal.

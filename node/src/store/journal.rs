@@ -229,11 +229,6 @@ pub(crate) struct StagedGroup {
 type GroupContents = SmallVec<[Bytes; 4]>;
 
 impl StagedGroup {
-    /// Bytes of its blocks.
-    pub(crate) fn content_bytes(&self) -> u64 {
-        u64::from(self.head.payload_blocks) * as_u64(BLOCK_SIZE)
-    }
-
     /// Position after the group.
     pub(crate) fn end(&self) -> u64 {
         self.head.position + self.head.len()

@@ -24,7 +24,7 @@ use ashlar_node_core::record::Record;
 use ashlar_types::{ChunkId, ReplicaId, StartNumber, StoreId};
 
 use super::apply::{Applier, write_superblock};
-use super::commit::Committer;
+use super::commit::{Committer, PeriodCounts};
 use super::format::{DecodeFailure, PAGE, SLOT_BYTES, Superblock, VERSION, as_u64};
 use super::journal::{Cursor, Journal, ReplayEnd, ReplayedItem, Replayer, replay, wipe};
 use super::journal_bypass::{Bits, Claims, add_claim, void_claims};
@@ -163,7 +163,7 @@ fn open_found(
 
     replayed.end_checkpoint();
     let ReplayEnd { cursor, .. } = end;
-    let JournalReplay { mut state, replicas, layer, claims, small_records, .. } = replayed;
+    let JournalReplay { mut state, replicas, layer, claims, period, .. } = replayed;
     suspects.mark(&mut state);
     let journal_bytes = superblock.journal_bytes;
     let shared =
@@ -187,7 +187,7 @@ fn open_found(
     let limit = options.checkpoint_bytes;
     let mut committer =
         Committer::new(shared.clone(), journal, own, known, limit, reporter.clone());
-    committer.small_records = small_records;
+    committer.period = period;
     let applier = Applier {
         shared: shared.clone(),
         super_file,
@@ -249,8 +249,7 @@ struct JournalReplay {
     /// Blocks of the data file used by large writes.
     claims: Claims,
     in_records: bool,
-    /// Records without content.
-    small_records: usize,
+    period: PeriodCounts,
     /// Chunks with records whose content is damaged.
     damaged: BTreeSet<ChunkId>,
 }
@@ -280,7 +279,7 @@ impl Replayer for JournalReplay {
             }),
             ReplayedItem::Record(record) => {
                 self.end_checkpoint();
-                self.small_records += usize::from(record.content().is_none());
+                self.period.add(&record);
                 note_record(&mut self.layer, &mut self.replicas, &record, &[]);
                 let replaces = matches!(record, Record::Adopt { .. } | Record::Erase { .. });
                 if replaces && self.layer.is_cleared(record.chunk()) {

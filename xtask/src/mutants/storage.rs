@@ -35,7 +35,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "crash points: blocks of a checkpoint are synced before the map",
         changes: &[(
             "node/src/store/apply.rs",
-            "if any { «self.shared.data.sync_data()» }",
+            "if done > 0 { «self.shared.data.sync_data()» }",
             "Ok(())",
         )],
         noticed_by: &[POINTS],

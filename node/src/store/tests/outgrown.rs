@@ -60,7 +60,7 @@ fn starts_do_not_take_longer_and_longer_in_a_journal_that_is_far_from_full() {
     let mut replayed = Vec::new();
     for start in 1..=4 {
         let mut rig = Rig::try_open(&disk, &options).unwrap();
-        replayed.push(rig.parts.committer.small_records);
+        replayed.push(rig.parts.committer.period.small_records);
         let term = Term { elected: Epoch(1), start: StartNumber(start) };
         rig.append([adopt(0, 1, 1)]).unwrap();
         rig.append((1..30_000).map(|_| Record::FollowTerm { chunk: chunk(0), term })).unwrap();
