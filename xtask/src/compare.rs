@@ -24,7 +24,7 @@ pub(crate) mod ladder;
 mod loads;
 mod subjects;
 mod table;
-mod tools;
+pub(crate) mod tools;
 
 /// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
@@ -45,6 +45,8 @@ pub(crate) struct CompareOptions {
     turns: u32,
     /// Parent of the folder that holds the replicas.
     place: PathBuf,
+    /// The binary to measure, instead of a release build of these sources.
+    binary: Option<PathBuf>,
     json: Option<PathBuf>,
     before: Option<PathBuf>,
     /// Whether to write the table to `docs/performance.md`.
@@ -57,8 +59,15 @@ impl CompareOptions {
     /// Parses the command line; `None` if it is invalid.
     pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
         let place = PathBuf::from(PLACE);
-        let mut options =
-            Self { turns: TURNS, place, json: None, before: None, page: false, ceph: true };
+        let mut options = Self {
+            turns: TURNS,
+            place,
+            binary: None,
+            json: None,
+            before: None,
+            page: false,
+            ceph: true,
+        };
         loop {
             arguments = match arguments {
                 [] => return Some(options),
@@ -77,6 +86,7 @@ impl CompareOptions {
                             options.turns = (1..=TURNS_MAX).contains(&turns).then_some(turns)?;
                         }
                         "--dir" => options.place = PathBuf::from(value),
+                        "--binary" => options.binary = Some(PathBuf::from(value)),
                         "--json" => options.json = Some(PathBuf::from(value)),
                         "--before" => options.before = Some(PathBuf::from(value)),
                         _ => return None,
@@ -86,6 +96,19 @@ impl CompareOptions {
                 _ => return None,
             };
         }
+    }
+
+    /// The binary to measure; builds it unless one is named.
+    fn ashlar(&self) -> anyhow::Result<PathBuf> {
+        let Some(binary) = &self.binary else { return crate::build_release() };
+        // It runs in another folder.
+        binary.canonicalize().with_context(|| format!("use {}", binary.display()))
+    }
+
+    /// Says above a table which binary was measured.
+    fn with_binary_named(&self, figures: &str) -> String {
+        let binary = self.binary.as_deref().unwrap_or(Path::new("target/release/ashlar"));
+        format!("`{}` on {figures}", binary.display())
     }
 }
 
@@ -101,10 +124,10 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
         let file = File::options().create(true).append(true).open(path);
         file.with_context(|| format!("write {}", path.display()))?;
     }
-    let ashlar = crate::build_release()?;
+    let ashlar = options.ashlar()?;
     programs::catch_signals()?;
     let table = measure(&ashlar, options)?;
-    let figures = table.markdown();
+    let figures = options.with_binary_named(&table.markdown());
     print!("{figures}");
     if let Some(path) = &options.json {
         let text = format!("{:#}\n", table.json());
@@ -214,12 +237,14 @@ mod tests {
         let all = CompareOptions {
             turns: 5,
             place: PathBuf::from("here"),
+            binary: Some(PathBuf::from("it")),
             json: Some(PathBuf::from("new.json")),
             before: Some(PathBuf::from("old.json")),
             page: true,
             ceph: false,
         };
-        let line = "--turns 5 --dir here --page --no-ceph --json new.json --before old.json";
+        let line =
+            "--turns 5 --dir here --binary it --page --no-ceph --json new.json --before old.json";
         assert_eq!(read(line), Some(all));
         for wrong in
             ["--turns 0", "--turns 101", "--turns x", "--json", "--json --page", "--fast 1", "here"]

@@ -1,7 +1,7 @@
-//! `cargo xtask`: repository checks, long test runs, and measurements for the documentation.
+//! `cargo xtask`: repository checks, long test runs, measurements for the documentation, and the production build.
 //!
-//! Decides which check runs; each check has its own file under `tidy/`. It does not build the product or test its
-//! behaviour: `cargo test --workspace` does that.
+//! Decides which check runs; each check has its own file under `tidy/`. It does not test the product's behaviour:
+//! `cargo test --workspace` does that.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -18,6 +18,7 @@ mod artifacts;
 mod chaos;
 mod compare;
 mod dev;
+mod dist;
 mod figures;
 mod host;
 mod mutants;
@@ -29,6 +30,7 @@ const USAGE: &str = "\
 usage: cargo xtask <command>
   tidy                               check the repository: imports, file sizes, licences, documents
   reference                          write docs/cli.md from the command line's own definition
+  dist                               build target/dist/ashlar for production, with profile-guided optimisation
   mutants [TEXT]                     take out one safety rule after another (those whose files, words or
                                      tests hold TEXT); tests or the simulation must notice each time
   mutants --generated [--minutes N]  the same with mutants that cargo-mutants makes of the cores: as many as
@@ -36,14 +38,14 @@ usage: cargo xtask <command>
   nightly [--hours N] [--resume] [STAGE...]
                                      the long runs, in stages that fit into the time (3 hours); --resume goes
                                      on with the stages that an interrupted run has left
-  compare [--turns N] [--dir FOLDER] [--json FILE] [--before FILE] [--no-ceph] [--page]
+  compare [--turns N] [--dir FOLDER] [--binary FILE] [--json FILE] [--before FILE] [--no-ceph] [--page]
                                      how fast Ashlar is beside nbdkit's memory plugin, and Ceph where it is
                                      installed, each load in N turns (3); replicas are in FOLDER (/dev/shm); --json
                                      keeps the result, --before fails if a ratio is 10 % worse than in such a file,
-                                     --page updates docs/performance.md
+                                     --page updates docs/performance.md; --binary is measured instead of a release build
   ladder [--turns N] [--dir FOLDER] [--page]
                                      where the CPU time of a write goes: each stage alone, beside a whole zone
-  floor [--turns N] [--page]
+  floor [--turns N] [--binary FILE] [--page]
                                      the same loads on a bare replicator without a protocol, beside a whole zone
   chaos [--backend NAME...] [--scenario NAME...] [--minutes N] [--json FILE] [--page]
                                      every scenario of `ashlar chaos` on each kind of region that this host can
@@ -57,6 +59,7 @@ fn main() -> ExitCode {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match arguments.as_slice() {
         ["tidy"] => run_tidy(),
+        ["dist"] => dist::run(),
         ["reference"] => write_reference(),
         ["mutants"] => run_mutants(""),
         ["mutants", "--generated"] => run_generated("20"),

@@ -34,7 +34,7 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     // On a disk, the bare replicator would gain from the page cache, and lose by its growing journal.
     ensure!(options.place == Path::new(super::PLACE), "the floor is measured only in memory");
     super::tools::check_tools()?;
-    let (ashlar, bare) = (crate::build_release()?, super::build_bench(["--bin", "bare"], "bare")?);
+    let (ashlar, bare) = (options.ashlar()?, super::build_bench(["--bin", "bare"], "bare")?);
     programs::catch_signals()?;
     eprintln!("starting nbdkit and a zone in {}", options.place.display());
     let subjects = Subjects::start(&ashlar, &options.place, false)?;
@@ -59,6 +59,7 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
         host::describe(subjects.folder()),
         options.turns
     );
+    let figures = options.with_binary_named(&figures);
     print!("{figures}");
     if options.page {
         PAGE.write(&crate::repository(), &figures)?;

@@ -55,6 +55,7 @@ struct Column {
 /// The same as for `cargo xtask compare`.
 pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     ensure!(options.json.is_none() && options.before.is_none(), "only `compare` keeps results");
+    ensure!(options.binary.is_none(), "the stages and the zone must be built alike: no --binary");
     super::tools::check_tools()?;
     let (ashlar, ladder) =
         (crate::build_release()?, super::build_bench(["--example", "ladder"], "examples/ladder")?);
@@ -72,6 +73,7 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
         columns.push(Column { load: load.name, turns });
     }
     let figures = markdown(&host::describe(subjects.folder()), &columns);
+    let figures = options.with_binary_named(&figures);
     print!("{figures}");
     if options.page {
         PAGE.write(&crate::repository(), &figures)?;

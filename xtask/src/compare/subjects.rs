@@ -10,7 +10,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use serde_json::Value;
 
 use super::ceph::{self, Ceph};
 use super::fio::Fio;
@@ -22,7 +21,7 @@ use crate::programs::{self, ChildProcess, Folder};
 /// Space for two volumes of 1 GiB with three replicas each, journals and logs.
 const ROOM_MIB: u64 = 7 << 10;
 
-/// Time limit for nbdkit or the zone to start, and for replicas to be complete.
+/// Time limit for nbdkit to start.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
 /// Everything that is compared.
@@ -42,7 +41,8 @@ impl Subjects {
     /// If there is no room, or something does not start.
     pub(super) fn start(ashlar: &Path, place: &Path, with_ceph: bool) -> anyhow::Result<Self> {
         let folder = create_folder(place)?;
-        tools::check_space(folder.path(), ROOM_MIB + if with_ceph { ceph::ROOM_MIB } else { 0 })?;
+        tools::check_space(folder.path(), ROOM_MIB + if with_ceph { ceph::ROOM_MIB } else { 0 })
+            .context("choose another folder with --dir")?;
         let yardstick = Baseline::start(folder.path())?;
         let zone = DevZone::start(ashlar, folder.path())?;
         let ceph = with_ceph.then(|| Ceph::start(folder.path())).transpose();
@@ -64,7 +64,8 @@ impl Subjects {
         self.zone.export.fill()?;
         self.ceph.iter().try_for_each(|ceph| ceph.fio().fill())?;
         self.zone.ashlar(&format!("bench {VOLUME} --overwrite --fill --seconds 1"))?;
-        self.zone.wait_until_whole()
+        // Filling a replica would slow the load.
+        dev::wait_until_whole(&self.zone.ashlar, self.folder())
     }
 
     /// Runs a load on the baseline, through the library and over NBD, in that order.
@@ -160,15 +161,6 @@ impl DevZone {
         BenchRun::of_bench(&self.ashlar(&format!("bench {VOLUME} --overwrite {options} -o json"))?)
     }
 
-    /// Waits until no replica is missing, because filling one would slow the load.
-    fn wait_until_whole(&self) -> anyhow::Result<()> {
-        programs::wait("filling the replicas", READY_WITHIN, || {
-            // The command fails until a member answers.
-            let Ok(status) = self.ashlar("status -o json") else { return Ok(None) };
-            Ok(is_whole(&serde_json::from_str(&status)?).then_some(()))
-        })
-    }
-
     /// Process ids of its members, nodes and attach daemon.
     fn processes(&self) -> anyhow::Result<Vec<u32>> {
         let mut processes: Vec<u32> = Vec::new();
@@ -182,26 +174,9 @@ impl DevZone {
     }
 }
 
-fn is_whole(status: &Value) -> bool {
-    let count = |name: &str| status.pointer(&format!("/zones/0/chunks/{name}"))?.as_u64();
-    count("total").is_some_and(|total| total > 0) && count("total") == count("whole")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_zone_is_whole_when_every_chunk_is() {
-        let status = |total: u32, whole: u32| {
-            let chunks = serde_json::json!({ "total": total, "whole": whole });
-            serde_json::json!({ "zones": [{ "chunks": chunks }] })
-        };
-        assert!(is_whole(&status(32, 32)));
-        assert!(!is_whole(&status(32, 31)));
-        assert!(!is_whole(&status(0, 0)));
-        assert!(!is_whole(&serde_json::json!({ "zones": [] })));
-    }
 
     #[test]
     fn a_second_comparison_in_the_same_place_is_refused() {

@@ -1,4 +1,4 @@
-//! Checks for the programs and the free space that the comparison needs.
+//! Checks for the programs and the free space that measurements need.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,18 +15,17 @@ struct Tool {
     line: &'static str,
 }
 
-const TOOLS: [Tool; 2] = [
-    Tool {
-        name: "fio with the nbd engine (package fio)",
-        command: &["fio", "--enghelp"],
-        line: "nbd",
-    },
-    Tool {
-        name: "nbdkit with the memory plugin (package nbdkit)",
-        command: &["nbdkit", "memory", "--dump-plugin"],
-        line: "name=memory",
-    },
-];
+const FIO: Tool = Tool {
+    name: "fio with the nbd engine (package fio)",
+    command: &["fio", "--enghelp"],
+    line: "nbd",
+};
+
+const NBDKIT: Tool = Tool {
+    name: "nbdkit with the memory plugin (package nbdkit)",
+    command: &["nbdkit", "memory", "--dump-plugin"],
+    line: "name=memory",
+};
 
 impl Tool {
     fn is_there(&self) -> bool {
@@ -45,7 +44,16 @@ fn has_line(text: &str, wanted: &str) -> bool {
 /// # Errors
 /// If some are missing; the text names each with its package.
 pub(super) fn check_tools() -> anyhow::Result<()> {
-    let missing = TOOLS.iter().filter(|tool| !tool.is_there()).map(|tool| tool.name);
+    check(&[FIO, NBDKIT])
+}
+
+/// Like [`check_tools`], for fio alone.
+pub(crate) fn check_fio() -> anyhow::Result<()> {
+    check(&[FIO])
+}
+
+fn check(tools: &[Tool]) -> anyhow::Result<()> {
+    let missing = tools.iter().filter(|tool| !tool.is_there()).map(|tool| tool.name);
     let missing: Vec<&str> = missing.collect();
     ensure!(missing.is_empty(), "missing: {}", missing.join(", "));
     Ok(())
@@ -67,12 +75,12 @@ pub(super) fn ceph_version() -> Option<String> {
 ///
 /// # Errors
 /// If it has less than `needed_mib`, or is not a folder.
-pub(super) fn check_space(folder: &Path, needed_mib: u64) -> anyhow::Result<()> {
+pub(crate) fn check_space(folder: &Path, needed_mib: u64) -> anyhow::Result<()> {
     let room = statvfs(folder).with_context(|| format!("use {}", folder.display()))?;
     let free_mib = room.blocks_available().saturating_mul(room.fragment_size()) >> 20;
     ensure!(
         free_mib >= needed_mib,
-        "{} has {free_mib} MiB free, and {needed_mib} MiB are needed: choose another folder with --dir",
+        "{} has {free_mib} MiB free, and {needed_mib} MiB are needed",
         folder.display()
     );
     Ok(())
