@@ -118,6 +118,19 @@ fn fio(socket: &Path, per_second: Option<f64>) -> (f64, f64) {
 #[test]
 #[ignore = "slow"]
 fn clients_at_seven_tenths_of_the_zones_speed_come_before_copies() {
+    copy_beside_clients(|_, _| {});
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_higher_minimum_copies_faster_beside_the_same_clients() {
+    copy_beside_clients(|cluster, node| {
+        cluster.configure(node, "copy_bytes_per_second_min", 240 * MIB);
+    });
+}
+
+/// Prints the rate of copies while clients write at 70 % of the zone's speed, and what that does to their p99.
+fn copy_beside_clients(configure: impl Fn(&Cluster, &str)) {
     const ROUNDS: usize = 5;
     /// Within the 3 s of the clients: without them copies would run at full speed.
     const COPIED_FOR: Duration = Duration::from_millis(2_400);
@@ -125,7 +138,7 @@ fn clients_at_seven_tenths_of_the_zones_speed_come_before_copies() {
         return;
     }
     // More than all rounds copy at 320 MiB/s.
-    let Some((cluster, cold)) = zone_with_a_gap(3_840, |_, _| {}) else { return };
+    let Some((cluster, cold)) = zone_with_a_gap(3_840, configure) else { return };
     let (members, socket) = (cluster.members(), cluster.socket());
     let hold_copies = || drop(cluster.must(&["remirror", "limit", "--copy-rate", "1MiB"]));
     hold_copies();

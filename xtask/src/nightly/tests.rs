@@ -79,7 +79,7 @@ const TESTS: &[LongTest] = &[
     test("full-stores", 20, LIVE, "space::"),
     test("real-sizes", 9, LIVE, "real_sizes::"),
     test("network-table", 5, LIVE, "network_table::"),
-    test("recovery", 8, LIVE, "recovery"),
+    test("recovery", 10, LIVE, "recovery"),
     test("many-chunks", 95, LIVE, "many_chunks::"),
     test("most-replicas", 10, LIVE, "restart::nodes_with_all_the_replicas").indivisible(),
     test("short-memory", 4, LIVE, "short_memory::"),
