@@ -54,7 +54,7 @@ pub(crate) enum CommitStep {
 /// What a period has journalled.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PeriodCounts {
-    /// Content that a checkpoint has carried over does not count, or it would close each period at once.
+    /// Content that a checkpoint has carried over counts only in a replay, or it would close each period at once.
     content_bytes: u64,
     /// Records without content.
     pub(super) small_records: usize,
@@ -379,9 +379,16 @@ impl Committer {
     /// done, because then all writes wait.
     fn is_ahead(&self) -> bool {
         let state = self.shared.lock();
+        if !state.is_applying() {
+            return false;
+        }
         let allowed = HEAD_START + state.progress * (1000 - HEAD_START) / 1000;
-        state.is_applying()
-            && self.period_use().into_iter().any(|(used, limit)| used * 1000 / limit > allowed)
+        let [(used, limit), content] = self.period_use();
+        // The period begins with the checkpoint, which must not use up the head start.
+        let [used, limit] = [used, limit].map(|bytes| bytes.saturating_sub(self.checkpoint_cost));
+        [(used, limit), content]
+            .into_iter()
+            .any(|(used, limit)| used * 1000 / limit.max(1) > allowed)
     }
 
     /// Takes the next records; `false` if there are none, or all of them can still wait.

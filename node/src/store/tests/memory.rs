@@ -91,3 +91,14 @@ fn a_period_takes_at_least_as_much_content_as_its_checkpoint_has_journalled() {
     });
     assert_eq!(closes, [false, true]);
 }
+
+#[test]
+fn a_large_checkpoint_does_not_use_up_the_head_start_of_the_next_period() {
+    let mut rig = Rig::open(&MemDisk::new());
+    rig.append((0..100).map(|n| adopt(n, 1, 1))).unwrap();
+    rig.settle().unwrap();
+    rig.parts.shared.lock().checkpoint_wanted = true;
+    assert_eq!(rig.step(), Ok(CommitStep::Wrote));
+    let steps = [3, 3, 1].map(|blocks| journal(&mut rig, blocks));
+    assert_eq!(steps, [CommitStep::Idle, CommitStep::Idle, CommitStep::NeedsApply]);
+}
