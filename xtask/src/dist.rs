@@ -65,7 +65,9 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let optimised = compiler.build("use", &profile)?;
     eprintln!("step 4 of 4: testing the binary with the same work");
     training::run(&optimised)?;
-    fs::copy(optimised, &binary).with_context(|| format!("write {}", binary.display()))?;
+    let partial = binary.with_extension("partial");
+    let written = fs::copy(optimised, &partial).and_then(|_| fs::rename(&partial, &binary));
+    written.with_context(|| format!("write {}", binary.display()))?;
     println!("{}", binary.display());
     Ok(ExitCode::SUCCESS)
 }

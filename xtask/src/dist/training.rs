@@ -39,7 +39,7 @@ const LOADS: [(u32, u32, u8); 8] = [
 const NBD: &str = "--ioengine=nbd --uri=nbd+unix:///?socket=region/attach/hot/nbd.sock";
 const FUSE_FILE: &str = "region/attach/hot/fuse/volume";
 
-/// Fails now if the training would fail after the first build.
+/// Checks for the usual causes of a failed training, before the first build. A lack of io_uring shows only in the profile.
 ///
 /// # Errors
 /// If fio, FUSE or space is missing.
