@@ -6,4 +6,4 @@
 pub(crate) use ashlar_env::task::spawn_thread;
 pub(crate) use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-pub(crate) use std::thread::JoinHandle;
+pub(crate) use std::thread::{JoinHandle, sleep};

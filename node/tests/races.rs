@@ -27,7 +27,7 @@ mod store_events;
 mod sync {
     pub(crate) use shuttle::sync::atomic::{AtomicBool, Ordering};
     pub(crate) use shuttle::sync::{Condvar, Mutex, MutexGuard};
-    pub(crate) use shuttle::thread::JoinHandle;
+    pub(crate) use shuttle::thread::{JoinHandle, sleep};
     pub(crate) use std::sync::PoisonError;
 
     pub(crate) fn spawn_thread(

@@ -1,10 +1,6 @@
 //! The work of the apply thread: one checkpoint, from applying the oldest layer to writing a new
 //! superblock.
 //!
-//! Large writes are already in their final place; for them a checkpoint only updates the map. When
-//! a part of a chunk lies in several slots, its small writes go to the slot that holds most of it,
-//! so the part comes together again without extra writes.
-//!
 //! Each step is durable before the next one starts: the state of the replicas, if it has outgrown
 //! the journal; blocks to the data file, sorted and merged, 32 at a time; changed map pages, each
 //! over the older of its two copies; the superblock, which names the position where replay begins
@@ -15,22 +11,19 @@
 //! Reads that were resolved before the checkpoint began may still use the places that it
 //! overwrites, so it waits for them. Later reads find these blocks in the layer, in memory.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ashlar_env::disk::{DiskError, DiskFile, IoBuf, IoEngine, IoOp, RecycledBuf, accepts};
-use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
-use smallvec::SmallVec;
+use ashlar_types::{BLOCK_SIZE, BlockRange};
 
-use super::format::{
-    PAGE, SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, StateEnd, Superblock, as_u64, as_usize,
-};
-use super::journal_bypass::{Bits, Claims};
-use super::map::{PageState, SlotChange, SlotMap, digest_of, slots_of};
-use super::overlay::{BlockContent, ChunkLayer};
+use super::format::{PAGE, SLOT_BYTES, StateEnd, Superblock, as_u64, as_usize};
+use super::map::{PageState, digest_of};
+use super::overlay::BlockContent;
+use super::plan::{SlotWork, plan};
+use super::publish::Publication;
 use super::shared::{ApplyJob, LockedState, StoreShared};
 use super::state_files::{StateFiles, is_retryable_error};
-use super::{Reporter, StoreEvent, StoreFailure};
+use super::{Reporter, StoreFailure};
 
 /// Operations per batch: enough to keep the engine busy, few enough to report progress.
 const BATCH_OPS: usize = 256;
@@ -54,100 +47,6 @@ pub(crate) struct Applier {
     pub(crate) reporter: Reporter,
 }
 
-/// Changes to one slot.
-#[derive(Debug)]
-pub(crate) struct SlotWork {
-    pub(crate) change: SlotChange,
-    pub(crate) writes: Vec<(BlockRange, BlockContent)>,
-}
-
-/// The slots of one part of a chunk, as planned so far.
-#[derive(Debug, Default)]
-struct SlotPart {
-    slots: SmallVec<[DirtySlot; 1]>,
-    /// Blocks to be written to one of the slots.
-    writes: Vec<(BlockRange, BlockContent)>,
-}
-
-/// One slot of the part.
-#[derive(Debug)]
-struct DirtySlot {
-    slot: u32,
-    blocks: SlotBlocks,
-    changed: bool,
-}
-
-impl SlotPart {
-    /// The slots of the part according to the map.
-    fn known(map: &SlotMap, chunk: ChunkId, index: u32) -> Self {
-        let slots = map.get(chunk, index).iter();
-        let slots =
-            slots.map(|m| DirtySlot { slot: m.slot, blocks: m.blocks.clone(), changed: false });
-        Self { slots: slots.collect(), writes: Vec::new() }
-    }
-
-    /// The entry of this slot; adds one if necessary.
-    fn slot(&mut self, slot: u32) -> Option<&mut DirtySlot> {
-        if !self.slots.iter().any(|t| t.slot == slot) {
-            self.slots.push(DirtySlot { slot, blocks: SlotBlocks::default(), changed: false });
-        }
-        self.slots.iter_mut().find(|t| t.slot == slot)
-    }
-
-    /// Removes the blocks from all slots.
-    fn drop_blocks(&mut self, range: BlockRange) {
-        let bits = Bits::of(range);
-        for slot in self.slots.iter_mut().filter(|t| t.blocks.present().meets(bits)) {
-            slot.changed = true;
-            range.blocks().for_each(|block| slot.blocks.set(block, None));
-        }
-    }
-
-    /// Moves the blocks to this slot.
-    fn put(&mut self, slot: u32, range: BlockRange, sums: &[u32]) {
-        self.drop_blocks(range);
-        let Some(touched) = self.slot(slot) else { return };
-        touched.changed = true;
-        for (block, sum) in range.blocks().zip(sums) {
-            touched.blocks.set(block, Some(*sum));
-        }
-    }
-
-    /// Assigns the blocks to be written to the slot that holds most of the part, or to a new one if
-    /// it has none. None of these blocks is claimed by a later large write, because such a write
-    /// claims nothing where blocks are waiting to be written (`journal_bypass.rs`).
-    fn finish(
-        mut self,
-        map: &mut SlotMap,
-        (chunk, index): (ChunkId, u32),
-        out: &mut Vec<SlotWork>,
-    ) -> Result<(), StoreFailure> {
-        let mut writes = std::mem::take(&mut self.writes);
-        let most = self.slots.iter().max_by_key(|t| t.blocks.count()).map(|t| t.slot);
-        if !writes.is_empty() {
-            let slot = match most {
-                Some(slot) => slot,
-                None => map.take().ok_or(StoreFailure::SlotsExhausted)?,
-            };
-            for (range, content) in &writes {
-                if let BlockContent::Data { sums, .. } = content {
-                    self.put(slot, *range, sums);
-                }
-            }
-        }
-        for DirtySlot { slot, blocks, .. } in self.slots.into_iter().filter(|t| t.changed) {
-            let change = SlotChange { chunk, index, slot, blocks };
-            let writes = if most.is_none_or(|most| most == slot) {
-                std::mem::take(&mut writes)
-            } else {
-                Vec::new()
-            };
-            out.push(SlotWork { change, writes });
-        }
-        Ok(())
-    }
-}
-
 impl Applier {
     /// Takes the waiting job, if there is one. New reads are counted separately from now on.
     pub(crate) fn take_job(&self) -> Option<ApplyJob> {
@@ -167,29 +66,30 @@ impl Applier {
     /// Runs the checkpoint. Call it only after [`Applier::earlier_reads_done`]. Returns `false`, with nothing changed,
     /// if the file system has no space for the replica state; retry then.
     pub(crate) fn run(&mut self, job: &ApplyJob) -> Result<bool, StoreFailure> {
+        let Some(mut publication) = self.write(job)? else { return Ok(false) };
+        self.shared.in_turns(|state, slots| publication.install(state, slots));
+        publication.finish(self);
+        Ok(true)
+    }
+
+    /// The part of [`Applier::run`] that makes the checkpoint durable.
+    pub(super) fn write(&mut self, job: &ApplyJob) -> Result<Option<Publication>, StoreFailure> {
         let state = match self.write_state(job) {
-            Err(error) if is_retryable_error(&error) => return Ok(false),
+            Err(error) if is_retryable_error(&error) => return Ok(None),
             other => other?,
         };
-        let mut work = self.plan(job)?;
+        // All reads that began before the last checkpoint was complete have ended.
+        self.shared.in_turns(|state, slots| state.map.release_deferred(slots));
+        let mut work = plan(&self.shared, &job.layer)?;
         self.merge(&mut work);
         // Progress counts runs of blocks and pages alike. A large trim has only pages.
         let runs: usize = work.iter().map(|work| work.writes.len()).sum();
         let steps = runs + work.len();
         self.write_data(&work, steps)?;
-        let pages = self.write_map(&work, steps)?;
-        let mut digest = self.superblock.map_digest;
-        let used = {
-            let state = self.shared.lock();
-            for (work, page) in work.iter().zip(&pages) {
-                let slot = work.change.slot;
-                let old = state.map.page(slot).map_or(0, |old| digest_of(slot, old.crc));
-                digest = digest.wrapping_sub(old).wrapping_add(digest_of(slot, page.crc));
-            }
-            // Slots that are only claimed have no page, and the file may end before them.
-            let changed = work.iter().map(|work| work.change.slot + 1);
-            changed.fold(state.map.written(), u32::max)
-        };
+        let (pages, digest) = self.write_map(&work, steps)?;
+        // Slots that are only claimed have no page, and the file may end before them.
+        let written = self.shared.lock().map.written();
+        let used = work.iter().map(|work| work.change.slot + 1).fold(written, u32::max);
         let mut superblock = Superblock {
             sequence: self.superblock.sequence + 1,
             tail: job.mark.end,
@@ -211,8 +111,7 @@ impl Applier {
         }
         self.superblock = superblock;
         self.state_files.named(state, job.outgrown.as_ref());
-        self.finish(job, work, pages);
-        Ok(true)
+        Ok(Some(Publication::new(job.mark, work, pages)))
     }
 
     /// Writes the state of the replicas if it has outgrown the journal.
@@ -233,18 +132,6 @@ impl Applier {
         self.state_files.reserve(self.superblock.journal_bytes / 8)?;
         self.begun = self.shared.lock().progress;
         Ok(Some(end))
-    }
-
-    /// Decides, under the lock, how every slot that the layer touches changes.
-    fn plan(&self, job: &ApplyJob) -> Result<Vec<SlotWork>, StoreFailure> {
-        let mut state = self.shared.lock();
-        // All reads that began before the last checkpoint was complete have ended.
-        state.map.release_deferred();
-        let mut out = Vec::new();
-        for (chunk, layer) in &job.layer.chunks {
-            plan_chunk(&mut state.map, *chunk, layer, &mut out)?;
-        }
-        Ok(out)
     }
 
     /// Writes all blocks to the data file and syncs it. They are the first of the checkpoint's `steps`.
@@ -274,10 +161,15 @@ impl Applier {
         if done > 0 { self.shared.data.sync_data() } else { Ok(()) }
     }
 
-    /// Writes the changed map pages and syncs the map file. They are the last of the checkpoint's `steps`.
-    fn write_map(&mut self, work: &[SlotWork], steps: usize) -> Result<Vec<PageState>, DiskError> {
+    /// Writes the changed map pages and syncs the map file. They are the last of the checkpoint's `steps`. Returns
+    /// the pages, and the new digest of the map.
+    fn write_map(
+        &mut self,
+        work: &[SlotWork],
+        steps: usize,
+    ) -> Result<(Vec<PageState>, u64), DiskError> {
         let (store, number) = (self.superblock.store, self.superblock.checkpoint + 1);
-        let mut pages = Vec::with_capacity(work.len());
+        let (mut pages, mut digest) = (Vec::with_capacity(work.len()), self.superblock.map_digest);
         let mut ops = Vec::new();
         let first_step = steps - work.len();
         self.report_progress(first_step, steps);
@@ -288,6 +180,8 @@ impl Applier {
             let mut page = RecycledBuf::new(PAGE);
             let crc = work.change.page(number).encode(store, &mut page);
             pages.push(PageState { copy, crc, checkpoint: number });
+            let replaced = old.map_or(0, |old| digest_of(slot, old.crc));
+            digest = digest.wrapping_sub(replaced).wrapping_add(digest_of(slot, crc));
             let offset = (u64::from(slot) * 2 + u64::from(copy)) * as_u64(PAGE);
             ops.push(IoOp::new(self.shared.map_file.clone(), offset, IoBuf::Write(page)));
             // Write in batches: a deleted volume may have a million slots.
@@ -300,7 +194,7 @@ impl Applier {
         if !work.is_empty() {
             self.shared.map_file.sync_data()?;
         }
-        Ok(pages)
+        Ok((pages, digest))
     }
 
     /// Reports progress, which lets the journal thread continue up to that point.
@@ -330,85 +224,6 @@ impl Applier {
         }));
         IoBuf::Write(buf)
     }
-
-    /// Publishes the result: new map and reservations, one layer less, free space in the journal.
-    fn finish(&self, job: &ApplyJob, work: Vec<SlotWork>, pages: Vec<PageState>) {
-        let mut state = self.shared.lock();
-        let mut emptied = Vec::new();
-        for (work, page) in work.into_iter().zip(pages) {
-            let slot = work.change.slot;
-            if state.map.install(work.change, page) {
-                emptied.push(slot);
-            }
-        }
-        debug_assert_eq!(state.map.digest(), self.superblock.map_digest);
-        let claims = state.periods.pop_front().map_or_else(Claims::new, |period| period.claims);
-        state.release_claims(&claims, emptied);
-        let reserved = state.reservations();
-        state.map.set_reserved(reserved);
-        state.applying = false;
-        state.lacks_state_space = false;
-        state.state_space = self.state_files.reserved;
-        state.checkpoints += 1;
-        state.done = Some(job.mark);
-        let space = state.space();
-        drop(state);
-        self.shared.journal_wake.notify();
-        self.reporter.report(StoreEvent::Space(space));
-    }
-}
-
-/// Plans the changes of one chunk. Slots that are freed come first.
-fn plan_chunk(
-    map: &mut SlotMap,
-    chunk: ChunkId,
-    layer: &ChunkLayer,
-    out: &mut Vec<SlotWork>,
-) -> Result<(), StoreFailure> {
-    if layer.cleared {
-        for (index, mapped) in map.of_chunk(chunk) {
-            let blocks = SlotBlocks::default();
-            let change = SlotChange { chunk, index, slot: mapped.slot, blocks };
-            out.push(SlotWork { change, writes: Vec::new() });
-        }
-    }
-    // By index of the part in the chunk.
-    let mut parts: BTreeMap<u32, SlotPart> = BTreeMap::new();
-    let known = |map: &SlotMap, index| {
-        if layer.cleared { SlotPart::default() } else { SlotPart::known(map, chunk, index) }
-    };
-    for (first, extent) in &layer.extents {
-        let range = BlockRange::new(*first, extent.end - first);
-        let indices = range.first / SLOT_BLOCKS..range.end().div_ceil(SLOT_BLOCKS);
-        if matches!(extent.content, BlockContent::Hole) {
-            // A trim may span a whole chunk, so look only at parts that have slots.
-            let mapped = map.in_chunk(chunk, indices.start, indices.end);
-            let mapped: Vec<u32> = mapped
-                .filter(|_| !layer.cleared)
-                .chain(parts.range(indices).map(|(index, _)| *index))
-                .collect();
-            for index in mapped {
-                let part = parts.entry(index).or_insert_with(|| known(map, index));
-                let whole = BlockRange::new(index * SLOT_BLOCKS, SLOT_BLOCKS);
-                if let Some(gone) = whole.intersection(range) {
-                    part.drop_blocks(BlockRange::new(gone.first - whole.first, gone.count));
-                }
-            }
-            continue;
-        }
-        for (index, within) in slots_of(range) {
-            let part = parts.entry(index).or_insert_with(|| known(map, index));
-            let skip = index * SLOT_BLOCKS + within.first - range.first;
-            match extent.content.part(skip, within.count) {
-                BlockContent::Placed { sums, at, .. } => {
-                    let slot = at / u64::from(SLOT_BLOCKS);
-                    part.put(u32::try_from(slot).unwrap_or(u32::MAX), within, &sums);
-                }
-                content => part.writes.push((within, content)),
-            }
-        }
-    }
-    parts.into_iter().try_for_each(|(index, part)| part.finish(map, (chunk, index), out))
 }
 
 /// Writes a superblock over the older copy, durably.

@@ -102,7 +102,7 @@ impl LockedState {
                         continue;
                     }
                     for (index, part) in slots_of(BlockRange::new(*first, extent.end - first)) {
-                        if cleared.contains(chunk) || self.map.get(*chunk, index).is_empty() {
+                        if cleared.contains(chunk) || !self.map.has_slot(*chunk, index) {
                             *out.entry((*chunk, index)).or_default() += part.count;
                         }
                     }

@@ -263,39 +263,50 @@ pub(crate) struct MapPage<B = SlotBlocks> {
 }
 
 /// The blocks that a slot holds, with their checksums.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SlotBlocks {
     present: [u64; 4],
-    sums: Box<[u32; SLOT_BLOCKS as usize]>,
+    /// `None` if every block is a hole: one checkpoint may free a million slots.
+    sums: Option<Box<SlotSums>>,
 }
 
-impl Default for SlotBlocks {
-    fn default() -> Self {
-        Self { present: [0; 4], sums: Box::new([0; SLOT_BLOCKS as usize]) }
-    }
-}
+/// The checksum of each block of a slot, 0 for a hole.
+type SlotSums = [u32; SLOT_BLOCKS as usize];
+
+const NO_SUMS: SlotSums = [0; SLOT_BLOCKS as usize];
 
 impl SlotBlocks {
+    fn all_sums(&self) -> &SlotSums {
+        self.sums.as_deref().unwrap_or(&NO_SUMS)
+    }
+
     /// The checksum of a block; `None` for a hole.
     pub(crate) fn get(&self, block: u32) -> Option<u32> {
         let word = self.present.get(as_usize(u64::from(block / 64)))?;
         let there = word & (1 << (block % 64)) != 0;
-        if there { self.sums.get(as_usize(u64::from(block))).copied() } else { None }
+        if there { self.all_sums().get(as_usize(u64::from(block))).copied() } else { None }
     }
 
     /// The checksums of blocks that are not holes.
     pub(crate) fn sums(&self, range: BlockRange) -> Checksums {
-        let (front, _) = self.sums.split_at(as_usize(u64::from(range.end())));
+        let (front, _) = self.all_sums().split_at(as_usize(u64::from(range.end())));
         front.split_at(as_usize(u64::from(range.first))).1.into()
     }
 
     /// Sets the checksum of a block, or makes it a hole.
     pub(crate) fn set(&mut self, block: u32, sum: Option<u32>) {
         let at = as_usize(u64::from(block));
-        if let (Some(word), Some(to)) = (self.present.get_mut(at / 64), self.sums.get_mut(at)) {
+        if sum.is_some() && self.sums.is_none() {
+            self.sums = Some(Box::new(NO_SUMS));
+        }
+        let to = self.sums.as_mut().and_then(|sums| sums.get_mut(at));
+        if let (Some(word), Some(to)) = (self.present.get_mut(at / 64), to) {
             let bit = 1 << (block % 64);
             *word = if sum.is_some() { *word | bit } else { *word & !bit };
             *to = sum.unwrap_or(0);
+        }
+        if sum.is_none() && self.is_empty() {
+            self.sums = None;
         }
     }
 
@@ -327,7 +338,7 @@ impl MapPage<&SlotBlocks> {
         self.owner.map(|(chunk, _)| chunk).put(&mut rest);
         self.owner.map_or(0, |(_, index)| index).put(&mut rest);
         self.blocks.present.iter().for_each(|word| word.put(&mut rest));
-        rest.put_slice(self.blocks.sums.map(u32::to_le_bytes).as_flattened());
+        rest.put_slice(self.blocks.all_sums().map(u32::to_le_bytes).as_flattened());
         rest.fill(0);
         let crc = checksum::of_bytes(page);
         put(page, CRC_AT, &crc.to_le_bytes());
@@ -354,9 +365,11 @@ impl MapPage {
         for word in &mut blocks.present {
             *word = u64::get(from)?;
         }
-        for sum in blocks.sums.iter_mut() {
+        let mut sums = NO_SUMS;
+        for sum in &mut sums {
             *sum = u32::get(from)?;
         }
+        blocks.sums = (!blocks.is_empty()).then(|| Box::new(sums));
         let owner = chunk.map(|chunk| (chunk, index));
         Ok((of == store).then_some(Self { slot, checkpoint, owner, blocks }))
     }

@@ -11,7 +11,7 @@
 //! again, so no slot leaks.
 //!
 //! As a result a part of a chunk may lie in several slots, each of its blocks in one of them. Small
-//! writes bring it together again (`apply.rs`), and so does merging when space runs short
+//! writes bring it together again (`plan.rs`), and so does merging when space runs short
 //! (`merge.rs`). A large write that would take space needed by others is journalled like a small
 //! one.
 
@@ -252,20 +252,22 @@ impl LockedState {
         self.periods.back().is_some_and(|p| p.claims.len() >= as_usize(u64::from(limit)))
     }
 
-    /// Ends the claims of a period whose checkpoint is complete. Slots without content become free,
-    /// including those of `emptied`, unless a later period claims them.
-    pub(crate) fn release_claims(&mut self, claims: &Claims, emptied: Vec<u32>) {
+    /// Ends the claims of a period whose checkpoint is complete, and frees those of their slots that have no content.
+    pub(crate) fn release_claims(&mut self, claims: &Claims) {
         for (slot, claim) in claims {
             // Reads may still be using superseded content.
             let present = self.map.present(claim.part, *slot);
             self.map.defer_reuse(*slot, claim.bits.without(present));
-        }
-        let unused = claims.iter().filter(|(slot, claim)| !self.map.has(claim.part, **slot));
-        let unused: Vec<u32> = unused.map(|(slot, _)| *slot).chain(emptied).collect();
-        for slot in unused {
-            if !self.has_claim(slot) {
-                self.map.release(slot);
+            if !self.map.has(claim.part, *slot) {
+                self.release_unless_claimed(*slot);
             }
+        }
+    }
+
+    /// Frees a slot without content. If it is claimed, the checkpoint of the claim decides.
+    pub(crate) fn release_unless_claimed(&mut self, slot: u32) {
+        if !self.has_claim(slot) {
+            self.map.release(slot);
         }
     }
 }

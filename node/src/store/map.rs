@@ -13,6 +13,7 @@
 //! Only `apply.rs` writes the map on disk (`format::MapPage`, two copies per slot).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile};
 use ashlar_types::{BlockRange, ChunkId, ChunkIndex, VolumeId, ZoneId};
@@ -34,6 +35,9 @@ pub(crate) struct MappedSlot {
     pub(crate) blocks: SlotBlocks,
 }
 
+/// The slots of a chunk by part; lists are never empty, and the blocks of their slots never overlap.
+pub(crate) type ChunkSlots = BTreeMap<u32, SmallVec<[MappedSlot; 1]>>;
+
 /// Which of the two copies of a slot's page is current, and how to recognise it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PageState {
@@ -46,8 +50,8 @@ pub(crate) struct PageState {
 /// Maps the parts of chunks to slots of the data file.
 #[derive(Debug, Default)]
 pub(crate) struct SlotMap {
-    /// Slots by chunk and part; lists are never empty, and the blocks of their slots never overlap.
-    chunks: BTreeMap<ChunkId, BTreeMap<u32, SmallVec<[MappedSlot; 1]>>>,
+    /// Shared only while a checkpoint is planned, and never changed then.
+    chunks: BTreeMap<ChunkId, Arc<ChunkSlots>>,
     /// Which parts have slots, one bit each, by chunk and group of 64 parts. Every write asks this, and `chunks` does
     /// not fit the CPU's cache.
     allocated: BTreeMap<(ChunkId, u32), u64>,
@@ -57,8 +61,10 @@ pub(crate) struct SlotMap {
     extra: u32,
     /// Freed blocks that reads may still be using.
     cooling: BTreeMap<u32, Bits>,
-    /// Slots below `used` without an owner.
+    /// Slots below `used` without an owner, except for the cooling ones.
     free: BTreeSet<u32>,
+    /// Those that are cooling. They are kept apart, or each large write after a deletion would search through them.
+    free_cooling: BTreeSet<u32>,
     /// The current page of each slot that was ever allocated.
     pages: Vec<Option<PageState>>,
     capacity: u32,
@@ -217,7 +223,7 @@ impl SlotMap {
     ) {
         loading.written.insert(mapped.slot, checkpoint);
         let present = mapped.blocks.present();
-        let slots = self.chunks.entry(chunk).or_default().entry(index).or_default();
+        let slots = Arc::make_mut(self.chunks.entry(chunk).or_default()).entry(index).or_default();
         let before = slots.len();
         slots.push(mapped);
         let twice = |m: &&MappedSlot| m.blocks.present().meets(present);
@@ -262,7 +268,7 @@ impl SlotMap {
     }
 
     /// Whether the part has any slot.
-    fn has_slot(&self, chunk: ChunkId, index: u32) -> bool {
+    pub(crate) fn has_slot(&self, chunk: ChunkId, index: u32) -> bool {
         let (group, bit) = allocation_bit((chunk, index));
         let has_slot = self.allocated.get(&group).is_some_and(|bits| bits & bit != 0);
         debug_assert_eq!(has_slot, !self.get(chunk, index).is_empty());
@@ -295,10 +301,9 @@ impl SlotMap {
         self.split.iter().copied()
     }
 
-    /// All slots of a chunk, with the index of their part.
-    pub(crate) fn of_chunk(&self, chunk: ChunkId) -> impl Iterator<Item = (u32, &MappedSlot)> {
-        let parts = self.chunks.get(&chunk).into_iter().flatten();
-        parts.flat_map(|(index, slots)| slots.iter().map(|mapped| (*index, mapped)))
+    /// All slots of a chunk. Drop them before the next [`SlotMap::install`], which would otherwise copy them.
+    pub(crate) fn of_chunk(&self, chunk: ChunkId) -> Arc<ChunkSlots> {
+        self.chunks.get(&chunk).cloned().unwrap_or_default()
     }
 
     /// Indexes within `from..to` of the parts of a chunk that have slots.
@@ -367,9 +372,13 @@ impl SlotMap {
         self.cooling.get(&slot).is_some_and(|cooling| cooling.meets(bits))
     }
 
-    /// Ends all cooling: the reads that began before the last checkpoint have ended.
-    pub(crate) fn release_deferred(&mut self) {
-        self.cooling.clear();
+    /// Ends the cooling of up to this many slots: the reads that began before the last checkpoint have ended. Returns
+    /// whether none is left.
+    pub(crate) fn release_deferred(&mut self, slots: usize) -> bool {
+        for (slot, _) in std::iter::from_fn(|| self.cooling.pop_first()).take(slots) {
+            self.free.extend(self.free_cooling.take(&slot));
+        }
+        self.cooling.is_empty()
     }
 
     /// Allocates the slots named in replayed records. If a slot cannot belong to the record, its
@@ -407,7 +416,8 @@ impl SlotMap {
             let all = self.chunks.values().flat_map(|parts| parts.values()).flatten();
             all.filter(|m| m.slot == slot).count()
         };
-        (0..self.used()).map(|slot| (slot, self.free.contains(&slot), mapped(slot))).collect()
+        let is_free = |slot| self.free.contains(&slot) || self.free_cooling.contains(&slot);
+        (0..self.used()).map(|slot| (slot, is_free(slot), mapped(slot))).collect()
     }
 
     /// The current content of a slot, as a no-op change.
@@ -434,7 +444,7 @@ impl SlotMap {
         }
         let before = self.present((chunk, index), slot);
         self.defer_reuse(slot, before.without(blocks.present()));
-        let parts = self.chunks.entry(chunk).or_default();
+        let parts = Arc::make_mut(self.chunks.entry(chunk).or_default());
         let slots = parts.entry(index).or_default();
         let held = slots.len();
         slots.retain(|m| m.slot != slot);

@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 use ashlar_env::disk::{IoBuf, IoOp, RecycledBuf};
 use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
 
-use super::apply::{Applier, SlotWork};
+use super::apply::Applier;
 use super::format::{
     SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, as_u32, as_u64, as_usize, first_corrupt_block,
 };
 use super::journal_bypass::add_claim;
 use super::map::{MappedSlot, SlotChange};
 use super::overlay::BlockContent;
+use super::plan::SlotWork;
 use super::shared::LockedState;
 
 /// Parts merged by one checkpoint: at most 16 MiB to read and to write.
@@ -32,15 +33,12 @@ struct MergePlan {
 impl Applier {
     /// Adds merges to the work of a checkpoint if at most an eighth of the store is left.
     pub(crate) fn merge(&mut self, work: &mut Vec<SlotWork>) {
-        let plans = {
-            let mut state = self.shared.lock();
-            if state.space_left() > state.map.capacity() / 8 {
-                return;
-            }
-            let touched: BTreeSet<_> =
-                work.iter().map(|work| (work.change.chunk, work.change.index)).collect();
-            plan(&mut state, &touched)
-        };
+        let is_short = |state: &LockedState| state.space_left() <= state.map.capacity() / 8;
+        if !is_short(&self.shared.lock()) {
+            return;
+        }
+        let touched = work.iter().map(|work| (work.change.chunk, work.change.index)).collect();
+        let plans = plan(&mut self.shared.lock(), &touched);
         for plan in plans {
             match self.copies(&plan) {
                 Some(merged) => work.extend(merged),

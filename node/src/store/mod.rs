@@ -29,6 +29,8 @@ mod map_damage;
 mod merge;
 mod open;
 mod overlay;
+mod plan;
+mod publish;
 mod reader;
 mod ring_reader;
 mod scan;

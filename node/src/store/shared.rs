@@ -21,7 +21,7 @@ use super::overlay::{BlockContent, Layer, resolve};
 use super::reader::ReadJob;
 use super::slabs::ContentSlabs;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
-use crate::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError};
+use crate::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError, sleep};
 
 /// Deferrable records are written once this many bytes of them are queued.
 const GROUP_DELAY_BYTES_MAX: u64 = 4 << 20;
@@ -33,6 +33,12 @@ pub(crate) const GROUP_DELAY_MAX: Duration = Duration::from_millis(5);
 /// Most bytes, by [`journal_cost`], that a caller writes inline to an in-memory journal: 42 writes of 4 KiB. Larger
 /// amounts are copied in parallel with the caller's other work.
 const INLINE_WRITE_BYTES_MAX: u64 = 512 << 10;
+
+/// Slots that one turn of [`StoreShared::in_turns`] handles: less than a millisecond of work.
+const TURN_SLOTS: usize = if cfg!(test) { 2 } else { 512 };
+
+/// Pause between two turns. The lock is not fair, so a waiting thread needs the time to wake up.
+const TURN_PAUSE: Duration = Duration::from_micros(if cfg!(test) { 0 } else { 100 });
 
 /// Shared by all threads of a store.
 #[derive(Debug)]
@@ -255,6 +261,14 @@ impl StoreShared {
     pub(crate) fn lock(&self) -> MutexGuard<'_, LockedState> {
         // A panic while the lock is held aborts the process (`env::task`).
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does work that grows with the store, without keeping the lock from callers for long. `turn` handles up to so many
+    /// slots, and returns whether it is done.
+    pub(super) fn in_turns(&self, mut turn: impl FnMut(&mut LockedState, usize) -> bool) {
+        while !turn(&mut self.lock(), TURN_SLOTS) {
+            sleep(TURN_PAUSE);
+        }
     }
 
     /// Appends records, all or none. They are readable at once and durable later. `kept`: they may use the reserve.

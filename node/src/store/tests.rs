@@ -11,6 +11,7 @@ mod outgrown;
 mod points;
 mod running;
 mod stored;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,6 +27,7 @@ use bytes::Bytes;
 
 use super::commit::CommitStep;
 use super::open::{self, StoreComponents};
+use super::publish::Publication;
 use super::shared::{ApplyJob, ResolvedRead, StoreShared};
 use super::*;
 
@@ -143,6 +145,8 @@ struct Rig {
     next: u64,
     /// A checkpoint that found no space for the state of the replicas.
     waiting: Option<ApplyJob>,
+    /// A durable checkpoint that [`Rig::apply_one_turn`] has not finished.
+    publishing: Option<Publication>,
 }
 
 fn handle(disk: &MemDisk) -> Arc<dyn Disk> {
@@ -156,7 +160,7 @@ impl Rig {
         let reporter = Reporter(Arc::new(move |e| sink.lock().unwrap().push(e)));
         let mut rng = SeededRng::new(1);
         let parts = open::open(&handle(disk), options, owner(), &mut rng, &reporter)?;
-        Ok(Self { parts, events, next: 1, waiting: None })
+        Ok(Self { parts, events, next: 1, waiting: None, publishing: None })
     }
 
     fn open(disk: &MemDisk) -> Self {
@@ -191,7 +195,9 @@ impl Rig {
         let claimed = |slot: u32| state.has_claim(slot);
         for (slot, free, mapped) in state.map.census() {
             let held = u32::from(mapped > 0 || claimed(slot)) + u32::from(free);
-            assert_eq!(held, 1, "slot {slot}: free {free}, mapped {mapped}, {}", claimed(slot));
+            // A checkpoint holds the slots that it has allocated and not published.
+            let is_held = held == 1 || (held == 0 && self.publishing.is_some());
+            assert!(is_held, "slot {slot}: free {free}, mapped {mapped}, {}", claimed(slot));
             assert!(mapped < 2, "slot {slot} belongs to {mapped} parts");
         }
     }
@@ -205,11 +211,31 @@ impl Rig {
 
     /// Runs a waiting checkpoint; `false` if there is none, or no space for it.
     fn apply(&mut self) -> Result<bool, StoreFailure> {
+        if self.publishing.is_some() {
+            while self.apply_one_turn()? {}
+            return Ok(true);
+        }
         let waiting = self.waiting.take().or_else(|| self.parts.applier.take_job());
         let Some(job) = waiting else { return Ok(false) };
         let done = self.parts.applier.run(&job)?;
         self.waiting = (!done).then_some(job);
         Ok(done)
+    }
+
+    /// Makes a waiting checkpoint durable, or publishes one part of it, or finishes it. Returns whether it goes on.
+    fn apply_one_turn(&mut self) -> Result<bool, StoreFailure> {
+        if let Some(mut publication) = self.publishing.take() {
+            if publication.install(&mut self.parts.shared.lock(), 0) {
+                publication.finish(&self.parts.applier);
+            } else {
+                publication.install(&mut self.parts.shared.lock(), 1);
+                self.publishing = Some(publication);
+            }
+        } else if let Some(job) = self.waiting.take().or_else(|| self.parts.applier.take_job()) {
+            self.publishing = self.parts.applier.write(&job)?;
+            self.waiting = self.publishing.is_none().then_some(job);
+        }
+        Ok(self.publishing.is_some())
     }
 
     /// Sets the size at which the replica state moves to the state files.

@@ -78,6 +78,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
             ("node/src/startup_gate.rs", 1),
         ],
     ),
+    ("letting other threads have a lock", &[("node/src/store/shared.rs", 1)]),
     (
         "asking again after a refusal that only an operator can resolve",
         &[("node/src/control.rs", 1)],

@@ -18,9 +18,13 @@ use super::{SlotMap, slots_of};
 const _: () = assert!(PART_BLOCKS == SLOT_BLOCKS);
 
 impl SlotMap {
+    fn free_slots(&self) -> u32 {
+        as_u32(self.free.len() + self.free_cooling.len())
+    }
+
     /// Slots in use, or reserved for content in memory.
     pub(crate) fn wanted(&self) -> u32 {
-        let taken = self.used() - as_u32(self.free.len());
+        let taken = self.used() - self.free_slots();
         taken.saturating_add(self.promised())
     }
 
@@ -43,7 +47,7 @@ impl SlotMap {
     /// `more`.
     pub(crate) fn needed(&self, more: u32) -> u32 {
         let reserved = self.promised().saturating_add(more);
-        self.used().saturating_add(reserved.saturating_sub(as_u32(self.free.len())))
+        self.used().saturating_add(reserved.saturating_sub(self.free_slots()))
     }
 
     /// Size of the reserve while the file system has space: an eighth, so that a small store does not lose much. A file
@@ -64,7 +68,7 @@ impl SlotMap {
 
     /// Slots that the next checkpoint can allocate for content in memory.
     pub(crate) fn allocatable_slots(&self) -> u32 {
-        as_u32(self.free.len()).saturating_add(self.grown.saturating_sub(self.used()))
+        self.free_slots().saturating_add(self.grown.saturating_sub(self.used()))
     }
 
     /// Of these, the ones that are not reserved.
@@ -109,8 +113,9 @@ impl SlotMap {
             || self.reserved.range((chunk, first)..(chunk, end)).next().is_some()
     }
 
-    /// Allocates a free slot; its reservation stays until the checkpoint is complete.
+    /// Allocates a free slot, after all cooling has ended. Its reservation stays until the checkpoint is complete.
     pub(crate) fn take(&mut self) -> Option<u32> {
+        debug_assert!(self.free_cooling.is_empty());
         if let Some(slot) = self.free.pop_first() {
             return Some(slot);
         }
@@ -124,9 +129,7 @@ impl SlotMap {
 
     /// Allocates a free slot that no read is using.
     pub(crate) fn take_reusable_slot(&mut self) -> Option<u32> {
-        let cold = self.free.iter().find(|slot| !self.cooling.contains_key(slot)).copied();
-        if let Some(slot) = cold {
-            self.free.remove(&slot);
+        if let Some(slot) = self.free.pop_first() {
             return Some(slot);
         }
         let slot = self.used();
@@ -141,7 +144,8 @@ impl SlotMap {
 
     /// Frees an empty slot.
     pub(crate) fn release(&mut self, slot: u32) {
-        self.free.insert(slot);
+        let is_cooling = self.cooling.contains_key(&slot);
+        if is_cooling { &mut self.free_cooling } else { &mut self.free }.insert(slot);
     }
 
     /// Removes free slots that had never been allocated before, from `used` on.

@@ -39,6 +39,8 @@ enum Op {
     },
     Step,
     Apply,
+    /// Requests a checkpoint, or takes it a few turns further.
+    Turns(u8),
     Seal,
     Checkpoint,
     Reopen,
@@ -83,7 +85,8 @@ fn arbitrary_op() -> impl Strategy<Value = Op> {
         2 => (n.clone(), any::<bool>()).prop_map(|(n, again)| Op::Adopt { n, again }),
         1 => n.prop_map(|n| Op::Erase { n }),
         10 => Just(Op::Step),
-        4 => Just(Op::Apply),
+        3 => Just(Op::Apply),
+        6 => (1u8..4).prop_map(Op::Turns),
         2 => Just(Op::Seal),
         1 => Just(Op::Checkpoint),
         1 => Just(Op::Reopen),
@@ -124,7 +127,13 @@ fn record(op: &Op, model: &Model, mark: u8) -> Option<Record> {
             adopt(n, Epoch(epoch).next().0, if again { incarnation } else { incarnation + 1 })
         }
         Op::Erase { n } => Record::Erase { chunk: chunk(n) },
-        Op::Step | Op::Apply | Op::Seal | Op::Checkpoint | Op::Reopen | Op::LimitContent => {
+        Op::Step
+        | Op::Apply
+        | Op::Turns(_)
+        | Op::Seal
+        | Op::Checkpoint
+        | Op::Reopen
+        | Op::LimitContent => {
             return None;
         }
     })
@@ -164,6 +173,11 @@ impl Run {
         match op {
             Op::Step => self.rig.step().map(|_| ()),
             Op::Apply => self.rig.apply().map(|_| ()),
+            Op::Turns(turns) => {
+                self.rig.parts.shared.lock().checkpoint_wanted |= self.rig.publishing.is_none();
+                self.rig.step()?;
+                (0..*turns).try_for_each(|_| self.rig.apply_one_turn().map(|_| ()))
+            }
             Op::Seal => self.rig.parts.committer.seal(),
             Op::Checkpoint => self.rig.checkpoint(),
             Op::LimitContent => {

@@ -1,0 +1,77 @@
+//! Brings the map in memory up to a checkpoint that is durable, and then drops its layer.
+//!
+//! A deleted volume may free a million slots, so the map changes in turns, between which callers get the lock. They see
+//! no difference: the layer hides all blocks that have changed, and the slots of a merged part change in one turn.
+
+use std::iter::{Peekable, Zip};
+use std::vec::IntoIter;
+
+use ashlar_types::{BlockRange, ChunkId};
+
+use super::StoreEvent;
+use super::apply::Applier;
+use super::format::SLOT_BLOCKS;
+use super::journal::Mark;
+use super::journal_bypass::Claims;
+use super::map::PageState;
+use super::plan::SlotWork;
+use super::shared::LockedState;
+
+/// What a durable checkpoint has not changed in memory yet.
+#[derive(Debug)]
+pub(super) struct Publication {
+    mark: Mark,
+    rest: Peekable<Zip<IntoIter<SlotWork>, IntoIter<PageState>>>,
+}
+
+impl Publication {
+    /// `pages` has one for each item of `work`.
+    pub(super) fn new(mark: Mark, work: Vec<SlotWork>, pages: Vec<PageState>) -> Self {
+        Self { mark, rest: work.into_iter().zip(pages).peekable() }
+    }
+
+    /// Changes the slots of up to `parts` parts. Returns whether none is left.
+    pub(super) fn install(&mut self, state: &mut LockedState, parts: usize) -> bool {
+        let part_of = |work: &SlotWork| (work.change.chunk, work.change.index);
+        for _ in 0..parts {
+            let Some(part) = self.rest.peek().map(|(work, _)| part_of(work)) else { break };
+            while let Some((work, page)) = self.rest.next_if(|(work, _)| part_of(work) == part) {
+                let slot = work.change.slot;
+                if state.map.install(work.change, page) {
+                    state.release_unless_claimed(slot);
+                }
+            }
+            reserve_again(state, part);
+        }
+        self.rest.peek().is_none()
+    }
+
+    /// Ends the checkpoint after the last [`Self::install`]: new reservations, one layer less, free space in the journal.
+    pub(super) fn finish(self, applier: &Applier) {
+        let mut state = applier.shared.lock();
+        debug_assert_eq!(state.map.digest(), applier.superblock.map_digest);
+        let claims = state.periods.pop_front().map_or_else(Claims::new, |period| period.claims);
+        state.release_claims(&claims);
+        let reserved = state.reservations();
+        state.map.set_reserved(reserved);
+        state.applying = false;
+        state.lacks_state_space = false;
+        state.state_space = applier.state_files.reserved;
+        state.checkpoints += 1;
+        state.done = Some(self.mark);
+        let space = state.space();
+        drop(state);
+        applier.shared.journal_wake.notify();
+        applier.reporter.report(StoreEvent::Space(space));
+    }
+}
+
+/// Later writes to a part have relied on its slots. If it has just lost them, no other write may take their place.
+fn reserve_again(state: &mut LockedState, (chunk, index): (ChunkId, u32)) {
+    let part = BlockRange::new(index.saturating_mul(SLOT_BLOCKS), SLOT_BLOCKS);
+    if !state.map.has_slot(chunk, index)
+        && state.periods.iter().skip(1).any(|period| period.layer.has_data(chunk, part))
+    {
+        state.map.reserve(chunk, [index]);
+    }
+}

@@ -1,0 +1,70 @@
+//! A checkpoint changes the map in turns, and the store is used between them.
+
+use super::*;
+
+/// Makes a checkpoint of all that was appended durable, and publishes nothing of it.
+fn begin_checkpoint(rig: &mut Rig) {
+    rig.settle().unwrap();
+    rig.parts.shared.lock().checkpoint_wanted = true;
+    while rig.step().unwrap() == CommitStep::Wrote {}
+    assert!(rig.apply_one_turn().unwrap());
+}
+
+/// A store with one block in each of the four parts of three chunks.
+fn with_twelve_slots() -> Rig {
+    let mut rig = Rig::open(&MemDisk::new());
+    rig.append((0..12).map(|part| fill(part / 4, part % 4 * 256, 1, 1))).unwrap();
+    rig.checkpoint().unwrap();
+    rig
+}
+
+fn used_slots(rig: &Rig) -> u32 {
+    rig.parts.shared.lock().space().used_slots
+}
+
+#[test]
+fn long_work_gives_up_the_lock_after_every_few_slots() {
+    let mut rig = with_twelve_slots();
+    rig.append([Record::Erase { chunk: chunk(0) }, zero(1, 0, CHUNK_BLOCKS)]).unwrap();
+    begin_checkpoint(&mut rig);
+    let (mut publication, mut used) = (rig.publishing.take().unwrap(), Vec::new());
+    rig.parts.shared.in_turns(|state, slots| {
+        used.push(state.space().used_slots);
+        publication.install(state, slots)
+    });
+    assert_eq!((used, used_slots(&rig)), (vec![12, 10, 8, 6], 4));
+}
+
+/// Otherwise other writes could take the slot meanwhile, and a full store would have none for accepted content.
+#[test]
+fn a_slot_that_is_freed_stays_reserved_for_a_later_write_to_its_part() {
+    let mut rig = with_twelve_slots();
+    rig.append([zero(0, 0, 512)]).unwrap();
+    begin_checkpoint(&mut rig);
+    rig.append([fill(0, 5, 1, 2)]).unwrap();
+    let used = [(); 3].map(|()| {
+        rig.apply_one_turn().unwrap();
+        used_slots(&rig)
+    });
+    assert_eq!(used, [12, 11, 11]);
+}
+
+#[test]
+fn a_part_that_is_merged_reads_the_same_after_each_turn() {
+    let options = StoreOptions { journal_bytes: 2 << 20, capacity_bytes: 32 << 20, ..SMALL };
+    let mut rig = Rig::try_open(&MemDisk::new(), &options).unwrap();
+    for record in [fill(0, 0, 256, 1), fill(0, 0, 64, 2)] {
+        rig.append([record]).unwrap();
+        rig.checkpoint().unwrap();
+    }
+    let blocks = rig.blocks().unwrap();
+    // Only a store that is short of space merges.
+    rig.append((12..38).map(|part| fill(part / 4, part % 4 * 256, 1, 3))).unwrap();
+    assert_eq!(rig.parts.shared.lock().map.split_parts(), 1);
+    rig.parts.shared.lock().checkpoint_wanted = true;
+    while rig.step().unwrap() == CommitStep::Wrote {}
+    while rig.apply_one_turn().unwrap() {
+        assert_eq!(rig.blocks().unwrap(), blocks);
+    }
+    assert_eq!(rig.parts.shared.lock().map.split_parts(), 0);
+}
