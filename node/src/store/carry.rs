@@ -57,9 +57,6 @@ impl LockedState {
     /// Moves content without a slot from the oldest period, which is about to be applied, to the
     /// next one. Returns the records to be journalled for it.
     pub(crate) fn carry(&mut self) -> Vec<Record> {
-        if self.map.overfull() == 0 {
-            return Vec::new();
-        }
         let mut without_slot = self.without_slot(1);
         if let Some(oldest) = self.periods.front() {
             // A large write has created a slot for the other blocks of its part, too.

@@ -21,9 +21,10 @@ use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::{JournalSeq, Record};
 
 use super::carry::carried_max;
-use super::format::{ENTRY_HEAD, GROUP_HEAD, GroupKind, PAGE, as_u32, as_u64};
+use super::format::{ENTRY_HEAD, GROUP_HEAD, GroupKind, PAGE, as_u32, as_u64, as_usize};
 use super::journal::{GROUP_BYTES, Journal, StagedGroup};
 use super::journal_bypass::{QueuedRecord, write_placed};
+use super::postpone::{FREED_SLOTS_MAX, HOLE_BYTES, postponed_bytes_max};
 use super::shared::{ApplyJob, StoreShared};
 use super::{Reporter, StoreEvent, StoreFailure};
 
@@ -107,6 +108,8 @@ pub(crate) struct Committer {
     carried_bound: u64,
     /// Most bytes that may be carried over now.
     carried_most: u64,
+    /// See [`FREED_SLOTS_MAX`].
+    pub(super) freed_slots_max: usize,
     /// The failure that stopped journal writes.
     failure: Option<StoreFailure>,
 }
@@ -152,6 +155,7 @@ impl Committer {
             checkpoint_bound: 0,
             carried_bound: 0,
             carried_most: 0,
+            freed_slots_max: FREED_SLOTS_MAX,
             failure: None,
         };
         committer.checkpoint_bound = committer.measure_checkpoint();
@@ -470,7 +474,7 @@ impl Committer {
         }
         let carried = self.write_carried_over(whole)?;
         (self.period_start, self.period) = (mark.end, PeriodCounts::default());
-        self.checkpoint_cost = whole + carried;
+        self.checkpoint_cost = self.journal.cursor().end - mark.end;
         self.outgrown = outgrown.is_some();
         self.checkpoint_bound = if self.outgrown { 0 } else { whole };
         // Reserve space for the state files before the state outgrows the journal.
@@ -487,10 +491,23 @@ impl Committer {
 }
 
 impl Committer {
-    /// Writes content without a slot again, after the checkpoint of `whole` bytes; see `carry.rs`.
-    /// Returns its size in bytes.
+    /// Takes from the period that is about to be applied what has to wait for the next one: content without a slot
+    /// (`carry.rs`), or else excess holes (`postpone.rs`), if the journal has space for them.
+    fn take_carried_over(&self, whole: u64) -> Vec<Record> {
+        let mut state = self.shared.lock();
+        if state.map.overfull() > 0 {
+            return state.carry();
+        }
+        let bytes = postponed_bytes_max(self.journal.size());
+        if self.space_for(whole + bytes + 2 * as_u64(PAGE)) > self.journal.free_space() {
+            return Vec::new();
+        }
+        state.postpone_holes(self.freed_slots_max, as_usize(bytes / HOLE_BYTES))
+    }
+
+    /// Writes that again, after the checkpoint of `whole` bytes. Returns the size of its content in bytes.
     fn write_carried_over(&mut self, whole: u64) -> Result<u64, StoreFailure> {
-        let records = self.shared.lock().carry();
+        let records = self.take_carried_over(whole);
         let seq = self.written;
         let again = |record| QueuedRecord { seq, record, slots: Vec::new() };
         let (limit, mut bytes, mut carried) = (self.group_limit() / 2, 0, 0);
@@ -508,6 +525,11 @@ impl Committer {
                 group.clear();
                 carried += std::mem::take(&mut bytes);
             }
+        }
+        // The checkpoint is about to drop their first copy. Damage to this one must not pass for a torn tail.
+        let seal = self.journal.stage_records(&[]);
+        if !self.journal.is_sealed() && self.journal.fits(&seal) {
+            self.write_group(&seal)?;
         }
         Ok(carried)
     }

@@ -253,7 +253,7 @@ pub(crate) trait Replayer {
     /// Handles the next item.
     fn take(&mut self, item: ReplayedItem) -> Result<(), OpenError>;
 
-    /// Whether an item only repeats content already replayed as journalled data.
+    /// Whether an item only repeats content that was already replayed.
     fn has(&self, item: &ReplayedItem) -> bool;
 }
 

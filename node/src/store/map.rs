@@ -301,13 +301,23 @@ impl SlotMap {
         self.split.iter().copied()
     }
 
+    /// The chunks that have slots.
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = ChunkId> {
+        self.chunks.keys().copied()
+    }
+
     /// All slots of a chunk. Drop them before the next [`SlotMap::install`], which would otherwise copy them.
     pub(crate) fn of_chunk(&self, chunk: ChunkId) -> Arc<ChunkSlots> {
         self.chunks.get(&chunk).cloned().unwrap_or_default()
     }
 
     /// Indexes within `from..to` of the parts of a chunk that have slots.
-    pub(crate) fn in_chunk(&self, chunk: ChunkId, from: u32, to: u32) -> impl Iterator<Item = u32> {
+    pub(crate) fn in_chunk(
+        &self,
+        chunk: ChunkId,
+        from: u32,
+        to: u32,
+    ) -> impl DoubleEndedIterator<Item = u32> {
         let parts = self.chunks.get(&chunk).into_iter();
         parts.flat_map(move |slots| slots.range(from..to)).map(|(index, _)| *index)
     }

@@ -30,6 +30,7 @@ mod merge;
 mod open;
 mod overlay;
 mod plan;
+mod postpone;
 mod publish;
 mod reader;
 mod ring_reader;

@@ -163,8 +163,14 @@ fn open_found(
 
     replayed.end_checkpoint();
     let ReplayEnd { cursor, .. } = end;
-    let JournalReplay { mut state, replicas, layer, claims, period, .. } = replayed;
+    let JournalReplay { mut state, replicas, mut layer, claims, period, .. } = replayed;
     suspects.mark(&mut state);
+    if state.has_gaps() {
+        // The lost records may have been postponed holes, and nothing would erase these chunks again.
+        map.chunks()
+            .filter(|chunk| !replicas.contains_key(chunk))
+            .for_each(|chunk| layer.clear(chunk));
+    }
     let journal_bytes = superblock.journal_bytes;
     let shared =
         StoreShared::new(data_file, map_file, map, replicas, (layer, claims), journal_bytes);

@@ -71,6 +71,8 @@ pub(crate) struct Extent {
 pub(crate) struct ChunkLayer {
     /// Everything below this layer is outdated, because the replica was erased or replaced.
     pub(crate) cleared: bool,
+    /// Although it is cleared, its checkpoint drops only the blocks under its holes (`postpone.rs`).
+    pub(crate) keeps_slots: bool,
     pub(crate) extents: BTreeMap<u32, Extent>,
 }
 
@@ -84,7 +86,7 @@ impl ChunkLayer {
     }
 
     /// Removes the content of a range, and splits the extents that reach beyond it.
-    fn cut_out(&mut self, range: BlockRange) {
+    pub(crate) fn cut_out(&mut self, range: BlockRange) {
         let (first, end) = (range.first, range.end());
         let before = self.extents.range_mut(..first).next_back();
         let mut tail = None;
@@ -107,6 +109,43 @@ impl ChunkLayer {
             }
         }
         self.extents.extend(tail);
+    }
+
+    /// Adds older content below what is already here.
+    fn insert_older(&mut self, range: BlockRange, content: &BlockContent) {
+        let mut at = range.first;
+        let above: Vec<BlockRange> = self.covered(range).map(|(part, _)| part).collect();
+        let end = BlockRange::new(range.end(), 0);
+        for part in above.into_iter().chain([end]) {
+            if at < part.first {
+                let gap = BlockRange::new(at, part.first - at);
+                self.put(gap, content.part(at - range.first, gap.count));
+            }
+            at = part.end();
+        }
+    }
+
+    /// Fills the gaps of a cleared chunk with holes. The map must have no content from block `end` on. The chunk stays
+    /// cleared, so that no large write goes to an old slot: after a crash, a checkpoint may free them all.
+    pub(crate) fn clear_by_holes(&mut self, end: u32) {
+        self.keeps_slots = true;
+        self.insert_older(BlockRange::new(0, end), &BlockContent::Hole);
+    }
+
+    /// The runs of holes of more than this many blocks, in order. A large trim arrives as many adjacent ones.
+    pub(crate) fn holes_wider_than(&self, blocks: u32) -> Vec<BlockRange> {
+        let mut runs: Vec<BlockRange> = Vec::new();
+        for (&first, extent) in &self.extents {
+            match (&extent.content, runs.last_mut()) {
+                (BlockContent::Hole, Some(run)) if run.end() == first => {
+                    run.count += extent.end - first
+                }
+                (BlockContent::Hole, _) => runs.push(BlockRange::new(first, extent.end - first)),
+                (BlockContent::Data { .. } | BlockContent::Placed { .. }, _) => {}
+            }
+        }
+        runs.retain(|run| run.count > blocks);
+        runs
     }
 
     /// The sections of `range` that this layer covers, in order, with their content.
@@ -136,7 +175,7 @@ impl Layer {
     /// Discards all content of the chunk, here and in the layers below.
     pub(crate) fn clear(&mut self, chunk: ChunkId) {
         self.has_cleared = true;
-        self.chunks.insert(chunk, ChunkLayer { cleared: true, extents: BTreeMap::new() });
+        self.chunks.insert(chunk, ChunkLayer { cleared: true, ..ChunkLayer::default() });
     }
 
     /// Adds new content.
@@ -206,18 +245,8 @@ impl Layer {
         content: &BlockContent,
     ) {
         let layer = self.chunks.entry(chunk).or_default();
-        if layer.cleared {
-            return;
-        }
-        let mut at = range.first;
-        let above: Vec<BlockRange> = layer.covered(range).map(|(part, _)| part).collect();
-        let end = BlockRange::new(range.end(), 0);
-        for part in above.into_iter().chain([end]) {
-            if at < part.first {
-                let gap = BlockRange::new(at, part.first - at);
-                layer.put(gap, content.part(at - range.first, gap.count));
-            }
-            at = part.end();
+        if !layer.cleared {
+            layer.insert_older(range, content);
         }
     }
 
@@ -228,17 +257,22 @@ impl Layer {
         self.chunks.get(&chunk).is_some_and(|layer| layer.covered(range).any(is_data))
     }
 
-    /// Whether exactly this content is here as journalled data.
+    /// Whether exactly this content is here, as journalled data or as holes.
     pub(crate) fn has(&self, chunk: ChunkId, data: &BlockData) -> bool {
-        let Some(layer) = self.chunks.get(&chunk) else { return false };
-        runs(data).all(|(range, content)| {
-            let same = |(part, here): &(BlockRange, BlockContent)| {
-                let wanted = content.part(part.first - range.first, part.count);
-                matches!((here, wanted), (BlockContent::Data { bytes: a, .. }, BlockContent::Data { bytes: b, .. }) if *a == b)
-            };
-            let same = layer.covered(range).take_while(same);
-            same.map(|(part, _)| part.count).sum::<u32>() == range.count
-        })
+        let mut is_same = true;
+        for (range, content) in runs(data) {
+            resolve([self].into_iter(), chunk, range, &mut |part, here| {
+                is_same &= match (here, content.part(part.first - range.first, part.count)) {
+                    (Some(BlockContent::Hole), BlockContent::Hole) => true,
+                    (
+                        Some(BlockContent::Data { bytes: a, .. }),
+                        BlockContent::Data { bytes: b, .. },
+                    ) => a == b,
+                    _different => false,
+                };
+            });
+        }
+        is_same
     }
 
     /// Whether content of `chunk` below this layer is outdated.

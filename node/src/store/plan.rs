@@ -59,9 +59,13 @@ impl SlotPart {
         Self { slots: slots.collect(), writes: Vec::new() }
     }
 
+    fn has(&self, slot: u32) -> bool {
+        self.slots.iter().any(|dirty| dirty.slot == slot)
+    }
+
     /// The entry of this slot; adds one if necessary.
     fn slot(&mut self, slot: u32) -> Option<&mut DirtySlot> {
-        if !self.slots.iter().any(|t| t.slot == slot) {
+        if !self.has(slot) {
             self.slots.push(DirtySlot { slot, blocks: SlotBlocks::default(), changed: false });
         }
         self.slots.iter_mut().find(|t| t.slot == slot)
@@ -122,17 +126,23 @@ impl SlotPart {
 pub(super) fn plan(shared: &StoreShared, layer: &Layer) -> Result<Vec<SlotWork>, StoreFailure> {
     let mut out = Vec::new();
     for (&chunk, layer) in &layer.chunks {
-        let mut known = shared.lock().map.of_chunk(chunk);
-        if layer.cleared {
-            for (&index, slots) in std::mem::take(&mut known).iter() {
-                out.extend(slots.iter().map(|mapped| {
-                    let blocks = SlotBlocks::default();
-                    let change = SlotChange { chunk, index, slot: mapped.slot, blocks };
-                    SlotWork { change, writes: Vec::new() }
-                }));
-            }
+        let known = shared.lock().map.of_chunk(chunk);
+        let frees_all = layer.cleared && !layer.keeps_slots;
+        let parts = if frees_all {
+            touched_parts(&ChunkSlots::new(), layer)
+        } else {
+            touched_parts(&known, layer)
+        };
+        for (&index, slots) in known.iter().take_while(|_| frees_all) {
+            // After a replay from an older superblock, a large write may lie in an old slot. It must get only one page.
+            let is_used = |slot| parts.get(&index).is_some_and(|part| part.has(slot));
+            out.extend(slots.iter().filter(|mapped| !is_used(mapped.slot)).map(|mapped| {
+                let blocks = SlotBlocks::default();
+                let change = SlotChange { chunk, index, slot: mapped.slot, blocks };
+                SlotWork { change, writes: Vec::new() }
+            }));
         }
-        for (index, part) in touched_parts(&known, layer) {
+        for (index, part) in parts {
             part.finish(shared, (chunk, index), &mut out)?;
         }
     }

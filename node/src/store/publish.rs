@@ -50,11 +50,13 @@ impl Publication {
     pub(super) fn finish(self, applier: &Applier) {
         let mut state = applier.shared.lock();
         debug_assert_eq!(state.map.digest(), applier.superblock.map_digest);
-        let claims = state.periods.pop_front().map_or_else(Claims::new, |period| period.claims);
-        state.release_claims(&claims);
+        let applied = state.periods.pop_front();
+        let is_idle = applied.as_ref().is_some_and(|period| period.closed_at == Some(state.last));
+        state.release_claims(&applied.map_or_else(Claims::new, |period| period.claims));
         let reserved = state.reservations();
         state.map.set_reserved(reserved);
         state.applying = false;
+        state.checkpoint_wanted |= is_idle && state.has_postponed_holes();
         state.lacks_state_space = false;
         state.state_space = applier.state_files.reserved;
         state.checkpoints += 1;

@@ -110,11 +110,13 @@ pub(crate) struct Period {
     pub(crate) claims: Claims,
     /// Whether its checkpoint may free slots, because data was erased or trimmed.
     pub(crate) frees: bool,
+    /// Whether the previous checkpoint has left holes to this one (`postpone.rs`).
+    pub(crate) has_postponed: bool,
 }
 
 impl Period {
     fn new(layer: Layer, claims: Claims) -> Self {
-        Self { layer: Arc::new(layer), closed_at: None, claims, frees: false }
+        Self { layer: Arc::new(layer), closed_at: None, claims, frees: false, has_postponed: false }
     }
 }
 

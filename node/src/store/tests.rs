@@ -9,6 +9,7 @@ mod large;
 mod memory;
 mod outgrown;
 mod points;
+mod postponed;
 mod running;
 mod stored;
 mod turns;
@@ -167,6 +168,14 @@ impl Rig {
         Self::try_open(disk, &SMALL).unwrap()
     }
 
+    /// A store with one block in each of the four parts of three chunks.
+    fn with_twelve_slots(disk: &MemDisk) -> Self {
+        let mut rig = Self::open(disk);
+        rig.append((0..12).map(|part| fill(part / 4, part % 4 * 256, 1, 1))).unwrap();
+        rig.checkpoint().unwrap();
+        rig
+    }
+
     fn append(&mut self, records: impl IntoIterator<Item = Record>) -> Result<(), NoSpace> {
         self.append_as(records, false)
     }
@@ -220,6 +229,17 @@ impl Rig {
         let done = self.parts.applier.run(&job)?;
         self.waiting = (!done).then_some(job);
         Ok(done)
+    }
+
+    /// Journals all that was appended, and a checkpoint after it, which is not applied yet.
+    fn begin_checkpoint(&mut self) {
+        self.settle().unwrap();
+        self.parts.shared.lock().checkpoint_wanted = true;
+        while self.step().unwrap() == CommitStep::Wrote {}
+    }
+
+    fn used_slots(&self) -> u32 {
+        self.parts.shared.lock().space().used_slots
     }
 
     /// Makes a waiting checkpoint durable, or publishes one part of it, or finishes it. Returns whether it goes on.

@@ -8,6 +8,9 @@ const POINTS: MutantCheck = MutantCheck::Unit { folder: "node", name: "points::"
 const REFUSED: MutantCheck =
     MutantCheck::Cores { folder: "client/core", name: "client::refused::" };
 const FULL: MutantCheck = MutantCheck::Unit { folder: "node", name: "full::" };
+const LARGE: MutantCheck = MutantCheck::Unit { folder: "node", name: "large::" };
+const POSTPONED: MutantCheck = MutantCheck::Unit { folder: "node", name: "postponed::" };
+const TURNS: MutantCheck = MutantCheck::Unit { folder: "node", name: "turns::" };
 const NODE_TASK: MutantCheck = MutantCheck::Unit { folder: "node", name: "task::" };
 const RAFT_POINTS: MutantCheck =
     MutantCheck::Unit { folder: "controlplane/raft", name: "points::" };
@@ -88,6 +91,53 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a replica that is still here keeps the notes of its volume",
         changes: &[(HOLDING, "«!self.has_replica_of_volume(*volume)» && self.erased.end", "true")],
         noticed_by: &[CORE],
+    },
+    Mutant {
+        rule: "postponed holes are journalled again",
+        changes: &[(
+            "node/src/store/postpone.rs",
+            "records.push(Record::Fill { chunk, data: BlockData::holes(rest) })",
+            "",
+        )],
+        noticed_by: &[POSTPONED],
+    },
+    Mutant {
+        rule: "what a checkpoint leaves to the next is sealed",
+        changes: &[(
+            "node/src/store/commit.rs",
+            "«!self.journal.is_sealed()» && self.journal.fits(&seal)",
+            "false",
+        )],
+        noticed_by: &[POSTPONED],
+    },
+    Mutant {
+        rule: "an erased chunk stays cleared until its checkpoint is complete",
+        changes: &[(
+            "node/src/store/overlay.rs",
+            "self.keeps_slots = true",
+            "self.cleared = false",
+        )],
+        noticed_by: &[POSTPONED],
+    },
+    Mutant {
+        rule: "a checkpoint writes one page for a slot",
+        changes: &[("node/src/store/plan.rs", "!is_used(mapped.slot)", "true")],
+        noticed_by: &[POSTPONED],
+    },
+    Mutant {
+        rule: "after a gap, slots without a replica are freed",
+        changes: &[("node/src/store/open.rs", "if «state.has_gaps()» {", "false")],
+        noticed_by: &[POSTPONED],
+    },
+    Mutant {
+        rule: "a freed slot stays reserved for a later write to its part",
+        changes: &[("node/src/store/publish.rs", "«reserve_again(state, part)»;", "()")],
+        noticed_by: &[TURNS],
+    },
+    Mutant {
+        rule: "a large write takes no freed slot that a read may be using",
+        changes: &[("node/src/store/map/space.rs", "self.cooling.contains_key(&slot)", "false")],
+        noticed_by: &[LARGE],
     },
     Mutant {
         rule: "slots are kept for writes that had a position when the disk became full",

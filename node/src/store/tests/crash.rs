@@ -257,6 +257,10 @@ fn run_with(
             found.blocks.len(),
             found.state
         );
+        if seed.is_multiple_of(2) {
+            // Like an earlier release after a rollback.
+            rig.parts.committer.freed_slots_max = usize::MAX;
+        }
         // Continue from here, to check that later writes survive the next power cut.
         run = Run { options, rig, history: vec![found] };
         run.rig.check_slots();

@@ -62,6 +62,7 @@ fn a_checkpoint_that_only_frees_slots_reports_its_progress_by_pages() {
         }
     }
     rig.checkpoint().unwrap();
+    rig.parts.committer.freed_slots_max = usize::MAX;
     rig.append((0..CHUNKS).map(|n| Record::Erase { chunk: chunk(n) })).unwrap();
     // The failure stops the checkpoint in its second batch of pages.
     disk.fail(FaultOn::Write, "map", 300, libc::EIO);

@@ -2,49 +2,32 @@
 
 use super::*;
 
-/// Makes a checkpoint of all that was appended durable, and publishes nothing of it.
-fn begin_checkpoint(rig: &mut Rig) {
-    rig.settle().unwrap();
-    rig.parts.shared.lock().checkpoint_wanted = true;
-    while rig.step().unwrap() == CommitStep::Wrote {}
-    assert!(rig.apply_one_turn().unwrap());
-}
-
-/// A store with one block in each of the four parts of three chunks.
-fn with_twelve_slots() -> Rig {
-    let mut rig = Rig::open(&MemDisk::new());
-    rig.append((0..12).map(|part| fill(part / 4, part % 4 * 256, 1, 1))).unwrap();
-    rig.checkpoint().unwrap();
-    rig
-}
-
-fn used_slots(rig: &Rig) -> u32 {
-    rig.parts.shared.lock().space().used_slots
-}
-
 #[test]
-fn long_work_gives_up_the_lock_after_every_few_slots() {
-    let mut rig = with_twelve_slots();
+fn a_turn_publishes_only_a_few_slots() {
+    let mut rig = Rig::with_twelve_slots(&MemDisk::new());
+    rig.parts.committer.freed_slots_max = 8;
     rig.append([Record::Erase { chunk: chunk(0) }, zero(1, 0, CHUNK_BLOCKS)]).unwrap();
-    begin_checkpoint(&mut rig);
+    rig.begin_checkpoint();
+    assert!(rig.apply_one_turn().unwrap());
     let (mut publication, mut used) = (rig.publishing.take().unwrap(), Vec::new());
     rig.parts.shared.in_turns(|state, slots| {
         used.push(state.space().used_slots);
         publication.install(state, slots)
     });
-    assert_eq!((used, used_slots(&rig)), (vec![12, 10, 8, 6], 4));
+    assert_eq!((used, rig.used_slots()), (vec![12, 10, 8, 6], 4));
 }
 
 /// Otherwise other writes could take the slot meanwhile, and a full store would have none for accepted content.
 #[test]
 fn a_slot_that_is_freed_stays_reserved_for_a_later_write_to_its_part() {
-    let mut rig = with_twelve_slots();
+    let mut rig = Rig::with_twelve_slots(&MemDisk::new());
     rig.append([zero(0, 0, 512)]).unwrap();
-    begin_checkpoint(&mut rig);
+    rig.begin_checkpoint();
+    assert!(rig.apply_one_turn().unwrap());
     rig.append([fill(0, 5, 1, 2)]).unwrap();
     let used = [(); 3].map(|()| {
         rig.apply_one_turn().unwrap();
-        used_slots(&rig)
+        rig.used_slots()
     });
     assert_eq!(used, [12, 11, 11]);
 }
