@@ -165,12 +165,7 @@ fn open_found(
     let ReplayEnd { cursor, .. } = end;
     let JournalReplay { mut state, replicas, mut layer, claims, period, .. } = replayed;
     suspects.mark(&mut state);
-    if state.has_gaps() {
-        // The lost records may have been postponed holes, and nothing would erase these chunks again.
-        map.chunks()
-            .filter(|chunk| !replicas.contains_key(chunk))
-            .for_each(|chunk| layer.clear(chunk));
-    }
+    clear_leaked_chunks(&mut layer, &map, &state);
     let journal_bytes = superblock.journal_bytes;
     let shared =
         StoreShared::new(data_file, map_file, map, replicas, (layer, claims), journal_bytes);
@@ -313,6 +308,15 @@ impl Replayer for JournalReplay {
                 Ok(())
             }
         }
+    }
+}
+
+/// Records that a gap has swallowed may have been postponed holes, and nothing would erase their chunks again.
+fn clear_leaked_chunks(layer: &mut Layer, map: &SlotMap, state: &DurableState) {
+    if state.has_gaps() {
+        map.chunks()
+            .filter(|chunk| state.get(*chunk).is_none())
+            .for_each(|chunk| layer.clear(chunk));
     }
 }
 

@@ -10,7 +10,8 @@ use ashlar_node_core::record::Record;
 use ashlar_types::{BlockData, BlockRange};
 
 use super::format::SLOT_BLOCKS;
-use super::overlay::BlockContent;
+use super::map::SlotMap;
+use super::overlay::{BlockContent, Layer};
 use super::shared::LockedState;
 
 /// Slots after which a checkpoint postpones further holes: about as many map pages as a period of random writes
@@ -23,6 +24,14 @@ pub(super) const HOLE_BYTES: u64 = 64;
 /// Journal space for the holes that one checkpoint postpones, in bytes. It applies those that do not fit.
 pub(super) fn postponed_bytes_max(journal_bytes: u64) -> u64 {
     (journal_bytes / 256).min(4_096 * HOLE_BYTES)
+}
+
+/// Whether a replayed layer may hold an erasure or postponed holes.
+pub(super) fn has_mapped_holes(layer: &Layer, map: &SlotMap) -> bool {
+    layer.chunks.iter().any(|(chunk, layer)| {
+        map.in_chunk(*chunk, 0, u32::MAX).next().is_some()
+            && (layer.cleared || !layer.holes_wider_than(0).is_empty())
+    })
 }
 
 impl LockedState {
@@ -62,14 +71,14 @@ impl LockedState {
                 records.push(Record::Fill { chunk, data: BlockData::holes(rest) });
             }
         }
-        next.has_postponed = !records.is_empty();
-        next.frees |= next.has_postponed;
+        next.frees_soon |= !records.is_empty();
+        next.frees |= next.frees_soon;
         records
     }
 
-    /// Whether holes are waiting for a checkpoint that has not been requested. An idle store starts it at once. A busy one
+    /// Whether slots are waiting for a checkpoint to free them. An idle store starts it at once. A busy one
     /// waits for the next call of [`Self::release_space`], which leaves the disk to the other volumes in between.
-    pub(super) fn has_postponed_holes(&self) -> bool {
-        !self.is_applying() && self.periods.back().is_some_and(|newest| newest.has_postponed)
+    pub(super) fn is_freeing_due(&self) -> bool {
+        !self.is_applying() && self.periods.back().is_some_and(|newest| newest.frees_soon)
     }
 }

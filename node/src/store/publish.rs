@@ -56,7 +56,7 @@ impl Publication {
         let reserved = state.reservations();
         state.map.set_reserved(reserved);
         state.applying = false;
-        state.checkpoint_wanted |= is_idle && state.has_postponed_holes();
+        state.checkpoint_wanted |= is_idle && state.is_freeing_due();
         state.lacks_state_space = false;
         state.state_space = applier.state_files.reserved;
         state.checkpoints += 1;

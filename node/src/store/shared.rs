@@ -18,6 +18,7 @@ use super::journal::{Mark, entry_len};
 use super::journal_bypass::{Claims, NewClaim, PLACED_BYTES, QueuedRecord, void_claims};
 use super::map::{MappedSlot, SlotMap, slots_of};
 use super::overlay::{BlockContent, Layer, resolve};
+use super::postpone::has_mapped_holes;
 use super::reader::ReadJob;
 use super::slabs::ContentSlabs;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
@@ -110,13 +111,13 @@ pub(crate) struct Period {
     pub(crate) claims: Claims,
     /// Whether its checkpoint may free slots, because data was erased or trimmed.
     pub(crate) frees: bool,
-    /// Whether the previous checkpoint has left holes to this one (`postpone.rs`).
-    pub(crate) has_postponed: bool,
+    /// Whether even a busy store should not wait with that: it erases a replica, or has postponed holes (`postpone.rs`).
+    pub(crate) frees_soon: bool,
 }
 
 impl Period {
     fn new(layer: Layer, claims: Claims) -> Self {
-        Self { layer: Arc::new(layer), closed_at: None, claims, frees: false, has_postponed: false }
+        Self { layer: Arc::new(layer), closed_at: None, claims, frees: false, frees_soon: false }
     }
 }
 
@@ -214,6 +215,7 @@ impl StoreShared {
         let mut period = Period::new(layer, claims);
         // It is not known any more whether replayed records erased or trimmed anything.
         period.frees = !period.layer.chunks.is_empty();
+        period.frees_soon = has_mapped_holes(&period.layer, &map);
         let state = LockedState {
             queue: VecDeque::new(),
             queue_bytes: 0,
@@ -477,8 +479,10 @@ impl LockedState {
     /// Makes a record visible to reads.
     pub(crate) fn note(&mut self, record: &Record, slots: &[u32]) {
         let frees = self.periods.back().is_some_and(|newest| newest.frees) || self.may_free(record);
+        let erases = matches!(record, Record::Erase { .. }) && self.may_free(record);
         let Some(newest) = self.periods.back_mut() else { return };
         newest.frees = frees;
+        newest.frees_soon |= erases;
         let clears = matches!(record, Record::Adopt { .. } | Record::Erase { .. });
         note_record(Arc::make_mut(&mut newest.layer), &mut self.replicas, record, slots);
         if clears && newest.layer.is_cleared(record.chunk()) {

@@ -143,7 +143,7 @@ impl LockedState {
         let is_quiet = std::mem::replace(&mut self.last_at_reclaim, self.last) == self.last;
         let plenty = !self.growth.failed && self.map.free_space() > self.map.capacity() / 8;
         let frees = (is_quiet || !plenty) && self.periods.back().is_some_and(|p| p.frees);
-        let any = settles || merges || frees || self.has_postponed_holes();
+        let any = settles || merges || frees || self.is_freeing_due();
         self.checkpoint_wanted |= any;
         any
     }

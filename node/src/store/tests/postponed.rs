@@ -44,6 +44,21 @@ fn a_busy_store_pauses_between_these_checkpoints() {
 }
 
 #[test]
+fn a_busy_store_begins_to_free_an_erased_replica_soon_and_continues_after_a_restart() {
+    let disk = MemDisk::new();
+    let mut rig = Rig::with_twelve_slots(&disk);
+    rig.append([Record::Erase { chunk: chunk(0) }]).unwrap();
+    for _start in 0..2 {
+        rig.append([fill(1, 0, 1, 2)]).unwrap();
+        assert!(rig.parts.shared.lock().release_space());
+        while rig.step().unwrap() == CommitStep::Wrote {}
+        assert!(rig.apply().unwrap());
+        rig = Rig::open(&disk);
+    }
+    assert_eq!(rig.used_slots(), 8);
+}
+
+#[test]
 fn adjacent_trims_are_postponed_as_one() {
     let mut rig = Rig::with_twelve_slots(&MemDisk::new());
     rig.append((0..4).map(|part| zero(0, part * 256, 256))).unwrap();
