@@ -546,7 +546,7 @@ fn free_space_by_store(node: NodeId, state: &ZoneState, seen: &Observations) -> 
         let (capacity, used) = told.map_or((0, 0), |s| (s.capacity_bytes, s.used_bytes));
         let promised = state.allocated_on(node, *store);
         let free = capacity.saturating_sub(promised.max(used));
-        let gives_back = state.is_erasing_on(node, *store) || seen.has_erased_recently(node);
+        let gives_back = state.is_erasing_on(node, *store) || seen.is_freeing_space(node);
         let returning = if gives_back { used.min(capacity).saturating_sub(promised) } else { 0 };
         StoreSpace { store: *store, capacity, free, headroom: 0, returning }
     };

@@ -40,8 +40,8 @@ pub struct ObservedNode {
     pub heard_since: Time,
     /// Its stores as of its last heartbeat.
     pub stores: Vec<StoreState>,
-    /// When it confirmed last that it has erased a replica.
-    pub(super) erased_at: Option<Time>,
+    /// When it confirmed last that it has erased a replica, or has freed more space soon after.
+    pub(super) freed_at: Option<Time>,
     /// The peer that last relayed its heartbeat, and when.
     pub(super) relayed: Option<(NodeId, Time)>,
     /// What it saw of its peers at its last heartbeat, in order of their numbers.

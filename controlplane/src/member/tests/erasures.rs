@@ -91,3 +91,22 @@ fn what_lacks_only_the_room_of_deleted_volumes_is_to_be_asked_for_again() {
         world.ask(&request).unwrap();
     }
 }
+
+#[test]
+fn the_room_of_a_deleted_volume_is_awaited_as_long_as_nodes_free_it() {
+    let mut world = World::new(64);
+    world.settle();
+    world.create("v").unwrap();
+    world.used_bytes = 8 << 30;
+    delete(&mut world, "v");
+    let mut is_awaited_after_15_s = |freed_bytes_per_tick| {
+        for _ in 0..15_000 / TICK_MILLIS {
+            world.used_bytes -= freed_bytes_per_tick;
+            world.tick();
+        }
+        let (name, size_bytes) = (String::from("new"), 512 * MIB);
+        let create = v1::CreateVolumeRequest { name, size_bytes, ..Default::default() };
+        world.refusal(Request::CreateVolume(create)).awaits_reclaim()
+    };
+    assert_eq!([4096, 0, 4096].map(&mut is_awaited_after_15_s), [true, false, false]);
+}
