@@ -189,6 +189,8 @@ fn a_refusal_names_the_nodes_that_still_have_to_give_back_the_room_of_deleted_vo
     }
     zone.apply(ZoneAction::Forget { replicas }).answer.unwrap();
     assert_eq!(reclaiming_nodes(&zone, NODE), [1, 2, 3].map(NodeId));
+    // The wait counts from the last heartbeat that reports freed space.
+    all_use(&mut zone, 0);
     zone.run(10_000);
     all_use(&mut zone, NODE);
     assert_eq!(reclaiming_nodes(&zone, NODE), [], "something else takes it");
