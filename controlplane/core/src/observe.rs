@@ -18,7 +18,7 @@ use crate::votes::VoteTally;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{
-    Change, Heartbeat, Proposal, ReplicaReport, ReplicaState, SearchBudget, StoreState,
+    Change, Heartbeat, Proposal, ReplicaReport, ReplicaState, SearchBudget,
 };
 use ashlar_types::message::data::Network;
 use ashlar_types::pace::Pace;
@@ -28,6 +28,7 @@ use ashlar_types::{
 use core::ops::RangeBounds;
 use core::time::Duration;
 
+mod freeing;
 mod node;
 
 pub use node::{ObservedNode, ProbeResult, is_down};
@@ -55,9 +56,6 @@ pub const SILENT_VOTE_MILLIS: u32 = 1_000;
 /// The same for votes that only decide which side of an accusation to believe. Shorter, because the isolated node may
 /// have noticed first: three beats, so that one lost beat accuses no node.
 pub const SILENT_TIEBREAK_MILLIS: u32 = 500;
-/// How long a node may report erased replicas as used space, without freeing any. Checkpoints free it in steps, the first
-/// half a second later unless the disk is busy, and then a heartbeat reports that.
-const RECLAIMED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a node is elected only as a last resort after its primary network has recovered.
 pub const HIDDEN_COOLDOWN: Duration = Duration::from_secs(5);
 /// How often the ports of a node without a stream are probed.
@@ -406,15 +404,9 @@ impl Observations {
     /// A sign of life, and what the node sees of its peers.
     pub fn on_heartbeat(&mut self, now: Time, node: NodeId, beat: Heartbeat) {
         self.on_stream_message(now, node);
-        let is_freeing = self.is_freeing_space(node);
         let view = self.nodes.entry(node).or_default();
         view.last_beat = Some(now);
-        let has_shrunk = |new: &StoreState| {
-            view.store(new.store).is_some_and(|old| new.used_bytes < old.used_bytes)
-        };
-        if is_freeing && beat.stores.iter().any(has_shrunk) {
-            view.freed_at = Some(self.last_tick);
-        }
+        view.freeing.on_heartbeat(self.last_tick, &beat.stores);
         view.stores = beat.stores;
         (view.readopt_window, view.search_times) = (beat.readopt_window, beat.search_times);
         (view.searches, view.copied_bytes) = (beat.searches, beat.copied_bytes);
@@ -473,7 +465,7 @@ impl Observations {
                 if report.state == ReplicaState::Gone && state.has_erase_order(chunk, replica) {
                     self.erased.insert((chunk, replica));
                     if let Some(view) = self.nodes.get_mut(&node) {
-                        view.freed_at = Some(self.last_tick);
+                        view.freeing.on_erased(self.last_tick);
                     }
                 }
                 continue;
@@ -625,8 +617,7 @@ impl Observations {
 
     /// Whether a node may not yet have freed the space of erased replicas.
     pub(crate) fn is_freeing_space(&self, node: NodeId) -> bool {
-        let freed_at = self.nodes.get(&node).and_then(|view| view.freed_at);
-        freed_at.is_some_and(|at| self.last_tick.since(at) < RECLAIMED_WITHIN)
+        self.nodes.get(&node).is_some_and(|view| view.freeing.goes_on(self.last_tick))
     }
 
     /// Chunks whose primary reports, perhaps under an earlier epoch, that it is stale, gone or not serving yet; with

@@ -3,6 +3,7 @@
 //! `observe.rs` keeps them up to date. `liveness.rs` decides whether the node is dead.
 
 use super::HEARTBEAT_TIMEOUT;
+use super::freeing::FreeingProgress;
 use alloc::vec::Vec;
 use ashlar_types::limit::is_short_of_space;
 use ashlar_types::message::cluster::{NetworkUse, PathState, PeerEvidence, SearchTime, StoreState};
@@ -40,8 +41,8 @@ pub struct ObservedNode {
     pub heard_since: Time,
     /// Its stores as of its last heartbeat.
     pub stores: Vec<StoreState>,
-    /// When it confirmed last that it has erased a replica, or has freed more space soon after.
-    pub(super) freed_at: Option<Time>,
+    /// Whether it is still freeing the space of erased replicas.
+    pub(super) freeing: FreeingProgress,
     /// The peer that last relayed its heartbeat, and when.
     pub(super) relayed: Option<(NodeId, Time)>,
     /// What it saw of its peers at its last heartbeat, in order of their numbers.

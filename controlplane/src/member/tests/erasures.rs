@@ -92,21 +92,43 @@ fn what_lacks_only_the_room_of_deleted_volumes_is_to_be_asked_for_again() {
     }
 }
 
-#[test]
-fn the_room_of_a_deleted_volume_is_awaited_as_long_as_nodes_free_it() {
+/// A zone whose nodes have confirmed an erasure, and are still full.
+fn freeing_zone() -> World {
     let mut world = World::new(64);
     world.settle();
     world.create("v").unwrap();
     world.used_bytes = 8 << 30;
     delete(&mut world, "v");
-    let mut is_awaited_after_15_s = |freed_bytes_per_tick| {
-        for _ in 0..15_000 / TICK_MILLIS {
-            world.used_bytes -= freed_bytes_per_tick;
-            world.tick();
-        }
-        let (name, size_bytes) = (String::from("new"), 512 * MIB);
-        let create = v1::CreateVolumeRequest { name, size_bytes, ..Default::default() };
-        world.refusal(Request::CreateVolume(create)).awaits_reclaim()
-    };
-    assert_eq!([4096, 0, 4096].map(&mut is_awaited_after_15_s), [true, false, false]);
+    world
+}
+
+/// Whether a new volume waits for space after so many seconds, in which the used space changes by these bytes in turn.
+fn is_awaited_after(world: &mut World, seconds: u64, changes: &[i64]) -> bool {
+    for (_second, change) in (0..seconds).zip(changes.iter().cycle()) {
+        world.used_bytes = world.used_bytes.strict_add_signed(*change);
+        (0..1_000 / TICK_MILLIS).for_each(|_| world.tick());
+    }
+    let (name, size_bytes) = (String::from("new"), 512 * MIB);
+    let create = v1::CreateVolumeRequest { name, size_bytes, ..Default::default() };
+    world.refusal(Request::CreateVolume(create)).awaits_reclaim()
+}
+
+#[test]
+fn the_room_of_a_deleted_volume_is_awaited_while_nodes_free_it_also_after_a_pause() {
+    let mut world = freeing_zone();
+    let awaited = [-4096, 0, -4096].map(|change| is_awaited_after(&mut world, 15, &[change]));
+    assert_eq!(awaited, [true, false, true]);
+}
+
+#[test]
+fn the_writes_and_trims_of_other_volumes_do_not_prolong_that_wait() {
+    assert!(!is_awaited_after(&mut freeing_zone(), 15, &[4096, -4096]));
+}
+
+#[test]
+fn a_new_leader_awaits_that_room_too() {
+    let mut world = freeing_zone();
+    assert!(is_awaited_after(&mut world, 15, &[-4096]));
+    world.crash(world.serving().unwrap());
+    assert!(is_awaited_after(&mut world, 5, &[-4096]));
 }
