@@ -161,3 +161,21 @@ fn holes_for_which_the_journal_has_no_share_are_applied_at_once() {
     zero(0, 0, 1).put_fields(&mut fields);
     assert!((format::ENTRY_HEAD + fields.len()) as u64 <= HOLE_BYTES);
 }
+
+#[test]
+fn no_holes_are_postponed_in_a_journal_that_is_nearly_full() {
+    let disk = MemDisk::new();
+    let mut rig = Rig::with_twelve_slots(&disk);
+    // A crash at the end of a checkpoint leaves two periods in the journal.
+    rig.append([Record::Fill { chunk: chunk(1), data: content(0, 45, 2, true) }]).unwrap();
+    while rig.step().unwrap() == CommitStep::Wrote {}
+    rig.parts.shared.lock().progress = 1_000;
+    rig.append([Record::Erase { chunk: chunk(0) }]).unwrap();
+    while rig.step().unwrap() == CommitStep::Wrote {
+        rig.append([fill(1, 1, 1, 2)]).unwrap();
+    }
+    let mut rig = Rig::open(&disk);
+    assert!(rig.parts.committer.journalled() > SMALL.journal_bytes / 8 * 7);
+    assert!(next_checkpoint(&mut rig));
+    assert_eq!(rig.used_slots(), 8);
+}

@@ -17,6 +17,20 @@ fn a_turn_publishes_only_a_few_slots() {
     assert_eq!((used, rig.used_slots()), (vec![12, 10, 8, 6], 4));
 }
 
+#[test]
+fn other_threads_get_the_lock_between_turns() {
+    let shared = Rig::open(&MemDisk::new()).parts.shared;
+    let began = std::time::Instant::now();
+    std::thread::scope(|scope| {
+        let mut other = None;
+        shared.in_turns(|state, _slots| {
+            other.get_or_insert_with(|| scope.spawn(|| shared.lock().progress = 7));
+            assert!(began.elapsed().as_secs() < 60, "the lock is never released");
+            state.progress == 7
+        });
+    });
+}
+
 /// Otherwise other writes could take the slot meanwhile, and a full store would have none for accepted content.
 #[test]
 fn a_slot_that_is_freed_stays_reserved_for_a_later_write_to_its_part() {
