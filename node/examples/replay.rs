@@ -44,6 +44,7 @@ fn main() -> anyhow::Result<()> {
     if arguments.next().as_deref() == Some("fill") {
         return fill(&folder, options);
     }
+    anyhow::ensure!(!folder.exists(), "{} exists", folder.display());
     let this = std::env::current_exe()?;
     let parent = folder.parent().context("a folder")?;
     for nth in 1..=3 {

@@ -10,9 +10,10 @@
 //! Their token must not have expired, unless this node is cut off from the control plane, which
 //! alone could renew it.
 
+use crate::sessions::{NewestSession, SessionEnd};
 use ashlar_proto::token::{Grant, KEY_BYTES, Rights, TokenVerifier};
 use ashlar_types::message::data::TokenRefusal;
-use ashlar_types::{Generation, VolumeId};
+use ashlar_types::{Generation, SessionId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -43,6 +44,8 @@ struct KnownAttachments {
     has_control: bool,
     /// Newest accepted attachment of each volume.
     admitted: BTreeMap<VolumeId, Generation>,
+    /// Newest session of each of these attachments.
+    sessions: BTreeMap<VolumeId, NewestSession>,
     /// Number of changes, and how many of them are saved (or need not be).
     changes: u64,
     saved: u64,
@@ -54,6 +57,9 @@ struct SavedAdmission {
     /// Public key of the zone, in hexadecimal.
     key: Option<String>,
     admitted: BTreeMap<String, u64>,
+    /// As text, because integers of TOML have 63 bits. Earlier releases ignore it.
+    #[serde(default)]
+    sessions: BTreeMap<String, String>,
 }
 
 impl Admission {
@@ -103,32 +109,41 @@ impl Admission {
         self.known().has_control = open;
     }
 
-    /// Checks the token of a client that connects under an attachment, and returns its rights.
+    /// Checks the token of a client that connects under an attachment, begins its session, and returns its rights.
     /// `now` is in seconds since 1970.
     ///
     /// # Errors
     /// Why the token is not accepted.
-    pub(crate) async fn admit(
+    pub(crate) async fn admit_session(
         &self,
         (volume, generation): (VolumeId, Generation),
+        session: SessionId,
         token: &[u8],
         now: u64,
-    ) -> Result<Rights, TokenRefusal> {
-        let (rights, unsaved) = {
+    ) -> Result<(Rights, SessionEnd), TokenRefusal> {
+        let (admitted, unsaved) = {
             let mut known = self.known();
-            (known.check((volume, generation), token, now)?, known.changes > known.saved)
+            let rights = known.check((volume, generation), token, now)?;
+            let (end, is_news) = if known.admitted.get(&volume) == Some(&generation) {
+                known.sessions.entry(volume).or_default().begin(session)
+            } else {
+                (SessionEnd::default(), false)
+            };
+            known.changes += u64::from(is_news);
+            ((rights, end), known.changes > known.saved)
         };
         if unsaved {
             // The unsaved change may be that of another connection of the same attachment.
             self.save().await;
         }
-        Ok(rights)
+        Ok(admitted)
     }
 
     /// Forgets the attachment of a volume of which this node holds no replica any more. The file is
     /// updated with the next accepted client.
     pub(crate) fn forget(&self, volume: VolumeId) {
         let mut known = self.known();
+        known.sessions.remove(&volume);
         let forgotten = known.admitted.remove(&volume).is_some();
         known.changes += u64::from(forgotten);
     }
@@ -141,7 +156,7 @@ impl Admission {
         if changes == known.saved {
             return;
         }
-        // This happens once per attachment, so a blocking thread for the sync is cheap enough.
+        // This happens only when a client starts or ends, so a blocking thread for the sync is cheap enough.
         let saved = tokio::task::spawn_blocking(move || write(&folder, &known)).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "cannot save the accepted attachments");
@@ -184,6 +199,7 @@ impl KnownAttachments {
             return Ok(rights);
         }
         self.admitted.insert(volume, generation);
+        self.sessions.remove(&volume);
         self.changes += 1;
         Ok(rights)
     }
@@ -210,7 +226,12 @@ fn read(path: &Path) -> Result<KnownAttachments, String> {
     };
     let admitted = kept.admitted.into_iter().map(parsed).collect::<Result<_, _>>();
     let admitted = admitted.map_err(|error| error.to_string())?;
-    Ok(KnownAttachments { key, admitted, ..KnownAttachments::default() })
+    let session = |(volume, number): (&String, &String)| {
+        Some((volume.parse().ok()?, NewestSession::saved(SessionId(number.parse().ok()?))))
+    };
+    let sessions = kept.sessions.iter().map(session).collect::<Option<_>>();
+    let sessions = sessions.ok_or("malformed session")?;
+    Ok(KnownAttachments { key, admitted, sessions, ..KnownAttachments::default() })
 }
 
 fn parse_key(text: &str) -> Option<TokenVerifier> {
@@ -225,7 +246,11 @@ fn write(folder: &Path, known: &KnownAttachments) -> io::Result<()> {
     let hex =
         |key: TokenVerifier| key.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     let admitted = known.admitted.iter().map(|(volume, at)| (volume.to_string(), at.0)).collect();
-    let kept = SavedAdmission { version: VERSION, key: known.key.map(hex), admitted };
+    let session = |(volume, newest): (&VolumeId, &NewestSession)| {
+        Some((volume.to_string(), newest.number?.0.to_string()))
+    };
+    let sessions = known.sessions.iter().filter_map(session).collect();
+    let kept = SavedAdmission { version: VERSION, key: known.key.map(hex), admitted, sessions };
     let draft = folder.join("admitted.toml.new");
     let mut file = File::create(&draft)?;
     file.write_all(toml::to_string(&kept).map_err(io::Error::other)?.as_bytes())?;
@@ -238,6 +263,17 @@ fn write(folder: &Path, known: &KnownAttachments) -> io::Result<()> {
 mod tests {
     use super::*;
     use ashlar_proto::token::TokenSigner;
+
+    impl Admission {
+        async fn admit(
+            &self,
+            of: (VolumeId, Generation),
+            token: &[u8],
+            now: u64,
+        ) -> Result<Rights, TokenRefusal> {
+            Ok(self.admit_session(of, SessionId(1), token, now).await?.0)
+        }
+    }
 
     fn volume(uuid: u128) -> VolumeId {
         VolumeId { zone: "a".parse().unwrap(), uuid }

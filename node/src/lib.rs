@@ -19,6 +19,7 @@ mod net;
 mod revoked;
 mod ring_reads;
 mod server;
+mod sessions;
 mod startup_gate;
 mod store_events;
 mod store_queue;

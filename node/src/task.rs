@@ -283,6 +283,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
     /// Does the periodic work, and adds the core's tick to the inputs.
     fn tick(&mut self, now: Time) {
         self.last_tick = now;
+        self.table.on_tick(now);
         let unserved = self.core.unserved();
         self.start.take_if(|start| start.note(now, unserved));
         self.huge_pages.on_tick(now, unserved);

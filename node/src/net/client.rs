@@ -1,13 +1,16 @@
 //! The connection of a client: which requests it may send, and how many.
 //!
 //! Flow control: each request uses credit until its answer has been sent. A connection without credit is not read, so
-//! TCP slows the client down.
+//! TCP slows the client down. Nor is one that has used its share of the node's memory (`budget.rs`). If its writes do
+//! not move then, it is read again and further writes are refused: reads and trims must get past them.
 
+use super::budget::{ClientBudget, GUARANTEED_BYTES};
 use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
 use super::{AcceptedOrigin, ClientAttachment};
+use crate::sessions::SessionEnd;
 use ashlar_proto::token::Rights;
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
-use ashlar_types::message::data::{DataMessage, Refusal, RequestFence};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::{BLOCK_SIZE, RequestId};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -35,81 +38,142 @@ pub(super) struct Client {
     pub(super) origin: AcceptedOrigin,
     /// The attachment that the connection belongs to.
     pub(super) attachment: ClientAttachment,
-    /// Credit used by each unanswered request.
-    unanswered: HashMap<RequestId, usize>,
-    /// Credit in use.
-    used: usize,
-    /// The part of it that returns once the answers have been sent.
+    end: SessionEnd,
+    /// Credit used by each unanswered request, and whether it is a write with content.
+    unanswered: HashMap<RequestId, (usize, bool)>,
+    credit: ClientCredit,
+    /// What the node's budget counts for this connection.
+    pub(super) charged: usize,
+    /// It is not read.
+    pub(super) is_paused: bool,
+}
+
+#[derive(Debug, Default)]
+struct ClientCredit {
+    /// Used by unanswered requests.
+    unanswered: usize,
+    /// The part of it that writes with content use.
+    writes: usize,
+    /// Returns once the answers have been sent.
     owed: usize,
+    /// Checks that found the connection paused since one of these writes was last answered.
+    stalls: u8,
+}
+
+impl ClientCredit {
+    const fn held(&self, outbound: &Outbound) -> usize {
+        self.unanswered + outbound.waiting_bytes()
+    }
+
+    const fn allows_reading(&self, outbound: &Outbound, share: usize) -> bool {
+        let held = self.held(outbound);
+        self.unanswered + self.owed < CREDIT_BYTES
+            && (held < share || (self.stalls > 1 && held - self.writes < GUARANTEED_BYTES))
+    }
 }
 
 impl Client {
     pub(super) fn new(
         (socket, inbound, origin): (DataSocket, Inbound, AcceptedOrigin),
         attachment: ClientAttachment,
+        end: SessionEnd,
     ) -> Self {
-        let (outbound, unanswered) = (Outbound::new(OUTBOUND_BYTES_MAX), HashMap::new());
-        Self { socket, inbound, outbound, origin, attachment, unanswered, used: 0, owed: 0 }
+        Self {
+            socket,
+            inbound,
+            outbound: Outbound::new(OUTBOUND_BYTES_MAX),
+            origin,
+            attachment,
+            end,
+            unanswered: HashMap::new(),
+            credit: ClientCredit::default(),
+            charged: 0,
+            is_paused: false,
+        }
     }
 
-    pub(super) const fn has_credit(&self) -> bool {
-        self.used < CREDIT_BYTES
-    }
-
-    /// Passes on the requests that have arrived, as far as the credit allows. Returns `true` if it has queued a refusal
-    /// that is the first frame since the last flush.
+    /// Passes on the requests that have arrived, as far as credit and budget allow. Returns `true` if it has queued a
+    /// refusal that is the first frame since the last flush.
     ///
     /// # Errors
     /// If the connection must be closed.
     pub(super) fn receive(
         &mut self,
+        budget: &mut ClientBudget,
         mut take: impl FnMut(DataMessage),
     ) -> Result<bool, CloseReason> {
-        let mut is_touched = false;
-        if !self.has_credit() {
-            return Ok(is_touched);
+        let (mut is_touched, share) = (false, budget.share(self.charged));
+        self.is_paused = !self.credit.allows_reading(&self.outbound, share);
+        if !self.is_paused {
+            self.inbound.receive(&self.socket, |message| {
+                let (id, bytes) = check_request(&message, self.attachment)?;
+                let is_write = message.content_bytes() > 0;
+                if self.unanswered.insert(id, (bytes, is_write)).is_some() {
+                    let problem = "it reused the number of an unanswered request";
+                    return Err(CloseReason::Violation(problem));
+                }
+                let refusal = if self.end.has_come() {
+                    Some(Refusal::SessionEnded)
+                } else if self.unanswered.len() > REQUESTS_PER_CONNECTION_MAX {
+                    Some(Refusal::BadRequest)
+                } else if is_write && self.credit.held(&self.outbound) >= share {
+                    Some(Refusal::NotReady(NotReady::QueueFull))
+                } else {
+                    None
+                };
+                if let Some(refusal) = refusal {
+                    self.unanswered.remove(&id);
+                    self.credit.owed += bytes;
+                    is_touched |= self.outbound.push(&DataMessage::Refused { id, refusal })?;
+                } else {
+                    self.credit.unanswered += bytes;
+                    self.credit.writes += if is_write { bytes } else { 0 };
+                    take(message);
+                }
+                self.is_paused = !self.credit.allows_reading(&self.outbound, share);
+                Ok(if self.is_paused { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
         }
-        self.inbound.receive(&self.socket, |message| {
-            let (id, bytes) = check_request(&message, self.attachment)?;
-            self.used += bytes;
-            if self.unanswered.insert(id, bytes).is_some() {
-                let problem = "it reused the number of an unanswered request";
-                return Err(CloseReason::Violation(problem));
-            }
-            if self.unanswered.len() <= REQUESTS_PER_CONNECTION_MAX {
-                take(message);
-            } else {
-                self.unanswered.remove(&id);
-                self.owed += bytes;
-                let refusal = Refusal::BadRequest;
-                is_touched |= self.outbound.push(&DataMessage::Refused { id, refusal })?;
-            }
-            let has_credit = self.used < CREDIT_BYTES;
-            Ok(if has_credit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-        })?;
-        self.socket.0.report_readable(self.has_credit())?;
+        budget.charge(&mut self.charged, self.credit.held(&self.outbound));
+        self.socket.0.report_readable(!self.is_paused)?;
         Ok(is_touched)
     }
 
-    /// Queues an answer, see [`Outbound::push`].
+    /// Queues an answer, see [`Outbound::push`]. A superseded session gets refusals only.
     pub(super) fn answer(&mut self, message: &DataMessage) -> Result<bool, CloseReason> {
-        if let Some(bytes) = answered_id(message).and_then(|id| self.unanswered.remove(&id)) {
-            self.owed += bytes;
+        let Some(id) = answered_id(message) else { return self.outbound.push(message) };
+        if let Some((bytes, is_write)) = self.unanswered.remove(&id) {
+            self.credit.unanswered -= bytes;
+            self.credit.owed += bytes;
+            if is_write {
+                self.credit.writes -= bytes;
+                self.credit.stalls = 0;
+            }
+        }
+        if self.end.has_come() {
+            return self
+                .outbound
+                .push(&DataMessage::Refused { id, refusal: Refusal::SessionEnded });
         }
         self.outbound.push(message)
     }
 
-    /// Sends the answers, and returns their credit. Returns `true` if it had none before: call [`Self::receive`] then.
+    /// Sends the answers, and returns their credit. Returns `true` if its pause is over: call [`Self::receive`] then.
     ///
     /// # Errors
     /// If the connection must be closed.
-    pub(super) fn flush(&mut self) -> Result<bool, CloseReason> {
+    pub(super) fn flush(&mut self, budget: &mut ClientBudget) -> Result<bool, CloseReason> {
         self.outbound.flush(&mut self.socket)?;
-        let had_credit = self.has_credit();
         if self.outbound.waiting_bytes() <= CREDIT_HELD_ABOVE {
-            self.used -= core::mem::take(&mut self.owed);
+            self.credit.owed = 0;
         }
-        Ok(self.has_credit() && !had_credit)
+        budget.charge(&mut self.charged, self.credit.held(&self.outbound));
+        Ok(self.is_paused && self.credit.allows_reading(&self.outbound, budget.share(self.charged)))
+    }
+
+    /// Records that a periodic check has found the connection paused.
+    pub(super) fn note_paused(&mut self) {
+        self.credit.stalls = self.credit.stalls.saturating_add(u8::from(self.credit.writes > 0));
     }
 }
 

@@ -138,9 +138,10 @@ async fn identify(role: HelloRole, net: &NetContext) -> Result<Remote, HelloRefu
     match role {
         HelloRole::Client { volume, generation, session, token } => {
             let now = SystemClock.wall_millis() / 1_000;
-            let admitted = net.admission.admit((volume, generation), &token, now).await;
-            let rights = admitted.map_err(HelloRefusal::Token)?;
-            Ok(Remote::Client(ClientAttachment { volume, generation, session, rights }))
+            let admitted =
+                net.admission.admit_session((volume, generation), session, &token, now).await;
+            let (rights, end) = admitted.map_err(HelloRefusal::Token)?;
+            Ok(Remote::Client(ClientAttachment { volume, generation, session, rights }, end))
         }
         HelloRole::Node { node, stores, start, network, lane } => {
             Ok(Remote::Node { node, network, lane, process: PeerProcess { stores, start } })

@@ -79,7 +79,7 @@ async fn handle_connection(
             return;
         }
     };
-    if matches!(remote, Remote::Client(_)) && !net.startup_gate.admits_clients().await {
+    if matches!(remote, Remote::Client(..)) && !net.startup_gate.admits_clients().await {
         return;
     }
     let lane = remote.lane();

@@ -7,6 +7,7 @@
 //! The primary and the replication network have separate listeners, connections and queues, so that
 //! an overload of one does not affect the other (design.md section 2).
 
+mod budget;
 mod client;
 mod connection;
 pub(crate) mod dial;
@@ -16,6 +17,7 @@ mod padding;
 pub(crate) mod table;
 
 use crate::admission::Admission;
+use crate::sessions::SessionEnd;
 use crate::startup_gate::StartupGate;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::token::Rights;
@@ -91,14 +93,14 @@ pub(crate) struct ClientAttachment {
 /// The other side of an accepted connection.
 #[derive(Debug)]
 pub(crate) enum Remote {
-    Client(ClientAttachment),
+    Client(ClientAttachment, SessionEnd),
     Node { node: NodeId, network: Network, lane: Lane, process: PeerProcess },
 }
 
 impl Remote {
     const fn lane(&self) -> Lane {
         match self {
-            Self::Client(_) => Lane::Data,
+            Self::Client(..) => Lane::Data,
             Self::Node { lane, .. } => *lane,
         }
     }

@@ -6,6 +6,7 @@
 //! - A peer's newer connection on the same network replaces the older one, and nothing more is read from the older one.
 //! - A connection that fails, or whose other side reads too slowly, is closed at once, and the core is told.
 
+use super::budget::ClientBudget;
 use super::client::Client;
 use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
 use super::dial::Diallers;
@@ -14,13 +15,14 @@ use super::{AcceptedConnection, AcceptedOrigin, ConnectionNumber, NetEvent, Remo
 use ashlar_env::poller::{ReadySource, Registry};
 use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess};
-use ashlar_types::NodeId;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::{NodeId, Time};
 use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::ops::ControlFlow;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Most bytes that may wait for one peer. The blocks are shared with the writes in flight, so this
@@ -31,6 +33,10 @@ const PEER_OUTBOUND_BYTES_MAX: usize = 256 << 20;
 /// acknowledgements it is every second one. Linux forgets the request after a pause, so it is repeated this often.
 const DELAY_ACKS_EVERY: u32 = 64;
 
+/// How often paused clients are checked. Two checks are well within the 5 s after which a client gives up a connection
+/// that is not read.
+const CHECK_PAUSED_EVERY: Duration = Duration::from_secs(1);
+
 /// All open connections. Each is watched with its number as the token.
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
@@ -38,6 +44,8 @@ pub(crate) struct ConnectionTable {
     registry: Registry,
     last: ConnectionNumber,
     clients: BTreeMap<ConnectionNumber, Client>,
+    budget: ClientBudget,
+    paused_checked: Time,
     /// Accepted from peers: this node only reads from them.
     accepted: BTreeMap<ConnectionNumber, InboundPeer>,
     /// Opened by this node: it only writes to them.
@@ -75,6 +83,8 @@ impl ConnectionTable {
             registry,
             last: ConnectionNumber(0),
             clients: BTreeMap::new(),
+            budget: ClientBudget::default(),
+            paused_checked: Time::ZERO,
             accepted: BTreeMap::new(),
             links: BTreeMap::new(),
             touched: Vec::new(),
@@ -128,8 +138,9 @@ impl ConnectionTable {
         self.unread.push(connection);
         let inbound = Inbound::new(arrived);
         match remote {
-            Remote::Client(attachment) => {
-                self.clients.insert(connection, Client::new((socket, inbound, origin), attachment));
+            Remote::Client(attachment, end) => {
+                self.clients
+                    .insert(connection, Client::new((socket, inbound, origin), attachment, end));
             }
             Remote::Node { node, process, .. } => {
                 let peer = InboundPeer { socket, inbound, origin, node, process, reads: 0 };
@@ -154,6 +165,18 @@ impl ConnectionTable {
         }
         self.diallers.reconnect(new.node, new.origin.network);
         self.accepted.insert(connection, new);
+    }
+
+    /// Gives paused clients another turn: others may have freed memory, or their own writes may be stuck.
+    pub(crate) fn on_tick(&mut self, now: Time) {
+        if now.since(self.paused_checked) < CHECK_PAUSED_EVERY {
+            return;
+        }
+        self.paused_checked = now;
+        for (connection, client) in self.clients.iter_mut().filter(|(_, client)| client.is_paused) {
+            client.note_paused();
+            self.unread.push(*connection);
+        }
     }
 
     /// Whether [`Self::receive`] has work that the poller does not report.
@@ -198,11 +221,13 @@ impl ConnectionTable {
         } else if let Some(client) = self.clients.get_mut(&connection) {
             let from = Endpoint::Client(ConnectionId(connection.0));
             let is_touched = ready.is_writable && client.outbound.on_writable();
-            let outcome = if ready.is_broken && !client.has_credit() {
+            let outcome = if ready.is_broken && client.is_paused {
                 // It is not read, so nothing else would notice.
                 Err(CloseReason::Closed)
             } else if ready.is_readable {
-                client.receive(|message| inputs.push(NodeInput::Frame { from, message }))
+                client.receive(&mut self.budget, |message| {
+                    inputs.push(NodeInput::Frame { from, message })
+                })
             } else {
                 Ok(false)
             };
@@ -273,7 +298,9 @@ impl ConnectionTable {
                 Endpoint::Client(ConnectionId(number)) => {
                     let connection = ConnectionNumber(number);
                     let Some(client) = self.clients.get_mut(&connection) else { continue };
-                    client.flush().map(|resumes| self.unread.extend(resumes.then_some(connection)))
+                    client
+                        .flush(&mut self.budget)
+                        .map(|resumes| self.unread.extend(resumes.then_some(connection)))
                 }
                 Endpoint::Peer(node, network) => {
                     let Some(link) = self.links.get_mut(&(node, network)) else { continue };
@@ -299,7 +326,8 @@ impl ConnectionTable {
     fn close(&mut self, link: Endpoint, end: CloseReason, inputs: &mut Vec<NodeInput>) {
         match link {
             Endpoint::Client(connection) => {
-                if let Some(client) = self.clients.remove(&ConnectionNumber(connection.0)) {
+                if let Some(mut client) = self.clients.remove(&ConnectionNumber(connection.0)) {
+                    self.budget.charge(&mut client.charged, 0);
                     client.origin.log_end(&end);
                     let volume = client.attachment.volume;
                     inputs.push(NodeInput::ClientGone { connection, volume });

@@ -109,7 +109,9 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
         let sums = sums.clone();
         *piece = ReadSection::Memory(BlockContent::Data { sums, bytes: op.buf.into_bytes() });
     }
-    let result = failed.map_or_else(|| Ok(assemble(job.request.range, &job.pieces)), Err);
+    // Freed now, or a batch would hold all of its content twice.
+    let pieces = std::mem::take(&mut job.pieces);
+    let result = failed.map_or_else(|| Ok(assemble(job.request.range, &pieces)), Err);
     ReadDone { ticket, result }
 }
 

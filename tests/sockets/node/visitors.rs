@@ -147,10 +147,10 @@ fn an_attachment_may_ask_for_its_own_volume_and_no_more_than_its_token_says() {
     let [primary, _] = ports(&zone);
     let volume = chunk(0).volume;
     let may_read = || {
-        let (generation, session) = (Generation(1), SessionId(1));
+        let mut client = ScriptedClient::connect(primary);
+        let (generation, session) = (Generation(1), SessionId(client.session));
         let grant = Grant { volume, generation, rights: Rights::Read, expires: u64::MAX };
         let token = zone_signs().sign(&grant);
-        let mut client = ScriptedClient::connect(primary);
         let role = HelloRole::Client { volume, generation, session, token };
         let reply = client.greet(&hello(role));
         assert!(matches!(reply, HelloReply::Welcome { .. }), "{reply:?}");
@@ -162,12 +162,14 @@ fn an_attachment_may_ask_for_its_own_volume_and_no_more_than_its_token_says() {
     writes.send_write(1, filled(0, 1, 1));
     assert_eq!(writes.receive(), None, "it may read only");
     let elsewhere = ChunkId { volume: VolumeId { uuid: 99, ..volume }, ..chunk(0) };
-    for stamp in [
-        RequestFence { chunk: elsewhere, ..may_read().stamp(0, 1) },
-        RequestFence { generation: Generation(2), ..may_read().stamp(0, 1) },
-        RequestFence { session: SessionId(2), ..may_read().stamp(0, 1) },
-    ] {
+    for wrong in 0..3 {
         let mut client = may_read();
+        let own = client.stamp(0, 1);
+        let stamp = [
+            RequestFence { chunk: elsewhere, ..own },
+            RequestFence { generation: Generation(2), ..own },
+            RequestFence { session: own.session.next(), ..own },
+        ][wrong];
         let (id, range) = (RequestId(1), BlockRange::new(0, 1));
         client.send(&Frame::Message(DataMessage::Read { id, stamp, range }));
         assert_eq!(client.receive(), None, "{stamp:?}");
@@ -220,8 +222,7 @@ fn a_client_that_does_not_read_costs_bounded_memory_and_delays_nobody() {
         client.must_write(1, filled(first, 256, 5));
     }
     let before = resident();
-    let mut greedy = zone.client(1);
-    greedy.session = 1;
+    let mut greedy = ScriptedClient::open_as(ports(&zone)[0], Generation::READER, 1);
     // 900 MiB of answers, none of which is read.
     for number in 0..900_u32 {
         greedy.send_read(1, BlockRange::new(number % 4 * 256, 256));
@@ -287,4 +288,73 @@ fn connections_beyond_their_number_are_refused_by_name_until_others_end() {
         let reply = ScriptedClient::connect(primary).greet(&hello(as_client(1)));
         matches!(reply, HelloReply::Welcome { .. }).then_some(())
     });
+}
+
+fn refusal(answer: DataMessage) -> Refusal {
+    match answer {
+        DataMessage::Refused { refusal, .. } => refusal,
+        _ => panic!("it was served"),
+    }
+}
+
+#[test]
+fn a_session_number_is_served_once_and_a_superseded_process_never_again() {
+    let zone = Zone::under_script(2);
+    let config = zone.in_sync(0, 1, &[1, 2]);
+    zone.configure(&config);
+    drop(zone.client(1));
+    let open = |session| ScriptedClient::open_as(ports(&zone)[0], Generation(1), session);
+    let is_shut_out = |mut client: ScriptedClient| {
+        assert_eq!(refusal(client.write(1, filled(0, 1, 9))), Refusal::SessionEnded);
+    };
+    let mut original = open(1 << 32);
+    is_shut_out(open(1 << 32));
+    original.must_write(1, filled(0, 1, 1));
+    // A hello is enough, and also ends a write that is in flight.
+    zone.stop_node(2);
+    original.send_write(1, filled(0, 1, 2));
+    original.send(&Frame::Message(DataMessage::FindConfig { id: RequestId(99), chunk: chunk(0) }));
+    assert!(matches!(original.message(), DataMessage::ConfigIs { .. }));
+    drop(open(u64::MAX));
+    zone.start_node(2);
+    assert_eq!(refusal(original.message()), Refusal::SessionEnded);
+    is_shut_out(original);
+    zone.stop_node(1);
+    zone.start_node(1);
+    until("the node to listen", || std::net::TcpStream::connect(ports(&zone)[0]).ok());
+    is_shut_out(open((1 << 32) + 1));
+}
+
+#[test]
+fn a_read_that_no_frame_can_answer_is_refused() {
+    let zone = Zone::under_script(2);
+    zone.configure(&zone.in_sync(0, 1, &[1, 2]));
+    let mut client = zone.client(1);
+    client.send_read(1, BlockRange::new(0, 257));
+    assert_eq!(refusal(client.message()), Refusal::BadRequest);
+}
+
+#[test]
+fn many_clients_that_do_not_read_share_one_budget_and_starve_nobody() {
+    if !in_own_process() {
+        return;
+    }
+    let zone = Zone::under_script(2);
+    zone.configure(&zone.in_sync(0, 1, &[1, 2]));
+    let mut client = zone.client(1);
+    // In two writes, so that each answer is assembled in memory of its own.
+    for first in [0, 128] {
+        client.must_write(1, filled(first, 128, 5));
+    }
+    let (before, all) = (resident(), BlockRange::new(0, 256));
+    let open = |_| ScriptedClient::open_as(ports(&zone)[0], Generation::READER, 1);
+    let mut greedy: Vec<_> = (0..24).map(open).collect();
+    for reader in &mut greedy {
+        (0..40).for_each(|_| _ = reader.send_read(1, all));
+    }
+    for _ in 0..10 {
+        assert_eq!(client.must_read(1, all), [5; 256]);
+        let grown = resident().saturating_sub(before) >> 20;
+        assert!(grown < 256, "memory grew by {grown} MiB");
+    }
 }

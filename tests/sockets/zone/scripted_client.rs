@@ -15,12 +15,17 @@ use ashlar_types::{
 use bytes::BytesMut;
 use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A node serves each session number once.
+static SESSIONS: AtomicU64 = AtomicU64::new(1);
 
 pub(crate) struct ScriptedClient {
     pub(crate) stream: TcpStream,
     input: BytesMut,
     last: u64,
     pub(crate) session: u64,
+    generation: Generation,
 }
 
 pub(crate) fn hello(role: HelloRole) -> Hello {
@@ -63,7 +68,7 @@ impl ScriptedClient {
     pub(crate) fn open(address: SocketAddr) -> Self {
         until("the node to know the zone's key", || {
             let mut client = Self::connect(address);
-            match client.greet(&hello(as_client(1))) {
+            match client.greet(&hello(as_client(client.session))) {
                 HelloReply::Welcome { .. } => Some(client),
                 HelloReply::Refused(HelloRefusal::Token(TokenRefusal::NoKey)) => None,
                 HelloReply::Refused(refusal) => panic!("refused: {refusal}"),
@@ -71,12 +76,29 @@ impl ScriptedClient {
         })
     }
 
+    /// A connection of any attachment, or of a reader. The node must know the zone's key.
+    pub(crate) fn open_as(address: SocketAddr, generation: Generation, session: u64) -> Self {
+        let mut client = Self { generation, session, ..Self::connect(address) };
+        let (volume, session) = (chunk(0).volume, SessionId(session));
+        let grant = Grant { volume, generation, rights: Rights::ReadWrite, expires: u64::MAX };
+        let token = zone_signs().sign(&grant);
+        let reply = client.greet(&hello(HelloRole::Client { volume, generation, session, token }));
+        assert!(matches!(reply, HelloReply::Welcome { .. }), "{reply:?}");
+        client
+    }
+
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.set_write_timeout(Some(TIMEOUT)).unwrap();
-        Self { stream, input: BytesMut::new(), last: 0, session: 1 }
+        Self {
+            stream,
+            input: BytesMut::new(),
+            last: 0,
+            generation: Generation(1),
+            session: SESSIONS.fetch_add(1, Ordering::Relaxed),
+        }
     }
 
     pub(crate) fn greet(&mut self, hello: &Hello) -> HelloReply {
@@ -125,7 +147,7 @@ impl ScriptedClient {
         RequestFence {
             chunk: chunk(index),
             epoch: Epoch(epoch),
-            generation: Generation(1),
+            generation: self.generation,
             session: SessionId(self.session),
         }
     }

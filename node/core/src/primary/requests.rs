@@ -27,7 +27,6 @@ impl WaitingRequest {
             ClientRequest::Read(range) | ClientRequest::BlockStatus(range) => *range,
             ClientRequest::Write(data) => data.range,
         };
-        let is_status = matches!(self.what, ClientRequest::BlockStatus(_));
         let stamp = self.stamp;
         let is_former = stamp.generation < config.generation && !stamp.generation.is_readers();
         if is_former {
@@ -37,11 +36,7 @@ impl WaitingRequest {
             Some(Refusal::NotReady(NotReady::OpeningTerm))
         } else if stamp.epoch < config.epoch {
             Some(Refusal::WrongEpoch(Box::new(config.clone())))
-        } else if range.count == 0
-            || range.end() > config.blocks
-            || (is_status && range.count > BLOCK_STATUS_BLOCKS_MAX)
-            || self.what.is_too_long()
-        {
+        } else if range.count == 0 || range.end() > config.blocks || self.what.is_too_long() {
             Some(Refusal::BadRequest)
         } else {
             None
@@ -72,9 +67,14 @@ impl ClientRequest {
         }
     }
 
+    /// Content must fit into one frame.
     /// Only holes may be as long as a chunk: an opening recognises a trim by its length (`divergent_ranges.rs`).
     fn is_too_long(&self) -> bool {
-        matches!(self, Self::Write(data) if data.range.count > IO_BLOCKS_MAX && data.data_blocks() > 0)
+        match self {
+            Self::Read(range) => range.count > IO_BLOCKS_MAX,
+            Self::BlockStatus(range) => range.count > BLOCK_STATUS_BLOCKS_MAX,
+            Self::Write(data) => data.range.count > IO_BLOCKS_MAX && data.data_blocks() > 0,
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use super::*;
 use ashlar_env::poller::Poller;
 use ashlar_proto::frame::{FrameQueue, push_message};
 use ashlar_proto::token::Rights;
-use ashlar_types::message::data::{Lane, RequestFence};
+use ashlar_types::message::data::{Lane, NotReady, Refusal, RequestFence};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, Epoch, Generation,
     RequestId, SessionId, StartNumber, StoreId, VolumeId,
@@ -113,7 +113,10 @@ impl Rig {
         let read =
             |id| DataMessage::Read { id: RequestId(id), stamp, range: BlockRange::new(0, 256) };
         let attachment = ClientAttachment { volume, generation, session, rights: Rights::Read };
-        self.accept(Remote::Client(attachment), encoded((0..100).map(read)))
+        self.accept(
+            Remote::Client(attachment, crate::sessions::SessionEnd::default()),
+            encoded((0..100).map(read)),
+        )
     }
 
     /// Starts a dialler and reports its connection as open. Returns the other end, and what the dialler waits for.
@@ -277,4 +280,43 @@ async fn a_peer_that_takes_nothing_is_given_up_when_too_much_waits() {
     assert!(matches!(inputs.as_slice(), [NodeInput::LinkDown { node: PEER, .. }]), "{inputs:?}");
     assert!(sent * 256 * BLOCK_SIZE > PEER_OUTBOUND_BYTES_MAX);
     assert!(matches!(end.try_recv(), Ok(CloseReason::TooSlow(_))));
+}
+
+#[test]
+fn clients_share_one_budget_which_closed_connections_give_back() {
+    let mut rig = Rig::new();
+    let greedy = |rig: &mut Rig| (rig.greedy_client(), rig.next_inputs().len());
+    let (_far, taken): (Vec<_>, Vec<_>) = (0..10).map(|_| greedy(&mut rig)).unzip();
+    assert_eq!(taken, [32, 32, 32, 16, 8, 4, 2, 1, 1, 1]);
+    for number in 1..10 {
+        let client = Endpoint::Client(ConnectionId(number));
+        rig.table.close(client, CloseReason::Closed, &mut Vec::new());
+    }
+    rig.table.on_tick(Time::ZERO + CHECK_PAUSED_EVERY);
+    assert_eq!(rig.next_inputs().len(), 31);
+}
+
+#[test]
+fn a_trim_gets_past_stuck_writes_when_the_budget_is_used_up() {
+    let mut rig = Rig::new();
+    let _others: Vec<_> = (0..10).map(|_| (rig.greedy_client(), rig.next_inputs())).collect();
+    let (volume, generation, session) = (chunk().volume, Generation(1), SessionId(1));
+    let stamp = RequestFence { chunk: chunk(), epoch: Epoch(1), generation, session };
+    let DataMessage::Fetched { data, .. } = large() else { panic!() };
+    let write = |id, data| DataMessage::Write { id: RequestId(id), stamp, data };
+    let trim = write(3, BlockData::holes(data.range));
+    let attachment = ClientAttachment { volume, generation, session, rights: Rights::ReadWrite };
+    let remote = Remote::Client(attachment, crate::sessions::SessionEnd::default());
+    let mut far =
+        rig.accept(remote, encoded([write(1, data.clone()), write(2, data), trim.clone()]));
+    assert_eq!(rig.next_inputs().len(), 1);
+    rig.table.on_tick(Time::ZERO + CHECK_PAUSED_EVERY);
+    assert!(rig.turn(false).is_empty(), "the write may only be slow");
+    rig.table.on_tick(Time::ZERO + 2 * CHECK_PAUSED_EVERY);
+    assert!(messages(rig.next_inputs()) == [trim]);
+    let refusal = Refusal::NotReady(NotReady::QueueFull);
+    let expected = encoded([DataMessage::Refused { id: RequestId(2), refusal }]);
+    let mut arrived = vec![0; expected.len()];
+    far.read_exact(&mut arrived).unwrap();
+    assert_eq!(arrived, expected);
 }
