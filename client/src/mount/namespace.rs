@@ -145,7 +145,7 @@ fn leave(needed: &[PathBuf]) -> io::Result<bool> {
     if said.recv_timeout(UNMOUNTED_WITHIN).is_err() {
         tracing::warn!("timed out waiting for inherited mounts to be unmounted");
     }
-    match needed.iter().zip(led_to).find(|(path, led_to)| leads_to(path) != *led_to) {
+    match needed.iter().zip(led_to).find(|(_, led_to)| led_to.as_ref().is_some_and(has_moved)) {
         None => Ok(true),
         Some((path, _)) => {
             let why = "leads through symbolic links over several mounts; use its real path";
@@ -159,9 +159,16 @@ fn existing<T>(path: &Path, ask: impl Fn(&Path) -> io::Result<T>) -> Option<T> {
     path.ancestors().find_map(|path| ask(path).ok())
 }
 
-/// Device and inode of a path, or of its nearest existing parent.
-fn leads_to(path: &Path) -> Option<(u64, u64)> {
-    existing(path, |path| std::fs::metadata(path)).map(|found| (found.dev(), found.ino()))
+/// The nearest existing folder of a path, with its device and inode. What is below may be created or replaced at any time.
+fn leads_to(path: &Path) -> Option<(PathBuf, (u64, u64))> {
+    path.ancestors().find_map(|path| {
+        let found = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_dir)?;
+        Some((path.to_owned(), (found.dev(), found.ino())))
+    })
+}
+
+fn has_moved(led_to: &(PathBuf, (u64, u64))) -> bool {
+    leads_to(&led_to.0).as_ref() != Some(led_to)
 }
 
 /// Unmounts everything that does not lead to a `needed` path, so that this process does not keep it in use.
@@ -206,4 +213,21 @@ pub(crate) fn open_outside(
     })?;
     let (_, opened) = fd_passing::receive(inner_end.as_fd(), &mut [0])?;
     opened.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_that_another_daemon_creates_meanwhile_is_no_lost_path() {
+        let root = tempfile::tempdir().unwrap();
+        let state = root.path().join("state");
+        let before = leads_to(&state.join("v")).unwrap();
+        std::fs::create_dir(&state).unwrap();
+        assert!(!has_moved(&before));
+        let before = leads_to(&state.join("v")).unwrap();
+        std::fs::remove_dir(&state).unwrap();
+        assert!(has_moved(&before));
+    }
 }
