@@ -1,6 +1,7 @@
 //! The simulated client: the real client core under a random workload.
 
 pub(crate) mod attached;
+pub(crate) mod clone;
 pub(crate) mod connections;
 pub(crate) mod content;
 pub(crate) mod observer;

@@ -111,6 +111,8 @@ pub(crate) enum SimFault {
     NewDisk { node: NodeId, away: Duration },
     /// The volume is attached elsewhere. The former client keeps writing for `length`.
     Reattach { length: Duration },
+    /// A clone of the client's host boots. The original keeps writing for `length`.
+    CloneClient { length: Duration },
     /// A client's process crashes and is restarted.
     RestartClient { client: usize },
     /// Looks for a moment at which a chunk can lose all in-sync replicas and be salvaged.
@@ -197,6 +199,7 @@ impl SimFault {
             Self::FillLog { .. } => "fill log",
             Self::NewDisk { .. } => "new disk",
             Self::Reattach { .. } => "reattach",
+            Self::CloneClient { .. } => "clone client",
             Self::RestartClient { .. } => "restart client",
             Self::Salvage => "salvage",
             Self::Limit(_) => "limit",
@@ -262,6 +265,7 @@ impl World {
             }
             SimFault::Pause { host, length } => self.pause(host, length),
             SimFault::Reattach { length } => self.reattach(length),
+            SimFault::CloneClient { length } => self.clone_client(length),
             SimFault::RestartClient { client } => self.restart_client(client),
             SimFault::Beyond { loss } => self.lose(loss),
             SimFault::CutOff { length } => self.cut_off_until = self.now + length,

@@ -43,6 +43,8 @@ pub enum InjectedBug {
     KeepLeases,
     /// Nodes ignore the generation of writes.
     IgnoreGenerations,
+    /// A cloned client resumes the attachment of its original.
+    ResumeClones,
     /// Learners acknowledge copies without storing them.
     ForgetCopies,
     /// Learners ignore copies.
@@ -262,7 +264,12 @@ impl SimOptions {
         }
         // Such a run has its own losses and salvages of the first volume.
         if self.beyond {
-            let others = [FaultKind::Salvage, FaultKind::ManyChunks, FaultKind::Churn];
+            let others = [
+                FaultKind::Salvage,
+                FaultKind::ManyChunks,
+                FaultKind::Churn,
+                FaultKind::CloneClient,
+            ];
             kinds = others.into_iter().fold(kinds, Kinds::without);
         }
         Swarm::draw(&mut SeededRng::stream(self.seed, "kinds"), kinds)
@@ -492,6 +499,7 @@ impl World {
         self.former.expected = options.scenario.is_some()
             || options.pair.is_some()
             || self.swarm.kinds.contains(FaultKind::Reattach)
+            || self.swarm.kinds.contains(FaultKind::CloneClient)
             || self.swarm.kinds.contains(FaultKind::Salvage);
         match options.scenario {
             _ if !with_faults => {}
@@ -507,6 +515,10 @@ impl World {
             None => {
                 self.expect_lines_of(self.swarm.kinds);
                 self.schedule_in(Duration::from_millis(300), SimEvent::Fault(SimFault::Draw));
+                if self.swarm.kinds.contains(FaultKind::CloneClient) {
+                    let (at, length) = (self.draw_fault_time(options.storm / 2), options.storm);
+                    self.schedule_in(at, SimEvent::Fault(SimFault::CloneClient { length }));
+                }
                 for node in self.late.clone() {
                     let at = self.draw_fault_time(options.storm / 2);
                     self.schedule_in(at, SimEvent::Fault(SimFault::Join { node }));

@@ -162,7 +162,10 @@ fn no_seed_that_failed_once_fails_again() {
         passes(SimOptions { kinds, storm, ..SimOptions::of_scene(Topology::Zone, *seed) }, found);
     }
     for (seed, found) in OF_RARE_KINDS {
-        let kinds = FaultKind::OF_AGE.into_iter().fold(Kinds::ALL, Kinds::without);
+        let kinds = FaultKind::OF_AGE
+            .into_iter()
+            .fold(Kinds::ALL, Kinds::without)
+            .without(FaultKind::CloneClient);
         passes(SimOptions { kinds, ..SimOptions::of_many(*seed) }, found);
     }
     for (seed, found) in TWO_STORES {

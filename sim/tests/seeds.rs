@@ -229,6 +229,12 @@ fn a_primary_that_keeps_its_leases_is_caught() {
 }
 
 #[test]
+fn a_clone_that_resumes_the_attachment_of_its_original_is_caught() {
+    let kinds = Kinds::NONE.with(FaultKind::CloneClient);
+    must_break("fenced writer", InjectedBug::ResumeClones, kinds, 0);
+}
+
+#[test]
 fn a_node_that_does_not_look_at_generations_is_caught() {
     let kinds = Kinds::NONE.with(FaultKind::Reattach);
     must_break("fenced writer", InjectedBug::IgnoreGenerations, kinds, 0);

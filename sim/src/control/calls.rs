@@ -7,7 +7,7 @@ use crate::setup::DEMO;
 use crate::world::{SimEvent, World};
 use ashlar_client_core::ClientInput;
 use ashlar_controlplane::member::{CallId, Reply, Request};
-use ashlar_proto::reason::ApiError;
+use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use std::time::Duration;
 
@@ -140,6 +140,14 @@ impl World {
             Ok(Reply::AttachVolume(v1::AttachVolumeResponse { map: Some(map), .. })) => {
                 self.client_learns(&map.members);
                 self.attached_elsewhere(&map);
+            }
+            Ok(Reply::DetachVolume(_)) => self.clone_has_detached(),
+            // An earlier call was carried out, and its answer lost.
+            Err(error)
+                if error.reason == Reason::IncorrectState
+                    && matches!(request, Request::DetachVolume(_)) =>
+            {
+                self.clone_has_detached()
             }
             Ok(_) | Err(_) => self.call_failed(&request),
         }

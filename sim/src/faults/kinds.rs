@@ -97,6 +97,8 @@ pub enum FaultKind {
     Churn,
     /// Wall clocks of members are wrong by up to ten years for some seconds.
     YearsWrong,
+    /// An identical clone of the client's host boots, once; the original keeps writing.
+    CloneClient,
 }
 
 /// The node's log line when it continues without a store.
@@ -112,7 +114,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -158,6 +160,7 @@ impl FaultKind {
         Self::ManyChunks,
         Self::Churn,
         Self::YearsWrong,
+        Self::CloneClient,
     ];
 
     /// Kinds that give a zone its size and age (`age.rs`).
@@ -224,6 +227,7 @@ impl FaultKind {
             Self::ManyChunks => "many-chunks",
             Self::Churn => "churn",
             Self::YearsWrong => "years-wrong",
+            Self::CloneClient => "clone-client",
         }
     }
 
@@ -311,6 +315,7 @@ impl FaultKind {
             Self::Loss | Self::SeveralVolumes | Self::AddNode | Self::RealChunks | Self::Bulk => 0,
             // These have their own schedules.
             Self::FullStores
+            | Self::CloneClient
             | Self::Salvage
             | Self::ManyChunks
             | Self::Churn

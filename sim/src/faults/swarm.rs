@@ -24,6 +24,8 @@ const DRAWS_MAX: u32 = 30;
 const LOAD_ONE_IN: u64 = 16;
 /// One seed in this many tries to provoke a salvage.
 const SALVAGE_ONE_IN: u64 = 6;
+/// One seed in this many clones the client.
+const CLONE_ONE_IN: u64 = 3;
 
 /// The enabled kinds of a seed, and their frequency.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +64,12 @@ impl Swarm {
         if rng.chance(1, SALVAGE_ONE_IN) {
             kinds = kinds.with(FaultKind::Salvage);
         }
-        Self { kinds: age::with_drawn(kinds, rng).and(allowed), calm_max, away_max }
+        kinds = age::with_drawn(kinds, rng);
+        // A run has one former client, and a salvage needs it.
+        if rng.chance(1, CLONE_ONE_IN) && !kinds.contains(FaultKind::Salvage) {
+            kinds = kinds.with(FaultKind::CloneClient);
+        }
+        Self { kinds: kinds.and(allowed), calm_max, away_max }
     }
 
     /// Draws one of the enabled kinds, by weight.

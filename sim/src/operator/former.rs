@@ -7,6 +7,7 @@
 
 use crate::client::SimClient;
 use crate::client::attached::FIRST;
+use crate::client::clone::CloneStep;
 use crate::net::SimHost;
 use crate::node::SimNode;
 use crate::run::InjectedBug;
@@ -43,6 +44,8 @@ pub(crate) struct FormerClient {
     length: Option<Duration>,
     /// When the volume was attached elsewhere, and the generation of the former client.
     pub(crate) ended: Option<(Time, Generation)>,
+    /// Set if its successor is a clone of it, which uses no force.
+    pub(crate) clone: Option<CloneStep>,
     sent: u64,
 }
 
@@ -80,6 +83,9 @@ impl World {
         if !self.former.is_former() || self.former.ended.is_some() {
             return;
         }
+        if let Some(step) = self.former.clone {
+            return self.ask(step.request());
+        }
         self.ask(Request::AttachVolume(v1::AttachVolumeRequest {
             volume: "demo".into(),
             client_name: "another client".into(),
@@ -105,6 +111,11 @@ impl World {
     pub(crate) fn attached_elsewhere(&mut self, map: &v1::VolumeMap) {
         let configs: Vec<ChunkConfig> =
             map.chunks.iter().filter_map(|config| config.try_into().ok()).collect();
+        self.replace_client(Generation(map.generation), configs);
+    }
+
+    /// Another process takes over under this generation.
+    pub(crate) fn replace_client(&mut self, generation: Generation, configs: Vec<ChunkConfig>) {
         // If the answer has waited for a paused host, a salvage may have taken the volume since, or may be about
         // to.
         let is_later = |config: &ChunkConfig| {
@@ -120,7 +131,7 @@ impl World {
         former.ended = Some((now, client.generation()));
         let checker = &self.checker;
         former.writes.retain(|write| client.is_unanswered(write, checker));
-        let mut next = client.succeeded(Generation(map.generation), SessionId(1), configs, seed);
+        let mut next = client.succeeded(generation, SessionId(1), configs, seed);
         next.may_be_fenced = may_be_fenced;
         // Each attachment has session numbers of its own.
         first.last_sessions.clear();
