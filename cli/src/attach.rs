@@ -646,7 +646,8 @@ impl Show for AttachView {
         let status = &self.0.status;
         let row = |name: &str, value: String| [name.to_owned(), value];
         let file = status.fuse_file.as_ref();
-        let listen = status.nbd_listen.map(|address| format!("nbd://{address}/{}", status.name));
+        let export = if status.name.is_empty() { &status.volume } else { &status.name };
+        let listen = status.nbd_listen.map(|address| format!("nbd://{address}/{export}"));
         columns(
             ["FIELD", "VALUE"],
             [
@@ -654,7 +655,7 @@ impl Show for AttachView {
                 row("size", size::show(status.size_bytes)),
                 row("right", right(status)),
                 row("process", status.pid.to_string()),
-                row("nbd", format!("nbd+unix:///?socket={}", status.nbd_socket.display())),
+                row("nbd", crate::nbd::uri(export, &status.nbd_socket)),
                 row("nbd over TCP", listen.unwrap_or_else(|| "-".to_owned())),
                 row("file", file.map_or("-".to_owned(), |file| file.display().to_string())),
             ],

@@ -109,7 +109,7 @@ pub(crate) struct ChaosRunArgs {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     stall_max: Option<u64>,
     /// Also write a report to this file: HTML with plots, or JSON for `ashlar chaos replay` if the name ends in .json.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::output_file::report())]
     report: Option<PathBuf>,
     /// Corrupt a block, to test that the run then fails.
     #[arg(long, hide = true)]

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ashlar_client::daemon::{self, DaemonError, Ended};
 use ashlar_client::{holder, mount};
+use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
@@ -86,6 +87,9 @@ pub(crate) fn detach(
 
 /// Adds the next step to the error of a failed detach.
 fn advise(failure: Failure, volume: &str) -> Failure {
+    if failure.has_reason(Reason::VolumeInUse) {
+        return failure;
+    }
     if failure.kind() == FailureKind::Unavailable {
         return failure
             .try_next(format!("ashlar detach {volume}, when the control plane answers again"));

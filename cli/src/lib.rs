@@ -30,6 +30,7 @@ mod logging;
 mod mount;
 mod nbd;
 mod node;
+mod output_file;
 mod place;
 mod process;
 mod reference;

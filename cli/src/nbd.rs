@@ -4,7 +4,8 @@
 //! I/O goes through this process, so it can be restarted without affecting clients.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
 use ashlar_client::daemon;
 use ashlar_client::export::nbd::{self, Listener};
@@ -31,6 +32,16 @@ pub(crate) struct NbdArgs {
     /// Allow public addresses with --listen. Connections are neither encrypted nor authenticated.
     #[arg(long, requires = "listen")]
     insecure: bool,
+}
+
+/// The URI of an export. With the name in it, it never leads to another volume that gets the same socket later.
+pub(crate) fn uri(export: &str, socket: &Path) -> String {
+    let encoded = |byte: &u8| match byte.is_ascii_alphanumeric() || b"/-._~".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let socket: String = socket.as_os_str().as_bytes().iter().map(encoded).collect();
+    format!("nbd+unix:///{export}?socket={socket}")
 }
 
 /// Serves until Ctrl-C.

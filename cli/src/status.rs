@@ -384,7 +384,7 @@ impl StatusView {
 fn local_attachment_text(attached: &DaemonStatus) -> String {
     let name = if attached.name.is_empty() { &attached.volume } else { &attached.name };
     let mut text =
-        format!("attached here: {name}, nbd+unix:///?socket={}", attached.nbd_socket.display());
+        format!("attached here: {name}, {}", crate::nbd::uri(name, &attached.nbd_socket));
     for place in &attached.mounts {
         text.push_str(&format!(", mounted on {}", place.display()));
     }

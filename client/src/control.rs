@@ -32,6 +32,11 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// Minimum remaining time for a retry. With less, it would time out and hide the last member's error.
 const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(500);
 
+/// A client calls the control plane every 5 s (`task/poll.rs`). After this long without a call it counts as gone.
+const CLIENT_GONE_AFTER: Duration = Duration::from_secs(7);
+/// Interval between questions during that time.
+const CLIENT_CHECK_EVERY: Duration = Duration::from_millis(500);
+
 /// Everything a client needs to find a volume's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeMap {
@@ -341,8 +346,42 @@ impl ControlPlane {
         generation: Generation,
         within: Duration,
     ) -> Result<u64, ControlError> {
+        let geometry = self.volume(&volume.to_string(), generation, within).await?.geometry;
+        Ok(geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes)
+    }
+
+    /// Whether the volume's client is running. Waits until it calls the control plane again, or has been silent for 7 s.
+    /// A client that is cut off counts as gone, so the caller must still fence it.
+    ///
+    /// # Errors
+    /// The control plane rejected the call, or no member answered.
+    #[doc(hidden)]
+    pub async fn is_client_running(&mut self, volume: &str) -> Result<bool, ControlError> {
+        let began = tokio::time::Instant::now();
+        loop {
+            let waited = began.elapsed();
+            let found = self.volume(volume, Generation::READER, ANSWER_WITHIN).await?;
+            let Some(client) = found.attachment else { return Ok(false) };
+            let silence = match client.heard_millis_ago.map(Duration::from_millis) {
+                Some(ago) if ago < waited => return Ok(true),
+                Some(ago) => ago,
+                None => Duration::from_millis(client.unheard_millis),
+            };
+            if silence.max(waited) >= CLIENT_GONE_AFTER {
+                return Ok(false);
+            }
+            tokio::time::sleep(CLIENT_CHECK_EVERY).await;
+        }
+    }
+
+    async fn volume(
+        &mut self,
+        volume: &str,
+        generation: Generation,
+        within: Duration,
+    ) -> Result<v1::Volume, ControlError> {
         let request = v1::GetVolumeRequest {
-            volume: volume.to_string(),
+            volume: volume.to_owned(),
             attached_generation: generation.0,
             ..Default::default()
         };
@@ -352,8 +391,7 @@ impl ControlPlane {
                 async move { client.get_volume(request).await }
             })
             .await?;
-        let geometry = answer.volume.and_then(|volume| volume.geometry);
-        Ok(geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes)
+        Ok(answer.volume.ok_or(ConvertError::Missing("volume"))?)
     }
 
     async fn call<T, F, R>(

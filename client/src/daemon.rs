@@ -9,6 +9,7 @@
 //! crashes or is stopped by a signal leaves a file that is in use to the next daemon (`held.rs`).
 
 mod attach;
+mod claim;
 mod commands;
 mod content;
 mod control_socket;
@@ -18,6 +19,7 @@ mod exports;
 mod file_use;
 mod held;
 mod host;
+mod owner;
 mod reader;
 mod report;
 mod state;
@@ -29,7 +31,7 @@ use crate::export::nbd::{Clients, Listener};
 use crate::holder::{HolderCommand, HolderConnection};
 use crate::mount::{self, outside};
 use crate::task::CachedMap;
-use crate::volume::{Attachment, Volume, VolumeOptions};
+use crate::volume::{Volume, VolumeOptions};
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::task::{Task, spawn_named};
 use control_socket::{ControlReply, ControlRequest, PendingCommand};
@@ -49,7 +51,8 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use commands::report_when_unused;
 pub use commands::{
-    detach_kept, detach_kept_by_force, find, is_locked, list, report, status, stop, stop_by_force,
+    detach_kept, detach_kept_by_force, find, is_copy, is_locked, list, report, status, stop,
+    stop_by_force,
 };
 pub(crate) use content::first_content;
 pub(crate) use control_socket::{IS_ENDING, NOT_A_QUESTION, has_ended};
@@ -268,10 +271,13 @@ pub async fn run(
     // With port 0, the kernel has chosen the port.
     config.nbd_listen = address.as_ref().and_then(Listener::address);
     let mut control = ControlPlane::new(&config.endpoints)?;
-    let (kept, map) = attach::attach(&config, &state, &mut control).await?;
+    let (attachment, claim) = tokio::select! {
+        biased;
+        obtained = attach::attach(&config, &state, &mut control) => obtained?,
+        () = shutdown.orderly.cancelled() => return Ok(()),
+    };
     state.save_read_only(config.read_only)?;
-    let attachment =
-        Attachment { map: map.clone(), token: kept.token(), first_session: state.next_sessions()? };
+    let map = attachment.map.clone();
     let options = VolumeOptions {
         client_name: config.client_name.clone(),
         force: config.force,
@@ -281,6 +287,8 @@ pub async fn run(
     };
     let volume = Volume::open(control, attachment, &options);
     let known = volume.cached_map();
+    let _claiming =
+        claim.map(|claim| spawn_named("client-claim", claim.follow(known.clone())).abort_on_drop());
     let mut daemon = Daemon::export(config, state, volume, map, address)?;
     let keeping = daemon.save_map_on_change(known);
     let outcome = daemon.serve(&shutdown, ready).await;

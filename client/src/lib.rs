@@ -12,6 +12,8 @@ pub mod export;
 mod fd_passing;
 pub mod holder;
 pub mod mount;
+#[doc(hidden)]
+pub mod origin;
 pub mod replicas;
 mod task;
 pub mod volume;

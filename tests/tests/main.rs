@@ -5,6 +5,7 @@
 mod bad_input;
 mod balance;
 mod chaos;
+mod clones;
 mod command_line;
 mod daemon_restarts;
 mod databases;
@@ -48,5 +49,6 @@ mod stopped_primary;
 mod surface;
 mod transfers;
 mod tutorial;
+mod users_paths;
 mod watch;
 mod whole_host;

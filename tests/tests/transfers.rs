@@ -488,3 +488,32 @@ fn the_export_of_a_mounted_volume_can_be_mounted_and_has_what_was_written() {
     }
     scene.cluster.stop();
 }
+
+#[test]
+fn a_state_file_gives_no_right_to_another_file_and_its_copy_none_to_the_volume() {
+    let mut scene = Scene::start();
+    let cluster = &scene.cluster;
+    let (file, notes) = (scene.path("out"), scene.path("out.ashlar-export"));
+    let (source, aside) = (scene.path("source"), scene.path("aside"));
+    fs::write(&source, noise(KILLED_BYTES, 4)).unwrap();
+    cluster.must(&["volume", "import", text(&source), "--name", "one", "--copies", "1"]);
+    let export = ["volume", "export", "one", text(&file)];
+    let refused = |cause: &str| {
+        let (code, _, error) = cluster.answer(&export);
+        assert!(code != 0 && error.contains(cause), "{cause}: {error}");
+    };
+    kill_midway(cluster, &export, &notes, 1, || fs::remove_file(&file).unwrap());
+    for (path, cause) in [(&file, "already exists"), (&notes, "not the state file")] {
+        fs::rename(path, &aside).unwrap();
+        fs::write(path, "mine").unwrap();
+        refused(cause);
+        assert_eq!(fs::read(path).unwrap(), b"mine");
+        fs::rename(&aside, path).unwrap();
+    }
+    fs::rename(&notes, &aside).unwrap();
+    fs::copy(&aside, &notes).unwrap();
+    refused("is a copy");
+    fs::rename(&aside, &notes).unwrap();
+    assert_ne!(json(cluster, &export)["resumed_pieces"], 0);
+    scene.cluster.stop();
+}

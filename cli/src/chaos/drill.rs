@@ -53,7 +53,7 @@ pub(crate) struct DrillArgs {
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
     /// Also write a report to this file: HTML, or JSON if the name ends in .json.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::output_file::report())]
     report: Option<PathBuf>,
 }
 

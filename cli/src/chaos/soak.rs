@@ -34,7 +34,7 @@ pub(crate) struct SoakArgs {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     stall_max: Option<u64>,
     /// Also write a report to this file: HTML, or JSON for `ashlar chaos replay` if the name ends in .json.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::output_file::report())]
     report: Option<PathBuf>,
 }
 

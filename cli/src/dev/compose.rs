@@ -44,7 +44,7 @@ pub(super) struct ComposeArgs {
     #[command(flatten)]
     equipment: ContainerOptions,
     /// Output file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::output_file::compose())]
     file: Option<PathBuf>,
 }
 

@@ -111,6 +111,8 @@ pub(crate) fn attach_arguments(layout: &Layout, cluster: &ClusterSpec) -> Vec<St
     ["attach", VOLUME, "--foreground", "--endpoint", &endpoints, "--state", &attachments]
         .into_iter()
         .chain(["--nbd", &socket])
+        // A copy of the cluster's folder has its own nodes, so there is no original to harm.
+        .chain(daemon::is_copy(&layout.attachments().join(VOLUME)).then_some("--force"))
         .map(str::to_owned)
         .collect()
 }
@@ -143,7 +145,7 @@ pub(crate) async fn show(
     wanted: bool,
 ) -> Result<String, Failure> {
     wait_served(layout).await?;
-    let socket = format!("nbd+unix:///?socket={}", layout.socket(VOLUME).display());
+    let socket = crate::nbd::uri(VOLUME, &layout.socket(VOLUME));
     if !wanted {
         return Ok(format!("volume {VOLUME} is attached: {socket}"));
     }

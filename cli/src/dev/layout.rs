@@ -258,6 +258,11 @@ impl Layout {
         }
         let failed =
             |error: std::io::Error| Failure::new(FailureKind::Error, what.clone()).because(error);
+        if let Some(found) = self.foreign_content() {
+            return Err(Failure::new(FailureKind::Conflict, what)
+                .because(format!("{} exists and is not from `ashlar dev`", found.display()))
+                .try_next("choose another folder with --dir"));
+        }
         for folder in ["config", "data", "log", "run", "hold"] {
             fs::create_dir_all(self.root.join(folder)).map_err(failed)?;
         }
@@ -280,6 +285,19 @@ impl Layout {
         file.set_len(0).map_err(failed)?;
         writeln!(file, "{}", std::process::id()).map_err(failed)?;
         Ok(FolderLock { _file: file })
+    }
+
+    /// What a start would overwrite or delete in a folder that has no cluster yet.
+    fn foreign_content(&self) -> Option<PathBuf> {
+        let lock = self.root.join("lock");
+        let is_pid = |text: Vec<u8>| text.trim_ascii().iter().all(u8::is_ascii_digit);
+        let has_files =
+            |folder: &PathBuf| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_some());
+        let found =
+            [self.root.join("config"), self.clocks(), self.releases()].into_iter().find(has_files);
+        let found =
+            found.or_else(|| fs::read(&lock).is_ok_and(|text| !is_pid(text)).then_some(lock));
+        found.filter(|_| !self.root.join("cluster.toml").exists())
     }
 
     /// Whether a `dev` is running in this folder.

@@ -60,7 +60,7 @@ pub(crate) struct AprilArgs {
     #[arg(long, requires = "compare", conflicts_with = "one_by_one")]
     three: bool,
     /// Plot stuck volumes over time to this file.
-    #[arg(long, value_name = "FILE.svg")]
+    #[arg(long, value_name = "FILE.svg", value_parser = crate::output_file::plot())]
     plot: Option<PathBuf>,
     /// Cache each run's result in this folder, so that an interrupted comparison can resume.
     #[arg(long, value_name = "DIR")]

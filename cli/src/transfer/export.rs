@@ -3,6 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::FileExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use ashlar_client::Volume;
@@ -168,7 +169,14 @@ async fn export_detached(
     let mut state = if to_pipe { None } else { Some(open_notes(what, file, subject())?) };
     let failed = |error: io::Error| from_file(what, file, &error);
     let resumed = match &mut state {
-        Some(state) => keep_matching_pieces(state, file, form, subject()).map_err(failed)?,
+        Some(state) => {
+            let matching = matching_pieces(state, file, form).map_err(failed)?;
+            if matching == 0 && has_foreign_content(file, state, found) {
+                return Err(exists_already(what, file));
+            }
+            state.keep(matching, subject()).map_err(failed)?;
+            matching as u64
+        }
         None => 0,
     };
     let end = state.as_ref().and_then(|state| state.done.last()).map_or(0, |done| done.end);
@@ -230,19 +238,22 @@ pub(super) fn exists_already(what: &str, file: &Path) -> Failure {
 /// Opens the state file next to the output file. An output file without one cannot be resumed.
 fn open_notes(what: &str, file: &Path, subject: Vec<String>) -> Result<TransferState, Failure> {
     let notes = beside(file, NOTES);
-    if file.exists() && !notes.exists() {
+    if file.symlink_metadata().is_ok() && !(file.is_file() && notes.exists()) {
         return Err(exists_already(what, file));
     }
     TransferState::open(&notes, subject, client_token())
 }
 
+/// Whether a file in which no recorded piece was found has content that is not this export's. A state file may outlive
+/// its output. Only a run that was killed in its first piece leaves content without a record.
+fn has_foreign_content(file: &Path, state: &TransferState, volume: &v1::Volume) -> bool {
+    let was_killed =
+        state.done.is_empty() && ownership::is_attached_by(volume, "export", &state.token);
+    !was_killed && file.metadata().is_ok_and(|found| found.blocks() > 0)
+}
+
 /// Compares the file with the recorded checksums; returns the number of pieces that match.
-fn keep_matching_pieces(
-    state: &mut TransferState,
-    file: &Path,
-    form: FileFormat,
-    subject: Vec<String>,
-) -> io::Result<u64> {
+fn matching_pieces(state: &TransferState, file: &Path, form: FileFormat) -> io::Result<usize> {
     let mut matching = 0;
     if let Some(last) = state.done.last()
         && file.exists()
@@ -256,8 +267,7 @@ fn keep_matching_pieces(
             }
         }
     }
-    state.keep(matching, subject)?;
-    Ok(matching as u64)
+    Ok(matching)
 }
 
 /// Reads pieces from the volume in order, several at a time, and passes them to the sink.

@@ -190,6 +190,9 @@ async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportArgs) {
         && let Err(failure) = ownership::find(zone, what, volume).await
         && failure.has_reason(Reason::VolumeNotFound)
     {
+        failure::warn(&format!(
+            "starting again: {volume} of the interrupted import was deleted, or is in another installation"
+        ));
         state.forget();
     }
 }

@@ -5,6 +5,8 @@
 //! find either its own attachment, left by a killed run, or at most its own detach after the
 //! recorded generation.
 
+use ashlar_client::control::ControlPlane;
+use ashlar_client::origin::Provenance;
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_proto::v1;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
@@ -63,6 +65,36 @@ pub(super) async fn find(
     Ok(answer.await?.volume.unwrap_or_default())
 }
 
+/// Whether a run of this transfer has the volume attached.
+pub(super) fn is_attached_by(volume: &v1::Volume, verb: &str, token: &str) -> bool {
+    volume.attachment.as_ref().is_some_and(|it| it.client_name == client_name(verb, token))
+}
+
+/// A copy of the state file must not take the volume from the transfer that has the original.
+async fn check_last_run_has_ended(
+    zone: &ZoneClient,
+    what: &str,
+    volume: &v1::Volume,
+    provenance: Provenance,
+) -> Result<(), Failure> {
+    let failed = |error| connect::from_control(what, &error);
+    let cause = match provenance {
+        Provenance::SameLock => return Ok(()),
+        Provenance::Copy(cause) => cause,
+        _other_boot => {
+            let mut control = ControlPlane::new(zone.endpoints()).map_err(failed)?;
+            if !control.is_client_running(&volume.id).await.map_err(failed)? {
+                return Ok(());
+            }
+            "is a clone".to_owned()
+        }
+    };
+    Err(Failure::new(FailureKind::Conflict, what)
+        .with_reason("VOLUME_IN_USE")
+        .because(format!("the state file {cause}, and the original has the volume attached"))
+        .try_next(format!("if that transfer has ended: ashlar detach {} --force", volume.id)))
+}
+
 /// Attaches the volume for a run, and records that if there is a state file.
 pub(super) async fn take(
     zone: &ZoneClient,
@@ -83,8 +115,16 @@ pub(super) async fn take(
     if ownership == ResumeOwnership::Closed {
         return Err(closed(match &found.attachment {
             Some(attachment) => format!("it is attached to {}", attachment.client_name),
-            None => "another client was attached since the last run".to_owned(),
+            None => {
+                "another client was attached since the last run, or the state file was rolled back"
+                    .to_owned()
+            }
         }));
+    }
+    if ownership == ResumeOwnership::TakeBack
+        && let Some(state) = &state
+    {
+        check_last_run_has_ended(zone, what, found, state.provenance()).await?;
     }
     let options = VolumeOptions {
         client_name: own_name,

@@ -5,11 +5,11 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use nix::fcntl::{AT_FDCWD, OFlag, RenameFlags, renameat2};
 
 use super::export::exists_already;
 use super::{beside, from_file};
@@ -36,7 +36,7 @@ impl PartFile {
     /// A conflict if the final file exists, or another process is writing it.
     pub(super) fn open(what: &str, file: &Path) -> Result<Self, Failure> {
         let failed = |error: io::Error| from_file(what, file, &error);
-        if file.exists() {
+        if file.symlink_metadata().is_ok() {
             return Err(exists_already(what, file));
         }
         let path = Self::path_of(file);
@@ -44,7 +44,12 @@ impl PartFile {
             Failure::new(FailureKind::Conflict, what)
                 .because(format!("another process is writing {}", path.display()))
         };
-        let opened = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
+        let opened = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .custom_flags(OFlag::O_NOFOLLOW.bits())
+            .open(&path);
         let locked = opened.map_err(failed)?;
         match locked.try_lock() {
             Ok(()) => {}

@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use ashlar_client::origin::{Provenance, StateOrigin};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{self, Failure, FailureKind};
@@ -19,10 +20,19 @@ const VERSION: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum StateLine {
-    Begun { version: u32, token: String, what: Vec<String> },
+    /// Repeated when the origin changes. Earlier releases ignore the repetition and the origin.
+    Begun {
+        version: u32,
+        token: String,
+        what: Vec<String>,
+        origin: Option<StateOrigin>,
+    },
     Volume(String),
     Attached(u64),
-    Piece { crc32c: u32, end: u64 },
+    Piece {
+        crc32c: u32,
+        end: u64,
+    },
 }
 
 /// A finished piece.
@@ -38,6 +48,9 @@ pub(super) struct FinishedPiece {
 pub(super) struct TransferState {
     path: PathBuf,
     file: File,
+    origin: StateOrigin,
+    /// Where the last run that attached the volume was.
+    last_origin: Option<StateOrigin>,
     /// Client token of the transfer, the same in all runs.
     pub(super) token: String,
     /// The volume created for the transfer.
@@ -91,13 +104,16 @@ impl TransferState {
         let lines = read(&mut file).map_err(failed)?;
         let mut state = Self {
             path: path.to_path_buf(),
+            origin: StateOrigin::of(&file).map_err(failed)?,
+            last_origin: None,
             file,
             token: new_token,
             volume: None,
             generation: None,
             done: Vec::new(),
         };
-        let Some((first, rest)) = lines.split_first() else {
+        let Some(first) = lines.first() else {
+            state.last_origin = Some(state.origin.clone());
             state.begin(what).map_err(failed)?;
             return Ok(state);
         };
@@ -108,7 +124,7 @@ impl TransferState {
             ))
         };
         match first {
-            StateLine::Begun { version, token, what: kept } if *version == VERSION => {
+            StateLine::Begun { version, token, what: kept, .. } if *version == VERSION => {
                 if *kept != what {
                     return Err(conflict(format!(
                         "it belongs to another transfer: {}, not {}",
@@ -127,9 +143,9 @@ impl TransferState {
                 return Err(conflict("its first line is missing".to_owned()));
             }
         }
-        for line in rest {
+        for line in &lines {
             match line {
-                StateLine::Begun { .. } => {}
+                StateLine::Begun { origin, .. } => state.last_origin.clone_from(origin),
                 StateLine::Volume(volume) => state.volume = Some(volume.clone()),
                 StateLine::Attached(generation) => state.generation = Some(*generation),
                 StateLine::Piece { crc32c, end } => {
@@ -143,10 +159,19 @@ impl TransferState {
     fn begin(&mut self, what: Vec<String>) -> io::Result<()> {
         // Remove an incomplete first line.
         self.file.set_len(0)?;
-        let line = StateLine::Begun { version: VERSION, token: self.token.clone(), what };
-        self.note(&line)?;
+        self.note_begun(what)?;
         // The token must survive if the volume does: a new one would create a second volume.
         self.file.sync_all()
+    }
+
+    fn note_begun(&mut self, what: Vec<String>) -> io::Result<()> {
+        let (token, origin) = (self.token.clone(), self.last_origin.clone());
+        self.note(&StateLine::Begun { version: VERSION, token, what, origin })
+    }
+
+    /// How this run relates to the last one.
+    pub(super) fn provenance(&self) -> Provenance {
+        self.origin.provenance(self.last_origin.as_ref())
     }
 
     fn note(&mut self, line: &StateLine) -> io::Result<()> {
@@ -163,6 +188,9 @@ impl TransferState {
 
     /// Records an attachment.
     pub(super) fn note_attached(&mut self, generation: u64) -> io::Result<()> {
+        if self.last_origin.replace(self.origin.clone()).as_ref() != Some(&self.origin) {
+            self.note_begun(Vec::new())?;
+        }
         self.generation = Some(generation);
         self.note(&StateLine::Attached(generation))
     }
@@ -236,6 +264,12 @@ fn read(file: &mut File) -> io::Result<Vec<StateLine>> {
         whole += len as u64;
     }
     drop(reader);
+    // A crash leaves the beginning of the first line, or zeroes.
+    let is_torn = text.iter().zip(br#"{"begun":"#).all(|(found, ours)| found == ours)
+        || text.iter().all(|byte| *byte == 0);
+    if lines.is_empty() && !is_torn {
+        return Err(io::Error::other("it exists and is not the state file of a transfer"));
+    }
     file.set_len(whole)?;
     Ok(lines)
 }

@@ -143,6 +143,10 @@ impl VolumeCore {
             DataMessage::ConfigIs { config, .. } => {
                 self.adopt_all(now, vec![*config], out);
             }
+            // Also in answer to a query: the chunk may have moved to a node that does not know the other process.
+            DataMessage::Refused { refusal: Refusal::SessionEnded, .. } if !self.is_reader() => {
+                self.fence(Fence::Session, out);
+            }
             DataMessage::Refused { id: request, refusal } => {
                 if let Some(slot) = self.answered(id, session, request) {
                     self.on_refused(now, slot, refusal, out);

@@ -2,9 +2,10 @@
 
 use super::control_socket::{self, ControlReply, ControlRequest, IS_ENDING};
 use super::state::{self, SavedAttach, StateDir, StateError};
-use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError, DaemonReport, DaemonStatus, end};
+use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError, DaemonReport, DaemonStatus, end, owner};
 use super::{Ended, FORCED_WITHIN};
 use crate::control::{ControlError, ControlPlane};
+use crate::origin::Provenance;
 use crate::volume::client_token;
 use ashlar_types::Generation;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,15 @@ const ENDS_WITHIN: Duration = Duration::from_secs(600);
 pub fn is_locked(state_dir: &Path) -> bool {
     // `StateDir::open` would create the folder.
     state_dir.is_dir() && matches!(StateDir::open(state_dir), Err(StateError::Locked(_)))
+}
+
+/// Whether this folder has no daemon, and holds a copy of an attachment's state, which only `force` replaces.
+#[doc(hidden)]
+#[must_use]
+pub fn is_copy(state_dir: &Path) -> bool {
+    let Ok(Some(kept)) = state::load(state_dir) else { return false };
+    StateDir::open(state_dir)
+        .is_ok_and(|state| matches!(owner::provenance(&state, &kept), Provenance::Copy(_)))
 }
 
 /// Status of this folder's daemon.
@@ -123,27 +133,41 @@ fn request_stop(
 /// Ends an attachment whose daemon is gone: for `ashlar detach` when [`stop`] finds none.
 ///
 /// # Errors
-/// There is a daemon after all, or the control plane refuses.
+/// There is a daemon after all, the folder is a copy of one whose attachment is in force, or the control plane refuses.
 pub async fn detach_kept(
     state_dir: &Path,
     endpoints: &[String],
     within: Duration,
 ) -> Result<(), DaemonError> {
+    detach_saved(state_dir, endpoints, within, false).await
+}
+
+async fn detach_saved(
+    state_dir: &Path,
+    endpoints: &[String],
+    within: Duration,
+    force: bool,
+) -> Result<(), DaemonError> {
     let state = end::take_over(state_dir).await?;
-    if let Some(SavedAttach { attached: Some(mut kept), .. }) = state.load()?
+    if let Some(saved) = state.load()?
+        && let Some(mut kept) = saved.attached.clone()
         && !kept.is_readers()
     {
         let mut control = ControlPlane::new(endpoints)?;
         // `endpoints` may belong to another cluster, which does not know the volume.
         control.learn(&state.load_map(&mut kept)?.members);
+        if !force {
+            owner::check_detach(&state, &saved, &mut control, within).await?;
+        }
         let generation = Generation(kept.generation);
         control.detach(&kept.volume, generation, &client_token(), within).await?;
     }
     Ok(state.forget()?)
 }
 
-/// As [`detach_kept`]. If none of the attachment's known members answers, the endpoints decide: if they have no such
-/// volume, its control plane is assumed gone, and only the folder's state is removed.
+/// As [`detach_kept`], also from a copy of the folder. If none of the attachment's known members answers, the
+/// endpoints decide: if they have no such volume, its control plane is assumed gone, and only the
+/// folder's state is removed.
 ///
 /// # Errors
 /// As for [`detach_kept`].
@@ -152,7 +176,7 @@ pub async fn detach_kept_by_force(
     endpoints: &[String],
     within: Duration,
 ) -> Result<(), DaemonError> {
-    match detach_kept(state_dir, endpoints, within).await {
+    match detach_saved(state_dir, endpoints, within, true).await {
         Err(DaemonError::Control(ControlError::Unreachable { .. })) => {}
         decided => return decided,
     }

@@ -13,11 +13,13 @@
 use super::control_socket::{ControlReply, ControlRequest, IS_ENDING, PendingCommand};
 use super::file_use::{busy_reason, unmount};
 use super::state::{StateDir, StateError};
-use super::{ANSWER_WITHIN, CLOSE_WITHIN, CONTROL_SOCKET, Daemon, DaemonError, DaemonStatus};
-use crate::control::{ControlError, ControlPlane};
+use super::{
+    ANSWER_WITHIN, CLOSE_WITHIN, CONTROL_SOCKET, Daemon, DaemonError, DaemonStatus, owner,
+};
+use crate::control::{ControlError, ControlPlane, VolumeMap};
 use crate::mount::{self, outside};
 use crate::volume::{Volume, client_token};
-use ashlar_client_core::{Progress, VolumeStatus};
+use ashlar_client_core::{Fence, Progress, VolumeStatus};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_thread;
 use ashlar_types::{Generation, Time};
@@ -394,7 +396,8 @@ impl Daemon {
         self.stop_exports.cancel();
         let Some(volume) = self.volume.take() else { return Ok(()) };
         let (id, generation) = (volume.id().to_string(), volume.generation());
-        let members = volume.cached_map().borrow().members.clone();
+        let known = volume.cached_map().borrow().clone();
+        let is_taken = volume.status().await.fenced == Some(Fence::Session);
         if !volume.close(CLOSE_WITHIN).await {
             tracing::warn!("timed out waiting for requests in progress");
         }
@@ -408,9 +411,19 @@ impl Daemon {
         if !detach {
             return Ok(());
         }
-        self.fence(&id, generation, &members, CLOSE_WITHIN)
-            .await
-            .map_err(|error| format!("stopped, but not detached: {error}"))?;
+        let (configs, addresses) = (known.configs.clone(), known.addresses.clone());
+        let map = VolumeMap { configs, addresses, ..self.map.clone() };
+        // An idle daemon does not notice that a clone has taken over.
+        if is_taken
+            || (!generation.is_readers()
+                && owner::is_superseded(&self.state, &map, known.token.clone()).await)
+        {
+            tracing::warn!("another process has the volume now, and keeps it");
+        } else {
+            self.fence(&id, generation, &known.members, CLOSE_WITHIN)
+                .await
+                .map_err(|error| format!("stopped, but not detached: {error}"))?;
+        }
         self.state.forget().map_err(|error| error.to_string())
     }
 
@@ -456,7 +469,7 @@ impl Daemon {
         };
         let (id, generation) = (volume.id().to_string(), volume.generation());
         let members = volume.cached_map().borrow().members.clone();
-        let given_up = volume.status().await.requests;
+        let VolumeStatus { requests: given_up, fenced, .. } = volume.status().await;
         // Otherwise requests that arrive from now on would wait for the next daemon instead of failing with EIO.
         if let Some(session) = &self.fuse {
             session.stop_sharing();
@@ -473,7 +486,13 @@ impl Daemon {
             }
             held
         });
-        let fenced = self.fence(&id, generation, &members, FENCE_WITHIN);
+        let fenced = async {
+            // The attachment is another process's, which has fenced this one.
+            if fenced == Some(Fence::Session) {
+                return Ok(());
+            }
+            self.fence(&id, generation, &members, FENCE_WITHIN).await
+        };
         let taken_apart = tokio::time::timeout(FENCE_WITHIN, taken_apart);
         let (fenced, taken_apart) = tokio::join!(fenced, taken_apart);
         let held = taken_apart.ok().and_then(Result::ok).unwrap_or_default();

@@ -14,8 +14,12 @@ use tokio_util::sync::CancellationToken;
 /// File name of the socket for `ashlar nbd` in the daemon's folder.
 const FRONT_SOCKET: &str = "front.sock";
 
-/// Listens at the configured address, if there is one. Called before the volume is attached, because this may fail.
+/// Frees the configured socket path and listens at the configured address. Called before the volume is attached, because
+/// this may fail.
 pub(super) fn listen(config: &DaemonConfig) -> Result<Option<Listener>, DaemonError> {
+    if let Some(socket) = &config.nbd_socket {
+        nbd::socket_file::free_socket_path(socket).map_err(failed(socket))?;
+    }
     let Some(address) = config.nbd_listen else { return Ok(None) };
     let listener = Listener::tcp(address, config.insecure);
     listener.map(Some).map_err(failed(Path::new(&address.to_string())))

@@ -3,7 +3,7 @@
 //! | file | content | durable before |
 //! |---|---|---|
 //! | `lock` | nothing; locked while the daemon runs | |
-//! | `attachment.json` | client token, then volume, generation and size | the attach call; the first use |
+//! | `attachment.json` | client token and origin, then volume, generation and size | the attach call; the first use |
 //! | `session` | how often this attachment was opened | the first connection |
 //! | `map.json` | configurations, addresses, newest token: a cache | never |
 //! | `format` | the image of a file system that is being copied to the volume: `client/src/mount/image.rs` | the copying |
@@ -13,6 +13,7 @@
 
 use crate::control::{VolumeMap, policy};
 use crate::mount::FORMAT_FILES;
+use crate::origin::StateOrigin;
 use crate::task::CachedMap;
 use ashlar_client_core::WaitPolicy;
 use ashlar_types::codec::{decode, encode};
@@ -30,6 +31,9 @@ use thiserror::Error;
 const VERSION: u32 = 1;
 /// Session numbers reserved for one start of the daemon.
 const SESSIONS_PER_START: u64 = 1 << 32;
+
+/// Files that are replaced and removed, besides those of a format.
+const FILES: [&str; 3] = ["attachment.json", "map.json", "session"];
 
 /// Why the state cannot be used.
 #[derive(Debug, Error)]
@@ -68,7 +72,7 @@ pub enum StateError {
 /// Content of `attachment.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SavedAttach {
-    version: u32,
+    pub(super) version: u32,
     /// The volume as the user named it: id or name.
     pub(super) requested: String,
     /// Makes a repeated attach call continue the same attachment.
@@ -77,6 +81,13 @@ pub(super) struct SavedAttach {
     pub(super) read_only: bool,
     /// Present once attached.
     pub(super) attached: Option<KeptAttachment>,
+    /// Where the attachment was requested. Earlier releases ignore this field and the following ones.
+    pub(super) origin: Option<StateOrigin>,
+    /// A node knows a later process of this attachment.
+    #[serde(default)]
+    pub(super) superseded: bool,
+    /// Volume id and generation of the attachment that the pending call replaces.
+    pub(super) continues: Option<(String, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +126,9 @@ impl SavedAttach {
             client_token: crate::volume::client_token(),
             read_only,
             attached: None,
+            origin: None,
+            superseded: false,
+            continues: None,
         }
     }
 
@@ -155,13 +169,6 @@ impl KeptAttachment {
         self.token.clone()
     }
 
-    /// Replaces the token, if a new one was given.
-    pub(super) fn renew(&mut self, token: Vec<u8>) {
-        if !token.is_empty() {
-            self.token = token;
-        }
-    }
-
     /// A map without configurations.
     fn map(&self, path: &Path) -> Result<VolumeMap, StateError> {
         let damaged = |problem: String| StateError::Damaged { path: path.to_owned(), problem };
@@ -182,7 +189,9 @@ impl KeptAttachment {
 /// The folder of one attachment, locked.
 #[derive(Debug)]
 pub(super) struct StateDir {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
+    /// Identity of its lock.
+    pub(super) origin: StateOrigin,
     _lock: Flock<File>,
 }
 
@@ -195,6 +204,17 @@ impl StateDir {
         };
         std::fs::create_dir_all(dir).map_err(error("make", dir))?;
         let path = dir.join("lock");
+        let mut ours = FILES.into_iter().chain(FORMAT_FILES).map(|name| dir.join(name));
+        if let Some(found) = ours.find(|file| file.symlink_metadata().is_ok())
+            && !path.exists()
+            && load(dir)?.is_none()
+        {
+            let why = "it does not belong to an attachment; choose another folder";
+            return Err(error("replace", &found)(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                why,
+            )));
+        }
         let file = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -203,7 +223,8 @@ impl StateDir {
             .map_err(error("open", &path))?;
         let lock = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|_| StateError::Locked(dir.to_owned()))?;
-        Ok(Self { dir: dir.to_owned(), _lock: lock })
+        let origin = StateOrigin::of(&lock).map_err(error("inspect", &path))?;
+        Ok(Self { dir: dir.to_owned(), origin, _lock: lock })
     }
 
     pub(super) fn load(&self) -> Result<Option<SavedAttach>, StateError> {
@@ -238,7 +259,7 @@ impl StateDir {
 
     /// Removes the files of an attachment that has ended.
     pub(super) fn forget(&self) -> Result<(), StateError> {
-        for name in ["attachment.json", "map.json", "session"].into_iter().chain(FORMAT_FILES) {
+        for name in FILES.into_iter().chain(FORMAT_FILES) {
             let path = self.dir.join(name);
             match std::fs::remove_file(&path) {
                 Err(cause) if cause.kind() != io::ErrorKind::NotFound => {

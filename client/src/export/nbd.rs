@@ -10,6 +10,7 @@ mod front;
 mod handover;
 mod replies;
 mod socket;
+pub(crate) mod socket_file;
 
 use crate::device::BlockDevice;
 use ashlar_client_core::nbd_wire::{Handshake, HandshakeResult, HandshakeStep, NbdError};

@@ -478,3 +478,17 @@ fn a_volume_that_grows_takes_requests_up_to_its_new_end_and_never_fewer_than_bef
     zone.core.handle(zone.now, ClientInput::Message { node, session, message: done }, &mut out);
     assert_eq!(results(&out), [Ok(Content::default())]);
 }
+
+#[test]
+fn a_superseded_process_is_fenced_by_the_answer_to_any_request() {
+    let mut zone = ModelZone::new(1, WaitPolicy::Wait);
+    let (node, session, _) = first_sent(&mut zone);
+    let id = ashlar_types::RequestId(u64::MAX);
+    let message = DataMessage::Refused { id, refusal: Refusal::SessionEnded };
+    zone.core.handle(
+        zone.now,
+        ClientInput::Message { node, session, message },
+        &mut ClientOutbox::new(),
+    );
+    assert_eq!(zone.core.fenced(), Some(Fence::Session));
+}

@@ -81,7 +81,7 @@ async fn a_daemon_resumes_its_attachment_without_a_control_plane() {
     assert_eq!(read_by_nbd(&status.nbd_socket, 6).await, b"before");
     write_by_nbd(&status.nbd_socket, b"after!").await;
     let sessions = zone.script().heard.lock().unwrap().sessions.clone();
-    assert!(sessions.is_sorted() && sessions.windows(2).all(|w| w[0] != w[1]), "{sessions:?}");
+    assert!(sessions.values().all(|of_node| of_node.is_sorted_by(|a, b| a < b)), "{sessions:?}");
     let stopped = blocking({
         let dir = dir.clone();
         move || daemon::stop(&dir, false)
@@ -631,4 +631,23 @@ async fn nbd_client(socket: &Path) -> tokio::net::UnixStream {
     stream.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0").await.unwrap();
     stream.read_exact(&mut [0; 28]).await.unwrap();
     stream
+}
+
+#[tokio::test]
+async fn the_folder_of_another_installation_is_named_and_kept() {
+    if !in_own_process() {
+        return;
+    }
+    let (own, other) = (Demo::on_scripted_nodes(SIZE).await, Demo::on_scripted_nodes(SIZE).await);
+    let dir = tempfile::tempdir().unwrap();
+    let (stop, task) = start_daemon(daemon_config(&own, dir.path())).await;
+    let map = || std::fs::read_to_string(dir.path().join("map.json")).unwrap_or_default();
+    crate::wait::awaited("the map", async || map().contains(&own.address(1)).then_some(())).await;
+    stop.cancel();
+    task.await.unwrap().unwrap();
+    let stop = CancellationToken::new();
+    let run = daemon::run(daemon_config(&other, dir.path()), stop.clone(), |_| stop.cancel());
+    assert!(run.await.unwrap_err().to_string().contains("another installation"));
+    let _resumed = start_daemon(daemon_config(&own, dir.path())).await;
+    assert_eq!((own.generation().await, other.generation().await), (1, 0));
 }

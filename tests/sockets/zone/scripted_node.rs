@@ -30,7 +30,7 @@ pub(crate) struct Heard {
     /// Checksum and bytes, by chunk and block.
     pub(crate) blocks: BTreeMap<(u32, u32), (u32, Bytes)>,
     /// Sessions seen, in order.
-    pub(crate) sessions: Vec<u64>,
+    pub(crate) sessions: BTreeMap<NodeId, Vec<u64>>,
 }
 
 impl NodeScript {
@@ -84,7 +84,14 @@ async fn serve(node: NodeId, script: Arc<NodeScript>, mut stream: TcpStream) {
             match frame {
                 Frame::Hello(hello) => {
                     if let HelloRole::Client { session, .. } = hello.role {
-                        script.heard.lock().unwrap().sessions.push(session.0);
+                        script
+                            .heard
+                            .lock()
+                            .unwrap()
+                            .sessions
+                            .entry(node)
+                            .or_default()
+                            .push(session.0);
                     }
                     let welcome = HelloReply::Welcome {
                         version: DATA_PROTOCOL_VERSION,

@@ -1,5 +1,6 @@
 //! NBD listeners and client sockets: Unix or TCP.
 
+use super::socket_file::free_socket_path;
 use crate::connection::set_dead_peer_timeout;
 use crate::mount::name_of_process;
 use ashlar_env::address::is_private;
@@ -29,12 +30,9 @@ impl Listener {
     /// Creates a socket file, replacing a stale one. Only the user of this process may connect.
     ///
     /// # Errors
-    /// It cannot be created.
+    /// It cannot be created, something else is at the path, or a process listens there.
     pub fn unix(path: &Path) -> io::Result<Self> {
-        match std::fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        let _turn = free_socket_path(path)?;
         let listener = UnixListener::bind(path)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
         Ok(Self::Unix(listener, path.to_owned()))
@@ -87,12 +85,13 @@ impl Listener {
     /// # Errors
     /// When the socket file cannot be removed.
     pub(super) fn end(self) -> io::Result<()> {
-        match self {
-            Self::Unix(_, path) => match std::fs::remove_file(path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                Ok(()) | Err(_) => Ok(()),
-            },
-            Self::Tcp(_) => Ok(()),
+        use io::ErrorKind::{AddrInUse, AlreadyExists};
+        let Self::Unix(listener, path) = self else { return Ok(()) };
+        drop(listener);
+        match free_socket_path(&path) {
+            // Something else has taken its place.
+            Err(error) if matches!(error.kind(), AddrInUse | AlreadyExists) => Ok(()),
+            freed => freed.map(drop),
         }
     }
 }
