@@ -8,6 +8,8 @@ ARG BUILD_IMAGE=rust:1.95-bookworm
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /src
 COPY . .
+# Shown by `ashlar --version`: the image is built without the git history.
+ARG ASHLAR_COMMIT
 RUN cargo build --locked --release
 
 FROM ${RUNTIME_IMAGE}

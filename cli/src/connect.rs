@@ -167,10 +167,20 @@ impl ZoneClient {
         let mut passing = None;
         let may_ask_next = |failed: &FailedTry<'_>| {
             let awaits_zone = within.saturating_sub(failed.left) < zone_back_within;
-            passing =
-                failed.status.filter(|status| is_retryable_error(status, awaits_zone)).cloned();
-            passing.is_some()
-                || failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
+            let Some(status) = failed.status else { return true };
+            let is_passing = is_retryable_error(status, awaits_zone);
+            // A member that is down must not hide what another one answered.
+            if let Some(error) = ApiError::from_status(status) {
+                let is_undecided = matches!(
+                    error.reason,
+                    Reason::NotLeader
+                        | Reason::NoQuorum
+                        | Reason::ShuttingDown
+                        | Reason::DeadlineExceeded
+                );
+                passing = (!is_undecided).then(|| status.clone());
+            }
+            is_passing || is_worth_retrying(status, failed.left)
         };
         let answer =
             ControlPlaneClient::new(members, jitter).call(limits, may_ask_next, call).await;
@@ -399,6 +409,27 @@ mod tests {
         };
         assert!(said("a:1,b").contains("http://b has no port"));
         assert!(!said("a:1,[::1]:2").contains("no port"));
+    }
+
+    #[test]
+    fn a_member_that_is_down_does_not_hide_a_refusal_and_an_unknown_call_names_its_member() {
+        let zone =
+            ZoneClient::from_addresses("127.0.0.1:1,127.0.0.1:2", Duration::from_millis(150))
+                .unwrap();
+        let said = |first: Status| {
+            let first = std::cell::Cell::new(Some(first));
+            let failed = zone.ask("grow", |_channel| {
+                let status = first.take().unwrap_or_else(|| Status::unavailable("refused"));
+                async { Err::<Response<()>, _>(status) }
+            });
+            failed.unwrap_err().to_string()
+        };
+        let pending = ashlar_proto::reason::AddedReason::RescuePending.error("waits");
+        assert!(said(pending.into()).contains("RESCUE_PENDING"));
+        assert!(
+            said(Status::unimplemented(""))
+                .contains("127.0.0.1:1 or its leader runs a release without")
+        );
     }
 
     #[test]

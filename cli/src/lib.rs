@@ -6,7 +6,9 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
+use ashlar_proto::v1::Build;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 
@@ -43,6 +45,7 @@ mod status;
 mod stuck;
 mod transfer;
 mod unreachable_zones;
+mod upgrade;
 mod volume;
 mod watch;
 mod zone;
@@ -51,9 +54,11 @@ use failure::Failure;
 use global::GlobalArgs;
 use render::{Renderer, Show};
 
+static VERSION: LazyLock<String> = LazyLock::new(|| Build::current().to_string());
+
 /// Ashlar: a distributed, replicated block store.
 #[derive(Debug, Parser)]
-#[command(name = "ashlar", version, propagate_version = true, after_help = failure::exit_codes())]
+#[command(name = "ashlar", version = VERSION.as_str(), propagate_version = true, after_help = failure::exit_codes())]
 struct Cli {
     #[command(flatten)]
     global: GlobalArgs,
@@ -107,6 +112,9 @@ enum TopCommand {
     /// Show the zones of the region.
     #[command(subcommand, alias = "zones")]
     Zone(zone::ZonesCommand),
+    /// Show what each process runs, and finish an upgrade.
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Run the deterministic simulation.
     #[command(subcommand)]
     Sim(sim::SimCommand),
@@ -144,6 +152,7 @@ enum TopCommand {
 #[must_use]
 pub fn main() -> ExitCode {
     ashlar_env::task::abort_on_panic();
+    Build::set_current_commit(env!("ASHLAR_BUILT_FROM"));
     process::unblock_signals();
     match completion::answer() {
         Ok(false) => {}
@@ -183,12 +192,13 @@ fn with_noun(mut error: clap::Error) -> clap::Error {
 /// Output of `ashlar version`.
 #[derive(Debug, serde::Serialize)]
 struct VersionView {
-    version: &'static str,
+    version: String,
+    commit: String,
 }
 
 impl Show for VersionView {
     fn table(&self) -> String {
-        format!("ashlar {}", self.version)
+        format!("ashlar {}", *VERSION)
     }
 }
 
@@ -210,12 +220,16 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Remirror(command) => remirror::run(command, global, output),
         TopCommand::Controlplane(command) => controlplane::run(command, global, output),
         TopCommand::Zone(command) => zone::run(&command, global, output),
+        TopCommand::Upgrade(command) => upgrade::run(command, global, output),
         TopCommand::Sim(command) => sim::run(&command, output),
         TopCommand::Bench(arguments) => bench::run(&arguments, global, output),
         TopCommand::Chaos(command) => chaos::run(&command, output),
         TopCommand::Completions { shell } => completion::print(shell),
         TopCommand::Man { folder } => reference::write_man_pages(&folder, output),
-        TopCommand::Version => output.show(&VersionView { version: env!("CARGO_PKG_VERSION") }),
+        TopCommand::Version => {
+            let Build { version, commit, .. } = Build::current();
+            output.show(&VersionView { version, commit })
+        }
         TopCommand::Hold => hold::hold(),
         TopCommand::Reference { page } => reference::print(page),
     }

@@ -24,6 +24,7 @@ use reuse::QuarantineView;
 
 mod balance;
 mod drain;
+mod failed_stores;
 pub(crate) mod network_use;
 pub(crate) mod networks;
 pub(crate) mod partitions;
@@ -106,8 +107,8 @@ pub(crate) enum NodeCommand {
     /// Permanently remove a node that has been shut down.
     ///
     /// The node must be dead and hold no replicas, so drain it before shutting it down. The zone never accepts its
-    /// disks again, but a node with empty disks can reuse the number. All control-plane members must be running and
-    /// upgraded: a member that does not support this command would exit.
+    /// disks again, but a node with empty disks can reuse the number. At feature level 1, all control-plane members
+    /// must be running and upgraded.
     #[command(alias = "rm")]
     Remove(remove::RemoveArgs),
 }
@@ -276,6 +277,7 @@ pub(crate) struct NodeView {
     state: &'static str,
     cause: String,
     stores: Vec<StoreView>,
+    failed_stores: Vec<failed_stores::FailedStoreView>,
     primary_address: String,
     replication_address: String,
     capacity_bytes: u64,
@@ -320,6 +322,7 @@ impl From<&v1::Node> for NodeView {
             },
             cause: node.cause.clone(),
             stores: node.stores.iter().map(StoreView::from).collect(),
+            failed_stores: node.failed_stores.iter().map(Into::into).collect(),
             primary_address: node.primary_address.clone(),
             replication_address: node.replication_address.clone(),
             capacity_bytes: node.capacity_bytes,
@@ -423,6 +426,7 @@ impl Show for NodeView {
         let node = columns(Self::HEADER, [self.row()]);
         let stores = columns(StoreView::HEADER, self.stores.iter().map(StoreView::row));
         let mut parts = vec![node, stores];
+        parts.extend(self.failed_store_sentences());
         parts.extend(self.network_use.as_ref().map(NetworkUses::table));
         parts.extend(self.move_sentences());
         parts.extend(self.quarantine.as_ref().map(|quarantine| quarantine.sentence(&self.id)));
@@ -442,6 +446,7 @@ impl Show for NodeList {
     fn table(&self) -> String {
         let rows = self.nodes.iter().map(NodeView::row_of_all);
         let mut parts = vec![columns(NodeView::HEADER_OF_ALL, rows)];
+        parts.extend(self.nodes.iter().flat_map(NodeView::failed_store_sentences));
         parts.extend(self.nodes.iter().flat_map(NodeView::move_sentences));
         unreachable_zones::below(parts.join("\n"), &self.unreachable_zones)
     }

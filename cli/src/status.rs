@@ -161,6 +161,9 @@ struct StatusView {
     leader: u64,
     term: u64,
     applied_index: u64,
+    /// Present if the control plane has lost changes that nodes have seen.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    rolled_back: String,
     members: Vec<MemberView>,
     nodes: Vec<NodeView>,
     /// Nodes that are away or cut off, with what happens next.
@@ -251,6 +254,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             leader: answer.leader,
             term: answer.term,
             applied_index: answer.applied_index,
+            rolled_back: answer.rolled_back.clone(),
             members: answer.members.iter().map(MemberView::from).collect(),
             nodes: answer.nodes.iter().map(NodeView::from).collect(),
             away: AwayNode::all(told),
@@ -343,6 +347,10 @@ impl Show for StatusView {
 impl StatusView {
     /// One line per problem; those that block writes come first.
     fn problems(&self) -> Vec<String> {
+        if !self.rolled_back.is_empty() {
+            // All else that this control plane knows is out of date, and so is its advice.
+            return vec![self.rolled_back.clone()];
+        }
         let mut lines = Vec::new();
         if !self.failures.is_empty() {
             lines.push(format!("failures: {}; next: `ashlar doctor`", self.failures.join(", ")));
@@ -352,6 +360,7 @@ impl StatusView {
         lines.extend(self.volumes.iter().filter_map(VolumeView::risk_sentence));
         lines.extend(self.full.as_ref().map(FullStores::sentence));
         lines.extend(self.members.iter().filter_map(MemberView::problem_sentence));
+        lines.extend(self.nodes.iter().flat_map(NodeView::failed_store_sentences));
         lines.extend(AwayNode::sentences(&self.away));
         lines.extend(PoorNetworkView::sentences(&self.poor_networks));
         lines.extend(self.partitioned_pairs.sentence());

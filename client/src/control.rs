@@ -383,6 +383,7 @@ impl ControlPlane {
         let request = v1::GetVolumeRequest {
             volume: volume.to_owned(),
             attached_generation: generation.0,
+            attached_build: Some(v1::Build::current()),
             ..Default::default()
         };
         let answer = self
@@ -431,7 +432,12 @@ impl ControlPlane {
             let is_member = known.iter().any(|member| member == failed.address);
             !known.is_empty() && !is_member && failed.status.is_some_and(is_volume_not_found)
         };
+        // A member that is down must not hide what another one answered.
+        let mut answered = None;
         let may_ask_next = |failed: &FailedTry<'_>| {
+            if failed.status.and_then(ApiError::from_status).is_some() {
+                answered = Some(failed.to_string());
+            }
             failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
                 || is_strangers(failed)
         };
@@ -439,6 +445,7 @@ impl ControlPlane {
             Ok(answer) => Ok(answer),
             Err(CallError::Refused(status)) => Err(refused(&status)),
             Err(CallError::Unanswered { last, .. }) => {
+                let last = answered.unwrap_or(last);
                 let addresses: Vec<&str> =
                     self.client.members().iter().map(MemberChannel::address).collect();
                 Err(ControlError::Unreachable { within, endpoints: addresses.join(", "), last })

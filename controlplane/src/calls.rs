@@ -10,7 +10,7 @@ use crate::methods::{Reply, Request, send};
 use crate::region::is_unanswered;
 use crate::server::endpoint;
 use crate::watch::{self, WATCHERS_MAX, WatchMessage, WatchRequest};
-use ashlar_proto::client::is_broken;
+use ashlar_proto::client::{explain_unknown_call, is_broken};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use std::collections::BTreeMap;
@@ -20,8 +20,6 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-mod compatibility;
 
 /// How long to wait for a leader change before retrying a call.
 pub const LEADER_POLL: Duration = Duration::from_millis(100);
@@ -69,7 +67,8 @@ impl LocalCalls {
         loop {
             // Only changes from here on count.
             leadership.mark_unchanged();
-            let error = match self.execute(&request, until).await {
+            let left = until.saturating_duration_since(Instant::now());
+            let error = match self.member.call(request.clone(), left).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
@@ -120,6 +119,11 @@ impl LocalCalls {
             if let Some(channel) = way {
                 match timeout(left, watch.clone().open(channel, Hop::Leader)).await {
                     Ok(Ok(news)) => return Ok(watch::proxy_stream(news)),
+                    Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                        let leader =
+                            format!("the leader, member-{},", known.leader.unwrap_or_default());
+                        return Err(explain_unknown_call(status, &leader));
+                    }
                     Ok(Err(status)) if !is_worth_retrying(&status) => return Err(status),
                     Ok(Err(_)) | Err(_) => {}
                 }
@@ -152,9 +156,15 @@ impl LocalCalls {
         request: &Request,
         until: Instant,
     ) -> Option<Result<Reply, Status>> {
-        let channel = self.channel_to(error.metadata.get("leader_address")?)?;
+        let address = error.metadata.get("leader_address")?;
+        let channel = self.channel_to(address)?;
         let left = until.saturating_duration_since(Instant::now());
-        Some(send(channel, request.clone(), left, Hop::Leader).await)
+        let answer = send(channel, request.clone(), left, Hop::Leader).await;
+        Some(
+            answer.map_err(|status| {
+                explain_unknown_call(status, &format!("the leader at {address}"))
+            }),
+        )
     }
 }
 

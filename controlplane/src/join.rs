@@ -199,6 +199,7 @@ fn cause_of_loss(error: &MemberError) -> Option<String> {
         | MemberError::State(_)
         | MemberError::Command { .. }
         | MemberError::Thread(_)
+        | MemberError::Level(_)
         | MemberError::Removed { .. } => false,
     };
     lost.then(|| error.to_string())

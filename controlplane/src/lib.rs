@@ -26,6 +26,7 @@ mod calls;
 pub mod config;
 mod conventions;
 mod errors;
+mod folder;
 mod hop;
 mod join;
 mod keep_alive;
@@ -48,7 +49,9 @@ pub use ashlar_proto as proto;
 pub use config::{MemberConfigError, MemberSettings, MemberTiming, PlacementRules};
 pub use machine::MemberExecutor;
 pub use rescue::rescue;
-pub use server::{MemberEnvironment, ServerError, run, run_blocking, serve};
+pub use server::{
+    INITIAL_LEVEL_VARIABLE, MemberEnvironment, ServerError, run, run_blocking, serve,
+};
 
 /// The gateway's routing logic, without sockets or clock, so that the simulation can drive it too.
 pub mod gateway {

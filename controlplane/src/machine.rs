@@ -10,7 +10,8 @@
 use crate::errors::api_error;
 use crate::member::{
     CallId, Member, MemberAddresses, MemberError, MemberInput, MemberOutput, MemberReply,
-    NODE_QUEUE, Now, PublishedZone, RaftInput, Reply, Request, SessionKey, TICK_MILLIS,
+    NODE_QUEUE, NodeDetails, Now, PublishedZone, RaftInput, Reply, Request, SessionKey,
+    TICK_MILLIS,
 };
 use crate::notice::RaftWakeup;
 use crate::probe::Probe;
@@ -18,6 +19,7 @@ use crate::raft_thread::{PeerQueues, RaftThread};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1::ZoneStamp;
 use ashlar_types::Time;
 use ashlar_types::message::cluster::{ControlUp, Order, Registration};
 use ashlar_zone_raft::EncodedMessage;
@@ -62,7 +64,7 @@ pub enum MemberExecutor {
 }
 
 /// The queue to one node. The node's stream task converts messages to the wire format, to offload the member.
-pub(crate) type NodeSender = mpsc::Sender<Result<Order, Status>>;
+pub(crate) type NodeSender = mpsc::Sender<Result<(Order, Option<ZoneStamp>), Status>>;
 
 /// The reply channel of a call. The waiting task does the expensive part of the conversion to the wire format.
 type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
@@ -71,7 +73,7 @@ type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
 enum MemberEvent {
     Input(MemberInput),
     Call(Request, Time, ReplySender),
-    NodeOpened(SessionKey, Registration, NodeSender),
+    NodeOpened(SessionKey, Registration, NodeDetails, NodeSender),
     /// The Raft thread has output for the member.
     Raft,
     Stop,
@@ -167,10 +169,11 @@ impl MemberHandle {
     pub(crate) async fn node_opened(
         &self,
         registration: Registration,
+        details: NodeDetails,
         sender: NodeSender,
     ) -> Result<SessionKey, ApiError> {
         let session = SessionKey(self.numbers.fetch_add(1, Ordering::Relaxed));
-        let opened = MemberEvent::NodeOpened(session, registration, sender);
+        let opened = MemberEvent::NodeOpened(session, registration, details, sender);
         self.of_nodes.send(opened).await.map_err(|_| shutting_down())?;
         Ok(session)
     }
@@ -422,9 +425,9 @@ impl MemberLoop {
                 self.calls.insert(call, answer);
                 inputs.push(MemberInput::Call { call, request, deadline });
             }
-            MemberEvent::NodeOpened(session, registration, sender) => {
+            MemberEvent::NodeOpened(session, registration, details, sender) => {
                 self.nodes.insert(session, sender);
-                inputs.push(MemberInput::NodeOpened { session, registration });
+                inputs.push(MemberInput::NodeIntroduced { session, registration, details });
                 inputs.push(MemberInput::NodeRoom { session, messages: NODE_QUEUE });
             }
             MemberEvent::Raft => self.notice.taken(),
@@ -453,7 +456,7 @@ impl MemberLoop {
                 }
             }
             MemberOutput::Node { session, term, message } => {
-                let order = Order { term, message };
+                let order = (Order { term, message }, self.member.stamp(term));
                 let node = self.nodes.get(&session);
                 let sent = node.is_some_and(|node| node.try_send(Ok(order)).is_ok());
                 if !sent && self.nodes.remove(&session).is_some() {

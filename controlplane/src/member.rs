@@ -20,12 +20,14 @@ mod drain;
 mod due;
 mod erasing;
 mod grow;
+mod identity;
 mod key;
 mod leader;
 mod limit;
 mod maps;
 mod members;
 mod place;
+mod processes;
 mod published;
 mod queries;
 mod raft;
@@ -39,6 +41,7 @@ mod sessions;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod view;
 mod volumes;
 
@@ -46,6 +49,7 @@ use crate::errors::api_error;
 use ashlar_controlplane_core::apply::{ChangeOutcome, CommandEffects};
 use ashlar_controlplane_core::clock::CommandClock;
 use ashlar_controlplane_core::command::{CommandError, ZoneCommand};
+use ashlar_controlplane_core::events::{EventKind, ZoneEvent};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::observe::ProbeResult;
 use ashlar_controlplane_core::snapshot::SnapshotDraft;
@@ -53,6 +57,8 @@ use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
 use ashlar_env::meta::{MetaError, MetaStore};
 use ashlar_env::rng::Rng;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
+use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Registration};
 use ashlar_types::message::data::Network;
 use ashlar_types::{ControlTerm, NodeId, Time, ZoneId};
@@ -68,6 +74,7 @@ pub use crate::methods::{Reply, Request};
 pub(crate) use calls::CallStep;
 pub use maps::MemberReply;
 pub use members::MemberAddresses;
+pub use processes::NodeDetails;
 pub use published::{PublishedZone, Revisioned};
 pub(crate) use raft::{RaftInput, RaftOutput, SharedRaft};
 pub use rescue::{RescueError, RescueRequest, RescueResult, rescue};
@@ -120,6 +127,15 @@ pub enum MemberInput {
         /// `ip:port` of its services.
         address: String,
     },
+    /// Another member reports what it runs.
+    PeerRuns {
+        /// The member.
+        peer: u64,
+        /// Its build.
+        build: v1::Build,
+        /// It belongs to another installation, so its messages are refused.
+        is_foreign: bool,
+    },
     /// A peer refuses this member because it was removed.
     ToldRemoved,
     /// The connection to another member is interrupted.
@@ -139,6 +155,15 @@ pub enum MemberInput {
     /// A client is watching the zone. Must be repeated every few seconds while it does.
     Watched,
     /// A node opened its stream and registered.
+    NodeIntroduced {
+        /// The stream.
+        session: SessionKey,
+        /// What is committed of the registration.
+        registration: Registration,
+        /// The rest of it.
+        details: NodeDetails,
+    },
+    /// The same for a node of this build that has nothing more to tell.
     NodeOpened {
         /// The stream.
         session: SessionKey,
@@ -256,6 +281,9 @@ pub enum MemberError {
         /// What is wrong with it.
         cause: CommandError,
     },
+    /// The zone was upgraded beyond this release.
+    #[error("this release does not support the zone's feature level {0}: upgrade it")]
+    Level(FeatureLevel),
     /// This member was removed from the zone.
     #[error(
         "member {member} was removed from zone {zone}: its number is never reused; delete its \
@@ -329,6 +357,11 @@ pub struct Member {
     lead: Option<LeaderState>,
     /// Addresses of members that are known only from their own messages.
     heard: BTreeMap<u64, String>,
+    /// What other members run, and whether they belong to another installation.
+    peer_builds: BTreeMap<u64, (v1::Build, bool)>,
+    /// The feature level of a new zone.
+    initial_level: FeatureLevel,
+    term_clock: identity::TermClock,
     /// The clock that timestamps commands.
     clock: CommandClock,
     /// Bounds the staleness of the state.
@@ -392,6 +425,9 @@ impl Member {
                 tracing::debug!(peer, "ignored a Raft message from a removed member");
             }
             MemberInput::PeerAt { peer, address } => self.on_peer_address(peer, address),
+            MemberInput::PeerRuns { peer, build, is_foreign } => {
+                self.peer_builds.insert(peer, (build, is_foreign));
+            }
             MemberInput::ToldRemoved => self.removed = true,
             MemberInput::Raft { peer, bytes } => {
                 if let Err(error) = self.raft.step(now.time, peer, bytes) {
@@ -404,7 +440,10 @@ impl Member {
                 self.on_call(now, (call, deadline), request, out);
             }
             MemberInput::NodeOpened { session, registration } => {
-                self.on_node_opened(now, session, registration, out);
+                self.on_node_opened(now, session, registration, NodeDetails::default(), out);
+            }
+            MemberInput::NodeIntroduced { session, registration, details } => {
+                self.on_node_opened(now, session, registration, details, out);
             }
             MemberInput::NodeSaid { session, message } => {
                 self.on_node_message(now, session, message, out);
@@ -445,6 +484,7 @@ impl Member {
                 self.install(index, &data)?;
             }
             self.apply_all(now, raft.committed, out)?;
+            self.check_own_level()?;
             self.track_raft_role(now, out);
             let answered = self.answer_confirmed_calls(now, raft.confirmed, out);
             if !self.plan_and_propose(now, out) && !answered {
@@ -488,11 +528,12 @@ impl Member {
             assert_eq!(index, self.applied.0 + 1, "Raft entries must be applied in order");
             let applied = self.apply(&entry)?;
             self.applied = (index, term);
+            self.term_clock.on_applied(term, self.state.clock_millis());
             if let Some(applied) = applied {
                 self.changes += applied.changed.len();
                 self.draft.iter_mut().for_each(|draft| draft.on_changed(&applied.changed));
                 self.note_for_watchers(index, &applied.changed);
-                let is_member = |key: &Key| matches!(key, Key::Member(_));
+                let is_member = |key: &Key| matches!(key, Key::Member(_) | Key::ZoneKey);
                 self.members_due |= applied.changed.iter().any(is_member);
                 changed = union(changed, self.on_applied(now, (index, term), applied, out));
             }
@@ -538,6 +579,7 @@ impl Member {
                 | Key::Growth(_)
                 | Key::Rescue
                 | Key::Limit
+                | Key::Level
                 | Key::ZoneKey => None,
             })
             .collect();
@@ -545,8 +587,19 @@ impl Member {
         lead.seen.on_applied(&self.state, &chunks);
         lead.note_changed(&self.state, &changed);
         log_changes(&outcomes);
+        // A zone gets its first level before its key.
+        if changed.contains(&Key::Level) && self.state.zone_key().is_some() {
+            let text = format!("the feature level is now {}", self.state.level());
+            let kind = EventKind::UpgradeFinalized;
+            self.note_events(now, vec![ZoneEvent { kind, node: None, volume: None, text }]);
+        }
         self.answer_applied(now, position, answer, out);
         changed
+    }
+
+    fn note_events(&mut self, now: Now, events: Vec<ZoneEvent>) {
+        let at = (self.command_millis(now), self.applied.0);
+        self.watched.note_events(at, events);
     }
 
     /// Tracks Raft when this member gains or loses leadership.

@@ -387,6 +387,12 @@ calls! {
             bulkhead: CallClass::Change,
             revision_field: revision,
         }
+        finalize_upgrade: FinalizeUpgrade(request: FinalizeUpgradeRequest) -> FinalizeUpgradeResponse {
+            kind: CallKind::Change(&request.client_token),
+            target: TargetZone::NamedZone(&request.zone),
+            bulkhead: CallClass::Change,
+            revision_field: revision,
+        }
         list_members: ListMembers(request: ListMembersRequest) -> ListMembersResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),

@@ -1,7 +1,7 @@
 //! Streams of storage nodes, as `ashlar/v1/node.proto` describes them.
 
 use crate::machine::MemberHandle;
-use crate::member::{MemberInput, NODE_QUEUE, SessionKey};
+use crate::member::{MemberInput, NODE_QUEUE, NodeDetails, SessionKey};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::convert::NodeMessage;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -35,14 +35,14 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         request: Request<Streaming<v1::NodeUp>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let mut stream = request.into_inner();
-        let registration = tokio::select! {
+        let (registration, details) = tokio::select! {
             first = tokio::time::timeout(REGISTER_WITHIN, introduction(&mut stream)) => {
                 first.unwrap_or_else(|_| Err(silent()))?
             }
             () = self.stop.cancelled() => return Err(stopping()),
         };
         let (sender, messages) = mpsc::channel(NODE_QUEUE);
-        let session = self.member.node_opened(registration, sender).await?;
+        let session = self.member.node_opened(registration, details, sender).await?;
         let (member, stop) = (self.member.clone(), self.stop.clone());
         // A member that is stalled, or is writing its state before exit, does not close the stream itself, but the node
         // must find the next leader.
@@ -61,22 +61,25 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         });
         drop(task);
         let messages = ReceiverStream::new(messages);
-        let messages = messages.map(|order| order.map(|order| v1::NodeDown::from(&order)));
+        let messages = messages
+            .map(|order| order.map(|(order, stamp)| v1::NodeDown { stamp, ..(&order).into() }));
         let last = std::iter::once_with(move || stopped.is_cancelled().then(|| Err(stopping())));
         let messages = messages.take_until(told_left).chain(futures::stream::iter(last.flatten()));
         Ok(Response::new(Box::pin(messages)))
     }
 }
 
-async fn introduction(stream: &mut Streaming<v1::NodeUp>) -> Result<Registration, Status> {
+async fn introduction(
+    stream: &mut Streaming<v1::NodeUp>,
+) -> Result<(Registration, NodeDetails), Status> {
     let wrong = |text: String| ApiError::new(Reason::InvalidRegistration, text).to_status();
     let first = stream.message().await?;
     let first = first.ok_or_else(|| wrong("the stream ended before a registration".into()))?;
-    match NodeMessage::try_from(&first) {
-        Ok(NodeMessage::Registration(registration)) => Ok(registration),
-        Ok(NodeMessage::Up(_)) => Err(wrong("the first message must be a registration".into())),
-        Err(error) => Err(wrong(error.to_string())),
-    }
+    let Some(v1::node_up::Message::Registration(wire)) = &first.message else {
+        return Err(wrong("the first message must be a registration".into()));
+    };
+    let registration = Registration::try_from(wire).map_err(|error| wrong(error.to_string()))?;
+    Ok((registration, wire.into()))
 }
 
 /// Passes on the messages of a node until the stream ends or a message is malformed.

@@ -11,13 +11,14 @@ use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1::raft_service_client::RaftServiceClient;
 use ashlar_proto::v1::{ExchangeSummary, MessagePart, RaftEnvelope};
 use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
-use ashlar_types::ZoneId;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
+use ashlar_types::{InstallationId, ZoneId};
 use ashlar_zone_raft::{EncodedMessage, PAYLOAD_VERSION};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
@@ -60,9 +61,7 @@ impl MemberPair {
             zone: self.zone.to_string(),
             from: self.me,
             to: self.peer,
-            messages: Vec::new(),
-            part: None,
-            address: String::new(),
+            ..RaftEnvelope::default()
         }
     }
 }
@@ -80,7 +79,7 @@ pub(crate) async fn send(
         let connected = tokio::time::timeout(CONNECT_WITHIN, reach.connect(&endpoint)).await;
         if let Ok(Ok(channel)) = connected {
             let started = std::time::Instant::now();
-            match stream(&pair, channel, &mut messages).await {
+            match stream(&pair, &member, channel, &mut messages).await {
                 ConnectionEnd::NothingToSend => return,
                 ConnectionEnd::Removed => {
                     member.input(MemberInput::ToldRemoved);
@@ -112,13 +111,25 @@ enum ConnectionEnd {
 /// Sends over one connection.
 async fn stream(
     pair: &MemberPair,
+    member: &MemberHandle,
     channel: Channel,
     messages: &mut mpsc::Receiver<EncodedMessage>,
 ) -> ConnectionEnd {
     let (sender, envelopes) = mpsc::channel(ENVELOPES_IN_FLIGHT);
     let mut client =
         RaftServiceClient::new(channel).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let exchange = client.exchange(ReceiverStream::new(envelopes));
+    // Queued first, so that the peer knows what this process runs before it counts it as present.
+    let hello = || RaftEnvelope {
+        address: pair.address.clone(),
+        build: Some(v1::Build::current()),
+        ..pair.envelope()
+    };
+    sender.try_send(hello()).ok();
+    let member = member.clone();
+    let exchange = client.exchange(ReceiverStream::new(envelopes).map(move |envelope| {
+        let installation = member.members().installation.map(|id| id.to_string());
+        RaftEnvelope { installation: installation.unwrap_or_default(), ..envelope }
+    }));
     tokio::pin!(exchange);
     let mut batch = Vec::new();
     // The peer gets this member's address before there is any message: a removed member may never
@@ -137,9 +148,8 @@ async fn stream(
                 return ConnectionEnd::Broken;
             }
             _ = idle.tick() => {
-                let address = pair.address.clone();
                 // If the queue is full, other envelopes are already in flight.
-                sender.try_send(RaftEnvelope { address, ..pair.envelope() }).ok();
+                sender.try_send(hello()).ok();
             }
             count = messages.recv_many(&mut batch, ENVELOPE_MESSAGES_MAX) => {
                 if count == 0 {
@@ -276,11 +286,31 @@ impl RaftReceiver {
         Ok(())
     }
 
+    /// Notes what the sender runs, and refuses another installation: its log would overwrite this zone's.
+    fn identify(&self, envelope: &RaftEnvelope) -> Result<(), Status> {
+        let (members, peer) = (self.member.members(), envelope.from);
+        let both = InstallationId::parse(&envelope.installation).zip(members.installation);
+        let foreign = both.filter(|(theirs, ours)| theirs != ours);
+        if envelope.messages.is_empty()
+            && envelope.part.is_none()
+            && members.addresses.contains_key(&peer)
+        {
+            let build = v1::Build::reported(envelope.build.as_ref());
+            self.member.input(MemberInput::PeerRuns { peer, build, is_foreign: foreign.is_some() });
+        }
+        let Some((theirs, ours)) = foreign else { return Ok(()) };
+        let text =
+            format!("member {peer} belongs to installation {theirs}, member {} to {ours}", self.me);
+        tracing::warn!(error = %text, "refused a member");
+        Err(ApiError::new(Reason::InvalidParameter, text).into())
+    }
+
     async fn receive(&self, mut stream: Streaming<RaftEnvelope>) -> Result<u64, Status> {
         let mut accepted = 0;
         let mut assembly = Reassembler::default();
         while let Some(envelope) = stream.message().await? {
             self.check(&envelope)?;
+            self.identify(&envelope)?;
             let peer = envelope.from;
             if !envelope.address.is_empty()
                 && envelope.address.parse::<std::net::SocketAddr>().is_ok()

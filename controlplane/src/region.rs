@@ -176,6 +176,7 @@ impl Gateway {
             zone: self.zone.to_string(),
             zones: zones.into_values().collect(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
+            build: Some(v1::Build::current()),
             now_unix_millis: SystemClock.wall_millis(),
         }
     }

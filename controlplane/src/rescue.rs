@@ -31,6 +31,7 @@ pub fn rescue(
         .build()
         .map_err(ServerError::Thread)?;
     let checked = config.checked()?;
+    crate::folder::check(&checked)?;
     let listen = checked.listen;
     let bound = runtime.block_on(listener::listen(listen));
     if bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {

@@ -26,6 +26,7 @@ use ashlar_proto::v1::region_service_server::{self, RegionServiceServer};
 use ashlar_proto::v1::volume_service_server::{self, VolumeServiceServer};
 use ashlar_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_BYTES_MAX};
 use ashlar_types::ZoneId;
+use ashlar_types::level::FeatureLevel;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -43,6 +44,10 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Server};
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
+
+/// The variable that starts a new zone below the highest feature level, so that earlier releases can run in it. It is
+/// no configuration key, because those releases refuse keys that they do not know.
+pub const INITIAL_LEVEL_VARIABLE: &str = "ASHLAR_INITIAL_FEATURE_LEVEL";
 
 /// Capacity of the probe queue.
 const PROBE_QUEUE: usize = 256;
@@ -78,6 +83,14 @@ pub enum ServerError {
         /// The operating system's error.
         #[source]
         cause: io::Error,
+    },
+    /// The folder is not this member's.
+    #[error("cannot use {folder}: {why}")]
+    WrongFolder {
+        /// The folder.
+        folder: String,
+        /// The cause and the remedy.
+        why: String,
     },
     /// The metadata store cannot be opened, not even an empty one.
     #[error("metadata store: {0}")]
@@ -161,6 +174,7 @@ pub fn run_blocking(config: MemberSettings) -> Result<(), ServerError> {
 /// Why it did not start, or had to stop.
 pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<(), ServerError> {
     let mut checked = config.checked()?;
+    crate::folder::check(&checked)?;
     let address = checked.listen;
     let listener =
         listener::listen(address).await.map_err(|cause| ServerError::Listen { address, cause })?;
@@ -178,6 +192,7 @@ pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<
         }
     };
     join::started(&checked)?;
+    crate::folder::claim(&checked);
     tracing::info!(listen = %address, "opened the member's storage");
     let environment = MemberEnvironment {
         reach: Arc::new(TcpConnector),
@@ -253,7 +268,13 @@ where
 
 fn open(checked: &CheckedConfig) -> Result<Member, ServerError> {
     let rng = || Box::new(SeededRng::system());
-    Ok(Member::open(checked.member.clone(), open_disks(checked)?, rng(), rng())?)
+    let mut member = Member::open(checked.member.clone(), open_disks(checked)?, rng(), rng())?;
+    if let Some(level) =
+        std::env::var(INITIAL_LEVEL_VARIABLE).ok().and_then(|text| text.parse().ok())
+    {
+        member.set_initial_level(FeatureLevel(level).min(FeatureLevel::HIGHEST));
+    }
+    Ok(member)
 }
 
 /// Opens the disks of a member. Fails while its process runs.

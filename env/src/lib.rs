@@ -13,6 +13,7 @@ pub mod disk;
 pub mod listener;
 pub mod memory;
 pub mod meta;
+pub mod mounts;
 pub mod poller;
 pub mod rng;
 pub mod span;

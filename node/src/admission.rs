@@ -13,7 +13,7 @@
 use crate::sessions::{NewestSession, SessionEnd};
 use ashlar_proto::token::{Grant, KEY_BYTES, Rights, TokenVerifier};
 use ashlar_types::message::data::TokenRefusal;
-use ashlar_types::{Generation, SessionId, VolumeId};
+use ashlar_types::{Generation, InstallationId, SessionId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -85,6 +85,11 @@ impl Admission {
     fn known(&self) -> MutexGuard<'_, KnownAttachments> {
         // No code panics while it holds the lock, and the state is consistent at every step.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The installation of the saved key.
+    pub(crate) fn installation(&self) -> Option<InstallationId> {
+        self.known().key.map(|key| InstallationId::of_zone_key(&key.to_bytes()))
     }
 
     /// Sets the zone's public key, received from the control plane.

@@ -11,6 +11,8 @@
 
 use crate::admission::Admission;
 use crate::config::endpoint;
+use crate::failed_stores::FailedStores;
+use crate::identity::{self, ZoneIdentity};
 use crate::known_members;
 use crate::known_peers;
 use crate::log_line::log_line;
@@ -27,7 +29,7 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress, Registration};
-use ashlar_types::{ControlTerm, StoreId};
+use ashlar_types::{ControlTerm, InstallationId, StoreId};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -74,6 +76,12 @@ pub struct Control {
     pub(crate) registration: Registration,
     /// The working stores. The stream is reopened when they change.
     pub(crate) stores: watch::Receiver<Vec<StoreId>>,
+    /// The other stores.
+    pub(crate) failed_stores: Arc<FailedStores>,
+    /// The node's installation, and what it has seen of it.
+    pub(crate) zone: Arc<ZoneIdentity>,
+    /// This process has marked its folders with the installation.
+    pub(crate) has_marked: bool,
     /// Source address of the connection.
     pub(crate) source: IpAddr,
     /// Receives the zone's public key.
@@ -119,6 +127,9 @@ enum StreamEnd {
     /// The member is a deposed leader that has not noticed yet.
     #[error("deposed leader: its term {theirs} is lower than {seen}")]
     Replaced { theirs: ControlTerm, seen: ControlTerm },
+    /// The member leads another zone of the same name.
+    #[error("it belongs to installation {theirs}, this node's data to {ours}")]
+    Foreign { theirs: InstallationId, ours: InstallationId },
     /// A store has failed, so the node must register again without it.
     #[error("the node's stores changed")]
     OtherStores,
@@ -150,6 +161,7 @@ impl StreamEnd {
             | Self::Late
             | Self::Ended
             | Self::Replaced { .. }
+            | Self::Foreign { .. }
             | Self::OtherStores
             | Self::Stopping => None,
         }
@@ -168,7 +180,9 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
     let mut last_error = String::new();
     loop {
         while let Ok(message) = control.relayed_orders.try_recv() {
-            control.persist_order(&message).await;
+            if control.check_installation(&message).is_ok() {
+                control.persist_order(&message).await;
+            }
         }
         let endpoints = control.endpoints();
         let listed = endpoints.get(at % endpoints.len().max(1)).cloned();
@@ -196,8 +210,11 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
             if is_clone_refusal(refusal) || !control.serves {
                 return refusal.clone();
             }
-            tokio::time::sleep(REFUSED_PAUSE).await;
-            continue;
+            // Another installation may have taken over one address: the other members are tried without delay.
+            if !refusal.metadata.contains_key("installation") {
+                tokio::time::sleep(REFUSED_PAUSE).await;
+                continue;
+            }
         }
         if matches!(end, StreamEnd::Stopping) {
             return std::future::pending().await;
@@ -259,6 +276,9 @@ impl Control {
             // The sender is dropped, so these stores never fail.
             stores: watch::channel(stores).1,
             source,
+            failed_stores: Arc::default(),
+            zone: Arc::default(),
+            has_marked: false,
             admission: Arc::new(Admission::load(folder)),
             folder: folder.to_owned(),
             folders: BTreeMap::new(),
@@ -311,6 +331,9 @@ impl Control {
         down: &mut Streaming<v1::NodeDown>,
         last_error: &mut String,
     ) -> StreamEnd {
+        // A leader of an earlier release accepts nodes of any installation. Its key is its second message, so the first
+        // one waits for that.
+        let (mut received, mut is_first) = (Vec::new(), true);
         loop {
             let message = tokio::select! {
                 message = down.message() => message,
@@ -328,10 +351,17 @@ impl Control {
                     continue;
                 }
             };
+            if let Err(end) = self.check_installation(&order.message) {
+                return end;
+            }
             if order.term < self.term {
                 return StreamEnd::Replaced { theirs: order.term, seen: self.term };
             }
-            self.term = order.term;
+            received.push(order);
+            if std::mem::take(&mut is_first) && message.stamp.is_none() {
+                continue;
+            }
+            message.stamp.into_iter().for_each(|stamp| self.zone.on_stamp(stamp));
             // The leader sends first; any other member closes the stream without a message.
             if let Some(up) = up.take() {
                 if self.events.send(ControlEvent::Open(up)).await.is_err() {
@@ -344,10 +374,43 @@ impl Control {
                 last_error.clear();
                 tracing::info!(%member, "registered with the control plane");
             }
-            self.persist_order(&order.message).await;
-            if self.events.send(ControlEvent::Down(order)).await.is_err() {
-                return StreamEnd::Stopping;
+            for order in received.drain(..) {
+                self.term = order.term;
+                self.persist_order(&order.message).await;
+                if self.events.send(ControlEvent::Down(order)).await.is_err() {
+                    return StreamEnd::Stopping;
+                }
             }
+        }
+    }
+
+    /// Joins the installation of the first zone key, and refuses any other.
+    fn check_installation(&mut self, message: &ControlDown) -> Result<(), StreamEnd> {
+        let ControlDown::ZoneKey(key) = message else { return Ok(()) };
+        let theirs = InstallationId::of_zone_key(key);
+        self.zone.join(theirs).map_err(|ours| StreamEnd::Foreign { theirs, ours })?;
+        if !std::mem::replace(&mut self.has_marked, true) {
+            for folder in self.folders.values().chain([&self.folder]) {
+                identity::mark(folder.clone(), theirs);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the leader that all stores have failed, by a registration that it refuses. Each start repeats this.
+    pub(crate) async fn report_failed_stores(mut self) {
+        let mut members = self.endpoints();
+        let mut redirects = 0..REDIRECTS_MAX;
+        while let Some(member) = members.pop() {
+            let register = async {
+                let (_up, mut down) = self.open(&member).await?;
+                down.message().await.map_err(StreamEnd::from)
+            };
+            let Ok(Err(end)) = timeout(CONNECT_WITHIN, register).await else { continue };
+            if end.permanent_error().is_some() {
+                return;
+            }
+            members.extend(end.leader().filter(|_| redirects.next().is_some()));
         }
     }
 
@@ -360,7 +423,14 @@ impl Control {
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let (up, messages) = mpsc::channel(STREAM_QUEUE_MAX);
         self.registration.stores.clone_from(&self.stores.borrow_and_update());
-        if up.try_send(v1::NodeUp::from(&self.registration)).is_err() {
+        let registration = v1::Registration {
+            installation: self.zone.installation().map(|id| id.to_string()).unwrap_or_default(),
+            stamp: Some(self.zone.stamp()),
+            failed_stores: self.failed_stores.list(),
+            ..(&self.registration).into()
+        };
+        let message = Some(v1::node_up::Message::Registration(registration));
+        if up.try_send(v1::NodeUp { message }).is_err() {
             return Err(StreamEnd::Stopping);
         }
         let down = client.session(ReceiverStream::new(messages)).await?.into_inner();

@@ -8,6 +8,8 @@ use crate::admission::Admission;
 use crate::beats::{self, BeatsEnd, BeatsThread};
 use crate::config::NodeSettings;
 use crate::control::{self, Control};
+use crate::failed_stores::FailedStores;
+use crate::identity::ZoneIdentity;
 use crate::known_members;
 use crate::known_peers;
 use crate::net::dial::{Diallers, Sources};
@@ -21,7 +23,7 @@ use crate::store::{
 };
 use crate::store_events::StoreEvents;
 use crate::store_queue::StoreQueue;
-use crate::stores;
+use crate::stores::StoreOpener;
 use crate::task::{CONTROL_EVENTS_MAX, ControlEvent, EventSources, Links, NodeLoop, Storage, TICK};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::listener;
@@ -30,9 +32,10 @@ use ashlar_env::task::{Task, spawn_named, spawn_thread};
 use ashlar_node_core::{DataCore, NodeIdentity, NodeOutbox, NodeTiming};
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::ApiError;
+use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
 use ashlar_types::message::data::{Lane, Network};
-use ashlar_types::{ControlTerm, StoreId, Time};
+use ashlar_types::{ControlTerm, StartNumber, StoreId, Time};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -55,6 +58,17 @@ pub enum NodeError {
         /// Why.
         cause: OpenError,
     },
+    /// A store's disk is not mounted, hangs, or belongs to another installation.
+    #[error("cannot use the store in {folder}: {why}")]
+    Unusable {
+        /// Its folder.
+        folder: String,
+        /// The cause and the remedy.
+        why: String,
+    },
+    /// The zone was upgraded beyond this release.
+    #[error("this release does not support the zone's feature level {0}: upgrade it")]
+    Level(FeatureLevel),
     /// Two folders hold a store with the same id: one is a copy of the other, and the node cannot
     /// know which of them has the latest writes.
     #[error(
@@ -138,12 +152,67 @@ pub fn run_until(
     config: &NodeSettings,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), NodeError> {
+    let admission = Arc::new(Admission::load(&config.data_dir));
+    let zone = Arc::new(ZoneIdentity::load(&config.data_dir, admission.installation()));
+    if zone.level() > FeatureLevel::HIGHEST {
+        return Err(NodeError::Level(zone.level()));
+    }
+    let failed_stores = Arc::new(FailedStores::new(config.stores.clone()));
+    let shared = NodeShared { admission, zone, failed_stores };
+    let outcome = serve(config, shared.clone(), shutdown);
+    let is_revoked = matches!(outcome, Err(NodeError::Revoked { .. }));
+    if !is_revoked && shared.failed_stores.list().len() == config.stores.len() {
+        report_failed_stores(config, shared);
+    }
+    outcome
+}
+
+/// What several threads of the node use.
+#[derive(Clone)]
+struct NodeShared {
+    admission: Arc<Admission>,
+    zone: Arc<ZoneIdentity>,
+    failed_stores: Arc<FailedStores>,
+}
+
+/// Without this, operators would see only a dead node.
+fn report_failed_stores(config: &NodeSettings, shared: NodeShared) {
+    let NodeShared { zone, failed_stores, .. } = shared;
+    let me = NodeIdentity { zone: config.zone, node: config.node, start: StartNumber(0) };
+    let registration =
+        registration(config, me, Vec::new(), (config.primary_address, config.replication_address));
+    let alone = Control::alone(
+        registration,
+        &[],
+        Arc::new(TcpConnector),
+        &config.data_dir,
+        mpsc::channel(1).0,
+    );
+    let (configured, source) = (config.control.clone(), config.primary_address.ip());
+    if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        runtime.block_on(
+            Control { configured, source, zone, failed_stores, ..alone }.report_failed_stores(),
+        );
+    }
+}
+
+fn serve(
+    config: &NodeSettings,
+    shared: NodeShared,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), NodeError> {
     let mut poller = Poller::new(TICK)?;
     let store_doorbell = poller.doorbell();
     let store_events = Arc::new(StoreEvents::new(config.stores.len(), store_doorbell.waker()));
-    let opened = stores::open_all(config, &store_events)?;
+    let opener = StoreOpener {
+        config: config.clone(),
+        events: Arc::clone(&store_events),
+        zone: Arc::clone(&shared.zone),
+        failed: Arc::clone(&shared.failed_stores),
+    };
+    let opened = opener.open_all()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let started = start(config, opened, poller, (store_events, store_doorbell));
+    let started = start(config, shared, opened, poller, (store_events, store_doorbell));
     let StartedNode { machine, sources, beats, background } = runtime.block_on(started)?;
     let handle = runtime.handle().clone();
     let thread = spawn_thread("connections", move || runtime.block_on(background.run(shutdown)))?;
@@ -174,12 +243,37 @@ struct StartedNode {
 struct Background {
     _listeners: [Task<()>; 2],
     _startup_gate: Task<()>,
+    _stamp: Task<()>,
     stream: Task<ApiError>,
     /// Stops the machine when it is dropped.
     stop: oneshot::Sender<()>,
 }
 
 impl Background {
+    fn start(
+        [primary, replication]: [TcpListener; 2],
+        network: NetContext,
+        stream: Control,
+        stop: oneshot::Sender<()>,
+    ) -> Self {
+        Self {
+            _listeners: [
+                spawn_named("listen", listen::serve(primary, Network::Primary, network.clone())),
+                spawn_named("listen", listen::serve(replication, Network::Replication, network)),
+            ],
+            _startup_gate: spawn_named(
+                "startup-gate",
+                stream.startup_gate.clone().open_after_timeout(),
+            ),
+            _stamp: spawn_named(
+                "stamp",
+                Arc::clone(&stream.zone).keep_saved(stream.folder.clone()),
+            ),
+            stream: spawn_named("control", control::maintain_stream(stream)),
+            stop,
+        }
+    }
+
     /// Runs until `shutdown` or the end of the machine, or until the control plane rejects the node with this error.
     async fn run(mut self, shutdown: impl Future<Output = ()>) -> Option<ApiError> {
         tokio::select! {
@@ -209,6 +303,7 @@ fn log_start(
 
 async fn start(
     config: &NodeSettings,
+    NodeShared { admission, zone, failed_stores }: NodeShared,
     mut opened: Vec<(usize, OpenedStore)>,
     mut poller: Poller,
     (store, store_doorbell): (Arc<StoreEvents>, Doorbell),
@@ -226,9 +321,9 @@ async fn start(
 
     let [(data_events, net), (beat_events, beat_net)] = [EVENTS_MAX; 2].map(mpsc::channel);
     let (control_events, control) = mpsc::channel(CONTROL_EVENTS_MAX);
-    let admission = Arc::new(Admission::load(&config.data_dir));
     let (gate_control, startup_gate) = startup_gate::channel(serves, config.hears_first);
-    let network = NetContext { me, stores, admission, startup_gate, data_events, beat_events };
+    let network =
+        NetContext { me, stores, admission, zone, startup_gate, data_events, beat_events };
     let sources = Sources { primary: addresses.0.ip(), replication: addresses.1.ip() };
     let diallers = |lane| Diallers::new(network.clone(), lane, sources);
     let table = ConnectionTable::new(diallers(Lane::Data), poller.registry());
@@ -238,7 +333,15 @@ async fn start(
         beats::start((me, timing(config)), diallers(Lane::Beats), beat_net, doorbell.waker())?;
     let (relayed, relayed_orders) = mpsc::channel(CONTROL_EVENTS_MAX);
     let (admission, waker) = (Arc::clone(&network.admission), doorbell.waker());
-    let links = Links { table, beats: orders, working_stores, admission, relayed, waker };
+    let links = Links {
+        table,
+        beats: orders,
+        working_stores,
+        failed_stores: Arc::clone(&failed_stores),
+        admission,
+        relayed,
+        waker,
+    };
     let mut machine = machine(config, me, opened, links);
     let known = known_peers::load(&config.data_dir);
     machine.on_control(ControlEvent::KnownPeers(known.clone()));
@@ -249,28 +352,23 @@ async fn start(
         members: known_members::load(&config.data_dir),
         registration: registration(config, me, ids, addresses),
         stores: network.stores.clone(),
+        failed_stores,
+        zone: Arc::clone(&network.zone),
+        has_marked: false,
         source: addresses.0.ip(),
         admission: Arc::clone(&network.admission),
         folder: config.data_dir.clone(),
         folders,
         term: ControlTerm::default(),
         known,
-        startup_gate: gate_control.clone(),
+        startup_gate: gate_control,
         serves,
         events: control_events,
         machine: network.data_events.clone(),
         relayed_orders,
     };
     let (stop_sender, stop) = oneshot::channel();
-    let background = Background {
-        _listeners: [
-            spawn_named("listen", listen::serve(primary, Network::Primary, network.clone())),
-            spawn_named("listen", listen::serve(replication, Network::Replication, network)),
-        ],
-        _startup_gate: spawn_named("startup-gate", gate_control.open_after_timeout()),
-        stream: spawn_named("control", control::maintain_stream(stream)),
-        stop: stop_sender,
-    };
+    let background = Background::start([primary, replication], network, stream, stop_sender);
     let sources = EventSources {
         poller,
         doorbell,

@@ -1,8 +1,8 @@
 //! Opens the stores of a node: each folder is one disk.
 //!
 //! The node refuses to start with a store of another node or zone, with one that another process has open, and with two
-//! folders that have the same store id (a cloned disk). It skips a store that is unreadable or revoked, and logs that
-//! the replicas there are gone. It needs at least one store to start.
+//! folders that have the same store id (a cloned disk). It skips a store that is unreadable, hung, revoked, not
+//! mounted or from another installation, and reports it as failed. It needs at least one store to start.
 //!
 //! The process has one start number. It is higher than any that its stores have seen, and durable in each of them
 //! before the node sends anything, because terms, leases and fills are distinguished by it. If no remaining disk
@@ -10,49 +10,202 @@
 //! confuse the two.
 
 use crate::config::NodeSettings;
+use crate::failed_stores::FailedStores;
 use crate::hint;
+use crate::identity::{self, ZoneIdentity};
 use crate::revoked;
 use crate::server::{DuplicateStore, NodeError};
 use crate::store::{Events, OpenError, OpenedStore, Owner, Store, StoreOptions};
 use crate::store_events::StoreEvents;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::disk::DiskError;
+use ashlar_env::mounts;
 use ashlar_env::rng::SeededRng;
+use ashlar_env::task::spawn_thread;
 use ashlar_types::StartNumber;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 /// Name of the file in the node's folder that holds the last start number.
 const LAST: &str = "start.toml";
+/// Name of the file in the node's folder that holds a [`KnownStore`] for each folder.
+const KNOWN: &str = "stores.toml";
+/// How long one of several stores may take to open. A disk at 20 MB/s reads the largest journal in less.
+const OPEN_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct LastStart {
     start: u64,
 }
 
-/// Opens all stores; returns each with its index.
-pub(crate) fn open_all(
-    config: &NodeSettings,
-    store_events: &Arc<StoreEvents>,
-) -> Result<Vec<(usize, OpenedStore)>, NodeError> {
-    std::fs::create_dir_all(&config.data_dir)?;
-    // Stores that are missing now may have seen later start numbers than those that are present.
-    let last: Option<LastStart> = hint::load(&config.data_dir, LAST);
-    let mut floor = StartNumber(last.map_or_else(seconds_since_1970, |last| last.start));
-    loop {
-        let opened = open_each(config, store_events, floor)?;
-        let starts = || opened.iter().map(|(_, opened)| opened.start);
-        let highest = starts().max().unwrap_or_default();
-        if starts().all(|start| start == highest) {
-            if let Err(error) = hint::save(&config.data_dir, LAST, LastStart { start: highest.0 }) {
-                tracing::warn!(%error, "cannot save the start number");
+/// What was last opened in a folder.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct KnownStore {
+    id: String,
+    mount_point: Option<PathBuf>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct KnownStores {
+    folders: BTreeMap<String, KnownStore>,
+}
+
+/// Opens the stores of one node.
+#[derive(Clone, Debug)]
+pub(crate) struct StoreOpener {
+    pub(crate) config: NodeSettings,
+    pub(crate) events: Arc<StoreEvents>,
+    pub(crate) zone: Arc<ZoneIdentity>,
+    pub(crate) failed: Arc<FailedStores>,
+}
+
+impl StoreOpener {
+    /// Opens all stores; returns each with its index.
+    pub(crate) fn open_all(&self) -> Result<Vec<(usize, OpenedStore)>, NodeError> {
+        let data_dir = &self.config.data_dir;
+        // Stores that are missing now may have seen later start numbers than those that are present.
+        let last: Option<LastStart> = hint::load(data_dir, LAST);
+        let mut floor = StartNumber(last.map_or_else(seconds_since_1970, |last| last.start));
+        let mut known: KnownStores = hint::load(data_dir, KNOWN).unwrap_or_default();
+        loop {
+            let opened = self.open_each(floor, &mut known)?;
+            let starts = || opened.iter().map(|(_, opened)| opened.start);
+            let highest = starts().max().unwrap_or_default();
+            if starts().all(|start| start == highest) {
+                std::fs::create_dir_all(data_dir)?;
+                let saved = hint::save(data_dir, LAST, LastStart { start: highest.0 });
+                if let Err(error) = saved.and_then(|()| hint::save(data_dir, KNOWN, known)) {
+                    tracing::warn!(%error, "cannot save the start number and the list of stores");
+                }
+                return Ok(opened);
             }
-            return Ok(opened);
+            // One of the stores was missing before, or is new. Open all of them again above the highest
+            // number.
+            floor = highest;
         }
-        // One of the stores was missing before, or is new. Open all of them again above the highest
-        // number.
-        floor = highest;
+    }
+
+    fn open_each(
+        &self,
+        floor: StartNumber,
+        known: &mut KnownStores,
+    ) -> Result<Vec<(usize, OpenedStore)>, NodeError> {
+        let mut all: Vec<(usize, OpenedStore)> = Vec::new();
+        let mut last_error = None;
+        let folders = self.config.stores.iter().enumerate();
+        for (number, folder) in folders.filter(|(number, _)| !self.failed.contains(*number)) {
+            let before = known.folders.get(&shown(folder)).cloned();
+            let id = before.as_ref().and_then(|before| before.id.parse().ok());
+            match self.open_in_time(number, folder, before, floor) {
+                Ok((opened, found)) => {
+                    if let Some((other, _)) = all.iter().find(|(_, known)| known.id == opened.id) {
+                        let other = self.config.stores.get(*other).map(|path| shown(path));
+                        let (store, one) = (opened.id, other.unwrap_or_default());
+                        let duplicate = DuplicateStore { store, one, other: shown(folder) };
+                        return Err(NodeError::SameStore(Box::new(duplicate)));
+                    }
+                    known.folders.insert(shown(folder), found);
+                    all.push((number, opened));
+                }
+                Err(error) => {
+                    let Some(cause) = cause_of_skipping(&error) else { return Err(error) };
+                    self.failed.add(number, id, &cause);
+                    last_error = Some(error);
+                }
+            }
+        }
+        last_error.filter(|_| all.is_empty()).map_or(Ok(all), Err)
+    }
+
+    /// Opens a store on another thread, so that a hung disk does not keep the others from serving.
+    fn open_in_time(
+        &self,
+        number: usize,
+        folder: &Path,
+        before: Option<KnownStore>,
+        floor: StartNumber,
+    ) -> Result<(OpenedStore, KnownStore), NodeError> {
+        if self.config.stores.len() == 1 {
+            return self.open_checked(number, folder, before, floor);
+        }
+        let ((done, outcome), opener, path) =
+            (mpsc::sync_channel(1), self.clone(), folder.to_owned());
+        spawn_thread("store-open", move || {
+            drop(done.send(opener.open_checked(number, &path, before, floor)))
+        })?;
+        outcome.recv_timeout(OPEN_WITHIN).unwrap_or_else(|_| {
+            let why = format!(
+                "the disk hangs: the store did not open within {} s",
+                OPEN_WITHIN.as_secs()
+            );
+            Err(NodeError::Unusable { folder: shown(folder), why })
+        })
+    }
+
+    fn open_checked(
+        &self,
+        number: usize,
+        folder: &Path,
+        before: Option<KnownStore>,
+        floor: StartNumber,
+    ) -> Result<(OpenedStore, KnownStore), NodeError> {
+        let unusable = |why| NodeError::Unusable { folder: shown(folder), why };
+        if revoked::is_marked_revoked(folder) {
+            return Err(NodeError::Revoked { folder: shown(folder) });
+        }
+        if let Some(theirs) = identity::marker_in(folder) {
+            self.zone.join(theirs).map_err(|ours| {
+                unusable(format!(
+                    "it belongs to installation {theirs}, this node to {ours}; put the right disk back, or empty the \
+                     folder"
+                ))
+            })?;
+        }
+        let remembered = before.as_ref().and_then(|before| before.mount_point.as_deref());
+        let missing = mounts::missing_mount(folder, remembered);
+        let unmounted = |point: &Path| {
+            unusable(format!(
+                "{} is not mounted; mount the disk or an empty replacement there, or remove that mount point from \
+                 /etc/fstab and {}",
+                point.display(),
+                self.config.data_dir.join(KNOWN).display()
+            ))
+        };
+        if let Some(point) = missing.as_ref().filter(|_| !folder.join("super").exists()) {
+            return Err(unmounted(point));
+        }
+        let opened = self
+            .open(number, folder, floor)
+            .map_err(|cause| NodeError::Store { folder: shown(folder), cause })?;
+        let id = opened.id.to_string();
+        // The same store was moved off its disk. Another one is what an earlier release left below the mount point.
+        match missing.filter(|_| before.is_some_and(|before| before.id != id)) {
+            Some(point) => Err(unmounted(&point)),
+            None => Ok((opened, KnownStore { id, mount_point: mounts::mount_point_of(folder) })),
+        }
+    }
+
+    fn open(
+        &self,
+        number: usize,
+        folder: &Path,
+        floor: StartNumber,
+    ) -> Result<OpenedStore, OpenError> {
+        let config = &self.config;
+        let options = StoreOptions {
+            journal_bytes: config.journal_bytes,
+            checkpoint_bytes: config.checkpoint_bytes,
+            capacity_bytes: config.capacity_bytes,
+            engine: config.io_engine,
+            start_above: floor,
+        };
+        let owner = Owner { zone: config.zone, node: config.node };
+        let store_events = Arc::clone(&self.events);
+        let events: Events = Arc::new(move |event| store_events.put(number, event));
+        Store::open_folder(folder, options, owner, &mut SeededRng::system(), events)
     }
 }
 
@@ -60,74 +213,22 @@ fn seconds_since_1970() -> u64 {
     SystemClock.wall_millis() / 1_000
 }
 
-fn open_each(
-    config: &NodeSettings,
-    store_events: &Arc<StoreEvents>,
-    floor: StartNumber,
-) -> Result<Vec<(usize, OpenedStore)>, NodeError> {
-    let mut all: Vec<(usize, OpenedStore)> = Vec::new();
-    let mut failed = None;
-    for (number, folder) in config.stores.iter().enumerate() {
-        let opened = if revoked::is_marked_revoked(folder) {
-            Err(NodeError::Revoked { folder: shown(folder) })
-        } else {
-            open(config, folder, (number, store_events), floor)
-                .map_err(|cause| NodeError::Store { folder: shown(folder), cause })
-        };
-        let error = match opened {
-            Ok(opened) => {
-                if let Some((other, _)) = all.iter().find(|(_, known)| known.id == opened.id) {
-                    let other = config.stores.get(*other).map(|path| shown(path));
-                    let (store, one) = (opened.id, other.unwrap_or_default());
-                    let duplicate = DuplicateStore { store, one, other: shown(folder) };
-                    return Err(NodeError::SameStore(Box::new(duplicate)));
-                }
-                all.push((number, opened));
-                continue;
-            }
-            Err(error) => error,
-        };
-        if !is_store_skipped(&error) || config.stores.len() == 1 {
-            return Err(error);
-        }
-        tracing::error!(
-            %error,
-            "cannot open a store; starting without it, its replicas are unavailable"
-        );
-        failed = Some(error);
+/// Why the node starts without this store. `None` if it must not start at all.
+fn cause_of_skipping(error: &NodeError) -> Option<String> {
+    match error {
+        NodeError::Revoked { .. } => Some("its zone has revoked it; empty the folder".to_owned()),
+        NodeError::Unusable { why, .. } => Some(why.clone()),
+        NodeError::Store {
+            cause:
+                OpenError::Disk(
+                    cause @ (DiskError::Io { .. }
+                    | DiskError::NoSpace { .. }
+                    | DiskError::PastEnd { .. }),
+                ),
+            ..
+        } => Some(cause.to_string()),
+        _ => None,
     }
-    match (all.is_empty(), failed) {
-        (true, Some(error)) => Err(error),
-        _some => Ok(all),
-    }
-}
-
-/// Whether the node starts without this store: its disk failed, or it was revoked.
-fn is_store_skipped(error: &NodeError) -> bool {
-    if let NodeError::Revoked { .. } = error {
-        return true;
-    }
-    let NodeError::Store { cause: OpenError::Disk(cause), .. } = error else { return false };
-    matches!(cause, DiskError::Io { .. } | DiskError::NoSpace { .. } | DiskError::PastEnd { .. })
-}
-
-fn open(
-    config: &NodeSettings,
-    folder: &Path,
-    (number, store_events): (usize, &Arc<StoreEvents>),
-    floor: StartNumber,
-) -> Result<OpenedStore, OpenError> {
-    let options = StoreOptions {
-        journal_bytes: config.journal_bytes,
-        checkpoint_bytes: config.checkpoint_bytes,
-        capacity_bytes: config.capacity_bytes,
-        engine: config.io_engine,
-        start_above: floor,
-    };
-    let owner = Owner { zone: config.zone, node: config.node };
-    let store_events = Arc::clone(store_events);
-    let events: Events = Arc::new(move |event| store_events.put(number, event));
-    Store::open_folder(folder, options, owner, &mut SeededRng::system(), events)
 }
 
 fn shown(folder: &Path) -> String {

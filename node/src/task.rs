@@ -12,6 +12,7 @@
 
 use crate::admission::Admission;
 use crate::beats::{BeatOrders, ToBeats};
+use crate::failed_stores::FailedStores;
 use crate::huge_pages::HugePages;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
@@ -131,6 +132,8 @@ pub(crate) struct Links {
     pub(crate) beats: BeatOrders,
     /// Announces the ids of the working stores, for hellos and registrations.
     pub(crate) working_stores: watch::Sender<Vec<StoreId>>,
+    /// The other stores.
+    pub(crate) failed_stores: Arc<FailedStores>,
     /// Accepted attachments; forgotten when their volume leaves the node.
     pub(crate) admission: Arc<Admission>,
     /// To the task that connects to the control plane: orders that a peer has relayed.
@@ -152,6 +155,7 @@ pub(crate) struct NodeLoop<S> {
     stores: Vec<StoreQueue<S>>,
     /// Announces their ids, for hellos and registrations.
     working_stores: watch::Sender<Vec<StoreId>>,
+    failed_stores: Arc<FailedStores>,
     /// Accepted attachments.
     admission: Arc<Admission>,
     control: ToControl,
@@ -180,7 +184,8 @@ impl<S: Storage + 'static> NodeLoop<S> {
     ) -> Self {
         let now = Time::from_nanos(clock.now_nanos());
         let start = StartPhase::new(now, core.unserved());
-        let Links { table, beats, working_stores, admission, relayed, waker } = links;
+        let Links { table, beats, working_stores, failed_stores, admission, relayed, waker } =
+            links;
         Self {
             core,
             out,
@@ -189,6 +194,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             beats,
             stores,
             working_stores,
+            failed_stores,
             admission,
             control: ToControl::new(waker),
             relayed,
@@ -387,6 +393,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             return Ok(());
         };
         if let Some(failure) = events.failed {
+            self.failed_stores.add(number, self.stores.get(at).map(|queue| queue.id), &failure);
             if self.stores.len() == 1 {
                 return Err(failure);
             }

@@ -214,7 +214,10 @@ impl ControlPlaneClient {
                 }
                 // tonic watches the same deadline, and may be the first to see it pass.
                 Ok(Err(status)) if status.code() == Code::Cancelled && !is_broken(&status) => None,
-                Ok(Err(status)) => Some(status),
+                Ok(Err(status)) => Some(explain_unknown_call(
+                    status,
+                    &format!("the member at {address} or its leader"),
+                )),
                 Err(_elapsed) => None,
             };
             let failed = FailedTry { address, status: error.as_ref(), left: time.left() };
@@ -242,6 +245,17 @@ impl TimeLeft {
     fn left(self) -> Duration {
         self.within.saturating_sub(self.began.elapsed())
     }
+}
+
+/// Says whom to upgrade if `who` does not know a call: gRPC's own answer has no text.
+#[must_use]
+pub fn explain_unknown_call(status: Status, who: &str) -> Status {
+    if status.code() != Code::Unimplemented || !status.message().is_empty() {
+        return status;
+    }
+    Status::unimplemented(format!(
+        "{who} runs a release without this call: upgrade it (see `ashlar upgrade status`)"
+    ))
 }
 
 /// Whether the connection broke or was never established. An error sent by a member has no local source error.

@@ -14,6 +14,7 @@ pub mod frame;
 pub mod mask;
 pub mod reason;
 pub mod token;
+mod version;
 
 /// The released names of [`connector`], which the client library's API includes.
 #[doc(hidden)]

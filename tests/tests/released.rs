@@ -15,7 +15,7 @@ use ashlar_tests::needs::{self, Need};
 use ashlar_tests::{binary, wait};
 use serde_json::{Value, json};
 
-const NEEDS: &[Need] = &[
+pub(crate) const NEEDS: &[Need] = &[
     Need::Root,
     Need::Tool("ip"),
     Need::Tool("nsenter"),
@@ -27,28 +27,57 @@ const NEEDS: &[Need] = &[
 
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// The store of each node. A node that had created a new store would be filled by the others, and the zone would still
-/// be whole.
-const STORES: [&str; 4] = [
-    "eb6062f1fe0e4fd45002cab60fc20a40",
-    "bbb7c0bfa18daa196f5ecb85b5edc9b0",
-    "2282c159626f94b7f003d2c9fa637457",
-    "7c270fd957e8074739553508d02a0ec9",
-];
+/// What is known of a stored zone.
+struct StoredZone {
+    commit: &'static str,
+    /// The store of each node. A node that had created a new store would be filled by the others, and the zone would still
+    /// be whole.
+    stores: [&'static str; 4],
+    /// The volumes that have content, and its SHA-256 as it was recorded with the release.
+    contents: [(&'static str, &'static str); 2],
+    chunks: u64,
+    /// What `ashlar volume list` reports. It may have more fields.
+    volumes: fn() -> [Value; 3],
+}
 
-/// The volumes that have content, and its SHA-256 as it was recorded with the release.
-const CONTENTS: [(&str, &str); 2] = [
-    ("kept", "b47902cb2551f8ebb9c61c56a23e9281b9822857c13dfdb7373d637d38a17d82"),
-    ("pair", "3a0cc8ce646360ff61768fd6c9ddd756b76686de622b9696fb0972346df7e9ea"),
-];
+const FIRST: StoredZone = StoredZone {
+    commit: "69206d0",
+    chunks: 18,
+    volumes: first_volumes,
+    stores: [
+        "eb6062f1fe0e4fd45002cab60fc20a40",
+        "bbb7c0bfa18daa196f5ecb85b5edc9b0",
+        "2282c159626f94b7f003d2c9fa637457",
+        "7c270fd957e8074739553508d02a0ec9",
+    ],
+    contents: [
+        ("kept", "b47902cb2551f8ebb9c61c56a23e9281b9822857c13dfdb7373d637d38a17d82"),
+        ("pair", "3a0cc8ce646360ff61768fd6c9ddd756b76686de622b9696fb0972346df7e9ea"),
+    ],
+};
+
+const SECOND: StoredZone = StoredZone {
+    commit: "98057294",
+    chunks: 19,
+    volumes: second_volumes,
+    stores: [
+        "0a8768ba2fee24e8083fde2d458d7ed2",
+        "7e594c8b6d28d144dc8abd00fa48cb65",
+        "79f6a3d65db73530824b032ef2f94819",
+        "9e9eced3d7338fd4f969c060e50e159b",
+    ],
+    contents: [
+        ("kept", "19f833836be21711058681a66140cad71695de4a1981f9960b70831a223e8d8e"),
+        ("pair", "168ab1ac0d318421ccf934d6ae2261a05dd7d9e701175359fff024d545840b8f"),
+    ],
+};
 
 /// The new write. It begins and ends inside blocks, whose other bytes must stay.
 const WRITE_OFFSET: usize = 512;
 const WRITE_BYTES: usize = 2 << 20;
 const WRITE_PATTERN: u8 = 0xa5;
 
-/// What `ashlar volume list` reports for the stored volumes. It may have more fields.
-fn stored_volumes() -> [Value; 3] {
+fn first_volumes() -> [Value; 3] {
     [
         json!({
             "name": "demo", "id": "vol-a-01a29410c5cb7f2d99e228203b3b4d57", "state": "in-use",
@@ -71,6 +100,29 @@ fn stored_volumes() -> [Value; 3] {
     ]
 }
 
+fn second_volumes() -> [Value; 3] {
+    [
+        json!({
+            "name": "demo", "id": "vol-a-01a2c92890d57a8ca8e95ee517a80e64", "state": "in-use",
+            "size_bytes": 1_073_741_824, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
+            "copies_wanted": 3, "copies_min": 2, "error_after_millis": 0,
+            "generation": 1, "created_unix_millis": 1_798_671_208_661_u64
+        }),
+        json!({
+            "name": "kept", "id": "vol-a-01a2c92891f074a69ec20cdab481892b", "state": "available",
+            "size_bytes": 134_217_728, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
+            "copies_wanted": 3, "copies_min": 2, "error_after_millis": 0,
+            "generation": 4, "created_unix_millis": 1_798_671_208_944_u64
+        }),
+        json!({
+            "name": "pair", "id": "vol-a-01a2c92893027fe2b681be0babda81c4", "state": "available",
+            "size_bytes": 10_485_760, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
+            "copies_wanted": 2, "copies_min": 1, "error_after_millis": 0,
+            "generation": 4, "created_unix_millis": 1_798_671_209_218_u64
+        }),
+    ]
+}
+
 /// A command for `program` that is killed after [`WITHIN`]: reads and writes of a volume wait without a limit.
 fn bounded(cluster: &Cluster, program: impl AsRef<Path>) -> Command {
     let mut command = cluster.netns().command("timeout");
@@ -88,8 +140,9 @@ fn must(command: &mut Command) -> String {
     said
 }
 
-fn unpack(folder: &Path) {
-    let archive = File::open(binary::repository().join("tests/released/69206d0.tar.zst")).unwrap();
+pub(crate) fn unpack(commit: &str, folder: &Path) {
+    let archive =
+        File::open(binary::repository().join(format!("tests/released/{commit}.tar.zst"))).unwrap();
     let mut tar = Command::new("tar")
         .args(["--extract", "--no-same-owner", "--file", "-", "--directory"])
         .arg(folder)
@@ -102,7 +155,7 @@ fn unpack(folder: &Path) {
 }
 
 /// Waits until the zone is whole with the members, stores and chunks that it had.
-fn wait_whole(cluster: &Cluster) {
+fn wait_whole(cluster: &Cluster, zone: &StoredZone) {
     cluster.wait_whole(WITHIN);
     wait::until_ok("the zone to be as it was stored", WITHIN, || {
         let status = cluster.must_status();
@@ -110,15 +163,16 @@ fn wait_whole(cluster: &Cluster) {
         let reachable = members.filter(|member| member["reachable"] == true).count();
         let nodes = status["nodes"].as_array().unwrap().iter();
         let stores: Vec<&str> = nodes.filter_map(|node| node["stores"][0]["id"].as_str()).collect();
-        let is_as_stored = reachable == 3 && stores == STORES && status["chunks"]["whole"] == 18;
+        let is_as_stored =
+            reachable == 3 && stores == zone.stores && status["chunks"]["whole"] == zone.chunks;
         if is_as_stored { Ok(()) } else { Err(status.to_string()) }
     });
 }
 
-fn check_listed(cluster: &Cluster) {
+fn check_listed(cluster: &Cluster, zone: &StoredZone) {
     let list = cluster.must(&["volume", "list", "-o", "json"]);
     let list: Value = serde_json::from_str(&list).unwrap();
-    let (listed, stored) = (list["volumes"].as_array().unwrap(), stored_volumes());
+    let (listed, stored) = (list["volumes"].as_array().unwrap(), (zone.volumes)());
     assert_eq!(listed.len(), stored.len(), "{list}");
     for (found, wanted) in listed.iter().zip(&stored) {
         for (field, value) in wanted.as_object().unwrap() {
@@ -143,17 +197,26 @@ fn pattern(cluster: &Cluster, verb: &str, socket: &Path) {
 
 #[test]
 fn the_zone_that_69206d0_stored_opens_whole_and_keeps_new_writes() {
+    opens_whole(&FIRST);
+}
+
+#[test]
+fn the_zone_that_98057294_stored_opens_whole_and_keeps_new_writes() {
+    opens_whole(&SECOND);
+}
+
+fn opens_whole(zone: &StoredZone) {
     if !needs::has_all("released", NEEDS) {
         return;
     }
     let exports = tempfile::tempdir().unwrap();
     let before = |volume: &str| exports.path().join(format!("{volume}-before"));
-    let mut cluster = Cluster::start_stored(&["--no-mount"], unpack);
-    wait_whole(&cluster);
+    let mut cluster = Cluster::start_stored(&["--no-mount"], |folder| unpack(zone.commit, folder));
+    wait_whole(&cluster, zone);
     // Before the exports: each attaches its volume, which begins a generation.
-    check_listed(&cluster);
+    check_listed(&cluster, zone);
 
-    for (volume, sha256) in CONTENTS {
+    for (volume, sha256) in zone.contents {
         export(&cluster, volume, &before(volume));
         let said = must(bounded(&cluster, "sha256sum").arg(before(volume)));
         assert_eq!(said.split(' ').next(), Some(sha256), "the content of {volume}");
@@ -162,17 +225,18 @@ fn the_zone_that_69206d0_stored_opens_whole_and_keeps_new_writes() {
     let demo = export(&cluster, "demo", &before("demo"));
     assert!(demo["size_bytes"] == 1_073_741_824 && demo["data_bytes"] == 0, "{demo}");
 
-    for (volume, _) in CONTENTS {
+    for (volume, _) in zone.contents {
         pattern(&cluster, "write", &NbdDaemon::new(&cluster, volume).socket);
         cluster.must(&["detach", volume]);
     }
     // Through the attachment that the release made.
     pattern(&cluster, "write", &cluster.socket());
 
+    assert!(cluster.must(&["upgrade", "finalize"]).contains("is now at feature level"));
     cluster.stop();
     cluster.start_again();
-    wait_whole(&cluster);
-    for (volume, _) in CONTENTS {
+    wait_whole(&cluster, zone);
+    for (volume, _) in zone.contents {
         let mut wanted = fs::read(before(volume)).unwrap();
         wanted[WRITE_OFFSET..WRITE_OFFSET + WRITE_BYTES].fill(WRITE_PATTERN);
         let after = exports.path().join(format!("{volume}-after"));

@@ -178,6 +178,30 @@ impl FromStr for StoreId {
     }
 }
 
+/// Tells zones of the same name apart, such as those of a test and a production cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InstallationId(pub u128);
+
+impl InstallationId {
+    /// The first half of the zone's public key, which is random and which zones of every release have.
+    #[must_use]
+    pub fn of_zone_key(public: &[u8; 32]) -> Self {
+        Self(public.first_chunk().copied().map_or(0, u128::from_be_bytes))
+    }
+
+    /// Reads 32 hex digits.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        from_hex(text).map(Self)
+    }
+}
+
+impl fmt::Display for InstallationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
 /// Parses exactly 32 hex digits. Each configuration on the wire has five such numbers, and a branch per digit would
 /// cost as much as the rest of decoding.
 fn from_hex(text: &str) -> Option<u128> {

@@ -15,6 +15,7 @@ pub mod config;
 pub mod epoch;
 pub mod geometry;
 pub mod id;
+pub mod level;
 pub mod limit;
 pub mod message;
 pub mod pace;
@@ -28,7 +29,7 @@ pub use config::{ChunkConfig, ConfigError, StaleInfo};
 pub use epoch::{ControlTerm, Epoch, Generation, Lsn, SessionId, StartNumber, Term};
 pub use geometry::{ChunkPart, Geometry, GeometryError};
 pub use id::{
-    ChunkId, ChunkIndex, IdError, Incarnation, NodeId, ReplicaId, RequestId, StoreId, VolumeId,
-    ZoneId,
+    ChunkId, ChunkIndex, IdError, Incarnation, InstallationId, NodeId, ReplicaId, RequestId,
+    StoreId, VolumeId, ZoneId,
 };
 pub use time::Time;

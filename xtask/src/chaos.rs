@@ -23,7 +23,7 @@ use table::{ChaosRow, ChaosTable, RunOutcome};
 mod containers;
 mod plot;
 mod regions;
-mod released;
+pub(crate) mod released;
 mod scenarios;
 mod table;
 

@@ -31,6 +31,7 @@ usage: cargo xtask <command>
   tidy                               check the repository: imports, file sizes, licences, documents
   reference                          write docs/cli.md from the command line's own definition
   dist                               build target/dist/ashlar for production, with profile-guided optimisation
+  released                           build the last release once, and print the path of its binary
   mutants [TEXT]                     take out one safety rule after another (those whose files, words or
                                      tests hold TEXT); tests or the simulation must notice each time
   mutants --generated [--minutes N]  the same with mutants that cargo-mutants makes of the cores: as many as
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
     let outcome = match arguments.as_slice() {
         ["tidy"] => run_tidy(),
         ["dist"] => dist::run(),
+        ["released"] => print_released(),
         ["reference"] => write_reference(),
         ["mutants"] => run_mutants(""),
         ["mutants", "--generated"] => run_generated("20"),
@@ -94,6 +96,12 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn print_released() -> anyhow::Result<ExitCode> {
+    let Some(program) = chaos::released::program()? else { return Ok(ExitCode::FAILURE) };
+    println!("{}", program.display());
+    Ok(ExitCode::SUCCESS)
 }
 
 fn not_understood() -> ExitCode {

@@ -31,6 +31,9 @@ pub(crate) struct RescueArgs {
     /// Lost store that will never be used again, by id. Permanently revokes it. Repeatable.
     #[arg(long = "fenced-store", value_name = "STORE")]
     fenced_stores: Vec<StoreId>,
+    /// The member was restored from a backup. Allows the rescue of a control plane that has no other member.
+    #[arg(long)]
+    rolled_back: bool,
     /// Operator name to record (default: the current user).
     #[arg(long, value_name = "NAME")]
     operator: Option<String>,
@@ -51,6 +54,7 @@ pub(super) fn run(arguments: RescueArgs, output: &Renderer) -> Result<(), Failur
         lost: arguments.lost.iter().copied().collect(),
         fenced_nodes: arguments.fenced.iter().copied().map(NodeId).collect(),
         fenced_stores: arguments.fenced_stores.iter().copied().collect::<BTreeSet<_>>(),
+        rolled_back: arguments.rolled_back,
         by: arguments.operator.clone().unwrap_or_else(process::operator),
         at_millis: unix_millis(),
     };

@@ -54,6 +54,8 @@ impl ContainerOptions {
         let release = releases::release_of(layout, service);
         if let Some(release) = release.filter(|_| self.other_release.is_some()) {
             lines.push(format!("      {MARK_VARIABLE}: {}", text(&release.mark)));
+            let (name, level) = releases::INITIAL_LEVEL;
+            lines.push(format!("      {name}: \"{level}\""));
             mounts.push(bind(&layout.releases(), &layout.releases(), true));
         }
         if !lines.is_empty() {

@@ -13,6 +13,9 @@ use ashlar_chaos::backends::Release;
 use super::layout::Layout;
 use crate::failure::{Failure, FailureKind};
 
+/// The environment that starts new zones at a feature level which every release supports.
+pub(super) const INITIAL_LEVEL: (&str, &str) = (ashlar_controlplane::INITIAL_LEVEL_VARIABLE, "1");
+
 /// The other release of a process, if there is one.
 pub(super) fn release_of(layout: &Layout, process: &str) -> Option<Release> {
     Some(place(layout, process)).filter(|release| release.program().exists())

@@ -176,6 +176,9 @@ impl SupervisedProcess {
             }
             None => Command::new(&program),
         };
+        if releases::release_of(layout, &self.name).is_some() {
+            command.envs([releases::INITIAL_LEVEL]);
+        }
         if self.arguments.first().is_some_and(|noun| noun == "node") {
             command.envs([ashlar_node::huge_pages::ENVIRONMENT]);
         }

@@ -21,7 +21,7 @@ mod files;
 pub(crate) mod health;
 mod host;
 mod networks;
-mod region;
+pub(crate) mod region;
 mod zone;
 
 /// Options of `ashlar doctor`.

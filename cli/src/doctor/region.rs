@@ -30,11 +30,19 @@ const CLOCKS_APART_MAX_MILLIS: u64 = 1_000;
 
 /// All answers.
 #[derive(Debug, Default)]
-pub(super) struct ZoneReplies {
+pub(crate) struct ZoneReplies {
     /// The answer of each member, by address.
     members: BTreeMap<String, Result<MemberReport, String>>,
     /// The status of each zone, by name.
-    pub(super) zones: BTreeMap<String, Result<v1::GetStatusResponse, String>>,
+    pub(crate) zones: BTreeMap<String, Result<v1::GetStatusResponse, String>>,
+}
+
+impl ZoneReplies {
+    /// What the member at this `ip:port` runs, if it has answered.
+    pub(crate) fn build_at(&self, address: &str) -> Option<v1::Build> {
+        let report = self.members.get(&format!("http://{address}"))?.as_ref().ok()?;
+        Some(v1::Build::reported(report.answer.build.as_ref()))
+    }
 }
 
 /// The answer of a member.
@@ -48,7 +56,7 @@ struct MemberReport {
 }
 
 /// Calls all members, and all zones, or only `only` if it is given.
-pub(super) fn ask(control: &ZoneClient, only: Option<&str>, global: &GlobalArgs) -> ZoneReplies {
+pub(crate) fn ask(control: &ZoneClient, only: Option<&str>, global: &GlobalArgs) -> ZoneReplies {
     let within = Duration::from_secs(global.timeout).min(ZONE_WITHIN);
     let Ok(runtime) = connect::runtime() else { return ZoneReplies::default() };
     runtime.block_on(async {
@@ -136,7 +144,7 @@ pub(super) fn checks(answers: &ZoneReplies) -> Vec<DoctorCheck> {
         .collect();
     let mut checks = vec![members_answer(answers)];
     if !reports.is_empty() {
-        checks.extend([reach(&reports), zone_map(&reports), clocks(&reports), releases(&reports)]);
+        checks.extend([reach(&reports), zone_map(&reports), clocks(&reports), releases(answers)]);
     }
     checks
 }
@@ -240,15 +248,20 @@ fn clocks(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     DoctorCheck::warning(code, REGION, found, "run chrony or systemd-timesyncd on every host")
 }
 
-fn releases(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
-    let mut releases: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    releases.entry(env!("CARGO_PKG_VERSION")).or_default().push("this command");
-    for (address, report) in reports {
-        let release = match report.answer.release.as_str() {
-            "" => "before 0.1.0",
-            release => release,
-        };
-        releases.entry(release).or_default().push(address);
+fn releases(answers: &ZoneReplies) -> DoctorCheck {
+    let mut releases: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut add =
+        |build: &v1::Build, who: String| releases.entry(build.to_string()).or_default().push(who);
+    add(&v1::Build::current(), "this command".to_owned());
+    for (address, report) in &answers.members {
+        if let Ok(report) = report {
+            add(&v1::Build::reported(report.answer.build.as_ref()), bare(address).to_owned());
+        }
+    }
+    for node in answers.zones.values().flatten().flat_map(|status| &status.nodes) {
+        if let Some(build) = &node.build {
+            add(build, format!("{}-node-{}", node.zone, node.id));
+        }
     }
     let differ: Vec<String> = if releases.len() > 1 {
         releases
@@ -258,8 +271,13 @@ fn releases(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     } else {
         Vec::new()
     };
-    let fine = format!("all processes run {}", env!("CARGO_PKG_VERSION"));
-    check("REGION_RELEASES", &differ, fine, "finish the upgrade so that all run the same release")
+    let fine = format!("all members and nodes run {}", v1::Build::current());
+    check(
+        "REGION_RELEASES",
+        &differ,
+        fine,
+        "finish the upgrade so that all run the same release: `ashlar upgrade status`",
+    )
 }
 
 #[cfg(test)]
@@ -278,6 +296,7 @@ mod tests {
             zone: zone.to_owned(),
             zones: zones.collect(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
+            build: Some(v1::Build::current()),
             now_unix_millis: 1,
         };
         MemberReport { answer, ahead_millis: 0, round_trip_millis: 4 }
@@ -298,7 +317,7 @@ mod tests {
     fn members_that_agree_are_fine() {
         let region = region();
         let reports = by_reference(&region);
-        for check in [reach(&reports), zone_map(&reports), clocks(&reports), releases(&reports)] {
+        for check in [reach(&reports), zone_map(&reports), clocks(&reports)] {
             assert_eq!(check.outcome(), Fine, "{check:?}");
         }
     }
@@ -336,8 +355,16 @@ mod tests {
         assert!(check.found.ends_with("1500 ms ahead of a1"), "{check:?}");
         region.get_mut("a1").unwrap().round_trip_millis = 4_000;
         assert_eq!(clocks(&by_reference(&region)).outcome(), Fine, "no better than the round trip");
-        region.get_mut("a1").unwrap().answer.release = "9.0.0".to_owned();
-        assert_eq!(releases(&by_reference(&region)).outcome(), Warning);
+        let outcome = |region: &BTreeMap<_, MemberReport>| {
+            let members = region
+                .iter()
+                .map(|(at, report)| (format!("http://{at}"), Ok(report.clone())))
+                .collect();
+            releases(&ZoneReplies { members, ..ZoneReplies::default() }).outcome()
+        };
+        assert_eq!(outcome(&region), Fine);
+        region.get_mut("a1").unwrap().answer.build.as_mut().unwrap().commit = "another".to_owned();
+        assert_eq!(outcome(&region), Warning);
     }
 
     #[test]

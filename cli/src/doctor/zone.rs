@@ -10,6 +10,7 @@ use super::DoctorCheck;
 use super::files::{Configs, NamedConfig};
 use super::region::ZoneReplies;
 use crate::connect::unix_millis;
+use crate::node::NodeView;
 use crate::node::networks::PoorNetworkView;
 use crate::node::partitions::PartitionedPairs;
 use crate::node::space::{self, FullStores};
@@ -87,6 +88,16 @@ impl CheckedZone {
 
     fn of_answer(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Vec<DoctorCheck> {
         let found = format!("member-{} is the leader in term {}", status.leader, status.term);
+        if !status.rolled_back.is_empty() {
+            // All else that this control plane knows is out of date.
+            let remedy = "attached volumes keep working without failover; see \"Restored members\" in docs/recovery.md";
+            return vec![DoctorCheck::failure(
+                "ZONE_ROLLED_BACK",
+                &self.about,
+                &status.rolled_back,
+                remedy,
+            )];
+        }
         let now = unix_millis();
         vec![
             match status.leader {
@@ -269,10 +280,14 @@ impl CheckedZone {
         DoctorCheck::ok(code, &self.about, found)
     }
 
-    /// Nodes report their working stores; the configuration says how many there should be.
+    /// Nodes of earlier releases report only their working stores; the configuration says how many there should be.
     fn stores(&self, status: &v1::GetStatusResponse, configs: &Configs) -> DoctorCheck {
         let mut lost = Vec::new();
-        for node in status.nodes.iter().filter(|node| is_up(node)) {
+        for node in &status.nodes {
+            lost.extend(NodeView::from(node).failed_store_sentences());
+        }
+        for node in status.nodes.iter().filter(|node| is_up(node) && node.failed_stores.is_empty())
+        {
             let configured = configs.nodes.iter().find(|named| {
                 let config = &named.config;
                 config.zone.to_string() == status.zone && config.node.0 == node.id
@@ -284,7 +299,7 @@ impl CheckedZone {
                 lost.push(format!("{name}: {} of {wanted} working", node.stores.len()));
             }
         }
-        let remedy = "check the node's log and the disk; replace the disk and restart the node";
+        let remedy = "mount or replace the disk, then restart the node";
         self.check("ZONE_STORES", &lost, "all stores are working", remedy)
     }
 

@@ -241,6 +241,14 @@ impl ZoneState {
         }
     }
 
+    fn raise_level(&mut self, level: u32, changed: &mut BTreeSet<Key>) -> CommandResult {
+        if level > self.level().0 {
+            self.level = Some(level);
+            changed.insert(Key::Level);
+        }
+        CommandResult::Done {}
+    }
+
     fn advance_clock(&mut self, at_millis: u64, changed: &mut BTreeSet<Key>) {
         if at_millis > self.clock_millis {
             self.clock_millis = at_millis;
@@ -301,6 +309,7 @@ impl ZoneState {
                 }
                 Ok(CommandResult::Done {})
             }
+            ZoneAction::RaiseLevel { level } => Ok(self.raise_level(*level, changed)),
             ZoneAction::Forget { replicas } => {
                 for (chunk, replica) in replicas {
                     if self.take_erasure(*chunk, *replica) {
@@ -369,6 +378,7 @@ impl ZoneState {
             | ZoneAction::Change { .. }
             | ZoneAction::Settle { .. }
             | ZoneAction::SetZoneKey { .. }
+            | ZoneAction::RaiseLevel { .. }
             | ZoneAction::Forget { .. }
             | ZoneAction::GiveUpStores { .. }
             | ZoneAction::StateFenced { .. }

@@ -27,14 +27,16 @@ use thiserror::Error;
 /// statement for an attachment. Version 8: drain. Version 9: racks of nodes, request timeout of a volume. Version 10:
 /// growth. Version 11, only for [`ZoneAction::Settle`]: settling after a rescue. Version 12, only for
 /// [`ZoneAction::RemoveNode`]. Version 13, only for [`ZoneAction::GiveUpStores`]. Version 14, only for
-/// [`ZoneAction::LimitRemirrors`].
-pub const COMMAND_VERSION: u16 = LIMIT_VERSION;
+/// [`ZoneAction::LimitRemirrors`]. Version 15, only for [`ZoneAction::RaiseLevel`].
+pub const COMMAND_VERSION: u16 = LEVEL_VERSION;
+/// What [`ZoneAction::RaiseLevel`] has.
+const LEVEL_VERSION: u16 = 15;
 /// What [`ZoneAction::LimitRemirrors`] has.
 pub const LIMIT_VERSION: u16 = 14;
 /// What [`ZoneAction::GiveUpStores`] has.
 pub const ABANDON_STORES_VERSION: u16 = 13;
 /// What [`ZoneAction::RemoveNode`] has.
-const REMOVAL_VERSION: u16 = 12;
+pub const REMOVAL_VERSION: u16 = 12;
 /// What [`ZoneAction::Settle`] has.
 const SETTLING_VERSION: u16 = 11;
 /// The version of all other commands, so that members of the previous release can read them.
@@ -239,6 +241,11 @@ pub enum ZoneAction {
         token: Option<TokenUse>,
         /// The new limit.
         limit: RemirrorLimit,
+    },
+    /// Raises the zone's feature level.
+    RaiseLevel {
+        /// The new level. A lower one than the present changes nothing.
+        level: u32,
     },
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     NoteLost {
@@ -598,6 +605,7 @@ wire_enum! { ZoneAction {
     19 => RemoveNode { token, node, start },
     21 => GiveUpStores { stores },
     22 => LimitRemirrors { token, limit },
+    23 => RaiseLevel { level },
 } }
 
 /// Why bytes of the log cannot be decoded as a command.
@@ -619,6 +627,7 @@ impl ZoneCommand {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let version = match self.action {
+            ZoneAction::RaiseLevel { .. } => LEVEL_VERSION,
             ZoneAction::LimitRemirrors { .. } => LIMIT_VERSION,
             ZoneAction::GiveUpStores { .. } => ABANDON_STORES_VERSION,
             ZoneAction::RemoveNode { .. } => REMOVAL_VERSION,

@@ -43,6 +43,14 @@ pub enum EventKind {
     Interruption,
     /// That is over.
     InterruptionOver,
+    /// A node cannot use one of its stores.
+    StoreFailed,
+    /// That store works again, or was replaced or removed.
+    StoreRestored,
+    /// A node's registration was refused for a reason that needs an operator.
+    NodeRefused,
+    /// The feature level was raised.
+    UpgradeFinalized,
 }
 
 /// One of them.

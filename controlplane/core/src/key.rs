@@ -3,7 +3,8 @@
 //! ```text
 //! byte 0  kind: 1 clock, 2 volume, 3 chunk, 4 node, 5 token, 6 erasure, 7 member, 8 zone key, 9 revoked
 //!         store, 10 salvaged chunk, 11 statement about an attachment, 12 drained node, 13 request timeout of a
-//!         volume, 14 growth of a volume, 15 rescue, or with a second byte 1 the limit of re-mirroring
+//!         volume, 14 growth of a volume, 15 rescue, or with a second byte 1 the limit of re-mirroring, 2 the
+//!         feature level
 //! then    the id, big-endian so that keys sort as ids do
 //! ```
 
@@ -47,6 +48,8 @@ pub enum Key {
     Rescue,
     /// The operator's limit on re-mirroring.
     Limit,
+    /// The feature level.
+    Level,
 }
 
 impl Key {
@@ -79,6 +82,7 @@ impl Key {
             | Self::Revoked(_)
             | Self::Draining(_)
             | Self::Rescue
+            | Self::Level
             | Self::Limit => None,
         }
     }
@@ -158,6 +162,7 @@ impl Key {
             }
             Self::Rescue => out.push(15),
             Self::Limit => out.extend([15, 1]),
+            Self::Level => out.extend([15, 2]),
         }
     }
 }

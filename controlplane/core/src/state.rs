@@ -19,6 +19,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::codec::{self, CodecError, Reader, Wire};
+use ashlar_types::level::FeatureLevel;
 use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, ConfigError, Generation, Geometry, NodeId, ReplicaId,
     StaleInfo, StoreId, VolumeId, ZoneId, wire_struct,
@@ -28,8 +29,10 @@ use thiserror::Error;
 
 /// The newest value version that this build writes and reads. Version 2: nodes with several stores. Version 3: racks of
 /// nodes, request timeouts of volumes. Version 4: growth of volumes. Version 5, only for entry 15: a rescue. Version 6,
-/// only for entry 15 1: an operator's limit.
-pub const VALUE_VERSION: u8 = 6;
+/// only for entry 15 1: an operator's limit. Version 7, only for entry 15 2: the feature level.
+pub const VALUE_VERSION: u8 = 7;
+/// The version of the limit entry.
+const LIMIT_VERSION: u8 = 6;
 /// The version of the rescue entry.
 const RESCUE_VERSION: u8 = 5;
 /// The version of all other entries, so that a zone that was never rescued and has no limit can be downgraded to the
@@ -202,6 +205,8 @@ pub struct ZoneState {
     pub(crate) rescued: Option<RescueRecord>,
     /// The operator's re-mirroring limit, if any.
     pub(crate) limit: Option<RemirrorLimit>,
+    /// The feature level, once it was raised. Releases that know no levels refuse a state with this entry.
+    pub(crate) level: Option<u32>,
     /// Volumes that are not ready yet.
     pub(crate) creating: BTreeSet<VolumeId>,
     /// Chunks that are not settled since the rescue.
@@ -233,6 +238,7 @@ impl ZoneState {
             growing: BTreeMap::new(),
             rescued: None,
             limit: None,
+            level: None,
             creating: BTreeSet::new(),
             unsettled: BTreeSet::new(),
             index: Indexes::new(),
@@ -243,6 +249,12 @@ impl ZoneState {
     #[must_use]
     pub const fn zone(&self) -> ZoneId {
         self.zone
+    }
+
+    /// The zone's feature level.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        self.level.map_or(FeatureLevel::LOWEST, FeatureLevel)
     }
 
     /// All volumes, in order of id.
@@ -458,7 +470,8 @@ impl ZoneState {
             }
             Key::Growth(id) => usual(self.growing.get(id), out),
             Key::Rescue => put_versioned(RESCUE_VERSION, self.rescued.as_ref(), out),
-            Key::Limit => put_versioned(VALUE_VERSION, self.limit.as_ref(), out),
+            Key::Limit => put_versioned(LIMIT_VERSION, self.limit.as_ref(), out),
+            Key::Level => put_versioned(VALUE_VERSION, self.level.as_ref(), out),
         }
     }
 
@@ -516,7 +529,7 @@ impl ZoneState {
             .chain(self.draining.keys().map(|id| Key::Draining(*id)))
             .chain(self.error_after.keys().map(|id| Key::ErrorAfter(*id)))
             .chain(self.growing.keys().map(|id| Key::Growth(*id)))
-            .chain([Key::Rescue, Key::Limit])
+            .chain([Key::Rescue, Key::Limit, Key::Level])
     }
 
     /// All entries: key and value, in order of key.
@@ -600,6 +613,7 @@ impl ZoneState {
             }
             14 => self.put_growth(codec::decode(body)?),
             15 if key.get(1) == Some(&1) => self.limit = Some(codec::decode(body)?),
+            15 if key.get(1) == Some(&2) => self.level = Some(codec::decode(body)?),
             15 => self.put_rescue(codec::decode(body)?),
             other => return Err(ZoneStateError::Kind(other)),
         }

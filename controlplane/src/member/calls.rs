@@ -91,6 +91,11 @@ impl Member {
         if !self.is_serving() {
             return refuse(call, self.not_leader(), out);
         }
+        if request.consistency().is_none()
+            && let Err(error) = self.check_not_rolled_back()
+        {
+            return refuse(call, error, out);
+        }
         // Committing an entry proves that this member is the leader. All other answers wait for
         // that proof.
         let is_done =

@@ -5,6 +5,7 @@
 use super::calls::AfterCommit;
 use super::due::DueOrders;
 use super::erasing::ErasureWatch;
+use super::processes::KnownProcesses;
 use super::reads::UnconfirmedCalls;
 use super::relay::Relay;
 use super::sessions::NodeSession;
@@ -106,6 +107,9 @@ pub(super) struct LeaderState {
     pub(super) term: u64,
     pub(super) seen: Observations,
     pub(super) sessions: BTreeMap<SessionKey, NodeSession>,
+    pub(super) processes: KnownProcesses,
+    /// A node that has seen a later state than this leader has (`identity.rs`).
+    pub(super) behind_node: Option<NodeId>,
     /// Nodes for which a new process connected while the previous one still seemed alive, and when.
     pub(super) suspected_clones: BTreeMap<NodeId, Time>,
     /// Nodes whose stream is gone, and the peers that relay for them.
@@ -131,7 +135,7 @@ pub(super) struct LeaderState {
     key_proposed: bool,
     /// The list of members changed.
     pub(super) members_due: bool,
-    /// Stores were revoked: streams of nodes that have them end.
+    /// Stores were revoked or the level was raised: streams of nodes that would now be refused end.
     pub(super) revoked_due: bool,
     /// Whether many nodes are lost at once.
     pub(super) interruption: Interruption,
@@ -158,6 +162,8 @@ impl LeaderState {
             term,
             seen: Observations::new(now),
             sessions: BTreeMap::new(),
+            processes: KnownProcesses::default(),
+            behind_node: None,
             suspected_clones: BTreeMap::new(),
             relays: BTreeMap::new(),
             starts: BTreeMap::new(),
@@ -326,15 +332,19 @@ impl LeaderState {
                     self.readying.remove(volume);
                     if state.volume(*volume).is_none() {
                         self.seen.forget_volume(*volume);
+                        self.processes.forget_client(*volume);
                     }
                 }
                 Key::Node(node) => {
                     self.peers_due = true;
                     if state.node(*node).is_none() {
                         self.seen.forget_node(*node);
+                        self.processes.forget_node(*node);
                     }
                 }
                 Key::ZoneKey => self.key_due = true,
+                // Any message tells nodes the level. One of an earlier release may have registered meanwhile.
+                Key::Level => (self.key_due, self.revoked_due) = (true, true),
                 Key::Member(_) => self.members_due = true,
                 Key::Revoked(_) => self.revoked_due = true,
                 // The plan is due whatever has changed.
@@ -373,7 +383,9 @@ impl Member {
             return false;
         }
         let is_due = |lead: &LeaderState| {
-            lead.plan_due && now.time + PLAN_PAUSE_DEBT_MAX >= lead.plan_rests_until
+            lead.behind_node.is_none()
+                && lead.plan_due
+                && now.time + PLAN_PAUSE_DEBT_MAX >= lead.plan_rests_until
         };
         if !self.lead.as_ref().is_some_and(is_due) {
             return false;
@@ -503,10 +515,13 @@ impl Member {
         proposed
     }
 
-    /// The zone's first leader proposes the zone's key. True if it was proposed now.
+    /// The zone's first leader proposes the zone's feature level and key. True if it was proposed now.
     fn propose_key(&mut self, now: Now) -> bool {
         let due = self.state.zone_key().is_none() && !leading(&mut self.lead).key_proposed;
         let secret = self.options.zone_secret;
+        // The level comes first: a zone counts as new until it has its key.
+        let due =
+            due && self.initial_level_action().is_none_or(|raise| self.propose(now, raise).is_ok());
         let proposed = due && self.propose(now, ZoneAction::SetZoneKey { secret }).is_ok();
         leading(&mut self.lead).key_proposed |= proposed;
         proposed
@@ -562,7 +577,7 @@ impl Member {
     /// finding this command in its log, so it must be upgraded first.
     fn abandon_replaced_stores(&mut self, now: Now) {
         let stores = self.state.stores_to_abandon(ORDERS_KEPT_MAX);
-        if stores.is_empty() || !self.raft.all_read(ABANDON_STORES_VERSION.into()) {
+        if stores.is_empty() || self.check_readable(now, ABANDON_STORES_VERSION).is_err() {
             return;
         }
         for StoreLocation { node, store } in &stores {

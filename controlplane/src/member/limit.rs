@@ -8,7 +8,7 @@ use crate::errors::api_error;
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::command::{LIMIT_VERSION, ZoneAction};
 use ashlar_controlplane_core::limit::{COPY_BYTES_PER_SECOND_MIN, RemirrorLimit};
-use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::{NodeId, codec};
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 impl Member {
     pub(crate) fn limit_remirrors(
         &mut self,
-        _now: Now,
+        now: Now,
         request: &v1::LimitRemirrorsRequest,
     ) -> Result<CallStep, ApiError> {
         let limit = request.limit.as_ref().map(read).transpose()?.unwrap_or_default();
@@ -32,11 +32,8 @@ impl Member {
         }
         let wanted = Some(&limit).filter(|limit| **limit != RemirrorLimit::default());
         // A zone that has a limit has such a command in its log already.
-        if present.is_none() && !request.force && !self.raft.all_read(LIMIT_VERSION.into()) {
-            let text = "a member does not answer, or runs a release that would exit when a limit \
-                        is set: upgrade or start it; if it is upgraded but cannot be started now, \
-                        use force";
-            return Err(ApiError::new(Reason::UnsupportedVersion, text));
+        if present.is_none() && !request.force {
+            self.check_readable(now, LIMIT_VERSION)?;
         }
         if request.dry_run {
             return Ok(CallStep::Done(limited(wanted, true)));

@@ -16,7 +16,7 @@ use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::command::{TokenUse, ZoneAction, ZoneCommand};
 use ashlar_proto::reason::{AddedReason, ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_types::Time;
+use ashlar_types::{InstallationId, Time};
 use ashlar_zone_raft::{ChangeError, Driver, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -43,6 +43,8 @@ pub struct MemberAddresses {
     pub removed: BTreeSet<u64>,
     /// This member has joined, and has not received the zone's state yet.
     pub joining: bool,
+    /// The installation that they belong to, once the zone has its key.
+    pub installation: Option<InstallationId>,
 }
 
 impl MemberAddresses {
@@ -65,8 +67,11 @@ pub(crate) enum PlannedMemberChange {
 impl Member {
     /// The addresses of the members, as far as this one knows them.
     pub(crate) fn members(&self) -> MemberAddresses {
-        let mut members =
-            MemberAddresses { joining: self.is_joining(), ..MemberAddresses::default() };
+        let mut members = MemberAddresses {
+            joining: self.is_joining(),
+            installation: self.installation(),
+            ..MemberAddresses::default()
+        };
         for record in self.state.members() {
             if record.removed {
                 members.removed.insert(record.member);
@@ -161,9 +166,13 @@ impl Member {
                 v1::MemberRole::Unspecified
             };
             let lost = self.state.member(id).map(|record| record.lost.clone()).unwrap_or_default();
+            let (build, is_foreign) = self.peer_builds.get(&id).cloned().unzip();
             let forgetful = match (lost.is_empty(), raft.lost_log.contains(&id)) {
                 (false, _) => lost,
                 (true, true) => "it lost acknowledged log entries".to_owned(),
+                (true, false) if is_foreign == Some(true) && !reachable => {
+                    "its folder belongs to another installation".to_owned()
+                }
                 (true, false) => String::new(),
             };
             let remedy = if forgetful.is_empty() {
@@ -184,6 +193,7 @@ impl Member {
                 role: role.into(),
                 forgetful,
                 remedy,
+                build: if id == raft.id { Some(v1::Build::current()) } else { build },
             }
         };
         self.members().addresses.into_iter().map(view).collect()
@@ -314,7 +324,7 @@ impl Member {
     }
 
     /// Whether a currently silent voter may be back shortly.
-    fn expects_voters(&self, now: Now) -> bool {
+    pub(super) fn expects_voters(&self, now: Now) -> bool {
         let Some(lead) = &self.lead else { return false };
         let members = self.raft.status().members;
         let is_silent = |id: &u64| members.get(id).is_none_or(|(_, heard)| !heard);

@@ -127,6 +127,10 @@ const fn wire_kind(kind: EventKind) -> v1::EventKind {
         EventKind::ReplicasWhole => v1::EventKind::ReplicasWhole,
         EventKind::Interruption => v1::EventKind::Interruption,
         EventKind::InterruptionOver => v1::EventKind::InterruptionOver,
+        EventKind::StoreFailed => v1::EventKind::StoreFailed,
+        EventKind::StoreRestored => v1::EventKind::StoreRestored,
+        EventKind::NodeRefused => v1::EventKind::NodeRefused,
+        EventKind::UpgradeFinalized => v1::EventKind::UpgradeFinalized,
     }
 }
 

@@ -24,6 +24,7 @@ impl Member {
         let is_attached = known.attachment.is_some() && generation.0 == request.attached_generation;
         if let Some(lead) = self.lead.as_mut().filter(|_| is_attached) {
             lead.seen.on_client(now.time, id, generation);
+            lead.processes.on_client(id, v1::Build::reported(request.attached_build.as_ref()));
         }
         let volume = Some(self.view(now).whole_volume(self.find(&request.volume)?));
         let reply = v1::GetVolumeResponse { volume, ..Default::default() };

@@ -8,7 +8,7 @@ use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::apply::CommandRefusal;
-use ashlar_controlplane_core::command::ZoneAction;
+use ashlar_controlplane_core::command::{REMOVAL_VERSION, ZoneAction};
 use ashlar_controlplane_core::removal::RemovalObstacle;
 use ashlar_controlplane_core::{liveness, removal};
 use ashlar_proto::reason::ApiError;
@@ -34,6 +34,7 @@ impl Member {
             return Err(api_error::node_not_found(node));
         };
         self.check_removal(now, node)?;
+        self.check_readable(now, REMOVAL_VERSION)?;
         if request.dry_run {
             return Ok(CallStep::Done(removed(node, true)));
         }

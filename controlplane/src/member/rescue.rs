@@ -25,6 +25,8 @@ pub struct RescueRequest {
     pub fenced_nodes: BTreeSet<NodeId>,
     /// Individual stores that will never be used again.
     pub fenced_stores: BTreeSet<StoreId>,
+    /// The member was restored from a backup. A sole member needs a rescue only then.
+    pub rolled_back: bool,
     /// Operator name.
     pub by: String,
     /// When, milliseconds since 1970.
@@ -123,7 +125,7 @@ pub fn rescue(
     }
     let (lost, left) = check_lost(options, &state, request)?;
     let fenced = fenced(&state, request)?;
-    if lost.is_empty() && fenced.is_empty() {
+    if lost.is_empty() && fenced.is_empty() && !request.rolled_back {
         return Err(RescueError::NothingLost);
     }
     let rescued = RescueResult {
@@ -186,6 +188,7 @@ const fn creates_new_state(action: &ZoneAction) -> bool {
             | ZoneAction::CreateVolume { .. }
             | ZoneAction::MarkReady { .. }
             | ZoneAction::SetZoneKey { .. }
+            | ZoneAction::RaiseLevel { .. }
     )
 }
 

@@ -7,7 +7,7 @@
 
 use super::due::DueOrders;
 use super::leader::{CommitWaiter, LeaderState, leading};
-use super::{Member, MemberOutput, Now, SessionKey};
+use super::{Member, MemberOutput, NodeDetails, Now, SessionKey, upgrade};
 use crate::errors;
 use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::command::{NodeRecord, ZoneAction};
@@ -39,6 +39,7 @@ const ORDER_BURST: usize = 128;
 pub(super) struct NodeSession {
     pub(super) key: SessionKey,
     registration: Registration,
+    details: NodeDetails,
     /// The registration is committed.
     pub(super) active: bool,
     waiting: Vec<ControlUp>,
@@ -64,15 +65,17 @@ impl Member {
         now: Now,
         session: SessionKey,
         registration: Registration,
+        details: NodeDetails,
         out: &mut Vec<MemberOutput>,
     ) {
-        match self.admit(now, session, &registration) {
+        match self.admit(now, session, &registration, &details) {
             Err(error) => {
                 if error.reason.is_transient() {
                     tracing::debug!(node = %registration.node, %error, "redirected a node to the \
                                                                         leader");
                 } else {
                     tracing::warn!(node = %registration.node, %error, "node registration rejected");
+                    self.note_refusal(now, &registration, details, &error);
                 }
                 out.push(MemberOutput::CloseNode { session, error });
             }
@@ -82,6 +85,7 @@ impl Member {
                     NodeSession {
                         key: session,
                         registration,
+                        details,
                         active: false,
                         waiting: Vec::new(),
                         due: DueOrders::default(),
@@ -97,6 +101,29 @@ impl Member {
         }
     }
 
+    /// Keeps for operators why a known node cannot return.
+    fn note_refusal(
+        &mut self,
+        now: Now,
+        registration: &Registration,
+        details: NodeDetails,
+        error: &ApiError,
+    ) {
+        let node = registration.node;
+        if registration.zone != self.options.zone || self.state.node(node).is_none() {
+            return;
+        }
+        let is_ours = details.installation.is_none_or(|theirs| Some(theirs) == self.installation());
+        let processes = &mut leading(&mut self.lead).processes;
+        let events =
+            if is_ours && registration.stores.is_empty() && !details.failed_stores.is_empty() {
+                processes.on_node(node, details)
+            } else {
+                processes.on_refused(node, &error.message).into_iter().collect()
+            };
+        self.note_events(now, events);
+    }
+
     /// Checks a registration and proposes it if it differs from the committed one. True if it is
     /// committed already.
     fn admit(
@@ -104,6 +131,7 @@ impl Member {
         now: Now,
         session: SessionKey,
         registration: &Registration,
+        details: &NodeDetails,
     ) -> Result<bool, ApiError> {
         if !self.is_serving() {
             return Err(self.not_leader());
@@ -117,6 +145,7 @@ impl Member {
             return Err(ApiError::new(Reason::UnsupportedVersion, text));
         }
         self.check_words(registration)?;
+        self.check_identity(registration.node, details)?;
         let record = NodeRecord::from(registration);
         self.state
             .check_registration(&record)
@@ -291,7 +320,10 @@ impl Member {
         session.due = DueOrders::for_new_stream(now.time, &self.state, node);
         lead.relays.remove(&node);
         lead.starts.insert(node, session.registration.start);
-        for message in std::mem::take(&mut session.waiting) {
+        let events = lead.processes.on_node(node, session.details.clone());
+        let waiting = std::mem::take(&mut session.waiting);
+        self.note_events(now, events);
+        for message in waiting {
             self.on_node_message(now, key, message, out);
         }
     }
@@ -364,13 +396,18 @@ impl Member {
         }
     }
 
-    /// Ends the streams of nodes that registered a store which was revoked since.
+    /// Ends the streams of nodes that registered a store which was revoked since, or do not support the new level.
     fn close_revoked_sessions(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         if !std::mem::take(&mut lead.revoked_due) {
             return;
         }
         let refused = |session: &NodeSession| {
+            if let Err(error) =
+                upgrade::check_node_level(&session.details.build, self.state.level())
+            {
+                return Some((session.key, error));
+            }
             let record = NodeRecord::from(&session.registration);
             let refusal = self.state.check_revoked(&record).err()?;
             Some((session.key, errors::refusal(&refusal, None)))

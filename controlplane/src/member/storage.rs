@@ -5,6 +5,7 @@
 //! grows with every change and keeps each in memory until the process exits. Any other state is only in the snapshots
 //! and the log.
 
+use super::identity::TermClock;
 use super::key::ZoneKey;
 use super::published::PublishedStates;
 use super::raft::{LogSize, RaftRole, SharedRaft};
@@ -17,6 +18,7 @@ use ashlar_env::disk::Disk;
 use ashlar_env::meta::{MetaBatch, MetaError, MetaStore};
 use ashlar_env::rng::Rng;
 use ashlar_types::ZoneId;
+use ashlar_types::level::FeatureLevel;
 use ashlar_zone_raft::{Driver, PersistentState};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +95,9 @@ impl Member {
             key: ZoneKey::default(),
             lead: None,
             heard: BTreeMap::new(),
+            peer_builds: BTreeMap::new(),
+            initial_level: FeatureLevel::HIGHEST,
+            term_clock: TermClock::default(),
             clock: CommandClock::default(),
             known: KnownCommitted::default(),
             watched,

@@ -21,6 +21,7 @@ mod stored;
 mod streams;
 mod stuck;
 mod threads;
+mod upgrade;
 mod watches;
 
 use super::*;
@@ -133,6 +134,16 @@ impl World {
         };
         (1..=3).for_each(|id| world.host(id));
         (1..=3).for_each(|id| world.start(id));
+        world
+    }
+
+    /// A settled zone at the feature level of earlier releases.
+    fn at_lowest_level(seed: u64) -> Self {
+        let mut world = Self::new(seed);
+        for host in world.hosts.values_mut() {
+            host.member.as_mut().unwrap().set_initial_level(FeatureLevel::LOWEST);
+        }
+        world.settle();
         world
     }
 

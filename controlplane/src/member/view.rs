@@ -1,6 +1,7 @@
 //! The state as operators see it: volumes, maps, nodes, status.
 
 use super::leader::LeaderState;
+use super::processes::KnownProcesses;
 use super::{CallStep, Member, MemberOptions, Now, Reply, salvage, sessions};
 use ashlar_controlplane_core::balance::{self, NodeBalance};
 use ashlar_controlplane_core::command::NodeRecord;
@@ -42,6 +43,7 @@ pub(super) struct View<'a> {
     zone: ZoneId,
     state: &'a ZoneState,
     seen: Option<&'a Observations>,
+    processes: Option<&'a KnownProcesses>,
     verdicts: Verdicts,
     /// All stuck chunks, precomputed when many volumes are shown.
     stuck: Option<BTreeSet<ChunkId>>,
@@ -65,6 +67,7 @@ impl<'a> View<'a> {
             zone,
             state,
             seen,
+            processes: member.lead.as_ref().map(|lead| &lead.processes),
             verdicts,
             stuck: None,
             members,
@@ -114,6 +117,9 @@ impl<'a> View<'a> {
                     .map_or_else(String::new, |said| said.by.clone()),
                 heard_millis_ago,
                 unheard_millis,
+                build: heard_millis_ago
+                    .and(self.processes)
+                    .and_then(|known| known.client_build(volume.id).cloned()),
             }),
             chunks: self.seen.map(|_| wire_counts(self.counts(volume))),
             created_unix_millis: volume.created_millis,
@@ -236,9 +242,18 @@ impl<'a> View<'a> {
                     primary_use: primary_use.map(Into::into),
                     replication_use: replication_use.map(Into::into),
                     quarantine: self.quarantine(record.node),
+                    ..Default::default()
                 }
             })
+            .map(|node| self.with_process(node))
             .collect()
+    }
+
+    fn with_process(&self, mut node: v1::Node) -> v1::Node {
+        if let Some(known) = self.processes {
+            known.describe(&mut node);
+        }
+        node
     }
 
     fn is_fenced(&self, record: &NodeRecord) -> bool {
@@ -437,6 +452,9 @@ impl Member {
             poor_networks: view.poor_networks(),
             partitioned_pairs: view.partitioned_pairs(),
             remirror_budget: self.remirror_budget(now),
+            feature_level: self.state.level().0,
+            installation: self.installation().map(|id| id.to_string()).unwrap_or_default(),
+            rolled_back: self.rolled_back().unwrap_or_default(),
             revision: None,
         })))
     }

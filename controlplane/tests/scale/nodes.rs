@@ -121,6 +121,7 @@ impl Nodes {
 
 fn registration(node: u32) -> v1::Registration {
     v1::Registration {
+        build: Some(v1::Build::current()),
         version: CLUSTER_PROTOCOL_VERSION,
         zone: "a".into(),
         node,
@@ -129,6 +130,7 @@ fn registration(node: u32) -> v1::Registration {
         primary_address: free_address(),
         replication_address: free_address(),
         rack: String::new(),
+        ..Default::default()
     }
 }
 

@@ -13,7 +13,7 @@ use ashlar_node_core::PeerProcess;
 use ashlar_types::NodeId;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::PeerAddress;
-use ashlar_types::message::data::{Lane, Network};
+use ashlar_types::message::data::{HelloRefusal, Lane, Network};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -201,9 +201,26 @@ impl DialError {
     }
 }
 
+/// Offers the newest version first, and the oldest if the peer runs an earlier release and the zone still allows that.
 async fn connect(
     net: &NetContext,
     target: DialTarget,
+) -> Result<(TcpStream, PeerProcess), DialError> {
+    let (oldest, newest) = hello::peer_versions(net.zone.level());
+    match connect_as(net, target, newest).await {
+        Err(DialError::Hello(HelloError::RefusedByPeer(HelloRefusal::Version { .. })))
+            if oldest != newest =>
+        {
+            connect_as(net, target, oldest).await
+        }
+        outcome => outcome,
+    }
+}
+
+async fn connect_as(
+    net: &NetContext,
+    target: DialTarget,
+    version: u16,
 ) -> Result<(TcpStream, PeerProcess), DialError> {
     let socket = if target.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
         .map_err(DialError::Connect)?;
@@ -216,7 +233,7 @@ async fn connect(
         .map_err(DialError::Connect)?;
     set_socket_options(&stream);
     let process =
-        hello::introduce(&stream, net, target.peer, (target.network, target.lane)).await?;
+        hello::introduce(&stream, net, target.peer, (target.network, target.lane), version).await?;
     Ok((stream.into_std().map_err(DialError::Connect)?, process))
 }
 

@@ -8,13 +8,14 @@ use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::tcp;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame};
-use ashlar_types::NodeId;
+use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::limit::STORES_PER_NODE_MAX;
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, Hello, HelloRefusal, HelloReply, HelloRole, INSPECT_PROTOCOL_VERSION,
-    Lane, Network,
+    INSTALLATION_PROTOCOL_VERSION, Lane, Network,
 };
-use bytes::BytesMut;
+use ashlar_types::{InstallationId, NodeId};
+use bytes::{Buf, BytesMut};
 use std::io;
 use std::time::Duration;
 use thiserror::Error;
@@ -53,6 +54,9 @@ pub(crate) enum HelloError {
     /// The peer refused the connection.
     #[error("rejected by the peer: {0}")]
     RefusedByPeer(HelloRefusal),
+    /// The peer belongs to a zone of the same name.
+    #[error("rejected: the peer belongs to installation {0}, not to this node's")]
+    Foreign(InstallationId),
     /// Another node is listening at the address.
     #[error("node {0} answers at this address")]
     OtherNode(NodeId),
@@ -73,6 +77,7 @@ impl HelloError {
             | Self::Refused(_)
             | Self::RefusedByPeer(_)
             | Self::OtherNode(_)
+            | Self::Foreign(_)
             | Self::Invalid(_) => true,
         }
     }
@@ -94,7 +99,17 @@ pub(crate) async fn receive(
     let Frame::Hello(hello) = first_frame(stream, input).await? else {
         return Err(HelloError::NotAHello);
     };
-    let admitted = match check(&hello, me, network, full) {
+    if hello.version == INSTALLATION_PROTOCOL_VERSION
+        && matches!(hello.role, HelloRole::Node { .. })
+    {
+        let theirs = read_until(stream, input, |input| Ok(input.try_get_u128_le().ok())).await?;
+        if theirs != 0 && net.zone.installation().is_some_and(|ours| ours.0 != theirs) {
+            send(stream, &Frame::HelloReply(HelloReply::Refused(HelloRefusal::Zone))).await?;
+            return Err(HelloError::Foreign(InstallationId(theirs)));
+        }
+    }
+    let checked = check_version(&hello, net.zone.level());
+    let admitted = match checked.and_then(|()| check(&hello, me, network, full)) {
         Ok(()) => identify(hello.role, net).await,
         Err(refusal) => Err(refusal),
     };
@@ -149,6 +164,24 @@ async fn identify(role: HelloRole, net: &NetContext) -> Result<Remote, HelloRefu
     }
 }
 
+/// The oldest and the newest hello that nodes exchange in a zone at this level.
+pub(super) const fn peer_versions(level: FeatureLevel) -> (u16, u16) {
+    let newest = INSTALLATION_PROTOCOL_VERSION;
+    (if level.allows(Feature::IdentifiedPeers) { newest } else { DATA_PROTOCOL_VERSION }, newest)
+}
+
+/// Clients of every release are accepted at every level.
+fn check_version(hello: &Hello, level: FeatureLevel) -> Result<(), HelloRefusal> {
+    let (oldest, newest) = match hello.role {
+        HelloRole::Client { .. } => (DATA_PROTOCOL_VERSION, INSPECT_PROTOCOL_VERSION),
+        HelloRole::Node { .. } => peer_versions(level),
+    };
+    if [oldest, newest].contains(&hello.version) {
+        return Ok(());
+    }
+    Err(HelloRefusal::Version { ours: oldest, theirs: hello.version })
+}
+
 fn check(
     hello: &Hello,
     me: NodeIdentity,
@@ -156,11 +189,6 @@ fn check(
     full: bool,
 ) -> Result<(), HelloRefusal> {
     let is_client = matches!(hello.role, HelloRole::Client { .. });
-    let may_inspect = is_client && hello.version == INSPECT_PROTOCOL_VERSION;
-    if hello.version != DATA_PROTOCOL_VERSION && !may_inspect {
-        let (ours, theirs) = (DATA_PROTOCOL_VERSION, hello.version);
-        return Err(HelloRefusal::Version { ours, theirs });
-    }
     if hello.zone != me.zone {
         return Err(HelloRefusal::Zone);
     }
@@ -179,11 +207,17 @@ pub(crate) async fn introduce(
     net: &NetContext,
     peer: NodeId,
     (network, lane): (Network, Lane),
+    version: u16,
 ) -> Result<PeerProcess, HelloError> {
     let (me, PeerProcess { stores, start }) = (net.me, net.process());
     let role = HelloRole::Node { node: me.node, stores, start, network, lane };
-    let hello = Hello { version: DATA_PROTOCOL_VERSION, zone: me.zone, role };
-    send(stream, &Frame::Hello(hello)).await?;
+    let mut queue = FrameQueue::default();
+    push_frame(&Frame::Hello(Hello { version, zone: me.zone, role }), &mut queue);
+    if version == INSTALLATION_PROTOCOL_VERSION {
+        let installation = net.zone.installation().map_or(0, |id| id.0);
+        queue.push_head(|out| out.extend(installation.to_le_bytes()));
+    }
+    flush(stream, queue).await?;
     let mut input = BytesMut::with_capacity(256);
     match first_frame(stream, &mut input).await? {
         Frame::HelloReply(HelloReply::Welcome { node, stores, start, .. }) if node == peer => {
@@ -206,10 +240,19 @@ pub(crate) async fn introduce(
 }
 
 async fn first_frame(stream: &TcpStream, input: &mut BytesMut) -> Result<Frame, HelloError> {
+    read_until(stream, input, |input| Ok(next_frame(input)?)).await
+}
+
+/// Reads until `take` finds what it needs in the input.
+async fn read_until<T>(
+    stream: &TcpStream,
+    input: &mut BytesMut,
+    take: impl Fn(&mut BytesMut) -> Result<Option<T>, CloseReason>,
+) -> Result<T, HelloError> {
     let read = async {
         loop {
-            if let Some(frame) = next_frame(input).map_err(CloseReason::from)? {
-                return Ok(frame);
+            if let Some(taken) = take(input)? {
+                return Ok(taken);
             }
             if input.len() >= HELLO_BYTES_MAX {
                 return Err(HelloError::NotAHello);
@@ -228,6 +271,10 @@ async fn first_frame(stream: &TcpStream, input: &mut BytesMut) -> Result<Frame, 
 async fn send(stream: &TcpStream, frame: &Frame) -> Result<(), HelloError> {
     let mut queue = FrameQueue::default();
     push_frame(frame, &mut queue);
+    flush(stream, queue).await
+}
+
+async fn flush(stream: &TcpStream, mut queue: FrameQueue) -> Result<(), HelloError> {
     let write = async {
         while !queue.write(|slices| stream.try_write_vectored(slices))? {
             stream.writable().await?;
@@ -261,7 +308,13 @@ mod tests {
                 }
                 None
             };
-            let dialler = introduce(&far, &peer, NodeId(1), (Network::Primary, Lane::Data));
+            let dialler = introduce(
+                &far,
+                &peer,
+                NodeId(1),
+                (Network::Primary, Lane::Data),
+                INSTALLATION_PROTOCOL_VERSION,
+            );
             let (is_accepted, _unanswered, welcome) = tokio::join!(node, machine, dialler);
             assert_eq!([is_accepted, welcome.is_ok()], [is_running; 2]);
         }
@@ -284,13 +337,12 @@ mod tests {
         assert_eq!(check(&foreign, me, replication, true), Err(HelloRefusal::Zone));
         let newer = Hello { version: 9, ..foreign };
         let version = HelloRefusal::Version { ours: DATA_PROTOCOL_VERSION, theirs: 9 };
-        assert_eq!(check(&newer, me, replication, true), Err(version));
+        assert_eq!(check_version(&newer, FeatureLevel::HIGHEST), Err(version));
     }
 
     #[test]
     fn a_client_may_compare_replicas_and_a_node_of_that_version_is_unknown() {
         let zone = "a".parse().unwrap();
-        let me = NodeIdentity { zone, node: NodeId(1), start: StartNumber(1) };
         let (volume, generation) = (VolumeId { zone, uuid: 1 }, Generation::READER);
         let client =
             HelloRole::Client { volume, generation, session: SessionId(1), token: Vec::new() };
@@ -303,8 +355,35 @@ mod tests {
         };
         let (ours, theirs) = (DATA_PROTOCOL_VERSION, INSPECT_PROTOCOL_VERSION);
         let hello = |role| Hello { version: theirs, zone, role };
-        assert_eq!(check(&hello(client), me, Network::Primary, false), Ok(()));
+        assert_eq!(check_version(&hello(client), FeatureLevel::HIGHEST), Ok(()));
         let refusal = HelloRefusal::Version { ours, theirs };
-        assert_eq!(check(&hello(node), me, Network::Primary, false), Err(refusal));
+        assert_eq!(check_version(&hello(node.clone()), FeatureLevel::LOWEST), Err(refusal));
+        let released = Hello { version: DATA_PROTOCOL_VERSION, zone, role: node };
+        assert_eq!(check_version(&released, FeatureLevel::LOWEST), Ok(()));
+        assert!(check_version(&released, FeatureLevel(2)).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_peer_of_another_installation_is_refused() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let far = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let near = listener.accept().await.unwrap().0;
+        let (net, mut peer) = (NetContext::of_test().0, NetContext::of_test().0);
+        peer.me.node = NodeId(2);
+        net.zone.join(InstallationId(1)).unwrap();
+        peer.zone.join(InstallationId(2)).unwrap();
+        let mut input = BytesMut::new();
+        let (accepted, dialled) = tokio::join!(
+            receive(&near, &net, Network::Primary, false, &mut input),
+            introduce(
+                &far,
+                &peer,
+                NodeId(1),
+                (Network::Primary, Lane::Data),
+                INSTALLATION_PROTOCOL_VERSION
+            )
+        );
+        assert!(matches!(accepted, Err(HelloError::Foreign(InstallationId(2)))));
+        assert!(matches!(dialled, Err(HelloError::RefusedByPeer(HelloRefusal::Zone))));
     }
 }

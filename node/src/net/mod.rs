@@ -17,6 +17,7 @@ mod padding;
 pub(crate) mod table;
 
 use crate::admission::Admission;
+use crate::identity::ZoneIdentity;
 use crate::sessions::SessionEnd;
 use crate::startup_gate::StartupGate;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
@@ -154,6 +155,8 @@ pub(crate) struct NetContext {
     pub(crate) stores: watch::Receiver<Vec<StoreId>>,
     /// Decides which clients may connect.
     pub(crate) admission: Arc<Admission>,
+    /// Decides which nodes may connect.
+    pub(crate) zone: Arc<ZoneIdentity>,
     /// Makes clients wait after a start.
     pub(crate) startup_gate: StartupGate,
     /// To the machine's thread.
@@ -185,6 +188,7 @@ impl NetContext {
             me: NodeIdentity { zone, node: NodeId(1), start },
             stores: watch::channel(vec![StoreId(5)]).1,
             admission: Arc::new(Admission::empty()),
+            zone: Arc::default(),
             startup_gate: crate::startup_gate::channel(false, Duration::ZERO).1,
             data_events,
             beat_events: mpsc::channel(1).0,

@@ -129,6 +129,7 @@ impl Rig {
             table,
             beats,
             working_stores: living,
+            failed_stores: Arc::default(),
             admission: Arc::new(Admission::empty()),
             relayed: mpsc::channel(1).0,
             waker: Waker::noop().clone(),

@@ -24,6 +24,8 @@ impl From<&Registration> for v1::Registration {
             primary_address: registration.primary_address.clone(),
             replication_address: registration.replication_address.clone(),
             rack: registration.rack.clone(),
+            build: Some(v1::Build::current()),
+            ..Self::default()
         }
     }
 }
@@ -206,7 +208,7 @@ impl From<&ControlDown> for v1::NodeDown {
                 })
             }
         };
-        Self { term: 0, message: Some(message) }
+        Self { term: 0, stamp: None, message: Some(message) }
     }
 }
 

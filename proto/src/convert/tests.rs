@@ -228,7 +228,7 @@ fn everything_the_control_plane_says_survives_the_wire() {
 #[test]
 fn empty_messages_and_unknown_states_are_refused() {
     assert!(NodeMessage::try_from(&v1::NodeUp { message: None }).is_err());
-    assert!(Order::try_from(&v1::NodeDown { term: 1, message: None }).is_err());
+    assert!(Order::try_from(&v1::NodeDown { term: 1, ..Default::default() }).is_err());
     let message = ControlDown::Members(Vec::new());
     let without_term = Order { term: ControlTerm(0), message };
     let wire = v1::NodeDown::from(&without_term);

@@ -146,6 +146,11 @@ fn a_limit_is_written_as_version_14_has_it() {
 }
 
 #[test]
+fn a_feature_level_is_written_as_version_15_has_it() {
+    holds("0f0009000000000000001702000000", 15, ZoneAction::RaiseLevel { level: 2 });
+}
+
+#[test]
 fn replicas_that_are_away_are_written_as_version_6_has_them() {
     let replica = |node: u32| ReplicaId {
         node: NodeId(node),

@@ -156,7 +156,7 @@ async fn removal_at_risk_is_refused_by_name_and_dry_runs_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_removed_only_if_every_member_says_that_it_knows_the_call() {
+async fn the_feature_level_lets_a_node_be_removed_while_a_member_is_down() {
     let mut zone = Zone::start(3, 4).await;
     let leader = zone.status().await.leader;
     let away = (1..=3).find(|id| *id != leader).unwrap();
@@ -169,19 +169,10 @@ async fn a_node_is_removed_only_if_every_member_says_that_it_knows_the_call() {
     zone.stop_member(away).await;
     let removal =
         v1::RemoveNodeRequest { node: 4, client_token: "remove-4".into(), ..Default::default() };
-    let refused = zone.cluster(there).remove_node(removal.clone()).await.unwrap_err();
-    assert!(refused.message().contains(&format!("member {away} does not answer")), "{refused:?}");
-    assert_eq!(reason::<()>(Err(refused)), Reason::UnsupportedVersion);
-
-    zone.start_member(away);
-    zone.until("it is back", |status| {
-        status.members.iter().any(|member| member.id == away && member.reachable)
-    })
-    .await;
-    // The second call is a retry of the first. A member that stalls for a second does not answer either.
+    // The second call is a retry of the first.
     for _ in 0..2 {
         let call = async || zone.cluster(there).remove_node(removal.clone()).await;
-        let removed = repeat_while(Reason::UnsupportedVersion, call).await.unwrap().into_inner();
+        let removed = repeat_while(Reason::NoQuorum, call).await.unwrap().into_inner();
         assert_eq!((removed.node, removed.dry_run), (4, false));
     }
     assert_eq!(zone.status().await.nodes.len(), 3);

@@ -409,6 +409,7 @@ async fn an_operators_word_that_the_client_before_is_fenced_ends_the_wait() {
 async fn nodes_that_introduce_themselves_wrongly_are_told_why() {
     let mut zone = Zone::start(3, 3).await;
     let good = v1::Registration {
+        build: Some(v1::Build::current()),
         version: ashlar_types::message::cluster::CLUSTER_PROTOCOL_VERSION,
         zone: "a".into(),
         node: 7,
@@ -417,6 +418,7 @@ async fn nodes_that_introduce_themselves_wrongly_are_told_why() {
         primary_address: zone.new_address(),
         replication_address: zone.new_address(),
         rack: String::new(),
+        ..Default::default()
     };
     let first = zone.status().await.nodes.into_iter().find(|node| node.id == 1).unwrap();
     let taken = v1::Registration { stores: vec![first.store], ..good.clone() };

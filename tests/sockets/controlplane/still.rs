@@ -93,6 +93,7 @@ async fn open(
     ports: &[String; 2],
 ) -> (mpsc::Sender<v1::NodeUp>, Streaming<v1::NodeDown>) {
     let registration = v1::Registration {
+        build: Some(v1::Build::current()),
         version: ashlar_types::message::cluster::CLUSTER_PROTOCOL_VERSION,
         zone: "a".into(),
         node,
@@ -101,6 +102,7 @@ async fn open(
         primary_address: ports[0].clone(),
         replication_address: ports[1].clone(),
         rack: String::new(),
+        ..Default::default()
     };
     let (sender, messages) = mpsc::channel(1);
     let message = Some(v1::node_up::Message::Registration(registration));

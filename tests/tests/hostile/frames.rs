@@ -8,7 +8,7 @@ use super::rng::Rng;
 use ashlar_proto::frame::{Frame, FrameQueue, HEADER_BYTES, next_frame, push_frame};
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, DataMessage, Hello, HelloRefusal, HelloReply, HelloRole,
-    INSPECT_PROTOCOL_VERSION, Lane, Network, RequestFence,
+    INSPECT_PROTOCOL_VERSION, INSTALLATION_PROTOCOL_VERSION, Lane, Network, RequestFence,
 };
 use ashlar_types::{
     BlockRange, ChunkId, ChunkIndex, Epoch, Generation, Lsn, NodeId, RequestId, SessionId,
@@ -58,6 +58,10 @@ fn framed(kind: u8, body: &[u8]) -> Vec<u8> {
 fn encoded(frame: &Frame) -> Vec<u8> {
     let mut queue = FrameQueue::default();
     push_frame(frame, &mut queue);
+    if let Frame::Hello(Hello { role: HelloRole::Node { .. }, .. }) = frame {
+        // It has no installation yet, so it gets past the handshake.
+        queue.push_head(|out| out.extend([0; 16]));
+    }
     let mut slices = [IoSlice::new(&[]); 4];
     let used = queue.io_slices(&mut slices);
     slices[..used].iter().flat_map(|slice| slice.to_vec()).collect()
@@ -171,7 +175,7 @@ fn stranger(rng: &mut Rng, world: &World, lane: Lane) -> Hello {
         network: Network::Replication,
         lane,
     };
-    Hello { version: DATA_PROTOCOL_VERSION, zone: world.zone, role }
+    Hello { version: INSTALLATION_PROTOCOL_VERSION, zone: world.zone, role }
 }
 
 fn hellos() -> Vec<Kind> {

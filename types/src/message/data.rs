@@ -39,11 +39,12 @@ pub const DATA_PROTOCOL_VERSION: u16 = 6;
 
 /// Version in the hello of a client that sends [`DataMessage::Inspect`]. It is otherwise identical to
 /// [`DATA_PROTOCOL_VERSION`], which all other senders use, so that releases with and without that request interoperate.
-/// A release without it rejects such a client with a version error. The next format change must use a number above
-/// both, and replaces both.
+/// A release without it rejects such a client with a version error.
 pub const INSPECT_PROTOCOL_VERSION: u16 = 7;
 
-const _: () = assert!(DATA_PROTOCOL_VERSION != INSPECT_PROTOCOL_VERSION);
+/// Version in the hello of a node that sends its [`crate::InstallationId`] right after it: 16 bytes, zero if it has none
+/// yet. It is otherwise identical to [`DATA_PROTOCOL_VERSION`].
+pub const INSTALLATION_PROTOCOL_VERSION: u16 = 8;
 
 /// Which of a node's two networks a connection runs over (design.md section 2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,8 +79,8 @@ pub enum Lane {
 /// First frame from the side that dialled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// [`DATA_PROTOCOL_VERSION`] of the dialling side, or [`INSPECT_PROTOCOL_VERSION`] of a client;
-    /// the receiver refuses any other version.
+    /// [`DATA_PROTOCOL_VERSION`], [`INSPECT_PROTOCOL_VERSION`] of a client, or [`INSTALLATION_PROTOCOL_VERSION`] of a
+    /// node.
     pub version: u16,
     /// The zone that the dialling side expects.
     pub zone: ZoneId,

@@ -9,13 +9,13 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 /// The last release: `CHANGELOG.md` is about upgrades from it.
-const COMMIT: &str = "69206d0";
+const COMMIT: &str = "98057294";
 
 /// Builds the binary if necessary and returns its path. `None` if the repository lacks that commit.
 ///
 /// # Errors
 /// If the build fails.
-pub(super) fn program() -> anyhow::Result<Option<PathBuf>> {
+pub(crate) fn program() -> anyhow::Result<Option<PathBuf>> {
     let folder = crate::target_folder().join("released");
     let (sources, program) = (folder.join(COMMIT), folder.join(format!("ashlar-{COMMIT}")));
     if program.exists() {
@@ -27,10 +27,10 @@ pub(super) fn program() -> anyhow::Result<Option<PathBuf>> {
         git
     };
     if !git().args(["cat-file", "-e", COMMIT]).output().is_ok_and(|found| found.status.success()) {
-        eprintln!("skipping --other-release: commit {COMMIT} is not in the history");
+        eprintln!("cannot build the last release: commit {COMMIT} is not in the history");
         return Ok(None);
     }
-    eprintln!("building release {COMMIT} (once, about ten minutes)");
+    eprintln!("building release {COMMIT} (once, a few minutes)");
     fs::create_dir_all(&sources)?;
     let archive = sources.join("sources.tar");
     run(git().args(["archive", COMMIT, "--output"]).arg(&archive))?;
@@ -53,7 +53,7 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
 mod tests {
     #[test]
     fn it_is_the_release_of_the_changelog() {
-        let line = format!("For upgrades from commit {}.", super::COMMIT);
+        let line = format!("## From commit {}", super::COMMIT);
         assert!(include_str!("../../../CHANGELOG.md").contains(&line));
     }
 }

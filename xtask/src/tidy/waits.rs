@@ -64,7 +64,6 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
             ("cli/src/watch.rs", 1),
             ("client/src/control.rs", 1),
             ("client/src/task/poll.rs", 1),
-            ("controlplane/src/calls/compatibility.rs", 1),
         ],
     ),
     (

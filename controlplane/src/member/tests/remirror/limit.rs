@@ -59,8 +59,7 @@ fn a_limit_outlives_restarts_and_a_repeated_call_does_not_bring_it_back() {
 
 #[test]
 fn a_limit_waits_for_a_member_that_may_be_of_an_earlier_release_unless_it_is_forced() {
-    let mut world = World::new(83);
-    world.settle();
+    let mut world = World::at_lowest_level(83);
     world.crash(1 + world.serving().unwrap() % 3);
     let dry = Request::LimitRemirrors(v1::LimitRemirrorsRequest {
         limit: Some(stop()),

@@ -1,0 +1,71 @@
+//! Which file systems are mounted on this host, and which should be.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+/// The mount point of the file system that holds `path`, or would if it were created.
+#[must_use]
+pub fn mount_point_of(path: &Path) -> Option<PathBuf> {
+    // First, because looking at the path may trigger an automount.
+    let path = resolved(path);
+    deepest(&std::fs::read("/proc/thread-self/mounts").ok()?, &path)
+}
+
+/// The mount point that `path` belongs on although nothing is mounted there: `remembered`, or else one in `/etc/fstab`.
+#[must_use]
+pub fn missing_mount(path: &Path, remembered: Option<&Path>) -> Option<PathBuf> {
+    let present = mount_point_of(path)?;
+    let listed =
+        std::fs::read("/etc/fstab").ok().and_then(|table| deepest(&table, &resolved(path)));
+    let mut expected = remembered.map(Path::to_owned).into_iter().chain(listed);
+    expected.find(|expected| *expected != present && expected.starts_with(&present))
+}
+
+/// The absolute path without symbolic links, as far as it exists.
+fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let through =
+        |known: &Path| Some(known.canonicalize().ok()?.join(path.strip_prefix(known).ok()?));
+    path.ancestors().find_map(through).unwrap_or_else(|| path.clone())
+}
+
+/// The deepest mount point at or above `path` in a table in the format of fstab(5).
+fn deepest(table: &[u8], path: &Path) -> Option<PathBuf> {
+    let lines = table.split(|byte| *byte == b'\n');
+    let points = lines.filter_map(|line| {
+        let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
+        fields.next().filter(|source| !source.starts_with(b"#"))?;
+        fields.next().map(unescaped)
+    });
+    points.filter(|point| path.starts_with(point)).max_by_key(|point| point.components().count())
+}
+
+/// Mount tables write white space and backslashes as three octal digits.
+fn unescaped(mut field: &[u8]) -> PathBuf {
+    let mut bytes = Vec::new();
+    loop {
+        let (byte, rest) = match field {
+            [b'\\', high @ b'0'..=b'3', middle @ b'0'..=b'7', low @ b'0'..=b'7', rest @ ..] => {
+                ((high & 7) << 6 | (middle & 7) << 3 | low & 7, rest)
+            }
+            [byte, rest @ ..] => (*byte, rest),
+            [] => return OsString::from_vec(bytes).into(),
+        };
+        bytes.push(byte);
+        field = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_belongs_to_the_deepest_mount_point_above_it() {
+        let table = b"a / ext4\n #b /srv xfs\n\nc\t/srv/disk\\0401/  xfs\nd none swap\n";
+        let of = |path: &str| deepest(table, Path::new(path)).unwrap();
+        assert_eq!(of("/srv/disk 1/store"), Path::new("/srv/disk 1"));
+        assert_eq!(of("/srv/disk 10"), Path::new("/"));
+    }
+}

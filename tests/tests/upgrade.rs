@@ -1,0 +1,96 @@
+//! A rolling upgrade from the last release, a rollback, and the end of rollback, all under a verifying writer whose
+//! client stays at that release.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
+
+use std::fs;
+use std::time::Duration;
+
+use ashlar_tests::cluster::Cluster;
+use ashlar_tests::needs::{self, Need};
+use ashlar_tests::wait;
+use ashlar_tests::writer::{self, Writer};
+use serde_json::Value;
+
+use crate::identity::{wait_for_log, wait_for_output};
+use crate::released;
+
+const WITHIN: Duration = Duration::from_secs(120);
+const SERVERS: [&str; 7] =
+    ["node-1", "member-1", "node-2", "member-2", "node-3", "member-3", "node-4"];
+
+fn restart(cluster: &Cluster, process: &str, as_released: bool) {
+    let mark = cluster.folder().join("run/releases").join(process);
+    if as_released { fs::write(mark, "") } else { fs::remove_file(mark) }.unwrap();
+    cluster.must(&["dev", "stop", process]);
+    cluster.must(&["dev", "start", process]);
+}
+
+fn roll(cluster: &Cluster, processes: &[&str], as_released: bool, writer: &Writer) {
+    for process in processes {
+        restart(cluster, process, as_released);
+        let before = writer.count();
+        wait::until("writes to go on", WITHIN, || (writer.count() > before + 50).then_some(()));
+        cluster.wait_whole(WITHIN);
+    }
+}
+
+#[test]
+fn a_zone_is_upgraded_rolled_back_and_finalized_under_a_released_client() {
+    let Ok(old) = std::env::var("ASHLAR_RELEASED_BIN") else {
+        return needs::skip("upgrade", "set ASHLAR_RELEASED_BIN=$(cargo xtask released)");
+    };
+    if !needs::has_all("upgrade", &[released::NEEDS, &[Need::Fuse]].concat()) {
+        return;
+    }
+    let arguments = ["--no-mount", "--other-release", &old];
+    let cluster = Cluster::start_stored(&arguments, |folder| released::unpack("98057294", folder));
+    let as_released = |arguments: &[&str]| {
+        let mut command = cluster.netns().command(&old);
+        let output =
+            command.args(arguments).env("ASHLAR_DEV_DIR", cluster.folder()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    SERVERS.iter().for_each(|process| restart(&cluster, process, true));
+    cluster.wait_whole(WITHIN);
+    assert!(
+        cluster.answer(&["upgrade", "finalize"]).2.contains("runs a release without this call")
+    );
+    as_released(&["attach", "kept"]);
+    let file = cluster.fuse_file("kept");
+    let writer = Writer::start_apart(&file, 256, 127);
+
+    roll(&cluster, &SERVERS, false, &writer);
+    roll(&cluster, &SERVERS, true, &writer);
+    roll(&cluster, &SERVERS[..6], false, &writer);
+    wait_for_output(
+        &cluster,
+        &["upgrade", "finalize", "--force"],
+        "node-4 runs an earlier release",
+    );
+    wait_for_output(&cluster, &["health"], "an earlier release: a-node-4");
+    roll(&cluster, &["node-4"], false, &writer);
+    let version: Value = serde_json::from_str(&cluster.must(&["version", "-o", "json"])).unwrap();
+    wait::until_ok("all servers and the client of demo to be listed", WITHIN, || {
+        let status: Value =
+            serde_json::from_str(&cluster.must(&["upgrade", "status", "-o", "json"])).unwrap();
+        assert_eq!(status["zones"][0]["feature_level"], 1);
+        let is_new = |one: &&Value| {
+            one["version"] == version["version"] && one["commit"] == version["commit"]
+        };
+        let new = status["zones"][0]["processes"].as_array().unwrap().iter().filter(is_new).count();
+        if new == SERVERS.len() + 1 { Ok(()) } else { Err(status) }
+    });
+    wait_for_output(&cluster, &["upgrade", "finalize"], "is now at feature level");
+
+    restart(&cluster, "node-4", true);
+    wait_for_output(&cluster, &["status"], "upgrade the node");
+    restart(&cluster, "member-3", true);
+    wait_for_log(&cluster, "member-3", "this release reads up to");
+    roll(&cluster, &["node-4", "member-3"], false, &writer);
+    let seen = writer.finish();
+    assert_eq!(seen.error, None);
+    as_released(&["detach", "kept"]);
+    as_released(&["attach", "kept"]);
+    writer::assert_there(&file, &seen);
+    as_released(&["detach", "kept"]);
+}

@@ -1,0 +1,49 @@
+//! The feature level: which messages and formats the processes of a zone may use.
+//!
+//! A zone commits one level, and only `ashlar upgrade finalize` raises it. Until then an upgraded process writes
+//! nothing that the release before cannot read, so the upgrade can be rolled back.
+
+use core::fmt;
+
+/// A zone's feature level. It never decreases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeatureLevel(pub u32);
+
+/// What not every supported release understands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Nodes accept only peers that name their installation.
+    IdentifiedPeers,
+    /// A replica records where a new primary continued its history.
+    ResumePoints,
+    /// Replicas are compared by a digest of their content, not of their checksums.
+    ContentDigests,
+    /// A rescued control plane adopts chunks that only nodes know.
+    RescueAdoption,
+}
+
+impl FeatureLevel {
+    /// The level of releases that know no levels, and the lowest that this build supports.
+    pub const LOWEST: Self = Self(1);
+    /// The highest level that this build supports.
+    pub const HIGHEST: Self = Self(2);
+
+    /// Whether every member and node of a zone at this level supports the feature.
+    #[must_use]
+    pub const fn allows(self, feature: Feature) -> bool {
+        let since = match feature {
+            Feature::IdentifiedPeers
+            | Feature::ResumePoints
+            | Feature::ContentDigests
+            | Feature::RescueAdoption => 2,
+        };
+        self.0 >= since
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
