@@ -76,15 +76,20 @@ fn a_missing_mount_is_refused_by_name_and_an_empty_disk_is_accepted() {
     let [store, disk, empty] = ["node-1/store", "disk", "empty"].map(|path| data(&cluster, path));
     let node = || cluster.must_status()["nodes"][0].clone();
     let before = node();
+    for other in ["node-2", "node-3", "node-4"] {
+        while_stopped(&cluster, other, || cluster.configure(other, "readopt_window_seconds", 600));
+    }
     while_stopped(&cluster, "node-1", || {
         fs::create_dir(&disk).unwrap();
         swap(&store, &disk);
         run("mount", "--bind", &[&disk, &store]);
     });
     wait::until("it to register", WITHIN, || (node()["start"] != before["start"]).then_some(()));
+    cluster.wait_whole(WITHIN);
     while_stopped(&cluster, "node-1", || run("umount", "-l", &[&store]));
     wait_for_output(&cluster, &["health"], &format!("{} is not mounted", store.display()));
     assert_eq!(fs::read_dir(&store).unwrap().count(), 0);
+    wait::until("its replicas to be rebuilt", WITHIN, || (node()["replicas"] == 0).then_some(()));
     fs::create_dir(&empty).unwrap();
     while_stopped(&cluster, "node-1", || run("mount", "--bind", &[&empty, &store]));
     wait_for_output(&cluster, &["status"], "zone a: ok");

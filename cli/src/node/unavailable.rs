@@ -48,6 +48,7 @@ impl AwayNode {
             return None;
         }
         let anew = rebuild_time_text(node.heartbeat_millis_ago, window);
+        let has_failed = |id: &str| node.failed_stores.iter().any(|failed| failed.store == id);
         let (state, next) = match node.state() {
             v1::NodeState::Up => (
                 "up, but cut off",
@@ -55,6 +56,12 @@ impl AwayNode {
             ),
             v1::NodeState::Dead if node.replicas == 0 => {
                 ("dead", "start it, or remove it (`ashlar node remove`): no replica is missing")
+            }
+            v1::NodeState::Dead
+                if node.stores.iter().all(|store| has_failed(&store.id))
+                    && !node.stores.is_empty() =>
+            {
+                ("dead", "mount or replace its disks; its replicas are rebuilt without delay")
             }
             v1::NodeState::Dead => ("dead", anew.as_str()),
             v1::NodeState::Unspecified | v1::NodeState::Unknown => {

@@ -166,6 +166,17 @@ impl Observations {
         self.clients.insert(volume, (generation, now));
     }
 
+    /// A node exits because all its stores have failed. True if that is news.
+    pub fn on_storeless(&mut self, node: NodeId) -> bool {
+        !core::mem::replace(&mut self.nodes.entry(node).or_default().is_storeless, true)
+    }
+
+    /// Whether that was the last word of a node.
+    #[must_use]
+    pub fn is_storeless(&self, node: NodeId) -> bool {
+        self.node(node).is_some_and(|node| node.is_storeless)
+    }
+
     /// When the client with this attachment called last.
     #[must_use]
     pub fn client_last_seen(&self, volume: VolumeId, generation: Generation) -> Option<Time> {

@@ -160,9 +160,13 @@ impl RemirrorContext<'_> {
         format!("{in_sync} of {wanted} replicas are in sync: {lost}")
     }
 
+    fn has_lost_disk(&self, replica: ReplicaId) -> bool {
+        self.state.is_store_gone(replica) || self.seen.is_storeless(replica.node)
+    }
+
     fn lost(&self, replica: ReplicaId) -> String {
         let node = replica.node;
-        if self.state.is_store_gone(replica) {
+        if self.has_lost_disk(replica) {
             return format!("{node} has lost its disk");
         }
         let how = match self.verdicts.get(&node) {
@@ -193,7 +197,7 @@ impl RemirrorContext<'_> {
     /// A replica is missing, but none is being filled.
     fn wait(&self, config: &ChunkConfig) -> (RemirrorState, Vec<NodeId>, String) {
         let may_return = config.stale.iter().map(|(replica, _)| *replica);
-        let may_return = may_return.filter(|replica| !self.state.is_store_gone(*replica));
+        let may_return = may_return.filter(|replica| !self.has_lost_disk(*replica));
         let (back, away): (Vec<NodeId>, Vec<NodeId>) =
             may_return.map(|replica| replica.node).partition(|node| self.follows(*node));
         let primary = config.primary.node;

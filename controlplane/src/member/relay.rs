@@ -9,7 +9,7 @@
 //! are skipped.
 
 use super::due::DueOrders;
-use super::sessions::peers;
+use super::sessions::peers_for_nodes;
 use super::{Member, MemberOutput, Now, SessionKey};
 use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::observe::{HEARTBEAT_TIMEOUT, Observations};
@@ -180,7 +180,8 @@ impl Member {
             relay.greeted = now.time;
             let greeting = greeting.get_or_insert_with(|| {
                 let members = members.cloned().map(ControlDown::Members);
-                let peers = Some(peers(&self.state)).filter(|peers| peers.len() <= PEERS_MAX);
+                let peers = Some(peers_for_nodes(&self.state, &lead.seen))
+                    .filter(|peers| peers.len() <= PEERS_MAX);
                 let search = Some(ControlDown::Search(search));
                 [
                     peers.map(ControlDown::Peers),

@@ -11,6 +11,7 @@ use super::{Member, MemberOutput, NodeDetails, Now, SessionKey, upgrade};
 use crate::errors;
 use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::command::{NodeRecord, ZoneAction};
+use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::state::{NODES_MAX, ZoneState};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::limit::{STORES_PER_NODE_MAX, is_rack_label};
@@ -114,12 +115,13 @@ impl Member {
             return;
         }
         let is_ours = details.installation.is_none_or(|theirs| Some(theirs) == self.installation());
-        let processes = &mut leading(&mut self.lead).processes;
+        let lead = leading(&mut self.lead);
         let events =
             if is_ours && registration.stores.is_empty() && !details.failed_stores.is_empty() {
-                processes.on_node(node, details)
+                lead.peers_due |= lead.seen.on_storeless(node);
+                lead.processes.on_node(node, details)
             } else {
-                processes.on_refused(node, &error.message).into_iter().collect()
+                lead.processes.on_refused(node, &error.message).into_iter().collect()
             };
         self.note_events(now, events);
     }
@@ -303,11 +305,12 @@ impl Member {
             out.push(MemberOutput::CloseNode { session, error });
         }
         tracing::info!(%node, "node stream opened");
+        lead.peers_due |= lead.seen.is_storeless(node);
         lead.seen.on_connected(now.time, node);
         lead.plan_due = true;
         let term = ControlTerm(lead.term);
         let mut tell = |message| out.push(MemberOutput::Node { session: key, term, message });
-        tell(ControlDown::Peers(peers(&self.state)));
+        tell(ControlDown::Peers(peers_for_nodes(&self.state, &lead.seen)));
         self.key.public_key_message(&self.state).into_iter().for_each(&mut tell);
         if let Some(members) = self.changed_addresses() {
             tell(ControlDown::Members(members));
@@ -425,7 +428,8 @@ impl Member {
         let members = self.changed_addresses();
         self.greet_relayed(now, members.as_ref(), out);
         let Some(lead) = &mut self.lead else { return };
-        let peers = std::mem::take(&mut lead.peers_due).then(|| peers(&self.state));
+        let peers =
+            std::mem::take(&mut lead.peers_due).then(|| peers_for_nodes(&self.state, &lead.seen));
         let key = std::mem::take(&mut lead.key_due)
             .then(|| self.key.public_key_message(&self.state))
             .flatten();
@@ -486,6 +490,15 @@ impl NodeSession {
         }
         has_room
     }
+}
+
+/// Addresses of all nodes, with a mark on those whose stores have all failed.
+pub(super) fn peers_for_nodes(state: &ZoneState, seen: &Observations) -> Vec<PeerAddress> {
+    let mut all = peers(state);
+    all.iter_mut()
+        .filter(|peer| seen.is_storeless(peer.node))
+        .for_each(|peer| peer.store = StoreId(0));
+    all
 }
 
 /// Addresses of all nodes.

@@ -536,6 +536,8 @@ impl DataCore {
                 }
             }
             ControlDown::Peers(peers) => {
+                let storeless = peers.iter().filter(|peer| peer.store == StoreId(0));
+                self.peers.storeless = storeless.map(|peer| peer.node).collect();
                 for peer in peers.iter().filter(|peer| peer.node != self.me.node) {
                     self.peers.watch(now, peer.node);
                 }

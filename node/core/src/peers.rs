@@ -184,6 +184,8 @@ pub struct Peers {
     route_change_count: u64,
     /// When a pair last left a primary network that was up.
     overflowed: Time,
+    /// Nodes that have exited because all their stores failed, according to the control plane.
+    pub(crate) storeless: Vec<NodeId>,
 }
 
 impl Peers {

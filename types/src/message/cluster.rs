@@ -410,7 +410,7 @@ impl SearchBudget {
 pub struct PeerAddress {
     /// The node.
     pub node: NodeId,
-    /// The first of its stores.
+    /// The first of its stores. Zero tells its peers that all have failed, so that they do not wait for it.
     pub store: StoreId,
     /// `ip:port` on the primary network.
     pub primary_address: String,

@@ -41,6 +41,8 @@ pub struct ObservedNode {
     pub heard_since: Time,
     /// Its stores as of its last heartbeat.
     pub stores: Vec<StoreState>,
+    /// It has exited because all its stores failed.
+    pub is_storeless: bool,
     /// Whether it is still freeing the space of erased replicas.
     pub(super) freeing: FreeingProgress,
     /// The peer that last relayed its heartbeat, and when.
@@ -69,6 +71,7 @@ impl ObservedNode {
         let has_rested = now.since(self.connection_changed) >= RESTART_AWAITED;
         self.unsteady_since = self.unsteady_since.filter(|_| !has_rested).or(Some(now));
         (self.connected, self.connection_changed) = (connected, now);
+        self.is_storeless &= !connected;
     }
 
     /// Whether both its ports refused the control plane after `since`.

@@ -432,9 +432,10 @@ fn awaits_restart(change: &Change, context: &Context<'_>) -> bool {
         && context.peers.silent_for(context.now, node) < RESTART_AWAITED
 }
 
-/// Whether a replica's node is absent, or still has the replica's store.
+/// Whether a replica's node is absent for an unknown reason, or still has the replica's store.
 fn may_return(replica: ReplicaId, context: &Context<'_>) -> bool {
-    context.peers.process(replica.node).is_none_or(|process| process.has_store_of(replica))
+    !context.peers.storeless.contains(&replica.node)
+        && context.peers.process(replica.node).is_none_or(|process| process.has_store_of(replica))
 }
 
 /// Whether a change removes or demotes an in-sync replica because the others wait for it.
