@@ -8,19 +8,16 @@ use ashlar_client::VolumeOptions;
 use ashlar_client::control::{ControlPlane, VolumeMap};
 use ashlar_client::volume::client_token;
 use ashlar_env::rng::{Rng, SeededRng};
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
 };
 use ashlar_proto::connector::TcpConnector;
-use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 
 use crate::backends::ProcessRole;
 
@@ -104,22 +101,18 @@ impl ZoneApi {
         &self.endpoints
     }
 
-    async fn call<T, F, R>(&mut self, within: Duration, call: F) -> Result<T, CallError>
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
+    async fn call<R: Rpc>(&mut self, within: Duration, request: &R) -> Result<R::Reply, CallError> {
         let each = PerMemberTimeout::AtMost(ANSWER_WITHIN);
-        self.call_with(CallLimits { within, each }, call).await
+        self.call_with(CallLimits { within, each }, request).await
     }
 
-    async fn call_with<T, F, R>(&mut self, limits: CallLimits, call: F) -> Result<T, CallError>
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
+    async fn call_with<R: Rpc>(
+        &mut self,
+        limits: CallLimits,
+        request: &R,
+    ) -> Result<R::Reply, CallError> {
         let may_ask_next = |failed: &FailedTry<'_>| failed.status.is_none_or(is_worth_retrying);
-        self.client.call(limits, may_ask_next, call).await
+        self.client.call(limits, may_ask_next, |channel| request.send(channel)).await
     }
 
     /// State of the zone, as its leader sees it.
@@ -145,12 +138,7 @@ impl ZoneApi {
 
     async fn status_with(&mut self, limits: CallLimits) -> anyhow::Result<v1::GetStatusResponse> {
         let request = v1::GetStatusRequest { zone: self.zone.clone(), ..Default::default() };
-        let answer = self.call_with(limits, |channel| {
-            let request = request.clone();
-            let client = ClusterServiceClient::new(channel);
-            let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-            async move { client.get_status(request).await }
-        });
+        let answer = self.call_with(limits, &request);
         answer.await.map_err(explain)
     }
 
@@ -236,10 +224,7 @@ impl ZoneApi {
     ) -> Result<String, CallError> {
         let (client_token, zone) = (client_token(), self.zone.clone());
         let request = v1::CreateVolumeRequest { client_token, zone, ..request };
-        let answer = self.call(within, |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).create_volume(request).await }
-        });
+        let answer = self.call(within, &request);
         Ok(answer.await?.volume.unwrap_or_default().id)
     }
 
@@ -268,10 +253,7 @@ impl ZoneApi {
         };
         let each = PerMemberTimeout::AtMost(ANSWER_WITHIN);
         let limits = CallLimits { within: ANSWER_WITHIN, each };
-        let answer = self.client.call(limits, may_ask_next, |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).create_volume(request).await }
-        });
+        let answer = self.client.call(limits, may_ask_next, |channel| request.send(channel));
         match answer.await {
             Ok(_) => Err(anyhow!("a volume of {size_bytes} bytes was created")),
             Err(CallError::Refused(status)) => {
@@ -288,10 +270,7 @@ impl ZoneApi {
     pub(crate) async fn grow_volume(&mut self, id: &str, size_bytes: u64) -> anyhow::Result<()> {
         let (volume, client_token) = (id.to_owned(), client_token());
         let request = v1::GrowVolumeRequest { volume, size_bytes, client_token, dry_run: false };
-        let answer = self.call(CALL_WITHIN, |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).grow_volume(request).await }
-        });
+        let answer = self.call(CALL_WITHIN, &request);
         answer.await.map_err(explain)?;
         self.await_until(id, |volume| volume.geometry.unwrap_or_default().size_bytes >= size_bytes)
             .await
@@ -322,10 +301,7 @@ impl ZoneApi {
         let deadline = Instant::now() + CALL_WITHIN;
         loop {
             let request = v1::GetVolumeRequest { volume: id.to_owned(), ..Default::default() };
-            let answer = self.call(CALL_WITHIN, |channel| {
-                let request = request.clone();
-                async move { VolumeServiceClient::new(channel).get_volume(request).await }
-            });
+            let answer = self.call(CALL_WITHIN, &request);
             let volume = answer.await.map_err(explain)?.volume.unwrap_or_default();
             if is_ready(&volume) {
                 return Ok(());
@@ -349,10 +325,7 @@ impl ZoneApi {
             client_token: client_token(),
             dry_run: false,
         };
-        let answer = self.call(CALL_WITHIN, |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).delete_volume(request).await }
-        });
+        let answer = self.call(CALL_WITHIN, &request);
         match answer.await {
             Ok(_) => Ok(()),
             Err(CallError::Refused(status)) if is_volume_not_found(&status) => Ok(()),

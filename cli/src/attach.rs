@@ -19,9 +19,7 @@ use ashlar_client::daemon::{
     self, DaemonConfig, DaemonError, DaemonReport, DaemonStatus, Shutdown, StateError,
 };
 use ashlar_client::holder::{self, HolderCommand, HolderStatus};
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use crate::connect::{self, ZoneClient};
@@ -251,12 +249,7 @@ fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAt
         read_only: arguments.read_only,
     };
     let what = format!("attach volume {}", arguments.volume);
-    let answer = ZoneClient::find(global)?.ask(&what, |channel| {
-        let client = VolumeServiceClient::new(channel);
-        let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let request = request.clone();
-        async move { client.attach_volume(request).await }
-    })?;
+    let answer = ZoneClient::find(global)?.ask(&what, &request)?;
     let volume = answer.map.and_then(|map| map.volume).unwrap_or_default();
     Ok(WouldAttach {
         volume: volume.id,
@@ -535,11 +528,10 @@ fn in_background(
 /// Not called for a saved attachment, which needs no control plane.
 fn check_volume(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = format!("attach volume {}", arguments.volume);
-    let found = ZoneClient::find(global)?.ask(&what, |channel| {
-        let request =
-            v1::GetVolumeRequest { volume: arguments.volume.clone(), ..Default::default() };
-        async move { VolumeServiceClient::new(channel).get_volume(request).await }
-    });
+    let found = ZoneClient::find(global)?.ask(
+        &what,
+        &v1::GetVolumeRequest { volume: arguments.volume.clone(), ..Default::default() },
+    );
     found.map(drop)
 }
 

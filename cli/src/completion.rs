@@ -11,8 +11,6 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use clap::CommandFactory;
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
@@ -115,12 +113,7 @@ pub(crate) fn volumes() -> ArgValueCompleter {
             consistency: v1::Consistency::Stale.into(),
             ..Default::default()
         };
-        let answer = ask(|zone| {
-            zone.ask("list volumes", |channel| {
-                let request = request.clone();
-                async move { VolumeServiceClient::new(channel).list_volumes(request).await }
-            })
-        });
+        let answer = ask(|zone| zone.ask("list volumes", &request));
         volume_candidates(&answer.unwrap_or_default().volumes, &begun.to_string_lossy())
     })
 }
@@ -169,11 +162,7 @@ pub(crate) fn nodes_of_one_zone() -> ArgValueCandidates {
 }
 
 fn all_nodes() -> Vec<v1::Node> {
-    let answer = ask(|zone| {
-        zone.ask("list nodes", |channel| async move {
-            ClusterServiceClient::new(channel).list_nodes(v1::ListNodesRequest::default()).await
-        })
-    });
+    let answer = ask(|zone| zone.ask("list nodes", &v1::ListNodesRequest::default()));
     answer.unwrap_or_default().nodes
 }
 
@@ -189,12 +178,7 @@ fn node_names(nodes: &[v1::Node]) -> Vec<String> {
 /// Completes member numbers of the zone that answers first.
 pub(crate) fn members() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
-        let answer = ask(|zone| {
-            zone.ask("list members", |channel| async move {
-                let request = v1::ListMembersRequest::default();
-                ClusterServiceClient::new(channel).list_members(request).await
-            })
-        });
+        let answer = ask(|zone| zone.ask("list members", &v1::ListMembersRequest::default()));
         let members = answer.unwrap_or_default().members;
         let candidate = |member: &v1::Member| {
             CompletionCandidate::new(member.id.to_string())

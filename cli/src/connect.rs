@@ -16,9 +16,8 @@ use ashlar_proto::client::{
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason, exit_code};
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::region_service_client::RegionServiceClient;
-use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
+use ashlar_proto::rpc::Rpc;
+use ashlar_proto::v1;
 use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 
@@ -122,32 +121,27 @@ impl ZoneClient {
     ///
     /// # Errors
     /// As [`ZoneClient::call`].
-    pub(crate) fn ask<T, F, R>(&self, what: &str, call: F) -> Result<T, Failure>
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
-        runtime()?.block_on(self.try_call(what, self.within, ZONE_BACK_WITHIN, call))
+    pub(crate) fn ask<R: Rpc>(&self, what: &str, request: &R) -> Result<R::Reply, Failure> {
+        runtime()?.block_on(
+            self.try_call(what, self.within, ZONE_BACK_WITHIN, |channel| request.send(channel)),
+        )
     }
 
     /// Tries each endpoint in turn until one responds.
     ///
     /// # Errors
     /// The control plane's error, or unavailable if no member responded within `within`.
-    pub(crate) async fn call<T, F, R>(
+    pub(crate) async fn call<R: Rpc>(
         &self,
         what: &str,
         within: Duration,
-        call: F,
-    ) -> Result<T, Failure>
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.try_call(what, within, Duration::ZERO, call).await
+        request: &R,
+    ) -> Result<R::Reply, Failure> {
+        self.try_call(what, within, Duration::ZERO, |channel| request.send(channel)).await
     }
 
-    async fn try_call<T, F, R>(
+    /// The same for any attempt, retrying an unreachable zone for `zone_back_within`.
+    pub(crate) async fn try_call<T, F, R>(
         &self,
         what: &str,
         within: Duration,
@@ -226,9 +220,7 @@ impl ZoneClient {
     /// # Errors
     /// As [`ZoneClient::call`].
     pub(crate) fn zones(&self) -> Result<v1::ListZonesResponse, Failure> {
-        self.ask("list the zones of the region", |channel| async move {
-            RegionServiceClient::new(channel).list_zones(v1::ListZonesRequest {}).await
-        })
+        self.ask("list the zones of the region", &v1::ListZonesRequest {})
     }
 
     /// Resolves a command's target zone: the given one, or that of the first member to respond. The call then names it,
@@ -275,15 +267,6 @@ fn is_worth_retrying(status: &Status, left: Duration) -> bool {
     let gone = status.code() == Code::Unavailable || is_broken(status);
     // The attempt had only part of the total timeout, and the retry is idempotent.
     gone || (status.code() == Code::DeadlineExceeded && left > RETRY_TIME_LEFT_MIN)
-}
-
-/// Fetches a zone's status. It lists every volume, so it may exceed gRPC's default message size limit.
-pub(crate) async fn status(
-    channel: BoundedChannel,
-    request: v1::GetStatusRequest,
-) -> Result<Response<v1::GetStatusResponse>, Status> {
-    let client = ClusterServiceClient::new(channel);
-    client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX).get_status(request).await
 }
 
 /// A runtime for a single-task command or daemon.
@@ -418,11 +401,11 @@ mod tests {
                 .unwrap();
         let said = |first: Status| {
             let first = std::cell::Cell::new(Some(first));
-            let failed = zone.ask("grow", |_channel| {
+            let failed = zone.try_call("grow", zone.within, Duration::ZERO, |_channel| {
                 let status = first.take().unwrap_or_else(|| Status::unavailable("refused"));
                 async { Err::<Response<()>, _>(status) }
             });
-            failed.unwrap_err().to_string()
+            runtime().unwrap().block_on(failed).unwrap_err().to_string()
         };
         let pending = ashlar_proto::reason::AddedReason::RescuePending.error("waits");
         assert!(said(pending.into()).contains("RESCUE_PENDING"));
@@ -497,12 +480,11 @@ mod tests {
             // Closes each connection at once.
             let close = async move { while listener.accept().await.is_ok() {} };
             drop(ashlar_env::task::spawn_named("test-close", close));
-            zone.call("list zones", Duration::from_secs(60), |channel| {
+            zone.try_call("list zones", Duration::from_secs(60), Duration::ZERO, |channel| {
                 let is_first = tries.replace(tries.get() + 1) == 0;
                 async move {
                     if is_first {
-                        let mut region = RegionServiceClient::new(channel);
-                        region.list_zones(v1::ListZonesRequest {}).await.map(drop)?;
+                        v1::ListZonesRequest {}.send(channel).await.map(drop)?;
                     }
                     Ok(Response::new(()))
                 }
@@ -518,11 +500,17 @@ mod tests {
             .retry_after(Duration::from_secs(1));
         let tries = std::cell::Cell::new(0);
         let zone = ZoneClient::of(vec!["http://127.0.0.1:1".to_owned()]);
-        runtime().unwrap().block_on(zone.call("grow volume x", within, |_channel| {
-            let is_refused = tries.replace(tries.get() + 1) < refusals;
-            let answer = if is_refused { Err(growing.to_status()) } else { Ok(Response::new(())) };
-            std::future::ready(answer)
-        }))
+        runtime().unwrap().block_on(zone.try_call(
+            "grow volume x",
+            within,
+            Duration::ZERO,
+            |_channel| {
+                let is_refused = tries.replace(tries.get() + 1) < refusals;
+                let answer =
+                    if is_refused { Err(growing.to_status()) } else { Ok(Response::new(())) };
+                std::future::ready(answer)
+            },
+        ))
     }
 
     #[test]
@@ -555,12 +543,12 @@ mod tests {
     #[test]
     fn nobody_at_any_address_is_unavailable() {
         let zone = ZoneClient::of(vec!["http://127.0.0.1:1".to_owned()]);
-        let outcome: Result<(), Failure> = runtime().unwrap().block_on(zone.call(
+        let outcome: Result<(), Failure> = runtime().unwrap().block_on(zone.try_call(
             "call an unreachable zone",
             Duration::from_secs(1),
+            Duration::ZERO,
             |channel| async {
-                let mut region = RegionServiceClient::new(channel);
-                region.list_zones(v1::ListZonesRequest {}).await.map(|_| Response::new(()))
+                v1::ListZonesRequest {}.send(channel).await.map(|_| Response::new(()))
             },
         ));
         assert_eq!(outcome.unwrap_err().kind(), FailureKind::Unavailable);

@@ -8,7 +8,6 @@ mod rescue;
 use std::path::{Path, PathBuf};
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
@@ -113,10 +112,7 @@ fn ask(
                 zone: named.unwrap_or_default(),
                 consistency: options.consistency(),
             };
-            let answer = zone.ask("list members", |channel| {
-                let request = request.clone();
-                async move { ClusterServiceClient::new(channel).list_members(request).await }
-            })?;
+            let answer = zone.ask("list members", &request)?;
             consistency::views(&answer.revision);
             let members = answer.members.iter().map(MemberView::from).collect();
             let (zone, last_index) = (answer.zone, answer.last_index);
@@ -126,10 +122,7 @@ fn ask(
             let in_zone = zone.meant(named)?;
             let request =
                 v1::AddMemberRequest { address, client_token: token, dry_run, zone: in_zone };
-            let answer = zone.ask("add a member", |channel| {
-                let request = request.clone();
-                async move { ClusterServiceClient::new(channel).add_member(request).await }
-            })?;
+            let answer = zone.ask("add a member", &request)?;
             let v1::AddMemberResponse { member, address, join, dry_run, .. } = answer;
             output.show(&AddedView { member, address, join, dry_run })
         }
@@ -142,10 +135,7 @@ fn ask(
                 dry_run,
                 zone: in_zone,
             };
-            let answer = zone.ask("remove a member", |channel| {
-                let request = request.clone();
-                async move { ClusterServiceClient::new(channel).remove_member(request).await }
-            })?;
+            let answer = zone.ask("remove a member", &request)?;
             let v1::RemoveMemberResponse { member, address, dry_run, .. } = answer;
             output.show(&RemovedView { member, address, dry_run })
         }

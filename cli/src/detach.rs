@@ -13,7 +13,6 @@ use ashlar_client::daemon::{self, DaemonError, Ended};
 use ashlar_client::{holder, mount};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use crate::attach::{AttachFolder, from_daemon};
@@ -78,10 +77,7 @@ pub(crate) fn detach(
         client_token: client_token(),
         dry_run: arguments.dry_run,
     };
-    zone.ask(&what, |channel| {
-        let request = request.clone();
-        async move { VolumeServiceClient::new(channel).detach_volume(request).await }
-    })?;
+    zone.ask(&what, &request)?;
     output.show(&view)
 }
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ashlar_proto::deadline::BoundedChannel;
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 use tonic::{Response, Status, Streaming};
 
@@ -109,7 +109,7 @@ async fn open(
     from_revision: u64,
 ) -> Result<Response<Streaming<v1::WatchEventsResponse>>, Status> {
     let request = v1::WatchEventsRequest { zone, from_revision };
-    ClusterServiceClient::new(channel).watch_events(request).await
+    request.send(channel).await
 }
 
 fn read(message: v1::WatchEventsResponse) -> WatchUpdate<v1::Event> {

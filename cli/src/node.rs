@@ -6,7 +6,6 @@
 use std::path::{Path, PathBuf};
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
@@ -166,10 +165,7 @@ fn list(
         consistency: options.consistency(),
         ..Default::default()
     };
-    let answer = ZoneClient::find(global)?.ask("list nodes", |channel| {
-        let request = request.clone();
-        async move { ClusterServiceClient::new(channel).list_nodes(request).await }
-    })?;
+    let answer = ZoneClient::find(global)?.ask("list nodes", &request)?;
     let mut unreachable_zones = Vec::new();
     unreachable_zones::add(&mut unreachable_zones, &answer.unreachable_zones);
     let nodes = answer.nodes.iter().map(NodeView::from).collect();

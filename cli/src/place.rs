@@ -1,7 +1,6 @@
 //! `ashlar place`: explains why each node of a zone holds a replica of a chunk, would get the next one, or would not.
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
@@ -70,10 +69,7 @@ pub(crate) fn run(
             },
         ),
     };
-    let answer = control.ask(&what, |channel| {
-        let request = request.clone();
-        async move { ClusterServiceClient::new(channel).explain_placement(request).await }
-    })?;
+    let answer = control.ask(&what, &request)?;
     output.show(&ExplanationView {
         problem: answer.problem,
         copy_bytes: answer.copy_bytes,

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
@@ -141,10 +140,7 @@ fn read_all(
     let mut request = request.clone();
     let mut pages = Vec::new();
     while pages.len() < PAGES_MAX {
-        let asked = control.call("list missing replicas", within, |channel| {
-            let request = request.clone();
-            async move { ClusterServiceClient::new(channel).list_remirrors(request).await }
-        });
+        let asked = control.call("list missing replicas", within, &request);
         let page = runtime.block_on(asked)?;
         request.page_token.clone_from(&page.next_page_token);
         pages.push(page);

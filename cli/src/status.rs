@@ -113,11 +113,7 @@ async fn status_of(
 ) -> Result<v1::GetStatusResponse, Failure> {
     let request =
         v1::GetStatusRequest { zone: zone.to_owned(), consistency: options.consistency() };
-    control
-        .call(&format!("show the status of zone {zone}"), within, |channel| {
-            connect::status(channel, request.clone())
-        })
-        .await
+    control.call(&format!("show the status of zone {zone}"), within, &request).await
 }
 
 /// Printable view of all zones.

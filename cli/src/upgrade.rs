@@ -1,7 +1,6 @@
 //! `ashlar upgrade`: shows what each process runs, and raises a zone's feature level.
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_types::level::FeatureLevel;
 use clap::Subcommand;
 use serde::Serialize;
@@ -79,10 +78,7 @@ pub(crate) fn run(
             let zone = zone.unwrap_or_default();
             let request =
                 v1::FinalizeUpgradeRequest { zone, force, dry_run, client_token: client_token() };
-            let answer = control.ask("finalize the upgrade", |channel| {
-                let request = request.clone();
-                async move { ClusterServiceClient::new(channel).finalize_upgrade(request).await }
-            })?;
+            let answer = control.ask("finalize the upgrade", &request)?;
             let v1::FinalizeUpgradeResponse { previous_level, feature_level, revision, .. } =
                 answer;
             let zone = revision.unwrap_or_default().zone;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_types::Geometry;
 use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX};
 use clap::Subcommand;
@@ -226,10 +225,7 @@ fn create(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let what = format!("create volume {}", request.name).trim_end().to_owned();
-    let answer = zone.ask(&what, |channel| {
-        let request = request.clone();
-        async move { VolumeServiceClient::new(channel).create_volume(request).await }
-    });
+    let answer = zone.ask(&what, &request);
     let answer =
         answer.map_err(|failure| advise(failure, request.size_bytes, request.chunk_bytes))?;
     let made = answer.volume.unwrap_or_default();
@@ -288,10 +284,7 @@ fn list(zone: &ZoneClient, mut request: v1::ListVolumesRequest) -> Result<Volume
     // Keep the oldest revision of each zone, which holds for the list as a whole.
     let mut revisions: BTreeMap<String, v1::Revision> = BTreeMap::new();
     loop {
-        let answer = zone.ask("list volumes", |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).list_volumes(request).await }
-        })?;
+        let answer = zone.ask("list volumes", &request)?;
         volumes.extend(answer.volumes.iter().map(VolumeView::from));
         unreachable_zones::add(&mut unreachable_zones, &answer.unreachable_zones);
         for revision in answer.revisions {
@@ -314,14 +307,14 @@ fn read(
     volume: &str,
     options: ReadOptions,
 ) -> Result<v1::GetVolumeResponse, Failure> {
-    zone.ask(&format!("show volume {volume}"), |channel| {
-        let request = v1::GetVolumeRequest {
+    zone.ask(
+        &format!("show volume {volume}"),
+        &v1::GetVolumeRequest {
             volume: volume.to_owned(),
             consistency: options.consistency(),
             ..Default::default()
-        };
-        async move { VolumeServiceClient::new(channel).get_volume(request).await }
-    })
+        },
+    )
 }
 
 fn delete(
@@ -335,12 +328,7 @@ fn delete(
     // The call is repeated while waiting, when the name no longer exists, so use the id.
     let volume = if wait { show(zone, &volume)?.volume.unwrap_or_default().id } else { volume };
     let request = v1::DeleteVolumeRequest { volume, force, client_token: client_token(), dry_run };
-    let ask = || {
-        zone.ask(&what, |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).delete_volume(request).await }
-        })
-    };
+    let ask = || zone.ask(&what, &request);
     let deadline = Instant::now() + zone.within();
     let mut answer = ask()?;
     while wait && answer.erasing_replicas > 0 {

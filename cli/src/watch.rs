@@ -223,7 +223,7 @@ where
     let mut waits = Backoff::new(REOPEN);
     connect::runtime()?.block_on(async {
         while !left().is_zero() {
-            let mut stream = control.call(what, left(), &open).await?;
+            let mut stream = control.try_call(what, left(), Duration::ZERO, &open).await?;
             while let Ok(Ok(Some(message))) =
                 tokio::time::timeout(SILENCE_MAX.min(left()), stream.message()).await
             {
@@ -257,7 +257,7 @@ impl<T> Stream<'_, T> {
         let (mut has_begun, mut is_missing) = (false, false);
         loop {
             let call = |channel| open(channel, self.zone.to_owned(), from);
-            match self.control.call(&what, self.control.within(), call).await {
+            match self.control.try_call(&what, self.control.within(), Duration::ZERO, call).await {
                 Ok(stream) => {
                     if from == 0 {
                         self.emit(StreamEvent::Begins).await;

@@ -3,27 +3,22 @@
 
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::rng::{Rng, SeededRng};
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
 };
 use ashlar_proto::connector::{Connector, TcpConnector};
 use ashlar_proto::convert::ConvertError;
-use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::{ChunkConfig, Generation, Geometry, IdError, NodeId, VolumeId, ZoneId};
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use thiserror::Error;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 
 /// Connect timeout per member.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -190,12 +185,11 @@ impl ControlPlane {
         within: Duration,
     ) -> Result<Vec<String>, ControlError> {
         let answer = self
-            .ask(within, per_member_timeout(within), |channel| {
-                let request =
-                    v1::ListMembersRequest { zone: zone.to_string(), ..Default::default() };
-                let mut client = ClusterServiceClient::new(channel);
-                async move { client.list_members(request).await }
-            })
+            .call(
+                within,
+                per_member_timeout(within),
+                &v1::ListMembersRequest { zone: zone.to_string(), ..Default::default() },
+            )
             .await?;
         Ok(answer.members.into_iter().map(|member| member.address).collect())
     }
@@ -225,12 +219,7 @@ impl ControlPlane {
             read_only: false,
         };
         // The server uses its share of the timeout to wait for nodes to adopt the generation.
-        let answer = self
-            .call(within, within, |mut client| {
-                let request = request.clone();
-                async move { client.attach_volume(request).await }
-            })
-            .await?;
+        let answer = self.call(within, within, &request).await?;
         let map = answer.map.ok_or(ConvertError::Missing("map"))?;
         Ok(Attached { map: read_map(&map)?, token: answer.token })
     }
@@ -254,12 +243,7 @@ impl ControlPlane {
             read_only: true,
             ..Default::default()
         };
-        let answer = self
-            .call(within, per_member_timeout(within), |mut client| {
-                let request = request.clone();
-                async move { client.attach_volume(request).await }
-            })
-            .await?;
+        let answer = self.call(within, per_member_timeout(within), &request).await?;
         let map = read_map(&answer.map.ok_or(ConvertError::Missing("map"))?)?;
         if !answer.read_only {
             // The control plane does not support readers, and has attached the volume instead.
@@ -289,12 +273,7 @@ impl ControlPlane {
             client_token: client_token.to_owned(),
             dry_run: false,
         };
-        let answer = self
-            .call(within, per_member_timeout(within), |mut client| {
-                let request = request.clone();
-                async move { client.detach_volume(request).await }
-            })
-            .await;
+        let answer = self.call(within, per_member_timeout(within), &request).await;
         match answer {
             Ok(_) => Ok(()),
             Err(error) => match error.reason() {
@@ -321,12 +300,7 @@ impl ControlPlane {
             ..Default::default()
         };
         // The largest map is about 30 MiB, and may take that long over a slow network.
-        let answer = self
-            .call(within, ANSWER_WITHIN, |mut client| {
-                let request = request.clone();
-                async move { client.get_volume_map(request).await }
-            })
-            .await?;
+        let answer = self.call(within, ANSWER_WITHIN, &request).await?;
         let map = read_map(&answer.map.ok_or(ConvertError::Missing("map"))?)?;
         Ok(Attached { map, token: answer.token })
     }
@@ -386,44 +360,17 @@ impl ControlPlane {
             attached_build: Some(v1::Build::current()),
             ..Default::default()
         };
-        let answer = self
-            .call(within, per_member_timeout(within), |mut client| {
-                let request = request.clone();
-                async move { client.get_volume(request).await }
-            })
-            .await?;
+        let answer = self.call(within, per_member_timeout(within), &request).await?;
         Ok(answer.volume.ok_or(ConvertError::Missing("volume"))?)
     }
 
-    async fn call<T, F, R>(
-        &mut self,
-        within: Duration,
-        each_within: Duration,
-        call: F,
-    ) -> Result<T, ControlError>
-    where
-        F: Fn(VolumeServiceClient<BoundedChannel>) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.ask(within, each_within, |channel| {
-            call(
-                VolumeServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX),
-            )
-        })
-        .await
-    }
-
     /// Calls members in turn until one answers.
-    async fn ask<T, F, R>(
+    async fn call<R: Rpc>(
         &mut self,
         within: Duration,
         each_within: Duration,
-        call: F,
-    ) -> Result<T, ControlError>
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
+        request: &R,
+    ) -> Result<R::Reply, ControlError> {
         let limits = CallLimits { within, each: PerMemberTimeout::AtMost(each_within) };
         let known = self.members();
         // An endpoint that is not a known member may belong to another cluster, so its "no such volume" is not
@@ -441,7 +388,7 @@ impl ControlPlane {
             failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
                 || is_strangers(failed)
         };
-        match self.client.call(limits, may_ask_next, call).await {
+        match self.client.call(limits, may_ask_next, |channel| request.send(channel)).await {
             Ok(answer) => Ok(answer),
             Err(CallError::Refused(status)) => Err(refused(&status)),
             Err(CallError::Unanswered { last, .. }) => {

@@ -3,28 +3,27 @@
 //! Any member accepts any call for its zone; `region.rs` handles other zones. A follower forwards a call once, under
 //! the caller's deadline. Without a leader, the call waits for one until its deadline.
 
+use crate::admission::CallAdmission;
+use crate::conventions::DEADLINE_DEFAULT;
 use crate::errors::api_error;
 use crate::hop::Hop;
 use crate::machine::MemberHandle;
 use crate::methods::{Reply, Request, send};
 use crate::region::is_unanswered;
 use crate::server::endpoint;
-use crate::watch::{self, WATCHERS_MAX, WatchMessage, WatchRequest};
+use crate::watch::{self, WatchMessage, WatchRequest};
 use ashlar_proto::client::{explain_unknown_call, is_broken};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// How long to wait for a leader change before retrying a call.
 pub const LEADER_POLL: Duration = Duration::from_millis(100);
-/// Maximum calls in flight across all clients; further calls get THROTTLED.
-const CALLS_MAX: usize = 1_024;
 /// Maximum cached connections to members: twice the maximum number of members.
 const CACHED_CHANNELS_MAX: usize = 16;
 
@@ -35,15 +34,12 @@ pub(crate) struct LocalCalls {
     reach: Arc<dyn Connector>,
     /// Connections to members by address, made when they are first used.
     others: Arc<Mutex<BTreeMap<String, Channel>>>,
-    slots: Arc<Semaphore>,
-    watchers: Arc<Semaphore>,
+    admission: Arc<CallAdmission>,
 }
 
 impl LocalCalls {
     pub(crate) fn new(member: MemberHandle, reach: Arc<dyn Connector>) -> Self {
-        let slots = Arc::new(Semaphore::new(CALLS_MAX));
-        let watchers = Arc::new(Semaphore::new(WATCHERS_MAX));
-        Self { member, reach, others: Arc::default(), slots, watchers }
+        Self { member, reach, others: Arc::default(), admission: Arc::new(CallAdmission::new()) }
     }
 
     /// The own member.
@@ -59,9 +55,7 @@ impl LocalCalls {
         until: Instant,
         is_forwarded: bool,
     ) -> Result<Reply, Status> {
-        let Ok(_slot) = self.slots.try_acquire() else {
-            return Err(api_error::throttled("too many calls are in progress").into());
-        };
+        let _place = self.admission.call(request.properties().cost)?;
         let had = until.saturating_duration_since(Instant::now());
         let mut leadership = self.member.leadership();
         loop {
@@ -107,7 +101,7 @@ impl LocalCalls {
         loop {
             let known = *leadership.borrow_and_update();
             if known.serving {
-                return watch::serve(watch, &self.member, &self.watchers);
+                return watch::serve(watch, &self.member, &self.admission);
             }
             if is_forwarded {
                 return Err(api_error::watch_interrupted().into());
@@ -117,7 +111,9 @@ impl LocalCalls {
             let way = address.and_then(|address| self.channel_to(&address));
             let left = until.saturating_duration_since(Instant::now());
             if let Some(channel) = way {
-                match timeout(left, watch.clone().open(channel, Hop::Leader)).await {
+                match timeout(left, Hop::Leader.send(watch.clone(), channel, DEADLINE_DEFAULT))
+                    .await
+                {
                     Ok(Ok(news)) => return Ok(watch::proxy_stream(news)),
                     Ok(Err(status)) if status.code() == Code::Unimplemented => {
                         let leader =
@@ -251,7 +247,7 @@ mod tests {
     async fn a_member_has_256_watchers_and_throttles_others_at_once() {
         let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
         let watch =
-            || watch::serve(v1::WatchNodesRequest::default(), &calls.member, &calls.watchers);
+            || watch::serve(v1::WatchNodesRequest::default(), &calls.member, &calls.admission);
         // No task runs meanwhile, so no watch has failed with "not leader" yet.
         let watchers: Vec<_> = (0..256).map(|_| watch().unwrap()).collect();
         let Err(refused) = watch() else { panic!("one more is served") };

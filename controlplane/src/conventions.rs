@@ -1,8 +1,7 @@
-//! Requirements for every external call, checked once by the receiving member.
+//! Requirements for every call, checked by each member that it passes.
 //!
 //! A mutating call needs a client token, which makes retries idempotent, and a deadline, so that it cannot hold a slot
-//! forever. Forwarded calls are not checked again. Read masks are also applied here, after replies are forwarded and
-//! merged.
+//! forever. Read masks are also applied here, after replies are forwarded and merged.
 
 use crate::errors::api_error;
 use crate::methods::{Reply, Request, call_class_of};
@@ -16,7 +15,7 @@ use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
 /// Deadline for callers that set none.
-const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
+pub(crate) const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// How long before the caller's deadline the reply is sent: a round trip on a busy host.
 const ANSWER_AHEAD: Duration = Duration::from_millis(150);
 /// A call with less time left is rejected, as no reply would arrive in time.
@@ -98,14 +97,9 @@ impl ReadMask {
     }
 }
 
-/// The timeout of a forwarded call.
-pub(crate) fn forwarded(metadata: &MetadataMap, request: &Request) -> Duration {
-    within(requested_timeout(metadata), request)
-}
-
-/// The timeout for opening a stream.
-pub(crate) fn opening(metadata: &MetadataMap) -> Duration {
-    cut(requested_timeout(metadata), CallClass::Describe)
+/// Admits a watch, or a call that this member answers at once, and returns its timeout.
+pub(crate) fn admit_read<M>(metadata: &MetadataMap, _request: &M) -> Result<Duration, ApiError> {
+    Ok(cut(requested_timeout(metadata), CallClass::Describe))
 }
 
 fn within(requested: Option<Duration>, request: &Request) -> Duration {
@@ -227,7 +221,5 @@ mod tests {
         );
         assert_eq!(field(refused(&with("soon"), &create("t"))).as_deref(), Some("grpc-timeout"));
         assert_eq!(refused(&with("0n"), &create("t")).reason, Reason::DeadlineExceeded);
-        // Another member has checked it, perhaps one of an earlier release.
-        assert_eq!(forwarded(&MetadataMap::new(), &create("")), Duration::from_millis(9_850));
     }
 }

@@ -1,8 +1,11 @@
 //! The header that marks a call which one member forwards to another.
 
+use ashlar_proto::deadline::DefaultDeadline;
+use ashlar_proto::rpc::Rpc;
 use std::time::Duration;
-use tonic::Request;
 use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
 
 /// The kind of forwarding between members. A call makes at most one hop of each kind, so that no misconfiguration can
 /// cause a loop.
@@ -29,18 +32,16 @@ impl Hop {
         Self::ALL.into_iter().rfind(|hop| metadata.contains_key(hop.header()))
     }
 
-    /// A message for another member, marked with this hop.
-    pub(crate) fn mark<T>(self, message: T) -> Request<T> {
+    /// Sends a request to another member, marked with this hop. It has `left` to answer.
+    pub(crate) async fn send<R: Rpc>(
+        self,
+        message: R,
+        channel: Channel,
+        left: Duration,
+    ) -> Result<R::Reply, Status> {
         let mut request = Request::new(message);
         request.metadata_mut().insert(self.header(), MetadataValue::from_static("1"));
-        request
-    }
-
-    /// Like `mark`, with a deadline.
-    pub(crate) fn mark_with_timeout<T>(self, message: T, left: Duration) -> Request<T> {
-        let mut request = self.mark(message);
-        request.set_timeout(left);
-        request
+        Ok(R::send_with(request, DefaultDeadline(left).on(channel)).await?.into_inner())
     }
 }
 

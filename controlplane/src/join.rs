@@ -20,8 +20,8 @@ use ashlar_proto::client::{
 };
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_zone_raft::{StartMode, StorageError};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -103,12 +103,8 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, Se
     };
     let limits =
         CallLimits { within: Duration::MAX, each: PerMemberTimeout::AtMost(ANSWER_WITHIN) };
-    let answer = client(&checked.join)?
-        .call(limits, may_ask_next, |channel| {
-            let (mut client, request) = (ClusterServiceClient::new(channel), request.clone());
-            async move { client.join_member(request).await }
-        })
-        .await;
+    let answer =
+        client(&checked.join)?.call(limits, may_ask_next, |channel| request.send(channel)).await;
     let answer = answer.map_err(refused)?;
     let port = |text: &str| text.parse().map(|at: SocketAddr| at.port()).ok();
     if port(&answer.address) != Some(checked.listen.port()) {
@@ -169,10 +165,7 @@ pub(crate) async fn report_lost(checked: &CheckedConfig, error: &ServerError) {
         error.is_none_or(|error| error.reason != Reason::MemberRemoved)
     };
     let Ok(mut client) = client(&addresses) else { return };
-    let told = client.call_once(ANSWER_WITHIN, may_ask_next, |channel| {
-        let (mut client, request) = (ClusterServiceClient::new(channel), request.clone());
-        async move { client.report_lost_member(request).await }
-    });
+    let told = client.call_once(ANSWER_WITHIN, may_ask_next, |channel| request.send(channel));
     if let Err(CallError::Unanswered { last, .. }) = told.await {
         tracing::debug!(%last, "could not report this member's lost store to any member");
     }

@@ -22,6 +22,7 @@
 //! | `routes.rs` | several services behind one listener |
 //! | `errors.rs` | maps the core's rejections to API errors |
 
+mod admission;
 mod calls;
 pub mod config;
 mod conventions;
@@ -36,6 +37,7 @@ mod methods;
 mod nodes;
 mod notice;
 mod peers;
+mod pipeline;
 mod probe;
 mod raft_thread;
 mod region;

@@ -7,7 +7,7 @@
 //! messages are dropped (Raft tolerates loss) and nodes wait; the stream of a node that does not read is closed (the
 //! node then reconnects).
 
-use crate::errors::api_error;
+use crate::admission::{INPUTS_MAX, Overload};
 use crate::member::{
     CallId, Member, MemberAddresses, MemberError, MemberInput, MemberOutput, MemberReply,
     NODE_QUEUE, NodeDetails, Now, PublishedZone, RaftInput, Reply, Request, SessionKey,
@@ -34,8 +34,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Capacity of the member's input queue: about a second of work. More would only add latency.
-const INPUTS_MAX: usize = 4_096;
 /// Maximum inputs per batch.
 const BATCH_MAX: usize = 512;
 /// Capacity of the queue for node messages. Small, because each message may cover a thousand chunks, and other nodes'
@@ -189,9 +187,7 @@ impl MemberHandle {
 
     fn send(&self, event: MemberEvent) -> Result<(), ApiError> {
         self.events.try_send(event).map_err(|error| match error {
-            TrySendError::Full(_) => {
-                api_error::throttled("too many calls are waiting for this member")
-            }
+            TrySendError::Full(_) => Overload::Inputs.into(),
             TrySendError::Closed(_) => shutting_down(),
         })
     }

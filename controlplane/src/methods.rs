@@ -9,16 +9,15 @@
 //! 3. its logic in `member/`: a function of [`Member`] with the name of the gRPC method. It validates the request, and
 //!    returns the reply or what must be committed first.
 
+use crate::conventions::admit_read;
 use crate::hop::Hop;
 use crate::member::{CallStep, Member, Now};
+use crate::pipeline;
 use crate::region::Gateway;
 use crate::watch::WatchMessage;
 use ashlar_controlplane_core::remote_calls::CallClass;
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -26,17 +25,35 @@ use tonic::{Response, Status};
 /// What the gateway, the forwarding members and the leader have to know about a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallProperties<'a> {
+    pub(crate) name: &'static str,
     pub(crate) kind: CallKind<'a>,
     pub(crate) target: TargetZone<'a>,
-    /// The bulkhead that the call uses when it goes to another zone.
-    pub(crate) bulkhead: CallClass,
+    /// Decides its longest timeout, and its bulkhead when it goes to another zone.
+    pub(crate) class: CallClass,
+    /// The places that it takes while it is in flight (`admission.rs`).
+    pub(crate) cost: u32,
+    pub(crate) permission: Permission,
+}
+
+/// What a caller must be allowed to do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Permission {
+    /// See the state of the zone.
+    View,
+    /// Read or write the content of volumes.
+    Attach,
+    /// Create, grow and delete volumes.
+    Provision,
+    /// Change nodes, members and limits, or give up data.
+    Operate,
+    /// Speak as a member.
+    Member,
 }
 
 /// What a call does, and what it must supply for that.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CallKind<'a> {
-    /// A mutation. The client token makes retries idempotent. It is empty only if a member of an earlier release
-    /// forwards the call.
+    /// A mutation. The client token makes retries idempotent.
     Change(&'a str),
     /// A read, with the required consistency.
     Read(v1::Consistency),
@@ -102,7 +119,7 @@ impl Request {
         self.consistency() == Some(v1::Consistency::Stale)
     }
 
-    /// Whether the call is idempotent. Only calls forwarded by members of earlier releases may lack their token.
+    /// Whether the call is idempotent.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         self.client_token().is_none_or(|token| !token.is_empty())
@@ -112,7 +129,7 @@ impl Request {
 /// The bulkhead of a call.
 #[must_use]
 pub fn call_class_of(request: &Request) -> CallClass {
-    request.properties().bulkhead
+    request.properties().class
 }
 
 /// The field in which a reply names its revision: once, or once per zone.
@@ -143,15 +160,16 @@ pub(crate) fn wrong_reply(reply: &Reply) -> Status {
 impl v1::region_service_server::RegionService for Gateway {
     async fn list_zones(
         &self,
-        _request: tonic::Request<v1::ListZonesRequest>,
+        request: tonic::Request<v1::ListZonesRequest>,
     ) -> Result<Response<v1::ListZonesResponse>, Status> {
-        Ok(Response::new(self.zones()))
+        let route = |_context, _request| async { Ok(self.zones()) };
+        pipeline::run("list_zones", Permission::View, request, admit_read, route).await
     }
 }
 
 /// Generates all code derived from the rows. `$request` is the name by which a row reads its request.
 macro_rules! calls {
-    ($(service $service:ident($server:ident, $client:ident) {
+    ($(service $service:ident($server:ident) {
         watches {
             $($watch:ident($watch_in:ident) -> $stream:ident of $watch_out:ident;)*
         }
@@ -159,7 +177,7 @@ macro_rules! calls {
             kind: $kind:expr,
             $(token_number: $token_number:literal,)?
             target: $target:expr,
-            bulkhead: $bulkhead:expr,
+            class: $class:ident, cost: $cost:literal, permission: $permission:ident,
             revision_field: $revision:ident,
         })*
     })*) => {
@@ -185,7 +203,10 @@ macro_rules! calls {
                     $($(Self::$call($request) => CallProperties {
                         kind: $kind,
                         target: $target,
-                        bulkhead: $bulkhead,
+                        name: stringify!($method),
+                        class: CallClass::$class,
+                        cost: $cost,
+                        permission: Permission::$permission,
                     },)*)*
                 }
             }
@@ -223,10 +244,7 @@ macro_rules! calls {
         ) -> Result<Reply, Status> {
             match request {
                 $($(Request::$call(message) => {
-                    let mut client =
-                        $client::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-                    let reply = client.$method(hop.mark_with_timeout(message, left)).await?;
-                    Ok(Reply::$call(reply.into_inner()))
+                    hop.send(message, channel, left).await.map(Reply::$call)
                 })*)*
             }
         }
@@ -237,8 +255,7 @@ macro_rules! calls {
                 &self,
                 request: tonic::Request<v1::$in>,
             ) -> Result<Response<v1::$out>, Status> {
-                let (metadata, _, message) = request.into_parts();
-                match self.answer(&metadata, Request::$call(message)).await? {
+                match self.answer(request.map(Request::$call)).await? {
                     Reply::$call(reply) => Ok(Response::new(reply)),
                     other => Err(wrong_reply(&other)),
                 }
@@ -250,15 +267,15 @@ macro_rules! calls {
                 &self,
                 request: tonic::Request<v1::$watch_in>,
             ) -> Result<Response<Self::$stream>, Status> {
-                let (metadata, _, message) = request.into_parts();
-                Ok(Response::new(self.watch(&metadata, message).await?))
+                let route = |context, watch| self.watch(context, watch);
+                pipeline::run(stringify!($watch), Permission::View, request, admit_read, route).await
             })*
         })*
     };
 }
 
 calls! {
-    service VolumeService(volume_service_server, VolumeServiceClient) {
+    service VolumeService(volume_service_server) {
         watches {
             watch_volumes(WatchVolumesRequest) -> WatchVolumesStream of WatchVolumesResponse;
         }
@@ -266,33 +283,33 @@ calls! {
             kind: CallKind::Change(&request.client_token),
             token_number: 1,
             target: TargetZone::NamedZone(&request.zone),
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Provision,
             revision_field: revision,
         }
         delete_volume: DeleteVolume(request: DeleteVolumeRequest) -> DeleteVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 2,
             target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Provision,
             revision_field: revision,
         }
         grow_volume: GrowVolume(request: GrowVolumeRequest) -> GrowVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 10,
             target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Provision,
             revision_field: revision,
         }
         list_volumes: ListVolumes(request: ListVolumesRequest) -> ListVolumesResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrAll(&request.zone),
-            bulkhead: CallClass::Describe,
+            class: Describe, cost: 1, permission: View,
             revision_field: revisions,
         }
         get_volume: GetVolume(request: GetVolumeRequest) -> GetVolumeResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },
-            bulkhead: CallClass::Describe,
+            class: Describe, cost: 1, permission: View,
             revision_field: revision,
         }
         attach_volume: AttachVolume(request: AttachVolumeRequest) -> AttachVolumeResponse {
@@ -302,7 +319,7 @@ calls! {
                 name: &request.volume,
                 irreversible: request.force && !request.dry_run,
             },
-            bulkhead: CallClass::Attach,
+            class: Attach, cost: 1, permission: Attach,
             revision_field: revision,
         }
         detach_volume: DetachVolume(request: DetachVolumeRequest) -> DetachVolumeResponse {
@@ -312,31 +329,31 @@ calls! {
                 name: &request.volume,
                 irreversible: request.force && !request.dry_run,
             },
-            bulkhead: CallClass::Attach,
+            class: Attach, cost: 1, permission: Attach,
             revision_field: revision,
         }
         get_volume_map: GetVolumeMap(request: GetVolumeMapRequest) -> GetVolumeMapResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },
-            bulkhead: CallClass::Attach,
+            class: Attach, cost: 1, permission: Attach,
             revision_field: revision,
         }
         salvage_volume: SalvageVolume(request: SalvageVolumeRequest) -> SalvageVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 7,
             target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         acknowledge_risk: AcknowledgeRisk(request: AcknowledgeRiskRequest) -> AcknowledgeRiskResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 8,
             target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
     }
-    service ClusterService(cluster_service_server, ClusterServiceClient) {
+    service ClusterService(cluster_service_server) {
         watches {
             watch_nodes(WatchNodesRequest) -> WatchNodesStream of WatchNodesResponse;
             watch_events(WatchEventsRequest) -> WatchEventsStream of WatchEventsResponse;
@@ -344,86 +361,86 @@ calls! {
         get_status: GetStatus(request: GetStatusRequest) -> GetStatusResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            bulkhead: CallClass::Describe,
+            class: Describe, cost: 1, permission: View,
             revision_field: revision,
         }
         list_nodes: ListNodes(request: ListNodesRequest) -> ListNodesResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrAll(&request.zone),
-            bulkhead: CallClass::Describe,
+            class: Describe, cost: 1, permission: View,
             revision_field: revisions,
         }
         explain_placement: ExplainPlacement(request: ExplainPlacementRequest)
             -> ExplainPlacementResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::volume_or_zone(&request.volume, &request.zone),
-            bulkhead: CallClass::Describe,
+            class: Describe, cost: 1, permission: View,
             revision_field: revision,
         }
         list_remirrors: ListRemirrors(request: ListRemirrorsRequest) -> ListRemirrorsResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::volume_or_zone(&request.volume, &request.zone),
-            bulkhead: CallClass::Describe,
+            class: Describe, cost: 1, permission: View,
             revision_field: revision,
         }
         limit_remirrors: LimitRemirrors(request: LimitRemirrorsRequest) -> LimitRemirrorsResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 12,
             target: TargetZone::NamedZone(&request.zone),
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         drain_node: DrainNode(request: DrainNodeRequest) -> DrainNodeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 9,
             target: TargetZone::NamedZone(&request.zone),
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         remove_node: RemoveNode(request: RemoveNodeRequest) -> RemoveNodeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 11,
             target: TargetZone::NamedZone(&request.zone),
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         finalize_upgrade: FinalizeUpgrade(request: FinalizeUpgradeRequest) -> FinalizeUpgradeResponse {
             kind: CallKind::Change(&request.client_token),
             target: TargetZone::NamedZone(&request.zone),
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         list_members: ListMembers(request: ListMembersRequest) -> ListMembersResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            bulkhead: CallClass::Describe,
+            class: Describe, cost: 1, permission: View,
             revision_field: revision,
         }
         add_member: AddMember(request: AddMemberRequest) -> AddMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 5,
             target: TargetZone::NamedZone(&request.zone),
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         remove_member: RemoveMember(request: RemoveMemberRequest) -> RemoveMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 6,
             target: TargetZone::NamedZone(&request.zone),
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         join_member: JoinMember(_request: JoinMemberRequest) -> JoinMemberResponse {
             kind: CallKind::Report,
             target: TargetZone::Own,
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Member,
             revision_field: revision,
         }
         report_lost_member: ReportLostMember(_request: ReportLostMemberRequest)
             -> ReportLostMemberResponse {
             kind: CallKind::Report,
             target: TargetZone::Own,
-            bulkhead: CallClass::Change,
+            class: Change, cost: 1, permission: Member,
             revision_field: revision,
         }
     }

@@ -19,7 +19,8 @@ use crate::conventions::{self, ReadMask};
 use crate::errors::api_error;
 use crate::hop::Hop;
 use crate::machine::MemberHandle;
-use crate::methods::{Reply, Request};
+use crate::methods::{CallProperties, Reply, Request};
+use crate::pipeline::{self, CallContext};
 use crate::server::ServerError;
 use crate::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::remote_calls::EACH_ZONE_WITHIN;
@@ -35,7 +36,6 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 mod fan_out;
 mod gate;
@@ -86,28 +86,22 @@ impl Gateway {
     }
 
     /// Gets the reply of the zone that the call is for.
-    pub(crate) async fn answer(
-        &self,
-        metadata: &MetadataMap,
-        mut request: Request,
-    ) -> Result<Reply, Status> {
-        let mask = ReadMask::take(&mut request)?;
-        let mut reply = self.answer_whole(metadata, request).await?;
-        mask.apply(&mut reply);
-        Ok(reply)
+    pub(crate) async fn answer(&self, request: tonic::Request<Request>) -> Result<Reply, Status> {
+        let CallProperties { name, permission, .. } = request.get_ref().properties();
+        let route = |context, mut request| async move {
+            let mask = ReadMask::take(&mut request)?;
+            let mut reply = self.route_call(context, request).await?;
+            mask.apply(&mut reply);
+            Ok(reply)
+        };
+        Ok(pipeline::run(name, permission, request, conventions::admit, route).await?.into_inner())
     }
 
-    async fn answer_whole(
+    async fn route_call(
         &self,
-        metadata: &MetadataMap,
+        CallContext { hop, until }: CallContext,
         request: Request,
     ) -> Result<Reply, Status> {
-        let hop = Hop::made(metadata);
-        let within = match hop {
-            None => conventions::admit(metadata, &request)?,
-            Some(_) => conventions::forwarded(metadata, &request),
-        };
-        let until = Instant::now() + within;
         let is_other = |zone: &ZoneId| self.others.contains_key(zone);
         let is_alone = hop.is_some() || self.others.is_empty();
         match route(&request, self.zone, is_alone, is_other).map_err(|wrong| {
@@ -126,11 +120,9 @@ impl Gateway {
     /// Opens a watch in the zone that the request names.
     pub(crate) async fn watch<W: WatchRequest>(
         &self,
-        metadata: &MetadataMap,
+        CallContext { hop, until }: CallContext,
         watch: W,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
-        let hop = Hop::made(metadata);
-        let until = Instant::now() + conventions::opening(metadata);
         let named = watch.zone().to_owned();
         let other = named.parse().ok().and_then(|zone: ZoneId| self.others.get(&zone));
         let news = match other.filter(|_| hop.is_none()) {

@@ -6,30 +6,26 @@
 //! `calls.rs` and `region.rs` find the member that serves a watch; the members in between pass
 //! messages on.
 
+use crate::admission::CallAdmission;
 use crate::errors::api_error;
-use crate::hop::Hop;
 use crate::machine::MemberHandle;
 use crate::member::{MemberInput, PublishedZone, Revisioned};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::reason::ApiError;
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_types::{NodeId, VolumeId, ZoneId};
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Maximum watchers per member; further watches get THROTTLED.
-pub(crate) const WATCHERS_MAX: usize = 256;
 /// Capacity of one watcher's buffer, in messages.
 const BUFFER: usize = 16;
 /// A watcher that reads nothing for so long is disconnected.
@@ -54,8 +50,7 @@ pub(crate) struct WatchPosition {
 }
 
 /// The request message of a watch.
-#[tonic::async_trait]
-pub(crate) trait WatchRequest: Clone + Send + Sync + 'static {
+pub(crate) trait WatchRequest: Rpc<Reply = Streaming<Self::WatchMessage>> {
     /// The response message.
     type WatchMessage: Send + 'static;
 
@@ -78,13 +73,6 @@ pub(crate) trait WatchRequest: Clone + Send + Sync + 'static {
         position: WatchPosition,
         due: bool,
     ) -> Vec<Self::WatchMessage>;
-
-    /// Opens the watch at another member.
-    async fn open(
-        self,
-        channel: Channel,
-        hop: Hop,
-    ) -> Result<Streaming<Self::WatchMessage>, Status>;
 }
 
 fn bookmark(zone: ZoneId, published: &PublishedZone) -> Option<v1::Revision> {
@@ -103,7 +91,6 @@ fn changed<'a, T: Clone + 'a>(
         .collect()
 }
 
-#[tonic::async_trait]
 impl WatchRequest for v1::WatchVolumesRequest {
     type WatchMessage = v1::WatchVolumesResponse;
 
@@ -145,19 +132,8 @@ impl WatchRequest for v1::WatchVolumesRequest {
         news.push(last);
         news
     }
-
-    async fn open(
-        self,
-        channel: Channel,
-        hop: Hop,
-    ) -> Result<Streaming<Self::WatchMessage>, Status> {
-        let mut client = VolumeServiceClient::new(channel)
-            .max_decoding_message_size(ashlar_proto::GRPC_MESSAGE_BYTES_MAX);
-        Ok(client.watch_volumes(hop.mark(self)).await?.into_inner())
-    }
 }
 
-#[tonic::async_trait]
 impl WatchRequest for v1::WatchNodesRequest {
     type WatchMessage = v1::WatchNodesResponse;
 
@@ -188,19 +164,8 @@ impl WatchRequest for v1::WatchNodesRequest {
         let revision = bookmark(published.zone, published);
         vec![v1::WatchNodesResponse { nodes, revision, removed_nodes }]
     }
-
-    async fn open(
-        self,
-        channel: Channel,
-        hop: Hop,
-    ) -> Result<Streaming<Self::WatchMessage>, Status> {
-        let mut client = ClusterServiceClient::new(channel)
-            .max_decoding_message_size(ashlar_proto::GRPC_MESSAGE_BYTES_MAX);
-        Ok(client.watch_nodes(hop.mark(self)).await?.into_inner())
-    }
 }
 
-#[tonic::async_trait]
 impl WatchRequest for v1::WatchEventsRequest {
     type WatchMessage = v1::WatchEventsResponse;
 
@@ -231,16 +196,6 @@ impl WatchRequest for v1::WatchEventsRequest {
         let revision = bookmark(published.zone, published);
         vec![v1::WatchEventsResponse { events, revision }]
     }
-
-    async fn open(
-        self,
-        channel: Channel,
-        hop: Hop,
-    ) -> Result<Streaming<Self::WatchMessage>, Status> {
-        let mut client = ClusterServiceClient::new(channel)
-            .max_decoding_message_size(ashlar_proto::GRPC_MESSAGE_BYTES_MAX);
-        Ok(client.watch_events(hop.mark(self)).await?.into_inner())
-    }
 }
 
 /// Proxies another member's stream. If that member is gone, the watcher gets a typed error.
@@ -267,11 +222,9 @@ pub(crate) fn until_stopped<T: Send + 'static>(
 pub(crate) fn serve<W: WatchRequest>(
     watch: W,
     member: &MemberHandle,
-    watchers: &Arc<Semaphore>,
+    admission: &CallAdmission,
 ) -> Result<WatchMessage<W::WatchMessage>, Status> {
-    let Ok(place) = Arc::clone(watchers).try_acquire_owned() else {
-        return Err(api_error::throttled("this member has reached its limit of watchers").into());
-    };
+    let place = admission.watch()?;
     let (sender, news) = mpsc::channel(BUFFER);
     // Reserves room for the final error, however full the buffer is by then.
     let last_word = sender.clone().try_reserve_owned();

@@ -13,6 +13,8 @@ pub mod deadline;
 pub mod frame;
 pub mod mask;
 pub mod reason;
+#[doc(hidden)]
+pub mod rpc;
 pub mod token;
 mod version;
 

@@ -4,12 +4,11 @@ use std::time::Instant;
 
 use ashlar_client::volume::client_token;
 use ashlar_proto::client::CallError;
-use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use tokio::time::sleep;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::{ASK_INTERVAL, CALL_WITHIN, ZoneApi, explain};
 
@@ -17,10 +16,7 @@ impl ZoneApi {
     /// The members, as the leader sees them.
     pub(crate) async fn list_members(&mut self) -> anyhow::Result<Vec<v1::Member>> {
         let request = v1::ListMembersRequest { zone: self.zone.clone(), ..Default::default() };
-        let answer = self.call(CALL_WITHIN, |channel| {
-            let request = request.clone();
-            async move { ClusterServiceClient::new(channel).list_members(request).await }
-        });
+        let answer = self.call(CALL_WITHIN, &request);
         Ok(answer.await.map_err(explain)?.members)
     }
 
@@ -31,37 +27,26 @@ impl ZoneApi {
     ) -> anyhow::Result<v1::AddMemberResponse> {
         let (client_token, zone) = (client_token(), self.zone.clone());
         let request = v1::AddMemberRequest { address, client_token, zone, dry_run: false };
-        self.change_members(|channel| {
-            let request = request.clone();
-            async move { ClusterServiceClient::new(channel).add_member(request).await }
-        })
-        .await
+        self.change_members(&request).await
     }
 
     /// Removes a member.
     pub(crate) async fn remove_member(&mut self, member: u64) -> anyhow::Result<()> {
         let (client_token, zone) = (client_token(), self.zone.clone());
         let request = v1::RemoveMemberRequest { member, client_token, zone, ..Default::default() };
-        let answer = self.change_members(|channel| {
-            let request = request.clone();
-            async move { ClusterServiceClient::new(channel).remove_member(request).await }
-        });
+        let answer = self.change_members(&request);
         answer.await.map(drop)
     }
 
     /// Repeats a call while another change is pending, or too many members are away.
-    async fn change_members<T, F, R>(&mut self, call: F) -> anyhow::Result<T>
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
+    async fn change_members<R: Rpc>(&mut self, request: &R) -> anyhow::Result<R::Reply> {
         let deadline = Instant::now() + CALL_WITHIN;
         let is_for_now = |status: &Status| {
             let reason = ApiError::from_status(status).map(|error| error.reason);
             matches!(reason, Some(Reason::MemberChangePending | Reason::QuorumAtRisk))
         };
         loop {
-            match self.call(CALL_WITHIN, &call).await {
+            match self.call(CALL_WITHIN, request).await {
                 Err(CallError::Refused(why)) if is_for_now(&why) && Instant::now() < deadline => {
                     sleep(ASK_INTERVAL).await;
                 }
@@ -83,10 +68,7 @@ impl ZoneApi {
     ) -> anyhow::Result<()> {
         let (limit, client_token, zone) = (Some(limit), client_token(), self.zone.clone());
         let request = v1::LimitRemirrorsRequest { limit, client_token, zone, ..Default::default() };
-        let answer = self.call(CALL_WITHIN, |channel| {
-            let request = request.clone();
-            async move { ClusterServiceClient::new(channel).limit_remirrors(request).await }
-        });
+        let answer = self.call(CALL_WITHIN, &request);
         answer.await.map(drop).map_err(explain)
     }
 }

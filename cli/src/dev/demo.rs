@@ -13,7 +13,6 @@ use ashlar_client::export::fuse::FILE_NAME;
 use ashlar_client::{daemon, mount};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use nix::mount::{MntFlags, umount2};
 use tokio::process::Command;
 
@@ -60,10 +59,11 @@ pub(crate) async fn ensure_volume(
     let zone = ZoneClient::of(cluster.endpoints());
     let first = cluster.zones.first().map(|zone| zone.name.clone()).unwrap_or_default();
     let found = zone
-        .call("look for the demo volume", CALL_WITHIN, |channel| async move {
-            let request = v1::GetVolumeRequest { volume: VOLUME.to_owned(), ..Default::default() };
-            VolumeServiceClient::new(channel).get_volume(request).await
-        })
+        .call(
+            "look for the demo volume",
+            CALL_WITHIN,
+            &v1::GetVolumeRequest { volume: VOLUME.to_owned(), ..Default::default() },
+        )
         .await;
     match found {
         Ok(_) => return Ok(()),
@@ -87,19 +87,17 @@ pub(crate) async fn ensure_volume(
     let nodes = cluster.zones.first().map_or(0, |zone| zone.nodes.len());
     let copies = u32::try_from(nodes).unwrap_or(u32::MAX).min(3);
     let token = client_token();
-    let created = zone.call("create the demo volume", CALL_WITHIN, |channel| {
-        let request = v1::CreateVolumeRequest {
-            name: VOLUME.to_owned(),
-            size_bytes,
-            copies,
-            chunk_bytes,
-            client_token: token.clone(),
-            dry_run: false,
-            zone: first.clone(),
-            error_after_millis: 0,
-        };
-        async move { VolumeServiceClient::new(channel).create_volume(request).await }
-    });
+    let request = v1::CreateVolumeRequest {
+        name: VOLUME.to_owned(),
+        size_bytes,
+        copies,
+        chunk_bytes,
+        client_token: token.clone(),
+        dry_run: false,
+        zone: first.clone(),
+        error_after_millis: 0,
+    };
+    let created = zone.call("create the demo volume", CALL_WITHIN, &request);
     created.await.map(drop)
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ashlar_proto::v1;
 
 use super::layout::ZoneEntry;
-use crate::connect::{self, ZoneClient};
+use crate::connect::ZoneClient;
 use crate::failure::{Failure, FailureKind};
 
 /// Time limit for a cluster to start. It takes less than 5 s on two idle cores; a loaded host may
@@ -52,10 +52,8 @@ pub(crate) async fn wait(entry: &ZoneEntry, held: usize) -> Result<(), Failure> 
 }
 
 async fn status(zone: &ZoneClient) -> Result<v1::GetStatusResponse, Failure> {
-    zone.call("get the status of the cluster", QUESTION_WITHIN, |channel| {
-        connect::status(channel, v1::GetStatusRequest::default())
-    })
-    .await
+    zone.call("get the status of the cluster", QUESTION_WITHIN, &v1::GetStatusRequest::default())
+        .await
 }
 
 /// Counts nodes that have reported their capacity. A node with an open stream counts as up before

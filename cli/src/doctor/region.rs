@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::region_service_client::RegionServiceClient;
 use futures::future::join_all;
 
 use super::DoctorCheck;
@@ -110,9 +109,7 @@ async fn call_member(address: &str) -> Result<MemberReport, String> {
     let began = Instant::now();
     let before = unix_millis();
     let answer = alone
-        .call("ask a member", MEMBER_WITHIN, |channel| async move {
-            RegionServiceClient::new(channel).list_zones(v1::ListZonesRequest {}).await
-        })
+        .call("ask a member", MEMBER_WITHIN, &v1::ListZonesRequest {})
         .await
         .map_err(|failure| failure.innermost_cause())?;
     let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -128,11 +125,7 @@ async fn status_of(
     within: Duration,
 ) -> Result<v1::GetStatusResponse, Failure> {
     let request = v1::GetStatusRequest { zone: zone.to_owned(), ..Default::default() };
-    control
-        .call(&format!("show the status of zone {zone}"), within, |channel| {
-            connect::status(channel, request.clone())
-        })
-        .await
+    control.call(&format!("show the status of zone {zone}"), within, &request).await
 }
 
 /// Runs all checks that compare members.

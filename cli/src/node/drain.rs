@@ -4,7 +4,6 @@
 //! waits for its end.
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use super::wait::with_progress;
@@ -54,10 +53,7 @@ pub(super) fn run(
         zone: known.zone.clone(),
     };
     let what = if cancel { "cancel the drain of" } else { "drain" };
-    let answer = ZoneClient::find(global)?.ask(&format!("{what} {}", known.id), |channel| {
-        let request = request.clone();
-        async move { ClusterServiceClient::new(channel).drain_node(request).await }
-    })?;
+    let answer = ZoneClient::find(global)?.ask(&format!("{what} {}", known.id), &request)?;
     let node = NodeView::from(&answer.node.unwrap_or_default());
     let node = if wait { wait_drained(node, global)? } else { node };
     let (copies, bytes, dry_run) = (answer.copies, answer.bytes, answer.dry_run);

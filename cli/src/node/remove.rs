@@ -1,7 +1,6 @@
 //! `ashlar node remove`: permanently removes a shut-down node from its zone.
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use super::NodeSelector;
@@ -38,10 +37,7 @@ pub(super) fn run(
         dry_run,
         zone: known.zone.clone(),
     };
-    let answer = ZoneClient::find(global)?.ask(&format!("remove {}", known.id), |channel| {
-        let request = request.clone();
-        async move { ClusterServiceClient::new(channel).remove_node(request).await }
-    })?;
+    let answer = ZoneClient::find(global)?.ask(&format!("remove {}", known.id), &request)?;
     output.show(&RemoveView { zone: known.zone, node: known.id, dry_run: answer.dry_run })
 }
 

@@ -1,9 +1,8 @@
 //! `ashlar node list --watch`.
 
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::deadline::BoundedChannel;
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use tonic::{Response, Status, Streaming};
 
 use super::NodeView;
@@ -44,9 +43,7 @@ async fn open(
     zone: String,
     from_revision: u64,
 ) -> Result<Response<Streaming<v1::WatchNodesResponse>>, Status> {
-    let client = ClusterServiceClient::new(channel);
-    let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    client.watch_nodes(v1::WatchNodesRequest { zone, from_revision }).await
+    v1::WatchNodesRequest { zone, from_revision }.send(channel).await
 }
 
 fn read(message: v1::WatchNodesResponse) -> WatchUpdate<NodeView> {

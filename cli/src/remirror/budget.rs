@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use super::EACH_ZONE_WITHIN;
@@ -42,10 +41,7 @@ fn ask(control: &ZoneClient, zone: &str, within: Duration) -> Result<v1::Remirro
     let request =
         v1::ListRemirrorsRequest { zone: zone.to_owned(), page_size: 1, ..Default::default() };
     let what = format!("show the rebuild budget of zone {zone}");
-    let asked = control.call(&what, within, |channel| {
-        let request = request.clone();
-        async move { ClusterServiceClient::new(channel).list_remirrors(request).await }
-    });
+    let asked = control.call(&what, within, &request);
     connect::runtime()?.block_on(asked)?.budget.ok_or_else(|| {
         Failure::new(FailureKind::Error, what).because("its control plane runs an earlier release")
     })

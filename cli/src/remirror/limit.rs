@@ -1,7 +1,6 @@
 //! `ashlar remirror limit`: throttles the rebuilding of missing replicas in a zone.
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use crate::connect::{ZoneClient, client_token};
@@ -95,19 +94,13 @@ pub(super) fn run(
     });
     let request =
         v1::LimitRemirrorsRequest { limit, force, client_token: client_token(), dry_run, zone };
-    let answer = control.ask("limit replica rebuilds", |channel| {
-        let request = request.clone();
-        async move { ClusterServiceClient::new(channel).limit_remirrors(request).await }
-    })?;
+    let answer = control.ask("limit replica rebuilds", &request)?;
     output.show(&LimitResultView { limit: answer.limit.as_ref().map(LimitView::from), dry_run })
 }
 
 fn all_nodes(control: &ZoneClient, zone: &str) -> Result<Vec<u32>, Failure> {
     let request = v1::ListNodesRequest { zone: zone.to_owned(), ..Default::default() };
-    let answer = control.ask("list nodes", |channel| {
-        let request = request.clone();
-        async move { ClusterServiceClient::new(channel).list_nodes(request).await }
-    })?;
+    let answer = control.ask("list nodes", &request)?;
     Ok(answer.nodes.iter().map(|node| node.id).collect())
 }
 

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use ashlar_client::Volume;
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
@@ -297,10 +296,7 @@ impl ImportPlan<'_> {
             zone: self.in_zone.clone(),
             error_after_millis: 0,
         };
-        let answer = zone.call(&self.what, zone.within(), |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).create_volume(request).await }
-        });
+        let answer = zone.call(&self.what, zone.within(), &request);
         Ok(answer.await?.volume.unwrap_or_default().id)
     }
 

@@ -9,7 +9,6 @@ use ashlar_client::control::ControlPlane;
 use ashlar_client::origin::Provenance;
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 
 use super::DETACH_WITHIN;
 use super::state::TransferState;
@@ -58,10 +57,8 @@ pub(super) async fn find(
     volume: &str,
 ) -> Result<v1::Volume, Failure> {
     let within = zone.within();
-    let answer = zone.call(what, within, |channel| {
-        let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
-        async move { VolumeServiceClient::new(channel).get_volume(request).await }
-    });
+    let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
+    let answer = zone.call(what, within, &request);
     Ok(answer.await?.volume.unwrap_or_default())
 }
 

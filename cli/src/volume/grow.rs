@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use ashlar_client::{daemon, mount};
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use super::{VolumeView, watch};
@@ -82,10 +81,7 @@ pub(super) fn run(
         client_token: token.unwrap_or_else(client_token),
         dry_run,
     };
-    let answer = zone.ask(&what, |channel| {
-        let request = request.clone();
-        async move { VolumeServiceClient::new(channel).grow_volume(request).await }
-    })?;
+    let answer = zone.ask(&what, &request)?;
     let volume = answer.volume.unwrap_or_default();
     let volume = if wait { wait_grown(zone, &what, (volume, answer.revision))? } else { volume };
     let has_followed = wait && wait_local_resize(&what, &volume, global)?;

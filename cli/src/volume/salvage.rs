@@ -5,7 +5,6 @@
 //! than necessary.
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use super::VolumeView;
@@ -73,10 +72,7 @@ pub(super) fn run(
             dry_run: arguments.dry_run,
         };
         let what = format!("acknowledge the risk of volume {}", request.volume);
-        let answer = zone.ask(&what, |channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).acknowledge_risk(request).await }
-        })?;
+        let answer = zone.ask(&what, &request)?;
         return output.show(&Acknowledged::from(&answer));
     }
     let request = v1::SalvageVolumeRequest {
@@ -89,10 +85,7 @@ pub(super) fn run(
         client_token: token,
         dry_run: arguments.dry_run,
     };
-    let answer = zone.ask(&format!("salvage volume {}", request.volume), |channel| {
-        let request = request.clone();
-        async move { VolumeServiceClient::new(channel).salvage_volume(request).await }
-    })?;
+    let answer = zone.ask(&format!("salvage volume {}", request.volume), &request)?;
     output.show(&SalvageView::from(&answer))
 }
 

@@ -1,8 +1,6 @@
 //! `ashlar volume status`: which nodes hold each chunk of a volume, and its state.
 
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use crate::connect::ZoneClient;
@@ -41,16 +39,14 @@ pub(super) fn read(
     volume: &str,
     options: ReadOptions,
 ) -> Result<VolumeStatusView, Failure> {
-    let answer = zone.ask(&format!("show the chunks of volume {volume}"), |channel| {
-        let request = v1::GetVolumeMapRequest {
+    let answer = zone.ask(
+        &format!("show the chunks of volume {volume}"),
+        &v1::GetVolumeMapRequest {
             volume: volume.to_owned(),
             consistency: options.consistency(),
             ..Default::default()
-        };
-        let client = VolumeServiceClient::new(channel);
-        let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        async move { client.get_volume_map(request).await }
-    })?;
+        },
+    )?;
     consistency::views(&answer.revision);
     Ok(VolumeStatusView::from(answer.map.unwrap_or_default()))
 }

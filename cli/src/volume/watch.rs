@@ -2,10 +2,9 @@
 
 use std::cell::RefCell;
 
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::deadline::BoundedChannel;
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_types::VolumeId;
 use tonic::{Response, Status, Streaming};
 
@@ -102,9 +101,7 @@ async fn open(
     volume: String,
     from_revision: u64,
 ) -> Result<Response<Streaming<v1::WatchVolumesResponse>>, Status> {
-    let client = VolumeServiceClient::new(channel);
-    let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    client.watch_volumes(v1::WatchVolumesRequest { zone, volume, from_revision }).await
+    v1::WatchVolumesRequest { zone, volume, from_revision }.send(channel).await
 }
 
 fn read(message: v1::WatchVolumesResponse) -> WatchUpdate<VolumeView> {

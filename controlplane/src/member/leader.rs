@@ -10,6 +10,7 @@ use super::reads::UnconfirmedCalls;
 use super::relay::Relay;
 use super::sessions::NodeSession;
 use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, MemberOutput, Now, SessionKey};
+use crate::admission::{Overload, PENDING_MAX};
 use ashlar_controlplane_core::command::{
     ABANDON_STORES_VERSION, ChunkChange, StoreLocation, ZoneAction, ZoneCommand,
 };
@@ -37,8 +38,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// Maximum changes awaiting commit; further calls get THROTTLED.
-const PENDING_MAX: usize = 1_024;
 /// How long a rejected process that reconnects counts as the same one. It retries every second.
 const SAME_PROCESS_WINDOW: Duration = Duration::from_secs(10);
 /// How often all chunks of the zone are checked for being stuck.
@@ -603,9 +602,7 @@ impl Member {
             log_rejected_proposal(error);
             match error {
                 ProposeError::NotLeader => self.not_leader(),
-                ProposeError::Busy => {
-                    crate::errors::api_error::throttled("too many changes are pending")
-                }
+                ProposeError::Busy => Overload::Log.into(),
                 ProposeError::TooLong(_) => {
                     crate::errors::api_error::invalid("size_bytes", error.to_string())
                 }
@@ -625,7 +622,7 @@ impl Member {
             |lead: &LeaderState| lead.pending.len() + lead.attachments.len() + lead.unsure.len();
         let waiting = self.lead.as_ref().map_or(0, waits);
         if waiting >= PENDING_MAX {
-            return Err(crate::errors::api_error::throttled("too many calls are waiting"));
+            return Err(Overload::Pending.into());
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! Which member is asked, and for how long, is decided in `controlplane/core/src/remote_calls.rs`.
 
 use super::gate::{Permit, ZoneGate, now};
+use crate::conventions::DEADLINE_DEFAULT;
 use crate::errors::api_error;
 use crate::hop::Hop;
 use crate::methods::{Reply, Request, call_class_of, send};
@@ -141,7 +142,7 @@ impl ZoneRoute {
             let silence = || Status::unavailable("no answer in time");
             let opened = match channel {
                 Some(channel) => {
-                    let open = watch.clone().open(channel, Hop::Zone);
+                    let open = Hop::Zone.send(watch.clone(), channel, DEADLINE_DEFAULT);
                     timeout(until.since(now()), open).await.unwrap_or_else(|_| Err(silence()))
                 }
                 None => Err(silence()),

@@ -22,13 +22,26 @@ fn main() -> Result<(), Box<dyn Error>> {
     let schema = schema_files(&proto)?;
     let descriptors = protox::compile(&schema, [&proto])?;
     fs::write(out.join(format!("{PACKAGE}.bin")), descriptors.encode_to_vec())?;
+    let mut calls = String::new();
+    for service in descriptors.file.iter().flat_map(|file| &file.service) {
+        for method in service.method.iter().filter(|method| !method.client_streaming()) {
+            let [request, reply] = [method.input_type(), method.output_type()]
+                .map(|name| name.rsplit('.').next().unwrap_or(name));
+            let (kind, reply) = match method.server_streaming() {
+                true => ("server_streaming", format!("tonic::Streaming<{reply}>")),
+                false => ("unary", reply.to_owned()),
+            };
+            let path = format!("/{PACKAGE}.{}/{}", service.name(), method.name());
+            calls += &format!("crate::rpc::rpc!({kind}, {path:?}, {request}, {reply});\n");
+        }
+    }
     tonic_prost_build::configure()
         .out_dir(&out)
         .bytes(".ashlar.v1.RaftEnvelope")
         .bytes(".ashlar.v1.MessagePart")
         .compile_fds(descriptors)?;
     let code = out.join(format!("{PACKAGE}.rs"));
-    let text = fs::read_to_string(&code)?;
+    let text = fs::read_to_string(&code)? + &calls;
     let (schema, itself) = (fingerprint_of_files(&schema)?, fingerprint(text.bytes()));
     fs::write(code, format!("// Schema {schema:016x}, code {itself:016x}: see proto/generator.\n{text}"))?;
     Ok(())

@@ -156,6 +156,20 @@ async fn removal_at_risk_is_refused_by_name_and_dry_runs_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forwarding_header_does_not_exempt_a_change_from_its_token() {
+    let zone = Zone::start(1, 1).await;
+    for header in ["ashlar-forwarded", "ashlar-zone-hop"] {
+        let mut request = tonic::Request::new(v1::AddMemberRequest {
+            client_token: String::new(),
+            ..add("127.0.0.1:1")
+        });
+        request.metadata_mut().insert(header, "1".parse().unwrap());
+        assert_eq!(reason(zone.cluster(1).add_member(request).await), Reason::InvalidParameter);
+    }
+    zone.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_feature_level_lets_a_node_be_removed_while_a_member_is_down() {
     let mut zone = Zone::start(3, 4).await;
     let leader = zone.status().await.leader;
