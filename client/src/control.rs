@@ -17,6 +17,7 @@ use ashlar_types::{ChunkConfig, Generation, Geometry, IdError, NodeId, VolumeId,
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use thiserror::Error;
 use tonic::{Code, Status};
 
