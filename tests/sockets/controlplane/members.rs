@@ -157,7 +157,7 @@ async fn removal_at_risk_is_refused_by_name_and_dry_runs_change_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forwarding_header_does_not_exempt_a_change_from_its_token() {
-    let zone = Zone::start(1, 1).await;
+    let mut zone = Zone::start(1, 1).await;
     for header in ["ashlar-forwarded", "ashlar-zone-hop"] {
         let mut request = tonic::Request::new(v1::AddMemberRequest {
             client_token: String::new(),
