@@ -169,14 +169,7 @@ async fn export_detached(
     let mut state = if to_pipe { None } else { Some(open_notes(what, file, subject())?) };
     let failed = |error: io::Error| from_file(what, file, &error);
     let resumed = match &mut state {
-        Some(state) => {
-            let matching = matching_pieces(state, file, form).map_err(failed)?;
-            if matching == 0 && has_foreign_content(file, state, found) {
-                return Err(exists_already(what, file));
-            }
-            state.keep(matching, subject()).map_err(failed)?;
-            matching as u64
-        }
+        Some(state) => keep_matching_pieces(what, state, (file, form), found, subject())?,
         None => 0,
     };
     let end = state.as_ref().and_then(|state| state.done.last()).map_or(0, |done| done.end);
@@ -242,6 +235,23 @@ fn open_notes(what: &str, file: &Path, subject: Vec<String>) -> Result<TransferS
         return Err(exists_already(what, file));
     }
     TransferState::open(&notes, subject, client_token())
+}
+
+/// Forgets the recorded pieces that the file lacks; returns the number of the others.
+fn keep_matching_pieces(
+    what: &str,
+    state: &mut TransferState,
+    (file, form): (&Path, FileFormat),
+    volume: &v1::Volume,
+    subject: Vec<String>,
+) -> Result<u64, Failure> {
+    let failed = |error: io::Error| from_file(what, file, &error);
+    let matching = matching_pieces(state, file, form).map_err(failed)?;
+    if matching == 0 && has_foreign_content(file, state, volume) {
+        return Err(exists_already(what, file));
+    }
+    state.keep(matching, subject).map_err(failed)?;
+    Ok(matching as u64)
 }
 
 /// Whether a file in which no recorded piece was found has content that is not this export's. A state file may outlive
