@@ -56,7 +56,7 @@ pub(crate) fn open(
 }
 
 /// The whole content of a segment's file.
-fn read_whole(segment: u64, file: &dyn DiskFile) -> Result<AlignedBuf, LogError> {
+pub(crate) fn read_whole(segment: u64, file: &dyn DiskFile) -> Result<AlignedBuf, LogError> {
     let size = file.size()?;
     if size == 0 || !size.is_multiple_of(as_u64(IO_ALIGN)) {
         return Err(LogError::Damaged { segment, offset: size, why: "the file is truncated" });
@@ -211,7 +211,7 @@ impl LogReplay {
 
 /// Start of the first intact group at or after `from`. A group at `from` itself does not continue
 /// the chain, or it would have been read: the records before it are gone.
-fn intact_group_after(number: u64, content: &[u8], from: u64) -> Option<u64> {
+pub(crate) fn intact_group_after(number: u64, content: &[u8], from: u64) -> Option<u64> {
     let mut at = from;
     while let Some(block) = content.get(as_usize(at)..).filter(|b| !b.is_empty()) {
         if let Some((head, _, _)) = format::read_record(block)

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ashlar_env::disk::{Disk, DiskError, DiskFile, DiskOpenOptions, write_zeros};
 
 use crate::format::{self, HEADER_LEN, SegmentHeader};
+use crate::recover::{intact_group_after, read_whole};
 use crate::{Base, LogError, LogOptions, as_u64};
 
 /// One open segment.
@@ -145,7 +146,7 @@ fn new_segment(
     // Once the file is overwritten, a crash must not restore its old segment name.
     disk.sync_dir()?;
     let file = disk.open(&spare, DiskOpenOptions::EXISTING.direct())?;
-    fill_up(&*file, options.segment_bytes)?;
+    fill_up(&*file, number, options.segment_bytes)?;
     let (base, size) = (base.clone(), options.segment_bytes);
     let header = SegmentHeader { number, size, previous_end, previous_crc, base };
     let (block, crc) = format::write_header(&header);
@@ -159,12 +160,14 @@ fn new_segment(
     Ok((Segment { number, size, file }, crc))
 }
 
-/// Writes the file once up to its full size: later writes then touch no file-system metadata.
-fn fill_up(file: &dyn DiskFile, size: u64) -> Result<(), DiskError> {
+/// Writes the file once up to its full size: later writes then touch no file-system metadata. A reused file is
+/// written again if it is unreadable, or if an old payload in it would pass for a group of segment `number`.
+fn fill_up(file: &dyn DiskFile, number: u64, size: u64) -> Result<(), DiskError> {
     let now = file.size()?;
-    if now < size {
+    let is_clean = |old: &[u8]| intact_group_after(number, old, 0).is_none();
+    if now < size || !read_whole(number, file).is_ok_and(|old| is_clean(&old)) {
         file.preallocate(size)?;
-        write_zeros(file, 0, size)?;
+        write_zeros(file, 0, size.max(now.next_multiple_of(as_u64(HEADER_LEN))))?;
     }
     Ok(())
 }

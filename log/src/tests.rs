@@ -355,3 +355,23 @@ fn works_on_a_real_disk() {
     drop(log);
     assert_eq!(Model::of(&open()), before);
 }
+
+#[test]
+fn a_payload_in_a_reused_segment_does_not_pass_for_a_group() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    // The file of segment 1 becomes segment 3, and this payload reaches into its last block.
+    let (kind, group_start) = (RecordKind::Entry, 3 * 4096);
+    let head = RecordHead { kind, len: 0, index: 9, segment: 3, group_start, previous: 0 };
+    let mut payload = vec![0; 2 * 4096];
+    format::write_record(&mut payload[2 * 4096 - RECORD_HEAD..], &head, &[]);
+    for index in 1..=4 {
+        log.append(index, if index == 1 { &payload } else { b"later" }).unwrap();
+        log.truncate_prefix(index).unwrap();
+        log.sync().unwrap();
+    }
+    log.append(5, b"last").unwrap();
+    log.sync().unwrap();
+    assert_eq!(log.segments.last().number, 3);
+    assert_eq!(Model::of(&open(&disk).unwrap().0), Model::of(&log));
+}
