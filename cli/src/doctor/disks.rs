@@ -29,6 +29,12 @@ const SYNC_MIN: Duration = Duration::from_micros(3);
 /// Percentage of a file system that should stay free; a journal that cannot grow stops the store.
 const FREE_MIN_PERCENT: u64 = 5;
 
+/// The type of OpenZFS, which the kernel's headers do not have.
+const ZFS_MAGIC: FsType = FsType(0x2fc1_2fc1);
+
+/// Largest file on ext4 with blocks of 4 KiB. A store keeps its data in one file.
+const EXT4_FILE_MAX: u64 = 16 << 40;
+
 /// Properties of a file system.
 #[derive(Debug, Clone, Copy)]
 struct FileSystemUse {
@@ -106,7 +112,7 @@ fn file_system_of(folder: &Path) -> io::Result<FileSystemUse> {
 }
 
 fn file_systems(stores: &[CheckedStore<'_>]) -> DoctorCheck {
-    let doubtful = |kind: FsType| match kind {
+    let doubtful = |store: &CheckedStore<'_>| match store.place.kind {
         statfs::TMPFS_MAGIC => Some("is in memory (tmpfs): data is lost on power failure"),
         statfs::NFS_SUPER_MAGIC | statfs::SMB_SUPER_MAGIC => {
             Some("is on a network file system: a network failure makes it unavailable")
@@ -115,14 +121,20 @@ fn file_systems(stores: &[CheckedStore<'_>]) -> DoctorCheck {
             Some("is in a container's writable layer: data is lost with the container")
         }
         statfs::FUSE_SUPER_MAGIC => Some("is on FUSE: synced data may not be durable"),
+        statfs::BTRFS_SUPER_MAGIC | ZFS_MAGIC => Some(
+            "is on a copy-on-write file system, which reserves no space: the store fails when that is full",
+        ),
+        statfs::EXT4_SUPER_MAGIC if store.capacity > EXT4_FILE_MAX => {
+            Some("is on ext4, whose files end at 16 TiB: the store is full before its capacity")
+        }
         _ => None,
     };
     let doubts: Vec<String> = stores
         .iter()
-        .filter_map(|store| Some((store, doubtful(store.place.kind)?)))
+        .filter_map(|store| Some((store, doubtful(store)?)))
         .map(|(store, doubt)| format!("{}: {} {doubt}", store.node, store.folder.display()))
         .collect();
-    let remedy = "use ext4 or xfs on a local disk";
+    let remedy = "use xfs, or ext4 up to 16 TiB, on a local disk";
     let fine = "all stores are on local disks".to_owned();
     check("DISK_FILE_SYSTEM", &doubts, fine, remedy, DoctorCheck::warning)
 }
@@ -259,6 +271,9 @@ mod tests {
         assert_eq!(of(statfs::EXT4_SUPER_MAGIC), Fine);
         assert_eq!(of(statfs::TMPFS_MAGIC), Warning);
         assert_eq!(of(statfs::NFS_SUPER_MAGIC), Warning);
+        assert_eq!((of(statfs::BTRFS_SUPER_MAGIC), of(ZFS_MAGIC)), (Warning, Warning));
+        let large = store("n", 20 << 40, place(1, statfs::EXT4_SUPER_MAGIC, 22 << 40, 50));
+        assert_eq!(file_systems(&[large]).outcome(), Warning);
     }
 
     #[test]
