@@ -350,6 +350,11 @@ impl<'a> ZoneSpace<'a> {
         Some(place)
     }
 
+    /// Whether a node has a place for one more replica.
+    pub(crate) fn fits_on(&self, node: NodeId, bytes: u64) -> bool {
+        self.position(node).and_then(|at| self.hosts.get(at)).is_some_and(|host| host.fits(bytes))
+    }
+
     /// Claims a place on a node that already holds the chunk.
     pub fn claim_on_holder(&mut self, node: NodeId, bytes: u64) -> Option<StoreLocation> {
         let at = self.position(node)?;

@@ -9,6 +9,7 @@ use crate::moves;
 use crate::observe::Observations;
 use crate::place::ZoneSpace;
 use crate::plan::is_urgent;
+use crate::space_search::replaceable_in_place;
 use crate::state::ZoneState;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -218,18 +219,24 @@ impl RemirrorContext<'_> {
         }
         let not = moves::excluded_targets(config, self.state, self.seen);
         let bytes = self.state.bytes_of(config.chunk);
-        if !self.space.fits(bytes, &not) {
+        let target = if self.space.fits(bytes, &not) {
+            "another node".into()
+        } else if let Some(lost) = replaceable_in_place(config, self.state, self.seen)
+            .find(|lost| self.space.fits_on(lost.node, bytes))
+        {
+            format!("another disk of {}", lost.node)
+        } else {
             let next = "no other node can take a replica (see `ashlar place explain`): bring a \
                         node back online or add one";
             return (RemirrorState::Parked, away, next.into());
-        }
+        };
         if !urgent && self.space.is_reserved(bytes) {
             let next = "the remaining space is reserved for chunks with a single replica: bring a \
                         node back online or add one";
             return (RemirrorState::Parked, away, next.into());
         }
         if urgent || away.is_empty() || self.window_left(config) == Some(Duration::ZERO) {
-            let next = format!("{primary} rebuilds the replica on another node");
+            let next = format!("{primary} rebuilds the replica on {target}");
             return (RemirrorState::Searching, Vec::new(), next);
         }
         let next = "resync if the nodes return within `readopt_window_seconds`, otherwise rebuild \

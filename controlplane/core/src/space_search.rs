@@ -5,7 +5,9 @@
 use crate::command::{ChangeKind, StoreLocation};
 use crate::index::lacking::urgently_missing;
 use crate::moves;
+use crate::observe::Observations;
 use crate::plan::{ProposalValidator, is_urgent};
+use crate::state::ZoneState;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -65,22 +67,30 @@ impl ProposalValidator<'_> {
         if config.in_sync.len() == 1 && !config.learners.is_empty() {
             return None;
         }
-        let unreached: BTreeSet<NodeId> =
-            moves::unreachable_from(config.primary.node, self.seen).collect();
-        let is_erasing = |node: NodeId| {
-            let here = |r: ReplicaId| r.node == node && !self.state.is_store_gone(r);
-            self.state.erasures_of(config.chunk).any(here)
-        };
-        let mut away: Vec<_> = config
-            .stale
-            .iter()
-            .filter(|(replica, _)| self.state.is_store_gone(*replica))
-            .filter(|(replica, _)| !unreached.contains(&replica.node) && !is_erasing(replica.node))
-            .map(|(replica, info)| (!info.suspect, info.last_in_sync, *replica))
-            .collect();
-        away.sort_unstable();
-        away.into_iter().find_map(|(.., replica)| {
+        replaceable_in_place(config, self.state, self.seen).find_map(|replica| {
             self.space().claim_on_holder(replica.node, bytes).map(|place| (place, replica))
         })
     }
+}
+
+/// Stale replicas whose store is gone, and whose node may take the chunk on another one; the least useful first.
+pub(crate) fn replaceable_in_place(
+    config: &ChunkConfig,
+    state: &ZoneState,
+    seen: &Observations,
+) -> impl Iterator<Item = ReplicaId> + use<> {
+    let unreached: BTreeSet<NodeId> = moves::unreachable_from(config.primary.node, seen).collect();
+    let is_erasing = |node: NodeId| {
+        let here = |r: ReplicaId| r.node == node && !state.is_store_gone(r);
+        state.erasures_of(config.chunk).any(here)
+    };
+    let mut away: Vec<_> = config
+        .stale
+        .iter()
+        .filter(|(replica, _)| state.is_store_gone(*replica))
+        .filter(|(replica, _)| !unreached.contains(&replica.node) && !is_erasing(replica.node))
+        .map(|(replica, info)| (!info.suspect, info.last_in_sync, *replica))
+        .collect();
+    away.sort_unstable();
+    away.into_iter().map(|(.., replica)| replica)
 }

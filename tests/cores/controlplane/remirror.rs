@@ -4,6 +4,7 @@ use super::*;
 use ashlar_controlplane_core::command::{RemovalEvidence, StoreLocation};
 use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::remirror::{Remirror, RemirrorContext, RemirrorState};
+use ashlar_types::message::cluster::RemovalReason;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -113,4 +114,26 @@ fn it_is_said_that_writes_wait_because_no_node_has_room_for_another_copy() {
     let waits = told(&zone).0.unwrap();
     assert!(waits.next_action.starts_with("no other node can take a replica"), "{waits:?}");
     assert_eq!((waits.state, waits.blocked_on.len()), (RemirrorState::Parked, 2));
+}
+
+#[test]
+fn a_replica_of_a_failed_disk_is_not_parked_if_another_disk_of_its_node_can_take_it() {
+    let mut zone = Zone::with_volume();
+    let config = zone.config(0);
+    let lost = config.secondaries().next().unwrap();
+    let spare = (1..=4).find(|node| config.replicas().all(|r| r.node.0 != *node)).unwrap();
+    zone.stop(spare);
+    zone.probe(spare, failures::REFUSED);
+    let node = NodeRecord { stores: vec![StoreId(77)], ..record(lost.node.0) };
+    zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
+    zone.propose(0, Change::RemoveSecondary { replica: lost, reason: RemovalReason::ReportedGone });
+    zone.execute();
+    zone.run(300);
+    let searches = told(&zone).0.unwrap();
+    let next =
+        format!("{} rebuilds the replica on another disk of {}", config.primary.node, lost.node);
+    assert_eq!((searches.state, searches.next_action), (RemirrorState::Searching, next));
+    zone.propose(0, Change::SeekLearner);
+    zone.execute();
+    assert_eq!(zone.config(0).learners[0].store, StoreId(77));
 }
