@@ -2,7 +2,7 @@
 //!
 //! Streams with different purposes are independent even with the same seed: an extra draw for
 //! jitter does not change what placement picks, so simulated runs stay comparable when one part
-//! changes. The generator, xoshiro256++, is fast and predictable: never use it for secrets.
+//! changes. Their generator, xoshiro256++, is fast and predictable: never use it for secrets.
 
 use std::fmt;
 
@@ -36,6 +36,16 @@ pub trait Rng: Send + fmt::Debug {
     /// 128 random bits, for ids.
     fn next_u128(&mut self) -> u128 {
         (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64())
+    }
+}
+
+/// Cryptographically secure numbers: none reveals another, so they may be secrets.
+#[derive(Clone, Copy, Debug)]
+pub struct SecureRng;
+
+impl Rng for SecureRng {
+    fn next_u64(&mut self) -> u64 {
+        rand::random()
     }
 }
 

@@ -90,7 +90,10 @@ fn fill(folder: &Path, options: StoreOptions) -> anyhow::Result<()> {
             let data = BlockData { range, sums: sums.clone(), data: block.clone() };
             records.push((JournalSeq(seq), Record::Fill { chunk, data }));
         }
-        opened.store.append(&mut records)?;
+        while let Err(full) = opened.store.append(&mut records) {
+            anyhow::ensure!(full == ashlar_node::store::NoSpace::Soon, full);
+            std::thread::yield_now();
+        }
         while opened.store.queued_bytes() > 4 << 20 {
             match events.recv_timeout(STANDSTILL) {
                 Ok(StoreEvent::Durable(up_to)) => durable = up_to.0,

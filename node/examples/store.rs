@@ -122,10 +122,19 @@ impl StoreBench {
         }
     }
 
+    /// Waits while the data file grows.
+    fn append(&self, records: &mut Vec<(JournalSeq, Record)>) -> anyhow::Result<()> {
+        while let Err(full) = self.opened.store.append(records) {
+            anyhow::ensure!(full == ashlar_node::store::NoSpace::Soon, full);
+            std::thread::yield_now();
+        }
+        Ok(())
+    }
+
     fn fill(&mut self) -> anyhow::Result<()> {
         for first in (0..self.blocks).step_by(64) {
             let mut records = (first..first + 64).map(|n| self.record(n)).collect();
-            self.opened.store.append(&mut records)?;
+            self.append(&mut records)?;
             while self.opened.store.queued_bytes() > 4 << 20 {
                 self.next_event()?;
             }
@@ -148,7 +157,7 @@ impl StoreBench {
                 records.push(self.record(n));
                 begun.push_back(now);
             }
-            self.opened.store.append(&mut records)?;
+            self.append(&mut records)?;
             let seq = loop {
                 if let (Some(seq), _) = self.next_event()? {
                     break seq;
@@ -183,7 +192,7 @@ impl StoreBench {
                 let data = BlockData { range, sums, data: bytes.clone() };
                 records.push((JournalSeq(self.seq), Record::Fill { chunk, data }));
             }
-            self.opened.store.append(&mut records)?;
+            self.append(&mut records)?;
             while self.seq - durable >= DEPTH {
                 durable = self.next_event()?.0.unwrap_or(durable);
             }

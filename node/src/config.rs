@@ -98,6 +98,8 @@ pub struct NodeSettings {
     pub scrub_bytes_per_second: u64,
     /// Time in which the scrub reads every block once.
     pub scrub_cycle: Duration,
+    /// How long a disk may hang before its store fails.
+    pub disk_timeout: Duration,
     /// How long a restarted node that holds replicas delays clients while it waits for the first message from the
     /// control plane.
     pub hears_first: Duration,
@@ -165,6 +167,8 @@ struct RawConfig {
     scrub_bytes_per_second: u64,
     #[serde(default = "default_scrub_cycle_seconds")]
     scrub_cycle_seconds: u64,
+    #[serde(default = "default_disk_timeout_seconds")]
+    disk_timeout_seconds: u64,
     #[serde(default = "default_hears_first_seconds")]
     hears_first_seconds: u64,
     #[serde(default)]
@@ -193,6 +197,10 @@ fn default_copy_bytes() -> u64 {
 
 const fn default_scrub_bytes() -> u64 {
     SCRUB_BYTES_DEFAULT
+}
+
+const fn default_disk_timeout_seconds() -> u64 {
+    crate::store::DISK_TIMEOUT_DEFAULT.as_secs()
 }
 
 const fn default_scrub_cycle_seconds() -> u64 {
@@ -290,6 +298,7 @@ impl FromStr for NodeSettings {
             copy_bytes_per_second_min: raw.copy_bytes_per_second_min,
             scrub_bytes_per_second: raw.scrub_bytes_per_second,
             scrub_cycle: Duration::from_secs(raw.scrub_cycle_seconds),
+            disk_timeout: Duration::from_secs(raw.disk_timeout_seconds),
             hears_first: Duration::from_secs(raw.hears_first_seconds),
         })
     }
@@ -352,6 +361,9 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
             format!("{} is too small", raw.capacity_bytes),
             "use 64 MiB (67108864) or more: one chunk must fit",
         ));
+    }
+    if raw.disk_timeout_seconds < 5 {
+        return Err(wrong("disk_timeout_seconds", "a busy disk would fail", "use 5 or more"));
     }
     if raw.scrub_cycle_seconds == 0 {
         return Err(wrong(
@@ -476,6 +488,7 @@ mod tests {
             ("node = 3", "node = 3\nstores = [\"/a\", \"/b\", \"/a\"]", "stores"),
             ("node = 3", "node = 3\nstores = [\"/tmp\", \"/tmp/../tmp/.\"]", "stores"),
             ("node = 3", "node = 3\nscrub_cycle_seconds = 0", "scrub_cycle_seconds"),
+            ("node = 3", "node = 3\ndisk_timeout_seconds = 4", "disk_timeout_seconds"),
             ("node = 3", "node = 3\nhears_first_seconds = 61", "hears_first_seconds"),
             ("node = 3", "node = 3\nrack = \"row 7\"", "rack"),
             ("node = 3", "node = 3\nprimary_bytes_per_second = 1000", "primary_bytes_per_second"),

@@ -477,8 +477,8 @@ impl Storage for Store {
         Self::reserve_for_writes(self, slots);
     }
 
-    fn check_files(&mut self) {
-        Self::check_files(self);
+    fn check_disk(&mut self) {
+        Self::check_disk(self, TICK);
     }
 
     fn verify(&mut self) {

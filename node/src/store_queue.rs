@@ -163,8 +163,8 @@ impl<S: Storage> StoreQueue<S> {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(RECLAIM_INTERVAL_TICKS) {
             self.store.release_space();
-            self.store.check_files();
         }
+        self.store.check_disk();
         self.full.ticks += u32::from(self.full.is_logged);
         self.retry_full(inputs);
     }

@@ -20,7 +20,7 @@ use crate::store_events::StoreEvents;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::disk::DiskError;
 use ashlar_env::mounts;
-use ashlar_env::rng::SeededRng;
+use ashlar_env::rng::SecureRng;
 use ashlar_env::task::spawn_thread;
 use ashlar_types::StartNumber;
 use serde::{Deserialize, Serialize};
@@ -200,12 +200,13 @@ impl StoreOpener {
             checkpoint_bytes: config.checkpoint_bytes,
             capacity_bytes: config.capacity_bytes,
             engine: config.io_engine,
+            disk_timeout: config.disk_timeout,
             start_above: floor,
         };
         let owner = Owner { zone: config.zone, node: config.node };
         let store_events = Arc::clone(&self.events);
         let events: Events = Arc::new(move |event| store_events.put(number, event));
-        Store::open_folder(folder, options, owner, &mut SeededRng::system(), events)
+        Store::open_folder(folder, options, owner, &mut SecureRng, events)
     }
 }
 
@@ -223,7 +224,8 @@ fn cause_of_skipping(error: &NodeError) -> Option<String> {
                 OpenError::Disk(
                     cause @ (DiskError::Io { .. }
                     | DiskError::NoSpace { .. }
-                    | DiskError::PastEnd { .. }),
+                    | DiskError::PastEnd { .. }
+                    | DiskError::WritesPending { .. }),
                 ),
             ..
         } => Some(cause.to_string()),

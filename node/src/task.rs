@@ -34,6 +34,7 @@ use ashlar_types::{StoreId, Time};
 use idle_memory::{IdleMemory, MemoryStep};
 use start::StartPhase;
 use std::fmt;
+use std::mem::ManuallyDrop;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -87,8 +88,8 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// Reserves this many slots for writes that already have a position when the file system fills up.
     fn reserve_for_writes(&mut self, _slots: usize) {}
 
-    /// Makes the store fail if its files were deleted.
-    fn check_files(&mut self) {}
+    /// Makes the store fail if its disk hangs. Called at each tick.
+    fn check_disk(&mut self) {}
 
     /// Starts to verify the store's own metadata.
     fn verify(&mut self);
@@ -401,8 +402,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
             self.inputs.push(NodeInput::StoreFailed { store: id });
             let ids = self.stores.iter().map(|queue| queue.id).collect();
             self.working_stores.send_replace(ids);
-            // Its threads may hang on the disk, so do not wait for them.
-            if spawn_thread("store-close", move || drop(store)).is_err() {
+            self.table.close_accepted_peers();
+            // Its threads may hang on the disk, so do not wait for them, even if no other thread can.
+            let store = ManuallyDrop::new(store);
+            if spawn_thread("store-close", move || drop(ManuallyDrop::into_inner(store))).is_err() {
                 tracing::warn!(store = %id, "cannot start a thread to close the failed store");
             }
             return Ok(());

@@ -59,6 +59,7 @@ const OPTIONS: StoreOptions = StoreOptions {
     checkpoint_bytes: store::CHECKPOINT_BYTES_DEFAULT,
     capacity_bytes: 24 << 20,
     engine: EngineChoice::Inline,
+    disk_timeout: store::DISK_TIMEOUT_DEFAULT,
     start_above: StartNumber(0),
 };
 
@@ -167,8 +168,10 @@ fn made() -> MemDisk {
     let make = move || {
         let (opened, ear) = open(&kept);
         for seq in 1..20 {
-            let record = fill(place(seq), 3, 1);
-            opened.store.append(&mut vec![(JournalSeq(u64::from(seq)), record)]).unwrap();
+            let mut records = vec![(JournalSeq(u64::from(seq)), fill(place(seq), 3, 1))];
+            while opened.store.append(&mut records).is_err() {
+                ear.until(|heard| heard.space.total_slots > 0);
+            }
         }
         ear.until(|heard| heard.durable == 19);
     };

@@ -558,6 +558,7 @@ impl World {
         self.tally.note("stores failed under a process");
         self.input(node, NodeInput::StoreFailed { store });
         self.register_again(node);
+        self.close_accepted_peers(node);
         self.schedule_in(away, SimEvent::Fault(SimFault::Crash { node, away: Duration::ZERO }));
         true
     }

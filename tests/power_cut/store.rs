@@ -79,7 +79,11 @@ pub(super) fn write_store(subject: &str, folder: &Path) {
             let data = BlockData { range, sums, data: bytes.into() };
             records.push((JournalSeq(n), Record::Fill { chunk: chunk(), data }));
         }
-        opened.store.append(&mut records).unwrap();
+        // The data file grows at the first write.
+        while let Err(full) = opened.store.append(&mut records) {
+            assert_eq!(full, ashlar_node::store::NoSpace::Soon);
+            std::thread::yield_now();
+        }
         match events.recv().unwrap() {
             StoreEvent::Durable(seq) => {
                 durable = seq.0;

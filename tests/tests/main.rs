@@ -12,6 +12,7 @@ mod databases;
 mod descriptors;
 mod dev;
 mod dev_networks;
+mod disk_faults;
 mod doctor;
 mod drain;
 mod drills;

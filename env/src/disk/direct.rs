@@ -4,6 +4,9 @@
 //! Durability is the same, because every sync is an fdatasync. On tmpfs there is no cache to bypass,
 //! so it is not asked for. The folder stays locked while the value lives: two processes on one
 //! store would destroy it.
+//!
+//! A killed process loses that lock while its io_uring writes are still in flight. So each open file also has a shared
+//! lock, which the kernel keeps until the last write to it is complete, and the next owner waits for these.
 #![allow(unsafe_code, reason = "pwritev2 has no safe wrapper with RWF_DSYNC")]
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -26,6 +29,8 @@ const LOCK_NAME: &str = ".lock";
 /// How long to wait for the previous process to release the lock. A store that is really in use is
 /// refused after that.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the writes of a killed process. A node's other stores do not serve meanwhile.
+const WRITES_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 /// Most parts of one vectored write: `IOV_MAX` of Linux.
 const PARTS_MAX: usize = 1024;
@@ -45,7 +50,7 @@ impl RealDisk {
     /// Opens and locks `folder`. Creates it and its parents durably if they are missing.
     ///
     /// # Errors
-    /// `Locked` if another process has it open, or the error of the operating system.
+    /// `Locked` if another process has it open, `WritesPending`, or the error of the operating system.
     pub fn open(folder: &Path) -> Result<Self, DiskError> {
         let shown = folder.display().to_string();
         create_folder(folder).map_err(|e| io_error("create", &shown, &e))?;
@@ -56,16 +61,42 @@ impl RealDisk {
             .write(true)
             .open(folder.join(LOCK_NAME))
             .map_err(|e| io_error("open the lock of", &shown, &e))?;
-        take_lock(&lock, &shown)?;
+        if !take_lock(&lock, &shown, Instant::now() + LOCK_TIMEOUT)? {
+            return Err(DiskError::Locked { folder: shown });
+        }
         // A file system of unknown type counts as a disk.
         let in_memory = fstatfs(&handle).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC);
-        Ok(Self {
+        let disk = Self {
             folder: folder.to_owned(),
             handle,
             _lock: lock,
             refused_direct: AtomicBool::new(false),
             in_memory,
-        })
+        };
+        disk.await_earlier_writes()?;
+        Ok(disk)
+    }
+
+    fn await_earlier_writes(&self) -> Result<(), DiskError> {
+        let deadline = Instant::now() + WRITES_TIMEOUT;
+        for name in self.list()? {
+            let path = self.folder.join(&name);
+            let file = match OpenOptions::new().write(true).open(&path) {
+                // This process will not write to it either.
+                Err(e) if e.kind() == io::ErrorKind::PermissionDenied => continue,
+                other => other.map_err(|e| io_error("open", &name, &e))?,
+            };
+            if !take_lock(&file, &name, Instant::now())? {
+                tracing::warn!(file = %path.display(), "waiting for writes of an earlier process");
+                if !take_lock(&file, &name, deadline)? {
+                    let seconds = WRITES_TIMEOUT.as_secs();
+                    return Err(DiskError::WritesPending { name, seconds });
+                }
+            }
+            // Closing is not enough while a child that was just forked has a copy of the descriptor.
+            file.unlock().map_err(|e| io_error("unlock", &name, &e))?;
+        }
+        Ok(())
     }
 
     /// The folder's path.
@@ -106,19 +137,16 @@ impl RealDisk {
     }
 }
 
-/// Takes the lock of a folder. A killed process holds its lock until the kernel has cleaned it up,
-/// which may be after its successor has started, so wait for a while.
-fn take_lock(lock: &File, shown: &str) -> Result<(), DiskError> {
-    let deadline = Instant::now() + LOCK_TIMEOUT;
+/// Locks a file; `false` at the deadline. A killed process holds its locks until the kernel has cleaned it up, which may
+/// be after its successor has started.
+fn take_lock(lock: &File, shown: &str, deadline: Instant) -> Result<bool, DiskError> {
     loop {
         match lock.try_lock() {
-            Ok(()) => return Ok(()),
+            Ok(()) => return Ok(true),
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
                 std::thread::sleep(LOCK_RETRY);
             }
-            Err(TryLockError::WouldBlock) => {
-                return Err(DiskError::Locked { folder: shown.to_owned() });
-            }
+            Err(TryLockError::WouldBlock) => return Ok(false),
             Err(TryLockError::Error(e)) => return Err(io_error("lock", shown, &e)),
         }
     }
@@ -147,6 +175,12 @@ impl Disk for RealDisk {
     fn open(&self, name: &str, how: DiskOpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {
         check_name(name)?;
         let (file, direct) = self.open_file(name, how).map_err(|e| io_error("open", name, &e))?;
+        file.try_lock_shared().map_err(|e| match e {
+            TryLockError::WouldBlock => {
+                DiskError::Locked { folder: self.folder.display().to_string() }
+            }
+            TryLockError::Error(e) => io_error("lock", name, &e),
+        })?;
         let in_memory = self.in_memory;
         Ok(Arc::new(RealFile { name: name.to_owned(), file, direct, in_memory }))
     }
@@ -259,7 +293,6 @@ impl DiskFile for RealFile {
             || DiskError::Io { what: "preallocate", name: self.name.clone(), errno: libc::EFBIG };
         let from = i64::try_from(now).map_err(|_| out_of_range())?;
         let len = i64::try_from(size - now).map_err(|_| out_of_range())?;
-        // Callers treat every error as a full disk.
         match retry_on_eintr(|| Ok(fallocate(&self.file, FallocateFlags::empty(), from, len)?)) {
             Ok(()) => Ok(()),
             // Without fallocate, space is allocated by the first write instead.
@@ -383,6 +416,20 @@ mod tests {
             file.read_at(&mut back, 4096).unwrap();
             assert!(back.chunks(4096).eq(parts), "{count}");
         }
+    }
+
+    #[test]
+    fn a_folder_is_not_opened_while_a_file_of_its_last_owner_can_be_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = RealDisk::open(dir.path()).unwrap();
+        first.open("data", DiskOpenOptions::CREATE.direct()).unwrap();
+        // A write in flight holds its file as this handle does.
+        let in_flight = first.open("data", DiskOpenOptions::EXISTING.direct()).unwrap();
+        drop(first);
+        let pending = DiskError::WritesPending { name: "data".into(), seconds: 1 };
+        assert_eq!(RealDisk::open(dir.path()).err(), Some(pending));
+        drop(in_flight);
+        RealDisk::open(dir.path()).unwrap();
     }
 
     #[test]

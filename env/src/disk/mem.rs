@@ -83,6 +83,8 @@ struct MemDiskState {
     changes: u64,
     stop_at: Option<u64>,
     faults: Vec<MemDiskFault>,
+    /// Inode and offset of each bad sector.
+    unreadable: Vec<(u64, u64)>,
     capacity: Option<u64>,
     refuses_files: bool,
     never_waits: bool,
@@ -166,6 +168,17 @@ impl MemDisk {
                 write_pages(pages, offset, &[!byte[0]]);
             }
         }
+        Ok(())
+    }
+
+    /// Makes reads of one byte fail until it is written again, like a bad sector.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such file.
+    pub fn make_unreadable(&self, name: &str, offset: u64) -> Result<(), DiskError> {
+        let mut s = self.lock();
+        let id = s.find(name)?;
+        s.unreadable.push((id, offset));
         Ok(())
     }
 
@@ -297,6 +310,8 @@ impl MemDiskState {
 
     fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) {
         self.record(|| DiskOperation::Write { file: id, offset, bytes: bytes.into() });
+        let range = offset..offset.saturating_add(count(bytes.len()));
+        self.unreadable.retain(|(inode, at)| *inode != id || !range.contains(at));
         if let Some(inode) = self.inodes.get_mut(&id) {
             inode.write(offset, bytes);
         }
@@ -449,6 +464,10 @@ impl DiskFile for MemFile {
         let inode = s.inodes.get(&self.inode).ok_or(DiskError::PoweredOff)?;
         if offset.saturating_add(count(buf.len())) > inode.size {
             return Err(past());
+        }
+        let range = offset..offset + count(buf.len());
+        if s.unreadable.iter().any(|(inode, at)| *inode == self.inode && range.contains(at)) {
+            return Err(DiskError::Io { what: "read", name: self.name.clone(), errno: libc::EIO });
         }
         read_pages(&inode.now, offset, buf);
         Ok(())

@@ -39,7 +39,7 @@ pub use unsynced::Unsynced;
 /// logical sector size in use; 8 KiB would waste half a page per journal header.
 pub const IO_ALIGN: usize = 4096;
 
-/// Why a disk call failed. After any error except `NotFound`, `AlreadyExists` and `NoSpace`, stop
+/// Why a disk call failed. After a failed write or sync that is no [shortage](Self::is_shortage), stop
 /// using the file; do not retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
@@ -94,6 +94,16 @@ pub enum DiskError {
         /// The folder.
         folder: String,
     },
+    /// The kernel still holds a file for a process that has ended.
+    #[error(
+        "writes of an earlier process to {name} have not completed after {seconds} s; check the disk, then start again"
+    )]
+    WritesPending {
+        /// File name.
+        name: String,
+        /// How long they were awaited.
+        seconds: u64,
+    },
     /// The in-memory disk has lost power (tests and simulation only).
     #[error("the disk has lost power")]
     PoweredOff,
@@ -107,6 +117,28 @@ pub enum DiskError {
         /// Error number of the operating system; 0 if there was none.
         errno: i32,
     },
+}
+
+impl DiskError {
+    /// Whether a resource has run out, and the disk is not at fault: space, the size limit of a file, descriptors, or
+    /// memory.
+    #[must_use]
+    pub const fn is_shortage(&self) -> bool {
+        use libc::{EAGAIN, EFBIG, EMFILE, ENFILE, ENOMEM};
+        matches!(
+            self,
+            Self::NoSpace { .. }
+                | Self::Io { errno: EFBIG | EMFILE | ENFILE | ENOMEM | EAGAIN, .. }
+        )
+    }
+
+    /// Whether a read may have hit a bad sector. Direct I/O reports a medium error as ENODATA, and a failed integrity
+    /// check as EILSEQ.
+    #[must_use]
+    pub const fn is_medium_error(&self) -> bool {
+        use libc::{EBADMSG, EILSEQ, EIO, ENODATA};
+        matches!(self, Self::Io { errno: EIO | ENODATA | EILSEQ | EBADMSG, .. })
+    }
 }
 
 /// How to open a file.

@@ -16,6 +16,11 @@ use io_uring::{IoUring, opcode, types};
 use super::DiskError;
 use super::engine::{BATCH_DEPTH, IoBuf, IoOp};
 
+/// Results that say nothing about the disk, so a plain call decides. The kernel cancels an operation for which it
+/// cannot start a worker, as at a task limit, and before Linux 5.6 it does not know these operations.
+const RING_ERRORS: [i32; 6] =
+    [libc::EINTR, libc::EAGAIN, libc::ECANCELED, libc::ENOMEM, libc::EINVAL, libc::EOPNOTSUPP];
+
 /// An io_uring instance; used by one thread at a time.
 pub struct Uring {
     ring: IoUring,
@@ -122,11 +127,27 @@ fn finish(op: &mut IoOp, result: i32) {
                 Err(DiskError::PastEnd { name: op.file.name().to_owned(), offset: op.offset, len });
         }
         Ok(n) => op.finish_from(n),
-        Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN) => op.run_inline(),
+        Err(_) if RING_ERRORS.contains(&-result) => op.run_inline(),
         Err(_) => {
             let what = if is_read { "read" } else { "write" };
             let e = io::Error::from_raw_os_error(-result);
             op.result = Err(super::direct::io_error(what, op.file.name(), &e));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Disk, DiskOpenOptions, mem::MemDisk};
+    use super::*;
+
+    #[test]
+    fn a_write_that_the_ring_could_not_run_is_repeated_and_one_that_the_disk_failed_is_not() {
+        for (errno, written) in [(libc::ECANCELED, 3), (libc::ENOMEM, 3), (libc::EIO, 0)] {
+            let file = MemDisk::new().open("data", DiskOpenOptions::CREATE).unwrap();
+            let mut op = IoOp::new(file, 0, IoBuf::WriteShared("abc".into()));
+            finish(&mut op, -errno);
+            assert_eq!((op.result.is_ok(), op.file.size()), (written > 0, Ok(written)), "{errno}");
         }
     }
 }

@@ -122,6 +122,13 @@ pub const SETTINGS: &[Setting] = &[
         "Scrub interval: every block is read once in this time. A busy node reads only as fast as this requires.",
     ),
     Setting::optional(
+        "disk_timeout_seconds",
+        "90",
+        "seconds",
+        "from 5",
+        "How long a disk may hang before its store fails. A failed store stays out of service until the node restarts.",
+    ),
+    Setting::optional(
         "journal_bytes",
         "268435456",
         "bytes",

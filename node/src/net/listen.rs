@@ -62,6 +62,8 @@ async fn handle_connection(
 ) {
     set_socket_options(&stream);
     let mut input = BytesMut::with_capacity(1024);
+    let mut stores = net.stores.clone();
+    stores.mark_unchanged();
     let remote = match hello::receive(&stream, &net, network, full, &mut input).await {
         Ok(remote) => remote,
         Err(error) if error.is_alarming() => {
@@ -86,7 +88,7 @@ async fn handle_connection(
     match stream.into_std() {
         Ok(stream) => {
             let origin = AcceptedOrigin { address: from, network, _permit: permit };
-            let accepted = AcceptedConnection { stream, arrived: input, remote, origin };
+            let accepted = AcceptedConnection { stream, arrived: input, remote, origin, stores };
             // Without a receiver the node is stopping.
             net.events(lane).send(NetEvent::Accepted(accepted)).await.ok();
         }

@@ -115,6 +115,8 @@ pub(crate) struct AcceptedConnection {
     arrived: BytesMut,
     remote: Remote,
     origin: AcceptedOrigin,
+    /// This node's stores, marked as seen before the handshake.
+    stores: watch::Receiver<Vec<StoreId>>,
 }
 
 /// Where an accepted connection comes from.

@@ -101,6 +101,12 @@ impl ConnectionTable {
         }
     }
 
+    /// Makes all peers reconnect, because only the handshake tells them which stores this node has. Their primaries
+    /// would otherwise wait for the replicas of a failed store to return.
+    pub(crate) fn close_accepted_peers(&mut self) {
+        self.accepted.clear();
+    }
+
     /// Handles a network event; adds the resulting inputs of the core to `inputs`.
     pub(crate) fn on_event(&mut self, event: NetEvent, inputs: &mut Vec<NodeInput>) {
         match event {
@@ -133,7 +139,11 @@ impl ConnectionTable {
     }
 
     fn on_accepted(&mut self, accepted: AcceptedConnection) {
-        let AcceptedConnection { stream, arrived, remote, origin } = accepted;
+        let AcceptedConnection { stream, arrived, remote, origin, stores } = accepted;
+        // The handshake may have listed a store that has failed since.
+        if matches!(remote, Remote::Node { .. }) && stores.has_changed().unwrap_or(false) {
+            return;
+        }
         let Some((connection, socket)) = self.watch(stream) else { return };
         self.unread.push(connection);
         let inbound = Inbound::new(arrived);

@@ -22,7 +22,7 @@ use super::overlay::BlockContent;
 use super::plan::{SlotWork, plan};
 use super::publish::Publication;
 use super::shared::{ApplyJob, LockedState, StoreShared};
-use super::state_files::{StateFiles, is_retryable_error};
+use super::state_files::StateFiles;
 use super::{Reporter, StoreFailure};
 
 /// Operations per batch: enough to keep the engine busy, few enough to report progress.
@@ -75,7 +75,7 @@ impl Applier {
     /// The part of [`Applier::run`] that makes the checkpoint durable.
     pub(super) fn write(&mut self, job: &ApplyJob) -> Result<Option<Publication>, StoreFailure> {
         let state = match self.write_state(job) {
-            Err(error) if is_retryable_error(&error) => return Ok(None),
+            Err(error) if error.is_shortage() => return Ok(None),
             other => other?,
         };
         // All reads that began before the last checkpoint was complete have ended.
@@ -123,6 +123,7 @@ impl Applier {
         };
         let (shared, all) = (&self.shared, as_u64(state.estimated_bytes()).max(1));
         let end = self.state_files.write(state, &|bytes| {
+            shared.watchdog.apply.note_progress();
             shared.lock().progress = (bytes * STATE_PROGRESS / all).min(STATE_PROGRESS);
             shared.journal_wake.notify();
         })?;
@@ -199,6 +200,7 @@ impl Applier {
 
     /// Reports progress, which lets the journal thread continue up to that point.
     fn report_progress(&self, done: usize, of: usize) {
+        self.shared.watchdog.apply.note_progress();
         let rest = as_u64(done) * (1000 - self.begun) / as_u64(of.max(1));
         self.shared.lock().progress = self.begun + rest;
         self.shared.journal_wake.notify();

@@ -329,6 +329,11 @@ impl Committer {
         self.journal.used()
     }
 
+    #[cfg(test)]
+    pub(crate) fn cursor(&self) -> super::journal::Cursor {
+        self.journal.cursor()
+    }
+
     pub(crate) fn shared(&self) -> &Arc<StoreShared> {
         &self.shared
     }

@@ -3,10 +3,10 @@
 //!
 //! `docs/disk.md` shows them with byte offsets; change this file and that page together. This
 //! module only encodes and decodes; it does no I/O. Every structure has a magic, a CRC32C, and the
-//! id of the store, so that the content of a volume is never mistaken for a structure of the store
-//! that holds it.
+//! id of the store. Groups lie between the content of volumes, so they also have a secret tag.
 
 use ashlar_env::disk::{AlignedBuf, IO_ALIGN};
+use ashlar_env::rng::Rng;
 use ashlar_proto::checksum;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
 use ashlar_types::{
@@ -92,6 +92,29 @@ pub(crate) struct Superblock {
     /// The state of the replicas at `tail`, if it has outgrown the journal. Version 4 has a zero
     /// here.
     pub(crate) state: Option<StateEnd>,
+    pub(crate) secret: JournalSecret,
+}
+
+/// Tells the journal's headers from volume content that imitates them.
+///
+/// Releases without it ignore tags, and clear it in both superblocks before they write a group. So it needs no version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct JournalSecret {
+    /// Random, and never leaves the store; 0 if there is none.
+    pub(crate) tag: u64,
+    /// Number of the first group that has it.
+    pub(crate) from: u64,
+}
+
+impl JournalSecret {
+    pub(crate) fn new(rng: &mut dyn Rng, from: u64) -> Self {
+        Self { tag: rng.next_u64().max(1), from }
+    }
+
+    /// Whether the store may have written this header.
+    pub(crate) const fn admits(self, head: &GroupHead) -> bool {
+        self.tag == 0 || head.number < self.from || head.tag == self.tag
+    }
 }
 
 /// The end of a state file's valid content (`state_files.rs`): everything from its start up to this group.
@@ -112,8 +135,9 @@ pub(crate) struct StateEnd {
 ashlar_types::wire_struct! {
     Superblock {
         sequence, store, zone, node, start, journal_bytes, tail, tail_number, tail_chain,
-        checkpoint, slots_used, map_digest, capacity_slots, suspects, state,
+        checkpoint, slots_used, map_digest, capacity_slots, suspects, state, secret,
     }
+    JournalSecret { tag, from }
     StateEnd { copy, whole, end, number, chain }
 }
 
@@ -164,6 +188,19 @@ pub(crate) struct GroupHead {
     pub(crate) previous_crc: u32,
     pub(crate) entries: u32,
     pub(crate) kind: GroupKind,
+    /// See [`JournalSecret`].
+    pub(crate) tag: u64,
+    /// See [`hash_block_ends`]; valid only with a tag.
+    pub(crate) block_ends: u32,
+}
+
+/// Continues a hash over the last four bytes of each block. All blocks that end in their own CRC32C have the same
+/// checksum, so that alone would accept such a block of an earlier lap in a torn group.
+pub(crate) fn hash_block_ends(hash: u32, blocks: &[u8]) -> u32 {
+    let ends = blocks.chunks_exact(BLOCK_SIZE).filter_map(|block| block.last_chunk());
+    ends.fold(hash, |hash, end| {
+        (hash.rotate_left(5) ^ u32::from_le_bytes(*end)).wrapping_mul(0x9e37_79b9)
+    })
 }
 
 impl GroupHead {
@@ -194,7 +231,8 @@ impl GroupHead {
         };
         part.put(&mut head);
         parts.put(&mut head);
-        head.fill(0);
+        self.tag.put(&mut head);
+        self.block_ends.put(&mut head);
         let crc = checksum::of_bytes(block.split_at(as_usize(u64::from(self.head_bytes))).0);
         put(block, CRC_AT, &crc.to_le_bytes());
         crc
@@ -246,6 +284,8 @@ impl GroupHead {
             previous_crc,
             entries,
             kind,
+            tag: u64::get(from)?,
+            block_ends: u32::get(from)?,
         })
     }
 }
@@ -466,6 +506,7 @@ mod tests {
             capacity_slots: 100,
             suspects: Suspects::default(),
             state: None,
+            secret: JournalSecret { tag: 11, from: 2 },
         }
     }
 
@@ -543,6 +584,8 @@ mod tests {
             previous_crc: 3,
             entries: 1,
             kind: GroupKind::Checkpoint { part: 0, parts: 2 },
+            tag: 11,
+            block_ends: 12,
         };
         let crc = head.seal(&mut block);
         assert_eq!(head.len(), 3 * 4096);

@@ -1,19 +1,22 @@
-//! Grows the data file ahead of demand, on a separate thread.
+//! Grows the data file ahead of demand, on a separate thread, which also checks that the file still exists.
 //!
 //! Allocating space may block on the disk, and on most file systems on all I/O in flight on the file. Callers of
 //! `Store::append` never wait for that: records that do not fit the file yet are rejected, and retried after it has
 //! grown. Random writes to an empty volume need a slot each, so a burst of them outruns any preallocation.
 //!
 //! If the file system cannot allocate a whole step, the step is halved, down to [`LEAST_SLOTS`], so that all space gets
-//! used. After that the store is **full**: see `space.rs`.
+//! used. After that the store is **full**: see `space.rs`. An error of the disk itself ends the store.
 
 use std::time::Duration;
 
 use ashlar_env::disk::DiskError;
+use nix::errno::Errno;
+use nix::sys::stat::fstat;
 
 use super::format::{PAGE, SLOT_BYTES, as_u64};
 use super::map::SlotMap;
 use super::shared::{LockedState, StoreShared};
+use super::threads::fail;
 use super::{NoSpace, Reporter, StoreEvent};
 
 /// Slots by which the data file grows at a time (256 MiB); a step takes about a millisecond.
@@ -25,7 +28,7 @@ const GROW_AHEAD_SLOTS: u32 = 128;
 /// Smallest step, near the end of the file system and beyond the capacity. Tests use a smaller one.
 const LEAST_SLOTS: u32 = if cfg!(test) { 4 } else { 16 };
 
-/// Interval between attempts on a full file system, where space may have been freed.
+/// Interval between attempts on a full file system, where space may have been freed, and between checks of the file.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State of the growth thread.
@@ -48,14 +51,6 @@ impl StoreShared {
     ) -> Result<(), NoSpace> {
         if !state.map.lacks(more) {
             return Ok(());
-        }
-        if state.map.grown() == 0 && !state.growth.failed {
-            // An empty file has no I/O in flight, so its first step is quick enough to do inline.
-            let grown = self.grow(&mut state.map, more);
-            state.growth.failed = grown.is_err();
-            if grown.is_ok() {
-                return Ok(());
-            }
         }
         self.request_growth(state, more);
         if !state.growth.failed {
@@ -111,7 +106,13 @@ impl StoreShared {
         if wanted <= grown {
             return false;
         }
-        let outcome = self.extend(grown, wanted, failed);
+        let outcome = match self.watchdog.grow.during(|| self.extend(grown, wanted, failed)) {
+            Err(error) if !error.is_shortage() => {
+                fail(self, reporter, error.into());
+                return true;
+            }
+            other => other,
+        };
         let mut state = self.lock();
         if let Err(error) = &outcome
             && !failed
@@ -140,9 +141,22 @@ impl StoreShared {
             let slots = grown.saturating_add(step).min(wanted);
             match self.preallocate(slots) {
                 Ok(()) => return Ok(slots),
-                Err(error) if step <= LEAST_SLOTS => return Err(error),
+                Err(error) if step <= LEAST_SLOTS || !error.is_shortage() => return Err(error),
                 Err(_too_much) => step = (step / 2).max(LEAST_SLOTS),
             }
+        }
+    }
+
+    /// Fails if the data file was deleted, or its file system is gone. Writes to a deleted file would still succeed, but
+    /// be lost when the process exits.
+    pub(super) fn check_data_file(&self) -> Result<(), DiskError> {
+        let name = || self.data.name().to_owned();
+        match self.data.fd().map(fstat) {
+            Some(Ok(file)) if file.st_nlink == 0 => Err(DiskError::NotFound { name: name() }),
+            Some(Err(errno @ (Errno::EIO | Errno::ESTALE | Errno::ENOTCONN))) => {
+                Err(DiskError::Io { what: "check", name: name(), errno: errno as i32 })
+            }
+            _there => Ok(()),
         }
     }
 
@@ -162,25 +176,22 @@ fn steps(map: &SlotMap, more: u32) -> u32 {
 }
 
 /// The growth thread; ends together with the journal thread.
-pub(super) fn grow_thread(shared: &StoreShared, reporter: &Reporter) {
+pub(super) fn grow_thread(shared: &StoreShared, reporter: &Reporter, checks_file: bool) {
     let mut state = shared.lock();
     while !state.finished && state.failed.is_none() {
-        let may_begin = match (state.growth.wanted, state.growth.failed) {
-            (0, _) => {
-                state = shared.grow_wake.wait(state);
-                false
+        if state.growth.wanted == 0 || state.growth.failed {
+            let (after, passed) = shared.grow_wake.wait_for(state, RETRY_INTERVAL);
+            state = after;
+            if !passed {
+                continue;
             }
-            (_, false) => true,
-            (_, true) => {
-                let (after, passed) = shared.grow_wake.wait_for(state, RETRY_INTERVAL);
-                state = after;
-                passed
-            }
-        };
-        if may_begin {
-            drop(state);
-            shared.grow_if_requested(reporter);
-            state = shared.lock();
         }
+        drop(state);
+        shared.grow_if_requested(reporter);
+        if checks_file && let Err(error) = shared.watchdog.grow.during(|| shared.check_data_file())
+        {
+            fail(shared, reporter, error.into());
+        }
+        state = shared.lock();
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! Damage to blocks affects only the replicas that they belong to, because the records themselves
 //! are intact. Damage to a header ends the replay: what follows is unknown, and every replica is
-//! suspect.
+//! suspect. An unreadable page is damage wherever a durable group may have used it, also at the end.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,9 +23,10 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::OpenError;
+use super::bad_sectors::BadSectors;
 use super::format::{
     ENTRY_HEAD, GROUP_HEAD, GroupHead, GroupKind, PAGE, PLACED, as_u32, as_u64, as_usize,
-    first_corrupt_block, put, slice,
+    first_corrupt_block, hash_block_ends, put, slice,
 };
 use super::journal_bypass::QueuedRecord;
 use super::map::slots_of;
@@ -52,6 +53,7 @@ pub(crate) struct Journal {
     file: Arc<dyn DiskFile>,
     size: u64,
     store: StoreId,
+    tag: u64,
     start: StartNumber,
     cursor: Cursor,
     /// Replay begins here; nothing from here on may be overwritten.
@@ -77,7 +79,7 @@ impl Journal {
     pub(crate) fn new(
         file: Arc<dyn DiskFile>,
         size: u64,
-        store: StoreId,
+        (store, tag): (StoreId, u64),
         start: StartNumber,
         cursor: Cursor,
         tail: u64,
@@ -85,7 +87,7 @@ impl Journal {
         let group = AlignedBuf::zeroed(IO_ALIGN);
         // Replayed groups are durable, but the last one may not be followed by another.
         let sealed = cursor.number == 1;
-        Self { file, size, store, start, cursor, tail, sealed, head: Vec::new(), group }
+        Self { file, size, store, tag, start, cursor, tail, sealed, head: Vec::new(), group }
     }
 
     /// Bytes between tail and end.
@@ -178,6 +180,8 @@ impl Journal {
             previous_crc: chain,
             entries,
             kind,
+            tag: self.tag,
+            block_ends: contents.iter().fold(0, |hash, blocks| hash_block_ends(hash, blocks)),
         };
         let into = end % self.size;
         if into + head.len() > self.size {
@@ -274,12 +278,12 @@ pub(crate) struct ReplayEnd {
 /// Reads the journal from `mark` on, and passes on its items in order. `is_known`: the state at
 /// `mark` is not in the journal.
 pub(super) fn replay(
-    JournalScan { content, heads }: JournalScan,
+    JournalScan { content, heads, unreadable }: JournalScan,
     store: StoreId,
     (mark, is_known): (Mark, bool),
     to: &mut dyn Replayer,
 ) -> Result<ReplayEnd, OpenError> {
-    let ring = Ring { size: as_u64(content.len()), content, heads, store };
+    let ring = Ring { size: as_u64(content.len()), content, heads, unreadable, store };
     let mut cursor = mark;
     let mut start = StartNumber(0);
     let mut trailing = Vec::new();
@@ -291,7 +295,10 @@ pub(super) fn replay(
     while let Some((head, entries, crc)) = ring.next(&cursor) {
         let Some(items) = ring.items(&head, &entries) else { break };
         let damaged = items.iter().any(|item| matches!(item, ReplayedItem::Damaged(_)));
-        if damaged && ring.find_intact_group_after(head.number).is_none() {
+        if damaged
+            && !ring.is_unreadable(&head)
+            && ring.find_intact_group_after(head.number).is_none()
+        {
             // The last group is torn, so nothing in it was durable. Its header must be wiped: after
             // the groups before it have been wiped, it would look like the rest of a gap.
             torn = Some(head.position);
@@ -331,7 +338,8 @@ pub(super) fn replay(
         return Err(OpenError::Damaged { what: "journal", at: mark.end, why });
     }
     let later = ring.find_intact_group_after(cursor.number);
-    if let Some(later) = later {
+    let has_gap = later.is_some() || ring.may_hide_group(&cursor);
+    if has_gap {
         tracing::error!(
             stopped = cursor.end,
             later,
@@ -342,8 +350,8 @@ pub(super) fn replay(
         cursor = before_trailing;
     }
     trailing.extend(torn);
-    let left_over = if later.is_some() { ring.intact_groups_from(cursor.number) } else { trailing };
-    Ok(ReplayEnd { cursor, start, left_over, has_gap: later.is_some() })
+    let left_over = if has_gap { ring.intact_groups_from(cursor.number) } else { trailing };
+    Ok(ReplayEnd { cursor, start, left_over, has_gap })
 }
 
 /// Wipes the unfinished checkpoint or torn group at the end of the journal, so that its space can
@@ -380,6 +388,7 @@ struct Ring {
     content: Bytes,
     /// Offsets of candidate headers.
     heads: Vec<u64>,
+    unreadable: BadSectors,
     size: u64,
     store: StoreId,
 }
@@ -398,7 +407,27 @@ impl Ring {
         })
     }
 
+    /// Whether a page of the group is unreadable.
+    fn is_unreadable(&self, head: &GroupHead) -> bool {
+        let at = head.position % self.size;
+        self.unreadable.any_in(at..at + head.len())
+    }
+
+    /// Whether a group may continue at `cursor`, and was not found because of an unreadable page.
+    fn may_hide_group(&self, cursor: &Cursor) -> bool {
+        let end = cursor.end % self.size;
+        let longer_than_any_group = (self.size / 4).min(4 * as_u64(GROUP_BYTES));
+        let wrapped = (self.size - end < longer_than_any_group).then_some(0);
+        std::iter::once(end).chain(wrapped).any(|at| {
+            let head = self.content.get(as_usize(at)..).and_then(GroupHead::unchecked);
+            self.unreadable.has(at)
+                || head
+                    .is_some_and(|head| head.number == cursor.number && self.is_unreadable(&head))
+        })
+    }
+
     fn open(&self, position: u64) -> Option<(GroupHead, Range<usize>, u32)> {
+        self.heads.binary_search(&(position % self.size)).ok()?;
         let at = as_usize(position % self.size);
         let (head, entries, crc) = GroupHead::open(self.content.get(at..)?, self.store)?;
         let first = at + GROUP_HEAD;
@@ -411,6 +440,8 @@ impl Ring {
         let at = as_usize(head.position % self.size);
         let mut payload = at + as_usize(u64::from(head.head_bytes)).next_multiple_of(PAGE);
         let end = at + as_usize(head.len());
+        let ends_differ =
+            head.tag != 0 && hash_block_ends(0, self.content.get(payload..end)?) != head.block_ends;
         let mut items = Vec::new();
         for _ in 0..head.entries {
             let len = u32::from_le_bytes(reader.array().ok()?);
@@ -443,6 +474,16 @@ impl Ring {
             });
         }
         reader.finish().ok()?;
+        if ends_differ && !items.iter().any(|item| matches!(item, ReplayedItem::Damaged(_))) {
+            // No checksum shows which block is wrong.
+            let doubted = |item| match item {
+                ReplayedItem::Record(record) if record.content().is_some() => {
+                    ReplayedItem::Damaged(record)
+                }
+                other => other,
+            };
+            return Some(items.into_iter().map(doubted).collect());
+        }
         Some(items)
     }
 

@@ -20,6 +20,7 @@ use ashlar_types::{BlockRange, ChunkId, ChunkIndex, VolumeId, ZoneId};
 use smallvec::SmallVec;
 
 use super::OpenError;
+use super::bad_sectors::BadSectors;
 use super::format::{MapPage, PAGE, SLOT_BLOCKS, SlotBlocks, Superblock, as_u64, as_usize};
 use super::format::{crc_of, stored_crc};
 use super::journal_bypass::{Bits, Claims};
@@ -76,6 +77,8 @@ pub(crate) struct SlotMap {
     grown: u32,
     /// Offsets of pages to be wiped: those of an unfinished checkpoint, or outdated ones that damage has resurrected.
     void: Vec<u64>,
+    /// Pages to be wiped because they could not be loaded.
+    unreadable: BadSectors,
 }
 
 /// Additional results of loading the map.
@@ -130,7 +133,7 @@ impl SlotMap {
         while at < bytes {
             let len = as_usize(bytes - at).min(buf.len());
             let Some(part) = buf.get_mut(..len) else { break };
-            file.read_at(part, at)?;
+            map.unreadable.read(file, part, at)?;
             for pair in part.chunks(2 * PAGE) {
                 if slot < sb.slots_used {
                     map.load_slot(slot, pair, sb, &mut loading);
@@ -156,6 +159,14 @@ impl SlotMap {
     /// Wipes invalid pages: the next checkpoint reuses the number of the unfinished one, and would
     /// make its pages valid.
     pub(crate) fn wipe_invalid_pages(&mut self, file: &dyn DiskFile) -> Result<(), DiskError> {
+        std::mem::take(&mut self.unreadable).wipe(file)?;
+        // A power cut may leave a part of a pair, which was not loaded, and would count once the file has grown.
+        let size = file.size()?;
+        let excess = size % (2 * as_u64(PAGE));
+        if excess > 0 {
+            file.truncate(size - excess)?;
+            file.sync_data()?;
+        }
         let zeros = AlignedBuf::zeroed(PAGE);
         let places = std::mem::take(&mut self.void);
         places.iter().try_for_each(|at| file.write_at(&zeros, *at))?;
@@ -184,14 +195,14 @@ impl SlotMap {
         let newest = complete.into_iter().max_by_key(|((page, _), _)| page.checkpoint);
         if decoded < 2 {
             let other = newest.as_ref().map(|((p, crc), _)| (*crc, p.owner.map(|(c, _)| c)));
-            let is_damaged =
-                |page: &&[u8]| MapPage::decode(page, sb.store).is_none() && !is_blank(page);
-            loading.damaged.extend(pair.chunks(PAGE).filter(is_damaged).map(|page| DamagedPage {
-                slot,
-                stored: stored_crc(page),
-                computed: crc_of(page),
-                other,
-            }));
+            for (page, copy) in pair.chunks(PAGE).zip(0u8..) {
+                if self.unreadable.has(place(copy)) {
+                    loading.damaged.push(DamagedPage { slot, sums: None, other });
+                } else if MapPage::decode(page, sb.store).is_none() && !is_blank(page) {
+                    let sums = Some([stored_crc(page), crc_of(page)]);
+                    loading.damaged.push(DamagedPage { slot, sums, other });
+                }
+            }
         }
         let Some(((page, crc), copy)) = newest else {
             // Never written, or lost; the digest shows which.
@@ -501,6 +512,11 @@ fn is_blank(page: &[u8]) -> bool {
 pub(crate) fn digest_of(slot: u32, crc: u32) -> u64 {
     let both = (u64::from(slot) << 32) | u64::from(crc);
     both.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
+}
+
+/// The slot of the page with this contribution: the inverse of [`digest_of`].
+pub(crate) const fn slot_of_digest(digest: u64) -> u64 {
+    digest.rotate_right(29).wrapping_mul(0xf1de_83e1_9937_733d) >> 32
 }
 
 #[cfg(test)]

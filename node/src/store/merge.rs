@@ -40,6 +40,7 @@ impl Applier {
         let touched = work.iter().map(|work| (work.change.chunk, work.change.index)).collect();
         let plans = plan(&mut self.shared.lock(), &touched);
         for plan in plans {
+            self.shared.watchdog.apply.note_progress();
             match self.copies(&plan) {
                 Some(merged) => work.extend(merged),
                 None => {

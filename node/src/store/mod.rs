@@ -8,7 +8,7 @@
 //! ```
 //! Guarantees: a record reported as [`StoreEvent::Durable`] survives any crash; a read sees every
 //! record appended before it and is verified against its checksums; damage leads to an error, never
-//! to wrong content; a failed write or sync is reported once and ends the store
+//! to wrong content; a failed write or sync, or a hung disk, is reported once and ends the store
 //! ([`StoreEvent::Failed`]). The store does not decide whether a record is valid or committed;
 //! `ashlar_node_core` does.
 //!
@@ -18,6 +18,7 @@
 //! not block. For files and formats see `docs/disk.md`.
 
 mod apply;
+mod bad_sectors;
 mod carry;
 mod commit;
 pub mod format;
@@ -42,9 +43,11 @@ mod state_files;
 mod suspects;
 mod threads;
 mod verify;
+mod watchdog;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ashlar_env::disk::{DiskError, EngineChoice};
 use ashlar_node_core::durable::DurableState;
@@ -57,6 +60,9 @@ pub use threads::Store;
 /// Default of [`StoreOptions::checkpoint_bytes`]. It keeps a node with one store below 80 MiB at depth 32. Less would
 /// write more map pages.
 pub const CHECKPOINT_BYTES_DEFAULT: u64 = 24 << 20;
+
+/// Default of [`StoreOptions::disk_timeout`]. Linux waits 30 s for a command, then resets the device and tries again.
+pub const DISK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(90);
 
 /// Options of a store.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +77,8 @@ pub struct StoreOptions {
     pub capacity_bytes: u64,
     /// I/O engine for the data file.
     pub engine: EngineChoice,
+    /// How long the disk may hang before the store fails.
+    pub disk_timeout: Duration,
     /// The new start number will be higher than this one and than any that the store has seen.
     pub start_above: StartNumber,
 }
@@ -82,6 +90,7 @@ impl Default for StoreOptions {
             checkpoint_bytes: CHECKPOINT_BYTES_DEFAULT,
             capacity_bytes: 16 << 30,
             engine: EngineChoice::Auto,
+            disk_timeout: DISK_TIMEOUT_DEFAULT,
             start_above: StartNumber(0),
         }
     }
@@ -187,6 +196,14 @@ pub enum StoreFailure {
     /// afterwards.
     #[error("the store's disk failed: {0}")]
     Disk(#[from] DiskError),
+    /// The disk has not answered within [`StoreOptions::disk_timeout`].
+    #[error("the store's disk hangs: {what} has made no progress for {seconds} s")]
+    Hung {
+        /// What waits for it.
+        what: &'static str,
+        /// For how long.
+        seconds: u64,
+    },
     /// The journal has no room for a checkpoint, although it keeps some free. This is a bug.
     #[error("the journal has no space for a checkpoint of {bytes} bytes (internal error)")]
     JournalTooSmall {

@@ -24,8 +24,9 @@ use ashlar_node_core::record::Record;
 use ashlar_types::{ChunkId, ReplicaId, StartNumber, StoreId};
 
 use super::apply::{Applier, write_superblock};
+use super::bad_sectors::BadSectors;
 use super::commit::{Committer, PeriodCounts};
-use super::format::{DecodeFailure, PAGE, SLOT_BYTES, Superblock, VERSION, as_u64};
+use super::format::{DecodeFailure, JournalSecret, PAGE, SLOT_BYTES, Superblock, VERSION, as_u64};
 use super::journal::{Cursor, Journal, ReplayEnd, ReplayedItem, Replayer, replay, wipe};
 use super::journal_bypass::{Bits, Claims, add_claim, void_claims};
 use super::map::{SlotMap, slots_of};
@@ -127,20 +128,22 @@ fn open_found(
         create(disk, options, owner, rng, &names)?;
     }
     let super_file = disk.open(SUPER, DiskOpenOptions::EXISTING.direct())?;
-    let mut superblock = read_superblock(&*super_file)?;
+    let (mut superblock, bad_super) = read_superblock(&*super_file)?;
     check_owner(&superblock, owner)?;
     let journal_file = part(disk, JOURNAL)?;
     let map_file = part(disk, MAP)?;
     let data_file = part(disk, DATA)?;
-    let capacity = slots(options.capacity_bytes)?;
     // The capacity may change with the configuration; below the space in use it only prevents new
     // reservations.
-    superblock.capacity_slots = capacity;
+    superblock.capacity_slots = slots(options.capacity_bytes)?;
     let mut suspects = superblock.suspects;
     let mut map = SlotMap::load(&*map_file, &superblock, &mut suspects)?;
 
-    let (scanned, outgrown) = read_journal_and_state(disk, &*journal_file, &superblock)?;
-    let (mut replayed, end) = replay_journal(scanned, &superblock, outgrown.as_ref())?;
+    let (scanned, outgrown) = read_journal_and_state(disk, &*journal_file, &superblock)
+        .map_err(|error| bad_super.explain(error))?;
+    let bad_journal = scanned.unreadable.clone();
+    let (mut replayed, end) = replay_journal(scanned, &superblock, outgrown.as_ref())
+        .map_err(|error| bad_super.explain(bad_journal.explain(error)))?;
     // What replay accepted must not disappear later, but may so far only be in a volatile cache.
     // The same holds for the name of the superblock, if the process that created the store was
     // killed before it synced the folder.
@@ -157,12 +160,14 @@ fn open_found(
     }
     superblock.suspects = suspects;
     superblock.map_digest = map.digest();
-    increment_start(&*super_file, &mut superblock, end.start.max(options.start_above))?;
+    superblock.start = superblock.start.max(end.start).max(options.start_above).next();
+    write_both_copies(&*super_file, &mut superblock)?;
     map.wipe_invalid_pages(&*map_file)?;
     wipe(&*journal_file, superblock.journal_bytes, &end.left_over)?;
+    bad_journal.wipe(&*journal_file)?;
+    ensure_secret(&*super_file, &mut superblock, rng, end.cursor)?;
 
     replayed.end_checkpoint();
-    let ReplayEnd { cursor, .. } = end;
     let JournalReplay { mut state, replicas, mut layer, claims, period, .. } = replayed;
     suspects.mark(&mut state);
     clear_leaked_chunks(&mut layer, &map, &state);
@@ -174,14 +179,9 @@ fn open_found(
     shared.lock().checkpoint_wanted = suspects.is_open();
     restore_reservations(&shared)?;
     let shared = Arc::new(shared);
-    let journal = Journal::new(
-        journal_file,
-        journal_bytes,
-        superblock.store,
-        superblock.start,
-        cursor,
-        superblock.tail,
-    );
+    let Superblock { store, secret, start, tail, .. } = superblock;
+    let journal =
+        Journal::new(journal_file, journal_bytes, (store, secret.tag), start, end.cursor, tail);
     // A separate descriptor for the journal thread: see `journal_bypass::write_placed`.
     let own = (part(disk, DATA)?, IoEngine::start(options.engine)?);
     let known = (state.clone(), outgrown.is_some());
@@ -213,7 +213,7 @@ fn read_journal_and_state(
         let why = "the file is truncated";
         return Err(OpenError::Damaged { what: "journal", at: file.size()?, why });
     }
-    let scan = || groups_from(file, sb.journal_bytes, (sb.store, sb.tail_number));
+    let scan = || groups_from(file, sb);
     let Some(named) = sb.state else { return Ok((scan()?, None)) };
     std::thread::scope(|threads| {
         let builder = std::thread::Builder::new().name("store-scan".to_owned());
@@ -331,7 +331,7 @@ fn restore_reservations(shared: &StoreShared) -> Result<(), OpenError> {
     }
     match shared.grow(&mut state.map, 0) {
         // The file system is full: the content stays in the journal, as before the start.
-        Err(DiskError::NoSpace { .. }) => shared.mark_file_system_full(&mut state),
+        Err(error) if error.is_shortage() => shared.mark_file_system_full(&mut state),
         other => other?,
     }
     Ok(())
@@ -393,6 +393,7 @@ fn create(
         capacity_slots: slots(options.capacity_bytes)?,
         suspects: Suspects::default(),
         state: None,
+        secret: JournalSecret::new(rng, 1),
     };
     let file = disk.open(SUPER_NEW, DiskOpenOptions::CREATE.direct())?;
     for sequence in 0..2 {
@@ -404,11 +405,12 @@ fn create(
 }
 
 /// Reads the newer intact copy.
-fn read_superblock(file: &dyn DiskFile) -> Result<Superblock, OpenError> {
+fn read_superblock(file: &dyn DiskFile) -> Result<(Superblock, BadSectors), OpenError> {
+    let mut unreadable = BadSectors::default();
     let mut found: Option<Superblock> = None;
     for copy in 0..2u64 {
         let mut page = AlignedBuf::zeroed(PAGE);
-        file.read_at(&mut page, copy * as_u64(PAGE))?;
+        unreadable.read(file, &mut page, copy * as_u64(PAGE))?;
         match Superblock::decode(&page) {
             Ok(sb) => {
                 if found.is_none_or(|f| f.sequence < sb.sequence) {
@@ -422,7 +424,8 @@ fn read_superblock(file: &dyn DiskFile) -> Result<Superblock, OpenError> {
         }
     }
     let why = "both copies are damaged";
-    found.ok_or(OpenError::Damaged { what: "superblock", at: 0, why })
+    let damaged = || unreadable.explain(OpenError::Damaged { what: "superblock", at: 0, why });
+    Ok((found.ok_or_else(damaged)?, unreadable))
 }
 
 fn check_owner(sb: &Superblock, owner: Owner) -> Result<(), OpenError> {
@@ -437,14 +440,23 @@ fn check_owner(sb: &Superblock, owner: Owner) -> Result<(), OpenError> {
     })
 }
 
-/// Writes the next start number to both copies, so that the loss of one does not bring back an old
-/// number.
-fn increment_start(
+/// Gives the store of an earlier release a secret for its groups from `next` on. Wipe leftover groups first: without a
+/// tag, no later start would find them.
+fn ensure_secret(
     file: &dyn DiskFile,
     superblock: &mut Superblock,
-    seen: StartNumber,
+    rng: &mut dyn Rng,
+    next: Cursor,
 ) -> Result<(), DiskError> {
-    superblock.start = superblock.start.max(seen).next();
+    if superblock.secret.tag != 0 {
+        return Ok(());
+    }
+    superblock.secret = JournalSecret::new(rng, next.number);
+    write_both_copies(file, superblock)
+}
+
+/// Writes both copies, so that the loss of one does not bring back an old start number.
+fn write_both_copies(file: &dyn DiskFile, superblock: &mut Superblock) -> Result<(), DiskError> {
     for _ in 0..2 {
         superblock.sequence += 1;
         write_superblock(file, superblock)?;

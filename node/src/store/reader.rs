@@ -18,6 +18,9 @@ use super::{ReadDone, ReadError, ReadRequest};
 /// Batch size in blocks for an in-memory store: 256 KiB.
 const IN_MEMORY_BLOCKS: u32 = 64;
 
+/// Most jobs in one batch, so that a slow disk completes it long before it would count as hung.
+const BATCH_JOBS_MAX: usize = 512;
+
 /// A resolved read that needs the disk.
 #[derive(Debug)]
 pub(crate) struct ReadJob {
@@ -35,7 +38,7 @@ pub(crate) struct StoreReader {
 }
 
 impl StoreReader {
-    /// Takes all pending jobs. An in-memory store has no parallel reads, so there it takes only as much as stays in the
+    /// Takes the pending jobs. An in-memory store has no parallel reads, so there it takes only as much as stays in the
     /// CPU cache until it is verified. That batch is sent while the next one is read.
     pub(crate) fn take(&self) -> Vec<ReadJob> {
         let mut state = self.shared.lock();
@@ -47,7 +50,7 @@ impl StoreReader {
         let in_memory = self.shared.data.never_waits();
         let last = in_memory.then(|| state.reads.iter().position(is_enough)).flatten();
         let count = last.map_or(state.reads.len(), |last| last + 1);
-        state.reads.drain(..count).collect()
+        state.reads.drain(..count.min(BATCH_JOBS_MAX)).collect()
     }
 
     /// Reads the blocks, verifies them and assembles the results.

@@ -4,10 +4,10 @@
 //! earlier laps of the ring and is not kept: faulting in memory for it took longer than reading the disk.
 
 use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile};
-use ashlar_types::StoreId;
 use bytes::Bytes;
 
-use super::format::{GroupHead, PAGE, as_u64, as_usize};
+use super::bad_sectors::BadSectors;
+use super::format::{GroupHead, PAGE, Superblock, as_u64, as_usize};
 
 /// Size of one read. Small in tests, so that groups span several reads.
 const READ_BYTES: usize = if cfg!(test) { 3 * PAGE } else { 8 << 20 };
@@ -19,26 +19,27 @@ pub(super) struct JournalScan {
     pub(super) content: Bytes,
     /// Offsets of the pages that look like the header of a wanted group, in order.
     pub(super) heads: Vec<u64>,
+    pub(super) unreadable: BadSectors,
 }
 
-/// Reads the groups of this store with at least this number from a journal of `size` bytes.
-pub(super) fn groups_from(
-    file: &dyn DiskFile,
-    size: u64,
-    (store, number): (StoreId, u64),
-) -> Result<JournalScan, DiskError> {
+/// Reads the groups from the superblock's tail on.
+pub(super) fn groups_from(file: &dyn DiskFile, sb: &Superblock) -> Result<JournalScan, DiskError> {
+    let is_wanted = |head: &GroupHead| {
+        head.store == sb.store && head.number >= sb.tail_number && sb.secret.admits(head)
+    };
+    let mut unreadable = BadSectors::default();
     // Untouched pages take no memory.
-    let mut journal = vec![0; as_usize(size)];
+    let mut journal = vec![0; as_usize(sb.journal_bytes)];
     let mut buffer = AlignedBuf::zeroed(READ_BYTES);
     let (mut at, mut wanted_end, mut heads) = (0, 0, Vec::new());
     for part in journal.chunks_mut(READ_BYTES) {
         let Some(read) = buffer.get_mut(..part.len()) else {
             unreachable!("a journal piece exceeds the read buffer")
         };
-        file.read_at(read, at)?;
+        unreadable.read(file, read, at)?;
         for (to, page) in part.chunks_mut(PAGE).zip(read.chunks(PAGE)) {
             let head = GroupHead::unchecked(page);
-            if let Some(head) = head.filter(|head| head.store == store && head.number >= number) {
+            if let Some(head) = head.filter(is_wanted) {
                 // This header may be damaged, or be content that looks like one, so it must not shorten an earlier real
                 // group.
                 wanted_end = wanted_end.max(at + head.len());
@@ -50,5 +51,5 @@ pub(super) fn groups_from(
             at += as_u64(PAGE);
         }
     }
-    Ok(JournalScan { content: journal.into(), heads })
+    Ok(JournalScan { content: journal.into(), heads, unreadable })
 }

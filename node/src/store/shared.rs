@@ -21,6 +21,7 @@ use super::overlay::{BlockContent, Layer, resolve};
 use super::postpone::has_mapped_holes;
 use super::reader::ReadJob;
 use super::slabs::ContentSlabs;
+use super::watchdog::DiskWatchdog;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
 use crate::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError, sleep};
 
@@ -53,6 +54,7 @@ pub(crate) struct StoreShared {
     pub(crate) read_wake: ThreadWaker,
     /// Wakes the growth thread: more slots are needed, or shutdown.
     pub(super) grow_wake: ThreadWaker,
+    pub(super) watchdog: DiskWatchdog,
     pub(crate) data: Arc<dyn DiskFile>,
     pub(crate) map_file: Arc<dyn DiskFile>,
     /// Size of the queued records, in worst-case journal bytes, at which the newest layer is
@@ -256,6 +258,7 @@ impl StoreShared {
             apply_wake: ThreadWaker::default(),
             read_wake: ThreadWaker::default(),
             grow_wake: ThreadWaker::default(),
+            watchdog: DiskWatchdog::default(),
             data,
             map_file,
             queue_limit: journal_bytes / 4,

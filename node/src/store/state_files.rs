@@ -23,15 +23,6 @@ use super::journal::{Cursor, GROUP_BYTES, Journal};
 /// The two files. They exist only in stores that need them, or will soon.
 pub(crate) const STATE: [&str; 2] = ["state-0", "state-1"];
 
-/// Whether an error is transient: no space, or too many open files.
-pub(crate) fn is_retryable_error(error: &DiskError) -> bool {
-    match error {
-        DiskError::NoSpace { .. } => true,
-        DiskError::Io { errno, .. } => [libc::EMFILE, libc::ENFILE].contains(errno),
-        _other => false,
-    }
-}
-
 /// The files that hold the replica state outside the journal.
 #[derive(Debug)]
 pub(crate) struct StateFiles {
@@ -56,7 +47,7 @@ impl StateFiles {
     }
 
     /// Writes the state durably, and returns the position for the next superblock. Can be retried after an error that
-    /// [`is_retryable_error`]. Calls `progress` with the number of bytes written.
+    /// [`DiskError::is_shortage`]. Calls `progress` with the number of bytes written.
     pub(crate) fn write(
         &mut self,
         state: &DurableState,
@@ -99,12 +90,9 @@ impl StateFiles {
             return Ok(());
         }
         for copy in [0, 1] {
-            let file = match self.file(copy) {
-                Err(error) if is_retryable_error(&error) => return Ok(()),
+            match self.file(copy).and_then(|file| file.preallocate(bytes)) {
+                Err(error) if error.is_shortage() => return Ok(()),
                 other => other?,
-            };
-            if file.preallocate(bytes).is_err() {
-                return Ok(());
             }
         }
         self.reserved = bytes;
@@ -142,8 +130,8 @@ impl StateFiles {
         progress: &dyn Fn(u64),
     ) -> Result<StateEnd, DiskError> {
         let cursor = Cursor { end: from.end, number: from.number, chain: from.chain };
-        // A ring that never wraps around.
-        let mut to = Journal::new(file.clone(), u64::MAX, self.store, self.start, cursor, 0);
+        // A ring that never wraps around. It is never searched for groups, so they need no tag.
+        let mut to = Journal::new(file.clone(), u64::MAX, (self.store, 0), self.start, cursor, 0);
         let (mut group, mut bytes) = (Vec::new(), 0);
         let mut entries = entries.peekable();
         while let Some(entry) = entries.next() {

@@ -4,15 +4,18 @@ mod at_once;
 mod crash;
 mod damage;
 mod faults;
+mod forged;
 mod full;
 mod large;
 mod memory;
 mod outgrown;
 mod points;
 mod postponed;
+mod random;
 mod running;
 mod stored;
 mod turns;
+mod unreadable;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -45,6 +48,7 @@ pub(super) const SMALL: StoreOptions = StoreOptions {
     checkpoint_bytes: CHECKPOINT_BYTES_DEFAULT,
     capacity_bytes: 64 << 20,
     engine: EngineChoice::Threads,
+    disk_timeout: DISK_TIMEOUT_DEFAULT,
     start_above: StartNumber(0),
 };
 
@@ -189,7 +193,13 @@ impl Rig {
         let mut numbered: Vec<_> =
             (self.next..).zip(records).map(|(seq, record)| (JournalSeq(seq), record)).collect();
         let count = numbered.len() as u64;
-        self.parts.shared.append(&mut numbered, kept)?;
+        let is_first = self.parts.shared.lock().map.grown() == 0;
+        let mut taken = self.parts.shared.append(&mut numbered, kept);
+        // Most tests are not about the first step of the file.
+        while is_first && taken == Err(NoSpace::Soon) && self.grow() {
+            taken = self.parts.shared.append(&mut numbered, kept);
+        }
+        taken?;
         self.next += count;
         Ok(())
     }

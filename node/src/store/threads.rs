@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ashlar_env::clock::Clock;
-use ashlar_env::disk::{Disk, DiskError, IoEngine, RealDisk};
+use ashlar_env::disk::{Disk, IoEngine, RealDisk};
 use ashlar_env::rng::Rng;
 use ashlar_node_core::LogLine;
 
@@ -44,8 +44,7 @@ pub struct Store {
     committer: Arc<Mutex<Committer>>,
     writes_at_once: bool,
     ring: Option<Arc<RingReader>>,
-    /// Some FUSE file systems report a link count of 0 for every file.
-    counts_links: bool,
+    disk_timeout: Duration,
     reporter: Reporter,
     threads: Vec<JoinHandle<()>>,
     /// Holds the folder's lock.
@@ -68,7 +67,7 @@ impl Store {
         Self::open(disk, options, owner, rng, events)
     }
 
-    /// Opens or creates the store on `disk`. `rng` provides the id of a new store.
+    /// Opens or creates the store on `disk`. `rng` provides the id of a new store, and the secret of its journal.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -89,7 +88,7 @@ impl Store {
             committer: committer.clone(),
             writes_at_once,
             ring: None,
-            counts_links: !is_unlinked(&shared),
+            disk_timeout: options.disk_timeout,
             reporter: reporter.clone(),
             threads: Vec::new(),
             _disk: disk,
@@ -98,8 +97,10 @@ impl Store {
         store.start("store-journal", move || journal_thread(&committer, &r))?;
         let r = reporter.clone();
         store.start("store-apply", move || apply_thread(applier, &r))?;
+        // Some FUSE file systems report a link count of 0 for every file.
+        let counts_links = shared.check_data_file().is_ok();
         let (grower, r) = (shared, reporter.clone());
-        store.start("store-grow", move || grow_thread(&grower, &r))?;
+        store.start("store-grow", move || grow_thread(&grower, &r, counts_links))?;
         store.start("store-read", move || read_thread(reader, &reporter))?;
         let (id, start) = (superblock.store, superblock.start);
         Ok(OpenedStore { store, state, id, start, new })
@@ -247,12 +248,11 @@ impl Store {
         self.shared.lock().map.reserve_for_writes(u32::try_from(slots).unwrap_or(u32::MAX));
     }
 
-    /// Fails the store if its data file was deleted. Writes to it would still succeed, but be lost when the process
-    /// exits.
-    pub fn check_files(&self) {
-        if self.counts_links && is_unlinked(&self.shared) {
-            let gone = DiskError::NotFound { name: self.shared.data.name().to_owned() };
-            fail(&self.shared, &self.reporter, gone.into());
+    /// Fails the store if its disk hangs. Call it periodically, with the interval.
+    pub fn check_disk(&self, passed: Duration) {
+        if let Some(what) = self.shared.watchdog.overdue(passed, self.disk_timeout) {
+            let seconds = self.disk_timeout.as_secs();
+            fail(&self.shared, &self.reporter, StoreFailure::Hung { what, seconds });
         }
     }
 
@@ -284,13 +284,8 @@ impl Drop for Store {
     }
 }
 
-fn is_unlinked(shared: &StoreShared) -> bool {
-    let file = shared.data.fd().and_then(|fd| nix::sys::stat::fstat(fd).ok());
-    file.is_some_and(|file| file.st_nlink == 0)
-}
-
 /// Records the failure, and reports it once.
-fn fail(shared: &StoreShared, reporter: &Reporter, failure: StoreFailure) {
+pub(super) fn fail(shared: &StoreShared, reporter: &Reporter, failure: StoreFailure) {
     let mut state = shared.lock();
     if state.failed.is_some() {
         return;
@@ -313,7 +308,7 @@ fn journal_thread(committer: &Mutex<Committer>, reporter: &Reporter) {
     let shared = lock(committer).shared().clone();
     while shared.lock().failed.is_none() {
         // Callers write only while the lock is free, so it is not held beyond the step.
-        let step = lock(committer).step();
+        let step = shared.watchdog.journal.during(|| lock(committer).step());
         match step {
             Ok(CommitStep::Wrote) => {}
             Ok(CommitStep::Idle) => match idle(committer, &shared) {
@@ -363,7 +358,7 @@ fn idle(committer: &Mutex<Committer>, shared: &StoreShared) -> Result<bool, Stor
             // If the group count has changed, callers are writing inline.
             if state.groups == groups {
                 drop(state);
-                lock(committer).seal()?;
+                shared.watchdog.journal.during(|| lock(committer).seal())?;
                 state = shared.lock();
             }
         } else {
@@ -391,7 +386,7 @@ fn apply_thread(mut applier: Applier, reporter: &Reporter) {
                 continue;
             }
             drop(state);
-            if let Err(failure) = applier.verify_some() {
+            if let Err(failure) = shared.watchdog.apply.during(|| applier.verify_some()) {
                 fail(&shared, reporter, failure);
             }
             state = shared.lock();
@@ -412,7 +407,8 @@ fn apply_thread(mut applier: Applier, reporter: &Reporter) {
             if state.failed.is_some() {
                 return;
             }
-            state = shared.apply_wake.wait(state);
+            // Reads in the ring have no thread that waits for them.
+            state = shared.watchdog.apply.during(|| shared.apply_wake.wait(state));
         }
         drop(state);
         if let Err(failure) = run_job(&mut applier, &job, reporter) {
@@ -426,7 +422,7 @@ fn apply_thread(mut applier: Applier, reporter: &Reporter) {
 /// of the next period.
 fn run_job(applier: &mut Applier, job: &ApplyJob, reporter: &Reporter) -> Result<(), StoreFailure> {
     let shared = applier.shared.clone();
-    while !applier.run(job)? {
+    while !shared.watchdog.apply.during(|| applier.run(job))? {
         let mut state = shared.lock();
         if !std::mem::replace(&mut state.lacks_state_space, true) {
             tracing::error!(
@@ -460,7 +456,7 @@ fn read_thread(mut reader: StoreReader, reporter: &Reporter) {
         }
         drop(state);
         let jobs = reader.take();
-        let done = reader.run(jobs);
+        let done = shared.watchdog.read.during(|| reader.run(jobs));
         reporter.report(StoreEvent::Read(done));
     }
 }

@@ -10,6 +10,7 @@ use ashlar_env::disk::AlignedBuf;
 
 use super::StoreFailure;
 use super::apply::{Applier, write_superblock};
+use super::bad_sectors::BadSectors;
 use super::format::{MapPage, PAGE, Superblock, as_u64, as_usize};
 
 /// Number of slots whose pages are read at once (4 MiB).
@@ -40,15 +41,18 @@ impl Applier {
         Ok(())
     }
 
-    /// Rewrites damaged current pages of the slots in `from..to`. No checkpoint runs meanwhile,
-    /// because this thread also does those.
+    /// Rewrites damaged current pages of the slots in `from..to`, and wipes other unreadable ones. No checkpoint runs
+    /// meanwhile, because this thread also does those.
     fn verify_pages(&self, from: u32, to: u32) -> Result<(), StoreFailure> {
         let file = &self.shared.map_file;
         let mut pages = AlignedBuf::zeroed(as_usize(u64::from(to - from)) * 2 * PAGE);
-        let read = file.read_at(&mut pages, u64::from(from) * 2 * as_u64(PAGE));
+        let mut unreadable = BadSectors::default();
+        let read = unreadable.read(&**file, &mut pages, u64::from(from) * 2 * as_u64(PAGE));
         let mut written = false;
         for (pair, slot) in pages.chunks(2 * PAGE).zip(from..to) {
             let Some(current) = self.shared.lock().map.page(slot) else { continue };
+            let place = (u64::from(slot) * 2 + u64::from(current.copy)) * as_u64(PAGE);
+            unreadable.forget(place);
             let page = pair.chunks(PAGE).nth(usize::from(current.copy)).unwrap_or_default();
             let found = MapPage::decode(page, self.superblock.store);
             let intact = found.is_some_and(|(page, crc)| page.slot == slot && crc == current.crc);
@@ -64,13 +68,13 @@ impl Applier {
                 continue;
             }
             tracing::warn!(slot, "repairing a damaged page of the store's map");
-            let place = u64::from(slot) * 2 + u64::from(current.copy);
-            file.write_at(&page, place * as_u64(PAGE))?;
+            file.write_at(&page, place)?;
             written = true;
         }
         if written {
             file.sync_data()?;
         }
+        unreadable.wipe(&**file)?;
         Ok(())
     }
 

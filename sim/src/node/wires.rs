@@ -115,6 +115,16 @@ impl World {
         self.control_lost(id);
     }
 
+    /// A node makes its peers reconnect, so that they learn its stores.
+    pub(crate) fn close_accepted_peers(&mut self, node: NodeId) {
+        for wire in self.net.wires_of(SimHost::Node(node)) {
+            if matches!(wire.from, SimHost::Node(peer) if peer != node) {
+                self.net.disconnect(wire, false);
+                self.notice_later(wire);
+            }
+        }
+    }
+
     /// The dialler of a broken connection will notice after a while.
     pub(crate) fn notice_later(&mut self, wire: SimWire) {
         let wait = self.draw(NOTICE_MAX);

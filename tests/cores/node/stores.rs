@@ -1,15 +1,15 @@
 //! A node with several stores: a message about a replica waits only for the journal of its own store, and a store
 //! failure affects only that store's replicas.
 
-use crate::zone::node::{TestNode, block, messages, order};
+use crate::zone::node::{TestNode, block, messages, order, serving};
 use crate::zone::{self, chunk, replica};
 use ashlar_node_core::durable::DurableState;
-use ashlar_node_core::{Alarm, NodeInput, Record};
-use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::message::data::{DataMessage, PeerRefusal, Refusal, RequestFence};
+use ashlar_node_core::{Alarm, NodeInput, PeerProcess, Record};
+use ashlar_types::message::cluster::{Change, ControlDown};
+use ashlar_types::message::data::{DataMessage, Network, PeerRefusal, Refusal, RequestFence};
 use ashlar_types::{
     ChunkConfig, Epoch, Generation, Incarnation, Lsn, NodeId, ReplicaId, RequestId, SessionId,
-    StartNumber, StoreId, Term,
+    StaleInfo, StartNumber, StoreId, Term,
 };
 use std::time::Duration;
 
@@ -315,4 +315,23 @@ fn a_collect_is_answered_behind_the_right_journal() {
     };
     assert!(!collected(&sent), "the adoption is not durable on its store");
     assert!(collected(&messages(node.sync_store(A))));
+}
+
+#[test]
+fn a_primary_searches_at_once_when_a_running_peer_reconnects_without_a_store() {
+    let info = StaleInfo { last_in_sync: Epoch(1), suspect: false };
+    let mut node = serving(zone::config(1));
+    let in_sync = vec![replica(1), replica(2)];
+    let without = ChunkConfig { in_sync, stale: vec![(replica(3), info)], ..zone::config(2) };
+    node.feed(order(ControlDown::Configs(vec![without])));
+    node.sync();
+    for (stores, change) in [
+        (vec![replica(3).store, B], Change::ReadoptStale { replica: replica(3) }),
+        (vec![B], Change::SeekLearner),
+    ] {
+        let process = PeerProcess { stores, start: StartNumber(1) };
+        node.feed(NodeInput::LinkUp { node: NodeId(3), network: Network::Primary, process });
+        node.tick_after(Duration::from_millis(250));
+        assert_eq!(node.proposed.last(), Some(&change));
+    }
 }

@@ -16,7 +16,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 const PEER: NodeId = NodeId(2);
 const WITHIN: Duration = Duration::from_secs(60);
@@ -25,6 +25,8 @@ struct Rig {
     table: ConnectionTable,
     poller: Poller,
     listener: TcpListener,
+    /// As the next handshake has seen them.
+    stores: watch::Receiver<Vec<StoreId>>,
 }
 
 fn process(start: u64) -> PeerProcess {
@@ -53,7 +55,12 @@ impl Rig {
         let diallers = Diallers::new(NetContext::of_test().0, Lane::Data, sources);
         let (poller, listener) =
             (Poller::new(Duration::from_millis(20)).unwrap(), TcpListener::bind((ip, 0)).unwrap());
-        Self { table: ConnectionTable::new(diallers, poller.registry()), poller, listener }
+        Self {
+            table: ConnectionTable::new(diallers, poller.registry()),
+            poller,
+            listener,
+            stores: watch::channel(vec![]).1,
+        }
     }
 
     /// The two ends of a connection: the node's, and the other.
@@ -93,7 +100,13 @@ impl Rig {
             network: Network::Primary,
             _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
         };
-        self.on(NetEvent::Accepted(AcceptedConnection { stream, arrived, remote, origin }));
+        self.on(NetEvent::Accepted(AcceptedConnection {
+            stream,
+            arrived,
+            remote,
+            origin,
+            stores: self.stores.clone(),
+        }));
         far
     }
 
@@ -319,4 +332,18 @@ fn a_trim_gets_past_stuck_writes_when_the_budget_is_used_up() {
     let mut arrived = vec![0; expected.len()];
     far.read_exact(&mut arrived).unwrap();
     assert_eq!(arrived, expected);
+}
+
+#[test]
+fn no_peer_stays_connected_whose_handshake_listed_a_failed_store() {
+    let mut rig = Rig::new();
+    let working = watch::Sender::new(vec![StoreId(1), StoreId(2)]);
+    rig.stores = working.subscribe();
+    let mut connected = rig.peer_open(1, 1);
+    assert_eq!(rig.next_inputs().len(), 1);
+    working.send_replace(vec![StoreId(1)]);
+    rig.table.close_accepted_peers();
+    assert_eq!(connected.read(&mut [0]).unwrap(), 0);
+    let mut connecting = rig.peer_open(1, 2);
+    assert_eq!(connecting.read(&mut [0]).unwrap(), 0);
 }

@@ -87,6 +87,8 @@ fn a_write_of_a_caller_that_has_failed_is_not_tried_again_by_the_journal_thread(
 
 /// A store in memory with its threads, and its events.
 fn running(disk: &MemDisk) -> (OpenedStore, Receiver<StoreEvent>) {
+    // This grows the data file, and writes no record.
+    Rig::open(disk).append([fill(0, 0, 1, 1)]).unwrap();
     disk.report_never_waits();
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| {

@@ -7,7 +7,7 @@ use super::*;
 /// Two replicas with a block each, one group per record: adopt, adopt, fill, fill.
 ///
 /// A group takes a page for its header and a page for each block.
-fn two_replicas() -> MemDisk {
+pub(super) fn two_replicas() -> MemDisk {
     let disk = MemDisk::new();
     let mut rig = Rig::open(&disk);
     for record in [adopt(0, 1, 1), adopt(1, 1, 1), fill(0, 0, 1, 9), fill(1, 0, 1, 8)] {
@@ -18,7 +18,7 @@ fn two_replicas() -> MemDisk {
 }
 
 /// Chunks of the replicas marked as suspect.
-fn suspects(rig: &Rig) -> Vec<u32> {
+pub(super) fn suspects(rig: &Rig) -> Vec<u32> {
     let replicas = rig.parts.state.iter().filter(|(_, replica)| replica.suspect);
     replicas.map(|(chunk, _)| chunk.index.0).collect()
 }
@@ -67,7 +67,7 @@ fn the_last_group_cannot_be_told_from_a_torn_one() {
 }
 
 /// [`two_replicas`], followed by idle time.
-fn two_replicas_at_rest() -> MemDisk {
+pub(super) fn two_replicas_at_rest() -> MemDisk {
     let disk = two_replicas();
     let mut rig = Rig::open(&disk);
     rig.parts.committer.seal().unwrap();
@@ -361,7 +361,7 @@ fn a_store_of_an_earlier_format_opens_and_becomes_todays() {
 }
 
 /// Runs a complete verification and everything that follows from it.
-fn verify(rig: &mut Rig) -> Result<(), StoreFailure> {
+pub(super) fn verify(rig: &mut Rig) -> Result<(), StoreFailure> {
     rig.parts.shared.lock().verify_at = Some(0);
     while rig.parts.shared.lock().verify_at.is_some() {
         rig.parts.applier.verify_some()?;
@@ -370,7 +370,7 @@ fn verify(rig: &mut Rig) -> Result<(), StoreFailure> {
 }
 
 /// Two replicas in the data file, a freed slot, and records after the checkpoint.
-fn used(disk: &MemDisk) -> Rig {
+pub(super) fn used(disk: &MemDisk) -> Rig {
     let mut rig = Rig::open(disk);
     rig.append([fill(2, 0, 1, 1)]).unwrap();
     rig.checkpoint().unwrap();
@@ -383,7 +383,7 @@ fn used(disk: &MemDisk) -> Rig {
 
 /// One byte of everything that a start depends on: current map pages (of a slot in use and of a
 /// freed one), both superblocks, the first checkpoint, and a record after it.
-fn relied_upon(disk: &MemDisk, rig: &Rig) -> Vec<(&'static str, u64)> {
+pub(super) fn relied_upon(disk: &MemDisk, rig: &Rig) -> Vec<(&'static str, u64)> {
     let tail = rig.parts.applier.superblock.tail % SMALL.journal_bytes;
     vec![
         ("map", map_page(disk, 0, 1) + 200),

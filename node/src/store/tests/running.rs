@@ -141,6 +141,7 @@ fn mixed_load(engine: EngineChoice, by_ring: bool) {
         }
     }
     live.await_durable();
+    live.ring = None;
     let Live { opened, model, .. } = live;
     let (id, start, state) = (opened.id, opened.start, model.state.clone());
     drop(opened);
@@ -248,7 +249,6 @@ fn a_failed_store_ends_although_a_checkpoint_waits_for_a_read_that_fails() {
     live.begin_read(1, 0, 3);
     begin_checkpoint(&shared);
     std::fs::remove_file(data).unwrap();
-    live.opened.store.check_files();
     // The remaining references: this test, the handle, its committer and its ring.
     wait_until("the end of its threads", || Arc::strong_count(&shared) == 4);
     drop(live);
@@ -355,6 +355,7 @@ fn a_burst_of_new_slots_is_taken_as_the_file_gets_longer() {
 #[test]
 fn a_failure_is_reported_once_and_ends_everything() {
     let disk = MemDisk::new();
+    Rig::open(&disk).append([fill(0, 0, 1, 1)]).unwrap();
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| drop(tx.send(event)));
     let mut rng = SeededRng::new(1);
@@ -372,14 +373,10 @@ fn a_failure_is_reported_once_and_ends_everything() {
 #[test]
 fn a_store_whose_folder_is_deleted_fails() {
     let dir = tempfile::tempdir().unwrap();
-    let (opened, events) = open_in(dir.path(), SMALL);
-    let has_failed = || {
-        opened.store.check_files();
-        events.try_iter().any(|event| matches!(event, StoreEvent::Failed(_)))
-    };
-    assert!(!has_failed());
+    let (_opened, events) = open_in(dir.path(), SMALL);
     std::fs::remove_dir_all(dir.path()).unwrap();
-    assert!(has_failed());
+    let event = events.recv_timeout(TIMEOUT).unwrap();
+    assert!(matches!(event, StoreEvent::Failed(StoreFailure::Disk(DiskError::NotFound { .. }))));
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //! byte), the name, its size (8 bytes), the number of its non-zero pages (4 bytes), and those
 //! pages, each preceded by its offset (8 bytes). Numbers are little-endian, and everything is
 //! compressed with zstd. Supported versions stay in this list, and every new one is added. Versions
-//! 4 and 5 are both written: 5 if the state of the replicas has outgrown the journal.
+//! 4 and 5 are both written: 5 if the state of the replicas has outgrown the journal. Each exists
+//! without and with tags in its groups.
 
 use super::super::format::{Superblock, VERSION, VERSION_DEFAULT};
 use super::*;
@@ -14,12 +15,14 @@ use ashlar_env::disk::{Disk, DiskOpenOptions};
 
 const PAGE: usize = 4096;
 
-const STORED: [(u32, &[u8]); 5] = [
+const STORED: [(u32, &[u8]); 7] = [
     (1, include_bytes!("stored/version-1.zst")),
     (2, include_bytes!("stored/version-2.zst")),
     (3, include_bytes!("stored/version-3.zst")),
     (4, include_bytes!("stored/version-4.zst")),
     (5, include_bytes!("stored/version-5.zst")),
+    (4, include_bytes!("stored/version-4-tagged.zst")),
+    (5, include_bytes!("stored/version-5-tagged.zst")),
 ];
 
 fn applied() -> Vec<Record> {
@@ -131,7 +134,7 @@ fn todays_versions_are_kept() {
             let path = std::path::Path::new(&folder).join(format!("version-{number}"));
             std::fs::write(path, &bytes).unwrap();
         }
-        let kept = STORED.iter().find(|(stored, _)| *stored == number);
+        let kept = STORED.iter().rfind(|(stored, _)| *stored == number);
         let (_, kept) = kept.expect("a saved store of the current version");
         assert!(
             packed(&disk_of(kept)) == bytes,
