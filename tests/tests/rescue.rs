@@ -14,6 +14,7 @@ use ashlar_tests::{needs, wait};
 use serde_json::Value;
 
 use crate::members::run_as;
+use crate::salvage::{is_all, read, write};
 
 const WITHIN: Duration = Duration::from_secs(90);
 const BLOCKS: u64 = 256;
@@ -106,4 +107,42 @@ fn a_zone_goes_on_with_the_only_member_that_came_back() {
     writer::assert_there(&file, &seen);
     cluster.must(&["detach", "vital"]);
     drop(member);
+}
+
+#[test]
+fn a_growth_that_the_survivor_missed_keeps_its_data_when_it_is_repeated() {
+    if !needs::has_all("rescue", &[needs::Need::Fuse]) {
+        return;
+    }
+    let mut cluster = Cluster::start(&["--no-mount"]);
+    cluster.must(&["volume", "create", "vital", "--size", "64MiB", "--wait"]);
+    // Without member 3, a commit proves that member 1 has everything before it.
+    let stop = |member| {
+        cluster.must(&["dev", "stop", member]);
+        wait::until("the member to end", WITHIN, || cluster.pid(member).is_none().then_some(()));
+    };
+    stop("member-3");
+    cluster.must(&["volume", "create", "later", "--size", "64MiB"]);
+    stop("member-1");
+    cluster.must(&["dev", "start", "member-3"]);
+    let grow = ["volume", "grow", "vital", "128MiB", "--wait"];
+    cluster.must(&grow);
+    cluster.must(&["attach", "vital"]);
+    let in_second_chunk = 300;
+    write(&cluster.fuse_file("vital"), in_second_chunk, 0x22);
+    cluster.must(&["detach", "vital"]);
+
+    cluster.power_off();
+    let folder = cluster.folder();
+    let config = folder.join("config/member-1.toml");
+    let config = config.to_str().unwrap();
+    cluster.must(&["controlplane", "rescue", "--config", config, "--lost", "2", "--lost", "3"]);
+    let _member = Process::start(&folder, "controlplane", "member-1");
+    let _nodes = [1, 2, 3, 4].map(|node| Process::start(&folder, "node", &format!("node-{node}")));
+    wait::until("the growth to be repeated", WITHIN, || {
+        (cluster.ashlar(&grow).0 == 0).then_some(())
+    });
+    cluster.must(&["attach", "vital", "--force"]);
+    assert!(is_all(&read(&cluster.fuse_file("vital"), in_second_chunk), 0x22));
+    cluster.must(&["detach", "vital"]);
 }

@@ -27,24 +27,24 @@ fn open(path: &Path) -> File {
 }
 
 /// Writes a part of the volume; it is acknowledged and flushed when this returns.
-fn write(path: &Path, part: usize, byte: u8) {
+pub(crate) fn write(path: &Path, part: usize, byte: u8) {
     let file = open(path);
     file.write_all_at(&vec![byte; PART * BLOCK], (part * PART * BLOCK) as u64).unwrap();
     file.sync_all().unwrap();
 }
 
-fn read(path: &Path, part: usize) -> Vec<u8> {
+pub(crate) fn read(path: &Path, part: usize) -> Vec<u8> {
     let mut bytes = vec![0; PART * BLOCK];
     open(path).read_exact_at(&mut bytes, (part * PART * BLOCK) as u64).unwrap();
     bytes
 }
 
-fn is_all(bytes: &[u8], byte: u8) -> bool {
+pub(crate) fn is_all(bytes: &[u8], byte: u8) -> bool {
     bytes.iter().all(|one| *one == byte)
 }
 
 /// Names in a list of the only chunk.
-fn named(chunk: &Value, list: &str) -> Vec<String> {
+pub(crate) fn named(chunk: &Value, list: &str) -> Vec<String> {
     let names = chunk[list].as_array().unwrap();
     names.iter().map(|name| name.as_str().unwrap().to_owned()).collect()
 }
@@ -90,7 +90,7 @@ fn refused(cluster: &Cluster, more: &[&str]) -> (String, String) {
     (said["error"]["reason"].as_str().unwrap().to_owned(), error)
 }
 
-fn salvage(cluster: &Cluster, more: &[&str]) -> Value {
+pub(crate) fn salvage(cluster: &Cluster, more: &[&str]) -> Value {
     let arguments = [&["volume", "salvage", "vital", "-o", "json"], more].concat();
     serde_json::from_str(&cluster.must(&arguments)).unwrap()
 }

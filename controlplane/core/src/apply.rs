@@ -299,6 +299,7 @@ impl ZoneState {
             }
             ZoneAction::Settle { chunks, found } => {
                 self.adopt_found_configs(found, changed);
+                self.adopt_missed_chunks(found, changed);
                 self.settle(chunks, changed);
                 Ok(CommandResult::Done {})
             }
@@ -614,8 +615,9 @@ impl ZoneState {
         attachment: Option<AttachmentRecord>,
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
+        let floor = self.generation_floor();
         let volume = self.volumes.get_mut(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
-        let generation = volume.generation.next();
+        let generation = volume.generation.next().max(floor);
         assert!(generation > volume.generation, "the generation of {id} decreased");
         volume.generation = generation;
         volume.attachment = attachment;

@@ -6,12 +6,13 @@
 //! Volatile, like all of a leader's observations: a new leader asks again. The cost is proportional to the number of
 //! unsettled chunks.
 
+use crate::missed_growth::{GrowthObstacle, MissedChunks};
 use crate::rescue::SettledChunk;
-use crate::state::ZoneState;
+use crate::state::{VolumeRecord, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use ashlar_types::message::cluster::{HeldConfig, ReplicaReport};
-use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, Time};
+use ashlar_types::message::cluster::{HeldConfig, ReplicaReport, ReplicaState};
+use ashlar_types::{ChunkConfig, ChunkId, Geometry, NodeId, ReplicaId, Time};
 use core::time::Duration;
 
 /// Most chunks in one question: as many configurations as a message has elsewhere.
@@ -35,6 +36,9 @@ pub struct RescueQueries {
     withheld: BTreeMap<NodeId, BTreeSet<ChunkId>>,
     /// Per chunk: nodes that have erased their replica, which implies a configuration newer than any that names it.
     erased: BTreeMap<ChunkId, BTreeSet<NodeId>>,
+    /// Per chunk: nodes whose replica is suspect.
+    suspect: BTreeMap<ChunkId, BTreeSet<NodeId>>,
+    missed: MissedChunks,
     spoken: BTreeSet<NodeId>,
     /// Configurations newer than the committed ones.
     newest: BTreeMap<ChunkId, ChunkConfig>,
@@ -55,6 +59,8 @@ impl RescueQueries {
             told: BTreeSet::new(),
             withheld: BTreeMap::new(),
             erased: BTreeMap::new(),
+            suspect: BTreeMap::new(),
+            missed: MissedChunks::new(),
             spoken: BTreeSet::new(),
             newest: BTreeMap::new(),
             found: BTreeSet::new(),
@@ -78,7 +84,7 @@ impl RescueQueries {
 
     /// Queues queries for all unsettled chunks, once.
     fn begin(&mut self, state: &ZoneState) {
-        if self.begun {
+        if self.begun || state.unsettled().len() == 0 {
             return;
         }
         self.begun = true;
@@ -92,9 +98,7 @@ impl RescueQueries {
 
     /// The next query for a node. It is empty if the node only needs to have spoken.
     pub fn question(&mut self, now: Time, state: &ZoneState, node: NodeId) -> Option<Vec<ChunkId>> {
-        if state.unsettled().len() == 0 {
-            return None;
-        }
+        state.rescued()?;
         self.begin(state);
         if self.asked.get(&node).is_some_and(|(at, _)| now.since(*at) < QUERY_TIMEOUT) {
             return None;
@@ -127,6 +131,10 @@ impl RescueQueries {
     ) {
         for HeldConfig { chunk, config, erased } in held {
             self.forget_due(node, chunk);
+            if let Some(withheld) = self.withheld.get_mut(&node) {
+                withheld.remove(&chunk);
+            }
+            config.iter().for_each(|config| self.missed.on_config(config));
             let Some(known) = self.newest(state, chunk).filter(|known| !state.is_settled(known))
             else {
                 continue;
@@ -166,12 +174,57 @@ impl RescueQueries {
     /// A replica that no configuration here names may be of a newer one.
     pub(crate) fn on_report(&mut self, state: &ZoneState, node: NodeId, report: &ReplicaReport) {
         let chunk = report.chunk;
-        let is_newer = self
-            .newest(state, chunk)
-            .is_some_and(|known| !state.is_settled(known) && report.adopted > known.epoch);
-        if is_newer && !self.told.contains(&(chunk, node)) {
+        let is_newer = match self.newest(state, chunk).map(|known| known.epoch) {
+            Some(known) if known >= state.floor() => return,
+            Some(known) => report.adopted > known,
+            None if self.missed.on_report(state, node, report) => true,
+            None => return,
+        };
+        // A damaged store can answer once it has created a learner anew.
+        let was_withheld = self.withheld.get(&node).is_some_and(|all| all.contains(&chunk));
+        if report.state == ReplicaState::Suspect {
+            self.suspect.entry(chunk).or_default().insert(node);
+            self.touched.insert(chunk);
+        } else if (is_newer || was_withheld) && !self.told.contains(&(chunk, node)) {
             self.due.entry(node).or_default().insert(chunk);
         }
+    }
+
+    /// Begins to settle a chunk of a missed growth once the zone has it.
+    pub(crate) fn on_applied(&mut self, config: &ChunkConfig) {
+        let Some(holders) = self.missed.remove(config.chunk) else { return };
+        for node in holders {
+            self.due.entry(node).or_default().insert(config.chunk);
+        }
+        self.ask_all(config);
+    }
+
+    /// Checks that a growth reuses the id of no chunk that the lost members created.
+    ///
+    /// # Errors
+    /// If nodes hold such a chunk, or as many are silent as can acknowledge a write.
+    pub fn check_growth(
+        &self,
+        state: &ZoneState,
+        volume: &VolumeRecord,
+        to: Geometry,
+    ) -> Result<(), GrowthObstacle> {
+        if let Some(index) = self.missed.first(volume.id).filter(|at| *at < to.chunk_count()) {
+            return Err(GrowthObstacle::Exists(index));
+        }
+        if state.rescued().is_none_or(|rescue| volume.created_millis > rescue.at_millis) {
+            return Ok(());
+        }
+        let silent = self.silent_nodes(state);
+        let are_enough = silent.len() + state.fenced_nodes() >= usize::from(volume.copies_min);
+        match silent.first() {
+            Some(node) if are_enough => Err(GrowthObstacle::Silent(*node)),
+            _none_or_few => Ok(()),
+        }
+    }
+
+    fn is_suspect(&self, chunk: ChunkId, node: NodeId) -> bool {
+        self.suspect.get(&chunk).is_some_and(|nodes| nodes.contains(&node))
     }
 
     fn forget_due(&mut self, node: NodeId, chunk: ChunkId) {
@@ -185,10 +238,14 @@ impl RescueQueries {
 
     /// Chunks that are settled now.
     pub fn settled(&mut self, state: &ZoneState) -> Vec<SettledChunk> {
+        for config in self.missed.take_adoptable(state) {
+            self.found.insert(config.chunk);
+            self.newest.insert(config.chunk, config);
+        }
         if state.unsettled().len() == 0 {
-            // Drop all inquiry state.
-            if self.begun {
-                *self = Self::default();
+            // Drop all inquiry state, except what growths are checked against.
+            if self.begun && self.missed.is_empty() {
+                *self = Self { spoken: core::mem::take(&mut self.spoken), ..Self::default() };
             }
             return Vec::new();
         }
@@ -240,7 +297,8 @@ impl RescueQueries {
         let is_sure = silent.is_empty() && (!self.is_in_doubt(chunk, &fenced) || is_heard());
         // Writes are acknowledged by `copies_min` nodes. While fewer are fenced, and all others know nothing
         // newer, none can be missing.
-        let at_risk = !fenced.is_empty() && state.fenced_nodes() >= usize::from(newest.copies_min);
+        let lost = state.fenced_nodes() + self.suspect.get(&chunk).map_or(0, BTreeSet::len);
+        let at_risk = !fenced.is_empty() && lost >= usize::from(newest.copies_min);
         // A later configuration was lost with all its replicas and their acknowledged writes. A node also reports the
         // replicas of a failed store as erased; that store is then fenced.
         let mut unfenced = newest.in_sync.iter().filter(|replica| !fenced.contains(replica));
@@ -279,7 +337,7 @@ impl RescueQueries {
         let is_fenced = |node: &NodeId| {
             state.node(*node).is_some_and(|known| state.check_revoked(known).is_err())
         };
-        holders.filter(move |node| !is_fenced(node))
+        holders.filter(move |node| !is_fenced(node) && !self.is_suspect(chunk, *node))
     }
 
     /// Nodes that may hold replicas unknown here: they have not spoken, or not for all their stores.
@@ -299,8 +357,10 @@ impl RescueQueries {
         config: &ChunkConfig,
     ) -> (Vec<ReplicaId>, Vec<ReplicaId>) {
         let members = config.in_sync.iter().chain(&config.learners).copied();
-        let (fenced, others): (Vec<_>, Vec<_>) =
-            members.partition(|replica| state.is_revoked(replica.node, replica.store));
+        let (fenced, others): (Vec<_>, Vec<_>) = members.partition(|replica| {
+            state.is_revoked(replica.node, replica.store)
+                || self.is_suspect(config.chunk, replica.node)
+        });
         // A node whose store was replaced cannot answer for the old store.
         let is_silent = |replica: &ReplicaId| {
             state.is_store_gone(*replica) || !self.told.contains(&(config.chunk, replica.node))

@@ -75,6 +75,7 @@ pub mod key;
 pub mod limit;
 pub mod liveness;
 mod members;
+pub mod missed_growth;
 pub mod moves;
 pub mod networks;
 pub mod observe;

@@ -461,7 +461,7 @@ impl Observations {
         reports: Vec<ReplicaReport>,
     ) -> bool {
         let is_urgent = reports.iter().any(|report| report.state.is_unusable());
-        let is_rescued = state.unsettled().len() > 0;
+        let is_rescued = state.rescued().is_some();
         for report in reports {
             if is_rescued {
                 self.inquiry.on_report(state, node, &report);
@@ -598,6 +598,7 @@ impl Observations {
                     self.unready_primaries.remove(chunk);
                 }
                 Some(config) => {
+                    self.inquiry.on_applied(config);
                     let says = self.report(*chunk, config.primary).map(|said| said.state);
                     self.note_primary(config, says);
                     let says = |replica: &ReplicaId| self.reports.get(*chunk, *replica);

@@ -8,6 +8,7 @@
 //!   store. Then every node has to report, as others may hold what it knew last. If so many nodes are fenced that they
 //!   alone may have held writes, the chunk is recorded as at risk, and the volume must be attached again, as its client
 //!   may have read those writes;
+//! - a suspect replica cannot answer and never serves again, so it counts as fenced, for its chunk alone;
 //! - a settled chunk continues under an epoch above any that the lost members can have issued. Incarnations derive from
 //!   epochs, so none of theirs is reused either.
 
@@ -20,6 +21,7 @@ use crate::state::{AttachmentRecord, Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use ashlar_types::level::Feature;
 use ashlar_types::{
     ChunkConfig, ChunkId, Epoch, Generation, ReplicaId, StaleInfo, StoreId, VolumeId, wire_struct,
 };
@@ -100,6 +102,12 @@ impl ZoneState {
     /// Epoch of a new chunk, and the least that a settled one has.
     pub fn floor(&self) -> Epoch {
         self.rescued.as_ref().map_or(Epoch(1), |record| record.floor)
+    }
+
+    /// The least generation that is issued. The lost members may have given a client one that no node reports: the
+    /// attach did not wait for nodes, or only a fenced node had adopted it.
+    pub(crate) fn generation_floor(&self) -> Generation {
+        Generation(if self.level().allows(Feature::RescueAdoption) { self.floor().0 } else { 1 })
     }
 
     /// All known stores of a node: those it has, and those that replicas are named on.

@@ -14,10 +14,11 @@ use ashlar_controlplane_core::command::{Placement, ZoneAction};
 use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::place;
 use ashlar_controlplane_core::state::VolumeRecord;
-use ashlar_proto::reason::ApiError;
+use ashlar_proto::reason::{AddedReason, ApiError};
 use ashlar_proto::v1;
 use ashlar_types::Geometry;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 impl Member {
     pub(crate) fn grow_volume(
@@ -59,6 +60,10 @@ impl Member {
     ) -> Result<Placement, ApiError> {
         self.check_size_of_zone(0, to.chunk_count().saturating_sub(volume.geometry.chunk_count()))?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
+        lead.seen.inquiry.check_growth(&self.state, volume, to).map_err(|obstacle| {
+            let error = AddedReason::RescuePending.error(obstacle.to_string());
+            error.with("volume_id", volume.id.to_string()).retry_after(Duration::from_secs(1))
+        })?;
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
         let placed = place::place_growth(volume, to, space);

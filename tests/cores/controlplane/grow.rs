@@ -16,7 +16,7 @@ impl Zone {
         zone
     }
 
-    fn volume(&self) -> VolumeRecord {
+    pub(super) fn volume(&self) -> VolumeRecord {
         self.state.volume(volume_id(1)).unwrap().clone()
     }
 
@@ -28,7 +28,7 @@ impl Zone {
         place_growth(&volume, to, ZoneSpace::of(&self.state, &self.seen, &verdicts))
     }
 
-    fn grow(
+    pub(super) fn grow(
         &mut self,
         token: Option<&str>,
         size_bytes: u64,
@@ -40,14 +40,14 @@ impl Zone {
     }
 
     /// The primaries of these chunks serve.
-    fn serve(&mut self, chunks: std::ops::Range<u32>) {
+    pub(super) fn serve(&mut self, chunks: std::ops::Range<u32>) {
         for index in chunks {
             let primary = self.config(index).primary;
             self.report(index, primary, ReplicaState::Serving);
         }
     }
 
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         let grown = self.plan().grown;
         self.apply(ZoneAction::FinishGrowth { grown }).answer.unwrap();
     }

@@ -3,6 +3,7 @@
 use super::*;
 use ashlar_controlplane_core::change::ChangeRefusal;
 use ashlar_controlplane_core::command::{RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::missed_growth::GrowthObstacle;
 use ashlar_controlplane_core::rescue::{RescueDeclaration, SettledChunk};
 use ashlar_types::message::cluster::HeldConfig;
 
@@ -19,7 +20,7 @@ impl Rescued {
         let mut zone = Zone::with_volume();
         let known = zone.state.clone();
         behind(&mut zone);
-        let newest = (0..4).map(|index| zone.config(index)).collect();
+        let newest = zone.state.configs().cloned().collect();
         zone.state = known;
         let places = fenced.iter().flat_map(|node| zone.state.places_of(NodeId(*node)));
         let fenced: BTreeSet<StoreLocation> = places.collect();
@@ -394,4 +395,92 @@ fn new_chunks_begin_above_the_numbers_that_nodes_may_know() {
     let config = rescued.zone.state.config(id).unwrap();
     assert_eq!((config.epoch, config.elected), (floor, floor));
     assert!(config.in_sync.iter().all(|replica| replica.incarnation.0 == floor.0));
+}
+
+#[test]
+fn suspect_replicas_count_as_fenced_for_their_chunk_alone() {
+    for (suspects, at_risk) in [(1, 0), (2, 1)] {
+        let mut rescued = Rescued::new(&[], nothing);
+        let in_sync = rescued.zone.config(0).in_sync;
+        for replica in &in_sync[..suspects] {
+            rescued.comes(replica.node.0);
+            rescued.zone.report(0, *replica, ReplicaState::Suspect);
+            let intact = rescued.question(replica.node.0).into_iter().filter(|c| *c != chunk(0));
+            let held = intact.map(|chunk| HeldConfig { chunk, config: None, erased: false });
+            let zone = &mut rescued.zone;
+            zone.seen.inquiry.on_query_reply(&zone.state, replica.node, held.collect(), true);
+        }
+        in_sync[suspects..].iter().for_each(|replica| rescued.says(replica.node.0));
+        rescued.settle();
+        assert!(!rescued.is_settled(), "the fourth node may know what the suspect one knew");
+        rescued.says((1..=4).find(|node| in_sync.iter().all(|r| r.node.0 != *node)).unwrap());
+        assert_eq!(rescued.settle().1, at_risk);
+        assert_eq!(rescued.zone.state.unsettled().len(), 0);
+    }
+}
+
+fn grow_to_six_chunks(zone: &mut Zone) {
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
+    zone.grow(None, 6 * zone.volume().geometry.chunk_bytes()).unwrap();
+}
+
+#[test]
+fn chunks_of_a_growth_that_only_nodes_know_return_to_their_volume() {
+    let mut rescued = Rescued::new(&[], grow_to_six_chunks);
+    rescued.zone.apply(ZoneAction::RaiseLevel { level: 2 });
+    // Their nodes may report them long after all known chunks were settled.
+    let added = rescued.newest.split_off(4);
+    (1..=4).for_each(|node| rescued.says(node));
+    assert_eq!([rescued.settle(), rescued.settle()], [(4, 0), (0, 0)]);
+    rescued.newest.extend(added.clone());
+    (1..=4).for_each(|node| rescued.says(node));
+    rescued.settle();
+    (1..=4).for_each(|node| rescued.answers(node));
+    assert_eq!(rescued.settle(), (2, 0));
+    let zone = &mut rescued.zone;
+    for config in added {
+        let epoch = zone.state.floor();
+        assert_eq!(zone.config(config.chunk.index.0), ChunkConfig { epoch, ..config });
+    }
+    zone.serve(4..6);
+    zone.finish();
+    assert_eq!(zone.volume().geometry.chunk_count(), 6);
+}
+
+#[test]
+fn a_generation_that_only_its_client_knows_is_not_issued_again() {
+    let mut rescued = Rescued::new(&[], nothing);
+    rescued.zone.apply(ZoneAction::RaiseLevel { level: 2 });
+    (1..=4).for_each(|node| rescued.says(node));
+    rescued.settle();
+    let first = rescued.zone.attach("a client", false).unwrap().generation;
+    assert!(first.0 > 1 << 31, "{first}");
+    assert_eq!(rescued.zone.attach("another", true).unwrap().generation, first.next());
+}
+
+#[test]
+fn no_growth_reuses_the_id_of_a_chunk_that_nodes_hold_or_may_hold() {
+    let check = |Rescued { zone, .. }: &Rescued| {
+        let volume = VolumeRecord { created_millis: 0, ..zone.volume() };
+        let bytes = volume.geometry.chunk_bytes();
+        zone.seen.inquiry.check_growth(
+            &zone.state,
+            &volume,
+            Geometry::new(5 * bytes, bytes).unwrap(),
+        )
+    };
+    let mut rescued = Rescued::new(&[], nothing);
+    (1..=2).for_each(|node| rescued.says(node));
+    assert_eq!(check(&rescued), Err(GrowthObstacle::Silent(NodeId(3))));
+    rescued.says(3);
+    assert_eq!(check(&rescued), Ok(()), "one node alone acknowledges no write");
+
+    // Members of the previous release would not adopt the chunks.
+    let mut rescued = Rescued::new(&[], grow_to_six_chunks);
+    (1..=4).for_each(|node| rescued.says(node));
+    assert_eq!([rescued.settle(), rescued.settle()], [(4, 0), (0, 0)]);
+    assert_eq!(check(&rescued), Err(GrowthObstacle::Exists(4)));
+    rescued.zone.apply(ZoneAction::RaiseLevel { level: 2 });
+    rescued.settle();
+    assert_eq!(rescued.zone.state.chunk_count(volume_id(1)), 6);
 }
