@@ -29,7 +29,7 @@ use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::listener;
 use ashlar_env::poller::{Doorbell, Poller};
 use ashlar_env::task::{Task, spawn_named, spawn_thread};
-use ashlar_node_core::{DataCore, NodeIdentity, NodeOutbox, NodeTiming};
+use ashlar_node_core::{DataCore, NodeIdentity, NodeInput, NodeOutbox, NodeTiming};
 use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::ApiError;
 use ashlar_types::level::FeatureLevel;
@@ -338,6 +338,7 @@ async fn start(
         beats: orders,
         working_stores,
         failed_stores: Arc::clone(&failed_stores),
+        zone: Arc::clone(&network.zone),
         admission,
         relayed,
         waker,
@@ -435,7 +436,8 @@ fn machine(
         queues.push(StoreQueue::new(number, id, store));
         states.push((id, state));
     }
-    let core = DataCore::new(now, me, timing(config), states, &mut out);
+    let mut core = DataCore::new(now, me, timing(config), states, &mut out);
+    core.handle(now, NodeInput::Level(links.zone.level()), &mut out);
     NodeLoop::new(core, out, clock, links, queues)
 }
 

@@ -14,6 +14,7 @@ use crate::admission::Admission;
 use crate::beats::{BeatOrders, ToBeats};
 use crate::failed_stores::FailedStores;
 use crate::huge_pages::HugePages;
+use crate::identity::ZoneIdentity;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
@@ -135,6 +136,8 @@ pub(crate) struct Links {
     pub(crate) working_stores: watch::Sender<Vec<StoreId>>,
     /// The other stores.
     pub(crate) failed_stores: Arc<FailedStores>,
+    /// Knows the feature level.
+    pub(crate) zone: Arc<ZoneIdentity>,
     /// Accepted attachments; forgotten when their volume leaves the node.
     pub(crate) admission: Arc<Admission>,
     /// To the task that connects to the control plane: orders that a peer has relayed.
@@ -157,6 +160,7 @@ pub(crate) struct NodeLoop<S> {
     /// Announces their ids, for hellos and registrations.
     working_stores: watch::Sender<Vec<StoreId>>,
     failed_stores: Arc<FailedStores>,
+    zone: Arc<ZoneIdentity>,
     /// Accepted attachments.
     admission: Arc<Admission>,
     control: ToControl,
@@ -185,7 +189,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
     ) -> Self {
         let now = Time::from_nanos(clock.now_nanos());
         let start = StartPhase::new(now, core.unserved());
-        let Links { table, beats, working_stores, failed_stores, admission, relayed, waker } =
+        let Links { table, beats, working_stores, failed_stores, zone, admission, relayed, waker } =
             links;
         Self {
             core,
@@ -196,6 +200,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             stores,
             working_stores,
             failed_stores,
+            zone,
             admission,
             control: ToControl::new(waker),
             relayed,
@@ -307,7 +312,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             queue.report_space(&mut self.inputs);
             queue.verify_after_scrub(&self.core);
         }
-        self.inputs.push(NodeInput::Tick);
+        self.inputs.extend([NodeInput::Level(self.zone.level()), NodeInput::Tick]);
         self.beats.flush();
         self.stores.iter_mut().for_each(|queue| queue.on_tick(&mut self.inputs));
     }
@@ -458,6 +463,7 @@ fn log_alarm(alarm: &Alarm) {
         Alarm::LacksCommitted { chunk, last, committed } => {
             log_line!(line, %chunk, %last, %committed);
         }
+        Alarm::RolledBack { chunk, newer } => log_line!(line, %chunk, %newer),
         Alarm::ConfigRefused { chunk } => log_line!(line, %chunk),
         Alarm::ClockRunsAhead { node } => log_line!(line, node = node.0),
         Alarm::StoreLost { store, replicas } => log_line!(line, %store, replicas),

@@ -10,6 +10,7 @@ use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core::{
     JournalSeq, NodeCore, NodeIdentity, NodeInput, NodeOutbox, NodeTiming, PeerProcess, Record,
 };
+use ashlar_types::level::FeatureLevel;
 #[cfg(not(debug_assertions))]
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::data::Network;
@@ -206,7 +207,8 @@ impl SimNode {
         self.ends = replicas.map(|(chunk, replica)| (*chunk, replica.last)).collect();
         self.off = false;
         let now = self.clock.at(now);
-        self.core = Some(NodeCore::new(now, self.identity, self.timing, states, out));
+        let core = self.core.insert(NodeCore::new(now, self.identity, self.timing, states, out));
+        core.handle(now, NodeInput::Level(FeatureLevel::HIGHEST), out);
     }
 
     /// Terminates the process. Returns how many unsynced records were lost.

@@ -43,6 +43,7 @@ mod released;
 mod remirror;
 mod removed_node;
 mod rescue;
+mod restored_node;
 mod salvage;
 mod short_memory;
 mod space;

@@ -88,14 +88,11 @@ pub fn health(
         });
     }
     // Its node is alive, so no other cause would be reported.
-    if state.is_store_gone(primary) {
+    if state.is_store_gone(primary) || seen.reports_unusable(config.chunk, primary, config.epoch) {
         return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
     }
     if in_sync < usize::from(config.copies_min) {
         return ChunkHealth::Stuck(too_few_in_sync_reason(config, verdicts));
-    }
-    if seen.reports_unusable(config.chunk, primary, config.epoch) {
-        return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
     }
     let short: Vec<NodeId> = config
         .in_sync
@@ -190,6 +187,10 @@ fn lost_primary(
     seen: &Observations,
     usable: impl Fn(NodeId) -> bool,
 ) -> StuckReason {
+    let says = seen.report(config.chunk, config.primary).map(|report| report.state);
+    if config.in_sync.len() == 1 && says == Some(ReplicaState::Stale) {
+        return rolled_back(config);
+    }
     let whole: Vec<NodeId> = config
         .secondaries()
         .filter(|replica| !seen.reports_unusable(config.chunk, *replica, config.epoch))
@@ -212,6 +213,22 @@ fn lost_primary(
         "bring an in-sync secondary back online".into()
     };
     StuckReason { cause, blocked_on: whole, next_action }
+}
+
+/// The only in-sync replica has stopped, because a stale one has committed writes that it lacks (decisions/0027).
+fn rolled_back(config: &ChunkConfig) -> StuckReason {
+    let node = config.primary.node;
+    StuckReason {
+        cause: format!(
+            "a stale replica has committed writes that the primary on {node} lacks: a disk was \
+             restored from a snapshot or has lost writes"
+        ),
+        blocked_on: [node].into(),
+        next_action: format!(
+            "`ashlar volume salvage --from` the node that the log of {node} names as newer; this \
+             drops writes made since the restore (see docs/operate.md)"
+        ),
+    }
 }
 
 /// Counts a volume's chunks by health.

@@ -114,10 +114,27 @@ fn retire(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
         }
         let owned = config.in_sync.iter().all(|replica| owns(config, *replica, seen));
         let due = owned && !plan.is_busy(config, seen);
-        if let Some((replica, _)) = config.stale.first().filter(|_| due) {
-            plan.change(config, ChangeKind::Retire { replica: *replica });
+        if let Some(replica) = due.then(|| next_to_retire(config, state, seen)).flatten() {
+            plan.change(config, ChangeKind::Retire { replica });
         }
     }
+}
+
+/// A primary reports `Following` while stale replicas may have writes that it lost in a restore (decisions/0027). They
+/// are kept until they have answered it, or an operator gives them up by draining the node or replacing the disk.
+fn next_to_retire(
+    config: &ChunkConfig,
+    state: &ZoneState,
+    seen: &Observations,
+) -> Option<ReplicaId> {
+    let are_held = seen.report(config.chunk, config.primary)?.state == ReplicaState::Following;
+    let found = config.stale.iter().find(|(replica, info)| {
+        !are_held
+            || info.suspect
+            || state.is_draining(replica.node)
+            || state.is_store_gone(*replica)
+    });
+    found.map(|(replica, _)| *replica)
 }
 
 /// Whether a replica has durably recorded that it holds the chunk under its present epoch.
@@ -165,6 +182,7 @@ fn unserved(
     let serves = |config: &ChunkConfig| {
         seen.report(config.chunk, config.primary)
             .is_some_and(|report| report.state == ReplicaState::Serving)
+            || owns(config, config.primary, seen)
     };
     let mut all = state.volume_configs_from(volume, from).chain(served);
     all.find(|config| !serves(config)).map(|config| config.chunk.index)

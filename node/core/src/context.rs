@@ -11,6 +11,7 @@ use crate::openings::Openings;
 use crate::outbox::{Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::peers::Peers;
 use crate::record::{JournalSeq, Record};
+use crate::resume_points::ResumePoint;
 use crate::search_limiter::SearchLimiter;
 use crate::shared_chunks::SharedChunks;
 use crate::stores::Stores;
@@ -18,6 +19,7 @@ use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
 use crate::urgency::{FillPermit, Fills};
 use alloc::collections::{BTreeMap, BTreeSet};
+use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::pace::Pace;
 use ashlar_types::{
@@ -113,6 +115,7 @@ impl Tickets {
 pub(crate) struct NodeContext<'a> {
     pub(crate) now: Time,
     pub(crate) me: NodeIdentity,
+    pub(crate) level: FeatureLevel,
     pub(crate) timing: &'a NodeTiming,
     pub(crate) peers: &'a Peers,
     pub(crate) leases: &'a mut Leases,
@@ -147,6 +150,7 @@ impl NodeContext<'_> {
         Context {
             now: self.now,
             me: self.me,
+            level: self.level,
             store,
             timing: self.timing,
             peers: self.peers,
@@ -175,6 +179,7 @@ impl NodeContext<'_> {
 pub(crate) struct Context<'a> {
     pub(crate) now: Time,
     pub(crate) me: NodeIdentity,
+    pub(crate) level: FeatureLevel,
     /// The replica's store.
     pub(crate) store: StoreId,
     pub(crate) timing: &'a NodeTiming,
@@ -228,6 +233,19 @@ impl Context<'_> {
         self.shared.enter(self.me.node, &config);
         self.persist(durable, Record::Adopt { replica, config });
         self.gate.note_adopted(chunk, epoch, generation);
+    }
+
+    /// Keeps a resume point that has a witness. It stays in memory while an earlier release may open the store.
+    pub(crate) fn note_resume_point(&mut self, durable: &mut ReplicaDurable, point: ResumePoint) {
+        if !durable.resumed.needs(point, &durable.config) {
+            return;
+        }
+        let record = Record::Resume { chunk: durable.config.chunk, point };
+        if self.level.allows(Feature::ResumePoints) {
+            self.persist(durable, record);
+        } else {
+            durable.apply(&record);
+        }
     }
 
     /// Time elapsed since `since`, or since this node last resumed if that is later: during a pause, replies may have

@@ -13,6 +13,7 @@
 use crate::by_chunk::ByChunk;
 use crate::erased::ErasureRecords;
 use crate::record::Record;
+use crate::resume_points::ResumePoints;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire, decode, encode};
@@ -40,6 +41,8 @@ pub struct ReplicaDurable {
     /// The store has lost part of this replica, so neither its state nor its blocks can be trusted. It is inactive
     /// until another incarnation replaces it.
     pub suspect: bool,
+    /// Positions that stale replicas are checked against.
+    pub resumed: ResumePoints,
 }
 
 /// A promotion proposed and not resolved.
@@ -65,6 +68,10 @@ impl Wire for ReplicaDurable {
         self.uncommitted.put(out);
         self.proposal.put(out);
         self.suspect.put(out);
+        // Omitted otherwise, so that earlier releases read what is written below feature level 2.
+        if !self.resumed.all().is_empty() {
+            self.resumed.put(out);
+        }
     }
     fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(Self {
@@ -77,6 +84,7 @@ impl Wire for ReplicaDurable {
             proposal: Wire::get(from)?,
             // Format version 1 ends here: damaged stores of that version refused to open.
             suspect: if from.left() == 0 { false } else { Wire::get(from)? },
+            resumed: if from.left() == 0 { ResumePoints::default() } else { Wire::get(from)? },
         })
     }
 }
@@ -93,6 +101,7 @@ impl ReplicaDurable {
             uncommitted: Vec::new(),
             proposal: None,
             suspect: false,
+            resumed: ResumePoints::default(),
         }
     }
 
@@ -167,6 +176,11 @@ impl ReplicaDurable {
                 );
                 self.config = config.clone();
                 self.proposal = self.proposal.filter(|p| p.epoch >= config.epoch);
+                self.resumed.prune(config, self.replica);
+            }
+            Record::Resume { point, .. } => {
+                self.resumed.add(*point);
+                self.resumed.prune(&self.config, self.replica);
             }
             Record::FollowTerm { term, .. } => self.term = self.term.max(*term),
             Record::TakeOver { ranges, .. } => {
@@ -302,6 +316,7 @@ impl DurableState {
             | Record::Fill { chunk, .. }
             | Record::Committed { chunk, .. }
             | Record::ProposePromotion { chunk, .. }
+            | Record::Resume { chunk, .. }
             | Record::Suspect { chunk } => {
                 if let Some(replica) = self.replicas.get_mut(*chunk) {
                     replica.apply(record);

@@ -4,6 +4,7 @@ use crate::beats::BeatEvent;
 use crate::outbox::{ConnectionId, Endpoint, ReadTicket};
 use crate::peers::PeerProcess;
 use crate::record::JournalSeq;
+use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::Order;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{BlockData, NodeId, StoreId, VolumeId};
@@ -74,6 +75,8 @@ pub enum NodeInput {
     ControlLost,
     /// A message of the control plane.
     Control(Order),
+    /// The feature level of the zone. Until it is known, the core assumes the lowest.
+    Level(FeatureLevel),
     /// Space usage of a store.
     Space {
         /// The store.

@@ -37,6 +37,7 @@ mod quality;
 mod ranges;
 mod relay;
 mod replica;
+mod resume_points;
 mod scrub;
 mod search_limiter;
 mod search_times;
@@ -57,4 +58,5 @@ pub use outbox::{Alarm, ConnectionId, Endpoint, NodeEffect, NodeOutbox, ReadTick
 pub use peers::PeerProcess;
 pub use primary::Backlog;
 pub use record::{JournalSeq, Record};
+pub use resume_points::{ResumePoint, ResumePoints};
 pub use timing::NodeTiming;

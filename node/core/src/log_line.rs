@@ -31,6 +31,8 @@ impl Level {
 pub enum LogLine {
     /// [`Alarm::LacksCommitted`].
     LacksCommitted,
+    /// [`Alarm::RolledBack`].
+    RolledBack,
     /// [`Alarm::ConfigRefused`].
     ConfigRefused,
     /// [`Alarm::Unreadable`].
@@ -59,8 +61,9 @@ pub enum LogLine {
 
 impl LogLine {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::LacksCommitted,
+        Self::RolledBack,
         Self::ConfigRefused,
         Self::Unreadable,
         Self::Repaired,
@@ -81,6 +84,7 @@ impl LogLine {
         match self {
             Self::Repaired => Level::Warn,
             Self::LacksCommitted
+            | Self::RolledBack
             | Self::ConfigRefused
             | Self::Unreadable
             | Self::Lost
@@ -101,6 +105,9 @@ impl LogLine {
         match self {
             Self::LacksCommitted => {
                 "store lost committed writes of this chunk; replica taken out of service"
+            }
+            Self::RolledBack => {
+                "another node has newer data, as after a restore; replica taken out of service"
             }
             Self::ConfigRefused => "rejected a configuration that conflicts with this store",
             Self::Unreadable => "blocks of the chunk cannot be read",
@@ -126,6 +133,7 @@ impl Alarm {
     pub const fn line(&self) -> LogLine {
         match self {
             Self::LacksCommitted { .. } => LogLine::LacksCommitted,
+            Self::RolledBack { .. } => LogLine::RolledBack,
             Self::ConfigRefused { .. } => LogLine::ConfigRefused,
             Self::Unreadable { .. } => LogLine::Unreadable,
             Self::Repaired { .. } => LogLine::Repaired,

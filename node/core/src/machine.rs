@@ -18,7 +18,7 @@ use crate::openings::Openings;
 use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox};
 use crate::peers::{Peers, RouteChange};
 use crate::primary::Backlog;
-use crate::record::JournalSeq;
+use crate::record::{JournalSeq, Record};
 use crate::relay::{Uplink, send_replica_reports};
 use crate::replica::{Replica, ReplicaRole, Replicas};
 use crate::search_limiter::SearchLimiter;
@@ -30,6 +30,7 @@ use crate::urgency::Fills;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Relayed, ReplicaReport};
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
 use ashlar_types::pace::Pace;
@@ -54,11 +55,13 @@ mod ticks;
 mod validate;
 
 pub(crate) use inspect::Inspection;
+use replica_lifecycle::ConfigSource;
 
 /// The data core. Beats and lease grants are handled by the beat core (`beats.rs`).
 #[derive(Debug)]
 pub struct DataCore {
     me: NodeIdentity,
+    level: FeatureLevel,
     timing: NodeTiming,
     replicas: Replicas,
     peers: Peers,
@@ -113,6 +116,7 @@ impl DataCore {
     ) -> Self {
         let mut core = Self {
             me,
+            level: FeatureLevel::LOWEST,
             timing,
             replicas: Replicas::default(),
             peers: Peers::default(),
@@ -173,6 +177,7 @@ impl DataCore {
         let common = NodeContext {
             now,
             me: self.me,
+            level: self.level,
             timing: &self.timing,
             peers: &self.peers,
             leases: &mut self.leases,
@@ -303,7 +308,8 @@ impl DataCore {
                 self.report_all_replicas(out);
             }
             NodeInput::ControlLost => self.uplink.lost(),
-            NodeInput::Control(order) => self.on_order(now, order, out),
+            NodeInput::Control(order) => self.on_order(now, order, ConfigSource::Stream, out),
+            NodeInput::Level(level) => self.on_level(now, level, out),
             NodeInput::Space { store, capacity_bytes, used_bytes } => {
                 self.on_space(now, store, (capacity_bytes, used_bytes), out);
             }
@@ -393,6 +399,21 @@ impl DataCore {
         self.replicas.get(&chunk).map(|replica| &replica.durable)
     }
 
+    /// Journals the resume points that were kept in memory at a lower level.
+    fn on_level(&mut self, now: Time, level: FeatureLevel, out: &mut NodeOutbox) {
+        let before = core::mem::replace(&mut self.level, level);
+        if before.allows(Feature::ResumePoints) || !level.allows(Feature::ResumePoints) {
+            return;
+        }
+        let (replicas, mut common) = self.split(now, out);
+        for Replica { durable, .. } in replicas.range_mut(..) {
+            let (chunk, store) = (durable.config.chunk, durable.replica.store);
+            for point in durable.resumed.all().to_vec() {
+                common.at(store).persist(durable, Record::Resume { chunk, point });
+            }
+        }
+    }
+
     fn on_space(&mut self, now: Time, store: StoreId, space: (u64, u64), out: &mut NodeOutbox) {
         let Some(part) = self.stores.get_mut(store) else { return };
         let was_short = part.is_short_of_space();
@@ -438,7 +459,7 @@ impl DataCore {
             DataMessage::Adopt { config }
             | DataMessage::Collect { config, .. }
             | DataMessage::OpenLearner { config, .. } => {
-                self.create_if_named(now, config, out);
+                self.create_if_named(now, config, ConfigSource::Peer, out);
             }
             DataMessage::Copy { data, .. } => self.copied_bytes += data.data.len() as u64,
             DataMessage::Mirror { data, .. } => self.copy_pace.note_request(data.data.len()),
@@ -478,7 +499,7 @@ impl DataCore {
                 if is_for_shell && order.term >= self.control_term && !self.uplink.is_open() {
                     out.push(NodeEffect::RelayedOrder(order.message.clone()));
                 }
-                self.on_order(now, *order, out);
+                self.on_order(now, *order, ConfigSource::Peer, out);
             }
             _other => {}
         }
@@ -499,15 +520,21 @@ impl DataCore {
 
     /// Handles an order of the control plane. Orders of a deposed leader are ignored: their Raft term is lower than one
     /// that was seen. The shell closes the stream to such a leader and finds the new one.
-    fn on_order(&mut self, now: Time, order: Order, out: &mut NodeOutbox) {
+    fn on_order(&mut self, now: Time, order: Order, source: ConfigSource, out: &mut NodeOutbox) {
         if order.term < self.control_term {
             return;
         }
         self.control_term = order.term;
-        self.on_control(now, order.message, out);
+        self.on_control(now, order.message, source, out);
     }
 
-    fn on_control(&mut self, now: Time, message: ControlDown, out: &mut NodeOutbox) {
+    fn on_control(
+        &mut self,
+        now: Time,
+        message: ControlDown,
+        source: ConfigSource,
+        out: &mut NodeOutbox,
+    ) {
         match message {
             ControlDown::Configs(configs) => {
                 let is_relayed = !self.uplink.is_open();
@@ -519,7 +546,7 @@ impl DataCore {
                         let adopted = &replica.durable.config;
                         self.searches.times.on_config(now, adopted, &config);
                     }
-                    self.create_if_named(now, &config, out);
+                    self.create_if_named(now, &config, source, out);
                     self.with_replica(now, config.chunk, out, |replica, context| {
                         if is_relayed && replica.adopted_durably.0 >= config.epoch {
                             // The control plane has not received the report of this adoption, or has lost it

@@ -81,6 +81,13 @@ pub enum Alarm {
         /// The committed position known to a secondary.
         committed: Lsn,
     },
+    /// This replica lacks what another one has committed, although no store has found damage. It is out of service.
+    RolledBack {
+        /// The chunk.
+        chunk: ChunkId,
+        /// The node of the other replica.
+        newer: NodeId,
+    },
     /// A configuration names this node with another incarnation or contradicts itself.
     ConfigRefused {
         /// The chunk.

@@ -4,6 +4,7 @@
 //! order gives the [`crate::durable::DurableState`] and the blocks (design.md 4.6). The journal stores the fields
 //! (`put_fields`) separately from the blocks, so that blocks stay aligned.
 
+use crate::resume_points::ResumePoint;
 use alloc::vec::Vec;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
 use ashlar_types::message::data::Uncommitted;
@@ -112,6 +113,13 @@ pub enum Record {
         /// The chunk.
         chunk: ChunkId,
     },
+    /// A restarted replica has opened a term while others were stale. Written only from feature level 2.
+    Resume {
+        /// The chunk.
+        chunk: ChunkId,
+        /// Where its history ended.
+        point: ResumePoint,
+    },
 }
 
 impl Record {
@@ -130,6 +138,7 @@ impl Record {
             | Self::ProposePromotion { chunk, .. }
             | Self::Erase { chunk }
             | Self::Refuse { chunk, .. }
+            | Self::Resume { chunk, .. }
             | Self::Suspect { chunk } => *chunk,
         }
     }
@@ -148,6 +157,7 @@ impl Record {
             | Self::ProposePromotion { .. }
             | Self::Erase { .. }
             | Self::Refuse { .. }
+            | Self::Resume { .. }
             | Self::Suspect { .. } => None,
         }
     }
@@ -193,14 +203,12 @@ impl Record {
                 chunk.put(out);
                 lsn.put(out);
                 committed.put(out);
-                data.range.put(out);
-                data.sums.put(out);
+                put_content(data, out);
             }
             Self::Fill { chunk, data } => {
                 out.put_u8(7);
                 chunk.put(out);
-                data.range.put(out);
-                data.sums.put(out);
+                put_content(data, out);
             }
             Self::Committed { chunk, lsn } => {
                 out.put_u8(8);
@@ -225,6 +233,11 @@ impl Record {
                 out.put_u8(12);
                 chunk.put(out);
                 upto.put(out);
+            }
+            Self::Resume { chunk, point } => {
+                out.put_u8(13);
+                chunk.put(out);
+                point.put(out);
             }
         }
     }
@@ -278,9 +291,15 @@ impl Record {
             10 => Self::Erase { chunk },
             11 => Self::Suspect { chunk },
             12 => Self::Refuse { chunk, upto: Wire::get(fields)? },
+            13 => Self::Resume { chunk, point: Wire::get(fields)? },
             other => return Err(CodecError::Case(other)),
         })
     }
+}
+
+fn put_content(data: &BlockData, out: &mut impl BufMut) {
+    data.range.put(out);
+    data.sums.put(out);
 }
 
 fn get_content(fields: &mut Reader<'_>, data: Bytes) -> Result<BlockData, CodecError> {

@@ -12,6 +12,7 @@
 
 use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;
+use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cluster::ScrubState;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Time};
 
@@ -176,8 +177,34 @@ impl Scrub {
     }
 }
 
-/// A digest for comparing two contents of a range: FNV-1a over the checksums, with holes distinct from zeros.
-pub(crate) fn digest(data: &BlockData) -> u64 {
+/// The digest that a primary sends for its content of a range.
+pub(crate) fn digest(data: &BlockData, level: FeatureLevel) -> u64 {
+    if level.allows(Feature::ContentDigests) { content_digest(data) } else { checksum_digest(data) }
+}
+
+/// Whether content has a primary's digest, of either kind: nodes learn a new feature level at different times.
+pub(crate) fn has_digest(data: &BlockData, digest: u64) -> bool {
+    checksum_digest(data) == digest || content_digest(data) == digest
+}
+
+/// A digest of the bytes. Checksums do not suffice: all blocks that end in their own CRC32C, as pages of file systems
+/// and databases do, have the same one. Each step is a bijection, and four lanes keep the multiplier busy.
+fn content_digest(data: &BlockData) -> u64 {
+    let step = |hash: u64, word: u64| {
+        let mixed = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        mixed ^ (mixed >> 29)
+    };
+    let mut lanes = [1, 2, 3, 4];
+    for row in data.data.as_chunks::<8>().0.as_chunks::<4>().0 {
+        for (lane, word) in lanes.iter_mut().zip(row) {
+            *lane = step(*lane, u64::from_le_bytes(*word));
+        }
+    }
+    lanes.into_iter().fold(checksum_digest(data), step)
+}
+
+/// The digest of feature level 1: FNV-1a over the checksums, with holes distinct from zeros.
+fn checksum_digest(data: &BlockData) -> u64 {
     const PRIME: u64 = 0x0100_0000_01b3;
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(PRIME);
     data.iter().fold(0xcbf2_9ce4_8422_2325, |hash, (_, content)| {

@@ -608,6 +608,7 @@ pub(crate) fn note_record(
         | Record::Committed { .. }
         | Record::ProposePromotion { .. }
         | Record::Refuse { .. }
+        | Record::Resume { .. }
         | Record::Suspect { .. } => {}
     }
 }

@@ -130,6 +130,7 @@ impl Rig {
             beats,
             working_stores: living,
             failed_stores: Arc::default(),
+            zone: Arc::default(),
             admission: Arc::new(Admission::empty()),
             relayed: mpsc::channel(1).0,
             waker: Waker::noop().clone(),

@@ -26,7 +26,8 @@ impl World {
         config.may_acknowledge()
             && primary.is_some_and(|core| {
                 core.report(config.chunk).is_some_and(|report| {
-                    report.state == ReplicaState::Serving && report.adopted == config.epoch
+                    matches!(report.state, ReplicaState::Serving | ReplicaState::Following)
+                        && report.adopted == config.epoch
                 })
             })
     }

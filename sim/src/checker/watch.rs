@@ -23,6 +23,9 @@ const PLACEMENTS_MAX: usize = 12;
 /// A minute of a clock that runs 10 % fast.
 const PLACEMENTS_WITHIN: Duration = Duration::from_secs(54);
 
+/// What a primary that serves may report.
+const WORKING: [ReplicaState; 2] = [ReplicaState::Serving, ReplicaState::Following];
+
 /// State of the checks.
 #[derive(Debug, Default)]
 pub(crate) struct InvariantMonitor {
@@ -176,9 +179,10 @@ impl World {
         let mut both = None;
         for (id, node) in &self.nodes {
             let Some(core) = node.core() else { continue };
-            for report in core.reports().filter(|r| r.state == ReplicaState::Serving) {
+            for report in core.reports().filter(|r| WORKING.contains(&r.state)) {
                 let Some(config) = core.config(report.chunk) else { continue };
-                if config.may_acknowledge()
+                if config.primary == report.replica
+                    && config.may_acknowledge()
                     && config.secondaries().all(|r| self.would_follow(r.node, config))
                     && let Some(other) = able.insert(report.chunk, *id)
                 {

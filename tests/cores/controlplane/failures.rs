@@ -497,7 +497,7 @@ fn a_stale_replica_is_retired_once_every_later_owner_has_recorded_that_it_is_one
     let owners = zone.config(0).in_sync;
     for owner in owners.iter().rev() {
         assert_eq!(retired(&zone.plan()), 0, "an owner has not recorded it");
-        zone.report(0, *owner, ReplicaState::Following);
+        zone.report_working(0, *owner);
     }
     assert_eq!(retired(&zone.execute()), 1);
     assert!(zone.config(0).stale.is_empty());

@@ -25,6 +25,7 @@ mod primary_balance;
 mod remirror;
 mod removal;
 mod rescue;
+mod rollback;
 mod rules;
 mod salvage;
 mod salvage_plan;

@@ -289,7 +289,7 @@ fn stale_replicas_that_cannot_be_given_up_yet_hold_up_no_others() {
     });
     change_all(&mut zone, 1, |config| ChangeKind::Release { replica: config.in_sync[1] });
     for owner in zone.config(4_999).in_sync {
-        zone.report(4_999, owner, ReplicaState::Following);
+        zone.report_working(4_999, owner);
     }
     let cost = looks(|| assert_eq!(planned(&zone).changes, []));
     assert!(cost < 4_200, "{cost}");

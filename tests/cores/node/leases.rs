@@ -382,3 +382,22 @@ fn a_secondary_that_is_asked_for_a_read_acknowledges_what_it_has() {
     assert!(acknowledges(&node.peer_says(1, confirm(1))));
     assert!(!acknowledges(&node.peer_says(1, confirm(1 << 63 | 1))), "that is about writes");
 }
+
+/// A primary's refusal, or an order that was queued before the retirement, brings the newest configuration.
+#[test]
+fn an_erased_replica_leaves_no_exception_for_an_epoch_that_does_not_exist() {
+    let (mut node, _) = following();
+    let retired = ChunkConfig { in_sync: vec![replica(1), replica(3), replica(4)], ..config(5) };
+    node.feed(order(ControlDown::Configs(vec![retired])));
+    node.feed(order(ControlDown::Erase(vec![(chunk(), replica(2))])));
+    node.sync();
+    let mut settling = beat();
+    if let DataMessage::Beat { adopted, .. } = &mut settling {
+        adopted.push((chunk(), Epoch(5)));
+    }
+    let left = node.peer_says(1, settling).into_iter().find_map(|(_, message)| match message {
+        DataMessage::BeatReply { except, .. } => Some(except),
+        _ => None,
+    });
+    assert_eq!(left, Some(vec![]));
+}

@@ -23,6 +23,7 @@ mod readers;
 mod relay;
 mod repair;
 mod returning;
+mod rollback;
 mod routes;
 mod rules;
 mod salvage;

@@ -454,6 +454,7 @@ fn a_silent_learner_makes_way_however_often_its_fill_has_ended() {
     let (mut node, _) = TestNode::new(1, 2, node.crash());
     (2..=4).for_each(|peer| drop(node.link_up(peer, 1)));
     node.sync();
+    (2..=3).for_each(|peer| drop(node.collected(peer, term(1, 2), Default::default())));
     let tick = Duration::from_millis(70);
     for (epoch, learner) in [(4, 2), (5, 3)] {
         adopts(&mut node, alone(epoch, vec![replica(learner)]));

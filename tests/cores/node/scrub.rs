@@ -4,6 +4,7 @@
 
 use crate::zone::node::*;
 use ashlar_node_core::{NodeInput, NodeTiming, Record};
+use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{
@@ -102,7 +103,8 @@ fn an_idle_node_reads_everything_once_in_a_cycle_and_then_rests() {
 fn a_replica_that_was_not_in_use_at_its_turn_is_read_once_it_is() {
     scrub_at(MIB, Duration::from_secs(60));
     let [learning, _] = without_2_in_sync();
-    let (mut node, _) = TestNode::with(2, learning);
+    let (mut node, _) = following();
+    node.feed(order(ControlDown::Configs(vec![learning])));
     node.tick_after(millis(1_000));
     assert_eq!((asked(&node), node.core.scrub_cycles(StoreId(2))), (vec![], 1));
     node.feed(order(ControlDown::Configs(vec![config(3)])));
@@ -227,6 +229,37 @@ fn secondaries_compare_what_the_primary_has_read() {
         assert!(secondary.reads.is_empty(), "compared with what was before a write");
         assert!(refusal(&secondary.peer_says(1, compare(2, lsn(of, 1), range))).is_some());
     }
+}
+
+/// All blocks that end in their own CRC32C have this one checksum.
+fn answer_with_equal_checksums(node: &mut TestNode, fill: u8) -> Sent {
+    let (ticket, range) = node.reads.remove(0);
+    let sums = BlockChecksums::Full(vec![0x4867_4bc7; range.count as usize].into());
+    let content = Some(BlockData { sums, ..filled(range, fill) });
+    node.feed(NodeInput::BlocksRead { ticket, content })
+}
+
+#[test]
+fn blocks_that_differ_under_equal_checksums_are_found() {
+    scrub_at(MIB, Duration::from_secs(60));
+    let mut primary = serving(config(1));
+    primary.feed(NodeInput::Level(FeatureLevel::HIGHEST));
+    primary.tick_after(millis(1_000));
+    let (_, compare) = answer_with_equal_checksums(&mut primary, 7).remove(0);
+    for fill in [7, 8] {
+        let (mut secondary, _) = following();
+        secondary.peer_says(1, compare.clone());
+        let sent = answer_with_equal_checksums(&mut secondary, fill);
+        assert_eq!(damaged(&sent).is_some(), fill == 8);
+    }
+}
+
+#[test]
+fn the_digest_is_that_of_earlier_releases_until_the_upgrade_is_finalized() {
+    scrub_at(MIB, Duration::from_secs(60));
+    let mut primary = serving(config(1));
+    primary.tick_after(millis(1_000));
+    assert_eq!(compares(&answer(&mut primary, Some(7)))[0].3, 0x628c_0b05_70c3_f7c5);
 }
 
 #[test]

@@ -122,16 +122,20 @@ fn each_relapse_doubles_the_rest() {
     assert_eq!(slow(&node), Some(3));
     let readopted = Some(Change::ReadoptStale { replica: replica(3) });
     assert_eq!(after_removal(&mut node, 2, 31_000), readopted);
-    // It was refilled, and delays the others again.
-    node.feed(order(ControlDown::Configs(vec![config(3)])));
+    // It is refilled, and delays the others again.
+    let (in_sync, learners) = (vec![replica(1), replica(2)], vec![replica(3)]);
+    node.feed(order(ControlDown::Configs(vec![ChunkConfig { in_sync, learners, ..config(3) }])));
+    node.collected(3, term(1, 1), Default::default());
+    complete_fill(&mut node, 3, lsn(term(1, 1), 1));
+    node.feed(order(ControlDown::Configs(vec![config(4)])));
     node.sync();
     node.proposed.clear();
-    node.client_says(write(2, 3, block(0, 1)));
+    node.client_says(write(2, 4, block(0, 1)));
     node.sync();
     node.ack(2, lsn(term(1, 1), 2));
     pass(&mut node, 1_200);
     assert_eq!(slow(&node), Some(3));
-    assert_eq!(after_removal(&mut node, 4, 55_000), None, "twice as long");
+    assert_eq!(after_removal(&mut node, 5, 55_000), None, "twice as long");
     pass(&mut node, 6_000);
     assert_eq!(node.proposed.first().cloned(), readopted);
 }

@@ -216,6 +216,20 @@ fn a_store_with_gaps_does_not_take_itself_for_an_empty_replica_in_sync() {
     assert!(matches!(node.state(), ReplicaState::Filling { .. }));
 }
 
+/// It may have been promoted and elected since, and would confirm the reads of a deposed primary.
+#[test]
+fn a_store_with_gaps_becomes_a_learner_on_no_peers_word() {
+    for mut state in [DurableState::default(), marked(replica(3), config(1))] {
+        state.note_gaps();
+        let (mut node, config) = (restarted(3, state), refilling(5, incarnation(3, 5)));
+        for request in requests(&config, term(1)) {
+            assert!(is_not_held(&deliver(&mut node, 1, request)));
+        }
+        command(&mut node, ControlDown::Configs(vec![config]));
+        assert!(matches!(node.state(), ReplicaState::Filling { .. }));
+    }
+}
+
 /// Node 1 as a primary that serves with 2 and 3; `written` blocks are committed.
 fn serving(written: u64) -> TestNode {
     let mut node = restarted(1, DurableState::default());

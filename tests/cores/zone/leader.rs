@@ -358,6 +358,16 @@ impl Zone {
         let is_urgent = self.seen.on_reports(&self.state, replica.node, [report].into());
         assert_eq!(is_urgent, state.is_unusable(), "{state:?}");
     }
+
+    /// An in-sync replica reports that it works in its role.
+    pub(crate) fn report_working(&mut self, index: u32, replica: ReplicaId) {
+        let leads = self.config(index).primary == replica;
+        self.report(
+            index,
+            replica,
+            if leads { ReplicaState::Serving } else { ReplicaState::Following },
+        );
+    }
 }
 
 pub(crate) fn token_use(token: &str, parameters: &str) -> TokenUse {

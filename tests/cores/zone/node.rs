@@ -299,9 +299,11 @@ impl TestNode {
 /// Node 1 as a primary that serves; nothing written yet.
 pub(crate) fn serving(config: ChunkConfig) -> TestNode {
     let required: Vec<u32> = config.secondaries().map(|r| r.node.0).collect();
+    let stale: Vec<u32> = config.stale.iter().map(|(r, _)| r.node.0).collect();
     let (mut node, _) = TestNode::with(1, config);
     let of = term(1, 1);
-    for peer in &required {
+    // A sole primary asks its stale replicas.
+    for peer in if required.is_empty() { &stale } else { &required } {
         node.collected(*peer, of, History::default());
     }
     node.sync();
@@ -321,16 +323,20 @@ pub(crate) fn with_filled_learner() -> TestNode {
         ..config(2)
     };
     let mut node = serving(one_block);
-    let base = Lsn::opening(term(1, 1));
-    node.ack_of(4, base, Some(base));
+    complete_fill(&mut node, 4, Lsn::opening(term(1, 1)));
+    node
+}
+
+/// A learner acknowledges the opening of its fill and all copies.
+pub(crate) fn complete_fill(node: &mut TestNode, peer: u32, base: Lsn) {
+    node.ack_of(peer, base, Some(base));
     for (_, message) in node.answer_reads(1) {
         if let DataMessage::Copy { number, .. } = message {
             let (chunk, term, learner_start) = (chunk(), term(1, 1), StartNumber(1));
-            node.peer_says(4, DataMessage::CopyAck { chunk, term, learner_start, number });
+            node.peer_says(peer, DataMessage::CopyAck { chunk, term, learner_start, number });
         }
     }
     node.sync();
-    node
 }
 
 pub(crate) fn write(id: u64, epoch: u64, data: BlockData) -> DataMessage {

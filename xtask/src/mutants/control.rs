@@ -183,8 +183,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a node reports an erased replica that the zone still relies on",
         changes: &[(
             "node/core/src/machine/replica_lifecycle.rs",
-            "self.report_erased(chunk, named, out)",
-            "",
+            "config.is_in_sync(named) && !self.replicas.contains(&chunk)",
+            "false",
         )],
         noticed_by: &[MutantCheck::Scenario("rescued-after-all-holders-are-lost")],
     },

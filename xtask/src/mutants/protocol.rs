@@ -151,8 +151,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a new primary overwrites what it does not know to be committed before it serves",
         changes: &[(
             OPENING,
-            "*begun < ranges.len() || !opened || self.committed < durable.last",
-            "!opened",
+            "*begun >= ranges.len() && opened && self.committed >= durable.last",
+            "opened",
         )],
         noticed_by: &[NODE],
     },

@@ -37,12 +37,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a replica that has less than it acknowledged is filled with everything",
-        changes: &[(LACKS, "history.last >= lacks.complete_to.unwrap_or(self.base)", "true")],
+        changes: &[(LACKS, "history.last >= needed && is_known_term", "true")],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a returning replica with committed writes that its primary lacks stops the chunk",
+        changes: &[(
+            "node/core/src/primary/witnesses.rs",
+            "history.committed > witness.bound",
+            "false",
+        )],
         noticed_by: &[NODE],
     },
     Mutant {
         rule: "a replica that returns is filled with no more than it lacks",
-        changes: &[(LACKS, "history.last >= lacks.complete_to.unwrap_or(self.base)", "false")],
+        changes: &[(LACKS, "history.last >= needed && is_known_term", "false")],
         noticed_by: &[MutantCheck::Scenario("last-to-leave-is-filled-first")],
     },
     Mutant {

@@ -4,7 +4,7 @@ use super::DataCore;
 use crate::context::ReadPurpose;
 use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::replica::ReplicaRole;
-use crate::scrub::{ScrubResult, digest};
+use crate::scrub::{ScrubResult, has_digest};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, ChunkId, StoreId, Time};
 use core::ops::Bound;
@@ -94,7 +94,7 @@ fn answer(
     Some(match (purpose, content) {
         (ReadPurpose::Fetch(_, term), Some(data)) => DataMessage::Fetched { chunk, term, data },
         (ReadPurpose::Recall(_, at), Some(data)) => DataMessage::Recalled { chunk, at, data },
-        (ReadPurpose::Compare(_, wanted), Some(data)) if digest(&data) == wanted => return None,
+        (ReadPurpose::Compare(_, wanted), Some(data)) if has_digest(&data, wanted) => return None,
         _other => DataMessage::PeerRefused { chunk, refusal: PeerRefusal::Damaged(range) },
     })
 }

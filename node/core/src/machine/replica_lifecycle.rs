@@ -13,6 +13,15 @@ use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, ReplicaId, StoreId, Time, VolumeId,
 };
 
+/// Where a configuration came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ConfigSource {
+    /// This process's own stream to the control plane: no earlier process has seen a later configuration.
+    Stream,
+    /// A peer, which may be far behind.
+    Peer,
+}
+
 impl DataCore {
     pub(super) fn watch_replica_nodes(&mut self, now: Time, config: &ChunkConfig) {
         for replica in config.replicas().filter(|replica| replica.node != self.me.node) {
@@ -42,6 +51,7 @@ impl DataCore {
         &mut self,
         now: Time,
         config: &ChunkConfig,
+        source: ConfigSource,
         out: &mut NodeOutbox,
     ) {
         self.watch_replica_nodes(now, config);
@@ -62,9 +72,18 @@ impl DataCore {
         };
         if refused {
             out.push(NodeEffect::Alarm(Alarm::ConfigRefused { chunk }));
+            // The store was rolled back to an earlier incarnation. If the lost one is primary, no peer would report it.
+            let is_earlier = |held: &ReplicaDurable| held.replica.incarnation < named.incarnation;
+            if config.is_in_sync(named) && self.durable(chunk).is_some_and(is_earlier) {
+                self.report_erased(chunk, named, out);
+            }
             return;
         }
         let has_gaps = self.stores.get(named.store).is_some_and(|part| part.has_gaps);
+        if has_gaps && config.is_learner(named) && source == ConfigSource::Peer {
+            // The learner may have been promoted and elected since, and would now confirm a deposed primary.
+            return;
+        }
         let may_be_lost = has_gaps && !config.is_learner(named);
         self.with_replica(now, chunk, out, |former, context| former.adopt(config, context));
         self.erase_on_other_store(chunk, named, out);

@@ -39,6 +39,7 @@ mod resend;
 mod search_backoff;
 mod silence;
 mod slow;
+mod witnesses;
 mod write;
 
 pub use backlog::Backlog;
@@ -55,6 +56,7 @@ use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use ashlar_types::message::cluster::ReplicaState;
 use ashlar_types::message::data::{DataMessage, PeerRefusal, Refusal};
 use ashlar_types::{
     BlockData, BlockRange, ChunkConfig, Epoch, Generation, Lsn, NodeId, ReplicaId, RequestId, Term,
@@ -72,6 +74,7 @@ use repair::Repairs;
 use requests::{ClientRequest, WaitingRequest};
 use silence::LearnerStallTimer;
 use slow::SharedClock;
+use witnesses::Witnesses;
 
 /// A write with a position.
 #[derive(Debug)]
@@ -133,6 +136,7 @@ pub(crate) struct Primary {
     /// Writes missed by replicas that left the in-sync set.
     lacks: Vec<MissedWrites>,
     committed_told: Lsn,
+    witnesses: Witnesses,
 }
 
 impl Primary {
@@ -142,6 +146,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         lease_wait: LeaseWait,
         noted: Vec<MissedWrites>,
+        is_unconfirmed: bool,
         context: &mut Context<'_>,
     ) -> Self {
         let term = Term { elected: durable.config.elected, start: context.me.start };
@@ -174,6 +179,7 @@ impl Primary {
             base: Lsn::ZERO,
             lacks: fill::initial_missed_writes(durable, noted, context),
             committed_told: Lsn::ZERO,
+            witnesses: Witnesses::new(is_unconfirmed),
         };
         context.networks.forget_chunk(durable.config.chunk);
         context.openings.begin();
@@ -188,7 +194,22 @@ impl Primary {
 
     /// Whether it lacks committed writes, so that it must not serve.
     pub(crate) const fn lacks_committed_writes(&self) -> bool {
-        matches!(self.phase, OpeningPhase::MissingCommitted)
+        matches!(self.phase, OpeningPhase::MissingCommitted | OpeningPhase::Diverged)
+    }
+
+    /// What it reports to the control plane. `Following` from a primary means that it serves, and that its stale
+    /// replicas must be kept.
+    pub(crate) fn state(&self, durable: &ReplicaDurable) -> ReplicaState {
+        match self.phase {
+            OpeningPhase::Serving if self.witnesses.are_held(durable) => ReplicaState::Following,
+            OpeningPhase::Serving => ReplicaState::Serving,
+            OpeningPhase::MissingCommitted => ReplicaState::Stale,
+            OpeningPhase::Diverged if durable.config.in_sync.len() == 1 => ReplicaState::Stale,
+            OpeningPhase::Collecting { .. }
+            | OpeningPhase::Fetching { .. }
+            | OpeningPhase::Overwriting { .. }
+            | OpeningPhase::Diverged => ReplicaState::Opening,
+        }
     }
 
     pub(crate) const fn is_serving(&self) -> bool {
@@ -213,6 +234,8 @@ impl Primary {
             let message = DataMessage::Adopt { config: config.clone() };
             context.send_ungated(follower.replica.node, message);
         }
+        self.witnesses.on_reconfigured(durable);
+        self.share_resume_points(durable, context);
         self.probe_after_config_change(durable, context);
         for failback in self.followers.iter_mut().filter_map(|follower| follower.failback.as_mut())
         {
@@ -227,7 +250,7 @@ impl Primary {
             OpeningPhase::Overwriting { .. } | OpeningPhase::Serving => {
                 self.advance_commit(durable, context)
             }
-            OpeningPhase::MissingCommitted => {}
+            OpeningPhase::MissingCommitted | OpeningPhase::Diverged => {}
         }
     }
 
@@ -298,7 +321,9 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let Some(at) = self.followers.iter().position(|f| f.replica.node == from) else { return };
+        let Some(at) = self.followers.iter().position(|f| f.replica.node == from) else {
+            return self.on_witness_answer(from, &message, durable, context);
+        };
         match message {
             DataMessage::Collected { epoch, term, history, .. } => {
                 if term == self.term && epoch <= durable.config.epoch {
@@ -413,6 +438,15 @@ impl Primary {
 
     /// Resends lost messages, begins fills, and proposes changes that are due.
     pub(crate) fn on_tick(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
+        if matches!(self.phase, OpeningPhase::Diverged) {
+            self.followers.iter_mut().for_each(|follower| follower.says_gone = true);
+            return self.propose(durable, context);
+        }
+        if self.lacks_committed_writes() {
+            // It removes no secondary: one of them has to be elected.
+            return;
+        }
+        self.ask_witnesses(durable, context);
         self.note_stuck(durable, context);
         self.tick_shared_clock(durable, context);
         self.note_slow_stores(durable, context);

@@ -64,6 +64,8 @@ pub(super) enum OpeningPhase {
     /// This replica lacks writes that a follower knows to be committed. It reports itself as stale and waits for
     /// another to be elected.
     MissingCommitted,
+    /// All in-sync replicas lack writes that a stale one knows to be committed (`witnesses.rs`).
+    Diverged,
 }
 
 impl Primary {
@@ -273,6 +275,10 @@ impl Primary {
         let theirs = histories.iter().flat_map(|(_, history)| &history.uncommitted);
         let theirs = theirs.filter(|entry| entry.lsn > Lsn::ZERO);
         let ranges = divergent_ranges(durable.uncommitted.iter().chain(theirs).copied(), base);
+        let last = histories.iter().map(|(_, h)| h.last).fold(durable.last, Lsn::max);
+        self.witnesses.open(last, durable, context);
+        self.ask_witnesses(durable, context);
+        self.share_resume_points(durable, context);
         let (chunk, term) = (durable.config.chunk, self.term);
         let overwrite = ranges.clone();
         self.opening_seq =
@@ -322,7 +328,8 @@ impl Primary {
             }
             OpeningPhase::Fetching { .. }
             | OpeningPhase::Serving
-            | OpeningPhase::MissingCommitted => {}
+            | OpeningPhase::MissingCommitted
+            | OpeningPhase::Diverged => {}
         }
     }
 
@@ -377,7 +384,8 @@ impl Primary {
             .iter()
             .filter(|follower| self.is_required(follower.replica, durable))
             .all(|follower| follower.acked.term == self.term);
-        if *begun < ranges.len() || !opened || self.committed < durable.last {
+        let is_done = *begun >= ranges.len() && opened && self.committed >= durable.last;
+        if !is_done || self.awaits_witness(durable, context) {
             return;
         }
         self.phase = OpeningPhase::Serving;
@@ -420,8 +428,9 @@ impl Primary {
                         self.resync(at, durable, context);
                     }
                 }
+                self.try_serve(durable, context);
             }
-            OpeningPhase::Serving | OpeningPhase::MissingCommitted => {}
+            OpeningPhase::Serving | OpeningPhase::MissingCommitted | OpeningPhase::Diverged => {}
         }
     }
 }

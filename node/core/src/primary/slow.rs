@@ -226,7 +226,7 @@ impl Primary {
         };
         let unwritten = self.opening_seq > context.gate.durable();
         match &self.phase {
-            OpeningPhase::MissingCommitted => None,
+            OpeningPhase::MissingCommitted | OpeningPhase::Diverged => None,
             OpeningPhase::Collecting { .. } if self.is_waiting_to_collect() => None,
             OpeningPhase::Collecting { .. } => {
                 // No request is sent before the local record is durable.

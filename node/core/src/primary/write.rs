@@ -3,6 +3,7 @@
 //! The write is mirrored at once, while the journal here writes it too. The client gets its acknowledgement when every
 //! required replica, this one included, has the write on stable media and at least `copies_min` are in sync.
 
+use super::opening::OpeningPhase;
 use super::{InFlight, Primary};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
@@ -94,6 +95,11 @@ impl Primary {
             }
         }
         if lsn > durable.last {
+            if follower.in_sync {
+                // Only this term assigns such positions, so its machine was put back to a snapshot.
+                let newer = follower.replica.node;
+                self.stop_as_rolled_back(OpeningPhase::MissingCommitted, newer, durable, context);
+            }
             return;
         }
         let opened_now = follower.acked.term < self.term;

@@ -12,6 +12,7 @@
 
 mod absent;
 mod in_sync_history;
+mod rolled_back;
 mod scrubbed;
 mod secondary;
 mod suspect;
@@ -22,6 +23,7 @@ use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
 use crate::primary::{Backlog, MissedWrites, Primary};
 use crate::record::Record;
+use crate::resume_points::ResumePoint;
 use crate::tick_schedule::TickScheduleState;
 use crate::urgency::{FillPermit, Urgency};
 use alloc::boxed::Box;
@@ -66,6 +68,8 @@ pub(crate) struct Replica {
     in_sync_history: InSyncHistory,
     /// Writes missed by other replicas, tracked while this one is an in-sync secondary.
     absent: Vec<MissedWrites>,
+    /// It was found on disk, and no primary has shown since that it is up to date.
+    is_unconfirmed: bool,
     pub(crate) due: TickScheduleState,
 }
 
@@ -88,6 +92,7 @@ impl Replica {
             asked: None,
             in_sync_history,
             absent: Vec::new(),
+            is_unconfirmed: true,
             due: TickScheduleState::default(),
         };
         replica.take_role(context);
@@ -105,6 +110,7 @@ impl Replica {
             asked: None,
             in_sync_history,
             absent: Vec::new(),
+            is_unconfirmed: false,
             due: TickScheduleState::default(),
         };
         context.persist_adoption(&mut replica.durable, config);
@@ -122,8 +128,10 @@ impl Replica {
         self.step_down(context);
         let config = &self.durable.config;
         if config.primary.node != context.me.node {
-            let next = config.epoch.next();
-            context.leases.except(config.primary.node, config.chunk, next, context.out);
+            // If this configuration already omits the replica, there may never be a later one to end the exception.
+            let is_named = config.replicas().any(|replica| replica == self.durable.replica);
+            let without = if is_named { config.epoch.next() } else { config.epoch };
+            context.leases.except(config.primary.node, config.chunk, without, context.out);
         }
     }
 
@@ -150,6 +158,7 @@ impl Replica {
         }
         let served = matches!(&self.role, ReplicaRole::Primary(primary) if primary.is_serving());
         self.asked = None;
+        self.check_promotions(config, context);
         self.update_missed_writes(config, context);
         context.persist_adoption(&mut self.durable, config.clone());
         self.in_sync_history.adopted(&self.durable);
@@ -196,8 +205,13 @@ impl Replica {
                 | ReplicaRole::Suspect => {
                     self.step_down(context);
                     let absent = core::mem::take(&mut self.absent);
-                    let primary =
-                        Primary::elected(&mut self.durable, self.lease_wait, absent, context);
+                    let primary = Primary::elected(
+                        &mut self.durable,
+                        self.lease_wait,
+                        absent,
+                        self.is_unconfirmed,
+                        context,
+                    );
                     self.role = ReplicaRole::Primary(Box::new(primary));
                 }
             }
@@ -276,6 +290,14 @@ impl Replica {
             {
                 self.adopt(&config, context);
             }
+            // From the primary, this message passes on a resume point.
+            DataMessage::Collected { epoch, term, history, .. }
+                if from == self.durable.config.primary.node
+                    && term.elected == self.durable.config.elected =>
+            {
+                let point = ResumePoint { epoch, last: history.last };
+                context.note_resume_point(&mut self.durable, point);
+            }
             DataMessage::Collected { .. }
             | DataMessage::Fetched { .. }
             | DataMessage::MirrorAck { .. }
@@ -295,11 +317,7 @@ impl Replica {
     pub(crate) fn report(&self) -> ReplicaReport {
         let config = &self.durable.config;
         let state = match &self.role {
-            ReplicaRole::Primary(primary) if primary.is_serving() => ReplicaState::Serving,
-            ReplicaRole::Primary(primary) if primary.lacks_committed_writes() => {
-                ReplicaState::Stale
-            }
-            ReplicaRole::Primary(_) => ReplicaState::Opening,
+            ReplicaRole::Primary(primary) => primary.state(&self.durable),
             ReplicaRole::Secondary(secondary) if config.is_learner(self.durable.replica) => {
                 ReplicaState::Filling { blocks_done: secondary.blocks_done() }
             }

@@ -32,7 +32,7 @@ impl Replica {
             (ReplicaRole::Primary(primary), Some(data)) => {
                 let last = self.durable.last;
                 if primary.is_serving() && primary.untouched_since(at, range, last) {
-                    let digest = digest(&data);
+                    let digest = digest(&data, context.level);
                     let secondaries = self.durable.config.secondaries();
                     for secondary in secondaries.filter(|s| context.peers.reachable(s.node)) {
                         let at = last;

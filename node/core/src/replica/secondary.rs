@@ -90,6 +90,7 @@ impl Replica {
                 if epoch == self.durable.config.epoch && lsn.term == self.durable.term {
                     self.note_committed(lsn, context);
                 }
+                self.check_committed(from, (epoch, lsn), context);
                 Ok(())
             }
             DataMessage::Confirm { epoch, term, round, .. } => {
@@ -144,9 +145,15 @@ impl Replica {
         context: &mut Context<'_>,
     ) -> Result<(), PeerRefusal> {
         self.adopt(config, context);
-        self.fence_epoch(from, config.epoch)?;
+        let (chunk, epoch) = (config.chunk, config.epoch);
+        if epoch == self.durable.config.epoch && config.is_sound_stale(self.durable.replica) {
+            // It is asked as a witness (`primary/witnesses.rs`), and promises nothing.
+            let history = self.durable.history();
+            context.send_ungated(from, DataMessage::Collected { chunk, epoch, term, history });
+            return Ok(());
+        }
+        self.fence_epoch(from, epoch)?;
         self.fence_term(term)?;
-        let chunk = config.chunk;
         if term > self.durable.term {
             context.persist(&mut self.durable, Record::FollowTerm { chunk, term });
         }
@@ -308,6 +315,7 @@ impl Replica {
                 receiving.touched.note(data.range, lsn);
             }
             self.record_write_for_absent(data.range);
+            self.is_unconfirmed = false;
             let chunk = self.durable.config.chunk;
             context.persist(&mut self.durable, Record::Write { chunk, lsn, committed, data });
         }

@@ -168,7 +168,10 @@ impl Primary {
         if let Some(lacks) = known {
             // Its history is requested, but has not arrived yet.
             let history = follower.history.as_ref()?;
-            let reaches = history.last >= lacks.complete_to.unwrap_or(self.base);
+            let needed = lacks.complete_to.unwrap_or(self.base);
+            // A term in between proves nothing: restored replicas may have opened it on their old history.
+            let is_known_term = [needed.term, self.term].contains(&history.last.term);
+            let reaches = needed == Lsn::ZERO || (history.last >= needed && is_known_term);
             if reaches && (!lacks.by_secondary || history.knows_fills()) {
                 lacks.note_uncommitted(history, durable.config.blocks);
                 if lacks.copied.by != start {

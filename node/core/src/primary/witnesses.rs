@@ -1,0 +1,186 @@
+//! Checks a history that was resumed from a disk against the replicas that were away (`resume_points.rs`).
+//!
+//! - A witness is asked for its committed position while it is stale. It is not filled before it has answered.
+//! - If it has committed more than the history contains, the chunk stops until an operator salvages it. The followers
+//!   share this history, so they are removed first: otherwise one of them would be elected.
+//! - Followers are sent the resume points, as one of them may be primary when the witness returns.
+
+use super::Primary;
+use super::follower::Retry;
+use super::opening::OpeningPhase;
+use crate::context::Context;
+use crate::durable::ReplicaDurable;
+use crate::outbox::{Alarm, NodeEffect};
+use crate::resume_points::ResumePoint;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use ashlar_types::message::data::{DataMessage, History, PeerRefusal};
+use ashlar_types::{Epoch, Generation, Lsn, NodeId, ReplicaId};
+
+/// A stale replica that has not answered yet.
+#[derive(Clone, Copy, Debug)]
+struct Witness {
+    replica: ReplicaId,
+    last_in_sync: Epoch,
+    /// The most that it may know to be committed.
+    bound: Lsn,
+}
+
+/// The checks of one term.
+#[derive(Debug)]
+pub(super) struct Witnesses {
+    /// The primary's history comes from its disk alone.
+    is_unconfirmed: bool,
+    pending: Vec<Witness>,
+    asked: Retry,
+}
+
+impl Witnesses {
+    pub(super) fn new(is_unconfirmed: bool) -> Self {
+        Self { is_unconfirmed, pending: Vec::new(), asked: Retry::default() }
+    }
+
+    /// Lists the witnesses when a term opens on a history that ends at `last`.
+    pub(super) fn open(
+        &mut self,
+        last: Lsn,
+        durable: &mut ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
+        let config = &durable.config;
+        // A snapshot may be older than the replica, which is then created anew.
+        let may_be_recreated =
+            last == Lsn::ZERO && config.in_sync.len() == 1 && config.generation > Generation(0);
+        // A salvage drops committed writes on purpose. It leaves no sound replica that was in sync until then.
+        let may_be_salvaged = last.term.elected < config.elected
+            && config
+                .stale
+                .iter()
+                .all(|(_, i)| i.suspect || i.last_in_sync.next() < config.elected);
+        if (self.is_unconfirmed || may_be_recreated) && !may_be_salvaged {
+            context.note_resume_point(durable, ResumePoint { epoch: config.epoch, last });
+        }
+        self.pending.extend(durable.config.stale.iter().filter_map(|(replica, info)| {
+            let bound = durable.resumed.witnessed_by(*info)?.last;
+            Some(Witness { replica: *replica, last_in_sync: info.last_in_sync, bound })
+        }));
+    }
+
+    pub(super) fn on_reconfigured(&mut self, durable: &ReplicaDurable) {
+        self.pending.retain(|witness| durable.config.is_stale(witness.replica));
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn is_pending(&self, replica: ReplicaId) -> bool {
+        self.pending.iter().any(|witness| witness.replica == replica)
+    }
+
+    /// Whether a witness must not be retired although the chunk is whole: all its data has come from one disk since.
+    pub(super) fn are_held(&self, durable: &ReplicaDurable) -> bool {
+        let is_held = |witness: &Witness| {
+            let is_as_old = |r: &&ReplicaId| r.incarnation.0 <= witness.last_in_sync.0;
+            durable.config.in_sync.iter().filter(is_as_old).count() <= 1
+        };
+        durable.config.is_whole() && self.pending.iter().any(is_held)
+    }
+}
+
+impl Witness {
+    fn is_back(&self, context: &Context<'_>) -> bool {
+        let process = context.peers.process(self.replica.node);
+        context.peers.reachable(self.replica.node)
+            && process.is_some_and(|process| process.has_store_of(self.replica))
+    }
+}
+
+impl Primary {
+    /// Asks the witnesses that are back, until they answer.
+    pub(super) fn ask_witnesses(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        let back = self.witnesses.pending.iter().filter(|witness| witness.is_back(context));
+        let nodes: Vec<NodeId> = back.map(|witness| witness.replica.node).collect();
+        if nodes.is_empty() || !self.witnesses.asked.is_due(context.now, context.timing.retry) {
+            return;
+        }
+        for node in nodes {
+            let config = Box::new(durable.config.clone());
+            context.send_ungated(node, DataMessage::Collect { config, term: self.term });
+        }
+    }
+
+    /// Whether a sole primary delays serving, briefly, for a witness that may be alive.
+    pub(super) fn awaits_witness(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+        let (now, silence) = (context.now, context.timing.silence);
+        let may_answer = |witness: &Witness| {
+            context.peers.unresponsive_reason(now, witness.replica.node, silence).is_none()
+        };
+        durable.config.in_sync.len() == 1
+            && now.since(self.opening_since) < silence
+            && self.witnesses.pending.iter().any(may_answer)
+    }
+
+    /// Handles a reply from a node that has no follower.
+    pub(super) fn on_witness_answer(
+        &mut self,
+        from: NodeId,
+        message: &DataMessage,
+        durable: &mut ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
+        let mut pending = self.witnesses.pending.iter();
+        let Some(witness) = pending.find(|witness| witness.replica.node == from) else { return };
+        let is_ahead = match message {
+            DataMessage::Collected { term, history, .. } if *term == self.term => {
+                history.committed > witness.bound
+            }
+            // It is damaged, or runs a release that does not tell.
+            DataMessage::PeerRefused { refusal: PeerRefusal::NotHeld, .. }
+                if witness.is_back(context) =>
+            {
+                false
+            }
+            _other => return,
+        };
+        if is_ahead {
+            return self.stop_as_rolled_back(OpeningPhase::Diverged, from, durable, context);
+        }
+        self.witnesses.pending.retain(|witness| witness.replica.node != from);
+        self.witnesses.asked = Retry::default();
+        context.dirty.insert(durable.config.chunk);
+        self.try_serve(durable, context);
+    }
+
+    /// Stops for the rest of the term. Nothing is journalled, so the data stays usable if the newer replica is lost.
+    pub(super) fn stop_as_rolled_back(
+        &mut self,
+        phase: OpeningPhase,
+        newer: NodeId,
+        durable: &ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
+        if self.lacks_committed_writes() {
+            return;
+        }
+        let chunk = durable.config.chunk;
+        context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
+        context.dirty.insert(chunk);
+        self.dismiss(&durable.config, context);
+        // It counts as unserved until it is dismissed for good.
+        context.openings.begin();
+        self.phase = phase;
+    }
+
+    /// Sends the resume points to all followers. Earlier releases ignore this message from a primary.
+    pub(super) fn share_resume_points(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        let (chunk, term) = (durable.config.chunk, self.term);
+        for ResumePoint { epoch, last } in durable.resumed.all().iter().copied() {
+            for follower in self.followers.iter() {
+                let history = History { last, ..History::default() };
+                let message = DataMessage::Collected { chunk, epoch, term, history };
+                context.send_ungated(follower.replica.node, message);
+            }
+        }
+    }
+}

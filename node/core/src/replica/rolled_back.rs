@@ -1,0 +1,66 @@
+//! Evidence, from a configuration or from the primary, that this replica has forgotten records which were durable:
+//! its store was restored from a snapshot (decisions/0027). It then becomes suspect.
+
+use super::Replica;
+use crate::context::Context;
+use crate::outbox::{Alarm, NodeEffect};
+use crate::record::Record;
+use ashlar_types::message::data::{DataMessage, PeerRefusal};
+use ashlar_types::{ChunkConfig, Epoch, Lsn, NodeId, ReplicaId};
+
+impl Replica {
+    /// Checks a configuration before it is adopted. Both sides of a promotion journal their part before it is proposed.
+    pub(super) fn check_promotions(&mut self, next: &ChunkConfig, context: &mut Context<'_>) {
+        let (held, me) = (&self.durable.config, self.durable.replica);
+        // A sole replica is succeeded only after a promotion, or by a salvage, which leaves it suspect.
+        let is_sound = next.is_in_sync(me) || next.is_learner(me) || next.is_sound_stale(me);
+        let was_alone = held.in_sync == [me] && self.durable.proposal.is_none() && is_sound;
+        let other_side = if was_alone || (held.primary == me && held.elected == next.elected) {
+            let left_again = next.stale.iter().filter(|(_, info)| info.last_in_sync > held.epoch);
+            let proposed = self.durable.proposal.map(|proposal| proposal.learner);
+            let is_unknown = |r: &ReplicaId| !held.is_in_sync(*r) && proposed != Some(*r);
+            next.in_sync
+                .iter()
+                .copied()
+                .chain(left_again.map(|(replica, _)| *replica))
+                .find(is_unknown)
+        } else {
+            let is_unfilled = held.is_learner(me) && self.durable.last == Lsn::ZERO;
+            (is_unfilled && next.is_in_sync(me)).then_some(held.primary)
+        };
+        if let Some(newer) = other_side.filter(|_| !self.durable.suspect) {
+            self.mark_rolled_back(newer.node, next.primary.node, context);
+        }
+    }
+
+    /// Checks the committed position that the primary announces: every in-sync replica has acknowledged it. In an idle
+    /// chunk nothing else would show the loss.
+    pub(super) fn check_committed(
+        &mut self,
+        from: NodeId,
+        (epoch, committed): (Epoch, Lsn),
+        context: &mut Context<'_>,
+    ) {
+        let config = &self.durable.config;
+        let is_current = epoch == config.epoch && from == config.primary.node;
+        if !is_current || !config.is_in_sync(self.durable.replica) {
+            return;
+        }
+        self.is_unconfirmed = false;
+        if committed > self.durable.last {
+            self.mark_rolled_back(from, from, context);
+            self.take_role(context);
+        }
+    }
+
+    fn mark_rolled_back(&mut self, newer: NodeId, primary: NodeId, context: &mut Context<'_>) {
+        let chunk = self.durable.config.chunk;
+        context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
+        context.persist(&mut self.durable, Record::Suspect { chunk });
+        context.dirty.insert(chunk);
+        if primary != context.me.node {
+            let refusal = PeerRefusal::NotHeld;
+            context.send_ungated(primary, DataMessage::PeerRefused { chunk, refusal });
+        }
+    }
+}
