@@ -9,6 +9,7 @@ pub(crate) mod kinds;
 mod loads;
 pub(crate) mod misplaced;
 pub(crate) mod pause;
+pub(crate) mod restore;
 mod stranding;
 pub(crate) mod swarm;
 
@@ -117,6 +118,8 @@ pub(crate) enum SimFault {
     RestartClient { client: usize },
     /// Looks for a moment at which a chunk can lose all in-sync replicas and be salvaged.
     Strand,
+    /// Takes a snapshot of a node, or looks for a moment to restore it.
+    Restore,
     /// An operator asks for a salvage.
     Salvage,
     /// An operator polls the status.
@@ -161,7 +164,7 @@ impl SimFault {
     /// Its name in the tally of a run.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
-            Self::Draw | Self::Drawn { .. } | Self::Strand => "draw",
+            Self::Draw | Self::Drawn { .. } | Self::Strand | Self::Restore => "draw",
             Self::Crash { .. } => "kill",
             Self::CrashMember { .. } => "kill member",
             Self::ReplaceMember { .. } => "replace member",
@@ -419,6 +422,7 @@ impl World {
     fn inject_machine_fault(&mut self, fault: SimFault) {
         match fault {
             SimFault::Join { node } => self.join(node),
+            SimFault::Restore => self.continue_restore(),
             SimFault::JumpClock { member, seconds, length } => {
                 self.control.set_wall_clock(member, seconds);
                 if seconds != 0 {

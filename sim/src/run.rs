@@ -269,6 +269,7 @@ impl SimOptions {
                 FaultKind::ManyChunks,
                 FaultKind::Churn,
                 FaultKind::CloneClient,
+                FaultKind::Restore,
             ];
             kinds = others.into_iter().fold(kinds, Kinds::without);
         }
@@ -531,6 +532,10 @@ impl World {
                     self.schedule_in(at, SimEvent::Fault(SimFault::Strand));
                 }
                 self.schedule_age(options.storm);
+                if self.swarm.kinds.contains(FaultKind::Restore) {
+                    let at = self.draw_fault_time(options.storm / 2);
+                    self.schedule_in(at, SimEvent::Fault(SimFault::Restore));
+                }
                 if options.beyond {
                     self.schedule_loss(options.seed, options.storm);
                 }

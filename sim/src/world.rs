@@ -20,6 +20,7 @@ use crate::faults::budget::FaultBudget;
 use crate::faults::descriptors::Descriptors;
 use crate::faults::misplaced::MisplacedDisks;
 use crate::faults::pause::Pauses;
+use crate::faults::restore::NodeSnapshot;
 use crate::faults::swarm::Swarm;
 use crate::net::{SimHost, SimNet, SimWire};
 use crate::node::store::SimStore;
@@ -129,6 +130,7 @@ pub(crate) struct World {
     pub(crate) lost: LostHosts,
     /// Keeps a swarm within the guarantees.
     pub(crate) promise: FaultBudget,
+    pub(crate) snapshot: NodeSnapshot,
     /// The zone is cut off from others until then.
     pub(crate) cut_off_until: Time,
     /// Protections that are off, in a replay of April 2011, and counts for it.
@@ -191,6 +193,7 @@ impl World {
             short_of_space: BTreeSet::new(),
             lost: LostHosts::default(),
             promise: FaultBudget::default(),
+            snapshot: NodeSnapshot::default(),
             cut_off_until: Time::ZERO,
             april: AprilZone::new(protections),
             outbox: node::NodeOutbox::default(),

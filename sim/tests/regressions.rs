@@ -165,7 +165,8 @@ fn no_seed_that_failed_once_fails_again() {
         let kinds = FaultKind::OF_AGE
             .into_iter()
             .fold(Kinds::ALL, Kinds::without)
-            .without(FaultKind::CloneClient);
+            .without(FaultKind::CloneClient)
+            .without(FaultKind::Restore);
         passes(SimOptions { kinds, ..SimOptions::of_many(*seed) }, found);
     }
     for (seed, found) in TWO_STORES {

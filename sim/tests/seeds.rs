@@ -36,6 +36,23 @@ fn no_seed_breaks_a_rule() {
     assert!(unaligned > 0, "no write began or ended within a block");
 }
 
+#[test]
+fn a_node_that_is_restored_from_a_snapshot_breaks_no_rule() {
+    let (mut failures, mut restored) = (Vec::new(), 0);
+    for seed in 0..seeds(16, 400) {
+        let options =
+            SimOptions { stores: 1 + u32::from(seed % 4 == 3), ..SimOptions::of_many(seed) };
+        if options.enabled_kinds().contains(FaultKind::Restore) {
+            let outcome = run(options);
+            restored += outcome.tally.of(FaultKind::Restore.name());
+            let first = outcome.violations.first();
+            failures.extend(first.map(|what| format!("{}: {what}", options.replay_command())));
+        }
+    }
+    println!("{restored} nodes were restored");
+    assert!(failures.is_empty() && restored > 0, "{}", failures.join("\n"));
+}
+
 /// With ceilings, data queues and all small messages overtake it.
 #[test]
 fn no_seed_breaks_a_rule_where_networks_have_ceilings() {

@@ -42,7 +42,8 @@ impl World {
     }
 
     fn adopted_durably(&self, chunk: ChunkId, owner: ReplicaId) -> Option<Epoch> {
-        self.nodes.get(&owner.node)?.store(owner.store)?.adopted(chunk, owner)
+        let adopted = self.nodes.get(&owner.node)?.store(owner.store)?.adopted(chunk, owner);
+        adopted.filter(|_| !self.snapshot.has_rolled_back(chunk, owner))
     }
 
     /// Checks that the zone has released a replica that a node erases.
@@ -66,7 +67,9 @@ impl World {
             let named = (report.chunk, report.replica);
             if report.state == ReplicaState::Gone {
                 self.erased.0.insert(named);
-            } else if self.erased.0.contains(&named) {
+            } else if self.erased.0.contains(&named)
+                && !self.snapshot.has_rolled_back(report.chunk, report.replica)
+            {
                 let detail = format!("{report:?}");
                 self.checker.violated(self.now, "an erased replica came back", detail);
             }

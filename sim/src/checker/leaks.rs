@@ -55,6 +55,7 @@ impl World {
     /// the lost members of a rescued zone knew of it.
     fn has_ended(&self, volume: VolumeId) -> bool {
         self.passing.is_deleted(volume)
+            && !self.snapshot.has_brought_back(volume)
             && self.control.state().is_some_and(|state| {
                 state.rescued().is_none() && state.erasures_of_volume(volume).next().is_none()
             })

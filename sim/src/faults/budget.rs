@@ -141,6 +141,7 @@ impl World {
         let node = self.nodes.get(&replica.node);
         let store = node.and_then(|node| node.store(replica.store));
         !self.salvages.stranded_by.contains(&replica.node)
+            && !self.snapshot.has_rolled_back(config.chunk, replica)
             && store.is_some_and(|store| !store.disk.may_corrupt_io(self.now, config.chunk))
     }
 }

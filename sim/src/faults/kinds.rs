@@ -99,6 +99,8 @@ pub enum FaultKind {
     YearsWrong,
     /// An identical clone of the client's host boots, once; the original keeps writing.
     CloneClient,
+    /// A node, or one of its disks, is put back to a snapshot; once.
+    Restore,
 }
 
 /// The node's log line when it continues without a store.
@@ -114,7 +116,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 47] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -161,6 +163,7 @@ impl FaultKind {
         Self::Churn,
         Self::YearsWrong,
         Self::CloneClient,
+        Self::Restore,
     ];
 
     /// Kinds that give a zone its size and age (`age.rs`).
@@ -228,6 +231,7 @@ impl FaultKind {
             Self::Churn => "churn",
             Self::YearsWrong => "years-wrong",
             Self::CloneClient => "clone-client",
+            Self::Restore => "restore",
         }
     }
 
@@ -253,6 +257,7 @@ impl FaultKind {
                 "the control plane rejected this node",
             ],
             Self::Salvage => OF_A_SALVAGE,
+            Self::Restore => &["replica taken out of service", "rejected a configuration"],
             // Raft logs this when a leader has lost its quorum and steps down, as it must.
             Self::CrashMember
             | Self::CrashAll
@@ -319,6 +324,7 @@ impl FaultKind {
             | Self::Salvage
             | Self::ManyChunks
             | Self::Churn
+            | Self::Restore
             | Self::YearsWrong => 0,
         }
     }

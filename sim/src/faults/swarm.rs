@@ -26,6 +26,8 @@ const LOAD_ONE_IN: u64 = 16;
 const SALVAGE_ONE_IN: u64 = 6;
 /// One seed in this many clones the client.
 const CLONE_ONE_IN: u64 = 3;
+/// One seed in this many tries to restore a node.
+const RESTORE_ONE_IN: u64 = 4;
 
 /// The enabled kinds of a seed, and their frequency.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +71,9 @@ impl Swarm {
         if rng.chance(1, CLONE_ONE_IN) && !kinds.contains(FaultKind::Salvage) {
             kinds = kinds.with(FaultKind::CloneClient);
         }
+        if rng.chance(1, RESTORE_ONE_IN) {
+            kinds = kinds.with(FaultKind::Restore);
+        }
         Self { kinds: kinds.and(allowed), calm_max, away_max }
     }
 
@@ -91,7 +96,7 @@ impl World {
         Duration::from_nanos(self.fault_rng.below(nanos))
     }
 
-    fn any_node(&mut self) -> Option<NodeId> {
+    pub(super) fn any_node(&mut self) -> Option<NodeId> {
         // The last nodes may not have joined yet.
         let count = (self.nodes.len() - self.late.len()) as u64;
         let at = usize::try_from(self.fault_rng.below(count)).ok()?;

@@ -14,8 +14,8 @@ use ashlar_types::{BlockData, BlockRange, ChunkId, Epoch, ReplicaId, StoreId, Ti
 use std::collections::VecDeque;
 
 /// What survives a crash.
-#[derive(Debug, Default)]
-struct Media {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Media {
     state: DurableState,
     blocks: Blocks,
 }
@@ -104,6 +104,18 @@ impl SimStore {
         }
         self.tail.clear();
         waiting - arrived
+    }
+
+    /// A copy of the disk.
+    pub(crate) fn snapshot(&self) -> Media {
+        self.media.clone()
+    }
+
+    /// Puts a copy back while the process is down. Returns the replicas of both states.
+    pub(crate) fn restore(&mut self, snapshot: Media) -> Vec<(ChunkId, ReplicaId)> {
+        let before = core::mem::replace(&mut self.media, snapshot);
+        let both = before.state.iter().chain(self.media.state.iter());
+        both.map(|(chunk, durable)| (*chunk, durable.replica)).collect()
     }
 
     /// Replaces the disk by an empty one.

@@ -142,7 +142,11 @@ impl World {
             erasures.any(|(_, replica)| is_here(replica))
         });
         let core = self.nodes.get(&node).and_then(SimNode::core);
-        !named && !erasing && core.is_none_or(|core| core.reports().count() == 0)
+        !named
+            && !erasing
+            && core.is_none_or(|core| {
+                core.reports().all(|r| self.snapshot.has_rolled_back(r.chunk, r.replica))
+            })
     }
 
     /// Human-readable drain progress from the zone's status, and the replicas awaiting erasure.

@@ -136,7 +136,11 @@ impl World {
             erasures.any(|(chunk, replica)| deleted(chunk.volume) && !state.is_store_gone(replica))
         });
         let mut cores = self.nodes.values().filter_map(SimNode::core);
-        let held = cores.any(|core| core.reports().any(|report| deleted(report.chunk.volume)));
+        let held = cores.any(|core| {
+            core.reports()
+                .map(|report| report.chunk.volume)
+                .any(|volume| deleted(volume) && !self.snapshot.has_brought_back(volume))
+        });
         self.passing.wanted.is_empty() && !named && !erasing && !held
     }
 }
