@@ -329,7 +329,7 @@ async fn start(
     let table = ConnectionTable::new(diallers(Lane::Data), poller.registry());
     let ring = crate::ring_reads::start(&mut opened, config.io_engine, &poller.registry())?;
     let doorbell = poller.doorbell();
-    let (BeatsEnd { orders, news }, beats) =
+    let (BeatsEnd { orders, news: beats }, beat_thread) =
         beats::start((me, timing(config)), diallers(Lane::Beats), beat_net, doorbell.waker())?;
     let (relayed, relayed_orders) = mpsc::channel(CONTROL_EVENTS_MAX);
     let (admission, waker) = (Arc::clone(&network.admission), doorbell.waker());
@@ -370,18 +370,9 @@ async fn start(
     };
     let (stop_sender, stop) = oneshot::channel();
     let background = Background::start([primary, replication], network, stream, stop_sender);
-    let sources = EventSources {
-        poller,
-        doorbell,
-        net,
-        control,
-        beats: news,
-        stop,
-        store,
-        store_doorbell,
-        ring,
-    };
-    Ok(StartedNode { machine, sources, beats, background })
+    let sources =
+        EventSources { poller, doorbell, net, control, beats, stop, store, store_doorbell, ring };
+    Ok(StartedNode { machine, sources, beats: beat_thread, background })
 }
 
 /// The first message to the control plane.
