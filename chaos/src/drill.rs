@@ -11,9 +11,10 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::api::ZoneApi;
-use crate::backends::RunningRegion;
-use crate::run::{ChaosError, RunNotice, RunOptions, RunTarget, begin, run_at};
+use crate::load::context::RunTarget;
+use crate::region::api::ZoneApi;
+use crate::region::backends::RunningRegion;
+use crate::run::{ChaosError, RunNotice, RunOptions, begin, run_at};
 use crate::scenario::Scenario;
 use crate::verdict::seconds;
 

@@ -9,6 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+pub(crate) mod record;
+pub mod stamp;
+
 /// A completed request.
 #[derive(Debug, Clone, Copy)]
 pub struct HistoryEvent {

@@ -4,53 +4,50 @@
 //! [`Region`], and checks the results in a [`Report`]. It treats the region as a black box, through the API and the
 //! client library.
 //!
+//! Each folder imports only from those above it.
+//!
+//! | folder | covers |
+//! |---|---|
+//! | [`history`] | test blocks, the record of reads and writes, linearizability |
+//! | [`region`] | processes, their faults, and how to undo them |
+//! | [`scenario`] | what to inject, and when |
+//! | `verdict` | one check for each guarantee |
+//! | [`report`] | results as data, HTML and plots |
+//! | `load` | the workloads |
+//! | [`mod@run`] | one scenario, from the first volume to the cleanup |
+//! | `series` | soaks and replays |
+//! | [`drill`] | a run on a region in use |
+//!
 //! [`Scenario`]: scenario::Scenario
-//! [`Region`]: backends::RunningRegion
+//! [`Region`]: region::backends::RunningRegion
 //! [`Report`]: report::RunReport
 
-mod api;
-pub mod backends;
-mod clean;
-mod concurrent;
-mod crashes;
-mod crowd;
+mod compat;
 pub mod drill;
-pub mod faults;
 pub mod history;
-mod idle;
-mod neighbours;
-mod observed;
-mod outage;
-mod overlap;
-mod plan;
-mod plot;
-mod record;
-mod replay;
-mod replicas;
+mod load;
+pub mod region;
 pub mod report;
-mod rounds;
 pub mod run;
 pub mod scenario;
-mod side;
-mod soak;
-pub mod stamp;
-mod storm;
-pub mod undo;
+mod series;
 mod verdict;
-mod workload;
 
-pub use clean::clean;
-pub use outage::{
-    AprilMilestone, HighestLatencies, NeighbourReport, NodeWork, OutageReport, P99Comparison,
-    StuckSample, VolumeStall,
+#[doc(hidden)]
+pub use compat::*;
+pub use history::record::LoadStatus;
+pub use report::april::AprilMilestone;
+pub use report::latency::P99Comparison;
+pub use report::outage::{
+    HighestLatencies, NeighbourReport, NodeWork, OutageReport, StuckSample, VolumeStall,
 };
-pub use plan::{RunPlan, new_seed};
-pub use record::LoadStatus;
-pub use replay::{
+pub use run::clean::clean;
+pub use run::{ChaosError, RunNotice, RunOptions, run};
+pub use scenario::plan::{RunPlan, new_seed};
+pub use series::replay::{
     CheckBefore, EarlierRun, ReplayError, ReplayReport, ReplayResult, Rerun, read_report, replay,
 };
-pub use replicas::replicas_equal;
-pub use rounds::Round;
-pub use run::{ChaosError, RunNotice, RunOptions, run};
-pub use soak::{SoakReport, soak};
+pub use series::rounds::Round;
+pub use series::soak::{SoakReport, soak};
 pub use verdict::CheckResult;
+pub use verdict::replicas::replicas_equal;

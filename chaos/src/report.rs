@@ -4,35 +4,25 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::backends::BackendKind;
 use crate::history::HistoryEvent;
-use crate::outage::OutageReport;
-use crate::plan::RunPlan;
-use crate::plot;
-use crate::record::is_in_doubt;
+use crate::history::record::is_in_doubt;
+use crate::region::backends::BackendKind;
+use crate::report::outage::OutageReport;
+use crate::scenario::plan::RunPlan;
 use crate::verdict::{CheckResult, seconds};
+
+pub(crate) mod april;
+pub(crate) mod latency;
+pub(crate) mod outage;
+mod plot;
+
+pub use crate::verdict::Injection;
 
 /// Maximum number of timeline points: the plot cannot resolve more.
 const POINTS_MAX: u32 = 300;
 
 /// Shortest interval between two points.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-
-/// A fault that a run has injected.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct Injection {
-    /// The fault and its target process.
-    pub fault: String,
-    /// The role that the scenario named.
-    pub role: String,
-    /// When it began, in seconds since the load began.
-    pub from_seconds: f64,
-    /// When it ended.
-    pub to_seconds: f64,
-    /// Why it does not count: it had no effect, or its target was not in use. `None` if it does.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
-}
 
 /// Requests that completed in one interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]

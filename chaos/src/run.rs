@@ -12,25 +12,34 @@ use thiserror::Error;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use crate::api::{ZoneApi, client};
-use crate::backends::{BackendKind, Capabilities, RunningRegion, WithOperator};
-use crate::clean::undo_all;
-use crate::crashes::CrashCounts;
-use crate::crowd::Crowd;
-use crate::faults::{Faults, blocking};
-use crate::neighbours::Neighbours;
-use crate::observed::{self, ObservedCounts};
-use crate::outage::poller::{ZonePoller, ZoneSample, copied, searches};
-use crate::plan::{RunPlan, new_seed};
-use crate::record::{LoadStatus, SharedRecord};
-use crate::replicas::{equal_after_load, not_compared};
+use crate::history::record::SharedRecord;
+use crate::load::context::{END_WITHIN, RunTarget, ScenarioRun};
+use crate::load::crowd::Crowd;
+use crate::load::side::SideLoads;
+use crate::load::workload::{LoadResults, VOLUME_BYTES, VerifiedLoad};
+use crate::region::api::{ZoneApi, client};
+use crate::region::backends::{BackendKind, Capabilities, RunningRegion, WithOperator};
+use crate::region::faults::{Faults, blocking};
+use crate::region::undo::UndoFile;
 use crate::report::{RunReport, timeline};
+use crate::run::clean::undo_all;
+use crate::run::outage::poller::{ZonePoller, ZoneSample, copied, searches};
+use crate::run::storm::FaultSchedule;
+use crate::scenario::ObservedCounts;
 use crate::scenario::Scenario;
-use crate::side::SideLoads;
-use crate::storm::FaultSchedule;
-use crate::undo::UndoFile;
+use crate::scenario::plan::{RunPlan, new_seed};
+use crate::verdict::crashes::CrashCounts;
+use crate::verdict::neighbours::Neighbours;
+use crate::verdict::replicas::{equal_after_load, not_compared};
 use crate::verdict::{self, CheckResult, RunEvidence, check_run};
-use crate::workload::{CHUNK_BYTES, LoadResults, VOLUME_BYTES, VerifiedLoad};
+
+pub(crate) mod clean;
+mod observed;
+mod outage;
+mod storm;
+
+pub use crate::load::context::RunNotice;
+pub use crate::scenario::plan::RunOptions;
 
 /// Time allowed for the first answer of the control plane.
 const REACHED_WITHIN: Duration = Duration::from_secs(10);
@@ -38,49 +47,11 @@ const REACHED_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for the zone to be healthy before a run: a freshly started zone needs some seconds.
 const WHOLE_BEFORE: Duration = Duration::from_secs(60);
 
-/// Time allowed for the last requests of the load, and for the detach call.
-pub(crate) const END_WITHIN: Duration = Duration::from_secs(30);
-
 /// Maximum searches per node and minute, plus one for each chunk of the zone.
 const SEARCHES_MAX: u32 = 60;
 
 /// Interval between reports of the load.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Options of a run.
-#[derive(Clone, Debug, Default)]
-pub struct RunOptions {
-    /// The target zone; defaults to the first one.
-    pub zone: Option<String>,
-    /// Repeats the scenario until the load has run for this long.
-    pub at_least: Duration,
-    /// Overrides the scenario's latency limit.
-    pub stall_max: Option<Duration>,
-    /// Seeds the load's reads and writes; random if not given.
-    pub seed: Option<u64>,
-    /// Every fault is injected this much later than in the scenario.
-    pub delay: Duration,
-    /// Damages two blocks at the end, which the verdict must notice: for tests of the verdict.
-    pub wrong_block: bool,
-}
-
-/// Progress of a run.
-#[derive(Clone, Debug)]
-pub enum RunNotice {
-    /// Something has happened.
-    Event(String),
-    /// The current load.
-    Load(LoadStatus),
-    /// One of several runs begins, or has ended.
-    Round {
-        /// Its number, starting at 1.
-        number: usize,
-        /// Its scenario.
-        scenario: String,
-        /// Whether it passed; `None` when it begins.
-        passed: Option<bool>,
-    },
-}
 
 /// Why there is no verdict.
 #[derive(Debug, Error)]
@@ -178,19 +149,6 @@ pub async fn run(
         faults: &faults,
     };
     Box::pin(run_at(&place, scenario, options, notice, stop)).await
-}
-
-/// The zone of a run, and the processes that it may target.
-pub(crate) struct RunTarget<'a> {
-    pub(crate) region: &'a RunningRegion,
-    /// The region, restricted to the processes that may be targeted.
-    pub(crate) targets: &'a RunningRegion,
-    /// Whether the region may have other processes.
-    pub(crate) is_drill: bool,
-    pub(crate) zone: &'a str,
-    /// Name of the volume that the run creates.
-    pub(crate) volume: &'a str,
-    pub(crate) faults: &'a Arc<Faults>,
 }
 
 /// Locks the region for one run, if it is up and not in use by another run.
@@ -331,22 +289,7 @@ pub(crate) async fn reach(
     }
 }
 
-pub(crate) struct ScenarioRun<'a> {
-    pub(crate) place: &'a RunTarget<'a>,
-    pub(crate) scenario: &'a Scenario,
-    pub(crate) options: &'a RunOptions,
-    /// Seeds its load and the choice of target nodes.
-    pub(crate) seed: u64,
-    pub(crate) notice: &'a dyn Fn(RunNotice),
-    /// Held while its volumes are being created.
-    pub(crate) creating: &'a Mutex<()>,
-}
-
 impl ScenarioRun<'_> {
-    pub(crate) fn announce(&self, what: &str) {
-        (self.notice)(RunNotice::Event(what.to_owned()));
-    }
-
     /// The control plane of the zone, once the zone is healthy.
     async fn whole_zone(&self) -> Result<ZoneApi, ChaosError> {
         let (mut api, _) = reach(self.place.region, self.place.zone).await?;
@@ -355,26 +298,6 @@ impl ScenarioRun<'_> {
             Some(_) => Ok(api),
             None => Err(ChaosError::NotWhole(self.place.zone.to_owned())),
         }
-    }
-
-    /// Creates a volume that is deleted at the end; returns its id once it can be attached.
-    pub(crate) async fn create(
-        &self,
-        api: &mut ZoneApi,
-        name: &str,
-        bytes: u64,
-    ) -> anyhow::Result<String> {
-        let faults = self.place.faults;
-        self.announce(&format!("creating the volume {name}"));
-        let creating = self.creating.lock().await;
-        faults.record(|undo| undo.volume(name))?;
-        let id = api.create_volume(name, bytes, CHUNK_BYTES).await;
-        let id = id.with_context(|| format!("create the volume {name}"))?;
-        faults.record(|undo| undo.created(name, &id))?;
-        drop(creating);
-        let served = api.await_volume(&id).await;
-        served.with_context(|| format!("create the volume {name}"))?;
-        Ok(id)
     }
 
     /// Creates and attaches the volume; returns it with its id.
@@ -548,8 +471,8 @@ impl ScenarioRun<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backends::local::LocalBackend;
-    use crate::backends::{ProcessRole, RegionProcess};
+    use crate::region::backends::local::LocalBackend;
+    use crate::region::backends::{ProcessRole, RegionProcess};
     use std::path::PathBuf;
     use tokio::time::timeout;
 

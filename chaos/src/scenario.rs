@@ -9,19 +9,22 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::backends::{BackendKind, Capabilities, RunningRegion};
-use crate::overlap;
-use crate::side::MEMBERS_MIN;
+use crate::region::backends::{BackendKind, Capabilities, RunningRegion};
+use crate::scenario::side_load::MEMBERS_MIN;
 
 mod files;
+mod observed;
 mod outage;
+mod overlap;
+pub(crate) mod plan;
+pub(crate) mod side_load;
 mod step;
 mod target;
 
-pub use crate::observed::{Observed, ObservedCounts};
-pub use crate::side::SideLoad;
 use files::FILES;
+pub use observed::{Observed, ObservedCounts};
 pub use outage::Outage;
+pub use side_load::SideLoad;
 use step::span;
 pub use step::{FaultStep, FaultVerb, StepNetworks};
 pub use target::{FaultTarget, NodeFraction};

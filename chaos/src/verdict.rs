@@ -5,10 +5,29 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::history::record::is_in_doubt;
 use crate::history::{self, HistoryEvent};
-use crate::neighbours::NeighbourCalls;
-use crate::record::is_in_doubt;
-use crate::report::Injection;
+use crate::verdict::neighbours::NeighbourCalls;
+
+pub(crate) mod crashes;
+pub(crate) mod neighbours;
+pub(crate) mod replicas;
+
+/// A fault that a run has injected.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Injection {
+    /// The fault and its target process.
+    pub fault: String,
+    /// The role that the scenario named.
+    pub role: String,
+    /// When it began, in seconds since the load began.
+    pub from_seconds: f64,
+    /// When it ended.
+    pub to_seconds: f64,
+    /// Why it does not count: it had no effect, or its target was not in use. `None` if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
 
 /// Problems listed in a check; the rest are only counted.
 const NAMED_MAX: usize = 3;
@@ -190,7 +209,7 @@ pub(crate) fn seconds(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replicas::not_compared;
+    use crate::verdict::replicas::not_compared;
     use std::time::Instant;
 
     /// A run without violations: two writes, and a read after them.

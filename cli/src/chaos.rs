@@ -8,12 +8,12 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ashlar_chaos::backends::{
+use ashlar_chaos::region::backends::{
     BackendKind as RegionKind, Capabilities, RunningRegion, compose, serve_disk,
 };
+use ashlar_chaos::region::undo::UndoLog;
 use ashlar_chaos::report::{Injection, RunReport};
 use ashlar_chaos::scenario::{Scenario, ScenarioError};
-use ashlar_chaos::undo::UndoLog;
 use ashlar_chaos::{ChaosError, CheckResult, LoadStatus, RunNotice, RunOptions};
 use clap::Subcommand;
 use indicatif::ProgressBar;

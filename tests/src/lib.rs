@@ -28,5 +28,5 @@ pub mod tree;
 pub mod wait;
 pub mod writer;
 
-pub use ashlar_chaos::{history, stamp};
+pub use ashlar_chaos::history::{self, stamp};
 pub use ashlar_test_size::{is_full_size, is_night, sized};

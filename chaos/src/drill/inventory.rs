@@ -6,7 +6,7 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 use super::rules::{Rules, name_of};
-use crate::api::NodesByRole;
+use crate::region::api::NodesByRole;
 
 /// Maximum number of volumes inspected before a drill: each costs a call to the control plane.
 const VOLUMES_MAX: usize = 1_000;

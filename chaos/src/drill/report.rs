@@ -87,7 +87,7 @@ mod tests {
     use super::super::rules::Rules;
     use super::super::scope::Scope;
     use super::*;
-    use crate::backends::BackendKind;
+    use crate::region::backends::BackendKind;
     use crate::report::tests::report;
 
     fn abort(healed_seconds: Option<f64>) -> Option<Abort> {

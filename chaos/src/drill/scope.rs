@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{DrillError, DrillOptions};
-use crate::backends::{ProcessRole, RegionProcess, RunningRegion};
+use crate::region::backends::{ProcessRole, RegionProcess, RunningRegion};
 use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Scenario};
 
 /// The processes of a zone.
@@ -225,8 +225,8 @@ fn names<'a>(processes: impl Iterator<Item = &'a RegionProcess>) -> Vec<String> 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::backends::BackendKind;
-    use crate::backends::fake::FakeBackend;
+    use crate::region::backends::BackendKind;
+    use crate::region::backends::fake::FakeBackend;
     use std::path::PathBuf;
     use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::rules::{AbortLimit, PassedLimit, Rules};
-use crate::faults::{Faults, blocking};
+use crate::region::faults::{Faults, blocking};
 use crate::verdict::seconds;
 
 /// Polling interval for the zone. Together with healing, which takes milliseconds, it is well below [`HEALED_WITHIN`].
@@ -132,9 +132,9 @@ async fn watch_others(mut call: impl AsyncFnMut() -> anyhow::Result<()>) -> Pass
 mod tests {
     use super::super::rules::tests::{rules, stuck, zone};
     use super::*;
-    use crate::backends::fake::FakeBackend;
-    use crate::faults::{Fault, ProcessFault};
-    use crate::undo::UndoFile;
+    use crate::region::backends::fake::FakeBackend;
+    use crate::region::faults::{Fault, ProcessFault};
+    use crate::region::undo::UndoFile;
     use anyhow::bail;
     use std::collections::BTreeMap;
     use std::future::{pending, ready};

@@ -8,8 +8,8 @@ use ashlar_env::span::parse_span;
 use serde::{Deserialize, Deserializer};
 
 use super::FaultTarget;
-use crate::backends::{BackendKind, Capabilities};
-use crate::faults::{ClockJump, Direction, DiskFault, FaultNetwork};
+use crate::region::backends::{BackendKind, Capabilities};
+use crate::region::faults::{ClockJump, Direction, DiskFault, FaultNetwork};
 
 /// Maximum repetitions of a step: enough for an hour of one per second.
 const TIMES_MAX: u32 = 3_600;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer};
 
-use crate::backends::{ProcessRole, RunningRegion};
+use crate::region::backends::{ProcessRole, RunningRegion};
 
 /// A role, resolved at injection time. Node roles refer to the first chunk of the run's volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::ErrorKind;
 
-use ashlar_chaos::backends::ClockControl;
+use ashlar_chaos::region::backends::ClockControl;
 
 use super::layout::{ClusterSpec, Layout};
 use crate::failure::{Failure, FailureKind};

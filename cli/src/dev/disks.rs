@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use ashlar_chaos::backends::FaultyDisk;
+use ashlar_chaos::region::backends::FaultyDisk;
 use nix::unistd::geteuid;
 
 use super::config::CAPACITY_BYTES;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ashlar_chaos::backends::{ClockControl, compose::DISK, release::MARK_VARIABLE};
+use ashlar_chaos::region::backends::{ClockControl, compose::DISK, release::MARK_VARIABLE};
 use serde_json::Value;
 
 use super::layout::Layout;

@@ -6,9 +6,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use ashlar_chaos::backends::local::{LocalBackend, ProcessFiles};
-use ashlar_chaos::backends::{BackendKind, Interface, ProcessRole, RegionProcess, RunningRegion};
-use ashlar_chaos::faults::FaultNetwork;
+use ashlar_chaos::region::backends::local::{LocalBackend, ProcessFiles};
+use ashlar_chaos::region::backends::{
+    BackendKind, Interface, ProcessRole, RegionProcess, RunningRegion,
+};
+use ashlar_chaos::region::faults::FaultNetwork;
 
 use super::clocks::clock_of;
 use super::disks::disk_of;

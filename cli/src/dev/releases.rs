@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use ashlar_chaos::backends::Release;
+use ashlar_chaos::region::backends::Release;
 
 use super::layout::Layout;
 use crate::failure::{Failure, FailureKind};

@@ -11,6 +11,7 @@ use anyhow::{Context, bail};
 mod documents;
 mod edges;
 mod generated;
+mod layers;
 mod licence;
 mod metadata;
 mod names;
@@ -53,6 +54,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<TidyReport> {
     documents::check(root, &files, &mut report);
     ties::check(&files, &mut report);
     waits::check(&files, &mut report);
+    layers::check(&files, &mut report);
     edges::check(&metadata, &mut report);
     supply::check(&metadata, &mut report);
     reference::check(root, &files, &mut report)?;

@@ -1,0 +1,8 @@
+//! The workloads of a run. Each verifies what it reads.
+
+pub(crate) mod concurrent;
+pub(crate) mod context;
+pub(crate) mod crowd;
+mod idle;
+pub(crate) mod side;
+pub(crate) mod workload;

@@ -1,0 +1,69 @@
+//! Enforces one-way imports between the top-level modules of a crate. It reads paths as text, and skips comments and
+//! unit tests.
+
+use super::{SourceFile, TidyReport};
+
+/// Source folders and their modules. A module may import only those before it.
+const LAYERS: &[(&str, &str)] =
+    &[("chaos/src/", "history region scenario verdict report load run series drill")];
+
+/// These may import everything.
+const ON_TOP: [&str; 3] = ["lib", "compat", "testing"];
+
+pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
+    for (folder, layers) in LAYERS {
+        for SourceFile { path, text } in files {
+            let Some(module) = path.strip_prefix(folder) else { continue };
+            if let Some(problem) = problem(module, text, layers) {
+                report.problems.push(format!("{path}: {problem} (xtask/src/tidy/layers.rs)"));
+            }
+        }
+    }
+}
+
+fn problem(path: &str, text: &str, layers: &str) -> Option<String> {
+    let modules: Vec<&str> = path.strip_suffix(".rs")?.split('/').collect();
+    if ON_TOP.contains(modules.first()?) || modules.contains(&"tests") {
+        return None;
+    }
+    let rank = |path: &str| {
+        let first = path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next();
+        layers.split(' ').position(|layer| Some(layer) == first)
+    };
+    let Some(own) = rank(path) else { return Some("is in no layer".to_owned()) };
+    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+    let code: String = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code = code.replace(&"super::".repeat(modules.len()), "crate::");
+    let mut imports = code.split("crate::").skip(1).flat_map(|rest| {
+        let statement = rest.split(';').next().unwrap_or(rest);
+        match statement.strip_prefix('{') {
+            Some(group) => {
+                group.split_terminator([',', '}']).filter(|one| !one.is_empty()).collect()
+            }
+            None => vec![statement],
+        }
+    });
+    // A re-export at the crate's root would hide the layer, so it counts as above all.
+    let wrong = imports.find(|import| rank(import).is_none_or(|other| other > own))?;
+    Some(format!("`crate::{}` is not in this layer or a lower one", wrong.trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_imports_from_lower_layers_are_allowed() {
+        for (path, text, is_allowed) in [
+            ("high/a.rs", "use crate::low::{A, B};\nuse crate::{low, high::b};", true),
+            ("low/a.rs", "/// [`crate::high`]\nuse super::high;", true),
+            ("low/a.rs", "use crate::high::A;", false),
+            ("low/a.rs", "use crate::{low, high};", false),
+            ("low/a.rs", "use crate::Reexported;", false),
+            ("low.rs", "use super::high;", false),
+            ("other.rs", "", false),
+        ] {
+            assert_eq!(problem(path, text, "low high").is_none(), is_allowed, "{path}: {text}");
+        }
+    }
+}
