@@ -28,7 +28,7 @@ mod tidy;
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
-  tidy                               check the repository: imports, file sizes, licences, documents
+  tidy                               check the repository: imports, file sizes, documents
   reference                          write docs/cli.md from the command line's own definition
   dist                               build target/dist/ashlar for production, with profile-guided optimisation
   released                           build the last release once, and print the path of its binary

@@ -76,6 +76,8 @@ impl NightlyOptions {
 enum StageWork {
     /// Everything that the other stages run.
     Build,
+    /// Known vulnerabilities of third-party crates. Downloads the advisory database.
+    Advisories,
     /// The tests that `cargo test` ignores as slow, at their small size.
     SlowTests,
     /// Sweeps of the simulation with these options, so many seeds at a time, until the time is over.
@@ -109,6 +111,7 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
     let stage = |name, time, work| Stage { name, time, work };
     let first = [
         stage("build", BUILD, StageWork::Build),
+        stage("advisories", Duration::from_secs(10), StageWork::Advisories),
         stage("slow-tests", SLOW_TESTS, StageWork::SlowTests),
         stage("seeds", minutes(12), StageWork::Seeds(&[], 40)),
         stage("seeds-beyond", minutes(7), StageWork::Seeds(&["--beyond"], 40)),
@@ -213,6 +216,10 @@ impl Night {
                     self.passes(Command::new(env!("CARGO")).args(arguments).arg("--locked"))
                 };
                 Ok(build(&["build", "--release"])? && build(&["test", "--workspace", "--no-run"])?)
+            }
+            StageWork::Advisories => {
+                let mut ci = Command::new(crate::repository().join(".ci/run"));
+                self.passes(ci.arg("deny").env("ASHLAR_CI_DENY", "advisories"))
             }
             StageWork::SlowTests => {
                 let mut cargo = Command::new(env!("CARGO"));

@@ -43,7 +43,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let code = out.join(format!("{PACKAGE}.rs"));
     let text = fs::read_to_string(&code)? + &calls;
     let (schema, itself) = (fingerprint_of_files(&schema)?, fingerprint(text.bytes()));
-    fs::write(code, format!("// Schema {schema:016x}, code {itself:016x}: see proto/generator.\n{text}"))?;
+    fs::write(
+        code,
+        format!("// Schema {schema:016x}, code {itself:016x}: see proto/generator.\n{text}"),
+    )?;
     Ok(())
 }
 
@@ -61,7 +64,7 @@ fn fingerprint_of_files(files: &[PathBuf]) -> std::io::Result<u64> {
     Ok(fingerprint(texts.into_iter().flatten()))
 }
 
-/// FNV-1a, as in `xtask/src/tidy/ties.rs`: it finds forgotten changes, not forged ones.
+/// FNV-1a, as in `xtask/src/tidy/generated.rs`: it finds forgotten changes, not forged ones.
 fn fingerprint(bytes: impl IntoIterator<Item = u8>) -> u64 {
     bytes.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

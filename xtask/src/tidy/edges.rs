@@ -173,7 +173,6 @@ mod tests {
                             build_only: false,
                         })
                         .collect(),
-                    ..Package::default()
                 },
             );
         }

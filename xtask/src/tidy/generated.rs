@@ -3,7 +3,6 @@
 //! `proto/generator` puts fingerprints in the code's first line. The check fails if the schema changed without
 //! regeneration, or if the generated code was edited by hand.
 
-use super::ties::fnv1a;
 use super::{SourceFile, TidyReport};
 
 /// Excluded from all other source checks.
@@ -30,6 +29,12 @@ fn head_of(files: &[SourceFile], text: &str) -> String {
     schema.sort_by(|a, b| a.path.cmp(&b.path));
     let schema = fnv1a(schema.into_iter().flat_map(|file| file.text.bytes()));
     format!("// Schema {schema:016x}, code {:016x}: see proto/generator.", fnv1a(text.bytes()))
+}
+
+fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
+    bytes.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 #[cfg(test)]

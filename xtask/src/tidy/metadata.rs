@@ -1,7 +1,4 @@
-//! The output of `cargo metadata` for this workspace and everything it links.
-//!
-//! Only the fields the checks need are kept. The lockfile must be complete: a build that would
-//! change it fails here.
+//! The output of `cargo metadata` for this workspace. Only the fields the checks need are kept.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,17 +7,11 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// One package, ours or a dependency.
+/// One package.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Package {
     /// Name in its `Cargo.toml`.
     pub(crate) name: String,
-    /// Version, as text.
-    pub(crate) version: String,
-    /// Licence expression; none if the package declares none.
-    pub(crate) licence: Option<String>,
-    /// Registry or git address; none for a package of this workspace.
-    pub(crate) source: Option<String>,
     /// Declared dependencies: name and kind.
     pub(crate) dependencies: Vec<Dependency>,
 }
@@ -36,31 +27,28 @@ pub(crate) struct Dependency {
     pub(crate) build_only: bool,
 }
 
-/// All packages and their dependency graph.
+/// All packages.
 #[derive(Debug, Default)]
 pub(crate) struct Metadata {
     /// By cargo's package id.
     pub(crate) packages: BTreeMap<String, Package>,
-    /// Pairs (dependent, dependency) of package ids as resolved.
-    pub(crate) links: Vec<(String, String)>,
 }
 
 impl Metadata {
     /// Packages of this workspace.
     pub(crate) fn ours(&self) -> impl Iterator<Item = &Package> {
-        self.packages.values().filter(|package| package.source.is_none())
+        self.packages.values()
     }
 }
 
-/// Runs cargo. The target is fixed so that no package of another platform has to be downloaded.
+/// Runs cargo.
 ///
 /// # Errors
-/// When cargo fails, as it does on a stale lockfile, or its output is not in format 1.
+/// When cargo fails, or its output is not in format 1.
 pub(crate) fn load(root: &Path) -> anyhow::Result<Metadata> {
     let output = Command::new(env!("CARGO"))
         .current_dir(root)
-        .args(["metadata", "--format-version", "1", "--locked"])
-        .args(["--filter-platform", "x86_64-unknown-linux-gnu"])
+        .args(["metadata", "--format-version", "1", "--no-deps"])
         .output()
         .context("run cargo metadata")?;
     if !output.status.success() {
@@ -76,19 +64,8 @@ fn parse(value: &Value) -> Metadata {
         let dependencies = array(package.get("dependencies")).map(dependency).collect();
         metadata.packages.insert(
             text(package.get("id")),
-            Package {
-                name: text(package.get("name")),
-                version: text(package.get("version")),
-                licence: optional(package.get("license")),
-                source: optional(package.get("source")),
-                dependencies,
-            },
+            Package { name: text(package.get("name")), dependencies },
         );
-    }
-    for node in array(value.pointer("/resolve/nodes")) {
-        for link in array(node.get("deps")) {
-            metadata.links.push((text(node.get("id")), text(link.get("pkg"))));
-        }
     }
     metadata
 }

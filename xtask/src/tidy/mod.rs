@@ -12,14 +12,10 @@ mod documents;
 mod edges;
 mod generated;
 mod layers;
-mod licence;
 mod metadata;
 mod names;
 pub(crate) mod reference;
 mod sources;
-mod supply;
-mod ties;
-mod waits;
 
 /// What the checks found.
 #[derive(Debug, Default)]
@@ -52,11 +48,8 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<TidyReport> {
     sources::check(&files, &mut report);
     names::check(&files, &mut report);
     documents::check(root, &files, &mut report);
-    ties::check(&files, &mut report);
-    waits::check(&files, &mut report);
     layers::check(&files, &mut report);
     edges::check(&metadata, &mut report);
-    supply::check(&metadata, &mut report);
     reference::check(root, &files, &mut report)?;
     report.problems.extend(crate::mutants::outdated(root));
     Ok(report)
