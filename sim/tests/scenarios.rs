@@ -23,12 +23,19 @@ fn must_be_survived(scenarios: impl Iterator<Item = &'static SimScenario>) {
     assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
 }
 
+/// Whether `ARCHITECTURE.md` cites the scenario as evidence. Those run for every change.
+fn is_cited(scenario: &SimScenario) -> bool {
+    include_str!("../../ARCHITECTURE.md").contains(&format!("sim/scenarios/{}.toml", scenario.name))
+}
+
 /// Runs half (0 or 1) of the scenarios of one zone. They are chosen by name, so that a new one moves no other.
 fn half_must_be_survived(half: usize) {
     // On several threads: alone, this test would run long after all others.
     const THREADS: usize = 4;
-    let is_chosen =
-        move |one: &&SimScenario| one.name.bytes().map(usize::from).sum::<usize>() % 2 == half;
+    let is_chosen = move |one: &&SimScenario| {
+        let is_odd = one.name.bytes().map(usize::from).sum::<usize>() % 2 == 1;
+        usize::from(is_odd && !is_cited(one)) == half
+    };
     std::thread::scope(|threads| {
         for first in 0..THREADS {
             let scenarios = move || of_one_zone().filter(is_chosen).skip(first).step_by(THREADS);
@@ -40,6 +47,7 @@ fn half_must_be_survived(half: usize) {
 #[test]
 fn half_the_scenarios_of_a_zone_are_survived_and_their_faults_struck() {
     half_must_be_survived(0);
+    must_be_survived(scenarios().unwrap().iter().filter(|one| one.has_zones() && is_cited(one)));
 }
 
 #[test]

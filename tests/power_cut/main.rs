@@ -57,9 +57,7 @@ fn checked(subject: &str, cut: usize, rng: &mut SeededRng) -> Option<Result<u64,
     let writes = if is_member(subject) { 40 + rng.below(200) } else { 100 + rng.below(3000) };
     match cut_once(subject, file_system, writes) {
         Cut::NotPossible(why) => {
-            let ci = std::env::var_os("ASHLAR_CI").is_some();
-            assert!(!ci, "not judged, where it must be: {why}");
-            eprintln!("SKIP: {why}");
+            ashlar_test_size::skip_outside_ci(&why);
             None
         }
         Cut::Checked(Ok(acknowledged)) => {

@@ -1,7 +1,8 @@
 //! How large a test is. `ASHLAR_NIGHTLY=1` selects the full nightly size, `ASHLAR_NIGHTLY=4` a quarter of it.
 //!
-//! `cargo xtask nightly` plans its time by this divisor, so every test reads it here.
+//! `cargo xtask nightly` plans its time by this divisor, so every test reads it here. Skips are reported here too.
 
+use std::io::Write;
 use std::ops::Div;
 
 /// The divisor of the nightly size, at least 1; `None` outside nightly runs.
@@ -30,4 +31,25 @@ pub fn sized<T: Ord + Div<Output = T> + From<u8>>(ci: T, nightly: T) -> T {
         Some(divisor) => (nightly / T::from(divisor)).max(ci),
         None => ci,
     }
+}
+
+/// Reports that the running test, or a part of it, is skipped. The test harness has no such result, and hides what a
+/// passing test prints with `eprintln!`, so this writes to standard error directly.
+pub fn skip(reason: &str) {
+    let line = format!("SKIP {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    std::io::stderr().write_all(line.as_bytes()).ok();
+}
+
+/// Reports a [`skip`] for lack of a privilege or tool that CI must have.
+///
+/// # Panics
+/// In CI.
+pub fn skip_outside_ci(reason: &str) {
+    assert!(std::env::var_os("ASHLAR_CI").is_none(), "cannot run in CI: {reason}");
+    skip(reason);
+}
+
+/// Reports the [`skip`] of a test that has no small size.
+pub fn skip_until_night() {
+    skip("needs ASHLAR_NIGHTLY=1");
 }

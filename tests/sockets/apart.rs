@@ -31,7 +31,8 @@ pub(crate) fn in_own_process() -> bool {
     }
     let said = String::from_utf8_lossy(&std::fs::read(said.path()).unwrap()).into_owned();
     assert!(ended.is_some_and(|status| status.success()) && has_passed(&said), "{ended:?}: {said}");
-    said.lines().filter(|line| line.contains("SKIP")).for_each(|line| println!("{line}"));
+    let skips = said.lines().filter_map(|line| line.split_once("SKIP ")?.1.split_once(": "));
+    skips.for_each(|(_, reason)| ashlar_test_size::skip(reason));
     false
 }
 

@@ -14,6 +14,7 @@
     reason = "test helpers panic on failure and print to standard error"
 )]
 
+pub mod benchmark;
 pub mod binary;
 pub mod cgroup;
 pub mod cluster;

@@ -77,6 +77,5 @@ pub fn has_all(test: &str, needs: &[Need]) -> bool {
 
 /// Prints why a test is skipped, or fails in CI.
 pub fn skip(test: &str, reason: &str) {
-    assert!(std::env::var_os("ASHLAR_CI").is_none(), "{test} cannot run in CI: {reason}");
-    eprintln!("SKIP {test}: {reason}");
+    ashlar_test_size::skip_outside_ci(&format!("{test}: {reason}"));
 }

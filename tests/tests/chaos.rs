@@ -100,7 +100,7 @@ fn a_region_passes_when_its_primary_is_isolated() {
 #[ignore = "slow"]
 fn side_loads_get_right_answers_while_a_node_is_killed() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     let steps = "side-loads = [\"one-block\", \"trims\", \"takeovers\"]\n\
@@ -159,7 +159,7 @@ fn place(data: &File, byte: u8) -> Option<u64> {
 #[ignore = "slow"]
 fn a_bit_that_flips_in_one_replica_fails_the_verdict_which_names_it() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     cluster.must(&["volume", "create", "compared", "--size", "64MiB", "--wait"]);
@@ -220,7 +220,7 @@ fn a_silent_zone_costs_neither_the_verdict_nor_the_volume() {
 #[ignore = "slow"]
 fn networks_are_cut_both_ways_and_one_way_lose_packets_and_are_slow() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     if !needs::has_all("chaos", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
         return;
@@ -446,7 +446,7 @@ const DISKS: &[Need] = &[
 #[ignore = "slow"]
 fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     if !needs::has_all("chaos", DISKS) {
         return;
@@ -480,7 +480,7 @@ fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole(
 #[ignore = "slow"]
 fn a_node_refuses_the_disk_of_another_one_and_an_empty_one_is_filled() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     if !needs::has_all("chaos", DISKS) {
         return;
@@ -589,7 +589,7 @@ const SOON: &str = "862";
 #[ignore = "slow"]
 fn a_soak_can_be_replayed_and_heals_everything_when_it_is_stopped() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     // The time runs out during the first round. The seed draws a short round that starts at once.

@@ -243,7 +243,7 @@ impl Drop for Postgres {
 #[ignore = "slow"]
 fn postgres_outlives_nodes_leaders_and_the_power() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     let tools = [Need::Tool("runuser"), Need::Tool("/usr/lib/postgresql/15/bin/postgres")];
     if !needs::has_all("postgres", &[needs::MOUNT, &tools].concat()) {

@@ -151,7 +151,6 @@ fn xfs_outlives_killed_nodes() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn writes_go_on_while_the_whole_control_plane_is_away() {
     if !needs::has_all("control plane away", needs::MOUNT) {
         return;

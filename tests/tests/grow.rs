@@ -183,7 +183,9 @@ fn a_mounted_file_system_grows_with_its_volume() {
     }
     let resized = Command::new("resize2fs").arg(&device).output().unwrap();
     if String::from_utf8_lossy(&resized.stderr).contains("Permission denied") {
-        eprintln!("SKIP grow-file-system: resize2fs of what is mounted needs CAP_SYS_RESOURCE");
+        ashlar_test_size::skip(
+            "grow-file-system: resize2fs of what is mounted needs CAP_SYS_RESOURCE",
+        );
     } else {
         assert!(resized.status.success(), "{resized:?}");
         let room = nix::sys::statvfs::statvfs(&dir).unwrap();

@@ -49,7 +49,7 @@ const WITHIN: Duration = Duration::from_secs(3600);
 #[ignore = "slow"]
 fn a_guest_passes_the_tests_that_hosts_skip() {
     if !ashlar_tests::is_full_size() {
-        return eprintln!("a guest takes many minutes: only with ASHLAR_NIGHTLY=1");
+        return ashlar_test_size::skip_until_night();
     }
     let host = ["qemu-system-x86_64", "apt-get", "dpkg-deb", "ldd", "setpriv"];
     let tools: Vec<Need> = host.iter().chain(TOOLS).copied().map(Need::Tool).collect();

@@ -34,7 +34,9 @@ const KILLS: usize = 3;
 fn possible() -> bool {
     // Not a failure in CI, whose hosts cannot load modules.
     if !Path::new(DEVICE).exists() || Path::new("/sys/block/nbd0/pid").exists() {
-        eprintln!("SKIP the kernel's NBD client: {DEVICE} is not there (modprobe nbd), or in use");
+        ashlar_test_size::skip(&format!(
+            "the kernel's NBD client: {DEVICE} is not there (modprobe nbd), or in use"
+        ));
         return false;
     }
     let tools = ["nbd-client", "nbdkit", "mkfs.ext4", "e2fsck", "mount", "umount"].map(Need::Tool);

@@ -1,7 +1,7 @@
 //! Zones of real processes with very many chunks and volumes (docs/performance.md, "Size").
 //!
-//! Prints times but fails only on hangs. The zone must be whole in the end. In nightly runs it must also keep its
-//! leader and free the memory of deleted objects.
+//! The zone must be whole in the end. In nightly runs it must also keep its leader, free the memory of deleted objects,
+//! and write at least half as fast beside idle chunks. Other times are only printed.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

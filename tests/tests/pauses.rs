@@ -1,8 +1,7 @@
 //! How long a 4 KiB writer waits when a process that it depends on dies or falls silent.
 //!
-//! Goals (medians and 99th percentiles over 50 faults each, on a quiet host): a killed primary 1 s and 2 s, a silent
-//! one 2 s, a silent one together with the control plane's leader 4 s at p99, a killed secondary 1.5 s at p99. The
-//! figures are printed; only a hang fails the test.
+//! Each test names its goals for a quiet host. A nightly run fails at one and a half times the goal; other runs fail
+//! only on a hang.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -12,6 +11,7 @@
 
 use std::time::{Duration, Instant};
 
+use ashlar_tests::benchmark::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::writer::{self, Writer};
 use ashlar_tests::{needs, sized, wait};
@@ -73,7 +73,8 @@ fn pause(cluster: &Cluster, hurt: Hurt) -> Duration {
     seen.longest_since(moment)
 }
 
-fn pauses(hurt: Hurt) {
+/// `goals` are percentiles with their seconds.
+fn pauses(hurt: Hurt, goals: &[(usize, f64)]) {
     if !needs::has_all("pauses", &[needs::Need::Root, needs::Need::Fuse]) {
         return;
     }
@@ -90,29 +91,32 @@ fn pauses(hurt: Hurt) {
         at(99),
         times.last().unwrap()
     );
+    for (percent, goal) in goals {
+        judge(&format!("p{percent} / goal"), at(*percent).as_secs_f64() / goal, ..1.5);
+    }
     cluster.must(&["detach", "paused"]);
     cluster.stop();
 }
 
 #[test]
 fn a_killed_primary() {
-    pauses(Hurt::PrimaryKilled);
+    pauses(Hurt::PrimaryKilled, &[(50, 1.0), (99, 2.0)]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_silent_primary() {
-    pauses(Hurt::PrimarySilent);
+    pauses(Hurt::PrimarySilent, &[(50, 2.0)]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_silent_primary_and_a_killed_leader() {
-    pauses(Hurt::PrimarySilentAndLeaderKilled);
+    pauses(Hurt::PrimarySilentAndLeaderKilled, &[(99, 4.0)]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_killed_secondary() {
-    pauses(Hurt::SecondaryKilled);
+    pauses(Hurt::SecondaryKilled, &[(99, 1.5)]);
 }

@@ -1,5 +1,5 @@
-//! How fast replicas are filled, in an idle zone and under client load. Nightly benchmarks: they print ratios and check
-//! only content. `recovery.rs` checks what is sent.
+//! How fast replicas are filled, in an idle zone and under client load. Nightly benchmarks: they judge ratios and check
+//! content. `recovery.rs` checks what is sent.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use ashlar_tests::benchmark::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::load::{self, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
@@ -25,7 +26,11 @@ const ABSENT: &str = "node-3";
 
 /// A zone with the volume `cold`, and a stopped node that lacks all of its content.
 fn zone_with_a_gap(mibs: u64, configure: impl Fn(&Cluster, &str)) -> Option<(Cluster, VolumeLoad)> {
-    if !is_night() || !needs::has_all("recovery_speed", &[Need::Space(mibs * MIB * 33 / 10)]) {
+    if !is_night() {
+        ashlar_test_size::skip_until_night();
+        return None;
+    }
+    if !needs::has_all("recovery_speed", &[Need::Space(mibs * MIB * 33 / 10)]) {
         return None;
     }
     let cluster = Cluster::start_measured(&["--no-mount", "--nodes", "3", "--members", "1"]);
@@ -67,12 +72,14 @@ fn an_idle_zone_copies_as_fast_as_its_network_allows() {
         cluster.must(&["dev", "start", ABSENT]);
         cluster.wait_whole(WITHIN);
         let rate = (MIBS * MIB) as f64 / began.elapsed().as_secs_f64();
-        let (what, most) = match capacity {
-            0 => ("what the disk writes with a sync after each MiB", disk_rate(&cluster, MIBS)),
-            _ => ("the ceiling", capacity as f64 * 0.8),
-        };
-        let [rate_mb, most_mb] = [rate / 1e6, most / 1e6];
-        eprintln!("{rate_mb:.0} MB/s: {:.0} % of {what}, {most_mb:.0} MB/s", 100.0 * rate / most);
+        let (ceiling, disk) = (capacity as f64 * 0.8, disk_rate(&cluster, MIBS));
+        eprintln!("{:.0} MB/s", rate / 1e6);
+        if capacity > 0 && ceiling < disk {
+            judge("rate / ceiling", rate / ceiling, 0.7..1.1);
+        } else {
+            // On tmpfs the limit is the CPU, which sender and receiver share.
+            judge("rate / that of the disk alone", rate / disk, 0.2..);
+        }
         cold.assert_content();
     }
 }
@@ -117,28 +124,26 @@ fn fio(socket: &Path, per_second: Option<f64>) -> (f64, f64) {
 
 #[test]
 #[ignore = "slow"]
-fn clients_at_seven_tenths_of_the_zones_speed_come_before_copies() {
-    copy_beside_clients(|_, _| {});
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_higher_minimum_copies_faster_beside_the_same_clients() {
-    copy_beside_clients(|cluster, node| {
+fn clients_come_before_copies_and_a_higher_minimum_copies_faster() {
+    let Some((rate, slowdown)) = copy_beside_clients(|_, _| {}) else { return };
+    judge("p99 beside copies / alone", slowdown, ..2.5);
+    let raised = copy_beside_clients(|cluster, node| {
         cluster.configure(node, "copy_bytes_per_second_min", 240 * MIB);
     });
+    // A fast host comes near that minimum by itself.
+    judge("rate with a higher minimum / without", raised.unwrap().0 / rate.min(160.0), 1.2..);
 }
 
-/// Prints the rate of copies while clients write at 70 % of the zone's speed, and what that does to their p99.
-fn copy_beside_clients(configure: impl Fn(&Cluster, &str)) {
+/// Returns the rate of copies while clients write at 70 % of the zone's speed, and by what factor their p99 grows.
+fn copy_beside_clients(configure: impl Fn(&Cluster, &str)) -> Option<(f64, f64)> {
     const ROUNDS: usize = 5;
     /// Within the 3 s of the clients: without them copies would run at full speed.
     const COPIED_FOR: Duration = Duration::from_millis(2_400);
     if is_night() && !needs::has_all("recovery_speed", &[Need::Tool("fio")]) {
-        return;
+        return None;
     }
     // More than all rounds copy at 320 MiB/s.
-    let Some((cluster, cold)) = zone_with_a_gap(3_840, configure) else { return };
+    let (cluster, cold) = zone_with_a_gap(3_840, configure)?;
     let (members, socket) = (cluster.members(), cluster.socket());
     let hold_copies = || drop(cluster.must(&["remirror", "limit", "--copy-rate", "1MiB"]));
     hold_copies();
@@ -173,4 +178,5 @@ fn copy_beside_clients(configure: impl Fn(&Cluster, &str)) {
     cluster.must(&["remirror", "limit", "--clear"]);
     cluster.wait_whole(WITHIN);
     cold.assert_content();
+    Some((rate, ratio))
 }

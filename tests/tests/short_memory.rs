@@ -28,11 +28,7 @@ fn group() -> Option<MemoryGroup> {
     let group = MemoryGroup::new(MEMORY_BYTES);
     group
         .map_err(|why| {
-            assert!(
-                std::env::var_os("ASHLAR_CI").is_none(),
-                "short memory cannot run in CI: {why}"
-            );
-            eprintln!("SKIP short memory: {why}");
+            ashlar_test_size::skip_outside_ci(&format!("short memory: {why}"));
         })
         .ok()
 }
@@ -122,8 +118,8 @@ fn a_daemon_that_is_short_of_memory_itself_does_not_wait_for_its_own_writes() {
         assert_eq!(daemon(&cluster), before, "the daemon was killed for its memory");
     } else {
         // Not a failure in CI: containers rarely grant this capability, whatever else they grant.
-        eprintln!(
-            "SKIP a daemon short of memory: CAP_SYS_RESOURCE is missing for the I/O flusher mark"
+        ashlar_test_size::skip(
+            "a daemon short of memory: CAP_SYS_RESOURCE is missing for the I/O flusher mark",
         );
     }
     end(cluster);

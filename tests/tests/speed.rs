@@ -1,8 +1,7 @@
 //! 4 KiB random writes and reads, by `ashlar bench` and by fio through NBD, with the CPU time of all
 //! processes per operation.
 //!
-//! Prints times but does not check them, because a loaded host would fail spuriously. Figures from a debug build are
-//! meaningless; select a release build with `ASHLAR_BIN`.
+//! A nightly run fails if deep queues gain too little. `cargo xtask compare` judges the rates themselves.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -13,6 +12,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use ashlar_tests::benchmark::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::sized;
@@ -25,6 +25,12 @@ fn seconds() -> u64 {
 /// The workloads: reads in percent, depth.
 const LOADS: [(u8, u32); 4] = [(0, 1), (0, 32), (100, 1), (100, 32)];
 
+fn judge_depths(rate_of: impl Fn((u8, u32)) -> f64) {
+    let [write, deep_write, read, deep_read] = LOADS.map(rate_of);
+    judge("writes at depth 32 / at depth 1", deep_write / write, 2.0..);
+    judge("reads at depth 32 / at depth 1", deep_read / read, 2.0..);
+}
+
 fn name(reads: u8) -> &'static str {
     if reads == 0 { "write" } else { "read" }
 }
@@ -35,7 +41,7 @@ fn every_workload_runs_through_the_library_and_reports_its_cost() {
     let mut cluster = Cluster::start_measured(&["--no-mount"]);
     cluster.must(&["volume", "create", "scratch", "--size", "256MiB"]);
     cluster.wait_whole(Duration::from_secs(60));
-    for (reads, depth) in LOADS {
+    judge_depths(|(reads, depth)| {
         let text = cluster.must(&[
             "bench",
             "scratch",
@@ -60,7 +66,8 @@ fn every_workload_runs_through_the_library_and_reports_its_cost() {
             report["latency"]["p50_micros"].as_f64().unwrap(),
             report["latency"]["p99_micros"].as_f64().unwrap(),
         );
-    }
+        report["iops"].as_f64().unwrap()
+    });
     let others = "bench scratch --overwrite --fill --flush --span 8MiB --seconds 1";
     cluster.must(&others.split(' ').collect::<Vec<_>>());
     cluster.stop();
@@ -75,7 +82,7 @@ fn fio_through_nbd_writes_reads_and_verifies() {
     let mut cluster = Cluster::start_measured(&["--no-mount"]);
     cluster.wait_whole(Duration::from_secs(60));
     let uri = format!("--uri=nbd+unix:///?socket={}", cluster.socket().display());
-    for (reads, depth) in LOADS {
+    judge_depths(|(reads, depth)| {
         let report = fio(&[
             &uri,
             &format!("--rw=rand{}", name(reads)),
@@ -91,7 +98,8 @@ fn fio_through_nbd_writes_reads_and_verifies() {
             side["clat_ns"]["percentile"]["50.000000"].as_f64().unwrap_or(0.0) / 1000.0,
         );
         assert!(side["total_ios"].as_u64().unwrap() > 0);
-    }
+        side["iops"].as_f64().unwrap()
+    });
     let verified = fio(&[&uri, "--rw=randwrite", "--iodepth=32", "--verify=crc32c", "--size=16m"]);
     assert_eq!(verified["jobs"][0]["error"], 0);
     cluster.stop();

@@ -124,8 +124,7 @@ mod tests {
         let content: Vec<u8> = (0..100).flat_map(|mark| [mark; 4096]).collect();
         file.write_at(&AlignedBuf::copied(&content), 0).unwrap();
         let Ok(mut ring) = ReadRing::new(file.fd().unwrap()) else {
-            assert!(std::env::var_os("ASHLAR_CI").is_none(), "CI needs io_uring");
-            return println!("SKIP: io_uring is refused");
+            return ashlar_test_size::skip_outside_ci("io_uring is refused");
         };
         // The last read extends past the end of the file.
         let mut reads = (0..100_usize).map(|nth| (nth, nth as u64 * 4096, 8192));

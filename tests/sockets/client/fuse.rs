@@ -134,7 +134,7 @@ fn hand_over_a_write(when: ClosedWhen) {
     let (device, mut submissions) = silent(1 << 20);
     let mounted = fuse::mount(device, &dir).unwrap();
     if !mounted.resends() {
-        return println!("SKIP: this kernel does not ask again");
+        return ashlar_test_size::skip("this kernel does not ask again");
     }
     let path = dir.join(fuse::FILE_NAME);
     let content = noise(3, 8192);

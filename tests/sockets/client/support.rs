@@ -208,8 +208,7 @@ pub(crate) fn have(needs: &[&str]) -> bool {
             }),
         };
         if !there {
-            assert!(std::env::var_os("ASHLAR_CI").is_none(), "CI must have {need}");
-            println!("SKIP: {need} is absent");
+            ashlar_test_size::skip_outside_ci(&format!("{need} is absent"));
             return false;
         }
     }

@@ -66,8 +66,7 @@ fn a_node_goes_on_without_a_store_that_fails_and_hurts_no_replica_of_the_other()
     }
     let disks = tempfile::tempdir().unwrap();
     let Some(mount) = Mount::tmpfs(&disks.path().join("2/two"), 320) else {
-        assert!(std::env::var_os("CI").is_none(), "cannot mount");
-        eprintln!("SKIP: this test mounts a file system");
+        ashlar_test_size::skip_outside_ci("this test mounts a file system");
         return;
     };
     let root = disks.path().display();

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ashlar_tests::benchmark::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::writer::Writer;
 use ashlar_tests::{is_night, needs, sized, wait};
@@ -46,7 +47,7 @@ fn print_row(what: &str, before: &str, with: &str) {
 #[ignore = "slow"]
 fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
     if !is_night() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     if !needs::has_all("many chunks", &[needs::Need::Fuse]) {
         return;
@@ -55,7 +56,7 @@ fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
     create(&cluster, "written", 1);
     cluster.must(&["attach", "written"]);
     let file = cluster.fuse_file("written");
-    create_idle(&cluster, "few", if is_night() { 100 } else { 10 });
+    create_idle(&cluster, "few", 100);
     let elections = Elections::watch(&cluster);
     let (load_before, [median_before, most_before, longest_before]) =
         (idle_load(&cluster), write(&file));
@@ -84,6 +85,7 @@ fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
     print_time("until all replicas are created", None, created);
     print_time("from the start of a killed node until all are whole", None, restarted);
     print_time("the same after it was away for 6 s", None, returned);
+    judge("median write with them / before", median.div_duration_f64(median_before), ..2.0);
     cluster.wait_whole(within());
     elections.assert_none();
 }

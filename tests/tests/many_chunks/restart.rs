@@ -107,7 +107,7 @@ fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
 fn nodes_with_all_the_replicas_that_they_may_have_come_back_and_take_no_more() {
     let replicas: u64 = 300_000;
     if !is_full_size() {
-        return;
+        return ashlar_test_size::skip_until_night();
     }
     let cluster = large_zone();
     // A volume has at most 65,536 chunks.

@@ -336,7 +336,7 @@ fn succeeds(program: &str, arguments: &[&str]) -> bool {
 #[ignore = "slow"]
 fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
     if !succeeds("docker-compose", &["version"]) {
-        eprintln!("SKIP compose: no docker-compose in the path");
+        ashlar_test_size::skip("compose: no docker-compose in the path");
         return;
     }
     // A starting container briefly inherits the mounts of other tests, which then cannot unmount them.
@@ -354,7 +354,7 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
     assert_eq!(parts, builders + 1, "a part that is started alone has an old image, or none");
     take_a_file_for_another_size(&project);
     if !succeeds("docker", &["info"]) {
-        eprintln!("SKIP compose: no Docker engine answers; the file itself is in order");
+        ashlar_test_size::skip("compose: no Docker engine answers; the file itself is in order");
         return;
     }
     let image =

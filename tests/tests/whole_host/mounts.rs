@@ -562,8 +562,8 @@ fn a_closed_terminal_ends_a_cluster_as_ctrl_c_does() {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
     if u64::from_str_radix(ignored.trim(), 16).unwrap() & 1 << (Signal::SIGHUP as u32 - 1) != 0 {
-        return eprintln!(
-            "SKIP closed terminal: under `nohup`, `dev` ignores SIGHUP as this process does"
+        return ashlar_test_size::skip(
+            "closed terminal: under `nohup`, `dev` ignores SIGHUP as this process does",
         );
     }
     let mut cluster = Cluster::start(&["--nodes", "3"]);

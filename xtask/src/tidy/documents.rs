@@ -1,7 +1,8 @@
 //! Checks documents against the tree: one title per page, and no link or reference to a missing file.
 //!
 //! `ARCHITECTURE.md`, `README.md` and `CONTRIBUTING.md` name files in backticks; each must exist, and a
-//! test named `path.rs::test_name` must be in that file. Other pages are only checked for their links.
+//! test named `path.rs::test_name` must be in that file. No test that `ARCHITECTURE.md` cites may be ignored.
+//! Other pages are only checked for their links.
 
 use std::path::Path;
 
@@ -102,9 +103,15 @@ fn check_named(file: &SourceFile, named: &str, files: &[SourceFile], report: &mu
         report.problems.push(format!("{}: names {path}, which does not exist", file.path));
         return;
     };
-    let Some(test) = test else { return };
-    let name = test.rsplit("::").next().unwrap_or(test);
-    if !target.text.contains(&format!("fn {name}")) {
+    let name = test.and_then(|test| test.rsplit("::").next()).unwrap_or_default();
+    let mut ignored =
+        target.text.split("#[ignore").skip(1).filter_map(|rest| rest.split_once("fn "));
+    if file.path == "ARCHITECTURE.md" && ignored.any(|(_, rest)| rest.starts_with(name)) {
+        report
+            .problems
+            .push(format!("{}: cites {named}, which CI does not run in full", file.path));
+    }
+    if test.is_some() && !target.text.contains(&format!("fn {name}")) {
         report.problems.push(format!("{}: names {named}, but {path} has no such test", file.path));
     }
 }
@@ -115,7 +122,8 @@ mod tests {
 
     fn problems_of(path: &str, text: &str) -> Vec<String> {
         let file = |path: &str, text: &str| SourceFile { path: path.into(), text: text.into() };
-        let files = [file(path, text), file("a/src/lib.rs", "//! A.\nfn it_holds() {}\n")];
+        let slow = file("a/slow.rs", "#[ignore]\nfn slow() {}\nfn quick() {}\n");
+        let files = [file(path, text), slow, file("a/src/lib.rs", "//! A.\nfn it_holds() {}\n")];
         let mut report = TidyReport::default();
         check(&crate::repository(), &files, &mut report);
         report.problems
@@ -132,6 +140,12 @@ mod tests {
     fn a_link_to_nothing_is_refused() {
         assert!(problems_of("docs/x.md", "# X\n[a](design.md#words) [b](https://x)\n").is_empty());
         assert_eq!(problems_of("docs/x.md", "# X\n[a](no-such-page.md)\n").len(), 1);
+    }
+
+    #[test]
+    fn a_cited_test_that_is_ignored_is_refused() {
+        let found = |test| problems_of("ARCHITECTURE.md", &format!("# X\n`a/slow.rs{test}`")).len();
+        assert_eq!(["::quick", "::slow", ""].map(found), [0, 1, 1]);
     }
 
     #[test]

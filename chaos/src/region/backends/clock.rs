@@ -145,11 +145,7 @@ mod tests {
     #[test]
     fn a_process_has_the_time_that_its_file_names() {
         if let Some(missing) = ClockControl::missing() {
-            assert!(
-                std::env::var_os("ASHLAR_CI").is_none(),
-                "clock faults are required, but unavailable"
-            );
-            eprintln!("SKIP clocks: {missing}");
+            ashlar_test_size::skip_outside_ci(&format!("clocks: {missing}"));
             return;
         }
         let folder = tempfile::tempdir().unwrap();

@@ -247,11 +247,9 @@ mod tests {
             let is_able = nix::unistd::geteuid().is_root()
                 && ["ip", "iptables", "nsenter"].into_iter().all(is_there);
             if !is_able {
-                assert!(
-                    std::env::var_os("ASHLAR_CI").is_none(),
-                    "packet delays are required, but unavailable"
+                ashlar_test_size::skip_outside_ci(
+                    "delays: not root, or no ip, iptables or nsenter",
                 );
-                eprintln!("SKIP delays: not root, or no ip, iptables or nsenter");
                 return None;
             }
             let name = format!("ashlar-chaos-{test}-{}", std::process::id());

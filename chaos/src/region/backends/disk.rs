@@ -215,11 +215,7 @@ mod tests {
             let is_able = nix::unistd::geteuid().is_root()
                 && ["/dev/loop-control", "/dev/fuse"].iter().all(|path| Path::new(path).exists());
             if !is_able {
-                assert!(
-                    std::env::var_os("ASHLAR_CI").is_none(),
-                    "disk faults are required, but unavailable"
-                );
-                eprintln!("SKIP disks: not root, or no loop devices or FUSE");
+                ashlar_test_size::skip_outside_ci("disks: not root, or no loop devices or FUSE");
                 return None;
             }
             let folder = tempfile::tempdir().unwrap();

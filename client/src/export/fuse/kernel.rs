@@ -182,7 +182,7 @@ mod tests {
         let has_helper = Command::new(HELPER).arg("--version").output().is_ok();
         let mounted = has_helper.then(|| Kernel::mount(folder.path(), "ashlar-test", false));
         let Some(Ok(kernel)) = mounted else {
-            return println!("SKIP: this user cannot mount a FUSE file system");
+            return ashlar_test_size::skip("this user cannot mount a FUSE file system");
         };
         drop(kernel);
         let dead = std::fs::metadata(folder.path()).unwrap_err();

@@ -45,8 +45,7 @@ impl Live {
     fn read_through_ring(&mut self, clock: Arc<dyn Clock>) -> bool {
         self.ring = self.opened.store.read_through_ring(clock);
         if self.ring.is_none() {
-            assert!(std::env::var_os("ASHLAR_CI").is_none(), "CI needs io_uring and O_DIRECT");
-            println!("SKIP: no io_uring, or no O_DIRECT");
+            ashlar_test_size::skip_outside_ci("no io_uring, or no O_DIRECT");
         }
         self.ring.is_some()
     }
