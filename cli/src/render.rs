@@ -132,18 +132,8 @@ pub(crate) fn counted<N: Display + PartialEq + From<u8>>(
 
 /// Formats a time for tables, in UTC: `2026-12-24 08:47:56 UTC`.
 pub(crate) fn date(unix_millis: u64) -> String {
-    let seconds = unix_millis / 1_000;
-    // Count from 1 March of year 0, so that a leap day is the last day of its year.
-    let days = seconds / 86_400 + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = era * 400 + year + u64::from(month <= 2);
-    let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
+    chrono::DateTime::from_timestamp((unix_millis / 1_000).cast_signed(), 0)
+        .map_or_else(|| format!("{unix_millis} ms after 1970"), |time| time.to_string())
 }
 
 #[cfg(test)]

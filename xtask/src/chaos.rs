@@ -21,7 +21,6 @@ use scenarios::ListedScenario;
 use table::{ChaosRow, ChaosTable, RunOutcome};
 
 mod containers;
-mod plot;
 mod regions;
 pub(crate) mod released;
 mod scenarios;
@@ -116,8 +115,8 @@ pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
     }
     if options.page {
         let repository = crate::repository();
-        fs::write(repository.join(DRAWING), plot::svg(&table)).context("write the chart")?;
-        PAGE.write(&repository, &format!("{}\n{DRAWING_ON_PAGE}\n", table.markdown()))?;
+        fs::write(repository.join(DRAWING), table.svg()).context("write the chart")?;
+        PAGE.write(&repository, &format!("{}\n{DRAWING_ON_PAGE}\n", table.summary()))?;
     }
     Ok(crate::exit_code(table.rows.iter().all(|row| !row.outcome.is_failure())))
 }

@@ -16,7 +16,6 @@ use loads::{BenchLoad, BenchRun, LOADS, RUN_TIME};
 use subjects::Subjects;
 use table::{CompareRow, CompareTable, PreviousRatios};
 
-mod bars;
 mod ceph;
 mod fio;
 pub(crate) mod floor;

@@ -44,7 +44,7 @@ usage: cargo xtask <command>
                                      installed, each load in N turns (3); replicas are in FOLDER (/dev/shm); --json
                                      keeps the result, --before fails if a ratio is 10 % worse than in such a file,
                                      --page updates docs/performance.md; --binary is measured instead of a release build
-  ladder [--turns N] [--dir FOLDER] [--page]
+  ladder [--turns N] [--dir FOLDER]
                                      where the CPU time of a write goes: each stage alone, beside a whole zone
   floor [--turns N] [--binary FILE] [--page]
                                      the same loads on a bare replicator without a protocol, beside a whole zone

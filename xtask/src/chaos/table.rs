@@ -75,15 +75,31 @@ impl ChaosTable {
         self.rows.iter().find(|row| row.scenario == scenario && row.backend == backend)
     }
 
+    /// The longest stall of each run, as a chart.
+    pub(super) fn svg(&self) -> String {
+        let backends = self.backends();
+        let stalls =
+            |name| (name, backends.iter().map(|kind| self.row(name, *kind)?.stall).collect());
+        let rows: Vec<_> = self.scenarios().into_iter().map(stalls).collect();
+        let names: Vec<_> = backends.iter().map(|kind| kind.name()).collect();
+        ashlar_plot::bars("Longest stall of each scenario", "s", &names, &rows)
+    }
+
+    /// How many runs passed and failed, and on what.
+    pub(super) fn summary(&self) -> String {
+        let passed = self.rows.iter().filter(|row| row.outcome == RunOutcome::Passed).count();
+        let failed = self.rows.iter().filter(|row| row.outcome.is_failure()).count();
+        format!(
+            "{passed} runs passed, {failed} failed. The backends run side by side, on regions of {SIZE}. \
+             `ten-thousand-volumes` runs alone, and so do outages, on larger regions. {}.\n",
+            self.host
+        )
+    }
+
     /// As Markdown.
     pub(super) fn markdown(&self) -> String {
         let backends = self.backends();
-        let mut text = format!(
-            "The backends run side by side, on regions of {SIZE}. `ten-thousand-volumes` runs alone, and so do outages, \
-             on larger regions. {}.\n\n\
-             | scenario |",
-            self.host
-        );
+        let mut text = format!("{}\n| scenario |", self.summary());
         for backend in &backends {
             write!(text, " {} | longest stall | time |", backend.name()).ok();
         }
@@ -158,11 +174,11 @@ fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
 
     /// Two scenarios, each on two kinds of regions.
-    pub(crate) fn table() -> ChaosTable {
+    fn table() -> ChaosTable {
         let row = |scenario: &str, backend, outcome, stall| ChaosRow {
             scenario: scenario.to_owned(),
             backend,

@@ -4,25 +4,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 
+use super::CompareOptions;
 use super::loads::{BenchLoad, BenchRun, LOADS};
 use super::subjects::Subjects;
 use super::table::{median, sorted};
-use super::{CompareOptions, bars};
-use crate::figures::FiguresPage;
 use crate::{host, programs};
-
-/// The page that receives the table.
-pub(crate) const PAGE: FiguresPage =
-    FiguresPage { path: "docs/performance.md", command: "cargo xtask ladder --page" };
-
-/// Path of the chart.
-const DRAWING: &str = "docs/write-cost.svg";
 
 /// Arguments of the ladder, in the order in which they are run.
 const STAGES: [&str; 6] = ["checksum", "framing", "fan-out", "store", "nbd", "fuse"];
@@ -55,6 +46,7 @@ struct Column {
 /// The same as for `cargo xtask compare`.
 pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     ensure!(options.json.is_none() && options.before.is_none(), "only `compare` keeps results");
+    ensure!(!options.page, "no page shows the ladder");
     ensure!(options.binary.is_none(), "the stages and the zone must be built alike: no --binary");
     super::tools::check_tools()?;
     let (ashlar, ladder) =
@@ -75,11 +67,6 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     let figures = markdown(&host::describe(subjects.folder()), &columns);
     let figures = options.with_binary_named(&figures);
     print!("{figures}");
-    if options.page {
-        PAGE.write(&crate::repository(), &figures)?;
-        let bars: Vec<_> = columns.iter().map(|column| (column.load, column.parts())).collect();
-        fs::write(crate::repository().join(DRAWING), bars::svg(&bars)).context(DRAWING)?;
-    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -63,7 +63,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     // Checks a running region from outside: its API, and volumes through the client library.
-    ("ashlar-chaos", &["ashlar-proto", "ashlar-env", "ashlar-client"]),
+    ("ashlar-chaos", &["ashlar-proto", "ashlar-env", "ashlar-client", "ashlar-plot"]),
     (
         "ashlar-cli",
         &[
@@ -76,6 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-sim",
             "ashlar-bench",
             "ashlar-chaos",
+            "ashlar-plot",
         ],
     ),
     // Shares histories and their checker with `ashlar chaos`. `sockets` and `power_cut` run members and nodes
@@ -99,7 +100,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (FOR_ALL_TESTS, &[]),
-    ("xtask", &[]),
+    ("ashlar-plot", &[]),
+    ("xtask", &["ashlar-plot"]),
 ];
 
 /// The tests of any crate may import this one.
