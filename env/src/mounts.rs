@@ -4,6 +4,49 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+/// A line of the kernel's table of mounts (proc_pid_mountinfo(5)).
+#[derive(Debug)]
+pub struct MountEntry {
+    /// Device number of the file system, `major:minor`: the same in all mount namespaces.
+    pub number: String,
+    /// The mount point.
+    pub dir: PathBuf,
+    /// The device, or a name that the file system chose.
+    pub source: PathBuf,
+    /// Type of the file system.
+    pub kind: String,
+    options: String,
+}
+
+impl MountEntry {
+    fn parse(line: &[u8]) -> Option<Self> {
+        let text = |field| String::from_utf8_lossy(field).into_owned();
+        let mut fields = line.split(|byte| *byte == b' ');
+        let (number, dir) = (text(fields.nth(2)?), unescaped(fields.nth(1)?));
+        fields.find(|field| field == b"-")?;
+        let (kind, source) = (text(fields.next()?), unescaped(fields.next()?));
+        Some(Self { number, dir, source, kind, options: text(fields.next().unwrap_or_default()) })
+    }
+
+    /// Whether the file system, as opposed to the mount point, has this option.
+    #[must_use]
+    pub fn has_option(&self, option: &str) -> bool {
+        self.options.split(',').any(|given| given == option)
+    }
+}
+
+/// The mounts that a process sees, oldest first, given its folder in `/proc`. Empty if it has ended.
+pub fn of_process(process: impl AsRef<Path>) -> Vec<MountEntry> {
+    let table = std::fs::read(process.as_ref().join("mountinfo")).unwrap_or_default();
+    table.split(|byte| *byte == b'\n').filter_map(MountEntry::parse).collect()
+}
+
+/// The topmost mount at a folder, given by its full path. A stuck file system cannot block this.
+#[must_use]
+pub fn at(dir: &Path) -> Option<MountEntry> {
+    of_process("/proc/self").into_iter().rfind(|mount| mount.dir == dir)
+}
+
 /// The mount point of the file system that holds `path`, or would if it were created.
 #[must_use]
 pub fn mount_point_of(path: &Path) -> Option<PathBuf> {
@@ -60,6 +103,16 @@ fn unescaped(mut field: &[u8]) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mount_is_read_whatever_bytes_its_folder_has() {
+        let line = b"30 22 7:1 / /a\\040-\\040\xff rw shared:1 - xfs /dev/loop1 ro,nouuid";
+        let mount = MountEntry::parse(line).unwrap();
+        assert_eq!(mount.dir.as_os_str().as_encoded_bytes(), b"/a - \xff");
+        assert_eq!((&*mount.number, &*mount.kind), ("7:1", "xfs"));
+        assert_eq!(mount.source, Path::new("/dev/loop1"));
+        assert!(mount.has_option("ro") && !mount.has_option("rw"));
+    }
 
     #[test]
     fn a_path_belongs_to_the_deepest_mount_point_above_it() {

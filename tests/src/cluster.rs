@@ -11,6 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use ashlar_env::mounts;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
@@ -414,7 +415,8 @@ impl Drop for Cluster {
         // Also needed after a power failure: the mounts of a dead daemon stay until they are
         // removed.
         let folder = self.folder();
-        for mount_point in mounts().iter().rev().filter(|path| path.starts_with(&folder)) {
+        let points = mounts::of_process("/proc/self").into_iter().rev().map(|mount| mount.dir);
+        for mount_point in points.filter(|path| path.starts_with(&folder)) {
             Command::new("umount").args(["-l"]).arg(mount_point).status().ok();
         }
         if std::thread::panicking() {
@@ -480,11 +482,5 @@ fn is_alive(pid: Pid) -> bool {
 /// Whether this path is a mount point.
 #[must_use]
 pub fn is_mounted(path: &Path) -> bool {
-    mounts().iter().any(|mount_point| mount_point == path)
-}
-
-/// All mount points, in the order of mounting.
-fn mounts() -> Vec<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    mounts.lines().filter_map(|line| Some(line.split(' ').nth(1)?.into())).collect()
+    mounts::at(path).is_some()
 }

@@ -253,6 +253,5 @@ async fn run(layout: &Layout, cluster: &ClusterSpec, arguments: &[&str]) -> Resu
 }
 
 fn is_mounted(place: &Path) -> bool {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    mounts.lines().any(|line| line.split(' ').nth(1) == place.to_str())
+    ashlar_env::mounts::at(place).is_some()
 }

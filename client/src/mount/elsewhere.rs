@@ -3,7 +3,6 @@
 //!
 //! Best effort: processes that this one may not inspect are skipped.
 
-use super::filesystem::MountEntry;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -52,15 +51,15 @@ pub(super) fn mounts_of(device: &Path) -> Vec<ForeignMount> {
         else {
             continue;
         };
-        let read = |name| std::fs::read_to_string(process.join(name));
+        let table = ashlar_env::mounts::of_process(&process);
         // Empty if the process has just ended; another one may be in the same namespace.
-        let Some(table) = read("mountinfo").ok().filter(|table| !table.is_empty()) else {
+        if table.is_empty() {
             continue;
-        };
+        }
         seen.insert(namespace);
-        let mounts =
-            table.lines().filter_map(MountEntry::parse).filter(|mount| mount.number == number);
-        let name = read("comm").unwrap_or_default().trim().to_owned();
+        let mounts = table.into_iter().filter(|mount| mount.number == number);
+        let name =
+            std::fs::read_to_string(process.join("comm")).unwrap_or_default().trim().to_owned();
         found.extend(mounts.map(|mount| ForeignMount { dir: mount.dir, pid, name: name.clone() }));
     }
     found

@@ -2,6 +2,7 @@
 
 use super::MountFailure;
 use super::loopdev::HeldLoopDevice;
+use ashlar_env::mounts::{self, MountEntry};
 use ashlar_env::syscall::retry_on_eintr;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -144,10 +145,8 @@ pub(super) fn make(
 
 /// Whether the file system at a folder is mounted without journal replay.
 pub(super) fn skips_journal(dir: &Path) -> bool {
-    let table = mount_table();
-    let options = mounted_at_path(&table, dir).map(|mount| mount.options).unwrap_or_default();
     // Both file systems show this name, whichever option was given.
-    options.split(',').any(|option| option == "norecovery")
+    mounts::at(dir).is_some_and(|mount| mount.has_option("norecovery"))
 }
 
 /// Discards the whole device and its page cache: it reads as zero. Refused while another process, `mkfs` included,
@@ -243,77 +242,33 @@ pub(super) fn syncfs_in_subprocess(dir: &Path) -> io::Result<()> {
 /// Whether something is mounted at a folder, given by its full path. Reads only the mount table, so that a stuck
 /// file system cannot block it.
 pub(super) fn is_mounted(dir: &Path) -> bool {
-    mounted_at_path(&mount_table(), dir).is_some()
+    mounts::at(dir).is_some()
 }
 
 /// Source and type of the topmost mount at a folder.
 pub(super) fn mounted_at(dir: &Path) -> Option<(PathBuf, String)> {
-    let table = mount_table();
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let found = mounted_at_path(&table, &dir)?;
-    Some((found.source, found.kind.to_owned()))
+    let found = mounts::at(&dir)?;
+    Some((found.source, found.kind))
 }
 
 /// Mount points of these devices.
 pub(super) fn mounted_from(devices: &[impl AsRef<Path>]) -> Vec<PathBuf> {
-    let table = mount_table();
-    let is_ours =
-        |mount: &MountEntry<'_>| devices.iter().any(|device| device.as_ref() == mount.source);
-    table.lines().filter_map(MountEntry::parse).filter(is_ours).map(|mount| mount.dir).collect()
+    let is_ours = |mount: &MountEntry| devices.iter().any(|device| device.as_ref() == mount.source);
+    mounts::of_process("/proc/self").into_iter().filter(is_ours).map(|mount| mount.dir).collect()
 }
 
 /// Mount points within a folder, given by its full path.
 pub(super) fn mounted_below(dir: &Path) -> Vec<PathBuf> {
-    let table = mount_table();
-    let dirs = table.lines().filter_map(MountEntry::parse).map(|mount| mount.dir);
+    let dirs = mounts::of_process("/proc/self").into_iter().map(|mount| mount.dir);
     dirs.filter(|place| place != dir && place.starts_with(dir)).collect()
 }
 
 /// Device number (major, minor) of the file system that is mounted at a folder, given by its full path.
 pub(super) fn number_of_mount(dir: &Path) -> Option<(u32, u32)> {
-    let table = mount_table();
-    let (major, minor) = mounted_at_path(&table, dir)?.number.split_once(':')?;
+    let number = mounts::at(dir)?.number;
+    let (major, minor) = number.split_once(':')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
-}
-
-/// The mount table of this process.
-fn mount_table() -> String {
-    std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()
-}
-
-fn mounted_at_path<'a>(table: &'a str, dir: &Path) -> Option<MountEntry<'a>> {
-    table.lines().rev().filter_map(MountEntry::parse).find(|mount| mount.dir == dir)
-}
-
-/// A line of the kernel's table of mounts (proc_pid_mountinfo(5)).
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct MountEntry<'a> {
-    /// Device number of the file system, `major:minor`: the same in all mount namespaces.
-    pub(super) number: &'a str,
-    pub(super) dir: PathBuf,
-    source: PathBuf,
-    kind: &'a str,
-    /// Options of the file system, as opposed to those of the mount point.
-    options: &'a str,
-}
-
-impl<'a> MountEntry<'a> {
-    pub(super) fn parse(line: &'a str) -> Option<Self> {
-        let (place, rest) = line.split_once(" - ")?;
-        let (mut place, mut rest) = (place.split(' ').skip(2), rest.split(' '));
-        let (number, _root, dir) = (place.next()?, place.next()?, unescape(place.next()?).into());
-        let (kind, source) = (rest.next()?, unescape(rest.next()?).into());
-        Some(Self { number, dir, source, kind, options: rest.next().unwrap_or_default() })
-    }
-}
-
-/// Decodes the octal escapes of blanks and backslashes.
-fn unescape(text: &str) -> String {
-    ["\\040:\u{20}", "\\011:\t", "\\012:\n", "\\134:\\"]
-        .iter()
-        .fold(text.to_owned(), |text, pair| {
-            pair.split_once(':').map_or(text.clone(), |(from, to)| text.replace(from, to))
-        })
 }
 
 #[cfg(test)]
@@ -340,18 +295,5 @@ mod tests {
         assert_eq!(FileSystem::Xfs.next_options(Errno::EINVAL, false), ["nouuid"]);
         assert_eq!(FileSystem::Ext4.next_options(Errno::EROFS, true), ["noload"]);
         assert!(FileSystem::Ext4.next_options(Errno::EROFS, false).is_empty());
-    }
-
-    #[test]
-    fn the_topmost_mount_of_a_folder_is_found_blanks_included() {
-        let table = "\
-22 1 8:1 / / rw - ext4 /dev/sda1 rw
-30 22 7:0 / /mnt/a\\040b rw,noatime shared:1 - ext4 /dev/loop0 rw
-31 22 7:1 / /mnt/a\\040b rw - xfs /dev/loop1 rw
-";
-        let found = mounted_at_path(table, Path::new("/mnt/a b")).unwrap();
-        assert_eq!((found.source, found.kind), (PathBuf::from("/dev/loop1"), "xfs"));
-        assert_eq!(found.number, "7:1");
-        assert_eq!(mounted_at_path(table, Path::new("/mnt")), None);
     }
 }

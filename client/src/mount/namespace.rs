@@ -11,7 +11,7 @@
 //!
 //! Without the necessary privilege the process is not isolated; only root mounts volumes.
 
-use super::filesystem::{self, MountEntry};
+use super::filesystem;
 use crate::fd_passing;
 use ashlar_env::task::spawn_thread;
 use nix::errno::Errno;
@@ -174,8 +174,8 @@ fn has_moved(led_to: &(PathBuf, (u64, u64))) -> bool {
 /// Unmounts everything that does not lead to a `needed` path, so that this process does not keep it in use.
 fn unmount_others(needed: &[PathBuf]) {
     // `thread-self`, because `/proc/self` shows the namespace of the first thread.
-    let table = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
-    for dir in table.lines().rev().filter_map(MountEntry::parse).map(|mount| mount.dir) {
+    let table = ashlar_env::mounts::of_process("/proc/thread-self");
+    for dir in table.into_iter().rev().map(|mount| mount.dir) {
         let is_needed = needed.iter().any(|path| path.starts_with(&dir))
             || KERNEL_FILE_SYSTEMS.iter().any(|of_kernel| dir.starts_with(of_kernel));
         if !is_needed && let Err(error) = umount2(&dir, MntFlags::MNT_DETACH) {

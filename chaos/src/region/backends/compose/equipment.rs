@@ -112,11 +112,10 @@ impl FaultyDisk {
         let Some(root) = self.open().ok().and_then(|root| root.metadata().ok()) else {
             return false;
         };
-        let mount = format!(" {}:{} / {DISK} ", major(root.dev()), minor(root.dev()));
+        let number = format!("{}:{}", major(root.dev()), minor(root.dev()));
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let mut mounts =
-            processes.filter_map(|it| fs::read_to_string(it.path().join("mountinfo")).ok());
-        mounts.any(|mounts| mounts.contains(&mount))
+        let mut mounts = processes.flat_map(|it| ashlar_env::mounts::of_process(it.path()));
+        mounts.any(|mount| mount.number == number && mount.dir.as_os_str() == DISK)
     }
 }
 
