@@ -1,52 +1,23 @@
-//! `ashlar attach`: attaches a volume to this host.
-//!
-//! Each attachment has a daemon (`client/src/daemon.rs`) and a folder. This file finds the folder and starts the
-//! daemon in the background, or runs it with `--foreground`. All folders are below one folder of the host, where
-//! `mount` and `detach` find an attachment by the volume's id or name.
+//! `ashlar attach`: attaches a volume to this host (`host/src/attach.rs`), or is its daemon with `--foreground`.
 
-use std::fs::{self, OpenOptions};
-use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
-use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
 
-use ashlar_client::WaitPolicy;
-use ashlar_client::daemon::{
-    self, DaemonConfig, DaemonError, DaemonReport, DaemonStatus, Shutdown, StateError,
-};
-use ashlar_client::holder::{self, HolderCommand, HolderStatus};
+use ashlar_client::daemon::{self, DaemonConfig, DaemonReport, DaemonStatus, Shutdown};
+use ashlar_host::internal::{self, below, client_name, from_daemon};
+pub(crate) use ashlar_host::internal::{SilentDaemon, is_starting, unserved};
+use ashlar_host::{AttachOptions, Host};
 use ashlar_proto::v1;
 use serde::Serialize;
 
-use crate::connect::{self, ZoneClient};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::process::StopSignals;
 use crate::render::{Renderer, Show, columns};
-use crate::{completion, dev, duration, logging, process, size};
-
-mod log;
-
-use log::LOG;
-
-/// Folder of all attachments, except in a cluster of `ashlar dev`.
-const HOST_FOLDER: &str = "/var/lib/ashlar/attach";
+use crate::{completion, connect, dev, duration, logging, process, size};
 
 /// Environment variable that sets the folder of all attachments.
 const FOLDER_VARIABLE: &str = "ASHLAR_ATTACH_DIR";
-
-/// Timeout for a background daemon to start serving; the attach call itself waits for nodes.
-const SERVES_WITHIN: Duration = Duration::from_secs(45);
-
-/// Status polling interval during that wait.
-const CHECK_EVERY: Duration = Duration::from_millis(20);
-
-/// Maximum concurrent status requests. Daemons usually hang together, and each takes seconds to time out.
-const ASKED_MAX: usize = 64;
 
 /// The folder of this host's attachments.
 #[derive(Debug, Clone, clap::Args)]
@@ -61,9 +32,9 @@ pub(crate) struct AttachFolder {
 pub(crate) struct AttachArgs {
     /// Id or name of the volume.
     #[arg(add = completion::volumes())]
-    pub(crate) volume: String,
+    volume: String,
     #[command(flatten)]
-    pub(crate) place: AttachFolder,
+    place: AttachFolder,
     /// Path of the NBD socket (default: in the attachment's folder).
     #[arg(long, value_name = "SOCKET")]
     nbd: Option<PathBuf>,
@@ -79,7 +50,7 @@ pub(crate) struct AttachArgs {
     no_fuse: bool,
     /// Attach read-only, even if another client has the volume attached. Reads see all of its acknowledged writes.
     #[arg(long, conflicts_with_all = ["force", "old_client_fenced"])]
-    pub(crate) read_only: bool,
+    read_only: bool,
     /// Take over the volume and fence its current client. Readers are not affected.
     #[arg(long)]
     force: bool,
@@ -105,65 +76,23 @@ pub(crate) struct AttachArgs {
 }
 
 impl AttachArgs {
-    /// Default arguments.
-    pub(crate) fn plain(volume: &str, place: &AttachFolder, read_only: bool) -> Self {
-        Self {
-            volume: volume.to_owned(),
-            place: place.clone(),
-            nbd: None,
-            nbd_listen: None,
-            insecure: false,
-            no_fuse: false,
-            read_only,
-            force: false,
-            old_client_fenced: false,
-            error_after: None,
-            foreground: false,
-            dry_run: false,
-            unattended: false,
-            resume: false,
-        }
-    }
-
-    /// Command line of an unattended daemon with these arguments; independent of the working folder. With `resume`, it
-    /// never takes the volume from another client.
-    fn of_daemon(&self, global: &GlobalArgs, resume: bool) -> Result<Vec<String>, Failure> {
-        let absolute = |path: &Path| {
-            let absolute = std::path::absolute(path).map(|path| path.display().to_string());
-            absolute.map_err(|error| {
-                Failure::new(FailureKind::Error, format!("find {}", path.display())).because(error)
-            })
-        };
-        let mut arguments = vec!["attach".to_owned()];
-        let mut option = |name: &str, value: Option<String>| {
-            arguments.extend(value.into_iter().flat_map(|value| [name.to_owned(), value]));
-        };
-        option("--endpoint", Some(ZoneClient::find(global)?.endpoints().join(",")));
-        option("--state", Some(absolute(&self.place.root(global))?));
-        option("--nbd", self.nbd.as_deref().map(absolute).transpose()?);
-        option("--nbd-listen", self.nbd_listen.map(|address| address.to_string()));
-        let within = |millis| if millis == 0 { "never".to_owned() } else { format!("{millis}ms") };
-        option("--error-after", self.error_after.map(within));
-        let flags = [
-            (true, "--foreground"),
-            (true, "--unattended"),
-            (resume, "--resume"),
-            (self.insecure, "--insecure"),
-            (self.no_fuse, "--no-fuse"),
-            (self.read_only, "--read-only"),
-            (self.force && !resume, "--force"),
-            (self.old_client_fenced && !resume, "--old-client-fenced"),
-        ];
-        arguments.extend(flags.iter().filter(|(set, _)| *set).map(|(_, flag)| (*flag).to_owned()));
-        // A name may begin with a dash.
-        arguments.extend(["--".to_owned(), self.volume.clone()]);
-        Ok(arguments)
+    fn options(&self) -> AttachOptions {
+        let mut options = AttachOptions::new(&self.volume);
+        options.nbd = self.nbd.clone();
+        options.nbd_listen = self.nbd_listen;
+        options.insecure = self.insecure;
+        options.no_fuse = self.no_fuse;
+        options.read_only = self.read_only;
+        options.force = self.force;
+        options.old_client_fenced = self.old_client_fenced;
+        options.error_after = self.error_after;
+        options
     }
 }
 
 impl AttachFolder {
     /// The default location, for commands without the option.
-    fn of_host() -> Self {
+    pub(crate) fn of_host() -> Self {
         let named = std::env::var_os(FOLDER_VARIABLE).filter(|folder| !folder.is_empty());
         Self { state: named.map(PathBuf::from) }
     }
@@ -173,37 +102,13 @@ impl AttachFolder {
         self.state
             .clone()
             .or_else(|| dev::attach_folder(global))
-            .unwrap_or_else(|| PathBuf::from(HOST_FOLDER))
+            .unwrap_or_else(|| PathBuf::from(Host::ATTACHMENTS))
     }
 
-    /// The folder of the volume's attachment; it need not exist yet.
-    fn folder(&self, global: &GlobalArgs, volume: &str) -> Result<PathBuf, Failure> {
-        let root = self.root(global);
-        if let Some(folder) = daemon::find(&root, volume) {
-            return Ok(folder);
-        }
-        let name = folder_name(volume).ok_or_else(|| {
-            Failure::new(FailureKind::Usage, format!("attach volume {volume}"))
-                .because("not a valid volume id or name")
-        })?;
-        Ok(root.join(name))
+    /// This host, with its attachments in that folder.
+    pub(crate) fn host(&self, global: &GlobalArgs) -> Host {
+        connect::host(global, None).attachments(self.root(global))
     }
-}
-
-/// Prefix for volume names that would make the folder hidden or escape its parent. Not valid in a volume name.
-const DOT_MARK: &str = "+";
-
-/// Name of a volume's attachment folder. Defined for every valid volume name.
-fn folder_name(volume: &str) -> Option<String> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let mark = if volume.starts_with('.') { DOT_MARK } else { "" };
-    (!volume.is_empty() && volume.chars().all(plain)).then(|| format!("{mark}{volume}"))
-}
-
-/// The volume id or name, as the user gave it, that an attachment folder belongs to.
-pub(crate) fn volume_of(folder: &Path) -> String {
-    let name = folder.file_name().unwrap_or_default().to_string_lossy();
-    name.strip_prefix(DOT_MARK).unwrap_or(&name).to_owned()
 }
 
 /// Attaches a volume.
@@ -221,7 +126,8 @@ pub(crate) fn attach(
         return run_as_daemon(arguments, global);
     }
     process::end_on_broken_pipe();
-    let folder = arguments.place.folder(global, &arguments.volume)?;
+    let host = arguments.place.host(global);
+    let folder = internal::folder(&host, &arguments.volume)?;
     if let Ok(status) = daemon::status(&folder) {
         return Err(Failure::new(
             FailureKind::Conflict,
@@ -233,7 +139,7 @@ pub(crate) fn attach(
     if arguments.dry_run {
         return output.show(&dry_run_attach(arguments, global)?);
     }
-    output.show(&AttachView(ensure(arguments, global)?))
+    output.show(&AttachView(internal::ensure(&arguments.options(), &host)?))
 }
 
 /// For `--dry-run`: asks the control plane whether the volume could be attached.
@@ -249,7 +155,7 @@ fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAt
         read_only: arguments.read_only,
     };
     let what = format!("attach volume {}", arguments.volume);
-    let answer = ZoneClient::find(global)?.ask(&what, &request)?;
+    let answer = connect::find(global)?.ask(&what, &request)?;
     let volume = answer.map.and_then(|map| map.volume).unwrap_or_default();
     Ok(WouldAttach {
         volume: volume.id,
@@ -263,129 +169,9 @@ fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAt
     })
 }
 
-/// Returns the status of the volume's daemon on this host, starting one if necessary.
-///
-/// # Errors
-/// Any error from the control plane or the host.
-pub(crate) fn ensure(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonReport, Failure> {
-    let folder = arguments.place.folder(global, &arguments.volume)?;
-    if let Ok(report) = daemon::report(&folder) {
-        return Ok(report);
-    }
-    match holder::status(&folder) {
-        Ok(Some(holder)) if holder.starts_again => follow(&folder),
-        _ => in_background(arguments, global, &folder)
-            .or_else(|failure| started_by_others(&folder).ok_or(failure)),
-    }
-}
-
-/// Waits for a daemon that another process is starting, and that has locked the folder but does not respond yet. `None`
-/// if there is no such daemon, or it fails.
-fn started_by_others(folder: &Path) -> Option<DaemonReport> {
-    use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
-    // The new daemon is not listening yet, or the previous one is exiting.
-    let answers_later = |kind| {
-        matches!(kind, NotFound | BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)
-    };
-    let until = Instant::now() + SERVES_WITHIN;
-    while daemon::is_locked(folder) {
-        match daemon::report(folder) {
-            Ok(report) => return Some(report),
-            Err(DaemonError::Ask { cause, .. })
-                if answers_later(cause.kind()) && Instant::now() < until =>
-            {
-                thread::sleep(CHECK_EVERY);
-            }
-            Err(_) => return None,
-        }
-    }
-    None
-}
-
-/// Waits for the holder to restart a dead daemon.
-///
-/// # Errors
-/// If no holder restarts it, or it does not serve in time.
-pub(crate) fn follow(folder: &Path) -> Result<DaemonReport, Failure> {
-    let name = volume_of(folder);
-    let failed = |kind| Failure::new(kind, format!("restart the attach daemon of volume {name}"));
-    let until = Instant::now() + SERVES_WITHIN;
-    loop {
-        if let Ok(report) = daemon::report(folder) {
-            return Ok(report);
-        }
-        let holder =
-            holder::status(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
-        if !holder.is_some_and(|holder| holder.starts_again) {
-            return Err(failed(FailureKind::Unavailable)
-                .because("its attach daemon has died and is not restarted automatically")
-                .try_next(format!("ashlar attach {name}")));
-        }
-        if Instant::now() >= until {
-            return Err(failed(FailureKind::Timeout)
-                .because("its attach daemon has died, and its restart timed out")
-                .try_next(format!("see {}", folder.join(LOG).display())));
-        }
-        holder::hurry(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
-        thread::sleep(CHECK_EVERY);
-    }
-}
-
-/// Whether an unresponsive daemon may respond soon: it is busy, has just started, or is being restarted by its holder.
-pub(crate) fn is_starting(folder: &Path) -> bool {
-    let starts_again = |holder: Option<HolderStatus>| holder.is_some_and(|it| it.starts_again);
-    daemon::is_locked(folder) || holder::status(folder).is_ok_and(starts_again)
-}
-
-/// Describes an attachment whose daemon does not answer.
-pub(crate) fn unserved(folder: &Path, error: &DaemonError) -> String {
-    let Ok(Some(holder)) = holder::status(folder) else { return error.to_string() };
-    let seconds = Duration::from_millis(holder.waiting_millis).as_secs_f64();
-    let next = match (holder.is_served, holder.starts_again) {
-        (true, _) => return error.to_string(),
-        (false, true) => format!("which is restarting the daemon (attempt {})", holder.tries),
-        (false, false) => "which does not restart the daemon".to_owned(),
-    };
-    format!(
-        "its daemon has exited; I/O on its file has been blocked for {seconds:.1} s; the file is held open by \
-         process {}, {next}",
-        holder.pid
-    )
-}
-
-/// An attachment of this host whose daemon does not answer.
-#[derive(Debug, Serialize)]
-pub(crate) struct SilentDaemon {
-    pub(crate) name: String,
-    pub(crate) cause: String,
-}
-
 /// The status of each attachment on this host, and the attachments whose daemons do not respond.
 pub(crate) fn here(global: &GlobalArgs) -> (Vec<DaemonReport>, Vec<SilentDaemon>) {
     below(&AttachFolder::of_host().root(global))
-}
-
-/// Like `here`, for the attachments under `root`.
-fn below(root: &Path) -> (Vec<DaemonReport>, Vec<SilentDaemon>) {
-    let ask = |(folder, volume, name): &(PathBuf, String, String)| {
-        daemon::report(folder).map_err(|error| {
-            let name = if name.is_empty() { volume } else { name };
-            SilentDaemon { name: name.clone(), cause: unserved(folder, &error) }
-        })
-    };
-    let (mut answers, mut silent) = (Vec::new(), Vec::new());
-    for some in daemon::list(root).chunks(ASKED_MAX) {
-        thread::scope(|threads| {
-            let asked: Vec<_> = some.iter().map(|kept| threads.spawn(move || ask(kept))).collect();
-            for one in asked {
-                match one.join().unwrap_or_else(|panic| resume_unwind(panic)) {
-                    Ok(report) => answers.push(report),
-                    Err(one) => silent.push(one),
-                }
-            }
-        });
-    }
-    (answers, silent)
 }
 
 /// Folder, id and name of each attachment saved on this host, whether or not its daemon is running.
@@ -393,62 +179,11 @@ pub(crate) fn kept(global: &GlobalArgs) -> Vec<(PathBuf, String, String)> {
     daemon::list(&AttachFolder::of_host().root(global))
 }
 
-fn config_of(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonConfig, Failure> {
-    let folder = arguments.place.folder(global, &arguments.volume)?;
-    let with_fuse = !arguments.no_fuse && can_fuse();
-    Ok(DaemonConfig {
-        endpoints: ZoneClient::find(global)?.endpoints().to_vec(),
-        volume: arguments.volume.clone(),
-        nbd_socket: arguments.nbd.clone(),
-        nbd_listen: arguments.nbd_listen,
-        insecure: arguments.insecure,
-        fuse_dir: with_fuse.then(|| folder.join("fuse")),
-        state_dir: folder,
-        read_only: arguments.read_only,
-        force: arguments.force,
-        resume: arguments.resume,
-        holder: Some(holder_command(arguments, global)?),
-        old_client_fenced_by: arguments.old_client_fenced.then(process::operator),
-        policy: arguments.error_after.map(|millis| match millis {
-            0 => WaitPolicy::Wait,
-            millis => WaitPolicy::EioAfter(Duration::from_millis(millis)),
-        }),
-        client_name: client_name(),
-    })
-}
-
-/// The commands that start the holder, which keeps the volume's file alive across daemon restarts, and with which the
-/// holder restarts the daemon.
-fn holder_command(arguments: &AttachArgs, global: &GlobalArgs) -> Result<HolderCommand, Failure> {
-    let program = std::env::current_exe()
-        .map_err(|error| Failure::new(FailureKind::Error, "find this program").because(error))?;
-    let again = match arguments.unattended {
-        true => arguments.of_daemon(global, true)?,
-        false => Vec::new(),
-    };
-    Ok(HolderCommand { program, arguments: vec!["hold".to_owned()], again })
-}
-
-/// Whether this user can mount a FUSE file: users other than root need fusermount3.
-fn can_fuse() -> bool {
-    let open = OpenOptions::new().read(true).write(true).open("/dev/fuse").is_ok();
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let helper = || std::env::split_paths(&path).any(|folder| folder.join("fusermount3").exists());
-    open && (nix::unistd::geteuid().is_root() || helper())
-}
-
-/// Name of this client in a volume's status. Only the host name, because an attachment outlives the daemon that created
-/// it.
-fn client_name() -> String {
-    match fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim() {
-        "" => "unknown host".to_owned(),
-        host => host.to_owned(),
-    }
-}
-
 fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = || format!("attach volume {}", arguments.volume);
-    let config = config_of(arguments, global)?;
+    let host = arguments.place.host(global);
+    let mut config = internal::config_of(&arguments.options(), &host, arguments.unattended)?;
+    config.resume = arguments.resume;
     // If the holder started this daemon, no command is reading its startup output.
     let log_from_now = arguments.unattended.then_some(arguments.resume);
     let serve = || serve(config.clone(), log_from_now, &what());
@@ -464,7 +199,7 @@ fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result
         let folder = config.state_dir.clone();
         let keep_log = async {
             match log_from_now {
-                Some(at_once) => log::rotate_periodically(folder, at_once).await,
+                Some(at_once) => internal::rotate_periodically(folder, at_once).await,
                 None => std::future::pending().await,
             }
         };
@@ -488,109 +223,6 @@ fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result
             never = keep_log => match never {},
         }
     })
-}
-
-/// Starts this binary as the daemon and returns once it serves.
-fn in_background(
-    arguments: &AttachArgs,
-    global: &GlobalArgs,
-    folder: &Path,
-) -> Result<DaemonReport, Failure> {
-    let what = || format!("attach volume {}", arguments.volume);
-    let failed = |error: std::io::Error| Failure::new(FailureKind::Error, what()).because(error);
-    if daemon::find(&arguments.place.root(global), &arguments.volume).is_none() {
-        check_volume(arguments, global)?;
-    }
-    fs::create_dir_all(folder).map_err(failed)?;
-    // A failure here should not fail the attach.
-    log::rotate_if_large(folder).ok();
-    let log_path = folder.join(LOG);
-    let log = OpenOptions::new().create(true).append(true).open(&log_path).map_err(failed)?;
-    let said_before = log.metadata().map_or(0, |metadata| metadata.len());
-    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-    command.args(arguments.of_daemon(global, false)?);
-    let mut child = command
-        // The working folder may be on a mount, which the daemon would keep busy.
-        .current_dir("/")
-        .env_remove(process::PARENT_VARIABLE)
-        .env("NO_COLOR", "1")
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().map_err(failed)?)
-        .stderr(log)
-        .process_group(0)
-        .spawn()
-        .map_err(failed)?;
-    wait_served(&mut child, folder)
-        .ok_or_else(|| ended(&what(), &mut child, &log_path, said_before))
-}
-
-/// Checks that the volume exists before starting a daemon, so that a wrong name or endpoint is reported immediately.
-/// Not called for a saved attachment, which needs no control plane.
-fn check_volume(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
-    let what = format!("attach volume {}", arguments.volume);
-    let found = ZoneClient::find(global)?.ask(
-        &what,
-        &v1::GetVolumeRequest { volume: arguments.volume.clone(), ..Default::default() },
-    );
-    found.map(drop)
-}
-
-/// Waits for the daemon's status; `None` if it exits or times out.
-fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonReport> {
-    let deadline = Instant::now() + SERVES_WITHIN;
-    while Instant::now() < deadline {
-        if let Ok(report) = daemon::report(folder)
-            && report.status.pid == child.id()
-        {
-            return Some(report);
-        }
-        if !matches!(child.try_wait(), Ok(None)) {
-            return None;
-        }
-        thread::sleep(CHECK_EVERY);
-    }
-    None
-}
-
-/// Reads the startup error of a background daemon from its log.
-fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
-    let next = format!("see {}", log.display());
-    let Ok(Some(status)) = child.try_wait() else {
-        return Failure::new(FailureKind::Timeout, what.to_owned())
-            .because(format!("process {} is still trying to attach it", child.id()))
-            .try_next(next);
-    };
-    let code = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
-    let said = fs::read(log).unwrap_or_default();
-    let said = said.get(usize::try_from(from).unwrap_or(0)..).unwrap_or_default();
-    let said = String::from_utf8_lossy(said);
-    let words = said.split("error: ").nth(1).unwrap_or_default();
-    let mut failure = Failure::new(FailureKind::from_exit_code(code), what.to_owned());
-    let first = words.lines().next().unwrap_or_default();
-    if let Some((_, reason)) = first.strip_suffix(']').and_then(|line| line.rsplit_once('[')) {
-        failure = failure.with_reason(reason);
-    }
-    // The first line only repeats the failed operation.
-    for line in words.lines().skip(1).filter(|line| !line.trim_start().starts_with("try: ")) {
-        failure = failure.because(line.trim().trim_start_matches("why: "));
-    }
-    failure.try_next(next)
-}
-
-/// Kind and exit code for a daemon's error.
-pub(crate) fn from_daemon(what: &str, error: &DaemonError) -> Failure {
-    let failed = |kind| Failure::new(kind, what.to_owned()).because(error);
-    match error {
-        DaemonError::Control(error) => connect::from_control(what, error),
-        DaemonError::State(StateError::Locked(_))
-        | DaemonError::OtherVolume { .. }
-        | DaemonError::Over(_)
-        | DaemonError::Refused(_) => failed(FailureKind::Conflict),
-        DaemonError::Stuck(_) => failed(FailureKind::Conflict).with_reason("VOLUME_STUCK"),
-        DaemonError::NotFenced(_) => failed(FailureKind::Unavailable).with_reason("NOT_FENCED"),
-        DaemonError::Ask { .. } => failed(FailureKind::Unavailable),
-        DaemonError::State(_) | DaemonError::Export { .. } => failed(FailureKind::Error),
-    }
 }
 
 /// Output of `ashlar attach --dry-run`.
@@ -652,73 +284,5 @@ impl Show for AttachView {
                 row("file", file.map_or("-".to_owned(), |file| file.display().to_string())),
             ],
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::{BufRead, BufReader, Write};
-    use std::os::unix::net::UnixListener;
-
-    #[test]
-    fn a_daemon_that_is_ending_is_no_sign_that_the_next_one_fails() {
-        let folder = tempfile::tempdir().unwrap();
-        let lock = fs::File::create(folder.path().join("lock")).unwrap();
-        lock.lock().unwrap();
-        let daemons = UnixListener::bind(folder.path().join("control.sock")).unwrap();
-        thread::spawn(move || {
-            drop(daemons.accept().unwrap());
-            let mut caller = BufReader::new(daemons.accept().unwrap().0);
-            caller.read_line(&mut String::new()).unwrap();
-            let status = DaemonStatus { pid: 7, ..Default::default() };
-            writeln!(caller.get_mut(), "{}", serde_json::json!({ "status": status })).unwrap();
-        });
-        assert_eq!(started_by_others(folder.path()).map(|report| report.status.pid), Some(7));
-    }
-
-    #[test]
-    fn an_attachment_that_stands_still_holds_up_no_other() {
-        let root = tempfile::tempdir().unwrap();
-        let daemons = ["one", "other"].map(|name| {
-            let folder = root.path().join(name);
-            fs::create_dir(&folder).unwrap();
-            let kept = serde_json::json!({
-                "version": 1, "requested": name, "client_token": "", "read_only": false,
-            });
-            fs::write(folder.join("attachment.json"), kept.to_string()).unwrap();
-            UnixListener::bind(folder.join("control.sock")).unwrap()
-        });
-        thread::spawn(move || {
-            // Each daemon responds only after the other one has received its request too.
-            let callers = daemons.map(|daemon| BufReader::new(daemon.accept().unwrap().0));
-            for mut caller in callers {
-                caller.read_line(&mut String::new()).unwrap();
-                let status = serde_json::json!({ "status": DaemonStatus::default() });
-                writeln!(caller.get_mut(), "{status}").unwrap();
-            }
-        });
-        let (answers, silent) = below(root.path());
-        assert_eq!((answers.len(), silent.len()), (2, 0), "{silent:?}");
-    }
-
-    #[test]
-    fn an_attachment_has_the_name_of_its_host_whichever_process_serves_it() {
-        let host = Command::new("uname").arg("-n").output().unwrap().stdout;
-        assert_eq!(client_name(), String::from_utf8_lossy(&host).trim());
-    }
-
-    #[test]
-    fn every_name_that_a_volume_can_have_gives_a_folder_of_its_own() {
-        for name in ["demo", "-x", ".data", ".", "..", "a.b", "vol-a-0123"] {
-            let folder = Path::new("/r").join(folder_name(name).unwrap());
-            assert_eq!(folder.parent(), Some(Path::new("/r")), "{name}");
-            assert!(!folder.to_string_lossy().contains("/."), "{name}");
-            assert_eq!(volume_of(&folder), name);
-        }
-        assert_eq!(folder_name("demo").as_deref(), Some("demo"), "folders stay where they are");
-        for wrong in ["", "a/b", "../x", "a b"] {
-            assert_eq!(folder_name(wrong), None, "{wrong}");
-        }
     }
 }

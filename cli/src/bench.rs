@@ -106,7 +106,7 @@ pub(crate) fn run(
             .because("sequential operations would use one volume at a time")
             .try_next("name one volume, or use --access random"));
     }
-    let zone = ZoneClient::find(global)?;
+    let zone = connect::find(global)?;
     let report = connect::runtime()?.block_on(measure(arguments, &zone))?;
     output.show(&BenchView(report))
 }

@@ -15,7 +15,7 @@ use clap::CommandFactory;
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 
-use crate::connect::ZoneClient;
+use crate::connect::{self, ZoneClient};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::Format;
@@ -201,7 +201,7 @@ fn ask<T>(question: impl FnOnce(&ZoneClient) -> Result<T, Failure>) -> Option<T>
     let endpoint = option_of(&command_line_words(), "--endpoint")
         .or_else(|| std::env::var("ASHLAR_ENDPOINT").ok().filter(|text| !text.is_empty()));
     let global = GlobalArgs { output: Format::Table, endpoint, timeout: ANSWER_WITHIN_SECONDS };
-    ZoneClient::find(&global).and_then(|zone| question(&zone)).ok()
+    connect::find(&global).and_then(|zone| question(&zone)).ok()
 }
 
 /// The incomplete command line, which the shell passes after `--`.

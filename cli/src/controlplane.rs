@@ -12,7 +12,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use crate::completion;
-use crate::connect::{ZoneClient, client_token};
+use crate::connect::{self, client_token};
 use crate::consistency::{self, ReadOptions};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
@@ -103,7 +103,7 @@ fn ask(
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let zone = ZoneClient::find(global)?;
+    let zone = connect::find(global)?;
     let token = client_token();
     match command {
         ControlPlaneCommand::Run { .. } | ControlPlaneCommand::Rescue(_) => Ok(()),

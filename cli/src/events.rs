@@ -11,7 +11,7 @@ use ashlar_proto::v1;
 use serde::Serialize;
 use tonic::{Response, Status, Streaming};
 
-use crate::connect::ZoneClient;
+use crate::connect::{self, ZoneClient};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::{Format, Renderer, Show, columns, date, document};
@@ -43,7 +43,7 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = ZoneClient::find(global)?;
+    let control = connect::find(global)?;
     let zones = watch::zones(&control, arguments.zone)?;
     if arguments.follow {
         return follow(&control, &zones, output);

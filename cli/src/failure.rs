@@ -1,89 +1,13 @@
-//! Error messages and exit codes of failed commands.
-//!
-//! A failure says what failed, why, and what to do next. Scripts depend on the exit codes, so a
-//! kind never changes its number.
+//! Prints failures, warnings and mistakes in the command line.
 
 use std::io::Write;
 use std::process::ExitCode;
 
-use ashlar_proto::reason::Reason;
+pub(crate) use ashlar_host::{Failure, FailureKind};
 use clap::ValueEnum;
 use clap::error::ErrorKind;
-use serde::Serialize;
 
 use crate::render::Format;
-
-/// Kinds of failure, each with its exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum FailureKind {
-    /// Any cause without a kind of its own.
-    Error,
-    /// Invalid command line or input.
-    Usage,
-    /// The named object does not exist.
-    NotFound,
-    /// The state of the named object does not allow it.
-    Conflict,
-    /// Refused because of overload or lack of space; try later.
-    Throttled,
-    /// No server could answer.
-    Unavailable,
-    /// No answer within the deadline.
-    Timeout,
-}
-
-impl FailureKind {
-    /// All kinds, ordered by exit code.
-    pub(crate) const ALL: [FailureKind; 7] = [
-        FailureKind::Error,
-        FailureKind::Usage,
-        FailureKind::NotFound,
-        FailureKind::Conflict,
-        FailureKind::Throttled,
-        FailureKind::Unavailable,
-        FailureKind::Timeout,
-    ];
-
-    /// Description for users of the exit code.
-    pub(crate) fn meaning(self) -> &'static str {
-        match self {
-            FailureKind::Error => "other failure",
-            FailureKind::Usage => "invalid command line or input file",
-            FailureKind::NotFound => "the named object does not exist",
-            FailureKind::Conflict => "the state of the object does not allow it",
-            FailureKind::Throttled => "rejected because of overload or lack of space; try later",
-            FailureKind::Unavailable => "no server could answer; try later",
-            FailureKind::Timeout => "timed out; a change may have happened",
-        }
-    }
-
-    /// The process's exit code.
-    pub(crate) fn exit_code(self) -> u8 {
-        match self {
-            FailureKind::Error => 1,
-            FailureKind::Usage => 2,
-            FailureKind::NotFound => 3,
-            FailureKind::Conflict => 4,
-            FailureKind::Throttled => 5,
-            FailureKind::Unavailable => 6,
-            FailureKind::Timeout => 7,
-        }
-    }
-
-    /// The kind with this exit code, as defined for API errors in `proto/src/reason.rs`.
-    pub(crate) fn from_exit_code(code: u8) -> Self {
-        match code {
-            2 => FailureKind::Usage,
-            3 => FailureKind::NotFound,
-            4 => FailureKind::Conflict,
-            5 => FailureKind::Throttled,
-            6 => FailureKind::Unavailable,
-            7 => FailureKind::Timeout,
-            _ => FailureKind::Error,
-        }
-    }
-}
 
 /// The list of exit codes shown below the commands in `--help`.
 pub(crate) fn exit_codes() -> String {
@@ -92,112 +16,19 @@ pub(crate) fn exit_codes() -> String {
     format!("Exit codes:\n  0  done{}", codes.collect::<String>())
 }
 
-/// A failed command.
-#[derive(Debug, Serialize)]
-pub(crate) struct Failure {
-    kind: FailureKind,
-    /// Stable reason code of the service, if the cause has one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<String>,
-    /// The failed operation.
-    what: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    why: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-}
-
-impl Failure {
-    /// A failure without a cause.
-    pub(crate) fn new(kind: FailureKind, what: impl Into<String>) -> Self {
-        Self { kind, reason: None, what: what.into(), why: Vec::new(), next: None }
-    }
-
-    /// A failure with all causes of `error`.
-    pub(crate) fn caused_by(what: impl Into<String>, error: &anyhow::Error) -> Self {
-        let mut failure = Self::new(FailureKind::Error, what);
-        failure.why = error.chain().map(ToString::to_string).collect();
-        failure
-    }
-
-    /// Adds the stable reason code of the service.
-    pub(crate) fn with_reason(mut self, reason: impl Into<String>) -> Self {
-        self.reason = Some(reason.into());
-        self
-    }
-
-    /// Whether the failure has this reason.
-    pub(crate) fn has_reason(&self, reason: Reason) -> bool {
-        self.reason.as_deref() == Some(reason.text())
-    }
-
-    /// Adds one cause.
-    pub(crate) fn because(mut self, why: impl std::fmt::Display) -> Self {
-        self.why.push(why.to_string());
-        self
-    }
-
-    /// Replaces all causes by this one.
-    pub(crate) fn only_because(mut self, why: impl std::fmt::Display) -> Self {
-        self.why = vec![why.to_string()];
-        self
-    }
-
-    /// Whether a cause already contains this text.
-    pub(crate) fn says(&self, why: &str) -> bool {
-        self.why.iter().any(|said| said.contains(why))
-    }
-
-    /// Adds advice for the user.
-    pub(crate) fn try_next(mut self, next: impl Into<String>) -> Self {
-        self.next = Some(next.into());
-        self
-    }
-
-    /// The outermost cause, for callers that handle the failure.
-    pub(crate) fn outermost_cause(&self) -> String {
-        self.why.first().cloned().unwrap_or_else(|| self.what.clone())
-    }
-
-    /// The innermost cause, for callers that handle the failure.
-    pub(crate) fn innermost_cause(&self) -> String {
-        self.why.last().cloned().unwrap_or_else(|| self.what.clone())
-    }
-
-    /// The kind, for callers that handle some failures.
-    pub(crate) fn kind(&self) -> FailureKind {
-        self.kind
-    }
-
-    /// Prints the failure to standard error and returns the exit code. In the machine formats it is
-    /// one line of JSON, so that scripts can always parse it.
-    pub(crate) fn report(&self, format: Format) -> ExitCode {
-        let text = match format {
-            Format::Table => self.to_string(),
-            Format::Json | Format::Yaml => {
-                serde_json::json!({ "error": self, "exit_code": self.kind.exit_code() }).to_string()
-            }
-        };
-        // If standard error is closed, the failure cannot be reported.
-        drop(writeln!(std::io::stderr(), "{text}"));
-        ExitCode::from(self.kind.exit_code())
-    }
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "error: {}", self.what)?;
-        if let Some(reason) = &self.reason {
-            write!(f, " [{reason}]")?;
+/// Prints the failure to standard error and returns the exit code. In the machine formats it is
+/// one line of JSON, so that scripts can always parse it.
+pub(crate) fn report(failure: &Failure, format: Format) -> ExitCode {
+    let text = match format {
+        Format::Table => failure.to_string(),
+        Format::Json | Format::Yaml => {
+            serde_json::json!({ "error": failure, "exit_code": failure.kind().exit_code() })
+                .to_string()
         }
-        for why in &self.why {
-            write!(f, "\n  why: {why}")?;
-        }
-        if let Some(next) = &self.next {
-            write!(f, "\n  try: {next}")?;
-        }
-        Ok(())
-    }
+    };
+    // If standard error is closed, the failure cannot be reported.
+    drop(writeln!(std::io::stderr(), "{text}"));
+    ExitCode::from(failure.kind().exit_code())
 }
 
 /// Prints a warning to standard error.
@@ -213,7 +44,7 @@ pub(crate) fn usage(error: &clap::Error) -> ExitCode {
         let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
         let format = format_in(&words.collect::<Vec<_>>());
         if format != Format::Table {
-            return from_usage_error(error).report(format);
+            return report(&from_usage_error(error), format);
         }
     }
     drop(error.print());

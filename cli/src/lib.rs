@@ -154,6 +154,7 @@ pub fn main() -> ExitCode {
     ashlar_env::task::abort_on_panic();
     Build::set_current_commit(env!("ASHLAR_BUILT_FROM"));
     process::unblock_signals();
+    ashlar_host::internal::redirect_warnings(failure::warn);
     match completion::answer() {
         Ok(false) => {}
         Ok(true) => return ExitCode::SUCCESS,
@@ -166,7 +167,7 @@ pub fn main() -> ExitCode {
     let output = Renderer::new(arguments.global.output);
     match run(arguments.command, &arguments.global, &output) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(output.format()),
+        Err(failure) => failure::report(&failure, output.format()),
     }
 }
 

@@ -9,7 +9,7 @@ use ashlar_proto::v1;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::ZoneClient;
+use crate::connect;
 use crate::consistency::{self, ReadOptions, RevisionView};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
@@ -165,7 +165,7 @@ fn list(
         consistency: options.consistency(),
         ..Default::default()
     };
-    let answer = ZoneClient::find(global)?.ask("list nodes", &request)?;
+    let answer = connect::find(global)?.ask("list nodes", &request)?;
     let mut unreachable_zones = Vec::new();
     unreachable_zones::add(&mut unreachable_zones, &answer.unreachable_zones);
     let nodes = answer.nodes.iter().map(NodeView::from).collect();

@@ -4,7 +4,7 @@ use ashlar_proto::v1;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::ZoneClient;
+use crate::connect;
 use crate::consistency::{self, RevisionView};
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
@@ -53,7 +53,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let PlaceCommand::Explain { volume, chunk, size, copies, zone } = command;
-    let control = ZoneClient::find(global)?;
+    let control = connect::find(global)?;
     let (what, request) = match volume {
         Some(volume) => (
             format!("explain the placement of chunk {chunk} of volume {volume}"),

@@ -16,6 +16,7 @@ use tokio::signal::unix;
 use crate::failure::{Failure, FailureKind};
 
 pub(crate) use ashlar_env::task::PARENT_VARIABLE;
+pub(crate) use ashlar_host::internal::operator;
 
 /// Ends the process quietly when the reader of standard output has closed it, as in `ashlar … |
 /// head`.
@@ -222,14 +223,4 @@ fn is_ignored(signal: Signal) -> bool {
     // SAFETY: without a new action the call changes nothing; it writes to the given structure.
     let asked = unsafe { libc::sigaction(signal as libc::c_int, std::ptr::null(), &raw mut now) };
     asked == 0 && now.sa_sigaction == libc::SIG_IGN
-}
-
-/// User and host name, for records of who did something.
-pub(crate) fn operator() -> String {
-    let user = std::env::var("USER").unwrap_or_else(|_| "unknown".to_owned());
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    match host.trim() {
-        "" => user,
-        host => format!("{user}@{host}"),
-    }
 }

@@ -75,7 +75,7 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = ZoneClient::find(global)?;
+    let control = connect::find(global)?;
     let (requests, is_watch) = match command {
         RemirrorCommand::List { zone, watch } => {
             let zones = watch::zones(&control, zone)?;

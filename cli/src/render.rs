@@ -6,6 +6,7 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 
+pub(crate) use ashlar_host::internal::quoted;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
@@ -109,15 +110,6 @@ pub(crate) fn bar(done: u64, all: u64) -> String {
     const WIDTH: usize = 10;
     let full = (u128::from(done.min(all)) * WIDTH as u128).checked_div(all.into()).unwrap_or(0);
     format!("[{:-<WIDTH$}]", "#".repeat(usize::try_from(full).unwrap_or(WIDTH)))
-}
-
-/// Quotes an argument for the shell.
-pub(crate) fn quoted(text: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-+,:@%=".contains(letter);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// A number with its singular or plural words: `1 node is`, `2 nodes are`.

@@ -57,7 +57,7 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = ZoneClient::find(global)?;
+    let control = connect::find(global)?;
     let names: Vec<String> = match arguments.zone {
         Some(zone) => vec![zone],
         None => control.zones()?.zones.into_iter().map(|zone| zone.name).collect(),

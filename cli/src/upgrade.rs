@@ -5,7 +5,7 @@ use ashlar_types::level::FeatureLevel;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::{ZoneClient, client_token};
+use crate::connect::{self, client_token};
 use crate::doctor::region::{self, ZoneReplies};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
@@ -49,7 +49,7 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = ZoneClient::find(global)?;
+    let control = connect::find(global)?;
     match command {
         UpgradeCommand::Status { zone } => {
             // Fails with the usual advice if no member answers.

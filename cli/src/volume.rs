@@ -6,20 +6,21 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ashlar_host::internal::{show, until_volume};
 use ashlar_proto::v1;
 use ashlar_types::Geometry;
 use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX};
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::{ZoneClient, client_token, unix_millis};
+use crate::connect::{self, ZoneClient, client_token, unix_millis};
 use crate::consistency::{self, ReadOptions, RevisionView};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::node::space::COPIES_USUAL;
 use crate::render::{Renderer, Show, columns, counted, date};
 use crate::stuck::StuckChunks;
-use crate::transfer::{export, import};
+use crate::transfer;
 use crate::unreachable_zones::{self, MissingZone};
 use crate::{completion, duration, process, size};
 use salvage::RiskView;
@@ -117,11 +118,11 @@ pub(crate) enum VolumeCommand {
     ///
     /// The file is verified at the end. To resume an interrupted export of a detached volume, rerun the command. This
     /// is not possible if another client has attached the volume since, because the content may have changed.
-    Export(export::ExportArgs),
+    Export(transfer::ExportArgs),
     /// Create a volume from a file or standard input.
     ///
     /// The volume is verified at the end. To resume an interrupted import, rerun the command.
-    Import(import::ImportArgs),
+    Import(transfer::ImportArgs),
     /// Grow a volume, even while it is in use.
     ///
     /// Attached clients and mounted devices pick up the new size within seconds. Then grow the file system with
@@ -161,7 +162,7 @@ pub(crate) fn run(
     if !matches!(command, VolumeCommand::Export(_) | VolumeCommand::Import(_)) {
         process::end_on_broken_pipe();
     }
-    let zone = ZoneClient::find(global)?;
+    let zone = connect::find(global)?;
     match command {
         VolumeCommand::Create {
             name,
@@ -208,8 +209,8 @@ pub(crate) fn run(
         VolumeCommand::Status { volume, options } => {
             output.show(&status::read(&zone, &volume, options)?)
         }
-        VolumeCommand::Export(arguments) => export::run(&arguments, &zone, global, output),
-        VolumeCommand::Import(arguments) => import::run(&arguments, &zone, output),
+        VolumeCommand::Export(arguments) => transfer::export(&arguments, &zone, global, output),
+        VolumeCommand::Import(arguments) => transfer::import(&arguments, &zone, global, output),
         VolumeCommand::Grow(arguments) => grow::run(&zone, arguments, global, output),
         VolumeCommand::Delete { volume, force, dry_run, wait } => {
             delete(&zone, volume, (force, dry_run), wait, output)
@@ -270,7 +271,7 @@ fn wait_available(
 ) -> Result<v1::Volume, Failure> {
     let id = made.0.id.clone();
     let is_made = |volume: &v1::Volume| volume.state() != v1::VolumeState::Creating;
-    watch::until(zone, what, made, is_made)?.ok_or_else(|| {
+    until_volume(zone, what, made, is_made)?.ok_or_else(|| {
         Failure::new(FailureKind::Timeout, what.to_owned())
             .because(format!("{id} is created, but not every primary is serving yet"))
             .try_next(format!("ashlar volume status {id}"))
@@ -296,10 +297,6 @@ fn list(zone: &ZoneClient, mut request: v1::ListVolumesRequest) -> Result<Volume
             return Ok(VolumeList { volumes, unreachable_zones, revisions });
         }
     }
-}
-
-fn show(zone: &ZoneClient, volume: &str) -> Result<v1::GetVolumeResponse, Failure> {
-    read(zone, volume, ReadOptions::default())
 }
 
 fn read(

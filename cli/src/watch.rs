@@ -7,12 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+pub(crate) use ashlar_host::internal::until;
+use ashlar_host::internal::{REOPEN, SILENCE_MAX};
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_types::backoff::{Backoff, BackoffPolicy};
+use ashlar_types::backoff::Backoff;
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
@@ -21,16 +23,8 @@ use crate::failure::{self, Failure, FailureKind};
 use crate::process;
 use crate::render::{Format, Renderer, Show, date, document};
 
-/// A stream without any message for this long is dead, since the server sends one at least every 2
-/// s.
-const SILENCE_MAX: Duration = Duration::from_secs(8);
-
 /// Polling interval where no stream is available.
 const POLL_EVERY: Duration = Duration::from_secs(2);
-
-/// Delays between attempts to open a stream.
-const REOPEN: BackoffPolicy =
-    BackoffPolicy { first: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 /// Number of messages that may wait to be printed.
 const BUFFER: usize = 64;
@@ -203,41 +197,6 @@ fn is_retryable_error(failure: &Failure) -> bool {
     )
 }
 
-/// Waits until `wanted` returns a value for a message of the stream; returns `None` if the
-/// command's time limit passes first.
-///
-/// # Errors
-/// See [`ZoneClient::call`].
-pub(crate) fn until<T, M, F, R>(
-    control: &ZoneClient,
-    what: &str,
-    open: F,
-    mut wanted: impl FnMut(M) -> Option<T>,
-) -> Result<Option<T>, Failure>
-where
-    F: Fn(BoundedChannel) -> R,
-    R: Future<Output = Result<Response<Streaming<M>>, Status>>,
-{
-    let deadline = Instant::now() + control.within();
-    let left = || deadline.saturating_duration_since(Instant::now());
-    let mut waits = Backoff::new(REOPEN);
-    connect::runtime()?.block_on(async {
-        while !left().is_zero() {
-            let mut stream = control.try_call(what, left(), Duration::ZERO, &open).await?;
-            while let Ok(Ok(Some(message))) =
-                tokio::time::timeout(SILENCE_MAX.min(left()), stream.message()).await
-            {
-                let found = wanted(message);
-                if found.is_some() {
-                    return Ok(found);
-                }
-            }
-            tokio::time::sleep(waits.next_wait(connect::jitter()).min(left())).await;
-        }
-        Ok(None)
-    })
-}
-
 /// The stream of one zone.
 struct Stream<'a, T> {
     control: &'a ZoneClient,
@@ -271,20 +230,13 @@ impl<T> Stream<'_, T> {
                     from = if compacted { 0 } else { told_to };
                 }
                 Err(failure) if !has_begun && self.is_only => return Err(failure),
-                Err(failure) => match failure.kind() {
-                    FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Throttled => {
-                        if !std::mem::replace(&mut is_missing, true) {
-                            let why = failure.outermost_cause();
-                            failure::warn(&format!("zone {} does not answer: {why}", self.zone));
-                        }
+                Err(failure) if is_retryable_error(&failure) => {
+                    if !std::mem::replace(&mut is_missing, true) {
+                        let why = failure.outermost_cause();
+                        failure::warn(&format!("zone {} does not answer: {why}", self.zone));
                     }
-                    FailureKind::Error
-                    | FailureKind::Usage
-                    | FailureKind::NotFound
-                    | FailureKind::Conflict => {
-                        return Err(failure);
-                    }
-                },
+                }
+                Err(failure) => return Err(failure),
             }
             tokio::time::sleep(waits.next_wait(connect::jitter())).await;
         }

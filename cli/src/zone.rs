@@ -4,7 +4,7 @@ use ashlar_proto::v1;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::ZoneClient;
+use crate::connect;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
 use crate::process;
@@ -30,7 +30,7 @@ pub(crate) fn run(
     process::end_on_broken_pipe();
     match command {
         ZonesCommand::List => {
-            let answer = ZoneClient::find(global)?.zones()?;
+            let answer = connect::find(global)?.zones()?;
             output.show(&ZoneList { zones: answer.zones.into_iter().map(ZoneView::from).collect() })
         }
     }

@@ -24,6 +24,7 @@ mod forced;
 mod grow;
 mod guest;
 mod histories;
+mod host_library;
 mod hostile;
 mod identity;
 mod kernel_nbd;

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::files::Configs;
 use super::{CheckOutcome, DoctorCheck, region, zone};
-use crate::connect::ZoneClient;
+use crate::connect;
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, columns};
@@ -144,7 +144,7 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = ZoneClient::find(global)?;
+    let control = connect::find(global)?;
     let answers = region::ask(&control, arguments.zone.as_deref(), global);
     let mut checks = region::checks(&answers);
     checks.extend(zone::checks(&answers, &Configs::default()));

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use crate::connect::ZoneClient;
+use crate::connect;
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, columns, counted};
@@ -209,7 +209,7 @@ pub(crate) fn run(
         checks.extend(networks::checks(&configs));
     }
     checks.extend(disks::checks(&configs));
-    match ZoneClient::find(global) {
+    match connect::find(global) {
         Ok(control) => {
             let answers = region::ask(&control, arguments.zone.as_deref(), global);
             checks.extend(region::checks(&answers));

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::wait::with_progress;
 use super::{NodeSelector, NodeView};
-use crate::connect::{ZoneClient, client_token};
+use crate::connect::{self, client_token};
 use crate::consistency::ReadOptions;
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
@@ -53,7 +53,7 @@ pub(super) fn run(
         zone: known.zone.clone(),
     };
     let what = if cancel { "cancel the drain of" } else { "drain" };
-    let answer = ZoneClient::find(global)?.ask(&format!("{what} {}", known.id), &request)?;
+    let answer = connect::find(global)?.ask(&format!("{what} {}", known.id), &request)?;
     let node = NodeView::from(&answer.node.unwrap_or_default());
     let node = if wait { wait_drained(node, global)? } else { node };
     let (copies, bytes, dry_run) = (answer.copies, answer.bytes, answer.dry_run);

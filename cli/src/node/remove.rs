@@ -4,7 +4,7 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 use super::NodeSelector;
-use crate::connect::{ZoneClient, client_token};
+use crate::connect::{self, client_token};
 use crate::consistency::ReadOptions;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
@@ -37,7 +37,7 @@ pub(super) fn run(
         dry_run,
         zone: known.zone.clone(),
     };
-    let answer = ZoneClient::find(global)?.ask(&format!("remove {}", known.id), &request)?;
+    let answer = connect::find(global)?.ask(&format!("remove {}", known.id), &request)?;
     output.show(&RemoveView { zone: known.zone, node: known.id, dry_run: answer.dry_run })
 }
 

@@ -6,7 +6,7 @@ use ashlar_proto::v1;
 use tonic::{Response, Status, Streaming};
 
 use super::NodeView;
-use crate::connect::ZoneClient;
+use crate::connect;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
 use crate::render::Renderer;
@@ -33,7 +33,7 @@ pub(super) fn list(
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
-    let control = ZoneClient::find(global)?;
+    let control = connect::find(global)?;
     let zones = watch::zones(&control, named)?;
     watch::run(&control, &zones, (output, Style::Rows), open, read)
 }

@@ -3,25 +3,18 @@
 //! The control plane adds the chunks and reports when they serve; attached clients notice the new
 //! size by themselves. The user has to enlarge the file system on the volume; the output says how.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
-
-use ashlar_client::{daemon, mount};
+use ashlar_host::internal::{wait_grown, wait_local_resize};
 use ashlar_proto::v1;
 use serde::Serialize;
 
-use super::{VolumeView, watch};
+use super::VolumeView;
+use crate::attach::AttachFolder;
+use crate::completion;
 use crate::connect::{ZoneClient, client_token};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, counted};
 use crate::size::{self, NewSize};
-use crate::{attach, completion};
-
-/// Timeout for the local device to pick up the new size. Its daemon polls the size every 5 s.
-const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
-/// Polling interval during that wait.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Options of `ashlar volume grow`.
 #[derive(Debug, clap::Args)]
@@ -84,7 +77,8 @@ pub(super) fn run(
     let answer = zone.ask(&what, &request)?;
     let volume = answer.volume.unwrap_or_default();
     let volume = if wait { wait_grown(zone, &what, (volume, answer.revision))? } else { volume };
-    let has_followed = wait && wait_local_resize(&what, &volume, global)?;
+    let has_followed =
+        wait && wait_local_resize(&what, &volume, &AttachFolder::of_host().host(global))?;
     output.show(&GrowView {
         volume: VolumeView::from(&volume),
         has_followed,
@@ -99,60 +93,6 @@ fn size_now(zone: &ZoneClient, volume: &str) -> Result<u64, Failure> {
     let volume = super::show(zone, volume)?.volume.unwrap_or_default();
     let geometry = volume.geometry.unwrap_or_default();
     Ok(geometry.size_bytes.max(volume.growing_to_bytes))
-}
-
-/// Waits until the volume has its new size.
-fn wait_grown(
-    zone: &ZoneClient,
-    what: &str,
-    grown: (v1::Volume, Option<v1::Revision>),
-) -> Result<v1::Volume, Failure> {
-    let id = grown.0.id.clone();
-    let has_grown = |volume: &v1::Volume| volume.growing_to_bytes == 0;
-    watch::until(zone, what, grown, has_grown)?.ok_or_else(|| {
-        Failure::new(FailureKind::Timeout, what.to_owned())
-            .because(format!("{id} is growing, but not every new primary is serving yet"))
-            .try_next(format!("ashlar volume show {id}"))
-    })
-}
-
-/// Waits until the local device also has the new size, because a script may run `resize2fs` next. Returns false if the
-/// volume is not served on this host.
-fn wait_local_resize(
-    what: &str,
-    volume: &v1::Volume,
-    global: &GlobalArgs,
-) -> Result<bool, Failure> {
-    let size_bytes = volume.geometry.unwrap_or_default().size_bytes;
-    let kept = attach::kept(global).into_iter().find(|(_, id, _)| *id == volume.id);
-    let Some((folder, _, _)) = kept else { return Ok(false) };
-    wait_attachment_resize(what, &folder, size_bytes)
-}
-
-/// Like `wait_local_resize`, for the attachment in `folder`.
-fn wait_attachment_resize(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Failure> {
-    let until = Instant::now() + FOLLOWS_WITHIN;
-    loop {
-        match daemon::status(folder) {
-            Ok(status) if status.fenced.is_some() => return Ok(false),
-            Ok(status) => {
-                let file = status.fuse_file.as_deref();
-                if status.size_bytes >= size_bytes
-                    && file.is_none_or(|file| mount::has_grown(file, size_bytes))
-                {
-                    return Ok(true);
-                }
-            }
-            Err(_) if attach::is_starting(folder) => {}
-            Err(_) => return Ok(false),
-        }
-        if Instant::now() >= until {
-            return Err(Failure::new(FailureKind::Timeout, what)
-                .because("the volume has grown, but its device on this host has not yet")
-                .try_next("ashlar doctor, and grow the file system later"));
-        }
-        std::thread::sleep(CHECK_EVERY);
-    }
 }
 
 /// Printable view of the result.
@@ -202,31 +142,5 @@ impl Show for GrowView {
                 attachment.client_name
             ),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ashlar_client::daemon::DaemonStatus;
-    use std::io::{BufRead, BufReader, Write};
-    use std::os::unix::net::UnixListener;
-
-    #[test]
-    fn a_daemon_that_does_not_answer_at_once_serves_the_volume_all_the_same() {
-        let folder = tempfile::tempdir().unwrap();
-        let lock = std::fs::File::create(folder.path().join("lock")).unwrap();
-        let daemon = UnixListener::bind(folder.path().join("control.sock")).unwrap();
-        lock.lock().unwrap();
-        std::thread::spawn(move || {
-            drop(daemon.accept().unwrap());
-            let mut caller = BufReader::new(daemon.accept().unwrap().0);
-            caller.read_line(&mut String::new()).unwrap();
-            let status = DaemonStatus { size_bytes: 7, ..Default::default() };
-            writeln!(caller.get_mut(), "{}", serde_json::json!({ "status": status })).unwrap();
-        });
-        assert!(wait_attachment_resize("grow", folder.path(), 7).unwrap());
-        drop(lock);
-        assert!(!wait_attachment_resize("grow", folder.path(), 7).unwrap(), "there is no daemon");
     }
 }

@@ -1,11 +1,9 @@
-//! `ashlar volume list --watch`, `ashlar volume show --watch`, and waiting for `--wait`.
+//! `ashlar volume list --watch` and `ashlar volume show --watch`.
 
-use std::cell::RefCell;
-
+use ashlar_host::internal::zone_of;
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_types::VolumeId;
 use tonic::{Response, Status, Streaming};
 
 use super::VolumeView;
@@ -48,51 +46,6 @@ pub(super) fn one(control: &ZoneClient, volume: &str, output: &Renderer) -> Resu
     let id = super::show(control, volume)?.volume.unwrap_or_default().id;
     let open = |channel, zone, from| open(channel, zone, id.clone(), from);
     watch::run(control, &[zone_of(&id)], (output, Style::Whole), open, read)
-}
-
-/// Waits until a volume satisfies `is_wanted`; returns `None` if the command's time limit passes
-/// first.
-/// States older than revision `known` are ignored, because a member that lags behind may still
-/// report them.
-///
-/// # Errors
-/// See [`ZoneClient::call`]; also if the volume is deleted meanwhile.
-pub(super) fn until(
-    control: &ZoneClient,
-    what: &str,
-    (volume, known): (v1::Volume, Option<v1::Revision>),
-    is_wanted: fn(&v1::Volume) -> bool,
-) -> Result<Option<v1::Volume>, Failure> {
-    if is_wanted(&volume) {
-        return Ok(Some(volume));
-    }
-    let (id, known) = (volume.id, known.unwrap_or_default().index);
-    let zone = zone_of(&id);
-    let newest = RefCell::new(None);
-    let open = |channel| {
-        // Each stream starts with the full state, but without earlier deletions.
-        newest.take();
-        open(channel, zone.clone(), id.clone(), 0)
-    };
-    let told = watch::until(control, what, open, |message| {
-        let mut newest = newest.borrow_mut();
-        *newest = message.volumes.into_iter().next_back().or_else(|| newest.take());
-        if !message.deleted_volume_ids.is_empty() {
-            *newest = None;
-        }
-        // All changes up to this revision have been received.
-        let is_news = message.revision.is_some_and(|revision| revision.index >= known);
-        is_news.then(|| newest.clone()).filter(|now| now.as_ref().is_none_or(is_wanted))
-    })?;
-    match told {
-        // This call reports that the volume no longer exists.
-        Some(None) => Ok(super::show(control, &id)?.volume),
-        told => Ok(told.flatten()),
-    }
-}
-
-fn zone_of(id: &str) -> String {
-    id.parse().map(|id: VolumeId| id.zone.to_string()).unwrap_or_default()
 }
 
 async fn open(

@@ -29,6 +29,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("ashlar-client", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client-core"]),
+    ("ashlar-host", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client"]),
     (
         "ashlar-sim",
         // The simulation runs whole members, with their real log on a simulated disk and their real messages.
@@ -73,6 +74,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-node",
             "ashlar-controlplane",
             "ashlar-client",
+            "ashlar-host",
             "ashlar-sim",
             "ashlar-bench",
             "ashlar-chaos",
@@ -95,6 +97,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-controlplane",
             "ashlar-client-core",
             "ashlar-client",
+            "ashlar-host",
             "ashlar-chaos",
             FOR_ALL_TESTS,
         ],

@@ -1,10 +1,11 @@
-//! `ashlar volume export`: writes a volume's content to a file or to standard output.
+//! Writes a volume's content to a file or to standard output.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ashlar_client::Volume;
 use ashlar_proto::v1;
@@ -16,112 +17,98 @@ use zstd::zstd_safe::CParameter;
 use super::live::{self, LiveExport};
 use super::piece::TransferPiece;
 use super::pieces::PieceReader;
+use super::progress::TransferObserver;
 use super::state::{FinishedPiece, TransferState, discard};
 use super::{
-    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, ZSTD_LEVEL, bar, beside, from_file, from_volume,
-    is_pipe, is_refusal, ownership, piece_count, piece_len, runtime, target, whole_crc,
+    FileFormat, Meter, Observer, PIECE_BYTES, PIECES_UNDER_WAY, ZSTD_LEVEL, beside, from_file,
+    from_volume, is_pipe, is_refusal, ownership, piece_count, piece_len, runtime, target,
+    whole_crc,
 };
-use crate::attach::AttachFolder;
+use crate::Host;
 use crate::connect::{ZoneClient, client_token};
-use crate::failure::{self, Failure, FailureKind};
-use crate::global::GlobalArgs;
-use crate::render::{Format, Renderer, Show, quoted};
-use crate::{completion, logging, size};
+use crate::failure::{self, Failure, FailureKind, quoted};
 
 /// Suffix of the state file.
 const NOTES: &str = ".ashlar-export";
 
-/// Options of `ashlar volume export`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ExportArgs {
-    /// Volume to export, by id or name. Must be detached or attached to this host.
-    #[arg(add = completion::volumes())]
+/// How to export a volume.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ExportOptions {
     volume: String,
-    /// Output file, or `-` for standard output. Unwritten blocks become holes. An interrupted export of a detached
-    /// volume resumes from FILE.ashlar-export.
     file: PathBuf,
-    #[command(flatten)]
-    place: AttachFolder,
-    /// Format of the file (default: zstd if the name ends in .zst, otherwise raw).
-    #[arg(long, value_enum)]
-    form: Option<FileFormat>,
+    /// Format of the file. `None`: zstd if the name ends in `.zst`, otherwise raw.
+    pub form: Option<FileFormat>,
 }
 
-/// Exports a volume.
-///
-/// # Errors
-/// If the control plane, the volume or the host refuses, or the file does not match what was
-/// written.
-pub(crate) fn run(
-    arguments: &ExportArgs,
-    zone: &ZoneClient,
-    global: &GlobalArgs,
-    output: &Renderer,
-) -> Result<(), Failure> {
-    logging::start("warn");
-    let what = format!("export volume {}", arguments.volume);
-    let file = target::check(&what, &arguments.volume, &arguments.file)?;
-    if is_pipe(&file) && io::stdout().is_terminal() {
-        return Err(Failure::new(FailureKind::Usage, what)
-            .because("standard output is a terminal")
-            .try_next("choose a file, or use a pipe"));
+impl ExportOptions {
+    /// The defaults for the volume with this id or name. The file `-` is standard output.
+    pub fn new(volume: impl Into<String>, file: impl Into<PathBuf>) -> Self {
+        Self { volume: volume.into(), file: file.into(), form: None }
     }
-    if let Some(warning) = target::misleading_name(&file, arguments.form) {
-        failure::warn(&warning);
-    }
-    let runtime = runtime()?;
-    let attachments = arguments.place.root(global);
-    let view = runtime.block_on(export((arguments, &file), zone, &attachments, output.format()));
-    // If it was interrupted, a thread may be writing to a pipe that nobody reads.
-    runtime.shutdown_background();
-    let view = view?;
-    if is_pipe(&file) {
-        // Standard output contains the content.
-        drop(writeln!(io::stderr(), "{}", view.table()));
-        return Ok(());
-    }
-    output.show(&view)
 }
 
+impl Host {
+    /// Exports a volume that is detached or attached to this host. Resumes an interrupted export of a detached one.
+    ///
+    /// # Errors
+    /// If the control plane, the volume or the host refuses, or the file does not match what was written. A conflict
+    /// if the file exists, as after a finished export.
+    pub fn export(
+        &self,
+        arguments: &ExportOptions,
+        observer: impl TransferObserver,
+    ) -> Result<Exported, Failure> {
+        let zone = &self.zone()?;
+        let what = format!("export volume {}", arguments.volume);
+        let file = target::check(&what, &arguments.volume, &arguments.file)?;
+        if is_pipe(&file) && io::stdout().is_terminal() {
+            return Err(Failure::new(FailureKind::Usage, what)
+                .because("standard output is a terminal")
+                .try_next("choose a file, or use a pipe"));
+        }
+        if let Some(warning) = target::misleading_name(&file, arguments.form) {
+            failure::warn(&warning);
+        }
+        let runtime = runtime()?;
+        let observer: Observer = Arc::new(observer);
+        let view = runtime.block_on(export((arguments, &file), zone, &self.attachments, &observer));
+        // If it was interrupted, a thread may be writing to a pipe that nobody reads.
+        runtime.shutdown_background();
+        view
+    }
+}
+
+/// A finished export.
 #[derive(Debug, Serialize)]
-struct ExportView {
-    volume: String,
-    file: PathBuf,
-    form: &'static str,
-    size_bytes: u64,
+#[non_exhaustive]
+pub struct Exported {
+    /// Id of the volume.
+    pub volume: String,
+    /// The file, or `-` for standard output.
+    pub file: PathBuf,
+    /// `raw` or `zstd`.
+    pub form: &'static str,
+    /// Size of the volume.
+    pub size_bytes: u64,
     /// Bytes that are not holes.
-    data_bytes: u64,
+    pub data_bytes: u64,
     /// Checksum of the whole content, with holes as zeros.
-    crc32c: String,
+    pub crc32c: String,
     /// Number of pieces that an earlier run had completed.
-    resumed_pieces: u64,
+    pub resumed_pieces: u64,
     /// Whether the file was read back and compared; not possible for a pipe.
-    verified: bool,
+    pub verified: bool,
     /// Whether the volume was attached: the content is that of the moment when the export began.
-    attached: bool,
-}
-
-impl Show for ExportView {
-    fn table(&self) -> String {
-        format!(
-            "exported {} to {}{}: {}, {} of it data, crc32c {}{}",
-            self.volume,
-            self.file.display(),
-            if self.attached { ", as of the start of the export" } else { "" },
-            size::show(self.size_bytes),
-            size::show(self.data_bytes),
-            self.crc32c,
-            if self.verified { ", verified" } else { ", not verified" }
-        )
-    }
+    pub attached: bool,
 }
 
 async fn export(
-    (arguments, file): (&ExportArgs, &Path),
+    (arguments, file): (&ExportOptions, &Path),
     zone: &ZoneClient,
     attachments: &Path,
-    format: Format,
-) -> Result<ExportView, Failure> {
+    observer: &Observer,
+) -> Result<Exported, Failure> {
     let volume = &arguments.volume;
     let what = format!("export volume {volume}");
     let found = ownership::find(zone, &what, volume).await?;
@@ -130,8 +117,8 @@ async fn export(
     if is_pipe(file) || !beside(file, NOTES).exists() {
         let there = format!("ashlar volume export {volume} {}", quoted(&file.to_string_lossy()));
         if let Some(attached) = live::find(&what, attachments, &found, &there)? {
-            let written = LiveExport::new((&what, file), (form, format), attached).run().await?;
-            return Ok(ExportView {
+            let written = LiveExport::new((&what, file), (form, observer), attached).run().await?;
+            return Ok(Exported {
                 volume: found.id,
                 file: file.to_owned(),
                 form: form.name(),
@@ -144,7 +131,7 @@ async fn export(
             });
         }
     }
-    export_detached(&what, (file, form), &found, zone, format).await
+    export_detached(&what, (file, form), &found, zone, observer).await
 }
 
 async fn export_detached(
@@ -152,8 +139,8 @@ async fn export_detached(
     (file, form): (&Path, FileFormat),
     found: &v1::Volume,
     zone: &ZoneClient,
-    format: Format,
-) -> Result<ExportView, Failure> {
+    observer: &Observer,
+) -> Result<Exported, Failure> {
     let total = found.geometry.unwrap_or_default().size_bytes;
     let to_pipe = is_pipe(file);
     let subject = || {
@@ -190,8 +177,8 @@ async fn export_detached(
             return Err(failure);
         }
     };
-    let copying = Exporter { what, total, format, file };
-    let copied = super::with_attached(what, volume, async |volume| {
+    let copying = Exporter { what, total, observer, file };
+    let copied = super::with_attached(what, volume, observer, async |volume| {
         copying.run(volume, resumed, &mut sink, state.as_mut()).await
     });
     let copied = copied.await;
@@ -203,12 +190,12 @@ async fn export_detached(
     let data_bytes = sink.finish().map_err(failed)?;
     let data_bytes = match data_bytes {
         Some(bytes) => bytes,
-        None => verify(what, file, form, &crcs, format)?,
+        None => verify(what, file, form, &crcs, observer)?,
     };
     if let Some(state) = state {
         state.finish().map_err(failed)?;
     }
-    Ok(ExportView {
+    Ok(Exported {
         volume: found.id.clone(),
         file: file.to_owned(),
         form: form.name(),
@@ -284,7 +271,7 @@ fn matching_pieces(state: &TransferState, file: &Path, form: FileFormat) -> io::
 struct Exporter<'a> {
     what: &'a str,
     total: u64,
-    format: Format,
+    observer: &'a Observer,
     file: &'a Path,
 }
 
@@ -298,8 +285,8 @@ impl Exporter<'_> {
     ) -> Result<Vec<u32>, Failure> {
         let known = state.as_ref().map(|state| state.done.iter().map(|done| done.crc).collect());
         let mut crcs: Vec<u32> = known.unwrap_or_default();
-        let bar = bar(self.total, "exporting", self.format);
-        bar.set_position(from * PIECE_BYTES);
+        let mut meter = Meter::new(self.total, "exporting", self.observer);
+        meter.add(from * PIECE_BYTES);
         let reads = (from..piece_count(self.total))
             .map(|number| TransferPiece::read(volume, number, piece_len(number, self.total)));
         let mut pieces = stream::iter(reads).buffered(PIECES_UNDER_WAY);
@@ -313,9 +300,8 @@ impl Exporter<'_> {
             if let Some(state) = &mut state {
                 state.note_piece(FinishedPiece { crc, end }).map_err(failed)?;
             }
-            bar.inc(piece.len);
+            meter.add(piece.len);
         }
-        bar.finish_and_clear();
         Ok(crcs)
     }
 }
@@ -414,10 +400,10 @@ pub(super) fn verify(
     file: &Path,
     form: FileFormat,
     crcs: &[u32],
-    format: Format,
+    observer: &Observer,
 ) -> Result<u64, Failure> {
     let failed = |error: io::Error| from_file(what, file, &error);
-    let bar = bar(crcs.len() as u64 * PIECE_BYTES, "comparing", format);
+    let mut meter = Meter::new(crcs.len() as u64 * PIECE_BYTES, "comparing", observer);
     let mut pieces = PieceReader::of_file(file, form, None).map_err(failed)?;
     let mut data_bytes = 0;
     for (number, crc) in (0u64..).zip(crcs) {
@@ -432,15 +418,15 @@ pub(super) fn verify(
                 .try_next("check the disk; run the same command again to rewrite the rest"));
         }
         data_bytes += piece.data_bytes();
-        bar.inc(PIECE_BYTES);
+        meter.add(PIECE_BYTES);
     }
-    bar.finish_and_clear();
     Ok(data_bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transfer::progress::unobserved;
 
     #[test]
     fn a_file_that_does_not_hold_what_was_written_is_refused_with_the_place() {
@@ -453,7 +439,7 @@ mod tests {
         let mut pieces = PieceReader::of_file(&path, FileFormat::Raw, None).unwrap();
         let crcs: Vec<u32> =
             std::iter::from_fn(|| pieces.next().unwrap()).map(|piece| piece.crc()).collect();
-        let verified = || verify("export", &path, FileFormat::Raw, &crcs, Format::Json);
+        let verified = || verify("export", &path, FileFormat::Raw, &crcs, &unobserved());
         assert_eq!(verified().unwrap(), 4096);
         file.write_all_at(&[8], PIECE_BYTES + 5).unwrap();
         let refused = verified().unwrap_err();

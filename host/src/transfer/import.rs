@@ -1,8 +1,9 @@
-//! `ashlar volume import`: creates a volume with the content of a file, a disk or a pipe.
+//! Creates a volume with the content of a file, a disk or a pipe.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ashlar_client::Volume;
 use ashlar_proto::reason::Reason;
@@ -13,17 +14,16 @@ use serde::Serialize;
 use super::image::{self, ForeignFormat};
 use super::piece::TransferPiece;
 use super::pieces::PieceReader;
+use super::progress::TransferObserver;
 use super::source::{Source, SourceInfo};
 use super::state::{FinishedPiece, TransferState};
 use super::{
-    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, bar, beside, from_file, from_volume, is_refusal,
-    ownership, piece_count, piece_len, runtime, whole_crc,
+    FileFormat, Meter, Observer, PIECE_BYTES, PIECES_UNDER_WAY, beside, from_file, from_volume,
+    is_refusal, ownership, piece_count, piece_len, runtime, whole_crc,
 };
+use crate::Host;
 use crate::connect::{ZoneClient, client_token};
 use crate::failure::{self, Failure, FailureKind};
-use crate::node::space::COPIES_USUAL;
-use crate::render::{Format, Renderer, Show};
-use crate::{completion, logging, size};
 
 /// Sizes of volumes are multiples of this.
 const BLOCK_BYTES: u64 = 4096;
@@ -37,95 +37,86 @@ const NAME_IN_SUBJECT: usize = 1;
 /// Index of the format in the subject.
 const FORM_IN_SUBJECT: usize = 5;
 
-/// Options of `ashlar volume import`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ImportArgs {
-    /// Input file, block device or pipe, or `-` for standard input. An interrupted file import resumes from
-    /// FILE.ashlar-import. A pipe is first copied to $TMPDIR or /var/tmp, unless --size is given.
+/// How to import a volume.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ImportOptions {
     file: PathBuf,
-    /// Name of the new volume, unique in its zone.
-    #[arg(long)]
     name: String,
-    /// Zone of the new volume (default: that of the first member to respond).
-    #[arg(long, add = completion::zones())]
-    zone: Option<String>,
-    /// Size of the volume (default: size of the content, rounded up to 4 KiB).
-    #[arg(long, value_parser = size::of_volume)]
-    size: Option<u64>,
-    /// Number of replicas, 1 to 5.
-    #[arg(long, default_value_t = COPIES_USUAL)]
-    copies: u32,
-    /// Format of the file (default: zstd if detected or if the name ends in .zst, otherwise raw).
-    #[arg(long, value_enum)]
-    form: Option<FileFormat>,
-    /// Import the bytes unchanged, even if they are compressed or in another image format. Same as --form raw.
-    #[arg(long, conflicts_with = "form")]
-    raw: bool,
+    /// Zone of the new volume. `None`: that of the first member to respond.
+    pub zone: Option<String>,
+    /// Its size in bytes. `None`: that of the content, rounded up to 4 KiB.
+    pub size: Option<u64>,
+    /// Number of replicas.
+    pub copies: u32,
+    /// Format of the file. `None`: detected, and images in other formats are refused.
+    pub form: Option<FileFormat>,
 }
 
-/// Imports a volume.
-///
-/// # Errors
-/// If the control plane, the volume or the host refuses, or the volume does not match what was
-/// written.
-pub(crate) fn run(
-    arguments: &ImportArgs,
-    zone: &ZoneClient,
-    output: &Renderer,
-) -> Result<(), Failure> {
-    logging::start("warn");
-    // This call needs its own runtime, so make it before that of the transfer is started.
-    let in_zone = zone.meant(arguments.zone.clone())?;
-    let view = runtime()?.block_on(import(arguments, zone, in_zone, output.format()))?;
-    output.show(&view)
-}
-
-#[derive(Debug, Serialize)]
-struct ImportView {
-    volume: String,
-    name: String,
-    size_bytes: u64,
-    /// Bytes that are not holes.
-    data_bytes: u64,
-    /// Checksum of the whole content, with holes as zeros.
-    crc32c: String,
-    /// Number of pieces that an earlier run had completed.
-    resumed_pieces: u64,
-}
-
-impl Show for ImportView {
-    fn table(&self) -> String {
-        format!(
-            "imported {} as {}: {}, {} of it data, crc32c {}, verified",
-            self.name,
-            self.volume,
-            size::show(self.size_bytes),
-            size::show(self.data_bytes),
-            self.crc32c
-        )
+impl ImportOptions {
+    /// The defaults for a new volume with this name and three replicas. The file `-` is standard input.
+    pub fn new(file: impl Into<PathBuf>, name: impl Into<String>) -> Self {
+        Self { file: file.into(), name: name.into(), zone: None, size: None, copies: 3, form: None }
     }
+}
+
+impl Host {
+    /// Creates a volume with the content of a file. Resumes an interrupted import.
+    ///
+    /// # Errors
+    /// If the control plane, the volume or the host refuses, or the volume does not match what was written. A conflict
+    /// if the name is taken, as after a finished import.
+    pub fn import(
+        &self,
+        arguments: &ImportOptions,
+        observer: impl TransferObserver,
+    ) -> Result<Imported, Failure> {
+        let zone = &self.zone()?;
+        let observer: Observer = Arc::new(observer);
+        // This call needs its own runtime, so make it before that of the transfer is started.
+        let in_zone = zone.meant(arguments.zone.clone())?;
+        runtime()?.block_on(import(arguments, zone, in_zone, &observer))
+    }
+}
+
+/// A finished import.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Imported {
+    /// Id of the new volume.
+    pub volume: String,
+    /// Its name.
+    pub name: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// Bytes that are not holes.
+    pub data_bytes: u64,
+    /// Checksum of the whole content, with holes as zeros.
+    pub crc32c: String,
+    /// Number of pieces that an earlier run had completed.
+    pub resumed_pieces: u64,
 }
 
 /// Properties that are the same in every run of an import.
 struct ImportPlan<'a> {
     what: String,
-    arguments: &'a ImportArgs,
+    arguments: &'a ImportOptions,
     in_zone: String,
     form: FileFormat,
     total: u64,
-    format: Format,
+    observer: &'a Observer,
 }
 
 async fn import(
-    arguments: &ImportArgs,
+    arguments: &ImportOptions,
     zone: &ZoneClient,
     in_zone: String,
-    format: Format,
-) -> Result<ImportView, Failure> {
+    observer: &Observer,
+) -> Result<Imported, Failure> {
     let what = format!("import volume {}", arguments.name);
     forget_deleted(zone, &what, arguments).await;
-    let (mut source, total) = prepare(&what, arguments, format)?;
-    let plan = ImportPlan { what, arguments, in_zone, form: source.form, total, format };
+    let (mut source, total) = prepare(&what, arguments, observer)?;
+    let plan = ImportPlan { what, arguments, in_zone, form: source.form, total, observer };
     let failed = |error: io::Error| from_file(&plan.what, &arguments.file, &error);
     let mut state = plan.notes(&source)?;
     let token = state.as_ref().map_or_else(client_token, |state| state.token.clone());
@@ -150,7 +141,7 @@ async fn import(
     let resumed = state.as_ref().map_or(0, |state| state.done.len() as u64);
     let volume =
         ownership::take(zone, (&plan.what, "import"), &found, &token, state.as_mut()).await?;
-    let copied = super::with_attached(&plan.what, volume, async |volume| {
+    let copied = super::with_attached(&plan.what, volume, observer, async |volume| {
         let pieces = source.pieces().map_err(failed)?;
         let (crcs, data_bytes) = plan.copy(volume, pieces, state.as_mut()).await?;
         plan.verify(volume, &crcs).await?;
@@ -167,7 +158,7 @@ async fn import(
     if let Some(state) = state {
         state.finish().map_err(failed)?;
     }
-    Ok(ImportView {
+    Ok(Imported {
         volume: made,
         name: arguments.name.clone(),
         size_bytes: total,
@@ -179,7 +170,7 @@ async fn import(
 
 /// Removes the state file of an earlier import under the same name if its volume has been deleted: there is nothing to
 /// resume.
-async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportArgs) {
+async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportOptions) {
     let notes = beside(&arguments.file, NOTES);
     let is_same = |subject: &Vec<String>| subject.get(NAME_IN_SUBJECT) == Some(&arguments.name);
     let Some(subject) = TransferState::subject_at(&notes).filter(is_same) else { return };
@@ -197,14 +188,18 @@ async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportArgs) {
 }
 
 /// Opens the source and determines the volume size. Rejects content that is not a raw disk.
-fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source, u64), Failure> {
-    let ImportArgs { file, name, size, form, raw, .. } = arguments;
+fn prepare(
+    what: &str,
+    arguments: &ImportOptions,
+    observer: &Observer,
+) -> Result<(Source, u64), Failure> {
+    let ImportOptions { file, name, size, form, .. } = arguments;
     let failed = |error: io::Error| from_file(what, file, &error);
     let usage =
         |why: &str, next: &str| Failure::new(FailureKind::Usage, what).because(why).try_next(next);
     let round = |bytes: u64| bytes.div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES);
     // An explicit format overrides detection, and a resumed import keeps its original format.
-    let given = if *raw { Some(FileFormat::Raw) } else { form.or_else(|| noted_form(file)) };
+    let given = form.or_else(|| noted_form(file));
     let wanted = size.map(round);
     let mut source = Source::open(file, given).map_err(failed)?;
     // An image found inside a pipe or a compressed file has no path of its own.
@@ -227,7 +222,7 @@ fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source
         None if source.is_stream() => source.keep().map_err(failed)?,
         _ => {}
     }
-    let SourceInfo { len, tail } = source.measure(&bar(0, "counting", format)).map_err(failed)?;
+    let SourceInfo { len, tail } = source.measure(observer).map_err(failed)?;
     check(image::by_tail(&tail))?;
     match wanted {
         _ if len == 0 => Err(usage(
@@ -271,7 +266,7 @@ impl ImportPlan<'_> {
 
     /// Identifies the import: a state file is used only if this matches.
     fn subject(&self) -> io::Result<Vec<String>> {
-        let ImportArgs { file, name, copies, .. } = self.arguments;
+        let ImportOptions { file, name, copies, .. } = self.arguments;
         let metadata = std::fs::metadata(file)?;
         Ok(vec![
             "import".to_owned(),
@@ -312,7 +307,7 @@ impl ImportPlan<'_> {
         let failed = |error: io::Error| from_file(&self.what, file, &error);
         let done: Vec<FinishedPiece> =
             state.as_ref().map_or_else(Vec::new, |state| state.done.clone());
-        let bar = bar(self.total, "importing", self.format);
+        let mut meter = Meter::new(self.total, "importing", self.observer);
         let mut crcs = Vec::new();
         let mut data_bytes = 0;
         let reads = (0..piece_count(self.total)).map(|number| {
@@ -349,13 +344,12 @@ impl ImportPlan<'_> {
             if let Some(state) = state.as_mut().filter(|_| is_new) {
                 state.note_piece(FinishedPiece { crc, end: 0 }).map_err(failed)?;
             }
-            bar.inc(piece.len);
+            meter.add(piece.len);
         }
         drop(pieces);
         if source.next().map_err(failed)?.is_some() {
             return Err(self.content_too_large());
         }
-        bar.finish_and_clear();
         Ok((crcs, data_bytes))
     }
 
@@ -368,7 +362,7 @@ impl ImportPlan<'_> {
     /// Reads the volume back and compares every piece.
     async fn verify(&self, volume: &Volume, crcs: &[u32]) -> Result<(), Failure> {
         volume.flush().await.map_err(|error| from_volume(&self.what, error))?;
-        let bar = bar(self.total, "comparing", self.format);
+        let mut meter = Meter::new(self.total, "comparing", self.observer);
         let reads = (0..piece_count(self.total))
             .map(|number| TransferPiece::read(volume, number, piece_len(number, self.total)));
         let mut pieces = stream::iter(reads).buffered(PIECES_UNDER_WAY);
@@ -385,9 +379,8 @@ impl ImportPlan<'_> {
                     ))
                     .try_next("delete the volume, run `ashlar doctor`, and import again"));
             }
-            bar.inc(piece.len);
+            meter.add(piece.len);
         }
-        bar.finish_and_clear();
         Ok(())
     }
 }
@@ -395,19 +388,12 @@ impl ImportPlan<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transfer::progress::unobserved;
 
     /// The format in which a file would be imported, or the error.
     fn prepared(file: &Path, form: Option<FileFormat>) -> Result<FileFormat, String> {
-        let arguments = ImportArgs {
-            file: file.to_owned(),
-            name: "v".to_owned(),
-            zone: None,
-            size: None,
-            copies: 3,
-            form,
-            raw: false,
-        };
-        let prepared = prepare("import", &arguments, Format::Json);
+        let arguments = ImportOptions { form, ..ImportOptions::new(file, "v") };
+        let prepared = prepare("import", &arguments, &unobserved());
         prepared.map(|(source, _)| source.form).map_err(|refused| refused.to_string())
     }
 

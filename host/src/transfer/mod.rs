@@ -1,4 +1,4 @@
-//! `ashlar volume export` and `import`: copy a volume's content to or from a file or pipe.
+//! Export and import: copy a volume's content to or from a file or pipe.
 //!
 //! Content is copied in pieces of 4 MiB, each with a CRC32C. Known holes are neither read, sent nor
 //! written: raw files stay sparse, and a hole takes some hundred bytes in a zstd file. A state file
@@ -14,18 +14,16 @@
 //! An export of a volume that this host has attached goes another way, through its attach daemon:
 //! `live.rs`.
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use ashlar_client::Volume;
 use ashlar_client::device::IoError;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::failure::{Failure, FailureKind};
-use crate::process::StopSignals;
-use crate::render::Format;
+use progress::{Meter, Observer};
 
 pub(crate) mod export;
 mod image;
@@ -35,6 +33,7 @@ mod ownership;
 mod part;
 mod piece;
 mod pieces;
+pub(crate) mod progress;
 mod source;
 mod state;
 mod target;
@@ -53,8 +52,9 @@ const DETACH_WITHIN: Duration = Duration::from_secs(10);
 const ZSTD_LEVEL: i32 = 3;
 
 /// Format of the file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum FileFormat {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FileFormat {
     /// Raw content.
     Raw,
     /// Compressed; decompress with `zstd -d`.
@@ -126,19 +126,6 @@ fn whole_crc(pieces: &[u32], total: u64) -> u32 {
     })
 }
 
-/// A progress bar; hidden if the output is for programs or not a terminal.
-fn bar(total: u64, doing: &'static str, format: Format) -> ProgressBar {
-    if format != Format::Table || !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new(total).with_message(doing);
-    let shape = "{msg} {bytes}/{total_bytes} [{wide_bar}] {bytes_per_sec}, {eta} left";
-    match ProgressStyle::with_template(shape) {
-        Ok(style) => bar.with_style(style.progress_chars("=> ")),
-        Err(_invalid_template) => bar,
-    }
-}
-
 /// A runtime with several threads: file access and compression block the main task, and the volume
 /// must be served meanwhile.
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
@@ -149,17 +136,18 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
         .map_err(|error| Failure::new(FailureKind::Error, "start a runtime").because(error))
 }
 
-/// Runs `work` on an attached volume until it ends or Ctrl-C is pressed, and detaches the volume in
+/// Runs `work` on an attached volume until it ends or is interrupted, and detaches the volume in
 /// any case.
 async fn with_attached<T>(
     what: &str,
     volume: Volume,
+    observer: &Observer,
     work: impl AsyncFnOnce(&Volume) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let mut signals = StopSignals::new()?;
+    let interrupted = observer.interruption()?;
     let outcome = tokio::select! {
         outcome = work(&volume) => outcome,
-        () = signals.wait() => Err(Failure::new(FailureKind::Error, what.to_owned())
+        () = interrupted => Err(Failure::new(FailureKind::Error, what.to_owned())
             .because("interrupted")
             .try_next("run the same command again to continue")),
     };

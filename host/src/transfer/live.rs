@@ -11,6 +11,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use ashlar_client::daemon::{self, CopiedRegion, DaemonStatus, VolumeCopy};
@@ -25,13 +26,11 @@ use super::piece::TransferPiece;
 use super::pieces::PieceReader;
 use super::source::{nameless, temporary_folder};
 use super::{
-    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, bar, from_file, is_pipe, piece_count, piece_len,
-    whole_crc,
+    FileFormat, Meter, Observer, PIECE_BYTES, PIECES_UNDER_WAY, from_file, is_pipe, piece_count,
+    piece_len, whole_crc,
 };
 use crate::attach::{from_daemon, unserved};
 use crate::failure::{self, Failure, FailureKind};
-use crate::process::StopSignals;
-use crate::render::Format;
 
 /// Unit in which the daemon sends: a part of a piece.
 const REGION_BYTES: u64 = VolumeCopy::REGION_BYTES;
@@ -39,12 +38,14 @@ const REGION_BYTES: u64 = VolumeCopy::REGION_BYTES;
 const _: () = assert!(PIECE_BYTES / REGION_BYTES * REGION_BYTES == PIECE_BYTES);
 
 /// An export of a volume that this host has attached.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct LiveExport {
     what: String,
     file: PathBuf,
     form: FileFormat,
-    format: Format,
+    observer: Observer,
+    /// Set when the caller no longer waits: the threads then stop, and leave the output alone.
+    is_over: Arc<AtomicBool>,
     /// Folder of the attachment.
     folder: PathBuf,
     status: Arc<DaemonStatus>,
@@ -94,26 +95,36 @@ pub(super) fn find(
 impl LiveExport {
     pub(super) fn new(
         (what, file): (&str, &Path),
-        (form, format): (FileFormat, Format),
+        (form, observer): (FileFormat, &Observer),
         (folder, status): AttachedHere,
     ) -> Self {
-        Self { what: what.to_owned(), file: file.to_owned(), form, format, folder, status }
+        Self {
+            what: what.to_owned(),
+            file: file.to_owned(),
+            form,
+            observer: observer.clone(),
+            is_over: Arc::default(),
+            folder,
+            status,
+        }
     }
 
     /// Exports until done or interrupted. After an interruption, a thread may still be writing to a pipe.
     ///
     /// # Errors
-    /// On a daemon error, a file error or a signal. No output file is left.
+    /// On a daemon error, a file error or an interruption. No output file is left.
     pub(super) async fn run(self) -> Result<WriteTotals, Failure> {
-        let mut signals = StopSignals::new()?;
+        let (interrupted, is_over) = (self.observer.interruption()?, self.is_over.clone());
         let (what, part) = (self.what.clone(), PartFile::path_of(&self.file));
         let is_pipe = is_pipe(&self.file);
         let writing = tokio::task::spawn_blocking(move || self.write());
         tokio::select! {
             written = writing => {
+                is_over.store(true, Ordering::SeqCst);
                 written.map_err(|error| Failure::new(FailureKind::Error, what).because(error))?
             }
-            () = signals.wait() => {
+            () = interrupted => {
+                is_over.store(true, Ordering::SeqCst);
                 if !is_pipe {
                     part::remove(&part);
                 }
@@ -128,7 +139,12 @@ impl LiveExport {
             return self.write_to(&self.file);
         }
         let part = PartFile::open(&self.what, &self.file)?;
-        let written = self.write_to(part.path()).inspect_err(|_| part::remove(part.path()))?;
+        let written = self.write_to(part.path());
+        if self.is_over.load(Ordering::SeqCst) {
+            // The path may be that of the next export by now.
+            return written;
+        }
+        let written = written.inspect_err(|_| part::remove(part.path()))?;
         part.publish(&self.what, &self.file)?;
         Ok(written)
     }
@@ -157,7 +173,7 @@ impl LiveExport {
         };
         let data_bytes = match data_bytes {
             Some(bytes) => bytes,
-            None => verify(&self.what, path, self.form, &crcs, self.format)?,
+            None => verify(&self.what, path, self.form, &crcs, &self.observer)?,
         };
         Ok(WriteTotals { size_bytes: total, data_bytes, crc: whole_crc(&crcs, total) })
     }
@@ -199,13 +215,13 @@ impl LiveExport {
             store: store.try_clone().map_err(failed)?,
             arrivals: arrivals.clone(),
         };
-        // Not joined: the thread finishes by itself, or ends with the process if this function fails.
+        // Not joined: the thread finishes by itself, at the latest with the first region after the export is over.
         let thread = spawn_thread("export-regions", move || receiver.run(copy));
         drop(thread.map_err(failed)?);
         let stored = store.try_clone().map_err(failed)?;
         let mut pieces =
             PieceReader::of_open_file(stored, total, FileFormat::Raw).map_err(failed)?;
-        let bar = bar(total, "exporting", self.format);
+        let mut meter = Meter::new(total, "exporting", &self.observer);
         let mut crcs = Vec::new();
         for number in 0..piece_count(total) {
             // An error means that the daemon is gone; the other thread knows why.
@@ -213,12 +229,13 @@ impl LiveExport {
             crcs.push(arrivals.wait(number, total)?);
             let len = piece_len(number, total);
             if let Some(sink) = &mut sink {
-                sink.put(&pieces.next().map_err(failed)?.unwrap_or_default()).map_err(failed)?;
+                let put = pieces.next().and_then(|piece| sink.put(&piece.unwrap_or_default()));
+                // Otherwise the other thread would wait for ever, and keep the daemon's copy open.
+                put.inspect_err(|_| drop(grants.until(total))).map_err(failed)?;
                 punch_hole(store, number * PIECE_BYTES, len);
             }
-            bar.inc(len);
+            meter.add(len);
         }
-        bar.finish_and_clear();
         Ok(crcs)
     }
 }
@@ -245,6 +262,9 @@ impl Receiver {
         let mut hole_crc = None;
         let failure = loop {
             match copy.next_region() {
+                _ if self.export.is_over.load(Ordering::SeqCst) => {
+                    break self.failed("interrupted");
+                }
                 Ok(Some(region)) => {
                     if let Err(error) = self.keep(region, &mut hole_crc) {
                         break from_file(&self.export.what, &self.export.file, &error);

@@ -7,11 +7,10 @@ use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use indicatif::ProgressBar;
 
 use super::image::{self, ForeignFormat};
 use super::pieces::PieceReader;
-use super::{FileFormat, is_pipe};
+use super::{FileFormat, Meter, Observer, is_pipe};
 
 /// Paths that refer to open descriptors; no state file can be written next to them.
 const DESCRIPTORS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc"];
@@ -138,21 +137,21 @@ impl Source {
     }
 
     /// Determines the size of the content, for which a compressed file has to be read.
-    pub(super) fn measure(&mut self, bar: &ProgressBar) -> io::Result<SourceInfo> {
+    pub(super) fn measure(&mut self, observer: &Observer) -> io::Result<SourceInfo> {
         if let (SourceInput::Whole(file, len), FileFormat::Raw) = (&self.input, self.form) {
             let from = len.saturating_sub(image::TAIL_BYTES as u64);
             let mut tail = vec![0; usize::try_from(len - from).unwrap_or(0)];
             file.read_exact_at(&mut tail, from)?;
             return Ok(SourceInfo { len: *len, tail: tail.into() });
         }
+        let mut meter = Meter::new(0, "counting", observer);
         let mut measured = SourceInfo { len: 0, tail: Bytes::new() };
         let mut pieces = self.pieces()?;
         while let Some(piece) = pieces.next()? {
             measured.len += piece.len;
             measured.tail = piece.tail(image::TAIL_BYTES);
-            bar.set_position(measured.len);
+            meter.add(piece.len);
         }
-        bar.finish_and_clear();
         Ok(measured)
     }
 }
@@ -174,6 +173,7 @@ pub(super) fn nameless(folder: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transfer::progress::unobserved;
 
     fn all(source: &mut Source) -> Vec<u8> {
         let mut pieces = source.pieces().unwrap();
@@ -195,7 +195,7 @@ mod tests {
         source.keep().unwrap();
         writer.join().unwrap().unwrap();
         assert!(!source.is_stream());
-        let measured = source.measure(&ProgressBar::hidden()).unwrap();
+        let measured = source.measure(&unobserved()).unwrap();
         assert_eq!(measured.len, content.len() as u64);
         assert_eq!(measured.tail, content[content.len() - image::TAIL_BYTES..]);
         assert!(all(&mut source) == content && all(&mut source) == content);
@@ -212,7 +212,7 @@ mod tests {
         let mut source = Source::open(&file, None).unwrap();
         assert_eq!((source.form, source.has_place), (FileFormat::Zstd, true));
         assert_eq!(source.foreign().unwrap(), Some(ForeignFormat::Image("VMDK", "vmdk")));
-        let measured = source.measure(&ProgressBar::hidden()).unwrap();
+        let measured = source.measure(&unobserved()).unwrap();
         assert_eq!(measured.len, 5000);
         assert_eq!(image::by_tail(&measured.tail), Some(ForeignFormat::Image("VHD", "vpc")));
         assert!(all(&mut source) == content);

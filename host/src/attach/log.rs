@@ -20,7 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// Rotates the log periodically while the daemon runs. `at_once` runs the first check immediately; otherwise it is
 /// deferred, because the command that started the daemon may still be reading the log.
-pub(super) async fn rotate_periodically(folder: PathBuf, at_once: bool) -> Infallible {
+pub async fn rotate_periodically(folder: PathBuf, at_once: bool) -> Infallible {
     let mut wait = if at_once { Duration::ZERO } else { CHECK_EVERY };
     loop {
         tokio::time::sleep(wait).await;

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::part::folder_of;
 use super::{FileFormat, is_pipe};
-use crate::failure::{Failure, FailureKind};
-use crate::render::quoted;
+use crate::failure::{Failure, FailureKind, quoted};
 
 /// Other names of standard output.
 const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];

@@ -6,8 +6,7 @@
 use std::path::Path;
 
 use super::FileFormat;
-use crate::failure::{Failure, FailureKind};
-use crate::render::quoted;
+use crate::failure::{Failure, FailureKind, quoted};
 
 /// Leading bytes needed to recognise a format.
 pub(super) const HEAD_BYTES: usize = 512;

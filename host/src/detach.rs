@@ -1,0 +1,184 @@
+//! Ends the attachment of a volume.
+//!
+//! Without force, the daemon first completes pending requests; if it cannot, it reports what is blocked and nothing
+//! changes. With force, the attachment ends within a bounded time even if the volume is stuck or in use. If there is no
+//! daemon, this process removes mounts and loop devices.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use ashlar_client::daemon::{self, DaemonError, Ended};
+use ashlar_client::{holder, mount};
+use ashlar_proto::reason::Reason;
+
+use crate::attach::{self, from_daemon};
+use crate::failure::{Failure, FailureKind};
+use crate::{Host, connect};
+
+impl Host {
+    /// Ends the volume's attachment on this host, if there is one; never that of another host. With `force` it is
+    /// unmounted, and unacknowledged writes fail.
+    ///
+    /// # Errors
+    /// If its file is in use, requests are blocked, or the control plane rejects the call.
+    pub fn detach(&self, volume: &str, force: bool) -> Result<Ended, Failure> {
+        let Some(folder) = daemon::find(&self.attachments, volume) else {
+            return Ok(Ended::default());
+        };
+        end_here(&format!("detach volume {volume}"), &folder, force, self)
+            .map_err(|failure| advise(failure, volume))
+    }
+}
+
+/// Adds the next step to the error of a failed detach.
+fn advise(failure: Failure, volume: &str) -> Failure {
+    if failure.has_reason(Reason::VolumeInUse) {
+        return failure;
+    }
+    if failure.kind() == FailureKind::Unavailable {
+        return failure
+            .try_next(format!("ashlar detach {volume}, when the control plane answers again"));
+    }
+    failure.try_next(format!(
+        "ashlar volume status {volume} shows the cause; ashlar detach {volume} --force unmounts it, and \
+         unacknowledged writes fail"
+    ))
+}
+
+/// Ends the local attachment in `folder`.
+fn end_here(what: &str, folder: &Path, force: bool, host: &Host) -> Result<Ended, Failure> {
+    let asked = if force {
+        daemon::stop_by_force(folder)
+    } else {
+        daemon::stop(folder, true).map(|()| Ended::default())
+    };
+    match asked {
+        Ok(ended) => Ok(ended),
+        // The daemon may still process the request, and reject it because the volume is in use.
+        Err(error) if !force && is_silent(&error) => {
+            Err(Failure::new(FailureKind::Timeout, what).because(error))
+        }
+        // I/O is blocked until the daemon restarts, and an unmount would block too. Restart the daemon, then stop it.
+        Err(DaemonError::Ask { .. }) if !force && is_kept(folder) => {
+            attach::follow(folder)?;
+            daemon::stop(folder, true)
+                .map(|()| Ended::default())
+                .map_err(|error| from_daemon(what, &error))
+        }
+        Err(DaemonError::Ask { .. }) => end_kept(what, folder, force, host),
+        Err(error @ DaemonError::Refused(_)) => {
+            // Programs have the volume's file open directly, not through a file system.
+            let failure = from_daemon(what, &error);
+            Err(match folder.canonicalize() {
+                Ok(folder) => crate::mount::used_by(failure, &folder.join("fuse")),
+                Err(_) => failure,
+            })
+        }
+        Err(error) => Err(from_daemon(what, &error)),
+    }
+}
+
+/// Whether the daemon is alive but timed out.
+fn is_silent(error: &DaemonError) -> bool {
+    use io::ErrorKind::{TimedOut, WouldBlock};
+    matches!(error, DaemonError::Ask { cause, .. } if matches!(cause.kind(), TimedOut | WouldBlock))
+}
+
+/// Whether a holder is keeping a dead daemon's file alive for a restart.
+fn is_kept(folder: &Path) -> bool {
+    matches!(holder::status(folder), Ok(Some(_)))
+}
+
+/// Ends the attachment of a dead daemon, after removing its mounts and loop devices.
+fn end_kept(what: &str, folder: &Path, force: bool, host: &Host) -> Result<Ended, Failure> {
+    let file = folder.join("fuse").join(ashlar_client::export::fuse::FILE_NAME);
+    let mut ended = Ended::default();
+    if force {
+        let failed =
+            |error: io::Error| Failure::new(FailureKind::Error, what.to_owned()).because(error);
+        // Stop the holder first, because it would restart the daemon.
+        holder::let_go(folder).map_err(failed)?;
+        ended.held = mount::abandon(&file);
+        daemon::kill_silent(folder).map_err(failed)?;
+    } else {
+        mount::release(&file)
+            .map_err(|error| Failure::new(FailureKind::Conflict, what.to_owned()).because(error))?;
+    }
+    let zone = host.zone()?;
+    let within = host.timeout;
+    let runtime = connect::runtime()?;
+    let detached = if force {
+        runtime.block_on(daemon::detach_kept_by_force(folder, zone.endpoints(), within))
+    } else {
+        runtime.block_on(daemon::detach_kept(folder, zone.endpoints(), within))
+    };
+    detached.map_err(|error| from_daemon(what, &error))?;
+    Ok(ended)
+}
+
+/// Ends the attachment that a volume's file belongs to; for `ashlar umount --force`.
+///
+/// # Errors
+/// As [`Host::detach`].
+pub(crate) fn by_force(what: &str, file: &Path, host: &Host) -> Result<(), Failure> {
+    let folder = folder_of(file)
+        .ok_or_else(|| Failure::new(FailureKind::NotFound, what).because("it has no attachment"))?;
+    let ended = end_here(what, &folder, true, host)
+        .map_err(|failure| advise(failure, &attach::volume_of(&folder)))?;
+    for device in ended.held {
+        crate::failure::warn(&held(&device));
+    }
+    Ok(())
+}
+
+/// The error for an unmount that has stalled for the given time because the volume's requests are blocked.
+pub(crate) fn stuck(what: &str, file: &Path, seconds: u64) -> Failure {
+    let failure = Failure::new(FailureKind::Conflict, what)
+        .with_reason("VOLUME_STUCK")
+        .because(format!("its last writes have made no progress for {seconds} s"));
+    let Some(folder) = folder_of(file) else { return failure };
+    let name = attach::volume_of(&folder);
+    let failure = match daemon::status(&folder) {
+        Ok(status) => failure.because(daemon::Waits::of(&status)),
+        Err(error) => failure.because(error),
+    };
+    failure.try_next(format!(
+        "ashlar volume status {name} shows the cause; --force unmounts and detaches it, and unacknowledged \
+         writes fail"
+    ))
+}
+
+/// The attachment's folder, from the path of its file (`FOLDER/fuse/volume`). None for a file whose FUSE mount is
+/// gone.
+pub(crate) fn folder_of(file: &Path) -> Option<PathBuf> {
+    Some(file.parent()?.parent()?.to_owned())
+}
+
+/// Describes a loop device that outlives its attachment.
+pub fn held(device: &Path) -> String {
+    format!(
+        "{} is still open in a program; it is freed when the program closes it",
+        device.display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+    use std::os::unix::net::UnixStream;
+    use std::time::Duration;
+
+    #[test]
+    fn a_daemon_that_does_not_answer_in_time_is_not_taken_for_dead() {
+        let (mut here, there) = UnixStream::pair().unwrap();
+        here.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        let mut lives = || {
+            let cause = here.read_exact(&mut [0]).unwrap_err();
+            is_silent(&DaemonError::Ask { socket: PathBuf::new(), cause })
+        };
+        assert!(lives());
+        drop(there);
+        assert!(!lives(), "it has ended");
+    }
+}

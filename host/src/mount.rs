@@ -1,0 +1,439 @@
+//! Mounts a volume's file system in a folder of this host, and unmounts it.
+//!
+//! A mount attaches the volume first if necessary. An unmount leaves it attached unless it is forced, because NBD
+//! clients may use it. The steps of a mount are in `client/src/mount.rs`.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure, Mounted, Unmounted};
+use ashlar_client::{daemon, holder};
+use ashlar_env::mounts;
+use ashlar_env::task::PARENT_VARIABLE;
+use serde::{Deserialize, Serialize};
+
+use crate::attach::{self, AttachOptions};
+use crate::failure::{Failure, FailureKind, quoted};
+use crate::{Host, detach, reap};
+
+mod stall;
+
+use stall::StallTimer;
+
+/// Polling interval for the exit of the unmount process.
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+/// How to mount a volume.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct MountOptions {
+    volume: String,
+    folder: PathBuf,
+    /// Create this file system if the volume is blank. Any content other than such a file system is refused.
+    pub format_if_blank: Option<FileSystem>,
+    /// Mount read-only.
+    pub read_only: bool,
+}
+
+impl MountOptions {
+    /// The defaults for the volume with this id or name. The folder is created if it does not exist.
+    pub fn new(volume: impl Into<String>, folder: impl Into<PathBuf>) -> Self {
+        Self { volume: volume.into(), folder: folder.into(), ..Self::default() }
+    }
+}
+
+impl Host {
+    /// Mounts a volume, unless it is mounted there in the same way. Attaches it if necessary.
+    ///
+    /// # Errors
+    /// Any error from the control plane or the host. A conflict if it is mounted elsewhere or in another way.
+    pub fn mount(&self, options: &MountOptions) -> Result<MountedVolume, Failure> {
+        match already_mounted(options, self) {
+            Some(mounted) => Ok(MountedVolume::of(&options.volume, mounted)),
+            None => mount_anew(options, self, None, options.format_if_blank.map(MkfsOptions::from)),
+        }
+    }
+
+    /// Unmounts the volume at a folder, if there is one. With `force`, pending writes fail and the attachment ends.
+    ///
+    /// # Errors
+    /// If the folder is in use, or the last writes fail or stall.
+    pub fn unmount(&self, folder: &Path, force: bool) -> Result<UnmountedVolume, Failure> {
+        let what = format!("unmount {}", folder.display());
+        let folder = full_path(folder);
+        let Some(mounted) = mount::find(&folder) else {
+            return Ok(UnmountedVolume { folder, still_mounted: Vec::new(), held: None });
+        };
+        if force {
+            return unmount_by_force(&what, folder, &mounted.file, self);
+        }
+        // Without a daemon the final writes would block, so restart it.
+        if let Some(attachment) = detach::folder_of(&mounted.file)
+            && let Ok(Some(holder)) = holder::status(&attachment)
+            && !holder.is_served
+        {
+            attach::follow(&attachment)?;
+        }
+        unmount_within(&what, &folder, &mounted.file, self)
+    }
+}
+
+/// The mount that `options` ask for, if it exists and its volume is served.
+fn already_mounted(options: &MountOptions, host: &Host) -> Option<Mounted> {
+    let mounted = mount::find(&full_path(&options.folder))?;
+    let status = daemon::status(&daemon::find(&host.attachments, &options.volume)?).ok()?;
+    let is_same = status.fuse_file?.canonicalize().ok()? == mounted.file
+        && options.format_if_blank.is_none_or(|wanted| wanted == mounted.file_system)
+        && mounts::at(&mounted.dir)?.has_option("ro") == options.read_only;
+    (is_same && status.fenced.is_none()).then_some(mounted)
+}
+
+/// Mounts a volume that is not mounted, or one of its partitions.
+///
+/// # Errors
+/// Any error from the control plane or the host.
+pub fn mount_anew(
+    arguments: &MountOptions,
+    host: &Host,
+    partition: Option<u32>,
+    make: Option<MkfsOptions>,
+) -> Result<MountedVolume, Failure> {
+    let what = || format!("mount volume {} on {}", arguments.volume, arguments.folder.display());
+    // Check before attaching, so that a host that cannot mount is left unchanged.
+    mount::possible().map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
+    let mut made = CreatedByMount::before(arguments, host);
+    made.make_folder(&arguments.folder)
+        .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
+    let mut attach = AttachOptions::new(&arguments.volume);
+    attach.read_only = arguments.read_only;
+    let report =
+        attach::ensure(&attach, host).inspect_err(|_| made.remove_folder(&arguments.folder))?;
+    let Some(file) = report.status.fuse_file else {
+        let failure = Failure::new(FailureKind::Conflict, what())
+            .because("it is attached without a FUSE file (--no-fuse), which a mount needs")
+            .try_next(format!("ashlar detach {}, then mount it", arguments.volume));
+        return Err(made.roll_back(arguments, host, failure, false));
+    };
+    clear_dead(&what(), &arguments.folder)
+        .map_err(|failure| made.roll_back(arguments, host, failure, false))?;
+    let turn_within = host.timeout;
+    let (folder, read_only) = (&arguments.folder, arguments.read_only);
+    let mounted = match partition {
+        Some(number) => mount::mount_partition(turn_within, &file, folder, number, read_only),
+        None => {
+            mount::mount_within(turn_within, &file, folder, make, read_only).or_else(
+                |error| match (&error, arguments.format_if_blank) {
+                    (MountFailure::HasContent { what, .. }, Some(wanted))
+                        if *what == wanted.name() =>
+                    {
+                        mount::mount_within(turn_within, &file, folder, None, read_only)
+                    }
+                    _ => Err(error),
+                },
+            )
+        }
+    };
+    let mounted = mounted.map_err(|error| {
+        let failure = name_users(from_mount(&what(), &error), &error);
+        let has_begun = make.is_some() && !matches!(error, MountFailure::HasContent { .. });
+        advise(made.roll_back(arguments, host, failure, has_begun), &error, arguments)
+    })?;
+    Ok(MountedVolume::of(&arguments.volume, mounted))
+}
+
+/// Side effects of a mount command, rolled back if it fails.
+#[derive(Debug)]
+struct CreatedByMount {
+    attachment: bool,
+    folder: bool,
+}
+
+impl CreatedByMount {
+    fn before(arguments: &MountOptions, host: &Host) -> Self {
+        let kept = daemon::find(&host.attachments, &arguments.volume);
+        Self { attachment: kept.is_none(), folder: false }
+    }
+
+    /// Creates the folder, unless it is there.
+    fn make_folder(&mut self, folder: &Path) -> io::Result<()> {
+        if dead_mount(folder).is_some() {
+            return Ok(());
+        }
+        self.folder = !folder.exists();
+        fs::create_dir_all(folder)
+    }
+
+    fn remove_folder(&self, folder: &Path) {
+        if self.folder {
+            // Only an empty folder can be removed.
+            fs::remove_dir(folder).ok();
+        }
+    }
+
+    /// Detaches the volume and removes the folder, if this command attached or created them. Once a format has begun,
+    /// the volume stays attached so that the format can be resumed.
+    fn roll_back(
+        &self,
+        arguments: &MountOptions,
+        host: &Host,
+        failure: Failure,
+        has_begun: bool,
+    ) -> Failure {
+        self.remove_folder(&arguments.folder);
+        if !self.attachment || has_begun {
+            return failure;
+        }
+        let kept = daemon::find(&host.attachments, &arguments.volume);
+        match kept.map(|folder| daemon::stop(&folder, true)) {
+            None | Some(Ok(())) => failure,
+            Some(Err(error)) => failure.because(format!("the volume stays attached: {error}")),
+        }
+    }
+}
+
+/// The folder, if it has a stale mount from a daemon that died together with its holder.
+fn dead_mount(folder: &Path) -> Option<PathBuf> {
+    Some(full_path(folder)).filter(|place| mount::is_dead(place))
+}
+
+fn full_path(folder: &Path) -> PathBuf {
+    // A dead XFS mount fails even on `stat`.
+    folder.canonicalize().or_else(|_| std::path::absolute(folder)).unwrap_or_else(|_| folder.into())
+}
+
+/// Removes a stale mount left by a daemon that died together with its holder.
+fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
+    let Some(place) = dead_mount(folder) else { return Ok(()) };
+    match mount::unmount(&place) {
+        Ok(_) | Err(MountFailure::LastWrites { .. }) => {
+            crate::failure::warn(&format!(
+                "{} had lost its attach daemon and was remounted; unsynced writes are lost",
+                place.display()
+            ));
+            Ok(())
+        }
+        Err(error) => Err(name_users(from_mount(what, &error), &error)
+            .because("its attach daemon has died, and the mount is no longer writable")
+            .try_next(format!("ashlar umount --force {}, then mount it again", place.display()))),
+    }
+}
+
+/// Adds the next step to the error of a failed mount.
+fn advise(failure: Failure, error: &MountFailure, arguments: &MountOptions) -> Failure {
+    let mountable = [FileSystem::Ext4, FileSystem::Xfs].map(FileSystem::name);
+    let next = match error {
+        MountFailure::HasContent { what, .. } if mountable.contains(what) => {
+            "omit --mkfs to mount the existing file system, or add --overwrite to erase it"
+                .to_owned()
+        }
+        MountFailure::HasContent { .. } => {
+            "rerun with --overwrite, if the volume's content may be erased".to_owned()
+        }
+        MountFailure::Foreign(_) | MountFailure::ForeignPartition { .. } => format!(
+            "`ashlar attach {}` exposes the volume as a file, for `losetup` and other tools",
+            arguments.volume
+        ),
+        // Otherwise the folder itself is occupied, by a device or another mount.
+        MountFailure::Mounted(source, place) if source.ends_with("fuse/volume") => format!(
+            "ashlar umount {} first: a volume can be mounted only once, and only one partition at a time",
+            quoted(&place.to_string_lossy())
+        ),
+        _ => return failure,
+    };
+    failure.try_next(next)
+}
+
+/// Unmounts a folder in this process, without a timeout.
+///
+/// # Errors
+/// As [`Host::unmount`].
+pub fn unmount_here(what: &str, folder: PathBuf) -> Result<UnmountedVolume, Failure> {
+    let unmounted =
+        mount::unmount(&folder).map_err(|error| name_users(from_mount(what, &error), &error))?;
+    Ok(UnmountedVolume::of(folder, unmounted))
+}
+
+/// Adds the users of the folder or the volume's file to a mount or unmount error.
+fn name_users(failure: Failure, error: &MountFailure) -> Failure {
+    match error {
+        MountFailure::InUse(place) | MountFailure::UsedAsFile(place) => used_by(failure, place),
+        _ => failure,
+    }
+}
+
+/// Adds the users of a folder or file, if any.
+pub(crate) fn used_by(failure: Failure, place: &Path) -> Failure {
+    match mount::users_of(place) {
+        users if users.is_empty() => failure,
+        users => failure.because(format!("it is used by {}", users.join(", "))),
+    }
+}
+
+/// Unmounts a folder even if it is in use or the volume is stuck, and ends the attachment.
+fn unmount_by_force(
+    what: &str,
+    folder: PathBuf,
+    file: &Path,
+    host: &Host,
+) -> Result<UnmountedVolume, Failure> {
+    if detach::folder_of(file).is_some() {
+        detach::by_force(what, file, host)?;
+        if mount::find(&folder).is_none() {
+            return Ok(UnmountedVolume { folder, still_mounted: Vec::new(), held: None });
+        }
+    }
+    // The daemon is gone, or has unmounted only what it sees: this command may run in another mount namespace.
+    let unmounted = mount::unmount_by_force(&folder).map_err(|error| from_mount(what, &error))?;
+    if mount::find(&folder).is_some() {
+        return Err(Failure::new(FailureKind::Conflict, what)
+            .because("it is still mounted: another mount is beneath it, or it was mounted from outside this container")
+            .try_next("retry, or stop the container"));
+    }
+    Ok(UnmountedVolume::of(folder, unmounted))
+}
+
+/// Unmounts the folder in a child process, because a process blocked on a stuck volume cannot be killed and this
+/// command must be able to exit. Gives up once the final writes have stalled for `--timeout`.
+fn unmount_within(
+    what: &str,
+    folder: &Path,
+    file: &Path,
+    host: &Host,
+) -> Result<UnmountedVolume, Failure> {
+    let failed = |error: io::Error| Failure::new(FailureKind::Error, what).because(error);
+    let mut child = Command::new(&host.program)
+        .args(["umount", "--here", "--output", "json"])
+        .arg(folder)
+        .env(PARENT_VARIABLE, std::process::id().to_string())
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(failed)?;
+    // A folder in use must not be reported as stuck.
+    let within = host.timeout.max(mount::UNUSED_WITHIN * 3 / 2);
+    let attachment = detach::folder_of(file);
+    let ask = || daemon::report(attachment.as_deref()?).ok();
+    let mut still = StallTimer::new(Instant::now());
+    loop {
+        if child.try_wait().map_err(failed)?.is_some() {
+            return ended(what, &child.wait_with_output().map_err(failed)?);
+        }
+        if still.lasts(Instant::now(), ask) >= within {
+            // It exits as soon as its system call returns, before the next step.
+            child.kill().map_err(failed)?;
+            reap(child);
+            return Err(detach::stuck(what, file, host.timeout.as_secs()));
+        }
+        std::thread::sleep(CHECK_EVERY);
+    }
+}
+
+/// The result of the process that unmounts.
+fn ended(what: &str, output: &std::process::Output) -> Result<UnmountedVolume, Failure> {
+    if output.status.success() {
+        return serde_json::from_slice(&output.stdout)
+            .map_err(|error| Failure::new(FailureKind::Error, what).because(error));
+    }
+    let code = output.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
+    let failure = Failure::new(FailureKind::from_exit_code(code), what);
+    let text = String::from_utf8_lossy(&output.stderr);
+    let line = text.lines().last().unwrap_or_default();
+    let told: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+    let why = told.pointer("/error/why").and_then(|why| why.as_array()).cloned();
+    let why = why.unwrap_or_default();
+    let why = why.iter().filter_map(|why| why.as_str());
+    Err(why.fold(failure, Failure::because))
+}
+
+/// Kind and exit code for an error of a mount or unmount.
+pub fn from_mount(what: &str, error: &MountFailure) -> Failure {
+    let kind = match error {
+        MountFailure::NotMounted(_) => FailureKind::NotFound,
+        MountFailure::NoTurn(_) => FailureKind::Timeout,
+        MountFailure::HasContent { .. }
+        | MountFailure::NotShared { .. }
+        | MountFailure::MountedElsewhere(_)
+        | MountFailure::UsedByNbd { .. }
+        | MountFailure::UsedAsFile(_)
+        | MountFailure::ReadOnlyFormat(_)
+        | MountFailure::Empty
+        | MountFailure::Foreign(_)
+        | MountFailure::ForeignPartition { .. }
+        | MountFailure::Partitions(_)
+        | MountFailure::NoPartition { .. }
+        | MountFailure::Mounted(..)
+        | MountFailure::InUse(_) => FailureKind::Conflict,
+        MountFailure::NotRoot
+        | MountFailure::File { .. }
+        | MountFailure::NotSeen(_)
+        | MountFailure::UsersNotSeen(_)
+        | MountFailure::NoLoop(_)
+        | MountFailure::NoDirectIo(_)
+        | MountFailure::Detach { .. }
+        | MountFailure::WriteOut { .. }
+        | MountFailure::Sync { .. }
+        | MountFailure::LastWrites { .. }
+        | MountFailure::Wiped { .. }
+        | MountFailure::NoSpace { .. }
+        | MountFailure::NoProgram { .. }
+        | MountFailure::Program { .. }
+        | MountFailure::Mount { .. }
+        | MountFailure::Unmount { .. }
+        | MountFailure::Folder { .. } => FailureKind::Error,
+    };
+    Failure::new(kind, what.to_owned()).because(error)
+}
+
+/// A mounted file system.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct MountedVolume {
+    /// Id or name of the volume, as it was given.
+    pub volume: String,
+    /// The mount point.
+    pub folder: PathBuf,
+    /// The loop device.
+    pub device: PathBuf,
+    /// `ext4` or `xfs`.
+    pub file_system: &'static str,
+    /// The journal was not replayed: the last writes may be missing.
+    pub journal_skipped: bool,
+}
+
+impl MountedVolume {
+    fn of(volume: &str, mounted: Mounted) -> Self {
+        Self {
+            volume: volume.to_owned(),
+            journal_skipped: mounted.skips_journal(),
+            folder: mounted.dir,
+            device: mounted.device,
+            file_system: mounted.file_system.name(),
+        }
+    }
+}
+
+/// What remains after an unmount.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UnmountedVolume {
+    /// The former mount point.
+    pub folder: PathBuf,
+    /// Where else the same volume is mounted, if it is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub still_mounted: Vec<String>,
+    /// The loop device, if a program or a mount that is not visible here still uses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<PathBuf>,
+}
+
+impl UnmountedVolume {
+    fn of(folder: PathBuf, unmounted: Unmounted) -> Self {
+        let Unmounted { mounts, elsewhere, held, .. } = unmounted;
+        let here = mounts.iter().map(|dir| dir.display().to_string());
+        let still_mounted = here.chain(elsewhere.iter().map(ToString::to_string)).collect();
+        Self { folder, still_mounted, held }
+    }
+}
