@@ -286,8 +286,13 @@ mod tests {
         let (_, rest) = page.split_once("```toml\n").unwrap();
         let scenario = Scenario::parse("manual", rest.split_once("```").unwrap().0).unwrap();
         assert_eq!((scenario.steps.len(), scenario.schedule().len()), (2, 4));
+        let chart = include_str!("../../docs/longest-stalls.svg");
         for known in Scenario::all().unwrap() {
-            assert!(page.contains(&format!("`{}`", known.name)), "{}", known.name);
+            assert!(
+                chart.split(['<', '>']).any(|text| text.trim() == known.name),
+                "{}",
+                known.name
+            );
         }
     }
 
