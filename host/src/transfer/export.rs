@@ -20,9 +20,9 @@ use super::pieces::PieceReader;
 use super::progress::TransferObserver;
 use super::state::{FinishedPiece, TransferState, discard};
 use super::{
-    FileFormat, Meter, Observer, PIECE_BYTES, PIECES_UNDER_WAY, ZSTD_LEVEL, beside, from_file,
-    from_volume, is_pipe, is_refusal, ownership, piece_count, piece_len, runtime, target,
-    whole_crc,
+    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, SharedObserver, StageMeter, ZSTD_LEVEL, beside,
+    from_file, from_volume, is_pipe, is_refusal, ownership, piece_count, piece_len, runtime,
+    target, whole_crc,
 };
 use crate::Host;
 use crate::connect::{ZoneClient, client_token};
@@ -71,7 +71,7 @@ impl Host {
             failure::warn(&warning);
         }
         let runtime = runtime()?;
-        let observer: Observer = Arc::new(observer);
+        let observer: SharedObserver = Arc::new(observer);
         let view = runtime.block_on(export((arguments, &file), zone, &self.attachments, &observer));
         // If it was interrupted, a thread may be writing to a pipe that nobody reads.
         runtime.shutdown_background();
@@ -107,7 +107,7 @@ async fn export(
     (arguments, file): (&ExportOptions, &Path),
     zone: &ZoneClient,
     attachments: &Path,
-    observer: &Observer,
+    observer: &SharedObserver,
 ) -> Result<Exported, Failure> {
     let volume = &arguments.volume;
     let what = format!("export volume {volume}");
@@ -139,7 +139,7 @@ async fn export_detached(
     (file, form): (&Path, FileFormat),
     found: &v1::Volume,
     zone: &ZoneClient,
-    observer: &Observer,
+    observer: &SharedObserver,
 ) -> Result<Exported, Failure> {
     let total = found.geometry.unwrap_or_default().size_bytes;
     let to_pipe = is_pipe(file);
@@ -271,7 +271,7 @@ fn matching_pieces(state: &TransferState, file: &Path, form: FileFormat) -> io::
 struct Exporter<'a> {
     what: &'a str,
     total: u64,
-    observer: &'a Observer,
+    observer: &'a SharedObserver,
     file: &'a Path,
 }
 
@@ -285,7 +285,7 @@ impl Exporter<'_> {
     ) -> Result<Vec<u32>, Failure> {
         let known = state.as_ref().map(|state| state.done.iter().map(|done| done.crc).collect());
         let mut crcs: Vec<u32> = known.unwrap_or_default();
-        let mut meter = Meter::new(self.total, "exporting", self.observer);
+        let mut meter = StageMeter::new(self.total, "exporting", self.observer);
         meter.add(from * PIECE_BYTES);
         let reads = (from..piece_count(self.total))
             .map(|number| TransferPiece::read(volume, number, piece_len(number, self.total)));
@@ -400,10 +400,10 @@ pub(super) fn verify(
     file: &Path,
     form: FileFormat,
     crcs: &[u32],
-    observer: &Observer,
+    observer: &SharedObserver,
 ) -> Result<u64, Failure> {
     let failed = |error: io::Error| from_file(what, file, &error);
-    let mut meter = Meter::new(crcs.len() as u64 * PIECE_BYTES, "comparing", observer);
+    let mut meter = StageMeter::new(crcs.len() as u64 * PIECE_BYTES, "comparing", observer);
     let mut pieces = PieceReader::of_file(file, form, None).map_err(failed)?;
     let mut data_bytes = 0;
     for (number, crc) in (0u64..).zip(crcs) {

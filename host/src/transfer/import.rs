@@ -18,8 +18,8 @@ use super::progress::TransferObserver;
 use super::source::{Source, SourceInfo};
 use super::state::{FinishedPiece, TransferState};
 use super::{
-    FileFormat, Meter, Observer, PIECE_BYTES, PIECES_UNDER_WAY, beside, from_file, from_volume,
-    is_refusal, ownership, piece_count, piece_len, runtime, whole_crc,
+    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, SharedObserver, StageMeter, beside, from_file,
+    from_volume, is_refusal, ownership, piece_count, piece_len, runtime, whole_crc,
 };
 use crate::Host;
 use crate::connect::{ZoneClient, client_token};
@@ -72,7 +72,7 @@ impl Host {
         observer: impl TransferObserver,
     ) -> Result<Imported, Failure> {
         let zone = &self.zone()?;
-        let observer: Observer = Arc::new(observer);
+        let observer: SharedObserver = Arc::new(observer);
         // This call needs its own runtime, so make it before that of the transfer is started.
         let in_zone = zone.meant(arguments.zone.clone())?;
         runtime()?.block_on(import(arguments, zone, in_zone, &observer))
@@ -104,14 +104,14 @@ struct ImportPlan<'a> {
     in_zone: String,
     form: FileFormat,
     total: u64,
-    observer: &'a Observer,
+    observer: &'a SharedObserver,
 }
 
 async fn import(
     arguments: &ImportOptions,
     zone: &ZoneClient,
     in_zone: String,
-    observer: &Observer,
+    observer: &SharedObserver,
 ) -> Result<Imported, Failure> {
     let what = format!("import volume {}", arguments.name);
     forget_deleted(zone, &what, arguments).await;
@@ -191,7 +191,7 @@ async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportOptions
 fn prepare(
     what: &str,
     arguments: &ImportOptions,
-    observer: &Observer,
+    observer: &SharedObserver,
 ) -> Result<(Source, u64), Failure> {
     let ImportOptions { file, name, size, form, .. } = arguments;
     let failed = |error: io::Error| from_file(what, file, &error);
@@ -307,7 +307,7 @@ impl ImportPlan<'_> {
         let failed = |error: io::Error| from_file(&self.what, file, &error);
         let done: Vec<FinishedPiece> =
             state.as_ref().map_or_else(Vec::new, |state| state.done.clone());
-        let mut meter = Meter::new(self.total, "importing", self.observer);
+        let mut meter = StageMeter::new(self.total, "importing", self.observer);
         let mut crcs = Vec::new();
         let mut data_bytes = 0;
         let reads = (0..piece_count(self.total)).map(|number| {
@@ -362,7 +362,7 @@ impl ImportPlan<'_> {
     /// Reads the volume back and compares every piece.
     async fn verify(&self, volume: &Volume, crcs: &[u32]) -> Result<(), Failure> {
         volume.flush().await.map_err(|error| from_volume(&self.what, error))?;
-        let mut meter = Meter::new(self.total, "comparing", self.observer);
+        let mut meter = StageMeter::new(self.total, "comparing", self.observer);
         let reads = (0..piece_count(self.total))
             .map(|number| TransferPiece::read(volume, number, piece_len(number, self.total)));
         let mut pieces = stream::iter(reads).buffered(PIECES_UNDER_WAY);

@@ -26,8 +26,8 @@ use super::piece::TransferPiece;
 use super::pieces::PieceReader;
 use super::source::{nameless, temporary_folder};
 use super::{
-    FileFormat, Meter, Observer, PIECE_BYTES, PIECES_UNDER_WAY, from_file, is_pipe, piece_count,
-    piece_len, whole_crc,
+    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, SharedObserver, StageMeter, from_file, is_pipe,
+    piece_count, piece_len, whole_crc,
 };
 use crate::attach::{from_daemon, unserved};
 use crate::failure::{self, Failure, FailureKind};
@@ -43,7 +43,7 @@ pub(super) struct LiveExport {
     what: String,
     file: PathBuf,
     form: FileFormat,
-    observer: Observer,
+    observer: SharedObserver,
     /// Set when the caller no longer waits: the threads then stop, and leave the output alone.
     is_over: Arc<AtomicBool>,
     /// Folder of the attachment.
@@ -95,7 +95,7 @@ pub(super) fn find(
 impl LiveExport {
     pub(super) fn new(
         (what, file): (&str, &Path),
-        (form, observer): (FileFormat, &Observer),
+        (form, observer): (FileFormat, &SharedObserver),
         (folder, status): AttachedHere,
     ) -> Self {
         Self {
@@ -221,7 +221,7 @@ impl LiveExport {
         let stored = store.try_clone().map_err(failed)?;
         let mut pieces =
             PieceReader::of_open_file(stored, total, FileFormat::Raw).map_err(failed)?;
-        let mut meter = Meter::new(total, "exporting", &self.observer);
+        let mut meter = StageMeter::new(total, "exporting", &self.observer);
         let mut crcs = Vec::new();
         for number in 0..piece_count(total) {
             // An error means that the daemon is gone; the other thread knows why.

@@ -23,7 +23,7 @@ use ashlar_client::Volume;
 use ashlar_client::device::IoError;
 
 use crate::failure::{Failure, FailureKind};
-use progress::{Meter, Observer};
+use progress::{SharedObserver, StageMeter};
 
 pub(crate) mod export;
 mod image;
@@ -141,7 +141,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 async fn with_attached<T>(
     what: &str,
     volume: Volume,
-    observer: &Observer,
+    observer: &SharedObserver,
     work: impl AsyncFnOnce(&Volume) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let interrupted = observer.interruption()?;

@@ -40,13 +40,13 @@ impl<F: Fn(TransferProgress) + Send + Sync + 'static> TransferObserver for F {
     }
 }
 
-pub(super) type Observer = Arc<dyn TransferObserver>;
+pub(super) type SharedObserver = Arc<dyn TransferObserver>;
 
 /// Reports one stage, until it is dropped.
-pub(super) struct Meter<'a>(TransferProgress, &'a Observer);
+pub(super) struct StageMeter<'a>(TransferProgress, &'a SharedObserver);
 
-impl<'a> Meter<'a> {
-    pub(super) fn new(total_bytes: u64, stage: &'static str, observer: &'a Observer) -> Self {
+impl<'a> StageMeter<'a> {
+    pub(super) fn new(total_bytes: u64, stage: &'static str, observer: &'a SharedObserver) -> Self {
         let progress = TransferProgress { stage, done_bytes: 0, total_bytes, is_last: false };
         observer.progress(progress);
         Self(progress, observer)
@@ -58,13 +58,13 @@ impl<'a> Meter<'a> {
     }
 }
 
-impl Drop for Meter<'_> {
+impl Drop for StageMeter<'_> {
     fn drop(&mut self) {
         self.1.progress(TransferProgress { is_last: true, ..self.0 });
     }
 }
 
 #[cfg(test)]
-pub(super) fn unobserved() -> Observer {
+pub(super) fn unobserved() -> SharedObserver {
     Arc::new(drop)
 }

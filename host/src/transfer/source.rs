@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::image::{self, ForeignFormat};
 use super::pieces::PieceReader;
-use super::{FileFormat, Meter, Observer, is_pipe};
+use super::{FileFormat, SharedObserver, StageMeter, is_pipe};
 
 /// Paths that refer to open descriptors; no state file can be written next to them.
 const DESCRIPTORS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc"];
@@ -137,14 +137,14 @@ impl Source {
     }
 
     /// Determines the size of the content, for which a compressed file has to be read.
-    pub(super) fn measure(&mut self, observer: &Observer) -> io::Result<SourceInfo> {
+    pub(super) fn measure(&mut self, observer: &SharedObserver) -> io::Result<SourceInfo> {
         if let (SourceInput::Whole(file, len), FileFormat::Raw) = (&self.input, self.form) {
             let from = len.saturating_sub(image::TAIL_BYTES as u64);
             let mut tail = vec![0; usize::try_from(len - from).unwrap_or(0)];
             file.read_exact_at(&mut tail, from)?;
             return Ok(SourceInfo { len: *len, tail: tail.into() });
         }
-        let mut meter = Meter::new(0, "counting", observer);
+        let mut meter = StageMeter::new(0, "counting", observer);
         let mut measured = SourceInfo { len: 0, tail: Bytes::new() };
         let mut pieces = self.pieces()?;
         while let Some(piece) = pieces.next()? {
