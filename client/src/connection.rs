@@ -1,6 +1,7 @@
 //! Opens a connection to a node on the primary network: dials, and exchanges hellos. It knows nothing about requests.
 
 use ashlar_env::tcp::{self, read_ready};
+use ashlar_proto::connector::Transport;
 use ashlar_proto::frame::{Frame, FrameError, FrameQueue, next_frame, push_frame};
 use ashlar_types::message::data::{Hello, HelloRefusal, HelloReply, HelloRole};
 use ashlar_types::{Generation, NodeId, SessionId, VolumeId};
@@ -20,9 +21,10 @@ const SILENT_HOST_MILLIS: i32 = 5_000;
 /// Buffer space for each read of a socket.
 pub(crate) const READ_BYTES: usize = 256 << 10;
 
-/// The client's identity, sent in the hello.
+/// The client's identity: how it connects, and what it sends in the hello.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientIdentity {
+    pub(crate) transport: Transport,
     /// Version of the protocol.
     pub(crate) version: u16,
     pub(crate) volume: VolumeId,
@@ -60,7 +62,7 @@ pub(crate) async fn connect(
 ) -> Result<(TcpStream, BytesMut), ConnectError> {
     let address = address.ok_or(ConnectError::NoAddress)?;
     let greeted = async {
-        let stream = TcpStream::connect(address).await?;
+        let stream = identity.transport.dial(address, None).await?;
         stream.set_nodelay(true)?;
         set_dead_peer_timeout(&stream, SILENT_HOST_MILLIS)?;
         let hello = Frame::Hello(Hello {

@@ -7,7 +7,7 @@ use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
 };
-use ashlar_proto::connector::{Connector, TcpConnector};
+use ashlar_proto::connector::{Connector, Transport, transport};
 use ashlar_proto::convert::ConvertError;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::rpc::Rpc;
@@ -80,7 +80,7 @@ pub enum ControlError {
         last: String,
     },
     /// Refused with a reason.
-    #[error("{}: {}", .0.reason_text(), .0.message)]
+    #[error("{}: {}", .0.reason_name(), .0.message)]
     Refused(Box<ApiError>),
     /// Refused without one.
     #[error("the control plane answered {code}: {message}")]
@@ -104,11 +104,14 @@ pub enum ControlError {
 }
 
 impl ControlError {
-    /// The stable reason, if the control plane gave one.
+    /// The stable reason, if the control plane gave one that [`Reason`] has or comes close to.
+    /// [`crate::ClientError::reason`] is exact.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
         match self {
-            Self::Refused(error) => Some(error.reason),
+            Self::Refused(error) => Some(error.reason).filter(|reason| {
+                *reason != Reason::NotBuilt || reason.text() == error.reason_name()
+            }),
             Self::Endpoint(_)
             | Self::Unreachable { .. }
             | Self::Status { .. }
@@ -122,7 +125,7 @@ impl ControlError {
 /// The members of a zone's control plane: the configured endpoints, and the members learned from it since.
 #[derive(Clone, Debug)]
 pub struct ControlPlane {
-    reach: Arc<dyn Connector>,
+    reach: Transport,
     /// Tries the learned members first, because they are known to exist.
     client: ControlPlaneClient,
     /// The configured endpoints.
@@ -136,7 +139,7 @@ impl ControlPlane {
     /// # Errors
     /// [`ControlError::Endpoint`] if there is none or one is malformed.
     pub fn new(endpoints: &[String]) -> Result<Self, ControlError> {
-        Self::over(Arc::new(TcpConnector), endpoints)
+        Self::over(transport(), endpoints)
     }
 
     /// The same over another network.
@@ -153,6 +156,11 @@ impl ControlPlane {
             return Err(ControlError::Endpoint("nothing".to_owned()));
         }
         Ok(Self { reach, client: client(named.clone()), named })
+    }
+
+    /// Connections to nodes are dialled the same way as those to members.
+    pub(crate) fn transport(&self) -> Transport {
+        Arc::clone(&self.reach)
     }
 
     /// Updates the member addresses from the control plane's report. The configured endpoints are tried after them.
@@ -366,7 +374,7 @@ impl ControlPlane {
     }
 
     /// Calls members in turn until one answers.
-    async fn call<R: Rpc>(
+    pub(crate) async fn call<R: Rpc>(
         &mut self,
         within: Duration,
         each_within: Duration,
@@ -403,7 +411,7 @@ impl ControlPlane {
 }
 
 /// Timeout per member, given the total timeout: a hung member leaves time for the next.
-fn per_member_timeout(within: Duration) -> Duration {
+pub(crate) fn per_member_timeout(within: Duration) -> Duration {
     ANSWER_WITHIN.min(within / 2)
 }
 

@@ -1,13 +1,17 @@
 //! Volumes for programs and hosts: library, attach daemon, NBD, FUSE, mount (design.md section 11).
 //!
-//! [`Volume`] is the library. [`device::BlockDevice`] is what exports use. Decisions (order of
+//! Programs start with [`Client`], which attaches a [`Volume`]; `docs/library.md` is the guide.
+//! [`device::BlockDevice`] is what exports use. Decisions (order of
 //! writes, alignment, routing, resending, fencing, the NBD protocol) are in `ashlar-client-core`; this crate
 //! has the sockets, files and threads.
 
+mod client;
+mod compat;
 mod connection;
 pub mod control;
 pub mod daemon;
 pub mod device;
+mod error;
 pub mod export;
 mod fd_passing;
 pub mod holder;
@@ -19,7 +23,11 @@ mod task;
 pub mod volume;
 
 pub use ashlar_client_core::{VolumeStatus, WaitPolicy};
-pub use task::CachedMap;
+pub use ashlar_proto::reason::ErrorReason;
+pub use bytes::Bytes;
+pub use client::{AttachBuilder, Client, ClientBuilder, CreateVolumeBuilder, VolumeInfo};
 #[doc(hidden)]
-pub use task::CachedMap as Whereabouts;
+pub use compat::Whereabouts;
+pub use error::ClientError;
+pub use task::CachedMap;
 pub use volume::{Attachment, Volume, VolumeOptions};

@@ -89,6 +89,7 @@ pub async fn compare_all(
     let name = "comparison of replicas";
     let Attached { mut map, token } = control.attach_reader(volume, name, CALL_WITHIN).await?;
     let identity = ClientIdentity {
+        transport: control.transport(),
         version: INSPECT_PROTOCOL_VERSION,
         volume: map.volume,
         generation: map.generation,

@@ -87,12 +87,20 @@ impl Volume {
         volume: &str,
         options: VolumeOptions,
     ) -> Result<Self, ControlError> {
-        let mut control = ControlPlane::new(endpoints)?;
+        Self::attach_through(ControlPlane::new(endpoints)?, volume, options, ATTACH_WITHIN).await
+    }
+
+    pub(crate) async fn attach_through(
+        mut control: ControlPlane,
+        volume: &str,
+        options: VolumeOptions,
+        within: Duration,
+    ) -> Result<Self, ControlError> {
         let (name, token) = (&options.client_name, client_token());
         let Attached { map, token } = if options.reader {
-            control.attach_reader(volume, name, ATTACH_WITHIN).await?
+            control.attach_reader(volume, name, within).await?
         } else {
-            control.attach(volume, name, &token, options.force, None, ATTACH_WITHIN).await?
+            control.attach(volume, name, &token, options.force, None, within).await?
         };
         let attachment = Attachment { map, token, first_session: SessionId(1) };
         Ok(Self::open(control, attachment, &options))
@@ -130,6 +138,7 @@ impl Volume {
             core,
             size: size_out,
             identity: ClientIdentity {
+                transport: control.transport(),
                 version: DATA_PROTOCOL_VERSION,
                 volume: map.volume,
                 generation: map.generation,
@@ -186,13 +195,6 @@ impl Volume {
     #[must_use]
     pub fn cached_map(&self) -> watch::Receiver<Arc<CachedMap>> {
         self.cached_map.clone()
-    }
-
-    /// The same under its former name.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn whereabouts(&self) -> watch::Receiver<Arc<CachedMap>> {
-        self.cached_map()
     }
 
     /// Which request is the oldest, and whether all primaries are known. Closed when the volume has ended.

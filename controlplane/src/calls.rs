@@ -187,7 +187,7 @@ fn named(status: Status, request: &Request, had: Duration) -> Status {
 
 /// Whether a retry, at another member or later at this one, may succeed.
 pub(crate) fn is_worth_retrying(status: &Status) -> bool {
-    ApiError::from_status(status).is_none_or(|error| error.reason.is_transient())
+    ApiError::from_status(status).is_none_or(|error| error.is_transient())
 }
 
 /// Checks that a call that failed this way is safe to retry.

@@ -9,7 +9,7 @@ use ashlar_controlplane_core::removal::RemovalObstacle;
 use ashlar_controlplane_core::salvage::SalvageRefusal;
 use ashlar_controlplane_core::salvage_plan::{ChunkPlan, SalvageRequestError, SalvageStep};
 use ashlar_env::rng::{Rng, SeededRng};
-use ashlar_proto::reason::{AddedReason, ApiError, Reason};
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{ByteSize, NodeId, VolumeId, ZoneId};
 use std::time::Duration;
@@ -301,7 +301,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
         }
         CommandRefusal::Unsettled { volume, .. } => {
             let text = format!("{text}; see `ashlar status`");
-            AddedReason::RescuePending
+            ErrorReason::RescuePending
                 .error(text)
                 .with("volume_id", volume.to_string())
                 .retry_after(Duration::from_secs(1))
@@ -452,8 +452,8 @@ fn not_removed(node: NodeId, text: &str, obstacles: &[RemovalObstacle]) -> ApiEr
     let words: Vec<String> = obstacles.iter().map(with_remedy).collect();
     let text = format!("{text}: {}", words.join("; "));
     let error = match obstacles.first() {
-        Some(RemovalObstacle::Holds { .. }) => AddedReason::NodeHoldsCopies.error(text),
-        Some(RemovalObstacle::Unsettled { .. }) => AddedReason::RescuePending.error(text),
+        Some(RemovalObstacle::Holds { .. }) => ErrorReason::NodeHoldsCopies.error(text),
+        Some(RemovalObstacle::Unsettled { .. }) => ErrorReason::RescuePending.error(text),
         Some(RemovalObstacle::Lives { .. } | RemovalObstacle::Returned) | None => {
             ApiError::new(Reason::NodeLives, text)
         }

@@ -18,7 +18,7 @@ use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     root_cause,
 };
-use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::connector::transport;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
@@ -130,7 +130,7 @@ pub(crate) fn started(checked: &CheckedConfig) -> Result<(), ServerError> {
 }
 
 fn client(addresses: &[String]) -> Result<ControlPlaneClient, ServerError> {
-    let member = |address: &String| MemberChannel::at(address, &TcpConnector, CONNECT_WITHIN);
+    let member = |address: &String| MemberChannel::at(address, &*transport(), CONNECT_WITHIN);
     let members = addresses.iter().map(member).collect::<Result<Vec<_>, _>>()?;
     Ok(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
 }

@@ -5,10 +5,10 @@ use crate::config::MemberSettings;
 use crate::member::{self, RescueError, RescueRequest, RescueResult};
 use crate::server::{ServerError, open_disks};
 use ashlar_env::listener;
+use ashlar_proto::connector::transport;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 /// How long a member that was named as lost has to answer, if it runs after all.
@@ -53,7 +53,7 @@ pub fn rescue(
 async fn answering(members: &BTreeMap<u64, String>) -> Option<(u64, String)> {
     let deadline = Instant::now() + ENDS_WITHIN;
     for (member, address) in members {
-        while let Ok(Ok(_)) = timeout(ANSWERS_WITHIN, TcpStream::connect(address)).await {
+        while let Ok(Ok(_)) = timeout(ANSWERS_WITHIN, transport().knock(address)).await {
             if Instant::now() >= deadline {
                 return Some((*member, address.clone()));
             }

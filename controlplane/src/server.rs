@@ -17,7 +17,8 @@ use ashlar_env::listener;
 use ashlar_env::meta::{MetaError, SledOptions, SledStore, SledTuning};
 use ashlar_env::rng::SeededRng;
 use ashlar_env::task::spawn_named;
-use ashlar_proto::connector::{Connector, TcpConnector};
+use ashlar_proto::address::Address;
+use ashlar_proto::connector::{Connector, transport};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1::cluster_service_server::{self, ClusterServiceServer};
 use ashlar_proto::v1::node_service_server::{self, NodeServiceServer};
@@ -108,7 +109,7 @@ pub enum ServerError {
         cause: io::Error,
     },
     /// The zone refuses to let the member start.
-    #[error("the zone rejected this member: {} [{}]", .0.message, .0.reason_text())]
+    #[error("the zone rejected this member: {} [{}]", .0.message, .0.reason_name())]
     Refused(ApiError),
     /// The rescue failed.
     #[error(transparent)]
@@ -195,7 +196,7 @@ pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<
     crate::folder::claim(&checked);
     tracing::info!(listen = %address, "opened the member's storage");
     let environment = MemberEnvironment {
-        reach: Arc::new(TcpConnector),
+        reach: transport(),
         executor: MemberExecutor::Thread,
         zones: checked.zones,
     };
@@ -315,7 +316,8 @@ async fn dial_peers(
 
 /// The endpoint of a member's services.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ServerError> {
-    Ok(Endpoint::from_shared(format!("http://{address}"))?
+    Ok(Address::new(address)
+        .endpoint()?
         .connect_timeout(Duration::from_millis(500))
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEPALIVE)

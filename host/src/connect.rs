@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use ashlar_client::control::ControlError;
 use ashlar_env::clock::{Clock, SystemClock};
+use ashlar_proto::address::Address;
 use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
 };
-use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::connector::transport;
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason, exit_code};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 
 use crate::failure::{self, Failure, FailureKind};
@@ -72,21 +72,16 @@ impl ZoneClient {
         let endpoints: Vec<String> = text
             .split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace())
             .filter(|address| !address.is_empty())
-            .map(|address| {
-                if address.contains("://") {
-                    address.to_owned()
-                } else {
-                    format!("http://{address}")
-                }
-            })
+            .map(Address::url)
             .collect();
         for endpoint in &endpoints {
-            let read = Endpoint::from_shared(endpoint.clone()).map_err(|error| {
+            let address = Address::new(endpoint);
+            address.endpoint().map_err(|error| {
                 Failure::new(FailureKind::Usage, format!("use endpoint {endpoint}"))
                     .because(error)
                     .try_next(EXAMPLE)
             })?;
-            if read.uri().scheme_str() == Some("https") {
+            if address.asks_for_tls() {
                 failure::warn(&format!("calls to {endpoint} are not encrypted: Ashlar has no TLS"));
             }
         }
@@ -136,7 +131,7 @@ impl ZoneClient {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let member = |endpoint: &String| MemberChannel::at(endpoint, &TcpConnector, CONNECT_WITHIN);
+        let member = |endpoint: &String| MemberChannel::at(endpoint, &*transport(), CONNECT_WITHIN);
         let members = self.endpoints.iter().map(member).collect::<Result<Vec<_>, _>>();
         let members = members
             .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
@@ -189,7 +184,7 @@ impl ZoneClient {
         ));
         let failure = failure.because(last);
         let lacks_port = |endpoint: &&String| {
-            Endpoint::from_shared((*endpoint).clone()).is_ok_and(|read| read.uri().port().is_none())
+            Address::new(endpoint).endpoint().is_ok_and(|read| read.uri().port().is_none())
         };
         match self.endpoints.iter().find(lacks_port) {
             Some(endpoint) => failure.because(format!("{endpoint} has no port")).try_next(EXAMPLE),
@@ -295,7 +290,7 @@ pub fn from_control(what: &str, error: &ControlError) -> Failure {
     let failed = |kind| Failure::new(kind, what.to_owned());
     match error {
         ControlError::Refused(error) => {
-            let kind = FailureKind::from_exit_code(error.reason.exit_code());
+            let kind = FailureKind::from_exit_code(exit_code(error.code()));
             explain(failed(kind).because(&error.message), error)
         }
         ControlError::Endpoint(_) => failed(FailureKind::Usage).because(error),
@@ -312,7 +307,7 @@ pub fn from_control(what: &str, error: &ControlError) -> Failure {
 
 /// Adds all details of the control plane's error.
 fn explain(failure: Failure, error: &ApiError) -> Failure {
-    let mut failure = failure.with_reason(error.reason_text());
+    let mut failure = failure.with_reason(error.reason_name());
     for (key, value) in error.details() {
         // Most messages already include the value; list items may each be followed by a remedy.
         if !value.split("; ").all(|item| names(&error.message, item)) {
@@ -391,7 +386,7 @@ mod tests {
             });
             runtime().unwrap().block_on(failed).unwrap_err().to_string()
         };
-        let pending = ashlar_proto::reason::AddedReason::RescuePending.error("waits");
+        let pending = ashlar_proto::reason::ErrorReason::RescuePending.error("waits");
         assert!(said(pending.into()).contains("RESCUE_PENDING"));
         assert!(
             said(Status::unimplemented(""))

@@ -15,6 +15,7 @@
 
 use ashlar_env::address::is_private;
 use ashlar_env::disk::EngineChoice;
+use ashlar_proto::address::Address;
 use ashlar_types::limit::{STORES_PER_NODE_MAX, is_rack_label};
 use ashlar_types::setting::wrong_keys;
 use ashlar_types::{NodeId, ZoneId};
@@ -422,19 +423,17 @@ fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr
 
 /// Accepts both `ip:port`, which peers send, and `http://ip:port`, which operators write.
 pub(crate) fn endpoint(text: &str) -> Result<String, NodeConfigError> {
-    let with_scheme =
-        text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
-    let bare = with_scheme.map_or(text, |(_, bare)| bare);
-    if bare.contains("://") {
+    let address = Address::new(text);
+    if !address.is_plain() {
         return Err(wrong("control", format!("{text:?} is not http"), "write http://ip:port"));
     }
-    let named = bare.rsplit_once(':').is_some_and(|(host, port)| {
+    let named = address.authority().rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
     });
     if !named {
         return Err(wrong("control", format!("{text:?} has no port"), "write http://ip:port"));
     }
-    Ok(format!("http://{bare}"))
+    Ok(Address::url(address.authority()))
 }
 
 #[cfg(test)]

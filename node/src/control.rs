@@ -23,6 +23,7 @@ use crate::task::ControlEvent;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core::LogLine;
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
+use ashlar_proto::address::Address;
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -39,7 +40,7 @@ use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 /// Reconnect backoff: an election takes about a second.
@@ -442,7 +443,8 @@ impl Control {
             let cause = std::error::Error::source(&error).map(ToString::to_string);
             StreamEnd::Connect(cause.unwrap_or_else(|| error.to_string()))
         };
-        let endpoint = Endpoint::from_shared(member.to_owned())
+        let endpoint = Address::new(member)
+            .endpoint()
             .map_err(refused)?
             .connect_timeout(CONNECT_WITHIN)
             .tcp_nodelay(true)

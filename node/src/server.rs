@@ -30,7 +30,7 @@ use ashlar_env::listener;
 use ashlar_env::poller::{Doorbell, Poller};
 use ashlar_env::task::{Task, spawn_named, spawn_thread};
 use ashlar_node_core::{DataCore, NodeIdentity, NodeInput, NodeOutbox, NodeTiming};
-use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::connector::{Transport, transport};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
@@ -158,7 +158,7 @@ pub fn run_until(
         return Err(NodeError::Level(zone.level()));
     }
     let failed_stores = Arc::new(FailedStores::new(config.stores.clone()));
-    let shared = NodeShared { admission, zone, failed_stores };
+    let shared = NodeShared { reach: transport(), admission, zone, failed_stores };
     let outcome = serve(config, shared.clone(), shutdown);
     let is_revoked = matches!(outcome, Err(NodeError::Revoked { .. }));
     if !is_revoked && shared.failed_stores.list().len() == config.stores.len() {
@@ -170,6 +170,7 @@ pub fn run_until(
 /// What several threads of the node use.
 #[derive(Clone)]
 struct NodeShared {
+    reach: Transport,
     admission: Arc<Admission>,
     zone: Arc<ZoneIdentity>,
     failed_stores: Arc<FailedStores>,
@@ -177,17 +178,11 @@ struct NodeShared {
 
 /// Without this, operators would see only a dead node.
 fn report_failed_stores(config: &NodeSettings, shared: NodeShared) {
-    let NodeShared { zone, failed_stores, .. } = shared;
+    let NodeShared { reach, zone, failed_stores, .. } = shared;
     let me = NodeIdentity { zone: config.zone, node: config.node, start: StartNumber(0) };
     let registration =
         registration(config, me, Vec::new(), (config.primary_address, config.replication_address));
-    let alone = Control::alone(
-        registration,
-        &[],
-        Arc::new(TcpConnector),
-        &config.data_dir,
-        mpsc::channel(1).0,
-    );
+    let alone = Control::alone(registration, &[], reach, &config.data_dir, mpsc::channel(1).0);
     let (configured, source) = (config.control.clone(), config.primary_address.ip());
     if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() {
         runtime.block_on(
@@ -303,7 +298,7 @@ fn log_start(
 
 async fn start(
     config: &NodeSettings,
-    NodeShared { admission, zone, failed_stores }: NodeShared,
+    NodeShared { reach, admission, zone, failed_stores }: NodeShared,
     mut opened: Vec<(usize, OpenedStore)>,
     mut poller: Poller,
     (store, store_doorbell): (Arc<StoreEvents>, Doorbell),
@@ -323,7 +318,7 @@ async fn start(
     let (control_events, control) = mpsc::channel(CONTROL_EVENTS_MAX);
     let (gate_control, startup_gate) = startup_gate::channel(serves, config.hears_first);
     let network =
-        NetContext { me, stores, admission, zone, startup_gate, data_events, beat_events };
+        NetContext { me, reach, stores, admission, zone, startup_gate, data_events, beat_events };
     let sources = Sources { primary: addresses.0.ip(), replication: addresses.1.ip() };
     let diallers = |lane| Diallers::new(network.clone(), lane, sources);
     let table = ConnectionTable::new(diallers(Lane::Data), poller.registry());
@@ -348,7 +343,7 @@ async fn start(
     machine.on_control(ControlEvent::KnownPeers(known.clone()));
 
     let stream = Control {
-        reach: Arc::new(TcpConnector),
+        reach: Arc::clone(&network.reach),
         configured: config.control.clone(),
         members: known_members::load(&config.data_dir),
         registration: registration(config, me, ids, addresses),

@@ -4,6 +4,7 @@
 //! members do not use this client, since a member knows the leader; nor does a node's stream, which is long-lived and
 //! follows the leader.
 
+use crate::address::Address;
 use crate::connector::Connector;
 use crate::deadline::{BoundedChannel, DefaultDeadline};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
@@ -12,7 +13,7 @@ use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Response, Status, TimeoutExpired};
 
 /// Backoff between rounds over all members: an election takes about a second.
@@ -43,9 +44,8 @@ impl MemberChannel {
         reach: &dyn Connector,
         connect_within: Duration,
     ) -> Result<Self, tonic::transport::Error> {
-        let has_scheme = address.contains("://");
-        let uri = if has_scheme { address.to_owned() } else { format!("http://{address}") };
-        let endpoint = Endpoint::from_shared(uri)?
+        let endpoint = Address::new(address)
+            .endpoint()?
             .connect_timeout(connect_within)
             .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_WITHIN);

@@ -5,8 +5,11 @@
 //! [`reason`] lists all typed errors of the API, [`token`] is the signed proof of an attachment,
 //! [`deadline`] adds deadlines to calls, and [`connector`] makes the connections for them.
 
+#[doc(hidden)]
+pub mod address;
 pub mod checksum;
 pub mod client;
+mod compat;
 pub mod connector;
 pub mod convert;
 pub mod deadline;
@@ -18,11 +21,8 @@ pub mod rpc;
 pub mod token;
 mod version;
 
-/// The released names of [`connector`], which the client library's API includes.
 #[doc(hidden)]
-pub mod reach {
-    pub use crate::connector::{Connector as Reach, TcpConnector as Tcp};
-}
+pub use compat::{reach, within};
 
 /// Messages, clients and servers generated from `ashlar/v1/*.proto` by `proto/generator`; documented there.
 pub mod v1 {

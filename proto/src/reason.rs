@@ -15,22 +15,28 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 /// Trailer that tells gRPC clients when to retry (gRFC A6).
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
+/// [`ApiError`] cannot gain fields, so its metadata holds a reason that [`Reason`] lacks. The key is not sent.
+const EXACT_REASON: &str = "exact_reason";
+/// The same for the gRPC code of a reason that this build does not know.
+const EXACT_CODE: &str = "exact_code";
 
-mod added;
 mod short;
 #[cfg(test)]
 mod tests;
 
-pub use added::AddedReason;
+#[doc(hidden)]
+pub use crate::compat::AddedReason;
+pub use crate::compat::Reason;
 
 macro_rules! reasons {
     ($($(#[doc = $doc:literal])* $case:ident, $text:literal, $code:ident, $aws:literal;)*) => {
-        /// Why a call was refused. The text form is stable, so programs may compare it. New reasons go to
-        /// [`AddedReason`].
+        /// Why a call was refused. The text form is stable, so programs may compare it. A later release may
+        /// send others: see [`ApiError::reason_name`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Reason { $($(#[doc = $doc])* $case,)* }
+        #[non_exhaustive]
+        pub enum ErrorReason { $($(#[doc = $doc])* $case,)* }
 
-        impl Reason {
+        impl ErrorReason {
             /// All reasons.
             pub const ALL: &'static [Self] = &[$(Self::$case),*];
 
@@ -148,15 +154,29 @@ reasons! {
     StorageFailed, "STORAGE_FAILED", Internal, "InternalError";
     /// The call is in the schema but not implemented yet; the message names what is missing.
     NotBuilt, "NOT_BUILT", Unimplemented, "";
+    /// The control plane was recovered from a single member, and nodes have not yet reported what they hold of the
+    /// volume; RetryInfo says when to retry.
+    RescuePending, "RESCUE_PENDING", Unavailable, "Unavailable";
+    /// The node is to be removed and still holds replicas; metadata `node` and `cause`.
+    NodeHoldsCopies, "NODE_HOLDS_COPIES", FailedPrecondition, "";
 }
 
-impl Reason {
+impl ErrorReason {
     /// The reason with this stable text.
     #[must_use]
     pub fn from_text(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|reason| reason.text() == text)
     }
 
+    /// A refusal for this reason.
+    #[must_use]
+    pub fn error(self, message: impl Into<String>) -> ApiError {
+        let error = ApiError::new(Reason::closest_to(self), message);
+        if error.reason.exact() == self { error } else { error.with(EXACT_REASON, self.text()) }
+    }
+}
+
+impl Reason {
     /// Exit code of the CLI: 1 error, 2 usage, 3 not found, 4 conflict, 5 throttled or full,
     /// 6 unavailable, 7 time-out.
     #[must_use]
@@ -167,14 +187,7 @@ impl Reason {
     /// Whether the same call may succeed later without any other change.
     #[must_use]
     pub const fn is_transient(self) -> bool {
-        matches!(self.code(), Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded)
-    }
-
-    /// The released name of [`Self::is_permanent_node_refusal`].
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn refuses_node_for_good(self) -> bool {
-        self.is_permanent_node_refusal()
+        is_transient(self.code())
     }
 
     /// Whether a node whose registration is refused for this reason must stop trying.
@@ -188,6 +201,10 @@ impl Reason {
                 | Self::StoreRevoked
         )
     }
+}
+
+const fn is_transient(code: Code) -> bool {
+    matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded)
 }
 
 /// Exit code of the CLI for a gRPC code; see [`Reason::exit_code`].
@@ -214,7 +231,7 @@ pub const fn exit_code(code: Code) -> u8 {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{message}")]
 pub struct ApiError {
-    /// The stable reason.
+    /// The reason, or what stands in for a newer one: see [`Self::exact_reason`].
     pub reason: Reason,
     /// What failed, why, and what to do next.
     pub message: String,
@@ -272,6 +289,36 @@ impl ApiError {
         self
     }
 
+    /// The stable text of the reason, as in `ErrorInfo.reason`, even if this build does not know it.
+    #[must_use]
+    pub fn reason_name(&self) -> &str {
+        self.metadata.get(EXACT_REASON).map_or(self.reason.text(), String::as_str)
+    }
+
+    /// The reason; `None` if this build does not know it.
+    #[must_use]
+    pub fn exact_reason(&self) -> Option<ErrorReason> {
+        ErrorReason::from_text(self.reason_name())
+    }
+
+    /// The gRPC code.
+    #[must_use]
+    pub fn code(&self) -> Code {
+        let received = || self.metadata.get(EXACT_CODE)?.parse().ok().map(Code::from_i32);
+        self.exact_reason().map(ErrorReason::code).or_else(received).unwrap_or(Code::Unknown)
+    }
+
+    /// Whether the same call may succeed later without any other change.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        is_transient(self.code())
+    }
+
+    /// The metadata that describes the refusal, without its reason.
+    pub fn details(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.metadata.iter().filter(|(key, _)| is_detail(key))
+    }
+
     /// Whether the only shortage is space not yet reclaimed from deleted replicas, so that a retry will soon succeed.
     #[must_use]
     pub fn awaits_reclaim(&self) -> bool {
@@ -285,11 +332,12 @@ impl ApiError {
         let short = self.short();
         let mut metadata: HashMap<String, String> =
             short.details().map(|(key, value)| (key.clone(), value.clone())).collect();
-        let aws_code = self.added_reason().map_or(self.reason.aws_code(), AddedReason::aws_code);
+        let aws_code = self.exact_reason().map_or("", ErrorReason::aws_code);
         if !aws_code.is_empty() {
             metadata.insert("aws_code".to_owned(), aws_code.to_owned());
         }
-        let mut details = ErrorDetails::with_error_info(self.reason_text(), ERROR_DOMAIN, metadata);
+        let mut details =
+            ErrorDetails::with_error_info(short.reason_name(), ERROR_DOMAIN, metadata);
         if let Some(wait) = self.retry_after {
             details.set_retry_info(Some(wait));
         }
@@ -299,7 +347,7 @@ impl ApiError {
         for (subject, problem) in &short.quotas {
             details.add_quota_failure_violation(subject, problem);
         }
-        let mut status = Status::with_error_details(self.reason.code(), &short.message, details);
+        let mut status = Status::with_error_details(self.code(), &short.message, details);
         if let Some(wait) = self.retry_after
             && let Ok(millis) = MetadataValue::try_from(wait.as_millis().to_string())
         {
@@ -310,7 +358,7 @@ impl ApiError {
     }
 
     /// Restores a refusal. `None` if the status was not made by [`Self::to_status`]: a broken
-    /// connection, a proxy, or a reason that this build does not know.
+    /// connection, or a proxy.
     #[must_use]
     pub fn from_status(status: &Status) -> Option<Self> {
         let details = status.check_error_details().ok()?;
@@ -318,14 +366,18 @@ impl ApiError {
         if info.domain != ERROR_DOMAIN {
             return None;
         }
-        let mut metadata: BTreeMap<String, String> =
-            info.metadata.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+        let Self { reason, message, mut metadata, .. } = match ErrorReason::from_text(&info.reason)
+        {
+            Some(known) => known.error(status.message()),
+            None => Self::new(Reason::NotBuilt, status.message())
+                .with(EXACT_REASON, &info.reason)
+                .with(EXACT_CODE, i32::from(status.code()).to_string()),
+        };
+        metadata.extend(info.metadata.clone().into_iter().filter(|(key, _)| is_detail(key)));
         metadata.remove("aws_code");
-        let added = AddedReason::from_text(&info.reason);
-        metadata.extend(added.map(|added| (added::KEY.to_owned(), added.text().to_owned())));
         Some(Self {
-            reason: added.map(AddedReason::closest).or_else(|| Reason::from_text(&info.reason))?,
-            message: status.message().to_owned(),
+            reason,
+            message,
             metadata,
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
             fields: details.bad_request().map_or_else(Vec::new, |bad| {
@@ -343,6 +395,10 @@ impl ApiError {
             }),
         })
     }
+}
+
+fn is_detail(key: &str) -> bool {
+    ![EXACT_REASON, EXACT_CODE].contains(&key)
 }
 
 impl From<ApiError> for Status {

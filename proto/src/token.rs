@@ -17,6 +17,9 @@ use ashlar_types::message::data::TokenRefusal;
 use ashlar_types::{Generation, VolumeId};
 use ed25519_dalek::{SIGNATURE_LENGTH, Signature, Signer, SigningKey, VerifyingKey};
 
+#[doc(hidden)]
+pub use crate::compat::{Signs, Verifies};
+
 /// Version of the token's bytes that this build writes and reads.
 pub const TOKEN_VERSION: u16 = 1;
 /// Size in bytes of a zone's secret key and of its public key.

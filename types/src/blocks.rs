@@ -7,6 +7,9 @@ use bytes::Bytes;
 use core::fmt;
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use crate::compat::Sums;
+
 /// Bytes of a block. Checksums are per block from the client to the disk.
 pub const BLOCK_SIZE: usize = 4096;
 

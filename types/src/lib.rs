@@ -11,6 +11,7 @@ pub mod blocks;
 pub mod byte_size;
 pub mod checksums;
 pub mod codec;
+mod compat;
 pub mod config;
 pub mod epoch;
 pub mod geometry;
@@ -33,3 +34,6 @@ pub use id::{
     StoreId, VolumeId, ZoneId,
 };
 pub use time::Time;
+
+#[doc(hidden)]
+pub use compat::Sums;

@@ -4,6 +4,9 @@
 
 use crate::blocks::BLOCK_SIZE;
 
+#[doc(hidden)]
+pub use crate::compat::SURVEY_BLOCKS_MAX;
+
 /// Smallest chunk, in bytes, outside tests: larger chunks mean fewer of them to report and
 /// configure.
 pub const CHUNK_BYTES_MIN: u64 = 64 << 20;

@@ -12,7 +12,7 @@ use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
 };
-use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::connector::transport;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
@@ -88,7 +88,7 @@ impl ZoneApi {
     /// # Errors
     /// If there is no address, or one is malformed.
     pub(crate) fn new(zone: &str, endpoints: Vec<String>) -> anyhow::Result<Self> {
-        let member = |endpoint: &String| MemberChannel::at(endpoint, &TcpConnector, CONNECT_WITHIN);
+        let member = |endpoint: &String| MemberChannel::at(endpoint, &*transport(), CONNECT_WITHIN);
         let members: Result<Vec<MemberChannel>, _> = endpoints.iter().map(member).collect();
         let members = members.context("use an address")?;
         anyhow::ensure!(!members.is_empty(), "no member of zone {zone} has an address");

@@ -24,6 +24,7 @@
 //! 127.3.zone.member, primary 127.1.zone.node, replication 127.2.zone.node. Ports are chosen once,
 //! below the range that the host uses for outgoing connections.
 
+use ashlar_proto::address::Address;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -107,7 +108,7 @@ pub(crate) struct ZoneEntry {
 impl ZoneEntry {
     /// Addresses of its control plane, in the form that gRPC clients expect.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(|member| format!("http://{}", member.address)).collect()
+        self.members.iter().map(|member| Address::url(member.address)).collect()
     }
 
     /// Name of a member's process.

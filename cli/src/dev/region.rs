@@ -11,6 +11,7 @@ use ashlar_chaos::region::backends::{
     BackendKind, Interface, ProcessRole, RegionProcess, RunningRegion,
 };
 use ashlar_chaos::region::faults::FaultNetwork;
+use ashlar_proto::address::Address;
 
 use super::clocks::clock_of;
 use super::disks::disk_of;
@@ -80,7 +81,7 @@ fn processes(cluster: &ClusterSpec) -> Vec<RegionProcess> {
     let mut processes = Vec::new();
     for zone in &cluster.zones {
         processes.extend(zone.members.iter().map(|member| {
-            let endpoint = format!("http://{}", member.address);
+            let endpoint = Address::url(member.address);
             RegionProcess {
                 name: zone.member_name(member),
                 zone: zone.name.clone(),

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use ashlar_proto::address::Address;
 use ashlar_proto::v1;
 use futures::future::join_all;
 
@@ -39,7 +40,7 @@ pub(crate) struct ZoneReplies {
 impl ZoneReplies {
     /// What the member at this `ip:port` runs, if it has answered.
     pub(crate) fn build_at(&self, address: &str) -> Option<v1::Build> {
-        let report = self.members.get(&format!("http://{address}"))?.as_ref().ok()?;
+        let report = self.members.get(&Address::url(address))?.as_ref().ok()?;
         Some(v1::Build::reported(report.answer.build.as_ref()))
     }
 }
@@ -62,10 +63,8 @@ pub(crate) fn ask(control: &ZoneClient, only: Option<&str>, global: &GlobalArgs)
         let mut members = ask_members(control.endpoints().to_vec()).await;
         // Also call members that are known only to other members.
         let named = members.values().flatten().flat_map(|report| &report.answer.zones);
-        let named: BTreeSet<String> = named
-            .flat_map(|zone| &zone.members)
-            .map(|address| format!("http://{address}"))
-            .collect();
+        let named: BTreeSet<String> =
+            named.flat_map(|zone| &zone.members).map(Address::url).collect();
         let more = named.into_iter().filter(|address| !members.contains_key(address)).collect();
         members.extend(ask_members(more).await);
         let mut names: BTreeSet<String> = members
@@ -143,7 +142,7 @@ pub(super) fn checks(answers: &ZoneReplies) -> Vec<DoctorCheck> {
 }
 
 fn bare(address: &str) -> &str {
-    address.strip_prefix("http://").unwrap_or(address)
+    Address::new(address).authority()
 }
 
 fn check(code: &'static str, faults: &[String], fine: String, remedy: &str) -> DoctorCheck {

@@ -140,7 +140,13 @@ impl AttachAttempt<'_> {
             Provenance::OtherBoot => true,
             Provenance::SameLock => false,
         };
-        let mut claim = AttachmentClaim::begin(&map, token.clone(), state.next_sessions()?).await;
+        let mut claim = AttachmentClaim::begin(
+            self.control.transport(),
+            &map,
+            token.clone(),
+            state.next_sessions()?,
+        )
+        .await;
         let first_session = claim.complete().await;
         if claim.is_superseded {
             return owner::note_superseded(state, &kept).map(|()| None);

@@ -8,6 +8,7 @@ use crate::connection::{ClientIdentity, ConnectError, connect, read_some, write_
 use crate::control::VolumeMap;
 use crate::task::CachedMap;
 use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_proto::connector::Transport;
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::data::{
@@ -43,10 +44,15 @@ pub(super) struct AttachmentClaim {
 
 impl AttachmentClaim {
     /// Uses the lowest number of a start at all nodes.
-    pub(super) async fn begin(map: &VolumeMap, token: Vec<u8>, start: SessionId) -> Self {
+    pub(super) async fn begin(
+        transport: Transport,
+        map: &VolumeMap,
+        token: Vec<u8>,
+        start: SessionId,
+    ) -> Self {
         let (version, volume, generation) = (DATA_PROTOCOL_VERSION, map.volume, map.generation);
         let mut claim = Self {
-            identity: ClientIdentity { version, volume, generation, token },
+            identity: ClientIdentity { transport, version, volume, generation, token },
             addresses: map.addresses.clone(),
             session: start,
             told: BTreeSet::new(),

@@ -22,6 +22,7 @@ use crate::volume::{Volume, client_token};
 use ashlar_client_core::{Fence, Progress, VolumeStatus};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_thread;
+use ashlar_proto::connector::transport;
 use ashlar_types::{Generation, Time};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -416,7 +417,7 @@ impl Daemon {
         // An idle daemon does not notice that a clone has taken over.
         if is_taken
             || (!generation.is_readers()
-                && owner::is_superseded(&self.state, &map, known.token.clone()).await)
+                && owner::is_superseded(transport(), &self.state, &map, known.token.clone()).await)
         {
             tracing::warn!("another process has the volume now, and keeps it");
         } else {

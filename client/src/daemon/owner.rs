@@ -6,6 +6,8 @@ use super::{DaemonConfig, DaemonError};
 use crate::control::{ControlError, ControlPlane, VolumeMap};
 use crate::holder;
 use crate::origin::Provenance;
+use ashlar_proto::address::Address;
+use ashlar_proto::connector::Transport;
 use ashlar_proto::reason::{ApiError, Reason};
 use std::time::Duration;
 
@@ -51,7 +53,7 @@ pub(super) async fn check_installation(
     saved: &VolumeMap,
 ) -> Result<(), DaemonError> {
     let is_member =
-        |at: &String| saved.members.iter().any(|member| member == at.trim_start_matches("http://"));
+        |at: &String| saved.members.iter().any(|member| member == Address::new(at).authority());
     if config.resume || saved.members.is_empty() || config.endpoints.iter().any(is_member) {
         return Ok(());
     }
@@ -93,7 +95,7 @@ pub(super) async fn check_detach(
         }
         Provenance::OtherBoot | Provenance::SameLock => {}
     }
-    if is_superseded(state, &now.map, now.token).await {
+    if is_superseded(control.transport(), state, &now.map, now.token).await {
         note_superseded(state, kept)?;
         return Err(in_use(state, OUTDATED));
     }
@@ -101,8 +103,13 @@ pub(super) async fn check_detach(
 }
 
 /// Whether a node knows a later process than the folder does. Ends the sessions of the folder's own processes.
-pub(super) async fn is_superseded(state: &StateDir, map: &VolumeMap, token: Vec<u8>) -> bool {
+pub(super) async fn is_superseded(
+    transport: Transport,
+    state: &StateDir,
+    map: &VolumeMap,
+    token: Vec<u8>,
+) -> bool {
     // A full disk must not prevent a detach.
     let Ok(start) = state.next_sessions() else { return false };
-    AttachmentClaim::begin(map, token, start).await.is_superseded
+    AttachmentClaim::begin(transport, map, token, start).await.is_superseded
 }

@@ -31,6 +31,9 @@ pub use front::{Offer, serve_front};
 pub use socket::Listener;
 use socket::Socket;
 
+#[doc(hidden)]
+pub use crate::compat::serve_given;
+
 /// Maximum number of connections per listener.
 const CONNECTIONS_MAX: usize = 64;
 /// The error sent to clients beyond that limit.
@@ -76,16 +79,6 @@ pub async fn serve_on(
     stop: CancellationToken,
 ) -> io::Result<()> {
     serve_counted(device, listener, &Clients::default(), stop).await
-}
-
-/// The released form of [`serve_handed_over`], which counts no clients.
-#[doc(hidden)]
-pub async fn serve_given(
-    device: BlockDevice,
-    listener: Listener,
-    stop: CancellationToken,
-) -> io::Result<()> {
-    serve_handed_over(device, listener, &Clients::default(), stop).await
 }
 
 /// [`serve_on`] that registers each client in `clients`.

@@ -90,6 +90,7 @@ async fn compared(
     addresses: [SocketAddr; 3],
 ) -> Result<Vec<Difference>, CompareError> {
     let identity = ClientIdentity {
+        transport: ashlar_proto::connector::transport(),
         version: INSPECT_PROTOCOL_VERSION,
         volume: config.chunk.volume,
         generation: Generation::READER,

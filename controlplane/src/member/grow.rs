@@ -14,7 +14,7 @@ use ashlar_controlplane_core::command::{Placement, ZoneAction};
 use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::place;
 use ashlar_controlplane_core::state::VolumeRecord;
-use ashlar_proto::reason::{AddedReason, ApiError};
+use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
 use ashlar_types::Geometry;
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ impl Member {
         self.check_size_of_zone(0, to.chunk_count().saturating_sub(volume.geometry.chunk_count()))?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         lead.seen.inquiry.check_growth(&self.state, volume, to).map_err(|obstacle| {
-            let error = AddedReason::RescuePending.error(obstacle.to_string());
+            let error = ErrorReason::RescuePending.error(obstacle.to_string());
             error.with("volume_id", volume.id.to_string()).retry_after(Duration::from_secs(1))
         })?;
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);

@@ -14,7 +14,7 @@ use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::command::{TokenUse, ZoneAction, ZoneCommand};
-use ashlar_proto::reason::{AddedReason, ApiError, Reason};
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{InstallationId, Time};
 use ashlar_zone_raft::{ChangeError, Driver, ProposeError};
@@ -233,7 +233,7 @@ impl Member {
         if self.state.unsettled().len() > 0 {
             let text = "chunks are waiting for replica reports after a control plane rescue; see \
                         `ashlar status`";
-            return Err(AddedReason::RescuePending.error(text).retry_after(CHANGE_WAIT));
+            return Err(ErrorReason::RescuePending.error(text).retry_after(CHANGE_WAIT));
         }
         if request.dry_run {
             let answer = CommandResult::Member { member: 0, address: address.clone() };

@@ -71,7 +71,7 @@ impl Member {
     ) {
         match self.admit(now, session, &registration, &details) {
             Err(error) => {
-                if error.reason.is_transient() {
+                if error.is_transient() {
                     tracing::debug!(node = %registration.node, %error, "redirected a node to the \
                                                                         leader");
                 } else {

@@ -31,7 +31,7 @@ const _: () = assert!(CREDIT_BYTES > REQUESTS_PER_CONNECTION_MAX * REQUEST_BYTES
 
 /// An open connection of a client.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(super) struct ConnectedClient {
     socket: DataSocket,
     inbound: Inbound,
     pub(super) outbound: Outbound,
@@ -72,7 +72,7 @@ impl ClientCredit {
     }
 }
 
-impl Client {
+impl ConnectedClient {
     pub(super) fn new(
         (socket, inbound, origin): (DataSocket, Inbound, AcceptedOrigin),
         attachment: ClientAttachment,

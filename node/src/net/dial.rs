@@ -19,7 +19,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpSocket;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
@@ -222,12 +221,9 @@ async fn connect_as(
     target: DialTarget,
     version: u16,
 ) -> Result<(TcpStream, PeerProcess), DialError> {
-    let socket = if target.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
-        .map_err(DialError::Connect)?;
     // Bind to this node's address on that network, so that the host routes the connection there and
     // a failure of one network affects only its own connections.
-    socket.bind(SocketAddr::new(target.source, 0)).map_err(DialError::Connect)?;
-    let stream = timeout(CONNECT_WITHIN, socket.connect(target.address))
+    let stream = timeout(CONNECT_WITHIN, net.reach.dial(target.address, Some(target.source)))
         .await
         .map_err(|_elapsed| DialError::Silent)?
         .map_err(DialError::Connect)?;

@@ -21,6 +21,7 @@ use crate::identity::ZoneIdentity;
 use crate::sessions::SessionEnd;
 use crate::startup_gate::StartupGate;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
+use ashlar_proto::connector::Transport;
 use ashlar_proto::token::Rights;
 use ashlar_types::message::data::{Lane, Network};
 use ashlar_types::{Generation, NodeId, SessionId, StoreId, VolumeId};
@@ -153,6 +154,8 @@ pub(crate) struct DiallerNumber(pub(crate) u64);
 pub(crate) struct NetContext {
     /// This node's identity.
     pub(crate) me: NodeIdentity,
+    /// Dials its peers.
+    pub(crate) reach: Transport,
     /// Its working stores.
     pub(crate) stores: watch::Receiver<Vec<StoreId>>,
     /// Decides which clients may connect.
@@ -191,6 +194,7 @@ impl NetContext {
             stores: watch::channel(vec![StoreId(5)]).1,
             admission: Arc::new(Admission::empty()),
             zone: Arc::default(),
+            reach: ashlar_proto::connector::transport(),
             startup_gate: crate::startup_gate::channel(false, Duration::ZERO).1,
             data_events,
             beat_events: mpsc::channel(1).0,

@@ -7,7 +7,7 @@
 //! - A connection that fails, or whose other side reads too slowly, is closed at once, and the core is told.
 
 use super::budget::ClientBudget;
-use super::client::Client;
+use super::client::ConnectedClient;
 use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
 use super::dial::Diallers;
 use super::padding::padding;
@@ -43,7 +43,7 @@ pub(crate) struct ConnectionTable {
     diallers: Diallers,
     registry: Registry,
     last: ConnectionNumber,
-    clients: BTreeMap<ConnectionNumber, Client>,
+    clients: BTreeMap<ConnectionNumber, ConnectedClient>,
     budget: ClientBudget,
     paused_checked: Time,
     /// Accepted from peers: this node only reads from them.
@@ -149,8 +149,10 @@ impl ConnectionTable {
         let inbound = Inbound::new(arrived);
         match remote {
             Remote::Client(attachment, end) => {
-                self.clients
-                    .insert(connection, Client::new((socket, inbound, origin), attachment, end));
+                self.clients.insert(
+                    connection,
+                    ConnectedClient::new((socket, inbound, origin), attachment, end),
+                );
             }
             Remote::Node { node, process, .. } => {
                 let peer = InboundPeer { socket, inbound, origin, node, process, reads: 0 };

@@ -157,7 +157,8 @@ impl FrameQueue {
         }
     }
 
-    fn clear(&mut self) {
+    /// Empties the queue.
+    pub fn clear(&mut self) {
         self.heads.clear();
         self.heads.shrink_to(HEADS_KEPT_BYTES + self.more_kept_bytes);
         self.blocks.clear();

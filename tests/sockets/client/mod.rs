@@ -2,6 +2,7 @@
 
 mod attach_daemon;
 mod demo;
+mod examples;
 mod fuse;
 mod mount;
 mod nbd;

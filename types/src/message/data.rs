@@ -34,6 +34,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use crate::compat::Stamp;
+
 /// Version of the frames that this build supports; raised when a message changes its format.
 pub const DATA_PROTOCOL_VERSION: u16 = 6;
 

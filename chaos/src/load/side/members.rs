@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use ashlar_env::task::PARENT_VARIABLE;
+use ashlar_proto::address::Address;
 use ashlar_proto::v1;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -184,7 +185,7 @@ fn remove_folder(folder: &Path) -> anyhow::Result<()> {
 /// The address from which this host reaches these members.
 fn own_address(endpoints: &[String]) -> anyhow::Result<IpAddr> {
     let endpoint = endpoints.first().context("no member has an address")?;
-    let member: SocketAddr = endpoint.trim_start_matches("http://").parse()?;
+    let member: SocketAddr = Address::new(endpoint).authority().parse()?;
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // This sends nothing; it only looks up the route.
     socket.connect(member)?;

@@ -5,6 +5,7 @@
 //! reconnects it with its old address. Other network faults and limits need root on the container host
 //! (`compose/inside.rs`), as do disks and clocks (`compose/equipment.rs`).
 
+use ashlar_proto::address::Address;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -116,8 +117,9 @@ fn process_of(container: &Value, service: &str, project: &str) -> Option<RegionP
         "node" => ProcessRole::Node(number.parse().ok()?),
         "member" => {
             // A container that is down has no address, and is not called.
-            let endpoint = address(FaultNetwork::Primary)
-                .map_or_else(String::new, |address| format!("http://{address}:{MEMBER_PORT}"));
+            let endpoint = address(FaultNetwork::Primary).map_or_else(String::new, |address| {
+                Address::url(format!("{address}:{MEMBER_PORT}"))
+            });
             ProcessRole::Member { id: number.parse().ok()?, endpoint }
         }
         _ => return None,

@@ -1,0 +1,206 @@
+//! Where programs start: a client of a region, and builders for its calls.
+//!
+//! Inputs are builders and outputs are non-exhaustive, so that each can grow without breaking a program.
+
+use crate::control::{ControlError, ControlPlane, per_member_timeout};
+use crate::volume::{ATTACH_WITHIN, client_token};
+use crate::{ClientError, Volume, VolumeOptions, WaitPolicy};
+use ashlar_proto::convert::ConvertError;
+use ashlar_proto::rpc::Rpc;
+use ashlar_proto::v1;
+use std::time::Duration;
+
+/// A client of a region. Clones share its connections. Use it within a tokio runtime.
+///
+/// Each call is retried at all members until the timeout, and takes effect once.
+#[derive(Clone, Debug)]
+pub struct Client {
+    control: ControlPlane,
+    timeout: Duration,
+    /// Named in each create: a retry at a member of another zone would otherwise create a second volume.
+    zone: String,
+}
+
+impl Client {
+    /// Connects to the control-plane members at these addresses (`host:port`).
+    ///
+    /// # Errors
+    /// As [`ClientBuilder::connect`].
+    pub async fn connect(
+        endpoints: impl IntoIterator<Item: Into<String>>,
+    ) -> Result<Self, ClientError> {
+        Self::builder(endpoints).connect().await
+    }
+
+    /// The same with options.
+    pub fn builder(endpoints: impl IntoIterator<Item: Into<String>>) -> ClientBuilder {
+        let endpoints = endpoints.into_iter().map(Into::into).collect();
+        ClientBuilder { endpoints, timeout: ATTACH_WITHIN }
+    }
+
+    /// Creates a volume. Its size is rounded up to a multiple of 4096.
+    pub fn create_volume(&self, name: &str, size_bytes: u64) -> CreateVolumeBuilder<'_> {
+        let (name, zone, client_token) = (name.to_owned(), self.zone.clone(), client_token());
+        let request =
+            v1::CreateVolumeRequest { name, size_bytes, zone, client_token, ..Default::default() };
+        CreateVolumeBuilder { client: self, request }
+    }
+
+    /// Attaches a volume, by id or name.
+    pub fn attach(&self, volume: &str) -> AttachBuilder<'_> {
+        AttachBuilder { client: self, volume: volume.to_owned(), options: VolumeOptions::default() }
+    }
+
+    /// Describes a volume, by id or name.
+    ///
+    /// # Errors
+    /// It does not exist, or no member answered.
+    pub async fn volume(&self, volume: &str) -> Result<VolumeInfo, ClientError> {
+        let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
+        Ok(VolumeInfo::read(self.call(&request).await?.volume)?)
+    }
+
+    /// Deletes a volume, by id or name.
+    ///
+    /// # Errors
+    /// It is attached or does not exist, or no member answered.
+    pub async fn delete_volume(&self, volume: &str) -> Result<(), ClientError> {
+        let (volume, client_token) = (volume.to_owned(), client_token());
+        self.call(&v1::DeleteVolumeRequest { volume, client_token, ..Default::default() }).await?;
+        Ok(())
+    }
+
+    async fn call<R: Rpc>(&self, request: &R) -> Result<R::Reply, ControlError> {
+        self.control.clone().call(self.timeout, per_member_timeout(self.timeout), request).await
+    }
+}
+
+/// The options of a [`Client`].
+#[derive(Clone, Debug)]
+#[must_use = "call `connect`"]
+pub struct ClientBuilder {
+    endpoints: Vec<String>,
+    timeout: Duration,
+}
+
+impl ClientBuilder {
+    /// Limits each call to the control plane, with its retries; 30 s by default.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Waits until a member answers.
+    ///
+    /// # Errors
+    /// An address is malformed, or no member answered.
+    pub async fn connect(self) -> Result<Client, ClientError> {
+        let (mut control, timeout) = (ControlPlane::new(&self.endpoints)?, self.timeout);
+        let zones =
+            control.call(timeout, per_member_timeout(timeout), &v1::ListZonesRequest {}).await?;
+        Ok(Client { control, timeout, zone: zones.zone })
+    }
+}
+
+/// The options of [`Client::create_volume`].
+#[derive(Clone, Debug)]
+#[must_use = "call `send`"]
+pub struct CreateVolumeBuilder<'a> {
+    client: &'a Client,
+    request: v1::CreateVolumeRequest,
+}
+
+impl CreateVolumeBuilder<'_> {
+    /// The number of replicas, 1 to 5; 3 by default.
+    pub fn replicas(mut self, replicas: u32) -> Self {
+        self.request.copies = replicas;
+        self
+    }
+
+    /// The zone; by default that of the member that answered when the client connected.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.request.zone = zone.into();
+        self
+    }
+
+    /// Creates the volume, which can be attached at once.
+    ///
+    /// # Errors
+    /// The control plane rejected the call, or no member answered.
+    pub async fn send(self) -> Result<VolumeInfo, ClientError> {
+        Ok(VolumeInfo::read(self.client.call(&self.request).await?.volume)?)
+    }
+}
+
+/// The options of [`Client::attach`].
+#[derive(Clone, Debug)]
+#[must_use = "call `send`"]
+pub struct AttachBuilder<'a> {
+    client: &'a Client,
+    volume: String,
+    options: VolumeOptions,
+}
+
+impl AttachBuilder<'_> {
+    /// The name of this client in the volume's status; by default its process id.
+    pub fn client_name(mut self, name: impl Into<String>) -> Self {
+        self.options.client_name = name.into();
+        self
+    }
+
+    /// Takes the volume from the client that has it, and fences that client.
+    pub fn force(mut self, force: bool) -> Self {
+        self.options.force = force;
+        self
+    }
+
+    /// Only reads, while another client may have the volume attached.
+    pub fn reader(mut self, reader: bool) -> Self {
+        self.options.reader = reader;
+        self
+    }
+
+    /// Fails a request that is blocked this long, whatever the volume's own setting is.
+    pub fn error_after(mut self, time: Duration) -> Self {
+        self.options.policy = Some(WaitPolicy::EioAfter(time));
+        self
+    }
+
+    /// Attaches the volume and opens it.
+    ///
+    /// # Errors
+    /// The control plane rejected the call, or no member answered.
+    pub async fn send(self) -> Result<Volume, ClientError> {
+        let Self { client, volume, options } = self;
+        Ok(Volume::attach_through(client.control.clone(), &volume, options, client.timeout).await?)
+    }
+}
+
+/// A volume as the control plane describes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VolumeInfo {
+    /// Its id, unique in the region.
+    pub id: String,
+    /// Its name, unique in its zone; may be empty.
+    pub name: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// The number of replicas that it should have.
+    pub replicas: u32,
+    /// The name of the client that has it attached.
+    pub attached_to: Option<String>,
+}
+
+impl VolumeInfo {
+    fn read(wire: Option<v1::Volume>) -> Result<Self, ControlError> {
+        let wire = wire.ok_or(ConvertError::Missing("volume"))?;
+        Ok(Self {
+            id: wire.id,
+            name: wire.name,
+            size_bytes: wire.geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes,
+            replicas: wire.copies_wanted,
+            attached_to: wire.attachment.map(|attachment| attachment.client_name),
+        })
+    }
+}
