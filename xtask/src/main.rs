@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+mod api;
 mod artifacts;
 mod chaos;
 mod compare;
@@ -31,6 +32,7 @@ usage: cargo xtask <command>
   tidy                               check the repository: imports, file sizes, documents
   reference                          write docs/cli.md from the command line's own definition
   dist                               build target/dist/ashlar for production, with profile-guided optimisation
+  api [--record COMMIT]              check that the libraries keep the public API of each release, or record one
   released                           build the last release once, and print the path of its binary
   mutants [TEXT]                     take out one safety rule after another (those whose files, words or
                                      tests hold TEXT); tests or the simulation must notice each time
@@ -61,6 +63,8 @@ fn main() -> ExitCode {
     let outcome = match arguments.as_slice() {
         ["tidy"] => run_tidy(),
         ["dist"] => dist::run(),
+        ["api"] => api::check(),
+        ["api", "--record", commit] => api::record(commit),
         ["released"] => print_released(),
         ["reference"] => write_reference(),
         ["mutants"] => run_mutants(""),
