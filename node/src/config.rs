@@ -19,7 +19,6 @@ use ashlar_proto::address::Address;
 use ashlar_types::limit::{STORES_PER_NODE_MAX, is_rack_label};
 use ashlar_types::setting::wrong_keys;
 use ashlar_types::{NodeId, ZoneId};
-use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -29,14 +28,12 @@ use thiserror::Error;
 
 mod settings;
 
+use settings::RawConfig;
 pub use settings::SETTINGS;
 
 /// Lowest network bandwidth: 10 Mbit/s. Below that, beats alone take a noticeable share, and a value like `1000` was
 /// meant as Mbit/s.
 const NETWORK_BYTES_PER_SECOND_MIN: u64 = 1_250_000;
-/// Default journal size. The store's state is rebuilt from the journal at startup: 256 MiB take about half a second,
-/// and twice that would miss the one-second restart target.
-const JOURNAL_BYTES_DEFAULT: u64 = 256 << 20;
 /// Smallest journal: a few of the largest records must fit, or writers block each other.
 const JOURNAL_BYTES_MIN: u64 = 16 << 20;
 /// Largest journal: the start reads it into memory.
@@ -47,14 +44,6 @@ const JOURNAL_BYTES_STEP: u64 = 64 << 10;
 const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
 /// Smallest store that makes sense: one chunk of a volume.
 const CAPACITY_BYTES_MIN: u64 = 64 << 20;
-/// How long readopting a stale replica is preferred to placing a new one (design.md section 7).
-const READOPT_SECONDS_DEFAULT: u64 = 600;
-/// Scrub rate on an idle node: a small fraction of any disk's bandwidth.
-const SCRUB_BYTES_DEFAULT: u64 = 16 << 20;
-/// One week: how long damage to unread blocks may go undetected, on a disk of up to 10 TB.
-const SCRUB_CYCLE_SECONDS_DEFAULT: u64 = 7 * 24 * 3_600;
-/// Opening the stream takes about 20 ms. Without a control plane, startup is delayed by this long.
-const STARTUP_WAIT_SECONDS_DEFAULT: u64 = 1;
 /// With a longer wait, a zone without a control plane would appear to be down entirely.
 const STARTUP_WAIT_SECONDS_MAX: u64 = 60;
 
@@ -135,83 +124,6 @@ pub enum NodeConfigError {
     },
 }
 
-/// The file's content before validation.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawConfig {
-    zone: String,
-    node: u32,
-    data_dir: PathBuf,
-    #[serde(default)]
-    stores: Vec<PathBuf>,
-    primary_address: String,
-    replication_address: String,
-    #[serde(default)]
-    primary_bytes_per_second: u64,
-    #[serde(default)]
-    replication_bytes_per_second: u64,
-    #[serde(default)]
-    rack: String,
-    control: Vec<String>,
-    #[serde(default = "default_journal_bytes")]
-    journal_bytes: u64,
-    #[serde(default = "default_checkpoint_bytes")]
-    checkpoint_bytes: u64,
-    capacity_bytes: u64,
-    #[serde(default = "default_engine")]
-    io_engine: String,
-    #[serde(default = "default_readopt_seconds")]
-    readopt_window_seconds: u64,
-    #[serde(default = "default_copy_bytes")]
-    copy_bytes_per_second_min: u64,
-    #[serde(default = "default_scrub_bytes")]
-    scrub_bytes_per_second: u64,
-    #[serde(default = "default_scrub_cycle_seconds")]
-    scrub_cycle_seconds: u64,
-    #[serde(default = "default_disk_timeout_seconds")]
-    disk_timeout_seconds: u64,
-    #[serde(default = "default_hears_first_seconds")]
-    hears_first_seconds: u64,
-    #[serde(default)]
-    insecure: bool,
-}
-
-const fn default_journal_bytes() -> u64 {
-    JOURNAL_BYTES_DEFAULT
-}
-
-const fn default_checkpoint_bytes() -> u64 {
-    crate::store::CHECKPOINT_BYTES_DEFAULT
-}
-
-fn default_engine() -> String {
-    "auto".to_owned()
-}
-
-const fn default_readopt_seconds() -> u64 {
-    READOPT_SECONDS_DEFAULT
-}
-
-fn default_copy_bytes() -> u64 {
-    ashlar_node_core::NodeTiming::default().copy_bytes_per_second_min
-}
-
-const fn default_scrub_bytes() -> u64 {
-    SCRUB_BYTES_DEFAULT
-}
-
-const fn default_disk_timeout_seconds() -> u64 {
-    crate::store::DISK_TIMEOUT_DEFAULT.as_secs()
-}
-
-const fn default_scrub_cycle_seconds() -> u64 {
-    SCRUB_CYCLE_SECONDS_DEFAULT
-}
-
-const fn default_hears_first_seconds() -> u64 {
-    STARTUP_WAIT_SECONDS_DEFAULT
-}
-
 fn wrong(field: &'static str, problem: impl ToString, remedy: &'static str) -> NodeConfigError {
     NodeConfigError::Field { field, problem: problem.to_string(), remedy }
 }
@@ -253,7 +165,7 @@ impl FromStr for NodeSettings {
         if let Some(wrong) = wrong_keys(&keys, SETTINGS) {
             return Err(NodeConfigError::Keys(wrong));
         }
-        let raw: RawConfig = toml::from_str(text)?;
+        let raw = RawConfig::parse(text, &keys)?;
         let zone = raw.zone.parse().map_err(|e| wrong("zone", e, "use a name of that form"))?;
         if raw.node == 0 {
             return Err(wrong("node", "0 is not allowed", "number the nodes from 1"));
