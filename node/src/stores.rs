@@ -228,7 +228,9 @@ fn cause_of_skipping(error: &NodeError) -> Option<String> {
                     | DiskError::WritesPending { .. }),
                 ),
             ..
-        } => Some(cause.to_string()),
+        } if !cause.is_shortage() || matches!(cause, DiskError::NoSpace { .. }) => {
+            Some(cause.to_string())
+        }
         _ => None,
     }
 }

@@ -401,6 +401,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
         if let Some(failure) = events.failed {
             self.failed_stores.add(number, self.stores.get(at).map(|queue| queue.id), &failure);
             if self.stores.len() == 1 {
+                if matches!(failure, StoreFailure::Hung { .. }) {
+                    // Closing it would hang too, before the node has told the control plane.
+                    std::mem::forget(self.stores.pop());
+                }
                 return Err(failure);
             }
             let StoreQueue { id, store, .. } = self.stores.remove(at);

@@ -20,7 +20,9 @@ impl RawConfig {
     /// Reads a file that has these keys. The defaults are appended, so that errors keep their line numbers.
     pub(super) fn parse(text: &str, keys: &[String]) -> Result<Self, toml::de::Error> {
         let missing = SETTINGS.iter().filter(|setting| !keys.iter().any(|key| key == setting.key));
-        let defaults: String = missing.filter_map(|setting| Some(format!("\n{} = {}", setting.key, setting.default?))).collect();
+        let defaults: String = missing
+            .filter_map(|setting| Some(format!("\n{} = {}", setting.key, setting.default?)))
+            .collect();
         toml::from_str(&format!("{text}{defaults}"))
     }
 }
