@@ -4,11 +4,11 @@
 //! one after the other, in zones of several sizes; then a node dies, and each of its chunks finds a home.
 
 use anyhow::Context;
-use ashlar_controlplane_core::command::{ErrorAfter, NodeRecord, ZoneAction, ZoneCommand};
+use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::{Verdict, evaluate_nodes};
-use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::place::{WantedReplica, ZoneSpace, place_volume};
 use ashlar_controlplane_core::state::ZoneState;
+use ashlar_controlplane_core::state::command::{ErrorAfter, NodeRecord, ZoneAction, ZoneCommand};
 use ashlar_types::message::cluster::{Heartbeat, ScrubState, StoreState};
 use ashlar_types::{Geometry, NodeId, StartNumber, StoreId, Time, VolumeId, ZoneId};
 use std::collections::BTreeSet;

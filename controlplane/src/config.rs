@@ -2,7 +2,7 @@
 
 use crate::member::{MemberOptions, TICK_MILLIS};
 use ashlar_controlplane_core::place::headroom::{HEADROOM_PERCENT, HEADROOM_PERCENT_MAX};
-use ashlar_controlplane_core::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NODE_MIN};
+use ashlar_controlplane_core::state::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NODE_MIN};
 use ashlar_env::address::is_private;
 use ashlar_types::setting::wrong_keys;
 use ashlar_types::{IdError, ZoneId};

@@ -5,7 +5,7 @@
 
 use crate::errors::api_error;
 use crate::methods::{Reply, Request, call_class_of};
-use ashlar_controlplane_core::remote_calls::CallClass;
+use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::deadline::DEADLINE_HEADER;
 use ashlar_proto::mask::{self, Masked};
 use ashlar_proto::reason::ApiError;

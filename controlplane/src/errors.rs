@@ -1,13 +1,13 @@
 //! Maps the core's rejections to API errors, in one place so that every rejection is typed.
 
-use ashlar_controlplane_core::apply::CommandRefusal;
-use ashlar_controlplane_core::bulkhead;
-use ashlar_controlplane_core::drain::DrainRefusal;
-use ashlar_controlplane_core::grow::GrowthRefusal;
 use ashlar_controlplane_core::place::NoPlacement;
-use ashlar_controlplane_core::removal::RemovalObstacle;
-use ashlar_controlplane_core::salvage::SalvageRefusal;
-use ashlar_controlplane_core::salvage_plan::{ChunkPlan, SalvageRequestError, SalvageStep};
+use ashlar_controlplane_core::plan::drain::DrainRefusal;
+use ashlar_controlplane_core::plan::salvage_plan::{ChunkPlan, SalvageRequestError, SalvageStep};
+use ashlar_controlplane_core::region::bulkhead;
+use ashlar_controlplane_core::state::apply::CommandRefusal;
+use ashlar_controlplane_core::state::grow::GrowthRefusal;
+use ashlar_controlplane_core::state::removal::RemovalObstacle;
+use ashlar_controlplane_core::state::salvage::SalvageRefusal;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
@@ -17,8 +17,8 @@ use std::time::Duration;
 /// Builders of errors.
 pub(crate) mod api_error {
     use super::{ApiError, Duration, NodeId, Reason, Rng, SeededRng, ZoneId, bulkhead, v1};
-    use ashlar_controlplane_core::quota::TOKENS_FOR_VOLUMES_MAX;
     use ashlar_controlplane_core::state::TOKENS_MAX;
+    use ashlar_controlplane_core::state::client_tokens::TOKENS_FOR_VOLUMES_MAX;
 
     /// How long a caller should wait for an election.
     pub(crate) const ELECTION_WAIT: Duration = Duration::from_millis(500);

@@ -46,13 +46,14 @@ mod view;
 mod volumes;
 
 use crate::errors::api_error;
-use ashlar_controlplane_core::apply::{ChangeOutcome, CommandEffects};
-use ashlar_controlplane_core::clock::CommandClock;
-use ashlar_controlplane_core::command::{CommandError, ZoneCommand};
-use ashlar_controlplane_core::events::{EventKind, ZoneEvent};
-use ashlar_controlplane_core::observe::Observations;
-use ashlar_controlplane_core::observe::ProbeResult;
-use ashlar_controlplane_core::snapshot::SnapshotDraft;
+use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
+use ashlar_controlplane_core::liveness::observe::Observations;
+use ashlar_controlplane_core::liveness::observe::ProbeResult;
+use ashlar_controlplane_core::state::apply::{ChangeOutcome, CommandEffects};
+use ashlar_controlplane_core::state::clock::CommandClock;
+use ashlar_controlplane_core::state::command::{CommandError, ZoneCommand};
+use ashlar_controlplane_core::state::level::LevelRecord;
+use ashlar_controlplane_core::state::raft_snapshot::SnapshotDraft;
 use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
 use ashlar_env::meta::{MetaError, MetaStore};
 use ashlar_env::rng::Rng;
@@ -579,7 +580,7 @@ impl Member {
                 | Key::Growth(_)
                 | Key::Rescue
                 | Key::Limit
-                | Key::Level
+                | Key::Record(..)
                 | Key::ZoneKey => None,
             })
             .collect();
@@ -588,7 +589,7 @@ impl Member {
         lead.note_changed(&self.state, &changed);
         log_changes(&outcomes);
         // A zone gets its first level before its key.
-        if changed.contains(&Key::Level) && self.state.zone_key().is_some() {
+        if changed.contains(&LevelRecord::KEY) && self.state.zone_key().is_some() {
             let text = format!("the feature level is now {}", self.state.level());
             let kind = EventKind::UpgradeFinalized;
             self.note_events(now, vec![ZoneEvent { kind, node: None, volume: None, text }]);

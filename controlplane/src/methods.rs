@@ -15,7 +15,7 @@ use crate::member::{CallStep, Member, Now};
 use crate::pipeline;
 use crate::region::Gateway;
 use crate::watch::WatchMessage;
-use ashlar_controlplane_core::remote_calls::CallClass;
+use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::machine::MemberHandle;
 use crate::member::MemberInput;
-use ashlar_controlplane_core::observe::ProbeResult;
+use ashlar_controlplane_core::liveness::observe::ProbeResult;
 use ashlar_env::task::spawn_named;
 use ashlar_proto::connector::Connector;
 use ashlar_types::NodeId;

@@ -23,7 +23,7 @@ use crate::methods::{CallProperties, Reply, Request};
 use crate::pipeline::{self, CallContext};
 use crate::server::ServerError;
 use crate::watch::{self, WatchMessage, WatchRequest};
-use ashlar_controlplane_core::remote_calls::EACH_ZONE_WITHIN;
+use ashlar_controlplane_core::region::remote_calls::EACH_ZONE_WITHIN;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};

@@ -18,7 +18,7 @@ mod sync {
     pub(crate) use std::sync::PoisonError;
 }
 
-use ashlar_controlplane_core::bulkhead::{BulkheadLimits, CallOutcome};
+use ashlar_controlplane_core::region::bulkhead::{BulkheadLimits, CallOutcome};
 use ashlar_types::backoff::BackoffPolicy;
 use gate::{ZoneGate, now};
 use notice::RaftWakeup;

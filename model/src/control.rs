@@ -1,5 +1,5 @@
 //! The control plane, reduced to a register with the configuration that changes by compare-and-set on the epoch.
-//! Follows `controlplane/core/src/change.rs`. Elections happen at any time, as if every failure detection could be
+//! Follows `controlplane/core/src/state/change.rs`. Elections happen at any time, as if every failure detection could be
 //! wrong.
 
 use crate::messages::{Body, CONTROL, Config, Message, NodeId};

@@ -9,7 +9,7 @@
 //! opens that store again ([`revoked`]). A clone of a running node also exits, because each would displace the other's
 //! connections at their peers.
 
-use crate::admission::Admission;
+use crate::attach_tokens::AttachTokens;
 use crate::config::endpoint;
 use crate::failed_stores::FailedStores;
 use crate::identity::{self, ZoneIdentity};
@@ -86,7 +86,7 @@ pub struct Control {
     /// Source address of the connection.
     pub(crate) source: IpAddr,
     /// Receives the zone's public key.
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) attach_tokens: Arc<AttachTokens>,
     /// Where the peer list is saved.
     pub(crate) folder: PathBuf,
     /// The folder of each store, for the revocation marker.
@@ -197,7 +197,7 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
         }
         let began = Instant::now();
         let end = control.stream(&member, &mut last_error).await;
-        control.admission.note_stream(false);
+        control.attach_tokens.note_stream(false);
         if control.events.send(ControlEvent::Closed).await.is_err() {
             return std::future::pending().await;
         }
@@ -280,7 +280,7 @@ impl Control {
             failed_stores: Arc::default(),
             zone: Arc::default(),
             has_marked: false,
-            admission: Arc::new(Admission::load(folder)),
+            attach_tokens: Arc::new(AttachTokens::load(folder)),
             folder: folder.to_owned(),
             folders: BTreeMap::new(),
             known: known_peers::load(folder),
@@ -371,7 +371,7 @@ impl Control {
                 self.serves = true;
                 self.discard_relayed();
                 self.startup_gate.open();
-                self.admission.note_stream(true);
+                self.attach_tokens.note_stream(true);
                 last_error.clear();
                 tracing::info!(%member, "registered with the control plane");
             }
@@ -471,7 +471,7 @@ impl Control {
     async fn persist_order(&mut self, message: &ControlDown) {
         match message {
             ControlDown::Peers(peers) => self.save_peers(peers).await,
-            ControlDown::ZoneKey(key) => self.admission.learn(key).await,
+            ControlDown::ZoneKey(key) => self.attach_tokens.learn(key).await,
             ControlDown::Members(members) => self.save_members(members).await,
             _for_the_machine => {}
         }

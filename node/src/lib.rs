@@ -7,7 +7,7 @@ pub mod config;
 pub mod huge_pages;
 pub mod store;
 
-mod admission;
+mod attach_tokens;
 mod beats;
 mod bounded_sender;
 mod control;

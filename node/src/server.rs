@@ -4,7 +4,7 @@
 //! thread. The stores and the beats have their own threads. One more runs the async runtime, for all that is rare:
 //! listeners, diallers, handshakes, and the stream to the control plane.
 
-use crate::admission::Admission;
+use crate::attach_tokens::AttachTokens;
 use crate::beats::{self, BeatsEnd, BeatsThread};
 use crate::config::NodeSettings;
 use crate::control::{self, Control};
@@ -152,13 +152,13 @@ pub fn run_until(
     config: &NodeSettings,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), NodeError> {
-    let admission = Arc::new(Admission::load(&config.data_dir));
-    let zone = Arc::new(ZoneIdentity::load(&config.data_dir, admission.installation()));
+    let attach_tokens = Arc::new(AttachTokens::load(&config.data_dir));
+    let zone = Arc::new(ZoneIdentity::load(&config.data_dir, attach_tokens.installation()));
     if zone.level() > FeatureLevel::HIGHEST {
         return Err(NodeError::Level(zone.level()));
     }
     let failed_stores = Arc::new(FailedStores::new(config.stores.clone()));
-    let shared = NodeShared { reach: transport(), admission, zone, failed_stores };
+    let shared = NodeShared { reach: transport(), attach_tokens, zone, failed_stores };
     let outcome = serve(config, shared.clone(), shutdown);
     let is_revoked = matches!(outcome, Err(NodeError::Revoked { .. }));
     if !is_revoked && shared.failed_stores.list().len() == config.stores.len() {
@@ -171,7 +171,7 @@ pub fn run_until(
 #[derive(Clone)]
 struct NodeShared {
     reach: Transport,
-    admission: Arc<Admission>,
+    attach_tokens: Arc<AttachTokens>,
     zone: Arc<ZoneIdentity>,
     failed_stores: Arc<FailedStores>,
 }
@@ -298,7 +298,7 @@ fn log_start(
 
 async fn start(
     config: &NodeSettings,
-    NodeShared { reach, admission, zone, failed_stores }: NodeShared,
+    NodeShared { reach, attach_tokens, zone, failed_stores }: NodeShared,
     mut opened: Vec<(usize, OpenedStore)>,
     mut poller: Poller,
     (store, store_doorbell): (Arc<StoreEvents>, Doorbell),
@@ -317,8 +317,16 @@ async fn start(
     let [(data_events, net), (beat_events, beat_net)] = [EVENTS_MAX; 2].map(mpsc::channel);
     let (control_events, control) = mpsc::channel(CONTROL_EVENTS_MAX);
     let (gate_control, startup_gate) = startup_gate::channel(serves, config.hears_first);
-    let network =
-        NetContext { me, reach, stores, admission, zone, startup_gate, data_events, beat_events };
+    let network = NetContext {
+        me,
+        reach,
+        stores,
+        attach_tokens,
+        zone,
+        startup_gate,
+        data_events,
+        beat_events,
+    };
     let sources = Sources { primary: addresses.0.ip(), replication: addresses.1.ip() };
     let diallers = |lane| Diallers::new(network.clone(), lane, sources);
     let table = ConnectionTable::new(diallers(Lane::Data), poller.registry());
@@ -327,14 +335,14 @@ async fn start(
     let (BeatsEnd { orders, news: beats }, beat_thread) =
         beats::start((me, timing(config)), diallers(Lane::Beats), beat_net, doorbell.waker())?;
     let (relayed, relayed_orders) = mpsc::channel(CONTROL_EVENTS_MAX);
-    let (admission, waker) = (Arc::clone(&network.admission), doorbell.waker());
+    let (attach_tokens, waker) = (Arc::clone(&network.attach_tokens), doorbell.waker());
     let links = Links {
         table,
         beats: orders,
         working_stores,
         failed_stores: Arc::clone(&failed_stores),
         zone: Arc::clone(&network.zone),
-        admission,
+        attach_tokens,
         relayed,
         waker,
     };
@@ -352,7 +360,7 @@ async fn start(
         zone: Arc::clone(&network.zone),
         has_marked: false,
         source: addresses.0.ip(),
-        admission: Arc::clone(&network.admission),
+        attach_tokens: Arc::clone(&network.attach_tokens),
         folder: config.data_dir.clone(),
         folders,
         term: ControlTerm::default(),

@@ -1,5 +1,5 @@
 //! Decides which connection of an attachment is served: the one with the highest session number, and of two with the
-//! same number the first (design.md 4.8). `admission.rs` saves the numbers, so a restart brings no earlier process back.
+//! same number the first (design.md 4.8). `attach_tokens.rs` saves the numbers, so a restart brings no earlier process back.
 
 use ashlar_types::SessionId;
 use std::sync::Arc;

@@ -10,7 +10,7 @@
 //! again without them. When the last store fails, the loop and the process end with its error; its replicas become
 //! stale because they are unreachable.
 
-use crate::admission::Admission;
+use crate::attach_tokens::AttachTokens;
 use crate::beats::{BeatOrders, ToBeats};
 use crate::failed_stores::FailedStores;
 use crate::huge_pages::HugePages;
@@ -139,7 +139,7 @@ pub(crate) struct Links {
     /// Knows the feature level.
     pub(crate) zone: Arc<ZoneIdentity>,
     /// Accepted attachments; forgotten when their volume leaves the node.
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) attach_tokens: Arc<AttachTokens>,
     /// To the task that connects to the control plane: orders that a peer has relayed.
     pub(crate) relayed: mpsc::Sender<ControlDown>,
     /// Rings [`EventSources::doorbell`].
@@ -162,7 +162,7 @@ pub(crate) struct NodeLoop<S> {
     failed_stores: Arc<FailedStores>,
     zone: Arc<ZoneIdentity>,
     /// Accepted attachments.
-    admission: Arc<Admission>,
+    attach_tokens: Arc<AttachTokens>,
     control: ToControl,
     /// To the task that connects to the control plane: orders that a peer has relayed.
     relayed: mpsc::Sender<ControlDown>,
@@ -189,8 +189,16 @@ impl<S: Storage + 'static> NodeLoop<S> {
     ) -> Self {
         let now = Time::from_nanos(clock.now_nanos());
         let start = StartPhase::new(now, core.unserved());
-        let Links { table, beats, working_stores, failed_stores, zone, admission, relayed, waker } =
-            links;
+        let Links {
+            table,
+            beats,
+            working_stores,
+            failed_stores,
+            zone,
+            attach_tokens,
+            relayed,
+            waker,
+        } = links;
         Self {
             core,
             out,
@@ -201,7 +209,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             working_stores,
             failed_stores,
             zone,
-            admission,
+            attach_tokens,
             control: ToControl::new(waker),
             relayed,
             inputs: Vec::new(),
@@ -376,7 +384,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     // Safe to drop: the order is repeated while there is no stream.
                     let _full = self.relayed.try_send(message);
                 }
-                NodeEffect::VolumeLeft(volume) => self.admission.forget(volume),
+                NodeEffect::VolumeLeft(volume) => self.attach_tokens.forget(volume),
                 NodeEffect::Alarm(alarm) => log_alarm(&alarm),
             }
         }

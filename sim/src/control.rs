@@ -20,7 +20,7 @@ use ashlar_controlplane::member::{
     CallId, Member, MemberError, MemberInput, MemberOutput, MemberReply, Reply, Request,
     SessionKey, TICK_MILLIS,
 };
-use ashlar_controlplane_core::observe::ProbeResult;
+use ashlar_controlplane_core::liveness::observe::ProbeResult;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core as node;

@@ -17,7 +17,7 @@ use crate::scenario::{ClientLoad, Script, SimScenario, longest};
 use crate::tally::Tally;
 use crate::trace::TraceSink;
 use crate::world::{SimEvent, World};
-use ashlar_controlplane_core::observe::SLOW_WINDOW;
+use ashlar_controlplane_core::liveness::observe::SLOW_WINDOW;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core::NodeTiming;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;

@@ -6,7 +6,7 @@ use ashlar_controlplane::member::{
     Member, MemberDisks, MemberInput, MemberOptions, MemberOutput, Now, SessionKey, TICK_MILLIS,
 };
 use ashlar_controlplane_core::place::headroom::HEADROOM_PERCENT;
-use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
+use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
 use ashlar_env::disk::{Disk, RealDisk, Unsynced};
 use ashlar_env::meta::{SledOptions, SledStore, SledTuning};
 use ashlar_env::rng::{Rng, SeededRng};

@@ -126,6 +126,21 @@ impl Drop for ShellFault {
 }
 
 #[test]
+fn the_only_disk_of_a_node_is_named_when_it_hangs() {
+    if !needs::has_all("disk_faults", &NEEDS) {
+        return;
+    }
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "1", "--disks"]);
+    restart_with(&cluster, &["node-1"], "disk_timeout_seconds", 5);
+    finish(begin(&cluster.socket(), "write -q 0 4k"));
+    let _frozen =
+        ShellFault::begin(&cluster.folder().join("disks/node-1"), "fsfreeze -f .", "fsfreeze -u .");
+    let mut write = begin(&cluster.socket(), "write -q 0 4k");
+    crate::identity::wait_for_output(&cluster, &["health"], "the store's disk hangs");
+    write.kill().and_then(|()| write.wait()).unwrap();
+}
+
+#[test]
 fn a_hung_disk_holds_up_no_other_and_its_store_fails_if_that_lasts() {
     if !needs::has_all("disk_faults", &NEEDS) {
         return;

@@ -1,6 +1,6 @@
 //! `ashlar node reuse`: checks whether a failed node's disks are safe to wipe.
 //!
-//! The zone lifts a quarantine automatically (`controlplane/core/src/quarantine.rs`). This command changes nothing;
+//! The zone lifts a quarantine automatically (`controlplane/core/src/describe/quarantine.rs`). This command changes nothing;
 //! scripts run it before any step that would destroy the node's data.
 
 use ashlar_proto::v1;

@@ -1,8 +1,15 @@
 //! Health of volumes and chunks: whole, degraded or stuck, with the cause (invariant 10).
 
-use crate::index::{StoreContent, chunks_of};
+pub mod events;
+pub mod filter;
+pub mod networks;
+pub mod partitions;
+pub mod quarantine;
+pub mod remirror;
+
+use crate::liveness::observe::Observations;
 use crate::liveness::{Verdict, Verdicts};
-use crate::observe::Observations;
+use crate::state::index::{StoreContent, chunks_of};
 use crate::state::{VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::format;

@@ -27,9 +27,20 @@
 //! - for 5 s after it was last seen hidden, a node is elected only if no other can be, so a flapping network moves
 //!   primaries away once, not back and forth.
 
-use crate::observe::{HEARTBEAT_TIMEOUT, Observations, is_down};
+pub(crate) mod adoption;
+pub(crate) mod blame;
+pub mod inquiry;
+pub mod interruption;
+pub mod observe;
+pub(crate) mod progress;
+pub(crate) mod proposals;
+pub mod removable;
+pub(crate) mod reports;
+pub mod votes;
+
+use crate::liveness::observe::{HEARTBEAT_TIMEOUT, Observations, is_down};
+use crate::liveness::votes::{Ballot, Votes};
 use crate::state::ZoneState;
-use crate::votes::{Ballot, Votes};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;

@@ -15,10 +15,13 @@
 //! learners and stale ones, and placements that this leader has in flight in Raft. A replica in a configuration is thus
 //! its own reservation. New volumes cannot use the headroom (`place/headroom.rs`).
 
-use crate::command::{Placement, StoreLocation};
+pub mod search_gate;
+pub(crate) mod targets;
+
 use crate::liveness::Verdicts;
-use crate::observe::Observations;
-use crate::sharing::{ChunkNodes, PEERS_PER_NODE_MAX, Sharing, SharingStrictness};
+use crate::liveness::observe::Observations;
+use crate::state::command::{Placement, StoreLocation};
+use crate::state::sharing::{ChunkNodes, PEERS_PER_NODE_MAX, Sharing, SharingStrictness};
 use crate::state::{VolumeRecord, ZoneState};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -31,12 +34,11 @@ use thiserror::Error;
 
 pub mod explain;
 pub mod headroom;
-mod pending;
 mod reclaim;
 mod reserve;
 
-use pending::last_chunk_growth;
-pub use pending::{PendingPlacements, placing};
+use crate::state::pending::last_chunk_growth;
+pub use crate::state::pending::{PendingPlacements, placing};
 
 /// Nodes tried for one replica of a chunk before backtracking: if the first few do not fit, the next rarely do.
 const TRIES_MAX: usize = 4;

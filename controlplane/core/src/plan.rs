@@ -4,15 +4,23 @@
 //! Pure: state and observations in, plan out. Planning is idempotent, since every change is a compare-and-set. Changes
 //! already in flight are left out.
 
-use crate::blame::{Blame, is_odd_one_out};
-use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
-use crate::elect::successor;
-use crate::index::in_turn;
+pub mod balance;
+pub mod drain;
+pub mod elect;
+pub mod moves;
+pub mod primary_balance;
+pub mod salvage_plan;
+pub(crate) mod space_search;
+pub mod stages;
+
+use crate::liveness::blame::{Blame, is_odd_one_out};
+use crate::liveness::observe::{Observations, PROBE_EVERY, SLOW_REPLICAS_MAX};
 use crate::liveness::{self, Verdict, Verdicts};
-use crate::moves;
-use crate::observe::{Observations, PROBE_EVERY, SLOW_REPLICAS_MAX};
 use crate::place::ZoneSpace;
+use crate::plan::elect::successor;
 use crate::state::ZoneState;
+use crate::state::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
+use crate::state::index::in_turn;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -210,11 +218,6 @@ fn slow_node(proposal: &Proposal) -> Option<NodeId> {
         Change::StepDown { .. } => Some(proposal.proposer.node),
         _other => None,
     }
-}
-
-/// Whether a chunk's writes wait for another replica, or one disk failure would take its last replica.
-pub(crate) fn is_urgent(config: &ChunkConfig) -> bool {
-    config.in_sync.len() <= 1 || !config.may_acknowledge()
 }
 
 /// Whether the primary's claim is checked against the reports of others.

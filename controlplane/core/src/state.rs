@@ -1,25 +1,52 @@
 //! The committed state of a zone: volumes, chunk configurations, nodes, tokens, erasures.
 //!
-//! Changed only by [`crate::apply`]; the secondary indexes are in `index.rs`. Every entry has a key and a versioned
+//! Changed only by [`crate::state::apply`]; the secondary indexes are in `index.rs`. Every entry has a key and a versioned
 //! value, so a member stores the state entry by entry in its metadata store, and a snapshot is the list of all entries
 //! in key order. Keys are defined in `key.rs`. Byte 0 of a value is its version, followed by the fields
 //! (types/src/codec.rs).
 
-use crate::apply::CommandResult;
-use crate::command::{MemberRecord, NodeRecord, StoreLocation};
-use crate::drain::DrainRecord;
-use crate::grow::GrowthRecord;
-use crate::index::{Indexes, count_lookup};
-pub use crate::key::Key;
-use crate::limit::RemirrorLimit;
-use crate::rescue::RescueRecord;
-use crate::salvage::AtRisk;
-use crate::snapshot::SnapshotDraft;
+pub(crate) mod action;
+pub mod apply;
+pub mod change;
+pub(crate) mod chunk;
+pub mod client_tokens;
+pub mod clock;
+pub mod command;
+pub mod deleted_volumes;
+pub(crate) mod draining;
+pub mod grow;
+pub(crate) mod index;
+pub mod key;
+pub mod level;
+pub mod limit;
+pub(crate) mod members;
+pub mod missed_growth;
+pub(crate) mod pending;
+pub mod raft_snapshot;
+pub(crate) mod records;
+pub mod removal;
+pub mod replaced;
+pub mod rescue;
+pub mod salvage;
+pub mod sharing;
+pub(crate) mod stage_counts;
+pub(crate) mod wire;
+
+use crate::state::apply::CommandResult;
+use crate::state::command::{MemberRecord, NodeRecord, StoreLocation};
+use crate::state::draining::DrainRecord;
+use crate::state::grow::GrowthRecord;
+use crate::state::index::{Indexes, count_lookup};
+pub use crate::state::key::Key;
+use crate::state::limit::RemirrorLimit;
+use crate::state::raft_snapshot::SnapshotDraft;
+use crate::state::records::TaggedRecords;
+use crate::state::rescue::RescueRecord;
+use crate::state::salvage::AtRisk;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::codec::{self, CodecError, Reader, Wire};
-use ashlar_types::level::FeatureLevel;
 use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, ConfigError, Generation, Geometry, NodeId, ReplicaId,
     StaleInfo, StoreId, VolumeId, ZoneId, wire_struct,
@@ -29,7 +56,7 @@ use thiserror::Error;
 
 /// The newest value version that this build writes and reads. Version 2: nodes with several stores. Version 3: racks of
 /// nodes, request timeouts of volumes. Version 4: growth of volumes. Version 5, only for entry 15: a rescue. Version 6,
-/// only for entry 15 1: an operator's limit. Version 7, only for entry 15 2: the feature level.
+/// only for entry 15 1: an operator's limit. Version 7, only for the entries of `records.rs`.
 pub const VALUE_VERSION: u8 = 7;
 /// The version of the limit entry.
 const LIMIT_VERSION: u8 = 6;
@@ -205,8 +232,7 @@ pub struct ZoneState {
     pub(crate) rescued: Option<RescueRecord>,
     /// The operator's re-mirroring limit, if any.
     pub(crate) limit: Option<RemirrorLimit>,
-    /// The feature level, once it was raised. Releases that know no levels refuse a state with this entry.
-    pub(crate) level: Option<u32>,
+    pub(crate) records: TaggedRecords,
     /// Volumes that are not ready yet.
     pub(crate) creating: BTreeSet<VolumeId>,
     /// Chunks that are not settled since the rescue.
@@ -238,7 +264,7 @@ impl ZoneState {
             growing: BTreeMap::new(),
             rescued: None,
             limit: None,
-            level: None,
+            records: TaggedRecords::new(),
             creating: BTreeSet::new(),
             unsettled: BTreeSet::new(),
             index: Indexes::new(),
@@ -249,12 +275,6 @@ impl ZoneState {
     #[must_use]
     pub const fn zone(&self) -> ZoneId {
         self.zone
-    }
-
-    /// The zone's feature level.
-    #[must_use]
-    pub fn level(&self) -> FeatureLevel {
-        self.level.map_or(FeatureLevel::LOWEST, FeatureLevel)
     }
 
     /// All volumes, in order of id.
@@ -471,7 +491,9 @@ impl ZoneState {
             Key::Growth(id) => usual(self.growing.get(id), out),
             Key::Rescue => put_versioned(RESCUE_VERSION, self.rescued.as_ref(), out),
             Key::Limit => put_versioned(LIMIT_VERSION, self.limit.as_ref(), out),
-            Key::Level => put_versioned(VALUE_VERSION, self.level.as_ref(), out),
+            Key::Record(kind, id) => {
+                put_versioned(VALUE_VERSION, self.records.encoded(*kind, id).as_ref(), out)
+            }
         }
     }
 
@@ -529,7 +551,8 @@ impl ZoneState {
             .chain(self.draining.keys().map(|id| Key::Draining(*id)))
             .chain(self.error_after.keys().map(|id| Key::ErrorAfter(*id)))
             .chain(self.growing.keys().map(|id| Key::Growth(*id)))
-            .chain([Key::Rescue, Key::Limit, Key::Level])
+            .chain([Key::Rescue, Key::Limit])
+            .chain(self.records.keys())
     }
 
     /// All entries: key and value, in order of key.
@@ -612,9 +635,11 @@ impl ZoneState {
                 self.error_after.insert(volume, millis);
             }
             14 => self.put_growth(codec::decode(body)?),
-            15 if key.get(1) == Some(&1) => self.limit = Some(codec::decode(body)?),
-            15 if key.get(1) == Some(&2) => self.level = Some(codec::decode(body)?),
-            15 => self.put_rescue(codec::decode(body)?),
+            15 => match key {
+                [_, 1] => self.limit = Some(codec::decode(body)?),
+                [_, kind, id @ ..] => self.records.load(*kind, id, body)?,
+                _ => self.put_rescue(codec::decode(body)?),
+            },
             other => return Err(ZoneStateError::Kind(other)),
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! that would take many commands.
 
 extern crate std;
-use crate::command::StoreLocation;
+use crate::state::command::StoreLocation;
 use crate::state::{TokenRecord, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;

@@ -8,10 +8,10 @@ use super::members::PlannedMemberChange;
 use super::{CallId, Member, MemberOutput, MemberReply, Now, Reply, Request, view};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
-use ashlar_controlplane_core::command::{TokenUse, ZoneAction, request_hash};
-use ashlar_controlplane_core::quota;
 use ashlar_controlplane_core::state::VolumeRecord;
+use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::state::client_tokens;
+use ashlar_controlplane_core::state::command::{TokenUse, ZoneAction, request_hash};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::limit::CLIENT_TOKEN_BYTES_MAX;
 use ashlar_types::{NodeId, Time, VolumeId};
@@ -166,17 +166,19 @@ impl Member {
         }
     }
 
-    /// The form in which a call is committed, if the zone's quota allows it: see [`quota`].
+    /// The form in which a call is committed, if the zone's quota allows it: see [`client_tokens`].
     fn admit_call(&mut self, now: Now, action: ZoneAction) -> Result<ZoneAction, ApiError> {
         let at_millis = self.command_millis(now);
         let under_way = self.lead.as_ref().map_or(0, |lead| lead.pending.len());
-        quota::admit(action, &self.state, at_millis, under_way).map_err(api_error::too_many_calls)
+        client_tokens::admit(action, &self.state, at_millis, under_way)
+            .map_err(api_error::too_many_calls)
     }
 
     /// Checks the quota for creating or growing a volume, before placement.
     pub(super) fn check_quota_of_volumes(&mut self, now: Now) -> Result<(), ApiError> {
         let at_millis = self.command_millis(now);
-        let wait_millis = self.state.throttled_millis(quota::TOKENS_FOR_VOLUMES_MAX, at_millis);
+        let wait_millis =
+            self.state.throttled_millis(client_tokens::TOKENS_FOR_VOLUMES_MAX, at_millis);
         wait_millis.map_or(Ok(()), |wait_millis| Err(api_error::too_many_calls(wait_millis)))
     }
 

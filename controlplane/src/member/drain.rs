@@ -1,6 +1,6 @@
 //! `DrainNode`: moves all replicas off a node, or cancels that (decisions/0014).
 //!
-//! `controlplane/core/src/drain.rs` decides whether a node can be drained. Only a flag is committed; the leader's plans
+//! `controlplane/core/src/plan/drain.rs` decides whether a node can be drained. Only a flag is committed; the leader's plans
 //! move the replicas. This file parses the request and builds the reply: the node with the progress of its drain.
 
 use super::calls::{self, CallStep};
@@ -8,9 +8,9 @@ use super::leader::CommitWaiter;
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::command::ZoneAction;
-use ashlar_controlplane_core::drain::{self, DrainRefusal, ExpectedMoves};
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
+use ashlar_controlplane_core::plan::drain::{self, DrainRefusal, ExpectedMoves};
+use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::{ChunkId, NodeId};

@@ -5,7 +5,7 @@
 //! meanwhile go first, since the node may have been elected. A node that merely restarted knows nearly everything, and
 //! reports its replicas in the same order. If it has many, sending advances only as far as its reports.
 
-use ashlar_controlplane_core::observe::HEARTBEAT_TIMEOUT;
+use ashlar_controlplane_core::liveness::observe::HEARTBEAT_TIMEOUT;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_types::message::cluster::{ControlDown, ReplicaReport};
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, Time};

@@ -1,7 +1,7 @@
 //! `GrowVolume`: adds chunks to a volume, after which its clients see a larger size
 //! (decisions/0018).
 //!
-//! `controlplane/core/src/grow.rs` decides what is allowed and when clients learn the new size; the
+//! `controlplane/core/src/state/grow.rs` decides what is allowed and when clients learn the new size; the
 //! leader's plans finish a growth. This file reads the request, places the new chunks and makes the
 //! reply.
 
@@ -9,11 +9,11 @@ use super::calls::{self, CallStep, volume_of};
 use super::{Member, Now, Reply};
 use crate::errors;
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
-use ashlar_controlplane_core::command::{Placement, ZoneAction};
 use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::place;
 use ashlar_controlplane_core::state::VolumeRecord;
+use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::state::command::{Placement, ZoneAction};
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
 use ashlar_types::Geometry;

@@ -11,20 +11,21 @@ use super::relay::Relay;
 use super::sessions::NodeSession;
 use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, MemberOutput, Now, SessionKey};
 use crate::admission::{Overload, PENDING_MAX};
-use ashlar_controlplane_core::command::{
-    ABANDON_STORES_VERSION, ChunkChange, StoreLocation, ZoneAction, ZoneCommand,
-};
 use ashlar_controlplane_core::describe;
-use ashlar_controlplane_core::elect::{Elections, elections};
-use ashlar_controlplane_core::events::{self, LeaderView};
-use ashlar_controlplane_core::gate::SearchGate;
-use ashlar_controlplane_core::interruption::{Interruption, lost_nodes};
+use ashlar_controlplane_core::describe::events::{self, LeaderView};
+use ashlar_controlplane_core::liveness::interruption::{Interruption, lost_nodes};
+use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
-use ashlar_controlplane_core::observe::Observations;
+use ashlar_controlplane_core::place::search_gate::SearchGate;
 use ashlar_controlplane_core::place::{self, ZoneSpace};
+use ashlar_controlplane_core::plan::elect::{Elections, elections};
+use ashlar_controlplane_core::plan::primary_balance::PrimaryBalancer;
 use ashlar_controlplane_core::plan::{LeaderPlan, plan};
-use ashlar_controlplane_core::primary_balance::PrimaryBalancer;
-use ashlar_controlplane_core::replaced;
+use ashlar_controlplane_core::state::command::{
+    ChunkChange, StoreLocation, ZoneAction, ZoneCommand,
+};
+use ashlar_controlplane_core::state::level::LevelRecord;
+use ashlar_controlplane_core::state::replaced;
 use ashlar_controlplane_core::state::{Key, REPLICAS_PER_NODE_MAX, ZoneState};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlDown, Proposal, SearchBudget};
@@ -343,7 +344,7 @@ impl LeaderState {
                 }
                 Key::ZoneKey => self.key_due = true,
                 // Any message tells nodes the level. One of an earlier release may have registered meanwhile.
-                Key::Level => (self.key_due, self.revoked_due) = (true, true),
+                key if *key == LevelRecord::KEY => (self.key_due, self.revoked_due) = (true, true),
                 Key::Member(_) => self.members_due = true,
                 Key::Revoked(_) => self.revoked_due = true,
                 // The plan is due whatever has changed.
@@ -354,6 +355,7 @@ impl LeaderState {
                 | Key::Draining(_)
                 | Key::ErrorAfter(_)
                 | Key::Limit
+                | Key::Record(..)
                 | Key::Rescue => {}
             }
         }
@@ -576,13 +578,14 @@ impl Member {
     /// finding this command in its log, so it must be upgraded first.
     fn abandon_replaced_stores(&mut self, now: Now) {
         let stores = self.state.stores_to_abandon(ORDERS_KEPT_MAX);
-        if stores.is_empty() || self.check_readable(now, ABANDON_STORES_VERSION).is_err() {
+        let action = ZoneAction::GiveUpStores { stores: stores.clone() };
+        if stores.is_empty() || self.check_level(now, &action, false).is_err() {
             return;
         }
         for StoreLocation { node, store } in &stores {
             tracing::info!(%node, %store, "revoking a replaced disk; wipe it before reuse");
         }
-        self.propose(now, ZoneAction::GiveUpStores { stores }).ok();
+        self.propose(now, action).ok();
     }
 
     /// A command stamped with the current time.
@@ -597,6 +600,7 @@ impl Member {
 
     /// Proposes a command to Raft. Returns the index that it will have if it commits.
     pub(super) fn propose(&mut self, now: Now, action: ZoneAction) -> Result<u64, ApiError> {
+        self.check_level(now, &action, true)?;
         let command = self.command(now, action);
         let index = self.raft.propose(command.encode()).map_err(|error| {
             log_rejected_proposal(error);

@@ -1,13 +1,13 @@
 //! `LimitRemirrors`: an operator limits a zone's rebuilding of missing replicas.
 //!
-//! `controlplane/core/src/limit.rs` defines the effect of a limit. This file parses the request and builds the reply.
+//! `controlplane/core/src/state/limit.rs` defines the effect of a limit. This file parses the request and builds the reply.
 
 use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};
 use crate::errors::api_error;
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::command::{LIMIT_VERSION, ZoneAction};
-use ashlar_controlplane_core::limit::{COPY_BYTES_PER_SECOND_MIN, RemirrorLimit};
+use ashlar_controlplane_core::state::command::ZoneAction;
+use ashlar_controlplane_core::state::limit::{COPY_BYTES_PER_SECOND_MIN, RemirrorLimit};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::SearchBudget;
@@ -31,15 +31,13 @@ impl Member {
             return Err(api_error::node_not_found(*unknown));
         }
         let wanted = Some(&limit).filter(|limit| **limit != RemirrorLimit::default());
+        let action = ZoneAction::LimitRemirrors { token, limit: limit.clone() };
         // A zone that has a limit has such a command in its log already.
-        if present.is_none() && !request.force {
-            self.check_readable(now, LIMIT_VERSION)?;
-        }
+        self.check_level(now, &action, request.force || present.is_some())?;
         if request.dry_run {
             return Ok(CallStep::Done(limited(wanted, true)));
         }
         tracing::info!(?limit, "proposed a rebuild limit");
-        let action = ZoneAction::LimitRemirrors { token, limit };
         Ok(CallStep::commit(action, |member, _now, _done| {
             limited(member.state.remirror_limit(), false)
         }))

@@ -1,6 +1,6 @@
 //! What nodes and clients have told the leader about themselves, for operators: builds, failed stores, refusals.
 
-use ashlar_controlplane_core::events::{EventKind, ZoneEvent};
+use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
 use ashlar_proto::v1;
 use ashlar_types::limit::STORES_PER_NODE_MAX;
 use ashlar_types::{InstallationId, NodeId, VolumeId};

@@ -8,11 +8,11 @@
 //! A published state contains neither deleted volumes nor removed nodes. Every member therefore keeps the most recent
 //! ones, with the log indexes of their deletion, for watchers that resume from another leader.
 //!
-//! The states also carry the events from this member's terms as leader (`controlplane/core/src/events.rs`).
+//! The states also carry the events from this member's terms as leader (`controlplane/core/src/describe/events.rs`).
 
 use super::view::View;
 use super::{Member, MemberOutput, Now};
-use ashlar_controlplane_core::events::{EventKind, ZoneEvent};
+use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
 use ashlar_controlplane_core::state::Key;
 use ashlar_proto::v1;
 use ashlar_types::{NodeId, Time, VolumeId, ZoneId};

@@ -3,7 +3,7 @@
 use super::view::View;
 use super::{CallStep, Member, MemberReply, Now, Reply};
 use crate::errors::api_error;
-use ashlar_controlplane_core::filter::Filter;
+use ashlar_controlplane_core::describe::filter::Filter;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;

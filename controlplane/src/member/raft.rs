@@ -10,7 +10,7 @@
 
 use super::MemberError;
 use crate::keep_alive::KeepAlives;
-use ashlar_controlplane_core::snapshot::SnapshotParts;
+use ashlar_controlplane_core::state::raft_snapshot::SnapshotParts;
 use ashlar_env::disk::DiskError;
 use ashlar_env::task::spawn_thread;
 use ashlar_types::Time;

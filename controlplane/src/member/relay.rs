@@ -12,7 +12,7 @@ use super::due::DueOrders;
 use super::sessions::peers_for_nodes;
 use super::{Member, MemberOutput, Now, SessionKey};
 use ashlar_controlplane_core::liveness;
-use ashlar_controlplane_core::observe::{HEARTBEAT_TIMEOUT, Observations};
+use ashlar_controlplane_core::liveness::observe::{HEARTBEAT_TIMEOUT, Observations};
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, PathState, Relayed, ReplicaReport};
 use ashlar_types::pace::Pace;

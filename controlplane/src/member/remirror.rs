@@ -1,13 +1,13 @@
 //! `ListRemirrors`: chunks with missing or filling replicas, and the zone's overall rebuild progress.
 //!
-//! `controlplane/core/src/remirror.rs` defines the terms. The cost of a page does not depend on the number of chunks,
+//! `controlplane/core/src/describe/remirror.rs` defines the terms. The cost of a page does not depend on the number of chunks,
 //! since this is called when thousands are waiting.
 
 use super::{CallStep, Member, Now, Reply};
 use crate::errors::api_error;
+use ashlar_controlplane_core::describe::remirror::{Remirror, RemirrorContext, RemirrorState};
 use ashlar_controlplane_core::liveness;
-use ashlar_controlplane_core::observe::Observations;
-use ashlar_controlplane_core::remirror::{Remirror, RemirrorContext, RemirrorState};
+use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;

@@ -1,16 +1,16 @@
 //! `RemoveNode`: removes a permanently stopped node from the zone (decisions/0014).
 //!
-//! `controlplane/core/src/removal.rs` decides whether it can be removed, and what that revokes. This file parses the
+//! `controlplane/core/src/state/removal.rs` decides whether it can be removed, and what that revokes. This file parses the
 //! request and builds the reply.
 
 use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::CommandRefusal;
-use ashlar_controlplane_core::command::{REMOVAL_VERSION, ZoneAction};
-use ashlar_controlplane_core::removal::RemovalObstacle;
-use ashlar_controlplane_core::{liveness, removal};
+use ashlar_controlplane_core::liveness;
+use ashlar_controlplane_core::state::apply::CommandRefusal;
+use ashlar_controlplane_core::state::command::ZoneAction;
+use ashlar_controlplane_core::state::removal::RemovalObstacle;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::NodeId;
@@ -34,12 +34,12 @@ impl Member {
             return Err(api_error::node_not_found(node));
         };
         self.check_removal(now, node)?;
-        self.check_readable(now, REMOVAL_VERSION)?;
+        let action = ZoneAction::RemoveNode { token, node, start };
+        self.check_level(now, &action, false)?;
         if request.dry_run {
             return Ok(CallStep::Done(removed(node, true)));
         }
         tracing::info!(%node, "proposed a node removal");
-        let action = ZoneAction::RemoveNode { token, node, start };
         Ok(CallStep::commit(action, move |_member, _now, _done| removed(node, false)))
     }
 
@@ -49,7 +49,7 @@ impl Member {
             return Err(api_error::just_elected());
         }
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
-        removal::check(node, &self.state, &verdicts).map_err(|refusal| {
+        liveness::removable::check(node, &self.state, &verdicts).map_err(|refusal| {
             let is_all = |obstacles: &[RemovalObstacle]| matches!(obstacles, [RemovalObstacle::Lives { .. }]);
             let lives_only =
                 matches!(&refusal, CommandRefusal::NodeNeeded { obstacles, .. } if is_all(obstacles));

@@ -2,13 +2,13 @@
 //!
 //! First, offline: all entries known to be committed are applied, the other members are removed, and a new log starts
 //! from that state with this member alone ([`rescue`]). Then, as the leader, it asks the nodes what they hold and
-//! commits that chunk by chunk (`controlplane/core/src/rescue.rs`).
+//! commits that chunk by chunk (`controlplane/core/src/state/rescue.rs`).
 
 use super::storage::{RecoveredMember, open_state, replace_all};
 use super::{Member, MemberDisks, MemberError, MemberOptions, MemberOutput, Now};
-use ashlar_controlplane_core::command::{StoreLocation, ZoneAction, ZoneCommand};
-use ashlar_controlplane_core::rescue::RescueDeclaration;
 use ashlar_controlplane_core::state::ZoneState;
+use ashlar_controlplane_core::state::command::{StoreLocation, ZoneAction, ZoneCommand};
+use ashlar_controlplane_core::state::rescue::RescueDeclaration;
 use ashlar_env::meta::MetaStore;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, ZoneId};
@@ -172,24 +172,13 @@ fn known(
         let index = entry.index;
         let command = ZoneCommand::decode(&entry.data)
             .map_err(|cause| MemberError::Command { index, cause })?;
-        if is_sure || creates_new_state(&command.action) {
+        if is_sure || command.action.is_kept_in_rescue() {
             state.apply(&command);
         } else {
             left_out += 1;
         }
     }
     Ok((state, left_out))
-}
-
-const fn creates_new_state(action: &ZoneAction) -> bool {
-    matches!(
-        action,
-        ZoneAction::RegisterNode { .. }
-            | ZoneAction::CreateVolume { .. }
-            | ZoneAction::MarkReady { .. }
-            | ZoneAction::SetZoneKey { .. }
-            | ZoneAction::RaiseLevel { .. }
-    )
 }
 
 /// The other members, all of which must be named as lost, and the address of this one.

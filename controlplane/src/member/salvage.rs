@@ -9,15 +9,15 @@ use super::leader::LeaderState;
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::CommandResult;
-use ashlar_controlplane_core::command::{
-    CHANGES_PER_COMMAND_MAX, StoreLocation, TokenUse, ZoneAction,
-};
 use ashlar_controlplane_core::liveness::{self, Verdicts};
-use ashlar_controlplane_core::salvage::AtRisk;
-use ashlar_controlplane_core::salvage_plan::{
+use ashlar_controlplane_core::plan::salvage_plan::{
     self, ChunkPlan, SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason,
 };
+use ashlar_controlplane_core::state::apply::CommandResult;
+use ashlar_controlplane_core::state::command::{
+    CHANGES_PER_COMMAND_MAX, StoreLocation, TokenUse, ZoneAction,
+};
+use ashlar_controlplane_core::state::salvage::AtRisk;
 use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;

@@ -25,7 +25,7 @@ mod upgrade;
 mod watches;
 
 use super::*;
-use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
+use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::MemStore;
 use ashlar_env::rng::SeededRng;

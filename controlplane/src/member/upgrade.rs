@@ -6,10 +6,13 @@
 use super::leader::leading;
 use super::{CallStep, Member, MemberError, Now, Reply};
 use crate::errors::api_error;
-use ashlar_controlplane_core::command::ZoneAction;
+use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::level::FeatureLevel;
+
+/// The newest command version of 98057294.
+const LAST_VERSION_WITHOUT_LEVELS: u16 = 14;
 
 impl Member {
     /// Sets the level at which a new zone starts, for zones in which earlier releases are to run.
@@ -22,7 +25,7 @@ impl Member {
         let level = self.initial_level;
         let mut builds = self.member_views().into_iter().filter_map(|member| member.build);
         let is_due = level > self.state.level() && builds.all(|build| build.supports(level));
-        is_due.then_some(ZoneAction::RaiseLevel { level: level.0 })
+        is_due.then_some(ZoneAction::RaiseLevel { to: level.0.into() })
     }
 
     /// A member must not run in a zone whose level it does not support.
@@ -31,16 +34,22 @@ impl Member {
         if level > FeatureLevel::HIGHEST { Err(MemberError::Level(level)) } else { Ok(()) }
     }
 
-    /// Checks that all members can read commands of this version. Level 2 guarantees it for those that are older than
-    /// levels; below that, each member must say so.
-    pub(super) fn check_readable(&self, now: Now, version: u16) -> Result<(), ApiError> {
-        if self.state.level() > FeatureLevel::LOWEST || self.raft.all_read(version.into()) {
+    /// Checks that the zone's level allows a command. One that is older than levels is also allowed if each member says
+    /// that it reads it, or if the caller has `vouched` for that.
+    pub(super) fn check_level(
+        &self,
+        now: Now,
+        action: &ZoneAction,
+        vouched: bool,
+    ) -> Result<(), ApiError> {
+        let (needed, version) = (action.level(), action.version());
+        let all_read = || vouched || self.raft.all_read(version.into());
+        if self.state.level() >= needed || (version <= LAST_VERSION_WITHOUT_LEVELS && all_read()) {
             return Ok(());
         }
-        let text = format!(
-            "this needs feature level 2, or all members running and upgraded: {}",
-            self.member_obstacles(FeatureLevel(2), false).join("; ")
-        );
+        let mut steps = self.member_obstacles(needed, false);
+        steps.push("run `ashlar upgrade finalize`".to_owned());
+        let text = format!("this needs feature level {needed}: {}", steps.join("; "));
         let reason =
             if self.expects_voters(now) { Reason::NoQuorum } else { Reason::UnsupportedVersion };
         Err(ApiError::new(reason, text))
@@ -81,9 +90,10 @@ impl Member {
         if request.dry_run {
             return Ok(CallStep::Done(reply));
         }
-        Ok(CallStep::commit(ZoneAction::RaiseLevel { level: level.0 }, |_member, _now, _done| {
-            reply
-        }))
+        Ok(CallStep::commit(
+            ZoneAction::RaiseLevel { to: level.0.into() },
+            |_member, _now, _done| reply,
+        ))
     }
 
     fn member_obstacles(&self, level: FeatureLevel, force: bool) -> Vec<String> {

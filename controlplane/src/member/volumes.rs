@@ -6,11 +6,11 @@ use super::leader::LeaderState;
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
-use ashlar_controlplane_core::command::{ErrorAfter, Placement, TokenUse, ZoneAction};
 use ashlar_controlplane_core::liveness::{self, Verdicts};
 use ashlar_controlplane_core::place::{self, NoPlacement};
 use ashlar_controlplane_core::state::VolumeRecord;
+use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::state::command::{ErrorAfter, Placement, TokenUse, ZoneAction};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::limit::{

@@ -17,7 +17,7 @@ pub type ZoneCall = (ZoneId, Result<Reply, Status>);
 #[allow(clippy::large_enum_variant, reason = "one short-lived value per step of a call")]
 pub enum GatewayStep {
     /// Call these zones at once, and wait a bounded time for each
-    /// ([`ashlar_controlplane_core::remote_calls::EACH_ZONE_WITHIN`]).
+    /// ([`ashlar_controlplane_core::region::remote_calls::EACH_ZONE_WITHIN`]).
     Each(Vec<(ZoneId, Request)>),
     /// Call this zone, with all the time that the call has.
     One(ZoneId, Request),

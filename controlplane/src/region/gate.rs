@@ -4,7 +4,7 @@
 //! be lost. The lock is held for one step of the bulkhead, never across an await.
 
 use crate::sync::{Mutex, MutexGuard, PoisonError};
-use ashlar_controlplane_core::bulkhead::{
+use ashlar_controlplane_core::region::bulkhead::{
     Bulkhead, BulkheadCallId, BulkheadEffect, BulkheadInput, BulkheadLimits, BulkheadRefusal,
     CallOutcome,
 };

@@ -1,6 +1,6 @@
 //! Calls to one other zone: connections to its members, and a bulkhead for each kind of call.
 //!
-//! Which member is asked, and for how long, is decided in `controlplane/core/src/remote_calls.rs`.
+//! Which member is asked, and for how long, is decided in `controlplane/core/src/region/remote_calls.rs`.
 
 use super::gate::{Permit, ZoneGate, now};
 use crate::conventions::DEADLINE_DEFAULT;
@@ -9,8 +9,10 @@ use crate::hop::Hop;
 use crate::methods::{Reply, Request, call_class_of, send};
 use crate::server::{ServerError, endpoint};
 use crate::watch::{self, WatchMessage, WatchRequest};
-use ashlar_controlplane_core::bulkhead::CallOutcome;
-use ashlar_controlplane_core::remote_calls::{Attempt, Attempts, CallClass, OPEN, PROBE_WITHIN};
+use ashlar_controlplane_core::region::bulkhead::CallOutcome;
+use ashlar_controlplane_core::region::remote_calls::{
+    Attempt, Attempts, CallClass, OPEN, PROBE_WITHIN,
+};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::client::root_cause;
 use ashlar_proto::connector::Connector;

@@ -154,7 +154,7 @@ async fn identify(role: HelloRole, net: &NetContext) -> Result<Remote, HelloRefu
         HelloRole::Client { volume, generation, session, token } => {
             let now = SystemClock.wall_millis() / 1_000;
             let admitted =
-                net.admission.admit_session((volume, generation), session, &token, now).await;
+                net.attach_tokens.admit_session((volume, generation), session, &token, now).await;
             let (rights, end) = admitted.map_err(HelloRefusal::Token)?;
             Ok(Remote::Client(ClientAttachment { volume, generation, session, rights }, end))
         }

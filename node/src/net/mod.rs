@@ -16,7 +16,7 @@ pub(crate) mod listen;
 mod padding;
 pub(crate) mod table;
 
-use crate::admission::Admission;
+use crate::attach_tokens::AttachTokens;
 use crate::identity::ZoneIdentity;
 use crate::sessions::SessionEnd;
 use crate::startup_gate::StartupGate;
@@ -159,7 +159,7 @@ pub(crate) struct NetContext {
     /// Its working stores.
     pub(crate) stores: watch::Receiver<Vec<StoreId>>,
     /// Decides which clients may connect.
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) attach_tokens: Arc<AttachTokens>,
     /// Decides which nodes may connect.
     pub(crate) zone: Arc<ZoneIdentity>,
     /// Makes clients wait after a start.
@@ -192,7 +192,7 @@ impl NetContext {
         let net = Self {
             me: NodeIdentity { zone, node: NodeId(1), start },
             stores: watch::channel(vec![StoreId(5)]).1,
-            admission: Arc::new(Admission::empty()),
+            attach_tokens: Arc::new(AttachTokens::empty()),
             zone: Arc::default(),
             reach: ashlar_proto::connector::transport(),
             startup_gate: crate::startup_gate::channel(false, Duration::ZERO).1,

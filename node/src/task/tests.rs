@@ -1,7 +1,7 @@
 //! The machine's loop with a core and a store that misbehaves.
 
 use super::*;
-use crate::admission::Admission;
+use crate::attach_tokens::AttachTokens;
 use crate::net::NetContext;
 use crate::net::dial::{Diallers, Sources};
 use ashlar_env::clock::ManualClock;
@@ -131,7 +131,7 @@ impl Rig {
             working_stores: living,
             failed_stores: Arc::default(),
             zone: Arc::default(),
-            admission: Arc::new(Admission::empty()),
+            attach_tokens: Arc::new(AttachTokens::empty()),
             relayed: mpsc::channel(1).0,
             waker: Waker::noop().clone(),
         };

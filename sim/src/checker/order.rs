@@ -6,7 +6,7 @@
 
 use crate::node::SimNode;
 use crate::world::World;
-use ashlar_controlplane_core::command::{ChangeKind, ChunkChange, ZoneAction, ZoneCommand};
+use ashlar_controlplane_core::state::command::{ChangeKind, ChunkChange, ZoneAction, ZoneCommand};
 use ashlar_types::NodeId;
 use ashlar_types::message::cluster::{Change, Proposal};
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use ashlar_controlplane::member::{
     Member, MemberDisks, MemberError, MemberInput, MemberOptions, MemberOutput, Now,
 };
 use ashlar_controlplane_core::place::headroom::HEADROOM_PERCENT;
-use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
+use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
 use ashlar_env::disk::Disk;
 use ashlar_env::disk::mem::{MemDisk, Survivors};
 use ashlar_env::meta::MemStore;

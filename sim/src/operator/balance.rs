@@ -1,7 +1,7 @@
 //! Nodes that join later, and whether replicas and primaries are balanced at the end.
 
 use crate::world::World;
-use ashlar_controlplane_core::balance::SPREAD_MAX;
+use ashlar_controlplane_core::plan::balance::SPREAD_MAX;
 use ashlar_types::limit::{CHUNK_BYTES_FLOOR, CHUNK_BYTES_MIN};
 use ashlar_types::{ChunkConfig, NodeId};
 

@@ -13,7 +13,7 @@ use super::{STRUCK, SimRegion, SimZone};
 use crate::checker::Violation;
 use crate::world::World;
 use ashlar_controlplane::member::Reply;
-use ashlar_controlplane_core::remote_calls::EACH_ZONE_WITHIN;
+use ashlar_controlplane_core::region::remote_calls::EACH_ZONE_WITHIN;
 use ashlar_env::rng::Rng;
 use ashlar_types::{Time, ZoneId};
 use std::collections::BTreeMap;

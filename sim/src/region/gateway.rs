@@ -8,10 +8,10 @@ use ashlar_controlplane::gateway::{
     CallRoute, FanOut, GatewayStep, Status, ZoneCall, call_class_of, is_unanswered, route,
 };
 use ashlar_controlplane::member::Request;
-use ashlar_controlplane_core::bulkhead::{
+use ashlar_controlplane_core::region::bulkhead::{
     Bulkhead, BulkheadCallId, BulkheadEffect, BulkheadInput, CallOutcome, RefusalCause,
 };
-use ashlar_controlplane_core::remote_calls::{
+use ashlar_controlplane_core::region::remote_calls::{
     Attempt, Attempts, CallClass, EACH_ZONE_WITHIN, PROBE_WITHIN,
 };
 use ashlar_env::rng::{Rng, SeededRng};

@@ -2,13 +2,13 @@
 
 use super::drain::{mark, round, spares};
 use super::*;
-use ashlar_controlplane_core::balance::{
+use ashlar_controlplane_core::place::{ZoneSpace, place_volume};
+use ashlar_controlplane_core::plan::balance::{
     self, BALANCE_MOVES_MAX, FillLevels, NodeBalance, SPREAD_MAX,
 };
-use ashlar_controlplane_core::command::{Placement, RemovalEvidence, StoreLocation};
-use ashlar_controlplane_core::moves::MOVES_PER_NODE_MAX;
-use ashlar_controlplane_core::place::{ZoneSpace, place_volume};
-use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
+use ashlar_controlplane_core::plan::moves::MOVES_PER_NODE_MAX;
+use ashlar_controlplane_core::state::command::{Placement, RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
 use ashlar_controlplane_core::testing::looks;
 use std::collections::BTreeMap;
 

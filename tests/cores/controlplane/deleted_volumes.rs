@@ -1,7 +1,7 @@
 //! When nodes may forget the erased replicas of a volume.
 
 use super::*;
-use ashlar_controlplane_core::rescue::RescueDeclaration;
+use ashlar_controlplane_core::state::rescue::RescueDeclaration;
 use ashlar_types::message::cluster::NotedVolume;
 
 fn noted(number: u128, upto: u64) -> NotedVolume {

@@ -1,10 +1,10 @@
 //! Draining a node: what moves, in which order, and what blocks it.
 
 use super::*;
-use ashlar_controlplane_core::drain::{self, DrainRefusal};
-use ashlar_controlplane_core::moves::MOVES_PER_NODE_MAX;
 use ashlar_controlplane_core::place::ZoneSpace;
-use ashlar_controlplane_core::stages::{MoveStage, stage};
+use ashlar_controlplane_core::plan::drain::{self, DrainRefusal};
+use ashlar_controlplane_core::plan::moves::MOVES_PER_NODE_MAX;
+use ashlar_controlplane_core::plan::stages::{MoveStage, stage};
 use ashlar_types::message::cluster::RemovalReason;
 use ashlar_types::{Lsn, Term};
 
@@ -265,7 +265,7 @@ fn the_rules_of_a_spare_and_of_a_release_are_held_to_when_they_are_applied() {
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
     let outsider = (1..=4).find(|n| config.replicas().all(|r| r.node.0 != *n)).unwrap();
-    let place = |node: u32| ashlar_controlplane_core::command::StoreLocation {
+    let place = |node: u32| ashlar_controlplane_core::state::command::StoreLocation {
         node: NodeId(node),
         store: StoreId(node.into()),
     };
@@ -391,7 +391,7 @@ fn copies_that_are_missing_come_first_and_a_drained_node_takes_none_back() {
     zone.propose(0, Change::ReadoptStale { replica: away });
     let plan = zone.plan();
     let change = plan.changes.iter().find(|change| change.chunk == chunk(0)).unwrap();
-    let place = ashlar_controlplane_core::command::StoreLocation {
+    let place = ashlar_controlplane_core::state::command::StoreLocation {
         node: NodeId(outsider),
         store: StoreId(outsider.into()),
     };

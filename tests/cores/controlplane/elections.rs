@@ -1,7 +1,7 @@
 //! Elections: which come first, and what they wait for.
 
 use super::*;
-use ashlar_controlplane_core::command::RemovalEvidence;
+use ashlar_controlplane_core::state::command::RemovalEvidence;
 
 /// Chunks that need an election, as (volume, index), in order.
 fn order(zone: &Zone) -> Vec<(u128, u32)> {

@@ -1,7 +1,7 @@
 //! Erase orders, and what happens when nodes confirm them.
 
 use super::*;
-use ashlar_controlplane_core::command::{CHANGES_PER_COMMAND_MAX, StoreLocation};
+use ashlar_controlplane_core::state::command::{CHANGES_PER_COMMAND_MAX, StoreLocation};
 use ashlar_controlplane_core::testing::looks;
 use std::ops::Bound;
 

@@ -1,7 +1,7 @@
 //! The events of a zone that loses a node and gets it back.
 
 use super::*;
-use ashlar_controlplane_core::events::{EventDetector, EventKind, LeaderView};
+use ashlar_controlplane_core::describe::events::{EventDetector, EventKind, LeaderView};
 
 /// The events that the leader reports now.
 fn detect(

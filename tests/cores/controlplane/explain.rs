@@ -1,11 +1,11 @@
 //! Placement explanations match the actual placement.
 
 use super::*;
-use ashlar_controlplane_core::command::RemovalEvidence;
 use ashlar_controlplane_core::place::explain::{
     Explanation, NodeExplanation, NodeOutcome, explain_chunk, explain_volume,
 };
 use ashlar_controlplane_core::place::{ZoneSpace, place_volume};
+use ashlar_controlplane_core::state::command::RemovalEvidence;
 
 fn space(zone: &Zone) -> ZoneSpace<'_> {
     ZoneSpace::of(&zone.state, &zone.seen, &evaluate_nodes(zone.now, &zone.state, &zone.seen))

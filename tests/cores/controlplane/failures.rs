@@ -1,9 +1,9 @@
 //! Failure scenarios, and the planner's response.
 
 use super::*;
-use ashlar_controlplane_core::command::RemovalEvidence;
 use ashlar_controlplane_core::describe;
 use ashlar_controlplane_core::liveness::Verdict;
+use ashlar_controlplane_core::state::command::RemovalEvidence;
 use ashlar_types::message::cluster::RemovalReason;
 
 pub(super) const REFUSED: [ProbeResult; 2] = [ProbeResult::Refused, ProbeResult::Refused];

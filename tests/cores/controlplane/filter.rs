@@ -2,7 +2,7 @@
 
 use super::*;
 use ashlar_controlplane_core::describe::HealthCounts;
-use ashlar_controlplane_core::filter::Filter;
+use ashlar_controlplane_core::describe::filter::Filter;
 
 fn admitted(zone: &Zone, filter: &str, counts: HealthCounts) -> Vec<String> {
     let filter = Filter::parse(filter).unwrap();

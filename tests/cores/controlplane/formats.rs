@@ -1,7 +1,7 @@
 //! Commands as each version encodes them: every later release must read an existing log.
 
 use super::*;
-use ashlar_controlplane_core::command::{COMMAND_VERSION, RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::state::command::{COMMAND_VERSION, RemovalEvidence, StoreLocation};
 
 /// Version 6: replicas whose store is absent.
 const VERSION_6: &str = "\
@@ -73,7 +73,7 @@ fn a_volume_is_written_as_version_9_has_it_and_read_as_version_8_had_it() {
         geometry: Geometry::new(64 * MIB, 64 * MIB).unwrap(),
         copies_wanted: 2,
         copies_min: 1,
-        placement: ashlar_controlplane_core::command::Placement(
+        placement: ashlar_controlplane_core::state::command::Placement(
             [[place(1), place(2)].into()].into(),
         ),
         error_after: ErrorAfter { millis },
@@ -95,7 +95,7 @@ const END_OF_GROWTH_OF_VERSION_10: &str = "\
 fn a_growth_is_written_as_version_10_has_it() {
     let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
     let placement =
-        ashlar_controlplane_core::command::Placement([[place(1), place(2)].into()].into());
+        ashlar_controlplane_core::state::command::Placement([[place(1), place(2)].into()].into());
     let (volume, size_bytes) = (volume_id(1), 128 * MIB);
     let growth = ZoneAction::GrowVolume { token: None, volume, size_bytes, placement };
     holds(GROWTH_OF_VERSION_10, 10, growth);
@@ -134,7 +134,7 @@ const VERSION_14: &str = "0e0009000000000000001600010500000000001000000000000100
 
 #[test]
 fn a_limit_is_written_as_version_14_has_it() {
-    let limit = ashlar_controlplane_core::limit::RemirrorLimit {
+    let limit = ashlar_controlplane_core::state::limit::RemirrorLimit {
         searches_per_second: Some(5),
         copy_bytes_per_second: MIB,
         closed: [NodeId(3)].into(),
@@ -147,7 +147,7 @@ fn a_limit_is_written_as_version_14_has_it() {
 
 #[test]
 fn a_feature_level_is_written_as_version_15_has_it() {
-    holds("0f0009000000000000001702000000", 15, ZoneAction::RaiseLevel { level: 2 });
+    holds("0f00090000000000000017020000000802", 15, ZoneAction::RaiseLevel { to: 2.into() });
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Growth: what it adds, what it leaves alone, when clients see it, and what is rejected.
 
 use super::*;
-use ashlar_controlplane_core::command::{Placement, StoreLocation};
-use ashlar_controlplane_core::grow::GrowthRefusal;
 use ashlar_controlplane_core::place::{NoPlacement, ZoneSpace, place_growth};
+use ashlar_controlplane_core::state::command::{Placement, StoreLocation};
+use ashlar_controlplane_core::state::grow::GrowthRefusal;
 use ashlar_types::limit::{CHUNKS_MAX, GROWTH_CHUNKS_MAX};
 
 const NEW: std::ops::Range<u32> = 4..6;

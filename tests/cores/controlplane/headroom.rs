@@ -76,7 +76,7 @@ fn the_copies_of_a_lost_node_get_the_room_that_volumes_left() {
         let mut space = space(&zone, &[8]);
         let finds_none = |config: &&ChunkConfig| {
             space
-                .claim_any_place(&ashlar_controlplane_core::moves::wanted(
+                .claim_any_place(&ashlar_controlplane_core::plan::moves::wanted(
                     config,
                     &zone.state,
                     &zone.seen,

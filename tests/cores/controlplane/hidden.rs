@@ -1,8 +1,8 @@
 //! Primaries that clients cannot reach, and primaries that reach no peer.
 
 use super::*;
-use ashlar_controlplane_core::command::RemovalEvidence;
 use ashlar_controlplane_core::liveness::{Verdict, nodes_without_replication_network};
+use ashlar_controlplane_core::state::command::RemovalEvidence;
 
 const SILENT: PathState = PathState::Silent { millis: 1_000 };
 

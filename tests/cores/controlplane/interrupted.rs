@@ -1,8 +1,8 @@
 //! Which nodes count as lost, and what is planned while many are.
 
 use super::*;
-use ashlar_controlplane_core::command::RemovalEvidence;
-use ashlar_controlplane_core::interruption::lost_nodes;
+use ashlar_controlplane_core::liveness::interruption::lost_nodes;
+use ashlar_controlplane_core::state::command::RemovalEvidence;
 use ashlar_types::message::cluster::RemovalReason;
 
 const SILENT: PathState = PathState::Silent { millis: 1_000 };

@@ -1,11 +1,11 @@
 //! Zone limits (docs/limits.md): the largest allowed number works, and one more is rejected.
 
 use super::*;
-use ashlar_controlplane_core::grow::GrowthRefusal;
-use ashlar_controlplane_core::interruption::lost_nodes;
 use ashlar_controlplane_core::liveness::Verdict;
+use ashlar_controlplane_core::liveness::interruption::lost_nodes;
 use ashlar_controlplane_core::place::{ZoneSpace, place_volume};
-use ashlar_controlplane_core::quota::{TOKENS_FOR_VOLUMES_MAX, admit};
+use ashlar_controlplane_core::state::client_tokens::{TOKENS_FOR_VOLUMES_MAX, admit};
+use ashlar_controlplane_core::state::grow::GrowthRefusal;
 use ashlar_controlplane_core::state::{
     NODES_MAX, TOKEN_LIFE_MILLIS, TokenRecord, is_within_zone_limits,
 };

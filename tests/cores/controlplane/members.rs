@@ -1,7 +1,7 @@
 //! The members of the control plane in the committed state.
 
 use super::*;
-use ashlar_controlplane_core::command::{MemberRecord, request_hash};
+use ashlar_controlplane_core::state::command::{MemberRecord, request_hash};
 
 fn before() -> Vec<(u64, String)> {
     (1..=3).map(|id| (id, format!("127.0.0.{id}:1"))).collect()

@@ -36,17 +36,17 @@ mod stores;
 // Nearly every test needs these.
 use crate::zone::leader::*;
 use crate::zone::{chunk, volume_id, zone_id};
-use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
-use ashlar_controlplane_core::command::{
-    ChangeKind, ChunkChange, ErrorAfter, NodeRecord, TokenUse, ZoneAction, ZoneCommand,
-};
 use ashlar_controlplane_core::describe::{
     ChunkHealth, HealthCounts, health, stuck_chunks, volume_counts_by,
 };
-use ashlar_controlplane_core::elect::{Elections, elections};
 use ashlar_controlplane_core::liveness::evaluate_nodes;
-use ashlar_controlplane_core::observe::{Observations, ProbeResult};
+use ashlar_controlplane_core::liveness::observe::{Observations, ProbeResult};
+use ashlar_controlplane_core::plan::elect::{Elections, elections};
 use ashlar_controlplane_core::plan::{LeaderPlan, plan};
+use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::state::command::{
+    ChangeKind, ChunkChange, ErrorAfter, NodeRecord, TokenUse, ZoneAction, ZoneCommand,
+};
 use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
 use ashlar_types::message::cluster::{
     Change, Heartbeat, PathState, PeerEvidence, Proposal, ReplicaReport, ReplicaState,

@@ -1,8 +1,8 @@
 //! Which nodes are blamed for slow or lossy paths.
 
 use super::*;
-use ashlar_controlplane_core::networks::{PoorNetwork, poor_networks};
-use ashlar_controlplane_core::partitions::partitioned_pairs;
+use ashlar_controlplane_core::describe::networks::{PoorNetwork, poor_networks};
+use ashlar_controlplane_core::describe::partitions::partitioned_pairs;
 use ashlar_types::message::cluster::PoorPath;
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Replica placement: separate racks, few peers per node, and no space reserved twice.
 
 use super::*;
-use ashlar_controlplane_core::command::{Placement, StoreLocation};
 use ashlar_controlplane_core::place::{ZoneSpace, place_volume, placing};
-use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
+use ashlar_controlplane_core::state::command::{Placement, StoreLocation};
+use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
 use std::collections::BTreeMap;
 
 fn in_rack(node: u32, rack: &str) -> NodeRecord {
@@ -104,7 +104,7 @@ fn a_new_home_is_in_a_rack_without_a_copy_if_one_has_room_whichever_has_most() {
     let rack = |node: NodeId| zone.state.node(node).unwrap().rack.clone();
     let same = zone.state.nodes().find(|n| n.node != lost.node && n.rack == rack(lost.node));
     let same = same.unwrap().node;
-    let evidence = ashlar_controlplane_core::command::RemovalEvidence::Unreachable {};
+    let evidence = ashlar_controlplane_core::state::command::RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     zone.propose(0, Change::SeekLearner);
     // That node has less space than any other.
@@ -203,7 +203,7 @@ fn after_a_death_new_homes_are_spread_over_the_peers_and_the_bound_holds() {
 /// A chunk loses the replica of a dead node, and another is filled in its place.
 fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation {
     let (chunk, evidence) =
-        (config.chunk, ashlar_controlplane_core::command::RemovalEvidence::NodeDead {});
+        (config.chunk, ashlar_controlplane_core::state::command::RemovalEvidence::NodeDead {});
     let replica = *config.in_sync.iter().find(|replica| replica.node == dead).unwrap();
     let other = *config.in_sync.iter().find(|replica| replica.node != dead).unwrap();
     let leaves = if replica == config.primary {
@@ -218,7 +218,7 @@ fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation
     verdicts
         .insert(dead, ashlar_controlplane_core::liveness::Verdict::Dead { cause: "dead".into() });
     let config = zone.state.config(chunk).unwrap().clone();
-    let wanted = ashlar_controlplane_core::moves::wanted(&config, &zone.state, &zone.seen);
+    let wanted = ashlar_controlplane_core::plan::moves::wanted(&config, &zone.state, &zone.seen);
     let place = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).claim_any_place(&wanted).unwrap();
     let kind = ChangeKind::AddLearnerOn { proposer: config.primary, place };
     commit(zone, change(config.epoch, kind));
@@ -247,7 +247,7 @@ fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
     zone.apply(action).answer.unwrap();
     let mut groups: BTreeSet<usize> = BTreeSet::new();
     for config in zone.state.configs() {
-        let wanted = ashlar_controlplane_core::moves::wanted(config, &zone.state, &zone.seen);
+        let wanted = ashlar_controlplane_core::plan::moves::wanted(config, &zone.state, &zone.seen);
         let mut space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).with_peers_max(5);
         let place = space.claim_any_place(&wanted).unwrap();
         let peers = zone.state.peers_of(config.primary.node);
@@ -286,7 +286,7 @@ fn learners_that_are_proposed_do_not_take_the_same_room_twice() {
     for index in 0..4 {
         let config = zone.config(index);
         let (proposer, lost) = (config.primary, config.secondaries().next().unwrap());
-        let evidence = ashlar_controlplane_core::command::RemovalEvidence::Unreachable {};
+        let evidence = ashlar_controlplane_core::state::command::RemovalEvidence::Unreachable {};
         zone.change(index, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence })
             .unwrap();
     }
@@ -318,7 +318,7 @@ fn who_is_away_shares_as_others_do_and_the_count_is_the_same_however_the_state_c
     zone.apply(action).answer.unwrap();
     let config = zone.config(0);
     let (proposer, lost) = (config.primary, config.secondaries().next().unwrap());
-    let evidence = ashlar_controlplane_core::command::RemovalEvidence::Unreachable {};
+    let evidence = ashlar_controlplane_core::state::command::RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     assert!(config.in_sync.iter().all(|replica| zone.state.peers_of(replica.node) == 2));
     let again = ZoneState::from_snapshot(zone_id(), &zone.state.to_snapshot()).unwrap();

@@ -4,13 +4,13 @@ use super::balance::fill;
 use super::drain::{mark, progress};
 use super::failures::REFUSED;
 use super::*;
-use ashlar_controlplane_core::command::{
+use ashlar_controlplane_core::describe::attach_blocked_on;
+use ashlar_controlplane_core::place::ZoneSpace;
+use ashlar_controlplane_core::plan::drain;
+use ashlar_controlplane_core::state::command::{
     CHANGES_PER_COMMAND_MAX, Placement, RemovalEvidence, StoreLocation,
 };
-use ashlar_controlplane_core::describe::attach_blocked_on;
-use ashlar_controlplane_core::drain;
-use ashlar_controlplane_core::place::ZoneSpace;
-use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
+use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
 use ashlar_controlplane_core::testing::looks;
 
 /// The cost of a plan depends on the work to do, not on the size of the state.

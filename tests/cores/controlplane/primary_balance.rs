@@ -1,9 +1,11 @@
 //! Rebalancing of primaries: when it starts, what it waits for, and that it ends.
 
 use super::*;
-use ashlar_controlplane_core::command::{Placement, RemovalEvidence, StoreLocation, ZoneAction};
 use ashlar_controlplane_core::liveness::evaluate_nodes;
-use ashlar_controlplane_core::primary_balance::*;
+use ashlar_controlplane_core::plan::primary_balance::*;
+use ashlar_controlplane_core::state::command::{
+    Placement, RemovalEvidence, StoreLocation, ZoneAction,
+};
 use ashlar_controlplane_core::testing::looks;
 use ashlar_types::message::cluster::{Change, PathState, Proposal, ReplicaReport, ReplicaState};
 use ashlar_types::{Geometry, StoreId, VolumeId};

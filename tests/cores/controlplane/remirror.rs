@@ -1,9 +1,9 @@
 //! The explanations for missing replicas, from the loss to the last block.
 
 use super::*;
-use ashlar_controlplane_core::command::{RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::describe::remirror::{Remirror, RemirrorContext, RemirrorState};
 use ashlar_controlplane_core::place::ZoneSpace;
-use ashlar_controlplane_core::remirror::{Remirror, RemirrorContext, RemirrorState};
+use ashlar_controlplane_core::state::command::{RemovalEvidence, StoreLocation};
 use ashlar_types::message::cluster::RemovalReason;
 use std::ops::Bound;
 use std::time::Duration;

@@ -2,13 +2,13 @@
 
 use super::drain::{mark, round};
 use super::*;
-use ashlar_controlplane_core::command::StoreLocation;
-use ashlar_controlplane_core::removal::{self, RemovalObstacle};
+use ashlar_controlplane_core::state::command::StoreLocation;
+use ashlar_controlplane_core::state::removal::RemovalObstacle;
 use std::fmt::Debug;
 
 fn check(zone: &Zone, node: u32) -> Result<(), CommandRefusal> {
     let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
-    removal::check(NodeId(node), &zone.state, &verdicts)
+    ashlar_controlplane_core::liveness::removable::check(NodeId(node), &zone.state, &verdicts)
 }
 
 fn remove(zone: &mut Zone, node: u32, start: u64) -> Result<CommandResult, CommandRefusal> {
@@ -101,7 +101,7 @@ fn no_node_is_removed_while_others_may_know_of_copies_on_it() {
     let mut zone = Zone::with_volume();
     register(&mut zone, 5, 5).unwrap();
     let left = (1, "127.0.0.1:1".into());
-    zone.state.rescue(&ashlar_controlplane_core::rescue::RescueDeclaration {
+    zone.state.rescue(&ashlar_controlplane_core::state::rescue::RescueDeclaration {
         left,
         ..Default::default()
     });

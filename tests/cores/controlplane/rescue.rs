@@ -1,10 +1,10 @@
 //! Rescue from one control-plane member: each rule is tested by a case that only that rule stops.
 
 use super::*;
-use ashlar_controlplane_core::change::ChangeRefusal;
-use ashlar_controlplane_core::command::{RemovalEvidence, StoreLocation};
-use ashlar_controlplane_core::missed_growth::GrowthObstacle;
-use ashlar_controlplane_core::rescue::{RescueDeclaration, SettledChunk};
+use ashlar_controlplane_core::state::change::ChangeRefusal;
+use ashlar_controlplane_core::state::command::{RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::state::missed_growth::GrowthObstacle;
+use ashlar_controlplane_core::state::rescue::{RescueDeclaration, SettledChunk};
 use ashlar_types::message::cluster::HeldConfig;
 
 /// What the lost members had committed without the survivor's knowledge.
@@ -427,7 +427,7 @@ fn grow_to_six_chunks(zone: &mut Zone) {
 #[test]
 fn chunks_of_a_growth_that_only_nodes_know_return_to_their_volume() {
     let mut rescued = Rescued::new(&[], grow_to_six_chunks);
-    rescued.zone.apply(ZoneAction::RaiseLevel { level: 2 });
+    rescued.zone.apply(ZoneAction::RaiseLevel { to: 2.into() });
     // Their nodes may report them long after all known chunks were settled.
     let added = rescued.newest.split_off(4);
     (1..=4).for_each(|node| rescued.says(node));
@@ -450,7 +450,7 @@ fn chunks_of_a_growth_that_only_nodes_know_return_to_their_volume() {
 #[test]
 fn a_generation_that_only_its_client_knows_is_not_issued_again() {
     let mut rescued = Rescued::new(&[], nothing);
-    rescued.zone.apply(ZoneAction::RaiseLevel { level: 2 });
+    rescued.zone.apply(ZoneAction::RaiseLevel { to: 2.into() });
     (1..=4).for_each(|node| rescued.says(node));
     rescued.settle();
     let first = rescued.zone.attach("a client", false).unwrap().generation;
@@ -480,7 +480,7 @@ fn no_growth_reuses_the_id_of_a_chunk_that_nodes_hold_or_may_hold() {
     (1..=4).for_each(|node| rescued.says(node));
     assert_eq!([rescued.settle(), rescued.settle()], [(4, 0), (0, 0)]);
     assert_eq!(check(&rescued), Err(GrowthObstacle::Exists(4)));
-    rescued.zone.apply(ZoneAction::RaiseLevel { level: 2 });
+    rescued.zone.apply(ZoneAction::RaiseLevel { to: 2.into() });
     rescued.settle();
     assert_eq!(rescued.zone.state.chunk_count(volume_id(1)), 6);
 }

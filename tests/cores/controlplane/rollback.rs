@@ -1,8 +1,8 @@
 //! The control plane's part when a primary may have been restored from a snapshot.
 
 use super::*;
-use ashlar_controlplane_core::command::RemovalEvidence;
 use ashlar_controlplane_core::describe::{ChunkHealth, health};
+use ashlar_controlplane_core::state::command::RemovalEvidence;
 
 fn remove(zone: &mut Zone, replica: ReplicaId) {
     let (proposer, evidence) = (zone.config(0).primary, RemovalEvidence::NodeDead {});

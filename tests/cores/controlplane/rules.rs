@@ -1,9 +1,9 @@
 //! Each rule of apply, tested by a case that only that rule refuses.
 
 use super::*;
-use ashlar_controlplane_core::change::{ChangeRefusal, next};
-use ashlar_controlplane_core::clock::CommandClock;
-use ashlar_controlplane_core::command::{CommandError, RemovalEvidence};
+use ashlar_controlplane_core::state::change::{ChangeRefusal, next};
+use ashlar_controlplane_core::state::clock::CommandClock;
+use ashlar_controlplane_core::state::command::{CommandError, RemovalEvidence};
 use ashlar_controlplane_core::state::{TOKEN_LIFE_MILLIS, ZoneStateError};
 use std::time::Duration;
 
@@ -406,7 +406,7 @@ fn a_replica_that_is_away_gives_way_on_its_own_node_only_and_is_erased_when_it_r
     let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     let spare = (1..=4).map(NodeId).find(|n| config.replicas().all(|r| r.node != *n)).unwrap();
-    let on = |node: NodeId, store| ashlar_controlplane_core::command::StoreLocation {
+    let on = |node: NodeId, store| ashlar_controlplane_core::state::command::StoreLocation {
         node,
         store: StoreId(store),
     };
@@ -459,7 +459,7 @@ fn newer_versions_and_foreign_zones_are_refused_by_name() {
     let command =
         ZoneCommand { at_millis: 1, action: ZoneAction::MarkReady { volumes: Vec::new() } };
     let mut bytes = command.encode();
-    let found = ashlar_controlplane_core::command::COMMAND_VERSION + 1;
+    let found = ashlar_controlplane_core::state::command::COMMAND_VERSION + 1;
     bytes[..2].copy_from_slice(&found.to_le_bytes());
     assert_eq!(ZoneCommand::decode(&bytes), Err(CommandError::NewerVersion { found }));
     assert!(ZoneCommand::decode(&bytes[..4]).is_err());

@@ -1,8 +1,8 @@
 //! Salvage and its effects: each rule is tested by a case that only that rule refuses.
 
 use super::*;
-use ashlar_controlplane_core::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
-use ashlar_controlplane_core::salvage::SalvageRefusal;
+use ashlar_controlplane_core::state::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::state::salvage::SalvageRefusal;
 
 /// A zone whose chunk 0 has lost both in-sync replicas after a third had become stale.
 struct Lost {
@@ -253,7 +253,7 @@ fn salvages_of_command_version_5_are_read_for_ever() {
         let written: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(ZoneCommand::decode(&bytes).as_ref(), Ok(&command), "{written}");
         // While this is the newest version, it must also be what is written.
-        if ashlar_controlplane_core::command::COMMAND_VERSION == 5 {
+        if ashlar_controlplane_core::state::command::COMMAND_VERSION == 5 {
             assert_eq!(written, fixture);
         }
     }

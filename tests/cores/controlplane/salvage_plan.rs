@@ -1,11 +1,11 @@
 //! What a leader plans when an operator asks for a salvage: each check is tested by a case that only that check stops.
 
 use super::*;
-use ashlar_controlplane_core::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
-use ashlar_controlplane_core::salvage::SalvageRefusal;
-use ashlar_controlplane_core::salvage_plan::{
+use ashlar_controlplane_core::plan::salvage_plan::{
     SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason, plan_salvage,
 };
+use ashlar_controlplane_core::state::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::state::salvage::SalvageRefusal;
 
 /// A zone whose chunk 0 has one stale replica on a live node, and two in-sync replicas on dead nodes.
 struct Lost {

@@ -1,13 +1,13 @@
 //! A zone without space to rebuild all lost replicas: the reserve, the gate, an operator's limit, and quarantine.
 
 use super::*;
-use ashlar_controlplane_core::command::RemovalEvidence;
-use ashlar_controlplane_core::gate::SearchGate;
-use ashlar_controlplane_core::limit::RemirrorLimit;
+use ashlar_controlplane_core::describe::quarantine::quarantine;
 use ashlar_controlplane_core::place::explain::{NodeOutcome, explain_chunk};
+use ashlar_controlplane_core::place::search_gate::SearchGate;
 use ashlar_controlplane_core::place::{ZoneSpace, place_volume};
-use ashlar_controlplane_core::quarantine::quarantine;
 use ashlar_controlplane_core::state::Key;
+use ashlar_controlplane_core::state::command::RemovalEvidence;
+use ashlar_controlplane_core::state::limit::RemirrorLimit;
 
 /// A node has space for 128 such chunks.
 const CHUNK: u64 = 8 * MIB;

@@ -1,8 +1,8 @@
 //! Snapshots: their bytes, and changes while they are being built.
 
 use super::*;
-use ashlar_controlplane_core::snapshot::SnapshotDraft;
 use ashlar_controlplane_core::state::SNAPSHOT_VERSION;
+use ashlar_controlplane_core::state::raft_snapshot::SnapshotDraft;
 use std::time::Duration;
 
 /// All entries, each key and value length-prefixed: the format that every release reads.

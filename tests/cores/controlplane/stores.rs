@@ -1,8 +1,8 @@
 //! Nodes with several stores: replica placement, and the effects of a store failure.
 
 use super::*;
-use ashlar_controlplane_core::change::ChangeRefusal;
-use ashlar_controlplane_core::command::{Placement, StoreLocation};
+use ashlar_controlplane_core::state::change::ChangeRefusal;
+use ashlar_controlplane_core::state::command::{Placement, StoreLocation};
 use ashlar_types::codec::{self, Wire};
 
 /// The stores of a node: its number, and its number plus 100.

@@ -1,19 +1,19 @@
 //! The real core of a zone's leader. The test plays the nodes, and commits commands without Raft.
 
 use super::{chunk, volume_id, zone_id};
-use ashlar_controlplane_core::apply::{CommandEffects, CommandRefusal, CommandResult};
-use ashlar_controlplane_core::command::{
-    ChangeKind, ChunkChange, ErrorAfter, NodeRecord, TokenUse, ZoneAction, ZoneCommand,
-};
 use ashlar_controlplane_core::describe::{
     ChunkHealth, HealthCounts, health, stuck_chunks, volume_counts, volume_counts_by,
 };
-use ashlar_controlplane_core::elect::{Elections, Primaries, elections};
 use ashlar_controlplane_core::liveness::evaluate_nodes;
-use ashlar_controlplane_core::observe::{Observations, ProbeResult, SILENT_VOTE_MILLIS};
+use ashlar_controlplane_core::liveness::observe::{Observations, ProbeResult, SILENT_VOTE_MILLIS};
+use ashlar_controlplane_core::liveness::votes::{Ballot, votes};
+use ashlar_controlplane_core::plan::elect::{Elections, Primaries, elections};
 use ashlar_controlplane_core::plan::{LeaderPlan, plan};
+use ashlar_controlplane_core::state::apply::{CommandEffects, CommandRefusal, CommandResult};
+use ashlar_controlplane_core::state::command::{
+    ChangeKind, ChunkChange, ErrorAfter, NodeRecord, TokenUse, ZoneAction, ZoneCommand,
+};
 use ashlar_controlplane_core::state::{Key, VolumeRecord, ZoneState};
-use ashlar_controlplane_core::votes::{Ballot, votes};
 use ashlar_types::message::cluster::{
     Change, Heartbeat, PathState, PeerEvidence, Proposal, ReplicaReport, ReplicaState, ScrubState,
     SearchBudget, StoreState,
@@ -158,7 +158,7 @@ impl Zone {
         &self,
         name: &str,
         geometry: Geometry,
-        placement: ashlar_controlplane_core::command::Placement,
+        placement: ashlar_controlplane_core::state::command::Placement,
     ) -> ZoneAction {
         let copies_wanted = u8::try_from(placement.0[0].len()).unwrap();
         ZoneAction::CreateVolume {
@@ -177,7 +177,7 @@ impl Zone {
     pub(crate) fn create_at(
         &mut self,
         geometry: Geometry,
-        placement: ashlar_controlplane_core::command::Placement,
+        placement: ashlar_controlplane_core::state::command::Placement,
     ) -> VolumeId {
         let number = self.state.volumes().count() as u128 + 1;
         let action = self.creation_at(&format!("v{number}"), geometry, placement);
@@ -322,7 +322,7 @@ impl Zone {
             seen.on_election_proposed(self.now, election.chunk, election.epoch);
         }
         let verdicts = evaluate_nodes(self.now, &self.state, &self.seen);
-        let peers_max = ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
+        let peers_max = ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
         let mut plan = plan(self.now, &self.state, &seen, &verdicts, self.search, peers_max);
         elections.append(&mut plan.changes);
         plan.changes = elections;
@@ -371,6 +371,7 @@ impl Zone {
 }
 
 pub(crate) fn token_use(token: &str, parameters: &str) -> TokenUse {
-    let request_hash = ashlar_controlplane_core::command::request_hash(1, &[parameters.as_bytes()]);
+    let request_hash =
+        ashlar_controlplane_core::state::command::request_hash(1, &[parameters.as_bytes()]);
     TokenUse { token: token.into(), request_hash }
 }

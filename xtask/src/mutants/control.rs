@@ -10,16 +10,16 @@ const MEMBER: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "r
 const THREADS: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "threads" };
 const CUTS: MutantCheck =
     MutantCheck::Swarm(&["--faults", "pause-node,isolate,cut-nodes,turn-away,crash-node"]);
-const CHANGE: &str = "controlplane/core/src/change.rs";
-const INQUIRY: &str = "controlplane/core/src/inquiry.rs";
-const SALVAGE: &str = "controlplane/core/src/salvage.rs";
+const CHANGE: &str = "controlplane/core/src/state/change.rs";
+const INQUIRY: &str = "controlplane/core/src/liveness/inquiry.rs";
+const SALVAGE: &str = "controlplane/core/src/state/salvage.rs";
 const DRIVER: &str = "controlplane/raft/src/driver.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "nodes remember the erased replicas of a volume that is merely unknown",
         changes: &[(
-            "controlplane/core/src/deleted_volumes.rs",
+            "controlplane/core/src/state/deleted_volumes.rs",
             "noted.upto >= self.floor()",
             "true",
         )],
@@ -28,7 +28,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "nodes remember the erased replicas of a volume until its last one is erased",
         changes: &[(
-            "controlplane/core/src/deleted_volumes.rs",
+            "controlplane/core/src/state/deleted_volumes.rs",
             "!self.is_erasing(volume)",
             "true",
         )],
@@ -36,7 +36,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a primary that hears no peer cannot have a secondary removed",
-        changes: &[("controlplane/core/src/blame.rs", "if «is_deaf» {", "false")],
+        changes: &[("controlplane/core/src/liveness/blame.rs", "if «is_deaf» {", "false")],
         noticed_by: &[CORE, MutantCheck::Scenario("n17-firewall-admits-no-peer")],
     },
     Mutant {
@@ -51,7 +51,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "nodes that were lost together are waited for while they are away",
         changes: &[(
-            "controlplane/core/src/interruption.rs",
+            "controlplane/core/src/liveness/interruption.rs",
             "quiet >= AWAY_MAX",
             "quiet >= QUIET",
         )],
@@ -80,7 +80,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "if !config.is_in_sync(primary) { config.stale.retain(|(replica, _)| *replica != primary); config.in_sync.push(primary); } false",
             ),
             (
-                "controlplane/core/src/elect.rs",
+                "controlplane/core/src/plan/elect.rs",
                 "«config.secondaries()».filter(fit)",
                 "let up = |node: NodeId| verdicts.get(&node).is_some_and(Verdict::is_usable); if let Some((stale, _)) = config.stale.iter().find(|(stale, _)| up(stale.node)) { return Some(*stale); } config.secondaries()",
             ),
@@ -132,21 +132,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "no chunk is changed before it is settled",
-        changes: &[("controlplane/core/src/apply.rs", "!self.is_settled(&chunk.config)", "false")],
+        changes: &[(
+            "controlplane/core/src/state/apply.rs",
+            "!self.is_settled(&chunk.config)",
+            "false",
+        )],
         noticed_by: &[CORE],
     },
     Mutant {
         rule: "nothing is planned, elected or applied for a chunk that is not settled",
         changes: &[
-            ("controlplane/core/src/apply.rs", "!self.is_settled(&chunk.config)", "false"),
-            ("controlplane/core/src/elect.rs", "!self.state.is_settled(config)", "false"),
+            ("controlplane/core/src/state/apply.rs", "!self.is_settled(&chunk.config)", "false"),
+            ("controlplane/core/src/plan/elect.rs", "!self.state.is_settled(config)", "false"),
             ("controlplane/core/src/plan.rs", "state.is_settled(config)", "true"),
         ],
         noticed_by: &[MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "no call changes a volume before its chunks are settled",
-        changes: &[("controlplane/core/src/apply.rs", "self.check_settled(*volume)?", "")],
+        changes: &[("controlplane/core/src/state/apply.rs", "self.check_settled(volume)?", "")],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-with-an-old-configuration")],
     },
     Mutant {
@@ -161,12 +165,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a settled chunk continues above every epoch ever issued",
-        changes: &[("controlplane/core/src/rescue.rs", "self.floor()).0 + «EPOCHS_SKIPPED»", "1")],
+        changes: &[(
+            "controlplane/core/src/state/rescue.rs",
+            "self.floor()).0 + «EPOCHS_SKIPPED»",
+            "1",
+        )],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "data that only a fenced node may have had is recorded as at risk",
-        changes: &[("controlplane/core/src/rescue.rs", "if «found.at_risk» {", "false")],
+        changes: &[("controlplane/core/src/state/rescue.rs", "if «found.at_risk» {", "false")],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-without-two-nodes")],
     },
     Mutant {
@@ -219,18 +227,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a revoked store is not admitted",
-        changes: &[("controlplane/core/src/apply.rs", "self.check_revoked(node)?", "")],
+        changes: &[("controlplane/core/src/state/apply.rs", "self.check_revoked(node)?", "")],
         noticed_by: &[CORE, MutantCheck::Scenario("salvage-and-a-fenced-one-comes-back")],
     },
     Mutant {
         rule: "the stores of a removed node are revoked",
-        changes: &[("controlplane/core/src/removal.rs", "self.revoked.insert(place)", "")],
+        changes: &[("controlplane/core/src/state/removal.rs", "self.revoked.insert(place)", "")],
         noticed_by: &[CORE, MutantCheck::Scenario("removed-node-comes-back")],
     },
     Mutant {
         rule: "a replaced disk is given up only if no configuration names it",
         changes: &[(
-            "controlplane/core/src/replaced.rs",
+            "controlplane/core/src/state/replaced.rs",
             "self.replicas_on_store(place.node, place.store) == 0",
             "true",
         )],
@@ -256,7 +264,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a chunk that lacks a replica does not wait for its turn among thousands of idle ones",
         changes: &[(
-            "controlplane/core/src/elect.rs",
+            "controlplane/core/src/plan/elect.rs",
             "quiet.len() > IDLE_CHUNKS_PER_PLAN",
             "false",
         )],

@@ -325,7 +325,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a node that an operator has closed gets no new replica",
         changes: &[(
-            "controlplane/core/src/limit.rs",
+            "controlplane/core/src/state/limit.rs",
             "|limit| «limit.closed.binary_search(&node).is_ok()»",
             "false",
         )],
@@ -334,7 +334,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "chunks in use, then those with one replica, get a primary first",
         changes: &[(
-            "controlplane/core/src/elect.rs",
+            "controlplane/core/src/plan/elect.rs",
             "(!attached, !attached && has_two, since.unwrap_or(Time::ZERO))",
             "(false, false, since.unwrap_or(Time::ZERO))",
         )],

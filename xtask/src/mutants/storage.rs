@@ -307,8 +307,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "races: no client is admitted before its attachment is saved, by any thread",
-        changes: &[("node/src/admission.rs", "known.changes > known.saved", "false")],
-        noticed_by: &[MutantCheck::Unit { folder: "node", name: "admission::" }],
+        changes: &[("node/src/attach_tokens.rs", "known.changes > known.saved", "false")],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "attach_tokens::" }],
     },
     Mutant {
         rule: "an export contains no write that began after it",

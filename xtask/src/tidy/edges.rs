@@ -115,7 +115,7 @@ const PURE: &[&str] =
     &["ashlar-types", "ashlar-node-core", "ashlar-controlplane-core", "ashlar-client-core"];
 
 /// The third-party crates a pure crate may link.
-const PURE_MAY_LINK: &[&str] = &["bytes", "smallvec", "thiserror", "tracing"];
+const PURE_MAY_LINK: &[&str] = &["bytes", "prost", "smallvec", "thiserror", "tracing"];
 
 /// Checks the workspace's edges against the list, and the purity of the cores.
 pub(crate) fn check(metadata: &Metadata, report: &mut TidyReport) {

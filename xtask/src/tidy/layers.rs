@@ -4,8 +4,10 @@
 use super::{SourceFile, TidyReport};
 
 /// Source folders and their modules. A module may import only those before it.
-const LAYERS: &[(&str, &str)] =
-    &[("chaos/src/", "history region scenario verdict report load run series drill")];
+const LAYERS: &[(&str, &str)] = &[
+    ("chaos/src/", "history region scenario verdict report load run series drill"),
+    ("controlplane/core/src/", "state liveness place plan describe region"),
+];
 
 /// These may import everything.
 const ON_TOP: [&str; 3] = ["lib", "compat", "testing"];

@@ -6,10 +6,10 @@ use super::{
     NodeSpace, PlacementObstacle, PlacementRule, RULES, Relaxations, ZoneSpace, obstacle,
     place_volume,
 };
-use crate::moves;
-use crate::observe::Observations;
-use crate::sharing::SharingStrictness;
+use crate::liveness::observe::Observations;
+use crate::place::targets;
 use crate::state::ZoneState;
+use crate::state::sharing::SharingStrictness;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -69,13 +69,13 @@ pub fn explain_chunk(
     mut space: ZoneSpace<'_>,
 ) -> Explanation {
     let state = space.state;
-    let wanted = moves::wanted(config, state, seen);
+    let wanted = targets::wanted(config, state, seen);
     let mut sharing = space.sharing();
     let beside = space.beside(&wanted, &mut sharing);
     let found = space.choose(&wanted, &RULES, &sharing, &beside);
     let rule = found.map_or(LAST_RULE, |(rule, _)| rule);
     let best = found.and_then(|(_, at)| space.hosts.get(at)).map(|host| host.node);
-    let erasing = moves::holders(config, state);
+    let erasing = targets::holders(config, state);
     let explain = |(at, host): (usize, &NodeSpace)| {
         let node = host.node;
         let unusable = space.unusable_reason(node);

@@ -13,7 +13,7 @@
 //!   do not matter: a replica is rebuilt in a shared rack rather than not at all.
 
 use super::{NoPlacement, NodeSpace, ZoneSpace};
-use crate::command::Placement;
+use crate::state::command::Placement;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -3,10 +3,10 @@
 use super::*;
 use crate::member::due::DueOrders;
 use crate::member::relay::Relay;
-use ashlar_controlplane_core::command::{
+use ashlar_controlplane_core::liveness::observe::Observations;
+use ashlar_controlplane_core::state::command::{
     ErrorAfter, NodeRecord, Placement, StoreLocation, ZoneAction,
 };
-use ashlar_controlplane_core::observe::Observations;
 use ashlar_types::{Epoch, Geometry, VolumeId};
 
 /// A volume of so many chunks, to be created on node 1.

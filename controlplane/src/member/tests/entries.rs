@@ -1,12 +1,12 @@
 //! What a leader plans, and the entries of the log.
 
 use super::*;
-use ashlar_controlplane_core::command::{
+use ashlar_controlplane_core::liveness::inquiry::SETTLED_PER_COMMAND_MAX;
+use ashlar_controlplane_core::state::VOLUMES_MAX;
+use ashlar_controlplane_core::state::command::{
     CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, StoreLocation, ZoneAction,
 };
-use ashlar_controlplane_core::inquiry::SETTLED_PER_COMMAND_MAX;
-use ashlar_controlplane_core::rescue::SettledChunk;
-use ashlar_controlplane_core::state::VOLUMES_MAX;
+use ashlar_controlplane_core::state::rescue::SettledChunk;
 use ashlar_types::limit::REPLICAS_PER_CHUNK_MAX;
 use ashlar_types::{ChunkIndex, Epoch, ReplicaId, StaleInfo, VolumeId};
 use ashlar_zone_raft::driver::ENTRY_BYTES_MAX;

@@ -4,7 +4,7 @@
 use super::*;
 use crate::member::salvage::check_count;
 use crate::member::volumes::{check_name, copies_wanted, error_after, geometry};
-use ashlar_controlplane_core::command::{
+use ashlar_controlplane_core::state::command::{
     NodeRecord, Placement, StoreLocation, TokenUse, ZoneAction,
 };
 use ashlar_types::VolumeId;

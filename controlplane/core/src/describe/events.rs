@@ -1,0 +1,253 @@
+//! Zone events for operators: nodes that died or returned, volumes whose writes waited, missing replicas, large
+//! interruptions. No decision depends on them.
+//!
+//! The leader samples once a second and reports what changed. A condition shorter than that, or than two seconds for
+//! writes, produces no event: a failover takes no longer. A new leader immediately reports all current problems.
+
+use crate::describe::{ChunkHealth, health};
+use crate::liveness::observe::Observations;
+use crate::liveness::{Verdict, Verdicts};
+use crate::state::ZoneState;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use ashlar_types::{ChunkId, NodeId, Time, VolumeId};
+use core::time::Duration;
+
+/// Shorter write stalls produce no event.
+const WAITS_AFTER: Duration = Duration::from_secs(2);
+/// Most volumes that are named at a time: others are counted.
+const VOLUMES_NAMED_MAX: usize = 16;
+
+/// What has happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventKind {
+    /// A member became leader.
+    Leader,
+    /// A node is declared dead: others take over.
+    NodeDead,
+    /// A node lives, but its peers or clients do not reach it.
+    NodeCutOff,
+    /// A node is healthy again.
+    NodeUp,
+    /// Writes to a volume have waited for two seconds.
+    WritesWait,
+    /// Writes have resumed.
+    WritesResumed,
+    /// Chunks lack replicas; before, none did.
+    ReplicasMissing,
+    /// No chunk lacks replicas any more.
+    ReplicasWhole,
+    /// Many nodes are lost at once.
+    Interruption,
+    /// That is over.
+    InterruptionOver,
+    /// A node cannot use one of its stores.
+    StoreFailed,
+    /// That store works again, or was replaced or removed.
+    StoreRestored,
+    /// A node's registration was refused for a reason that needs an operator.
+    NodeRefused,
+    /// The feature level was raised.
+    UpgradeFinalized,
+}
+
+/// One of them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ZoneEvent {
+    /// What has happened.
+    pub kind: EventKind,
+    /// The node that it is about.
+    pub node: Option<NodeId>,
+    /// The volume concerned; none if there are many.
+    pub volume: Option<VolumeId>,
+    /// Human-readable description.
+    pub text: String,
+}
+
+impl ZoneEvent {
+    /// An event about the whole zone.
+    const fn of_zone(kind: EventKind, text: String) -> Self {
+        Self { kind, node: None, volume: None, text }
+    }
+}
+
+/// What the leader sees now.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderView<'a> {
+    /// When.
+    pub now: Time,
+    /// The member that leads.
+    pub member: u64,
+    /// What is committed.
+    pub state: &'a ZoneState,
+    /// What it sees, and which chunks are stuck.
+    pub seen: &'a Observations,
+    /// Its verdicts about nodes.
+    pub verdicts: &'a Verdicts,
+    /// There is a large interruption.
+    pub is_interrupted: bool,
+}
+
+/// Detects changes since the leader's last sample.
+#[derive(Clone, Debug, Default)]
+pub struct EventDetector {
+    /// That it leads.
+    leads: bool,
+    /// Nodes that are unhealthy.
+    nodes: BTreeMap<NodeId, EventKind>,
+    /// Volumes whose writes wait, since when.
+    waiting: BTreeMap<VolumeId, Time>,
+    /// Since when chunks lack replicas.
+    missing_since: Option<Time>,
+    is_interrupted: bool,
+}
+
+impl EventDetector {
+    /// The events since the last sample.
+    pub fn detect(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
+        let mut events = Vec::new();
+        if !core::mem::replace(&mut self.leads, true) {
+            let text = format!("member-{} is now the control plane leader", look.member);
+            events.push(ZoneEvent::of_zone(EventKind::Leader, text));
+        }
+        if look.seen.is_grace_period_over(look.now) {
+            self.detect_interruption_events(look, &mut events);
+            self.detect_node_events(look, &mut events);
+            self.detect_write_events(look, &mut events);
+            self.detect_replica_events(look, &mut events);
+        }
+        events
+    }
+
+    fn detect_interruption_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+        let before = core::mem::replace(&mut self.is_interrupted, look.is_interrupted);
+        if before == look.is_interrupted {
+            return;
+        }
+        let (kind, text) = if look.is_interrupted {
+            let text = "large interruption: many nodes were lost within 30 s; searches for space \
+                        are limited";
+            (EventKind::Interruption, text)
+        } else {
+            (EventKind::InterruptionOver, "the large interruption has ended")
+        };
+        events.push(ZoneEvent::of_zone(kind, text.into()));
+    }
+
+    fn detect_node_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+        self.nodes.retain(|node, _| look.state.node(*node).is_some());
+        for (node, verdict) in look.verdicts {
+            let (kind, text) = match verdict {
+                Verdict::Up { cut: false } => (EventKind::NodeUp, format!("{node} is up again")),
+                Verdict::Dead { cause } => {
+                    (EventKind::NodeDead, format!("{node} is dead: {cause}"))
+                }
+                Verdict::Up { cut: true } | Verdict::Hidden { .. } => {
+                    let text = format!("{node} is up, but cut off: {}", verdict.cause());
+                    (EventKind::NodeCutOff, text)
+                }
+                // The node's state will be clear soon, or is unchanged.
+                Verdict::Unknown { .. } | Verdict::Relayed { .. } => continue,
+            };
+            let is_news = match kind {
+                EventKind::NodeUp => self.nodes.remove(node).is_some(),
+                _not_well => self.nodes.insert(*node, kind) != Some(kind),
+            };
+            if is_news {
+                events.push(ZoneEvent { kind, node: Some(*node), volume: None, text });
+            }
+        }
+    }
+
+    fn detect_write_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+        // One chunk of each volume.
+        let mut waiting: BTreeMap<VolumeId, (Time, ChunkId)> = BTreeMap::new();
+        let mut last = None;
+        for (chunk, since) in look.seen.stuck() {
+            if last != Some(chunk.volume) && look.now.since(since) >= WAITS_AFTER {
+                last = Some(chunk.volume);
+                waiting.insert(chunk.volume, (since, chunk));
+            }
+        }
+        // New volumes need some time before they serve.
+        waiting.retain(|volume, _| look.state.volume(*volume).is_some_and(|known| known.ready));
+        let begun = waiting.iter().filter(|(volume, _)| !self.waiting.contains_key(*volume));
+        let begun = begun.map(|(volume, (_, chunk))| (*volume, waits(look, *volume, *chunk)));
+        emit(EventKind::WritesWait, begun.collect(), events);
+        let ended = self.waiting.iter().filter(|(volume, _)| {
+            !waiting.contains_key(*volume) && look.state.volume(**volume).is_some()
+        });
+        let ended = ended.map(|(volume, since)| {
+            let seconds = look.now.since(*since).as_secs();
+            (*volume, format!("writes to {} resumed after {seconds} s", name(look, *volume)))
+        });
+        emit(EventKind::WritesResumed, ended.collect(), events);
+        self.waiting = waiting.into_iter().map(|(volume, (since, _))| (volume, since)).collect();
+    }
+
+    fn detect_replica_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+        let is_missing = !look.state.short().is_empty();
+        match self.missing_since {
+            None if is_missing => {
+                self.missing_since = Some(look.now);
+                let text = "replicas are missing; see `ashlar remirror list`";
+                events.push(ZoneEvent::of_zone(EventKind::ReplicasMissing, text.into()));
+            }
+            Some(since) if !is_missing => {
+                self.missing_since = None;
+                let seconds = look.now.since(since).as_secs();
+                let text = format!("all replicas restored after {seconds} s");
+                events.push(ZoneEvent::of_zone(EventKind::ReplicasWhole, text));
+            }
+            Some(_) | None => {}
+        }
+    }
+}
+
+/// Events about volumes, with their texts: the first ones are named.
+fn emit(kind: EventKind, volumes: Vec<(VolumeId, String)>, events: &mut Vec<ZoneEvent>) {
+    let others = volumes.len().saturating_sub(VOLUMES_NAMED_MAX);
+    let named = volumes.into_iter().take(VOLUMES_NAMED_MAX);
+    let event = |(volume, text)| ZoneEvent { kind, node: None, volume: Some(volume), text };
+    events.extend(named.map(event));
+    if others > 0 {
+        let what = if kind == EventKind::WritesWait { "are blocked" } else { "resumed" };
+        let text = format!("writes to {others} more volumes {what}");
+        events.push(ZoneEvent::of_zone(kind, text));
+    }
+}
+
+fn name(look: LeaderView<'_>, id: VolumeId) -> String {
+    match look.state.volume(id) {
+        Some(volume) if !volume.name.is_empty() => volume.name.clone(),
+        Some(_) | None => id.to_string(),
+    }
+}
+
+fn waits(look: LeaderView<'_>, volume: VolumeId, chunk: ChunkId) -> String {
+    let name = name(look, volume);
+    let health = |config| health(config, look.state, look.seen, look.verdicts);
+    match look.state.config(chunk).map(health) {
+        Some(ChunkHealth::Stuck(stuck)) => format!("writes to {name} are blocked: {}", stuck.cause),
+        Some(ChunkHealth::Whole | ChunkHealth::Degraded) | None => {
+            format!("writes to {name} are blocked")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_many_volumes_the_first_are_named_and_the_others_counted() {
+        let volume = |uuid| VolumeId { zone: "a".parse().unwrap(), uuid };
+        let many = (0..20).map(|uuid| (volume(uuid), String::new())).collect();
+        let mut events = Vec::new();
+        emit(EventKind::WritesWait, many, &mut events);
+        assert_eq!(events.len(), VOLUMES_NAMED_MAX + 1);
+        assert_eq!(events[VOLUMES_NAMED_MAX].text, "writes to 4 more volumes are blocked");
+    }
+}

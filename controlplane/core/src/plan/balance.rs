@@ -1,0 +1,435 @@
+//! Balancing: moves replicas (`moves.rs`) from the fullest nodes to the emptiest, until all fill levels are within
+//! [`SPREAD_MAX`] of each other (decisions/0014).
+//!
+//! A node's fill level is the bytes that configurations promise on its stores, divided by their capacity. This is what
+//! placement counts. Written bytes are not used, because they lag behind an erasure.
+//!
+//! Rules:
+//! - it has the lowest priority: nothing moves while any replica is missing, a drained node holds replicas, searches
+//!   are limited, or other moves are starting;
+//! - only nodes that are up, sending heartbeats, not drained and not slow take part, and only chunks with all replicas
+//!   on such nodes;
+//! - the source is fuller by more than [`GAP_MIN`], and stays at least as full as the target. Each move thus reduces
+//!   the sum of capacity times fill level squared, so balancing terminates and no move is undone;
+//! - rack diversity is preserved, and the bound on sharing nodes is always kept: only a lost replica justifies relaxing
+//!   it;
+//! - at most [`BALANCE_MOVES_MAX`] moves are in flight per zone, and [`MOVES_PER_NODE_MAX`] per node.
+//!
+//! Which replica finally leaves is not stored. It is recomputed from the fill levels at that time
+//! ([`replica_to_release`]), by the rule that chose the move, so a new leader can finish the move.
+
+pub use crate::liveness::observe::BALANCE_BACKOFF;
+use crate::liveness::observe::Observations;
+use crate::liveness::{Verdict, Verdicts};
+use crate::place::targets;
+use crate::plan::moves::MOVES_PER_NODE_MAX;
+use crate::plan::{LeaderPlan, ProposalValidator};
+use crate::state::ZoneState;
+use crate::state::command::{CHANGES_PER_COMMAND_MAX, ChangeKind};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use ashlar_types::message::cluster::SearchBudget;
+use ashlar_types::{ChunkConfig, NodeId, Time};
+use core::cmp::Reverse;
+use core::time::Duration;
+
+/// Largest tolerated difference between the fullest and the emptiest node: 10 % of capacity, in millionths. Half of
+/// that would move twice as much data after each added node, and a few new volumes would exceed it.
+pub const SPREAD_MAX: u64 = 100_000;
+/// How much fuller the source must be than the target. Half of [`SPREAD_MAX`], so any node in between is at least that
+/// far from the fullest or the emptiest and can serve as an intermediate hop, while nodes just within tolerance are
+/// left alone.
+pub const GAP_MIN: u64 = SPREAD_MAX / 2;
+/// Most balancing moves in flight per zone. Each reads and writes a chunk once over the primary network, which clients
+/// also use. At two per node this keeps four pairs of nodes busy, whatever the zone's size.
+pub const BALANCE_MOVES_MAX: usize = 8;
+/// Interval between scans for replicas to move.
+pub const BALANCE_EVERY: Duration = Duration::from_millis(250);
+/// Chunks examined per node and scan. After a fruitless scan, the next one continues after them.
+const CHUNKS_PER_SCAN: usize = 64;
+/// Placements tried per scan: an unbounded scan would delay everything that waits for the leader.
+const TRIES_PER_SCAN: usize = 2_000;
+/// Cap on the reported number of remaining moves.
+const DUE_MAX: u32 = 10_000;
+
+/// How full a node is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FillLevel {
+    /// Bytes promised on its stores.
+    pub promised: u64,
+    /// Capacity of its stores, as far as reported.
+    pub capacity: u64,
+}
+
+impl FillLevel {
+    /// In millionths of its capacity; nothing, while that is not known.
+    #[must_use]
+    pub fn ppm(self) -> u64 {
+        let ppm = u128::from(self.promised) * 1_000_000;
+        let ppm = ppm.checked_div(u128::from(self.capacity)).unwrap_or(0);
+        u64::try_from(ppm).unwrap_or(u64::MAX)
+    }
+
+    const fn with(self, bytes: u64) -> Self {
+        Self { promised: self.promised.saturating_add(bytes), ..self }
+    }
+
+    const fn without(self, bytes: u64) -> Self {
+        Self { promised: self.promised.saturating_sub(bytes), ..self }
+    }
+}
+
+/// How full each node is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FillLevels(BTreeMap<NodeId, FillLevel>);
+
+impl FillLevels {
+    /// Counts all promised bytes, including replicas that are about to leave.
+    #[must_use]
+    pub fn of(state: &ZoneState, seen: &Observations) -> Self {
+        let level = |record: &crate::state::command::NodeRecord| {
+            let node = record.node;
+            let told = |store| seen.node(node).and_then(|view| view.store(store));
+            let stores = record.stores.iter();
+            FillLevel {
+                promised: stores.clone().map(|store| state.allocated_on(node, *store)).sum(),
+                capacity: stores.map(|store| told(*store).map_or(0, |s| s.capacity_bytes)).sum(),
+            }
+        };
+        Self(state.nodes().map(|record| (record.node, level(record))).collect())
+    }
+
+    /// The fill levels once all moves in flight have finished and released replicas are gone.
+    #[must_use]
+    pub fn expected(&self, state: &ZoneState) -> Self {
+        let mut after = self.clone();
+        for config in state.configs_with_surplus() {
+            if let Some(node) = replica_to_release(config, None, state, self) {
+                after.take_away(node, state.bytes_of(config.chunk));
+            }
+        }
+        // Whole chunks only: the others keep their stale replicas until they are whole.
+        let at_rest = state.at_rest_with_stale().iter().filter_map(|chunk| state.config(*chunk));
+        let is_filled = |config: &&ChunkConfig| config.is_whole() && !config.learners.is_empty();
+        for config in at_rest.chain(state.configs_with_surplus().filter(is_filled)) {
+            for (replica, _) in config.stale.iter().filter(|(r, _)| !state.is_store_gone(*r)) {
+                after.take_away(replica.node, state.bytes_of(config.chunk));
+            }
+        }
+        after
+    }
+
+    /// How full a node is.
+    #[must_use]
+    pub fn level(&self, node: NodeId) -> FillLevel {
+        self.0.get(&node).copied().unwrap_or_default()
+    }
+
+    fn ppm(&self, node: NodeId) -> u64 {
+        self.level(node).ppm()
+    }
+
+    fn add(&mut self, node: NodeId, bytes: u64) {
+        if let Some(level) = self.0.get_mut(&node) {
+            *level = level.with(bytes);
+        }
+    }
+
+    fn take_away(&mut self, node: NodeId, bytes: u64) {
+        if let Some(level) = self.0.get_mut(&node) {
+            *level = level.without(bytes);
+        }
+    }
+
+    /// Whether moving a replica of this size from `from` to `to` improves the balance.
+    fn is_better(&self, from: NodeId, to: NodeId, bytes: u64) -> bool {
+        let (gives, takes) = (self.level(from), self.level(to));
+        gives.ppm() > takes.ppm().saturating_add(GAP_MIN)
+            && gives.without(bytes).ppm() >= takes.with(bytes).ppm()
+    }
+
+    /// By how much the fullest of these is fuller than the emptiest.
+    fn spread(&self, nodes: &[NodeId]) -> u64 {
+        let ppm = || nodes.iter().map(|node| self.ppm(*node));
+        ppm().max().unwrap_or(0).saturating_sub(ppm().min().unwrap_or(0))
+    }
+}
+
+/// The node's rack. A node without a label is its own rack.
+fn rack(node: NodeId, state: &ZoneState) -> Result<&str, NodeId> {
+    state.node(node).map(|record| record.rack.as_str()).filter(|rack| !rack.is_empty()).ok_or(node)
+}
+
+/// Picks the replica that leaves a chunk with one surplus in-sync replica, counting `also` as in sync. A replica on a
+/// drained node goes first. Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
+/// one on the fullest node leaves; on a tie, the one that joined last. The primary leaves only if its node is fuller
+/// than every other by more than [`GAP_MIN`], because it has to agree and writers wait meanwhile.
+pub(crate) fn replica_to_release(
+    config: &ChunkConfig,
+    also: Option<NodeId>,
+    state: &ZoneState,
+    levels: &FillLevels,
+) -> Option<NodeId> {
+    let nodes: Vec<NodeId> = config.in_sync.iter().map(|r| r.node).chain(also).collect();
+    if let Some(drained) = nodes.iter().find(|node| state.is_draining(**node)) {
+        return Some(*drained);
+    }
+    let primary = config.primary.node;
+    let shares = |one: &&NodeId| {
+        let same = |other: &&NodeId| other != one && rack(**other, state) == rack(**one, state);
+        nodes.iter().any(|other| same(&other))
+    };
+    let secondaries = || nodes.iter().filter(|node| **node != primary);
+    let fullest = |node: &&NodeId| levels.ppm(**node);
+    if let Some(crowding) = secondaries().filter(shares).max_by_key(fullest) {
+        return Some(*crowding);
+    }
+    let replica_to_release = secondaries().max_by_key(fullest)?;
+    let outweighs = levels.ppm(primary) > levels.ppm(*replica_to_release).saturating_add(GAP_MIN);
+    Some(if outweighs { primary } else { *replica_to_release })
+}
+
+/// Nodes between which replicas may move.
+fn partners(now: Time, state: &ZoneState, seen: &Observations, verdicts: &Verdicts) -> Vec<NodeId> {
+    let slow: BTreeSet<NodeId> = seen.slow_nodes(now).collect();
+    let heard = |node| seen.node(node).is_some_and(|view| view.last_beat.is_some());
+    let takes_part = |node: &NodeId| {
+        verdicts.get(node).is_some_and(Verdict::is_usable)
+            && heard(*node)
+            && !state.is_draining(*node)
+            && !state.is_closed(*node)
+            && !slow.contains(node)
+    };
+    state.nodes().map(|record| record.node).filter(takes_part).collect()
+}
+
+/// Whether there is nothing more urgent to do than to balance.
+fn has_no_urgent_work(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
+    search.is_full()
+        && state.degraded_configs().next().is_none()
+        && state.draining().all(|record| state.replicas_on(record.node) == 0)
+        // Pending placements are in no configuration yet, so they would be counted on one side only.
+        && seen.placing().next().is_none()
+}
+
+/// Number of chunks that have, or will have, one surplus replica.
+fn under_way(state: &ZoneState) -> usize {
+    state.configs_with_surplus().count()
+}
+
+/// One search for moves.
+struct BalanceRound {
+    /// Levels by all promised bytes, used to pick the replica that leaves.
+    promised: FillLevels,
+    /// Levels after the moves in flight, used to evaluate new moves.
+    expected: FillLevels,
+    /// Nodes that take part, the fullest first.
+    nodes: Vec<NodeId>,
+    tries: usize,
+    /// Move only to the emptiest node. An intermediate hop is for chunks that it cannot take, not for when it is
+    /// briefly busy.
+    straight: bool,
+    /// A replica could move, but a node is busy.
+    waits: bool,
+}
+
+impl BalanceRound {
+    /// Candidate targets for a replica from a node, best first.
+    fn hosts(&self, from: NodeId, bytes: u64) -> Vec<NodeId> {
+        let emptiest = self.nodes.iter().min_by_key(|node| self.expected.ppm(**node));
+        let is_worth = |to: &NodeId| self.expected.is_better(from, *to, bytes);
+        if self.straight {
+            return emptiest.copied().filter(is_worth).into_iter().collect();
+        }
+        self.nodes.iter().rev().copied().take_while(is_worth).collect()
+    }
+}
+
+impl ProposalValidator<'_> {
+    /// Starts as many balancing moves as the rate limit allows, if nothing is more urgent.
+    pub(crate) fn begin_balance(
+        &mut self,
+        busy: &mut BTreeMap<NodeId, usize>,
+        plan: &mut LeaderPlan,
+    ) {
+        let (state, seen) = (self.state, self.seen);
+        if plan.moves > 0
+            || !seen.may_balance(self.now)
+            || !has_no_urgent_work(state, seen, self.search)
+        {
+            return;
+        }
+        let mut nodes = partners(self.now, state, seen, self.verdicts);
+        let promised = FillLevels::of(state, seen);
+        let expected = promised.expected(state);
+        nodes.retain(|node| expected.level(*node).capacity > 0);
+        nodes.sort_by_key(|node| Reverse(expected.ppm(*node)));
+        let mut look =
+            BalanceRound { promised, expected, nodes, tries: 0, straight: true, waits: false };
+        let is_unequal = look.expected.spread(&look.nodes) > SPREAD_MAX;
+        let places = BALANCE_MOVES_MAX.saturating_sub(under_way(state));
+        let allowed = seen.moves_allowed(self.now, self.search).min(places);
+        if is_unequal && allowed > 0 {
+            self.scan(&mut look, allowed, busy, plan);
+            look.straight = false;
+            if plan.moves == 0 && !look.waits {
+                self.scan(&mut look, allowed, busy, plan);
+            }
+        }
+        let fruitless = is_unequal && allowed > 0 && plan.moves == 0 && !look.waits;
+        plan.balance = Some(if fruitless { BALANCE_BACKOFF } else { BALANCE_EVERY });
+    }
+
+    fn scan(
+        &mut self,
+        look: &mut BalanceRound,
+        allowed: usize,
+        busy: &mut BTreeMap<NodeId, usize>,
+        plan: &mut LeaderPlan,
+    ) {
+        let state = self.state;
+        for from in look.nodes.clone() {
+            let held = state.replicas_on(from);
+            let skip = self.seen.balance_turn().wrapping_mul(CHUNKS_PER_SCAN) % held.max(1);
+            let all = || state.chunks_of_node(from);
+            let turned = all().skip(skip).chain(all().take(skip)).take(CHUNKS_PER_SCAN);
+            for config in turned.filter_map(|chunk| state.config(chunk)) {
+                if plan.moves >= allowed
+                    || plan.changes.len() >= CHANGES_PER_COMMAND_MAX
+                    || look.tries >= TRIES_PER_SCAN
+                    || look.expected.spread(&look.nodes) <= SPREAD_MAX
+                {
+                    return;
+                }
+                if self.is_movable(config, look, plan) {
+                    self.try_balance_move(config, from, look, busy, plan);
+                }
+            }
+        }
+    }
+
+    /// Whether a chunk is whole, at rest, and only on participating nodes.
+    fn is_movable(&self, config: &ChunkConfig, look: &BalanceRound, plan: &LeaderPlan) -> bool {
+        let takes_part = |node| look.nodes.contains(&node);
+        config.in_sync.len() == usize::from(config.copies_wanted)
+            && config.learners.is_empty()
+            && config.stale.is_empty()
+            && !plan.is_busy(config, self.seen)
+            && config.in_sync.iter().all(|replica| takes_part(replica.node))
+    }
+
+    /// Starts moving a replica of a chunk to a node that improves the balance.
+    fn try_balance_move(
+        &mut self,
+        config: &ChunkConfig,
+        from: NodeId,
+        look: &mut BalanceRound,
+        busy: &mut BTreeMap<NodeId, usize>,
+        plan: &mut LeaderPlan,
+    ) {
+        let has_time = |node| busy.get(&node).copied().unwrap_or(0) < MOVES_PER_NODE_MAX;
+        let primary = config.primary.node;
+        let wanted = targets::wanted(config, self.state, self.seen);
+        for to in look.hosts(from, wanted.bytes) {
+            look.tries += 1;
+            if wanted.not.contains(&to) {
+                continue;
+            }
+            let Some(leaves) = self.pick_replica_to_replace(config, to, look, wanted.bytes) else {
+                continue;
+            };
+            if !has_time(primary) || !has_time(to) {
+                look.waits = true;
+                return;
+            }
+            let Some(place) = self.space().claim_on_node(to, &wanted) else { continue };
+            *busy.entry(primary).or_default() += 1;
+            *busy.entry(to).or_default() += 1;
+            plan.moves += 1;
+            plan.change(config, ChangeKind::AddSpare { place });
+            look.promised.add(to, wanted.bytes);
+            look.expected.add(to, wanted.bytes);
+            look.expected.take_away(leaves, wanted.bytes);
+            return;
+        }
+    }
+
+    /// The replica that would leave a chunk in exchange for a new one on `to`, if that improves the balance. Rack
+    /// diversity is preserved: if `to` shares a rack, `to` itself would be picked ([`replica_to_release`]).
+    fn pick_replica_to_replace(
+        &self,
+        config: &ChunkConfig,
+        to: NodeId,
+        look: &BalanceRound,
+        bytes: u64,
+    ) -> Option<NodeId> {
+        let mut then = look.promised.clone();
+        then.add(to, bytes);
+        let leaves = replica_to_release(config, Some(to), self.state, &then)?;
+        look.expected.is_better(leaves, to, bytes).then_some(leaves)
+    }
+}
+
+/// Balancing progress of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeBalance {
+    /// Replicas about to leave it: their replacement is being filled or is in sync.
+    pub leaving: u32,
+    /// Replicas moving to it now.
+    pub coming: u32,
+    /// Estimate of the replicas still to leave it.
+    pub due_out: u32,
+    /// Estimate of the replicas still to move to it.
+    pub due_in: u32,
+}
+
+/// Balancing progress of each node involved. Moves off drained nodes and out of shared racks are reported elsewhere.
+#[must_use]
+pub fn shares(
+    now: Time,
+    state: &ZoneState,
+    seen: &Observations,
+    verdicts: &Verdicts,
+) -> BTreeMap<NodeId, NodeBalance> {
+    let promised = FillLevels::of(state, seen);
+    let mut shares: BTreeMap<NodeId, NodeBalance> = BTreeMap::new();
+    for config in state.configs_with_surplus() {
+        let Some(leaves) = replica_to_release(config, None, state, &promised) else { continue };
+        if state.is_draining(leaves) {
+            continue;
+        }
+        shares.entry(leaves).or_default().leaving += 1;
+        for learner in &config.learners {
+            shares.entry(learner.node).or_default().coming += 1;
+        }
+    }
+    let nodes = partners(now, state, seen, verdicts);
+    due(promised.expected(state), nodes, state, &mut shares);
+    shares
+}
+
+/// Counts the moves to come, as if all replicas were of one size and could go anywhere.
+fn due(
+    mut levels: FillLevels,
+    mut nodes: Vec<NodeId>,
+    state: &ZoneState,
+    shares: &mut BTreeMap<NodeId, NodeBalance>,
+) {
+    nodes.retain(|node| levels.level(*node).capacity > 0);
+    let copies: u64 = nodes.iter().map(|node| state.replicas_on(*node) as u64).sum();
+    let bytes: u64 = nodes.iter().map(|node| levels.level(*node).promised).sum();
+    let Some(each) = bytes.checked_div(copies).filter(|each| *each > 0) else { return };
+    for _ in 0..DUE_MAX {
+        let by_level = |node: &&NodeId| (levels.ppm(**node), **node);
+        let fullest = nodes.iter().max_by_key(by_level).copied();
+        let emptiest = nodes.iter().min_by_key(by_level).copied();
+        let (Some(from), Some(to)) = (fullest, emptiest) else { return };
+        if levels.spread(&nodes) <= SPREAD_MAX || !levels.is_better(from, to, each) {
+            return;
+        }
+        levels.take_away(from, each);
+        levels.add(to, each);
+        shares.entry(from).or_default().due_out += 1;
+        shares.entry(to).or_default().due_in += 1;
+    }
+}

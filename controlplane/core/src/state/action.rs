@@ -1,0 +1,419 @@
+//! The commands of a zone: one row each, with everything that the rest of the code must know about it.
+//!
+//! | column | meaning |
+//! |---|---|
+//! | number | its case in the log, never reused. The fields follow in the order of the row |
+//! | `version` | the command version that it is written with. A new command gets the next one |
+//! | `level` | the feature level from which every member reads it |
+//! | `token` | [`TokenRule`] |
+//! | `reserves` | [`Reserved`] |
+//! | `in_rescue` | [`InRescue`] |
+//! | `apply` | its effect, on every member |
+//!
+//! No column has a default. The fields of a released command never change, so a new one carries a record with tagged
+//! fields (`records.rs`).
+
+use crate::state::apply::{ChangeOutcome, CommandRefusal, CommandResult};
+use crate::state::command::{
+    ChunkChange, ChunkSalvage, ErrorAfter, NodeRecord, Placement, StoreLocation, TokenUse,
+};
+use crate::state::level::LevelRecord;
+use crate::state::limit::RemirrorLimit;
+use crate::state::rescue::SettledChunk;
+use crate::state::wire::wire_enum;
+use crate::state::{Key, ZoneState};
+use Reserved::{Growth, Learners, Nothing, Volume};
+use TokenRule::{Normal, Untracked, Urgent};
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+use ashlar_types::level::FeatureLevel;
+use ashlar_types::{
+    ChunkConfig, ChunkId, Generation, Geometry, NodeId, ReplicaId, StartNumber, VolumeId,
+};
+
+/// How a command's client token is treated.
+pub(crate) enum TokenRule<T> {
+    /// It has none, or must be applied whatever the token table holds.
+    Untracked,
+    /// It is applied once per token, and refused while the table is full.
+    Normal(T),
+    /// A client may be without its data until it is applied, so it goes without its token while the table is full.
+    Urgent(T),
+}
+
+/// The space that a command takes, which placement counts from its proposal on.
+pub(crate) enum Reserved<'a> {
+    Nothing,
+    /// The replicas of a new volume.
+    Volume(Geometry, &'a Placement),
+    /// Those of a volume that grows to this size.
+    Growth(VolumeId, u64, &'a Placement),
+    /// Those that these changes add.
+    Learners(&'a [ChunkChange]),
+}
+
+/// What a rescue does with a command that may or may not have been committed.
+enum InRescue {
+    /// It only creates something, and may have been acknowledged.
+    Kept,
+    /// It modifies something: the lost members may have decided otherwise.
+    Dropped,
+}
+
+const DONE: Result<CommandResult, CommandRefusal> = Ok(CommandResult::Done {});
+
+macro_rules! commands {
+    (|$action:ident, $state:ident, $changed:ident, $outcomes:ident| $(
+        $(#[$doc:meta])* $tag:literal => $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }
+        version: $version:literal, level: $level:literal, token: $token:expr, reserves: $reserves:expr,
+        in_rescue: $in_rescue:ident, apply: $apply:expr;
+    )*) => {
+        /// What a command does.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum ZoneAction { $($(#[$doc])* $name { $($(#[$field_doc])* $field: $type,)* },)* }
+
+        wire_enum! { ZoneAction { $($tag => $name { $($field),* }),* } }
+
+        /// The newest command version that this build reads.
+        pub const COMMAND_VERSION: u16 = {
+            let mut newest = 0;
+            $(if $version > newest { newest = $version; })*
+            newest
+        };
+
+        #[allow(unused_variables, reason = "every column sees all fields of its row")]
+        impl ZoneAction {
+            /// The command version that it is written with.
+            #[must_use]
+            pub const fn version(&self) -> u16 {
+                match self { $(Self::$name { .. } => $version,)* }
+            }
+
+            /// The feature level from which every member reads it.
+            #[must_use]
+            pub const fn level(&self) -> FeatureLevel {
+                match self { $(Self::$name { .. } => FeatureLevel($level),)* }
+            }
+
+            /// Whether a rescue applies it although it may not have been committed.
+            #[must_use]
+            pub const fn is_kept_in_rescue(&self) -> bool {
+                matches!(match self { $(Self::$name { .. } => InRescue::$in_rescue,)* }, InRescue::Kept)
+            }
+
+            pub(crate) fn token(&self) -> TokenRule<&Option<TokenUse>> {
+                match self { $(Self::$name { $($field),* } => $token,)* }
+            }
+
+            pub(crate) fn token_mut(&mut self) -> TokenRule<&mut Option<TokenUse>> {
+                match self { $(Self::$name { $($field),* } => $token,)* }
+            }
+
+            pub(crate) fn reserves(&self) -> Reserved<'_> {
+                match self { $(Self::$name { $($field),* } => $reserves,)* }
+            }
+
+            pub(crate) fn apply(
+                &self,
+                $state: &mut ZoneState,
+                $changed: &mut BTreeSet<Key>,
+                $outcomes: &mut Vec<ChangeOutcome>,
+            ) -> Result<CommandResult, CommandRefusal> {
+                let $action = self;
+                match self { $(Self::$name { $($field),* } => $apply,)* }
+            }
+        }
+    };
+}
+
+commands! { |action, state, changed, outcomes|
+    /// A node registered, or its process or addresses changed.
+    0 => RegisterNode {
+        /// The node's new record.
+        node: NodeRecord,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Kept,
+    apply: state.register(node, changed);
+
+    /// Make a volume with its chunks.
+    1 => CreateVolume {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// Id generated by the leader.
+        volume: VolumeId,
+        /// Name, unique; may be empty.
+        name: String,
+        /// Sizes.
+        geometry: Geometry,
+        /// In-sync replicas aimed for.
+        copies_wanted: u8,
+        /// In-sync replicas below which writes wait.
+        copies_min: u8,
+        /// For each chunk where it is held, primary first.
+        placement: Placement,
+        /// Its request timeout.
+        error_after: ErrorAfter,
+    }
+    version: 10, level: 1, token: Normal(token), reserves: Volume(*geometry, placement), in_rescue: Kept,
+    apply: state.create(action, changed);
+
+    /// Delete a volume; its replicas become erasures.
+    2 => DeleteVolume {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// Even while attached.
+        force: bool,
+    }
+    version: 10, level: 1, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.settled(*volume)?.delete(*volume, *force, changed);
+
+    /// Give the right to write to a client, under a new generation.
+    3 => Attach {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// The client's self-chosen name.
+        client_name: String,
+        /// Even while attached.
+        force: bool,
+    }
+    version: 10, level: 1, token: if *force { Urgent(token) } else { Normal(token) }, reserves: Nothing,
+    in_rescue: Dropped,
+    apply: state.settled(*volume)?.attach(*volume, client_name, *force, changed);
+
+    /// End an attachment, under a new generation.
+    4 => Detach {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// The attachment to end; 0 for the current one.
+        generation: Generation,
+        /// Not the caller's own attachment.
+        force: bool,
+    }
+    version: 10, level: 1, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.settled(*volume)?.detach(*volume, *generation, *force, changed);
+
+    /// Every primary of a new volume serves.
+    5 => MarkReady {
+        /// The volumes.
+        volumes: Vec<VolumeId>,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Kept,
+    apply: {
+        volumes.iter().for_each(|id| state.mark_ready(*id, changed));
+        DONE
+    };
+
+    /// Change configurations, each by its own compare-and-set.
+    6 => Change {
+        /// At most [`crate::state::command::CHANGES_PER_COMMAND_MAX`].
+        changes: Vec<ChunkChange>,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Learners(changes), in_rescue: Dropped,
+    apply: {
+        outcomes.extend(changes.iter().map(|change| state.change(change, changed)));
+        DONE
+    };
+
+    /// The key by which tokens of attachments are signed. Only the first one counts.
+    20 => SetZoneKey {
+        /// Private half of an Ed25519 key, generated by a leader.
+        secret: [u8; 32],
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Kept,
+    apply: Ok(state.set_zone_key(secret, changed));
+
+    /// Holders confirmed that they erased these.
+    7 => Forget {
+        /// At most [`crate::state::command::CHANGES_PER_COMMAND_MAX`].
+        replicas: Vec<(ChunkId, ReplicaId)>,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: Ok(state.forget_erasures(replicas, changed));
+
+    /// Adds a member: applied together with Raft's change of membership, so it is never refused.
+    8 => AddMember {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// Its number.
+        member: u64,
+        /// `ip:port` of its services.
+        address: String,
+        /// The previous members, used if none are committed yet.
+        before: Vec<(u64, String)>,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: state.change_members(action, changed);
+
+    /// Removes a member: applied together with Raft's change of membership, so it is never refused.
+    9 => RemoveMember {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// Its number.
+        member: u64,
+        /// As in [`ZoneAction::AddMember`].
+        before: Vec<(u64, String)>,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: state.change_members(action, changed);
+
+    /// An added member starts for the first time.
+    10 => StartMember {
+        /// Its number.
+        member: u64,
+        /// Random id of its store. A member with another store would have forgotten its votes.
+        store: u128,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: state.change_members(action, changed);
+
+    /// An operator lets stale replicas take over: see [`crate::state::salvage`].
+    12 => Salvage {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume. It needs a new attach afterwards.
+        volume: VolumeId,
+        /// Its chunks that are salvaged: all of them, or none.
+        chunks: Vec<ChunkSalvage>,
+        /// Stores that the operator states to be fenced. They are revoked for ever.
+        fenced: Vec<StoreLocation>,
+        /// The operator who makes the statement.
+        by: String,
+    }
+    version: 10, level: 1, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.settled(*volume)?.salvage(action, changed);
+
+    /// An operator acknowledges what a salvage may have lost.
+    13 => AcknowledgeSalvage {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+    }
+    version: 10, level: 1, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.acknowledge_salvage(*volume, changed);
+
+    /// An operator states that no client of an earlier attachment writes to the volume again.
+    14 => StateFenced {
+        /// The volume.
+        volume: VolumeId,
+        /// Must be the current attachment.
+        generation: Generation,
+        /// The operator who makes the statement.
+        by: String,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: state.declare_fenced(*volume, *generation, by, changed);
+
+    /// Begins or cancels the drain of a node: see [`crate::plan::drain`].
+    15 => Drain {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The node.
+        node: NodeId,
+        /// Cancels the drain.
+        cancel: bool,
+    }
+    version: 10, level: 1, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.drain(*node, *cancel, changed);
+
+    /// Chunks for a larger volume: see [`crate::state::grow`].
+    16 => GrowVolume {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// Its size once they serve.
+        size_bytes: u64,
+        /// For each new chunk where it is held, primary first.
+        placement: Placement,
+    }
+    version: 10, level: 1, token: Normal(token), reserves: Growth(*volume, *size_bytes, placement),
+    in_rescue: Dropped,
+    apply: state.settled(*volume)?.grow(*volume, *size_bytes, placement, changed);
+
+    /// Every primary of the new chunks serves: clients learn the new size.
+    17 => FinishGrowth {
+        /// The volumes, each with the size that was judged.
+        grown: Vec<(VolumeId, u64)>,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: {
+        grown.iter().for_each(|(id, size)| state.finish_growth(*id, *size, changed));
+        DONE
+    };
+
+    /// What replicas have reported of chunks since a rescue: see [`crate::state::rescue`].
+    18 => Settle {
+        /// Chunks for which all needed reports have arrived.
+        chunks: Vec<SettledChunk>,
+        /// Newer configurations of other chunks.
+        found: Vec<ChunkConfig>,
+    }
+    version: 11, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: {
+        state.adopt_found_configs(found, changed);
+        state.adopt_missed_chunks(found, changed);
+        state.settle(chunks, changed);
+        DONE
+    };
+
+    /// Removes a node that is permanently off: see [`crate::state::removal`].
+    19 => RemoveNode {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The node.
+        node: NodeId,
+        /// Start number of the process that the leader found dead. If the node has restarted since, it is not removed.
+        start: StartNumber,
+    }
+    version: 12, level: 2, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.remove_node(*node, *start, changed);
+
+    /// Gives up stores that were replaced: see [`crate::state::replaced`].
+    21 => GiveUpStores {
+        /// The stores, each with the node that had it.
+        stores: Vec<StoreLocation>,
+    }
+    version: 13, level: 2, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: {
+        state.abandon_stores(stores, changed);
+        DONE
+    };
+
+    /// Replaces the operator's re-mirroring limit: see [`crate::state::limit`].
+    22 => LimitRemirrors {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The new limit.
+        limit: RemirrorLimit,
+    }
+    version: 14, level: 2, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.limit_remirrors(limit, changed);
+
+    /// Raises the zone's feature level.
+    23 => RaiseLevel {
+        /// The new level. A lower one than the present changes nothing.
+        to: LevelRecord,
+    }
+    version: 15, level: 1, token: Untracked, reserves: Nothing, in_rescue: Kept,
+    apply: Ok(state.raise_level(*to, changed));
+
+    /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
+    11 => NoteLost {
+        /// Its number.
+        member: u64,
+        /// The cause; empty if it participates.
+        cause: String,
+        /// As in [`ZoneAction::AddMember`].
+        before: Vec<(u64, String)>,
+    }
+    version: 10, level: 1, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: state.change_members(action, changed);
+}

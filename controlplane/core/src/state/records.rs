@@ -1,0 +1,84 @@
+//! Kinds of state entries with tagged fields: one row each, at the end of this file.
+//!
+//! A record is a protobuf message, so it can gain fields. Its key is 15, the number of its row, and an id of its own
+//! choice. Storing, loading and snapshots follow from the row.
+
+use crate::state::level::LevelRecord;
+use crate::state::{Key, ZoneState, ZoneStateError};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use ashlar_types::codec::{self, BufMut, CodecError, Reader, Wire};
+use prost::Message;
+
+/// A row of the table.
+pub(crate) trait TaggedRecord: Sized {
+    const KIND: u8;
+
+    fn all_mut(records: &mut TaggedRecords) -> &mut BTreeMap<Vec<u8>, Self>;
+}
+
+impl ZoneState {
+    /// Adds or replaces a record.
+    pub(crate) fn put_record<R: TaggedRecord>(
+        &mut self,
+        id: &[u8],
+        record: R,
+        changed: &mut BTreeSet<Key>,
+    ) {
+        R::all_mut(&mut self.records).insert(id.to_vec(), record);
+        changed.insert(Key::Record(R::KIND, id.to_vec()));
+    }
+}
+
+macro_rules! records {
+    ($($kind:literal => $field:ident: $record:ty,)*) => {
+        /// All records, by kind and id.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub(crate) struct TaggedRecords { $(pub(super) $field: BTreeMap<Vec<u8>, $record>,)* }
+
+        impl TaggedRecords {
+            pub(super) const fn new() -> Self {
+                Self { $($field: BTreeMap::new(),)* }
+            }
+
+            pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
+                core::iter::empty()$(.chain(self.$field.keys().map(|id| Key::Record($kind, id.clone()))))*
+            }
+
+            pub(super) fn encoded(&self, kind: u8, id: &[u8]) -> Option<Vec<u8>> {
+                match kind { $($kind => self.$field.get(id).map(Message::encode_to_vec),)* _ => None }
+            }
+
+            pub(super) fn load(&mut self, kind: u8, id: &[u8], body: &[u8]) -> Result<(), ZoneStateError> {
+                match kind {
+                    $($kind => { self.$field.insert(id.to_vec(), codec::decode(body)?); })*
+                    other => return Err(ZoneStateError::Kind(other)),
+                }
+                Ok(())
+            }
+        }
+
+        $(impl TaggedRecord for $record {
+            const KIND: u8 = $kind;
+
+            fn all_mut(records: &mut TaggedRecords) -> &mut BTreeMap<Vec<u8>, Self> {
+                &mut records.$field
+            }
+        }
+
+        impl Wire for $record {
+            fn put(&self, out: &mut impl BufMut) {
+                self.encode_to_vec().put(out);
+            }
+
+            fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
+                Self::decode(Vec::<u8>::get(from)?.as_slice()).map_err(|_| CodecError::Short)
+            }
+        })*
+    };
+}
+
+// In ascending order. Number 1 is the rebuild limit, whose fields are positional.
+records! {
+    2 => level: LevelRecord,
+}
