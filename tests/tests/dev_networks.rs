@@ -127,6 +127,8 @@ fn a_cluster_that_cannot_start_leaves_no_networks() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
+    // Marks the folder as one that `dev` has used.
+    fs::write(folder.path().join("lock"), "").unwrap();
     // The configuration is written once the networks exist.
     fs::create_dir_all(folder.path().join("config/member-1.toml")).unwrap();
     let output = dev(folder.path()).output().unwrap();

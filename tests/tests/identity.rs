@@ -10,6 +10,7 @@ use std::time::Duration;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::wait;
+use nix::sys::signal::Signal;
 
 const WITHIN: Duration = Duration::from_secs(60);
 
@@ -129,6 +130,7 @@ fn folders_of_another_installation_or_member_are_named_and_left_alone() {
 #[test]
 fn a_restored_control_plane_decides_nothing_until_it_is_rescued() {
     let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    cluster.must(&["volume", "create", "old", "--size", "1MiB", "--wait"]);
     let (member, backup) = (data(&cluster, "member-1"), data(&cluster, "backup"));
     while_stopped(&cluster, "member-1", || run("cp", "-a", &[&member, &backup]));
     cluster.wait_whole(WITHIN);
@@ -136,10 +138,18 @@ fn a_restored_control_plane_decides_nothing_until_it_is_rescued() {
         wait_for_output(&cluster, &["health"], "ZONE_CHUNKS_WHOLE")
     });
     cluster.wait_whole(WITHIN);
-    while_stopped(&cluster, "member-1", || swap(&member, &backup));
+    // It commits a change and begins another term before any node returns.
+    let nodes = ["node-1", "node-2", "node-3", "node-4"];
+    while_stopped(&cluster, "member-1", || {
+        swap(&member, &backup);
+        nodes.iter().for_each(|node| cluster.signal(node, Signal::SIGSTOP));
+    });
+    cluster.must(&["remirror", "limit", "--clear"]);
+    while_stopped(&cluster, "member-1", || ());
+    nodes.iter().for_each(|node| cluster.signal(node, Signal::SIGCONT));
     wait_for_output(&cluster, &["health"], "ZONE_ROLLED_BACK");
     let create = ["volume", "create", "new", "--size", "64MiB"];
-    assert!(cluster.answer(&create).2.contains("rescue --rolled-back"));
+    wait_for_output(&cluster, &[&create[..], &["--timeout", "1"]].concat(), "RESCUE_PENDING");
     let config = cluster.folder().join("config/member-1.toml");
     while_stopped(&cluster, "member-1", || {
         cluster.must(&[
@@ -152,4 +162,7 @@ fn a_restored_control_plane_decides_nothing_until_it_is_rescued() {
     });
     wait_for_output(&cluster, &["status"], "zone a: ok");
     cluster.must(&create);
+    let image = data(&cluster, "old.img").display().to_string();
+    cluster.must(&["volume", "export", "old", &image]);
+    cluster.must(&["volume", "import", &image, "--name", "again"]);
 }

@@ -44,6 +44,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("nbd", "tests/tests/exports.rs: it serves until it is ended"),
     ("node run", "a daemon"),
     ("node remove", "tests/tests/removed_node.rs: the node must be shut down"),
+    ("upgrade status", "tests/tests/upgrade.rs: it shows the commit"),
+    ("upgrade finalize", "tests/tests/upgrade.rs: it needs a zone of an earlier release"),
     ("events", "tests/tests/watch.rs: it depends on what has happened"),
     ("remirror budget", "tests/tests/remirror.rs: it depends on what was lost before"),
     ("remirror limit", "tests/tests/remirror.rs: it changes what the zone does"),

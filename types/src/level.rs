@@ -15,6 +15,8 @@ pub struct FeatureLevel(pub u32);
 pub enum Feature {
     /// Nodes accept only peers that name their installation.
     IdentifiedPeers,
+    /// The zone's state records the pauses between its commands.
+    RecordedPauses,
     /// A replica records where a new primary continued its history.
     ResumePoints,
     /// Replicas are compared by a digest of their content, not of their checksums.
@@ -34,6 +36,7 @@ impl FeatureLevel {
     pub const fn allows(self, feature: Feature) -> bool {
         let since = match feature {
             Feature::IdentifiedPeers
+            | Feature::RecordedPauses
             | Feature::ResumePoints
             | Feature::ContentDigests
             | Feature::RescueAdoption => 2,

@@ -21,6 +21,7 @@ pub mod level;
 pub mod limit;
 pub(crate) mod members;
 pub mod missed_growth;
+mod pauses;
 pub(crate) mod pending;
 pub mod raft_snapshot;
 pub(crate) mod records;

@@ -7,7 +7,7 @@ use super::leader::leading;
 use super::processes::NodeDetails;
 use super::{Member, upgrade};
 use crate::errors::api_error;
-use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{ControlTerm, InstallationId, NodeId};
 
@@ -62,6 +62,8 @@ impl Member {
         let known =
             if is_own { self.state.clock_millis() } else { self.term_clock.inherited_millis };
         (seen.epoch_floor, seen.clock_millis) > (self.state.floor().0, known)
+            || (seen.epoch_floor == self.state.floor().0
+                && self.state.has_skipped(seen.clock_millis))
     }
 
     /// The cause and the remedy, if this leader is known to lack committed changes.
@@ -73,9 +75,9 @@ impl Member {
         ))
     }
 
-    /// Such a leader must decide nothing.
+    /// Such a leader must decide nothing. The error is transient, so that clients keep their attachments.
     pub(super) fn check_not_rolled_back(&self) -> Result<(), ApiError> {
-        self.rolled_back().map_or(Ok(()), |text| Err(ApiError::new(Reason::IncorrectState, text)))
+        self.rolled_back().map_or(Ok(()), |text| Err(ErrorReason::RescuePending.error(text)))
     }
 }
 

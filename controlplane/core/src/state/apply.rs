@@ -246,6 +246,7 @@ impl ZoneState {
 
     fn advance_clock(&mut self, at_millis: u64, changed: &mut BTreeSet<Key>) {
         if at_millis > self.clock_millis {
+            self.note_pause(at_millis, changed);
             self.clock_millis = at_millis;
             changed.insert(Key::Clock);
         }
@@ -534,7 +535,7 @@ impl ZoneState {
         attachment: Option<AttachmentRecord>,
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
-        let floor = self.generation_floor();
+        let floor = self.generation_floor(id);
         let volume = self.volumes.get_mut(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         let generation = volume.generation.next().max(floor);
         assert!(generation > volume.generation, "the generation of {id} decreased");

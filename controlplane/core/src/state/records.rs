@@ -4,6 +4,7 @@
 //! choice. Storing, loading and snapshots follow from the row.
 
 use crate::state::level::LevelRecord;
+use crate::state::pauses::PauseRecord;
 use crate::state::{Key, ZoneState, ZoneStateError};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -81,4 +82,5 @@ macro_rules! records {
 // In ascending order. Number 1 is the rebuild limit, whose fields are positional.
 records! {
     2 => level: LevelRecord,
+    3 => pauses: PauseRecord,
 }

@@ -106,8 +106,15 @@ impl ZoneState {
 
     /// The least generation that is issued. The lost members may have given a client one that no node reports: the
     /// attach did not wait for nodes, or only a fenced node had adopted it.
-    pub(crate) fn generation_floor(&self) -> Generation {
-        Generation(if self.level().allows(Feature::RescueAdoption) { self.floor().0 } else { 1 })
+    pub(crate) fn generation_floor(&self, id: VolumeId) -> Generation {
+        let both = self.volume(id).zip(self.rescued());
+        let is_newer =
+            both.is_some_and(|(volume, rescue)| volume.created_millis > rescue.at_millis);
+        Generation(if self.level().allows(Feature::RescueAdoption) && !is_newer {
+            self.floor().0
+        } else {
+            1
+        })
     }
 
     /// All known stores of a node: those it has, and those that replicas are named on.
@@ -188,6 +195,18 @@ impl ZoneState {
         for chunk in chunks {
             if self.may_settle(&chunk.config) {
                 self.settle_chunk(chunk, changed);
+            }
+        }
+        // Detached volumes skip their generations now: exports and imports take any other step than one for a second client.
+        let volumes: BTreeSet<VolumeId> =
+            chunks.iter().map(|chunk| chunk.config.chunk.volume).collect();
+        for id in volumes {
+            let floor = self.generation_floor(id);
+            let is_due = self.volume(id).is_some_and(|volume| {
+                volume.attachment.is_none() && volume.generation.next() < floor
+            });
+            if is_due && self.check_settled(id).is_ok() {
+                self.raise_generation(id, None, changed).ok();
             }
         }
     }

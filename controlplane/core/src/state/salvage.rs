@@ -157,7 +157,7 @@ impl ZoneState {
             unreachable!("{action:?} is not a salvage")
         };
         let volume = self.volumes.get(id).ok_or(CommandRefusal::VolumeNotFound(*id))?;
-        let generation = volume.generation.next().max(self.generation_floor());
+        let generation = volume.generation.next().max(self.generation_floor(*id));
         if chunks.is_empty() {
             return Err(CommandRefusal::NothingToSalvage);
         }
