@@ -50,6 +50,7 @@ struct KnownStore {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct KnownStores {
+    node: Option<u32>,
     folders: BTreeMap<String, KnownStore>,
 }
 
@@ -70,6 +71,13 @@ impl StoreOpener {
         let last: Option<LastStart> = hint::load(data_dir, LAST);
         let mut floor = StartNumber(last.map_or_else(seconds_since_1970, |last| last.start));
         let mut known: KnownStores = hint::load(data_dir, KNOWN).unwrap_or_default();
+        let node = self.config.node.0;
+        if let Some(previous) = known.node.replace(node).filter(|previous| *previous != node) {
+            tracing::warn!(
+                previous,
+                "another node has used this `data_dir`; nodes must not share one"
+            );
+        }
         loop {
             let opened = self.open_each(floor, &mut known)?;
             let starts = || opened.iter().map(|(_, opened)| opened.start);
@@ -97,7 +105,9 @@ impl StoreOpener {
         let mut last_error = None;
         let folders = self.config.stores.iter().enumerate();
         for (number, folder) in folders.filter(|(number, _)| !self.failed.contains(*number)) {
-            let before = known.folders.get(&shown(folder)).cloned();
+            // Without a trailing slash or the like.
+            let key = shown(&folder.components().collect::<PathBuf>());
+            let before = known.folders.get(&key).cloned();
             let id = before.as_ref().and_then(|before| before.id.parse().ok());
             match self.open_in_time(number, folder, before, floor) {
                 Ok((opened, found)) => {
@@ -107,7 +117,7 @@ impl StoreOpener {
                         let duplicate = DuplicateStore { store, one, other: shown(folder) };
                         return Err(NodeError::SameStore(Box::new(duplicate)));
                     }
-                    known.folders.insert(shown(folder), found);
+                    known.folders.insert(key, found);
                     all.push((number, opened));
                 }
                 Err(error) => {

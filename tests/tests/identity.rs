@@ -87,7 +87,13 @@ fn a_missing_mount_is_refused_by_name_and_an_empty_disk_is_accepted() {
     });
     wait::until("it to register", WITHIN, || (node()["start"] != before["start"]).then_some(()));
     cluster.wait_whole(WITHIN);
-    while_stopped(&cluster, "node-1", || run("umount", "-l", &[&store]));
+    while_stopped(&cluster, "node-1", || {
+        run("umount", "-l", &[&store]);
+        // However the folder is spelled.
+        let config = cluster.folder().join("config/node-1.toml");
+        fs::write(&config, fs::read_to_string(&config).unwrap().replace("/store\"", "/store/\""))
+            .unwrap();
+    });
     wait_for_output(&cluster, &["health"], &format!("{} is not mounted", store.display()));
     assert_eq!(fs::read_dir(&store).unwrap().count(), 0);
     wait::until("its replicas to be rebuilt", WITHIN, || (node()["replicas"] == 0).then_some(()));
