@@ -127,13 +127,11 @@ fn a_cluster_that_cannot_start_leaves_no_networks() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    // Marks the folder as one that `dev` has used.
-    fs::write(folder.path().join("lock"), "").unwrap();
-    // The configuration is written once the networks exist.
-    fs::create_dir_all(folder.path().join("config/member-1.toml")).unwrap();
+    // Logs are opened once the networks exist.
+    fs::create_dir_all(folder.path().join("log/member-1.log")).unwrap();
     let output = dev(folder.path()).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(error.contains("write the cluster's configuration"), "{error}");
+    assert!(error.contains("open the log of member-1"), "{error}");
     let namespaces = Namespaces::in_folder(folder.path()).unwrap();
     assert_eq!(namespaces.left(), Vec::<String>::new());
 }

@@ -147,7 +147,8 @@ impl ZoneState {
         let floor = Epoch(highest.max(self.floor()).0 + EPOCHS_SKIPPED);
         self.revoked.extend(&said.fenced);
         self.forget_erasures_of_revoked_stores(&mut BTreeSet::new());
-        let (at_millis, by) = (said.at_millis, said.by.clone());
+        // Not before any known volume's creation, whatever this host's clock says.
+        let (at_millis, by) = (said.at_millis.max(self.clock_millis), said.by.clone());
         self.put_rescue(RescueRecord { floor, at_millis, by });
     }
 
