@@ -18,6 +18,7 @@ mod known_members;
 mod known_peers;
 mod log_line;
 mod net;
+mod resume_file;
 mod revoked;
 mod ring_reads;
 mod server;

@@ -16,6 +16,7 @@ use crate::net::dial::{Diallers, Sources};
 use crate::net::listen;
 use crate::net::table::ConnectionTable;
 use crate::net::{EVENTS_MAX, NetContext};
+use crate::resume_file::ResumeFile;
 use crate::startup_gate;
 use crate::store::{
     NoSpace, NumberedRecord, OpenError, OpenedStore, ReadDone, ReadRequest, Store, StoreFailure,
@@ -298,7 +299,7 @@ fn log_start(
 
 async fn start(
     config: &NodeSettings,
-    NodeShared { reach, attach_tokens, zone, failed_stores }: NodeShared,
+    NodeShared { reach, attach_tokens, zone, failed_stores: failed }: NodeShared,
     mut opened: Vec<(usize, OpenedStore)>,
     mut poller: Poller,
     (store, store_doorbell): (Arc<StoreEvents>, Doorbell),
@@ -332,20 +333,13 @@ async fn start(
     let table = ConnectionTable::new(diallers(Lane::Data), poller.registry());
     let ring = crate::ring_reads::start(&mut opened, config.io_engine, &poller.registry())?;
     let doorbell = poller.doorbell();
-    let (BeatsEnd { orders, news: beats }, beat_thread) =
+    let (BeatsEnd { orders: beats, news }, beat_thread) =
         beats::start((me, timing(config)), diallers(Lane::Beats), beat_net, doorbell.waker())?;
     let (relayed, relayed_orders) = mpsc::channel(CONTROL_EVENTS_MAX);
     let (attach_tokens, waker) = (Arc::clone(&network.attach_tokens), doorbell.waker());
-    let links = Links {
-        table,
-        beats: orders,
-        working_stores,
-        failed_stores: Arc::clone(&failed_stores),
-        zone: Arc::clone(&network.zone),
-        attach_tokens,
-        relayed,
-        waker,
-    };
+    let (zone, failed_stores) = (Arc::clone(&network.zone), Arc::clone(&failed));
+    let links =
+        Links { table, beats, working_stores, failed_stores, zone, attach_tokens, relayed, waker };
     let mut machine = machine(config, me, opened, links);
     let known = known_peers::load(&config.data_dir);
     machine.on_control(ControlEvent::KnownPeers(known.clone()));
@@ -356,7 +350,7 @@ async fn start(
         members: known_members::load(&config.data_dir),
         registration: registration(config, me, ids, addresses),
         stores: network.stores.clone(),
-        failed_stores,
+        failed_stores: failed,
         zone: Arc::clone(&network.zone),
         has_marked: false,
         source: addresses.0.ip(),
@@ -373,6 +367,7 @@ async fn start(
     };
     let (stop_sender, stop) = oneshot::channel();
     let background = Background::start([primary, replication], network, stream, stop_sender);
+    let beats = news;
     let sources =
         EventSources { poller, doorbell, net, control, beats, stop, store, store_doorbell, ring };
     Ok(StartedNode { machine, sources, beats: beat_thread, background })
@@ -426,13 +421,17 @@ fn machine(
     let now = Time::from_nanos(clock.now_nanos());
     let mut queues = Vec::new();
     let mut states = Vec::new();
-    for (number, OpenedStore { store, state, id, .. }) in opened {
+    let resume_file = ResumeFile::load(&config.data_dir);
+    for (number, OpenedStore { store, mut state, id, .. }) in opened {
+        resume_file.restore(&mut state);
         queues.push(StoreQueue::new(number, id, store));
         states.push((id, state));
     }
     let mut core = DataCore::new(now, me, timing(config), states, &mut out);
     core.handle(now, NodeInput::Level(links.zone.level()), &mut out);
-    NodeLoop::new(core, out, clock, links, queues)
+    let mut machine = NodeLoop::new(core, out, clock, links, queues);
+    machine.resume_file = Some(resume_file);
+    machine
 }
 
 async fn listener(address: SocketAddr, network: Network) -> Result<TcpListener, NodeError> {

@@ -18,6 +18,7 @@ use crate::identity::ZoneIdentity;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
+use crate::resume_file::ResumeFile;
 use crate::ring_reads;
 use crate::store::{
     NoSpace, NumberedRecord, ReadDone, ReadRequest, RingReader, StoreFailure, StoreUsage,
@@ -174,6 +175,7 @@ pub(crate) struct NodeLoop<S> {
     start: Option<StartPhase>,
     huge_pages: HugePages,
     idle_memory: IdleMemory,
+    pub(crate) resume_file: Option<ResumeFile>,
     /// The turn has a single message, so its output is flushed before a journal is written inline.
     is_alone: bool,
 }
@@ -219,6 +221,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             start,
             huge_pages: HugePages::new(now),
             idle_memory: IdleMemory::default(),
+            resume_file: None,
             is_alone: false,
         }
     }
@@ -304,6 +307,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
     fn tick(&mut self, now: Time) {
         self.last_tick = now;
         self.table.on_tick(now);
+        if let Some(file) = &mut self.resume_file {
+            file.on_tick(now, &mut self.core);
+        }
         let unserved = self.core.unserved();
         self.start.take_if(|start| start.note(now, unserved));
         self.huge_pages.on_tick(now, unserved);

@@ -21,12 +21,13 @@ fn dev(cluster: &Cluster, verb: &str, names: &[String]) {
 }
 
 /// With `spare` nodes, the chunk is rebuilt from the old data and written to before the others return.
-fn restore(spare: usize) {
+fn restore(spare: usize, more: &[&str]) {
     if !needs::has_all("a restored node", &[needs::Need::Fuse]) {
         return;
     }
     let nodes = (3 + spare).to_string();
-    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", &nodes]);
+    let cluster =
+        Cluster::start(&[&["--no-mount", "--members", "1", "--nodes", &nodes], more].concat());
     cluster.must(&["volume", "create", "vital", "--size", "4MiB"]);
     cluster.must(&["attach", "vital"]);
     let file = cluster.fuse_file("vital");
@@ -64,6 +65,16 @@ fn restore(spare: usize) {
             cluster.ashlar(&[command]).1.contains("restored from a snapshot").then_some(())
         });
     }
+    if !more.is_empty() {
+        wait::until("its resume point to be saved", WITHIN, || {
+            folder.join("resumed.toml").exists().then_some(())
+        });
+        dev(&cluster, "stop", restored);
+        let log = cluster.folder().join(format!("log/{}.log", restored[0]));
+        fs::write(log, "").unwrap();
+        dev(&cluster, "start", restored);
+        crate::identity::wait_for_log(&cluster, &restored[0], "newer=");
+    }
     let from = ["--from", &others[0]];
     wait::until("the newer replica to be ready", WITHIN, || {
         let plan = salvage(&cluster, &[&from[..], &["--dry-run"]].concat());
@@ -80,10 +91,15 @@ fn restore(spare: usize) {
 
 #[test]
 fn newer_replicas_stop_the_chunk_and_a_salvage_brings_their_writes_back() {
-    restore(0);
+    restore(0, &[]);
 }
 
 #[test]
 fn newer_replicas_outlast_a_rebuild_from_the_old_data_and_another_restart() {
-    restore(2);
+    restore(2, &[]);
+}
+
+#[test]
+fn the_chunk_stops_again_after_a_restart_in_a_zone_that_is_not_finalized() {
+    restore(0, &["--other-release", ashlar_tests::binary::ashlar().to_str().unwrap()]);
 }

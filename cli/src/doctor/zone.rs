@@ -99,7 +99,7 @@ impl CheckedZone {
             )];
         }
         let now = unix_millis();
-        vec![
+        let mut checks = vec![
             match status.leader {
                 0 => self.unanswered("no leader is known"),
                 _ => DoctorCheck::ok("ZONE_ANSWERS", &self.about, found),
@@ -122,7 +122,15 @@ impl CheckedZone {
             self.erasing(status),
             self.creating(status, now),
             self.scrub(status),
-        ]
+        ];
+        if !status.missed_growths.is_empty() {
+            let found =
+                format!("a rescue missed the growth of {}", status.missed_growths.join(", "));
+            let remedy =
+                "start all nodes and run `ashlar upgrade finalize`: the chunks then return";
+            checks.push(DoctorCheck::failure("ZONE_MISSED_GROWTH", &self.about, found, remedy));
+        }
+        checks
     }
 
     /// A check that is ok without faults, and a warning otherwise.

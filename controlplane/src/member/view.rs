@@ -454,6 +454,14 @@ impl Member {
             remirror_budget: self.remirror_budget(now),
             feature_level: self.state.level().0,
             installation: self.installation().map(|id| id.to_string()).unwrap_or_default(),
+            missed_growths: self
+                .state
+                .volumes()
+                .filter(|volume| {
+                    view.seen.is_some_and(|seen| seen.inquiry.has_missed_growth(volume))
+                })
+                .map(|volume| volume.id.to_string())
+                .collect(),
             rolled_back: self.rolled_back().unwrap_or_default(),
             revision: None,
         })))

@@ -399,6 +399,26 @@ impl DataCore {
         self.replicas.get(&chunk).map(|replica| &replica.durable)
     }
 
+    /// The resume points that the feature level keeps out of the journal.
+    #[must_use]
+    pub fn unjournalled_resume_points(
+        &mut self,
+    ) -> Vec<((ChunkId, ashlar_types::ReplicaId), crate::ResumePoint)> {
+        let mut points = Vec::new();
+        if !self.level.allows(Feature::ResumePoints) {
+            for Replica { durable, .. } in self.replicas.range_mut(..) {
+                points.extend(
+                    durable
+                        .resumed
+                        .all()
+                        .iter()
+                        .map(|point| ((durable.config.chunk, durable.replica), *point)),
+                );
+            }
+        }
+        points
+    }
+
     /// Journals the resume points that were kept in memory at a lower level.
     fn on_level(&mut self, now: Time, level: FeatureLevel, out: &mut NodeOutbox) {
         let before = core::mem::replace(&mut self.level, level);

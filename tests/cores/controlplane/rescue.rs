@@ -434,13 +434,20 @@ fn chunks_of_a_growth_that_only_nodes_know_return_to_their_volume() {
     assert_eq!([rescued.settle(), rescued.settle()], [(4, 0), (0, 0)]);
     rescued.newest.extend(added.clone());
     (1..=4).for_each(|node| rescued.says(node));
+    assert!(
+        rescued
+            .zone
+            .seen
+            .inquiry
+            .has_missed_growth(rescued.zone.state.volume(volume_id(1)).unwrap())
+    );
     rescued.settle();
     (1..=4).for_each(|node| rescued.answers(node));
     assert_eq!(rescued.settle(), (2, 0));
     let zone = &mut rescued.zone;
     for config in added {
-        let epoch = zone.state.floor();
-        assert_eq!(zone.config(config.chunk.index.0), ChunkConfig { epoch, ..config });
+        let (epoch, generation) = (zone.state.floor(), zone.volume().generation);
+        assert_eq!(zone.config(config.chunk.index.0), ChunkConfig { epoch, generation, ..config });
     }
     zone.serve(4..6);
     zone.finish();

@@ -86,6 +86,8 @@ fn nodes_that_are_away_late_or_too_few_are_found() {
     };
     assert_eq!(after("ZONE_SPARE_NODE", silent), Warning);
     assert_eq!(after("ZONE_HEARTBEATS", |s| s.nodes[0].heartbeat_millis_ago = 9_000), Warning);
+    let short = v1::GetStatusResponse { missed_growths: vec!["v".into()], ..well() };
+    assert_eq!(crate::doctor::health::failures(&short), ["ZONE_MISSED_GROWTH"]);
     assert_eq!(after("ZONE_STORES", |s| s.nodes[0].stores.clear()), Warning);
     let same = |s: &mut v1::GetStatusResponse| {
         s.nodes[0].replication_address = "10.1.0.1:8".to_owned();

@@ -190,6 +190,12 @@ impl RescueQueries {
         }
     }
 
+    /// Whether nodes hold chunks beyond the end of this volume.
+    #[must_use]
+    pub fn has_missed_growth(&self, volume: &VolumeRecord) -> bool {
+        self.missed.first(volume.id).is_some()
+    }
+
     /// Begins to settle a chunk of a missed growth once the zone has it.
     pub(crate) fn on_applied(&mut self, config: &ChunkConfig) {
         let Some(holders) = self.missed.remove(config.chunk) else { return };
