@@ -178,3 +178,10 @@ fn no_seed_that_failed_once_fails_again() {
         }
     }
 }
+
+#[test]
+fn a_restored_primary_of_a_deleted_volume_holds_no_requests() {
+    for seed in [97_058, 97_209] {
+        passes(SimOptions::of_many(seed), "requests held for ever");
+    }
+}

@@ -384,6 +384,7 @@ impl Primary {
                     follower.adopted = Epoch(0);
                     self.resync(at, durable, context);
                 }
+                self.reject_waiting_if_orphaned(&durable.config, context);
             }
             PeerRefusal::NotHeld => {
                 // The refusal may concern an earlier replica on that node.

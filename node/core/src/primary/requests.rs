@@ -113,6 +113,7 @@ impl Primary {
             self.begin(request, durable, context);
         } else if !self.is_out_of_space(&request.what, space_check)
             && request.refusal_under(&durable.config) != Some(Refusal::BadRequest)
+            && !self.is_orphaned()
             && self.waiting.len() < context.timing.waiting_max
             && self.waiting_bytes + request.what.bytes() <= context.timing.chunk_bytes_max
         {
@@ -216,6 +217,26 @@ impl Primary {
             }
         }
         self.note_first_writes_wait(first_writes_wait, durable, context);
+    }
+
+    /// Whether it cannot open because no secondary holds the chunk. A restored disk may have brought it back after its
+    /// volume was deleted, and then no configuration will ever end the wait.
+    fn is_orphaned(&self) -> bool {
+        let mut secondaries = self.followers.iter().filter(|follower| follower.in_sync).peekable();
+        !self.is_serving()
+            && secondaries.peek().is_some()
+            && secondaries.all(|follower| follower.says_gone)
+    }
+
+    pub(super) fn reject_waiting_if_orphaned(
+        &mut self,
+        config: &ChunkConfig,
+        context: &mut Context<'_>,
+    ) {
+        if self.is_orphaned() {
+            self.waiting_bytes = 0;
+            self.waiting.drain(..).for_each(|request| request.reject_overloaded(config, context));
+        }
     }
 
     /// Drops the pending replies of a disconnected client. Writes that have a position keep it.
