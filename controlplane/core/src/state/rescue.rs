@@ -231,7 +231,7 @@ impl ZoneState {
         let is_first = || self.at_risk(id.volume).all(|(_, risk)| risk.epoch != floor);
         let newest = volume.generation.max(found.config.generation);
         let (generation, client) = if found.at_risk && is_first() {
-            (Generation(newest.0 + GENERATIONS_SKIPPED), None)
+            (Generation(newest.0 + GENERATIONS_SKIPPED).max(self.generation_floor(id.volume)), None)
         } else {
             (newest, Some(UNKNOWN_CLIENT))
         };
