@@ -10,6 +10,10 @@ const WIDTH: u32 = 1_100;
 const LEGEND_WIDTH: u32 = 280;
 const FONT: (&str, u32) = ("sans-serif", 15);
 const GRID: RGBColor = RGBColor(225, 225, 225);
+/// The opacity of a period.
+const SHADE: f64 = 0.12;
+/// About this many characters fit along the time axis.
+const CHARACTERS: f64 = 105.0;
 
 /// Curves over time.
 #[derive(Debug, Default)]
@@ -31,10 +35,24 @@ pub struct LineChart<'a> {
 /// Draws the charts one below the other.
 #[must_use]
 pub fn lines(charts: &[LineChart<'_>]) -> String {
-    svg(290 * charts.len(), |canvas| {
+    let drawing = svg(290 * charts.len(), |canvas| {
         let rows = canvas.split_evenly((charts.len(), 1));
         charts.iter().zip(&rows).try_for_each(|(chart, row)| chart.draw(row))
-    })
+    });
+    // plotters has no tooltips.
+    let mut names = charts.iter().flat_map(|chart| &chart.periods).map(|period| period.2);
+    let shaded = format!("opacity=\"{SHADE}\"");
+    let with_tooltip = |line: &str| match line
+        .strip_suffix("/>")
+        .filter(|tag| tag.starts_with("<rect") && tag.contains(&shaded))
+    {
+        Some(tag) => {
+            let name = names.next().unwrap_or_default().replace('&', "&amp;").replace('<', "&lt;");
+            format!("{tag}><title>{name}</title></rect>\n")
+        }
+        None => format!("{line}\n"),
+    };
+    drawing.lines().map(with_tooltip).collect()
 }
 
 impl LineChart<'_> {
@@ -56,15 +74,21 @@ impl LineChart<'_> {
             .x_label_formatter(&|x| quantity(*x, time_unit))
             .y_label_formatter(&|y| quantity(label(y), unit))
             .draw()?;
-        // Labels take turns in three rows, because periods may be close together.
-        for (&(from, to, name), row) in self.periods.iter().zip([0.99, 0.92, 0.85].iter().cycle()) {
+        // A label takes the first row that is free. If none is, only the tooltip names the period.
+        let mut rows = [0.99, 0.92, 0.85, 0.78].map(|height| (height, 0.0));
+        for &(from, to, name) in &self.periods {
             let corners = [(from, 0.0), (to.max(from + end / 400.0), top)];
-            chart.draw_series([Rectangle::new(corners, BLACK.mix(0.12).filled())])?;
-            chart.draw_series([Text::new(
-                name.to_owned(),
-                (from + end / 200.0, top * row),
-                FONT,
-            )])?;
+            chart.draw_series([Rectangle::new(corners, BLACK.mix(SHADE).filled())])?;
+            let width = end * (name.len() + 1) as f64 / CHARACTERS;
+            let left = from.min(end - width).max(0.0);
+            if let Some((height, taken)) = rows.iter_mut().find(|row| row.1 <= left) {
+                *taken = left + width;
+                chart.draw_series([Text::new(
+                    name.to_owned(),
+                    (left + end / 200.0, top * *height),
+                    FONT,
+                )])?;
+            }
         }
         for (index, (_, points)) in self.curves.iter().enumerate().rev() {
             let points = points.iter().map(|(x, y)| (*x, scaled(*y)));
@@ -108,6 +132,9 @@ pub fn bars(title: &str, unit: &str, series: &[&str], rows: &[(&str, Vec<Option<
 }
 
 fn quantity(value: f64, unit: &str) -> String {
+    if unit == "ms" && value.round() >= 1_000.0 {
+        return quantity(value / 1_000.0, "s");
+    }
     format!("{} {unit}", (value * 10.0).round() / 10.0)
 }
 
@@ -163,9 +190,17 @@ mod tests {
         let chart =
             LineChart { units: ["s", "ms"], is_logarithmic: true, curves, ..LineChart::default() };
         let drawing = lines(&[chart, LineChart::default()]);
-        for wanted in ["&lt;b&gt;", "8 s", "10 ms", "100000 ms", "</svg>"] {
+        for wanted in ["&lt;b&gt;", "8 s", "10 ms", "100 s", "</svg>"] {
             assert!(drawing.lines().any(|line| line == wanted), "{wanted}: {drawing}");
         }
+    }
+
+    #[test]
+    fn every_period_has_a_tooltip_and_those_with_room_a_label() {
+        let drawing =
+            lines(&[LineChart { periods: vec![(0.1, 0.2, "kill <1"); 6], ..LineChart::default() }]);
+        assert_eq!(drawing.matches("<title>kill &lt;1</title></rect>").count(), 6);
+        assert_eq!(drawing.lines().filter(|line| *line == "kill &lt;1").count(), 4);
     }
 
     #[test]

@@ -27,11 +27,14 @@ pub(crate) fn latencies(zone: &str, curves: [&[(f64, f64)]; 3], faults: &[Inject
     lines(&[LineChart { curves, ..latency_chart(&title, faults) }])
 }
 
-fn latency_chart<'a>(title: &'a str, faults: &[Injection]) -> LineChart<'a> {
+fn latency_chart<'a>(title: &'a str, faults: &'a [Injection]) -> LineChart<'a> {
     LineChart { is_logarithmic: true, top: 100_000.0, ..chart(title, "ms", faults) }
 }
 
-fn chart<'a>(title: &'a str, unit: &'a str, faults: &[Injection]) -> LineChart<'a> {
-    let periods = faults.iter().map(|fault| (fault.from_seconds, fault.to_seconds, "")).collect();
+fn chart<'a>(title: &'a str, unit: &'a str, faults: &'a [Injection]) -> LineChart<'a> {
+    let periods = faults
+        .iter()
+        .map(|fault| (fault.from_seconds, fault.to_seconds, fault.fault.as_str()))
+        .collect();
     LineChart { title, units: ["s", unit], periods, ..LineChart::default() }
 }
