@@ -1,8 +1,9 @@
 //! Load generator and measurements.
 //!
 //! [`run()`] executes a [`Workload`] on any [`Device`] and returns a [`BenchReport`]; [`fill()`] prefills the device.
-//! The caller provides the volume, and the processes whose CPU time is measured.
+//! The caller provides the volume, and the processes whose CPU time is measured. [`control`] loads the control plane.
 
+pub mod control;
 mod cpu;
 mod fill;
 mod joined;

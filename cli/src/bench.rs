@@ -22,6 +22,8 @@ use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, columns};
 use crate::{completion, dev, logging, process, size};
 
+mod control;
+
 /// Shutdown timeout for in-flight requests and the detach call.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);
 
@@ -30,7 +32,14 @@ const DETACHED_AT_ONCE: usize = 32;
 
 /// Options of `ashlar bench`.
 #[derive(Debug, clap::Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    disable_help_subcommand = true
+)]
 pub(crate) struct BenchArgs {
+    #[command(subcommand)]
+    command: Option<BenchCommand>,
     /// Volumes to benchmark, by id or name; must not be attached elsewhere. Random operations are spread across them.
     #[arg(required = true, value_name = "VOLUME", add = completion::volumes())]
     volumes: Vec<String>,
@@ -66,6 +75,23 @@ pub(crate) struct BenchArgs {
     fill: bool,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum BenchCommand {
+    /// Flood a zone's control plane, and measure served calls, attaches and failovers.
+    ///
+    /// Creates volumes, and deletes them at the end. The flood also slows the zone's other callers. With --overwrite or
+    /// --reads, `control` is the name of a volume instead.
+    #[command(name = control_name())]
+    Control(control::BenchControlArgs),
+}
+
+/// No volume can be measured without one of these options, so they tell a volume named `control` from the command.
+fn control_name() -> &'static str {
+    let is_of_volume = std::env::args_os()
+        .any(|word| word == "--overwrite" || word.as_encoded_bytes().starts_with(b"--reads"));
+    if is_of_volume { "(control)" } else { "control" }
+}
+
 impl BenchArgs {
     /// The volumes, formatted for display.
     fn names(&self) -> String {
@@ -94,6 +120,9 @@ pub(crate) fn run(
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
+    if let Some(BenchCommand::Control(arguments)) = &arguments.command {
+        return control::run(arguments, global, output);
+    }
     process::end_on_broken_pipe();
     logging::start("warn");
     if arguments.reads < 100 && !arguments.overwrite {

@@ -118,7 +118,7 @@ enum TopCommand {
     /// Run the deterministic simulation.
     #[command(subcommand)]
     Sim(sim::SimCommand),
-    /// Measure the performance of a volume.
+    /// Measure the performance of a volume, or of the control plane.
     Bench(bench::BenchArgs),
     /// Inject faults into a running region and check its behaviour.
     #[command(subcommand)]

@@ -20,6 +20,7 @@ mod exchanges;
 mod exports;
 mod failures;
 mod fencing;
+mod floods;
 mod forced;
 mod grow;
 mod guest;

@@ -57,7 +57,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("sim april-2011", "sim/tests"),
     ("sim scenarios", "sim/tests"),
     ("sim replay", "sim/tests"),
-    ("bench", "tests/tests/speed.rs"),
+    ("bench control", "tests/tests/floods.rs"),
     ("chaos list", "tests/tests/chaos.rs"),
     ("chaos run", "tests/tests/chaos.rs"),
     ("chaos drill", "tests/tests/drills.rs"),

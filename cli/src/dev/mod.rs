@@ -22,7 +22,7 @@ use crate::{completion, logging, process};
 mod clocks;
 mod compose;
 mod config;
-mod control;
+pub(crate) mod control;
 mod counts;
 mod demo;
 mod disks;
