@@ -482,6 +482,7 @@ fn log_alarm(alarm: &Alarm) {
             log_line!(line, %chunk, %last, %committed);
         }
         Alarm::RolledBack { chunk, newer } => log_line!(line, %chunk, %newer),
+        Alarm::TailDiscarded { chunk, node, writes } => log_line!(line, %chunk, %node, writes),
         Alarm::ConfigRefused { chunk } => log_line!(line, %chunk),
         Alarm::ClockRunsAhead { node } => log_line!(line, node = node.0),
         Alarm::StoreLost { store, replicas } => log_line!(line, %store, replicas),

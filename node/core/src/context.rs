@@ -158,6 +158,8 @@ impl NodeContext<'_> {
             shared: self.shared,
             short_of_space: part.is_short_of_space(),
             gate: &mut part.gate,
+            is_rolled_back: &mut part.is_rolled_back,
+            announced_early: &mut part.announced_early,
             tickets: self.tickets,
             dirty: self.dirty,
             fills: self.fills,
@@ -189,6 +191,8 @@ pub(crate) struct Context<'a> {
     pub(crate) shared: &'a mut SharedChunks,
     /// Of that store.
     pub(crate) gate: &'a mut DurabilityGate,
+    pub(crate) is_rolled_back: &'a mut bool,
+    pub(crate) announced_early: &'a mut Time,
     pub(crate) tickets: &'a mut Tickets,
     /// Replicas whose report to the control plane has changed.
     pub(crate) dirty: &'a mut BTreeSet<ChunkId>,

@@ -33,6 +33,8 @@ pub enum LogLine {
     LacksCommitted,
     /// [`Alarm::RolledBack`].
     RolledBack,
+    /// [`Alarm::TailDiscarded`].
+    TailDiscarded,
     /// [`Alarm::ConfigRefused`].
     ConfigRefused,
     /// [`Alarm::Unreadable`].
@@ -61,9 +63,10 @@ pub enum LogLine {
 
 impl LogLine {
     /// All of them.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::LacksCommitted,
         Self::RolledBack,
+        Self::TailDiscarded,
         Self::ConfigRefused,
         Self::Unreadable,
         Self::Repaired,
@@ -82,7 +85,7 @@ impl LogLine {
     #[must_use]
     pub const fn level(self) -> Level {
         match self {
-            Self::Repaired => Level::Warn,
+            Self::Repaired | Self::TailDiscarded => Level::Warn,
             Self::LacksCommitted
             | Self::RolledBack
             | Self::ConfigRefused
@@ -109,6 +112,9 @@ impl LogLine {
             Self::RolledBack => {
                 "another node has newer data, as after a restore; replica taken out of service"
             }
+            Self::TailDiscarded => {
+                "discarding a returning replica's last writes; unacknowledged unless a node was restored"
+            }
             Self::ConfigRefused => "rejected a configuration that conflicts with this store",
             Self::Unreadable => "blocks of the chunk cannot be read",
             Self::Repaired => "repaired damaged blocks",
@@ -134,6 +140,7 @@ impl Alarm {
         match self {
             Self::LacksCommitted { .. } => LogLine::LacksCommitted,
             Self::RolledBack { .. } => LogLine::RolledBack,
+            Self::TailDiscarded { .. } => LogLine::TailDiscarded,
             Self::ConfigRefused { .. } => LogLine::ConfigRefused,
             Self::Unreadable { .. } => LogLine::Unreadable,
             Self::Repaired { .. } => LogLine::Repaired,

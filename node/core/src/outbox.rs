@@ -88,6 +88,15 @@ pub enum Alarm {
         /// The node of the other replica.
         newer: NodeId,
     },
+    /// A returning replica has writes that the restarted one lacked, and nothing shows that they were acknowledged.
+    TailDiscarded {
+        /// The chunk.
+        chunk: ChunkId,
+        /// The node of the returning replica.
+        node: NodeId,
+        /// How many writes.
+        writes: usize,
+    },
     /// A configuration names this node with another incarnation or contradicts itself.
     ConfigRefused {
         /// The chunk.

@@ -25,6 +25,10 @@ pub(crate) struct StoreContext {
     pub(crate) space: (u64, u64),
     /// The store has lost records. It may have had chunks that it does not know any more.
     pub(crate) has_gaps: bool,
+    /// One of its replicas was found to lack committed writes, so others may too.
+    pub(crate) is_rolled_back: bool,
+    /// When one of its primaries last announced a commit without waiting for the tick.
+    pub(crate) announced_early: Time,
 }
 
 impl StoreContext {
@@ -60,7 +64,16 @@ impl Stores {
     pub(crate) fn add(&mut self, now: Time, id: StoreId, has_gaps: bool) {
         let (gate, scrub) = (DurabilityGate::default(), Scrub::new(now));
         let inspections = Inspections::new();
-        self.parts.push(StoreContext { id, gate, scrub, inspections, space: (0, 0), has_gaps });
+        self.parts.push(StoreContext {
+            id,
+            gate,
+            scrub,
+            inspections,
+            space: (0, 0),
+            has_gaps,
+            is_rolled_back: false,
+            announced_early: now,
+        });
     }
 
     /// Removes a failed store.

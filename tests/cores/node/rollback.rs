@@ -6,8 +6,8 @@ use ashlar_node_core::{NodeInput, Record, ResumePoint};
 use ashlar_types::codec::{Reader, encode};
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason, ReplicaState};
-use ashlar_types::message::data::{DataMessage, History, PeerRefusal};
-use ashlar_types::{ChunkConfig, Epoch, Incarnation, Lsn, ReplicaId, StaleInfo};
+use ashlar_types::message::data::{DataMessage, History, PeerRefusal, Uncommitted};
+use ashlar_types::{ChunkConfig, Epoch, Incarnation, Lsn, ReplicaId, RequestId, StaleInfo};
 use std::time::Duration;
 
 /// A position in the term during which the snapshot was taken, at position 0.
@@ -300,4 +300,64 @@ fn a_replica_that_returns_from_a_term_unknown_to_the_primary_is_copied_in_full()
         node.ack_of(1, lsn(term(2, 1), 0), Some(lsn(term(2, 1), 0)));
         assert_eq!(!node.reads.is_empty(), is_copied);
     }
+}
+
+#[test]
+fn the_first_commit_after_a_pause_is_announced_before_it_is_acknowledged() {
+    let mut node = serving(config(1));
+    wait(&mut node, &[2, 3]);
+    for (number, announcements) in [(1, 2), (2, 0)] {
+        node.client_says(write(number, 1, block(0, 1)));
+        node.sync();
+        node.ack(2, at(number));
+        let mark = DataMessage::Committed { chunk: chunk(), epoch: Epoch(1), lsn: at(number) };
+        let done = DataMessage::WriteDone { id: RequestId(number) };
+        let expected = [vec![mark; announcements], vec![done]].concat();
+        assert_eq!(messages(node.ack(3, at(number))), expected);
+    }
+}
+
+/// Node 1 has restarted with two chunks, and node 3 returns. Of the first chunk, which has this configuration, it has
+/// one more write that it does not know to be committed. It then answers for the other chunk.
+fn returns_with_a_tail(first: ChunkConfig, other_committed: Lsn) -> TestNode {
+    let (mut node, other, term) = (serving(config(1)), crate::zone::chunk(1), term(1, 2));
+    adopt(&mut node, ChunkConfig { chunk: other, ..config(1) });
+    let mut node = started(1, 2, node.crash());
+    node.link_up(2, 1);
+    adopt(&mut node, first);
+    node.collected(2, term, committed_to(at(0)));
+    node.sync();
+    node.ack(2, Lsn::opening(term));
+    adopt(&mut node, ChunkConfig { chunk: other, ..alone(3) });
+    wait(&mut node, &[2]);
+    node.link_up(3, 2);
+    let uncommitted = vec![Uncommitted { lsn: at(1), range: block(0, 1).range }];
+    let tail = History { last: at(1), committed: at(0), uncommitted };
+    for _ in 0..2 {
+        node.collected(3, term, tail.clone());
+        let (epoch, history) = (Epoch(3), committed_to(other_committed));
+        node.peer_says(3, DataMessage::Collected { chunk: other, epoch, term, history });
+        wait(&mut node, &[2, 3]);
+    }
+    node
+}
+
+#[test]
+fn a_longer_tail_stops_the_chunk_if_another_chunk_shows_that_the_store_was_restored() {
+    assert_eq!(returns_with_a_tail(alone(3), at(1)).state(), ReplicaState::Stale);
+}
+
+#[test]
+fn the_tail_of_a_power_cut_is_dropped_with_a_warning() {
+    let node = returns_with_a_tail(alone(3), Lsn::ZERO);
+    assert_eq!(node.state(), ReplicaState::Serving);
+    let [alarm] = &node.alarms[..] else { panic!("{:?}", node.alarms) };
+    assert!(alarm.line().text().contains("discarding"));
+}
+
+#[test]
+fn a_tail_that_a_second_replica_lacks_too_stops_nothing() {
+    let (in_sync, stale) = (vec![replica(1), replica(2)], vec![stale(3, 2)]);
+    let node = returns_with_a_tail(ChunkConfig { in_sync, stale, ..config(3) }, at(1));
+    assert_eq!((node.state(), node.alarms.len()), (ReplicaState::Serving, 1));
 }

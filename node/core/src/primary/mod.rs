@@ -136,6 +136,7 @@ pub(crate) struct Primary {
     /// Writes missed by replicas that left the in-sync set.
     lacks: Vec<MissedWrites>,
     committed_told: Lsn,
+    committed_at: Time,
     witnesses: Witnesses,
 }
 
@@ -179,6 +180,7 @@ impl Primary {
             base: Lsn::ZERO,
             lacks: fill::initial_missed_writes(durable, noted, context),
             committed_told: Lsn::ZERO,
+            committed_at: context.now,
             witnesses: Witnesses::new(is_unconfirmed),
         };
         context.networks.forget_chunk(durable.config.chunk);

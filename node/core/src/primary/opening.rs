@@ -151,6 +151,7 @@ impl Primary {
         if committed > durable.last {
             let (chunk, last) = (durable.config.chunk, durable.last);
             context.out.push(NodeEffect::Alarm(Alarm::LacksCommitted { chunk, last, committed }));
+            *context.is_rolled_back = true;
             context.dirty.insert(chunk);
             self.phase = OpeningPhase::MissingCommitted;
             self.release_opening_permit(context);

@@ -3,6 +3,8 @@
 //! - A witness is asked for its committed position while it is stale. It is not filled before it has answered.
 //! - If it has committed more than the history contains, the chunk stops until an operator salvages it. The followers
 //!   share this history, so they are removed first: otherwise one of them would be elected.
+//! - Further writes that it does not know to be committed are normal after a power cut. They stop the chunk only if
+//!   another chunk shows that this store was rolled back. Otherwise they are discarded with a warning.
 //! - Followers are sent the resume points, as one of them may be primary when the witness returns.
 
 use super::Primary;
@@ -24,6 +26,10 @@ struct Witness {
     last_in_sync: Epoch,
     /// The most that it may know to be committed.
     bound: Lsn,
+    /// When the term opened, no second replica confirmed the bound.
+    is_bound_unconfirmed: bool,
+    /// It has reported uncommitted writes beyond the bound.
+    has_shown_tail: bool,
 }
 
 /// The checks of one term.
@@ -62,7 +68,13 @@ impl Witnesses {
         }
         self.pending.extend(durable.config.stale.iter().filter_map(|(replica, info)| {
             let bound = durable.resumed.witnessed_by(*info)?.last;
-            Some(Witness { replica: *replica, last_in_sync: info.last_in_sync, bound })
+            Some(Witness {
+                replica: *replica,
+                last_in_sync: info.last_in_sync,
+                bound,
+                is_bound_unconfirmed: has_one_source(durable, info.last_in_sync),
+                has_shown_tail: false,
+            })
         }));
     }
 
@@ -80,15 +92,41 @@ impl Witnesses {
 
     /// Whether a witness must not be retired although the chunk is whole: all its data has come from one disk since.
     pub(super) fn are_held(&self, durable: &ReplicaDurable) -> bool {
-        let is_held = |witness: &Witness| {
-            let is_as_old = |r: &&ReplicaId| r.incarnation.0 <= witness.last_in_sync.0;
-            durable.config.in_sync.iter().filter(is_as_old).count() <= 1
-        };
+        let is_held = |witness: &Witness| has_one_source(durable, witness.last_in_sync);
         durable.config.is_whole() && self.pending.iter().any(is_held)
     }
 }
 
+/// Whether at most one of the in-sync replicas existed in that epoch.
+fn has_one_source(durable: &ReplicaDurable, epoch: Epoch) -> bool {
+    durable.config.in_sync.iter().filter(|replica| replica.incarnation.0 <= epoch.0).count() <= 1
+}
+
 impl Witness {
+    /// Whether its history stops the chunk. `None` if it must be asked again.
+    fn is_ahead(
+        &mut self,
+        history: &History,
+        is_own_history: bool,
+        durable: &ReplicaDurable,
+        context: &mut Context<'_>,
+    ) -> Option<bool> {
+        let writes = history.uncommitted.iter().filter(|write| write.lsn > self.bound).count();
+        if history.committed > self.bound || writes == 0 || !self.is_bound_unconfirmed {
+            return Some(history.committed > self.bound);
+        }
+        if is_own_history && *context.is_rolled_back {
+            return Some(true);
+        }
+        // Before its second answer, its node has answered for the store's other chunks.
+        if !core::mem::replace(&mut self.has_shown_tail, true) {
+            return None;
+        }
+        let (chunk, node) = (durable.config.chunk, self.replica.node);
+        context.out.push(NodeEffect::Alarm(Alarm::TailDiscarded { chunk, node, writes }));
+        Some(false)
+    }
+
     fn is_back(&self, context: &Context<'_>) -> bool {
         let process = context.peers.process(self.replica.node);
         context.peers.reachable(self.replica.node)
@@ -129,11 +167,14 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let mut pending = self.witnesses.pending.iter();
+        let mut pending = self.witnesses.pending.iter_mut();
         let Some(witness) = pending.find(|witness| witness.replica.node == from) else { return };
         let is_ahead = match message {
             DataMessage::Collected { term, history, .. } if *term == self.term => {
-                history.committed > witness.bound
+                let is_own_history = self.witnesses.is_unconfirmed;
+                let verdict = witness.is_ahead(history, is_own_history, durable, context);
+                let Some(is_ahead) = verdict else { return };
+                is_ahead
             }
             // It is damaged, or runs a release that does not tell.
             DataMessage::PeerRefused { refusal: PeerRefusal::NotHeld, .. }
@@ -165,6 +206,7 @@ impl Primary {
         }
         let chunk = durable.config.chunk;
         context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
+        *context.is_rolled_back = true;
         context.dirty.insert(chunk);
         self.dismiss(&durable.config, context);
         // It counts as unserved until it is dismissed for good.

@@ -13,6 +13,11 @@ use crate::record::Record;
 use ashlar_types::limit::WRITES_IN_FLIGHT_PER_CHUNK_MAX;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockData, Epoch, Lsn, RequestId, StartNumber};
+use core::time::Duration;
+
+/// The pause after which a chunk's commit is announced early, and the shortest interval between two such announcements
+/// of a store. Each may cost the followers a sync.
+const EARLY_ANNOUNCEMENT_GAP: Duration = Duration::from_millis(50);
 
 impl Primary {
     /// Whether a client's write may get a position now.
@@ -149,6 +154,7 @@ impl Primary {
             .fold(self.own_durable, Lsn::min);
         if reach.term == self.term && reach > self.committed {
             self.commit(reach);
+            self.announce_after_pause(durable, context);
         }
         self.account_first_writes(durable, context);
         self.acknowledge_committed(durable, context);
@@ -202,10 +208,26 @@ impl Primary {
             return;
         }
         self.committed_told = self.committed;
-        let (chunk, epoch, lsn) = (durable.config.chunk, durable.config.epoch, self.committed);
+        let (chunk, lsn) = (durable.config.chunk, self.committed);
         if lsn > durable.committed {
             context.persist(durable, Record::Committed { chunk, lsn });
         }
+        self.send_committed(durable, context);
+    }
+
+    /// Announces the first commit after a pause at once. If all nodes crash before the tick and one is restored from a
+    /// snapshot, nothing else shows that the write was acknowledged (`witnesses.rs`).
+    fn announce_after_pause(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        let last = core::mem::replace(&mut self.committed_at, context.now);
+        let pause = context.now.since(last.max(*context.announced_early));
+        if pause >= EARLY_ANNOUNCEMENT_GAP && !self.withheld.is_empty() {
+            *context.announced_early = context.now;
+            self.send_committed(durable, context);
+        }
+    }
+
+    fn send_committed(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        let (chunk, epoch, lsn) = (durable.config.chunk, durable.config.epoch, self.committed);
         for follower in self.followers.iter().filter(|f| f.acked.term == self.term) {
             let message = DataMessage::Committed { chunk, epoch, lsn };
             context.send_ungated(follower.replica.node, message);

@@ -56,6 +56,7 @@ impl Replica {
     fn mark_rolled_back(&mut self, newer: NodeId, primary: NodeId, context: &mut Context<'_>) {
         let chunk = self.durable.config.chunk;
         context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
+        *context.is_rolled_back = true;
         context.persist(&mut self.durable, Record::Suspect { chunk });
         context.dirty.insert(chunk);
         if primary != context.me.node {
