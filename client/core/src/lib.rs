@@ -21,6 +21,7 @@ pub mod nbd_wire;
 mod op;
 mod order;
 mod point_in_time;
+mod probe;
 mod refused;
 mod reply;
 mod route;

@@ -31,6 +31,8 @@ pub(crate) struct NodeLink {
     pub(crate) heard: Time,
     /// Chunks whose configuration is to be queried from the node.
     pub(crate) questions: BTreeSet<ChunkIndex>,
+    /// A query that no request waits for (`probe.rs`).
+    pub(crate) probe: Option<ChunkIndex>,
 }
 
 /// State of the connection, or the time of the next dial if there is none.
@@ -54,6 +56,7 @@ impl NodeLink {
             window: WriteWindow::default(),
             heard: Time::ZERO,
             questions: BTreeSet::new(),
+            probe: None,
         }
     }
 

@@ -82,6 +82,12 @@ impl VolumeCore {
         if node.session() != Some(session) {
             return;
         }
+        if node.link == LinkState::Up(session) {
+            // A clone begins by losing its connections.
+            self.probe_at = now;
+        }
+        // Otherwise a dead node would be probed for as long as its former chunks are unused.
+        self.map.wanted |= node.probe.take().is_some();
         node.link = LinkState::Down { retry_at: now + node.redial.next_wait(rng) };
         node.questions.clear();
         let mut chunks: BTreeSet<ChunkIndex> = BTreeSet::new();

@@ -217,6 +217,9 @@ impl VolumeCore {
         part.state = PartState::Ready { node: primary, ticket };
         let node = self.nodes.entry(primary).or_insert_with(NodeLink::new);
         node.ready.push_back((slot, ticket));
+        if part.is_write() {
+            self.probe_sessions(now, primary, out);
+        }
         self.send_or_dial(now, primary, out);
         if matches!(self.node_mut(primary).link, LinkState::Down { .. }) {
             self.lookup(now, index, true, out);
@@ -226,7 +229,7 @@ impl VolumeCore {
     /// Sends what is queued for a node, or dials the node.
     pub(crate) fn send_or_dial(&mut self, now: Time, id: NodeId, out: &mut ClientOutbox) {
         let node = self.node_mut(id);
-        if !node.wants_link() {
+        if !node.wants_link() && node.probe.is_none() {
             return;
         }
         match node.link {
@@ -246,7 +249,7 @@ impl VolumeCore {
     fn send_queued(&mut self, now: Time, id: NodeId, session: SessionId, out: &mut ClientOutbox) {
         let Some(node) = self.nodes.get_mut(&id) else { unreachable!("{id} was never dialled") };
         let volume = self.settings.volume;
-        while let Some(index) = node.questions.pop_first() {
+        while let Some(index) = node.questions.pop_first().or_else(|| node.probe.take()) {
             let question = RequestId((self.request_next << 16) | CONFIG_QUERY_SLOT);
             self.request_next += 1;
             let chunk = ChunkId { volume, index };

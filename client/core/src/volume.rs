@@ -66,6 +66,8 @@ pub struct VolumeCore {
     pub(crate) fenced: Option<Fence>,
     /// When parts in flight were last checked for timeouts and silence.
     pub(crate) looked: Time,
+    /// The first write from this time on probes the sessions.
+    pub(crate) probe_at: Time,
     /// Writes unblocked by the end of a part. Empty between inputs; kept to reuse its memory.
     freed: Vec<u16>,
 }
@@ -147,6 +149,7 @@ impl VolumeCore {
             pending_lookups: BTreeSet::new(),
             fenced: None,
             looked: Time::ZERO,
+            probe_at: Time::ZERO,
             freed: Vec::new(),
         };
         // Nothing is in progress yet, so there can be no effects. A fence is kept in `fenced`.

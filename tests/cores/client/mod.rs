@@ -7,6 +7,7 @@
 )]
 
 mod checker;
+mod clones;
 mod readers;
 mod refused;
 mod requests;

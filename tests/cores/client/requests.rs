@@ -370,7 +370,7 @@ fn a_node_that_was_asked_in_vain_is_down_until_it_answers() {
     let end = zone.now + Duration::from_secs(10);
     let (node, session) = loop {
         let asked = out.drain(..).find_map(|effect| match effect {
-            ClientEffect::Connect { node, session } if node != primary => Some((node, session)),
+            ClientEffect::Send { node, session, .. } if node != primary => Some((node, session)),
             _ => None,
         });
         if let Some(asked) = asked {

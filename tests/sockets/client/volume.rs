@@ -3,8 +3,10 @@
 use super::demo::{Demo, ERROR_AFTER_MIN};
 use super::support::noise;
 use crate::wait::{TIMEOUT, is_quick};
+use ashlar_client::control::{Attached, ControlPlane};
 use ashlar_client::device::{ChannelSink, Command, Completion, Io, IoError, Submission};
-use ashlar_client::{Volume, VolumeOptions, VolumeStatus, WaitPolicy};
+use ashlar_client::{Attachment, Volume, VolumeOptions, VolumeStatus, WaitPolicy};
+use ashlar_types::SessionId;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -96,6 +98,24 @@ async fn pause_after_a_lost_primary() -> Duration {
     assert_eq!((status.requests, status.fenced), (0, None));
     assert!(volume.close(TIMEOUT).await);
     pause
+}
+
+#[tokio::test]
+async fn of_two_processes_with_the_same_memory_one_stops_although_they_write_to_different_nodes() {
+    let zone = Demo::start(SIZE).await;
+    let mut control = ControlPlane::new(&zone.endpoints()).unwrap();
+    let Attached { map, token } =
+        control.attach("demo", "test", "token", false, None, TIMEOUT).await.unwrap();
+    let node = map.configs[0].primary.node;
+    let elsewhere = map.configs.iter().position(|config| config.primary.node != node).unwrap();
+    let attachment = Attachment { map, token, first_session: SessionId(1) };
+    let open = || Volume::open(control.clone(), attachment.clone(), &VolumeOptions::default());
+    let (original, clone) = (open(), open());
+    original.write(0, "original".into()).await.unwrap();
+    wait_for(&original, |status| status.nodes_up.len() == 3).await;
+    let written = clone.write((elsewhere as u64) << 20, "clone".into()).await;
+    assert!(matches!(written, Err(IoError::Fenced(_))), "{written:?}");
+    original.write(0, "original".into()).await.unwrap();
 }
 
 #[tokio::test]
