@@ -181,7 +181,9 @@ pub(crate) fn kept(global: &GlobalArgs) -> Vec<(PathBuf, String, String)> {
 
 fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = || format!("attach volume {}", arguments.volume);
-    let host = arguments.place.host(global);
+    // The command that started an unattended daemon has ordered the endpoints, and I/O may be waiting.
+    let known = arguments.unattended.then(|| connect::configured(global)).transpose()?;
+    let host = connect::host(global, known.as_ref()).attachments(arguments.place.root(global));
     let mut config = internal::config_of(&arguments.options(), &host, arguments.unattended)?;
     config.resume = arguments.resume;
     // If the holder started this daemon, no command is reading its startup output.

@@ -11,7 +11,6 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use ashlar_proto::v1;
-use clap::CommandFactory;
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 
@@ -19,7 +18,7 @@ use crate::connect::{self, ZoneClient};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::Format;
-use crate::{Cli, dev, process, size};
+use crate::{dev, process, size};
 
 /// Set by a shell that requests candidates, to the name of the shell.
 const SHELL_VARIABLE: &str = "ASHLAR_COMPLETE";
@@ -99,7 +98,7 @@ pub(crate) fn answer() -> Result<bool, clap::Error> {
         process::end_on_broken_pipe();
     }
     let folder = std::env::current_dir().ok();
-    CompleteEnv::with_factory(Cli::command)
+    CompleteEnv::with_factory(crate::commands)
         .var(SHELL_VARIABLE)
         .try_complete(std::env::args_os(), folder.as_deref())
 }
@@ -200,7 +199,12 @@ pub(crate) fn processes() -> ArgValueCandidates {
 fn ask<T>(question: impl FnOnce(&ZoneClient) -> Result<T, Failure>) -> Option<T> {
     let endpoint = option_of(&command_line_words(), "--endpoint")
         .or_else(|| std::env::var("ASHLAR_ENDPOINT").ok().filter(|text| !text.is_empty()));
-    let global = GlobalArgs { output: Format::Table, endpoint, timeout: ANSWER_WITHIN_SECONDS };
+    let global = GlobalArgs {
+        output: Format::Table,
+        endpoint,
+        timeout: ANSWER_WITHIN_SECONDS,
+        subject: Default::default(),
+    };
     connect::find(&global).and_then(|zone| question(&zone)).ok()
 }
 

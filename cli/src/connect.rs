@@ -1,5 +1,6 @@
 //! Finds the control plane and the host that the options of a command refer to.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use ashlar_host::Host;
@@ -9,15 +10,36 @@ pub(crate) use ashlar_host::internal::{
 
 use crate::dev;
 use crate::failure::{Failure, FailureKind};
-use crate::global::GlobalArgs;
+use crate::global::{CommandSubject, GlobalArgs};
 use crate::settings::Settings;
+
+/// The control plane of a command.
+///
+/// # Errors
+/// If none is configured.
+pub(crate) fn find(global: &GlobalArgs) -> Result<ZoneClient, Failure> {
+    let client = configured(global)?;
+    match (&global.subject, client.default_zone()) {
+        (CommandSubject::Zone(zone), _) => client.nearest_first(Some(zone)),
+        (CommandSubject::Region, None) => Ok(client),
+        (CommandSubject::Region | CommandSubject::Volume, zone) => {
+            client.clone().nearest_first(zone)
+        }
+    }
+}
+
+/// The same without a call.
+pub(crate) fn configured(global: &GlobalArgs) -> Result<ZoneClient, Failure> {
+    let client = endpoints(global)?;
+    Ok(match std::env::var("ASHLAR_ZONE") {
+        Ok(zone) => client.with_default_zone(Some(zone).filter(|zone| !zone.is_empty())),
+        Err(_) => client,
+    })
+}
 
 /// Takes the endpoints from `--endpoint`, the environment, the `dev` cluster in the current folder, or the host's
 /// settings.
-///
-/// # Errors
-/// If none of them names a control plane.
-pub(crate) fn find(global: &GlobalArgs) -> Result<ZoneClient, Failure> {
+fn endpoints(global: &GlobalArgs) -> Result<ZoneClient, Failure> {
     let within = Duration::from_secs(global.timeout);
     if let Some(text) = &global.endpoint {
         return ZoneClient::from_addresses(text, within);
@@ -27,7 +49,8 @@ pub(crate) fn find(global: &GlobalArgs) -> Result<ZoneClient, Failure> {
         return Ok(ZoneClient::of(endpoints).with_timeout(within));
     }
     match Settings::find()? {
-        Some(settings) => ZoneClient::from_addresses(&settings.endpoint, within),
+        Some(settings) => Ok(ZoneClient::from_addresses(&settings.endpoint, within)?
+            .with_default_zone(settings.zone)),
         None => Err(Failure::new(FailureKind::Usage, "find a control plane")
             .because(format!("no --endpoint was given, and {} has no cluster", folder.display()))
             .try_next("ashlar dev, or pass --endpoint ADDRESS (or set ASHLAR_ENDPOINT)")),
@@ -37,8 +60,11 @@ pub(crate) fn find(global: &GlobalArgs) -> Result<ZoneClient, Failure> {
 /// This host. Its control plane is looked up only when needed, unless it is already `known`.
 pub(crate) fn host(global: &GlobalArgs, known: Option<&ZoneClient>) -> Host {
     let program = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
-    let (timeout, global, known) =
-        (Duration::from_secs(global.timeout), global.clone(), known.cloned());
-    Host::with_lookup(program, move || known.clone().map_or_else(|| find(&global), Ok))
-        .timeout(timeout)
+    let (timeout, global) = (Duration::from_secs(global.timeout), global.clone());
+    let known = known.cloned().map_or_else(OnceLock::new, OnceLock::from);
+    let lookup = move || match known.get() {
+        Some(client) => Ok(client.clone()),
+        None => find(&global).map(|client| known.get_or_init(|| client).clone()),
+    };
+    Host::with_lookup(program, lookup).timeout(timeout)
 }

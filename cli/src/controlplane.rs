@@ -65,6 +65,18 @@ pub(crate) enum ControlPlaneCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Move the leadership to another member, for example before you restart the leader's host.
+    Transfer {
+        /// Member number (default: the reachable voter with the longest log).
+        #[arg(add = completion::members())]
+        member: Option<u64>,
+        /// Zone (default: that of the first member to respond).
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Recover the control plane from one member after all others are permanently lost; see docs/recovery.md.
     Rescue(rescue::RescueArgs),
 }
@@ -118,6 +130,15 @@ fn ask(
             let (zone, last_index) = (answer.zone, answer.last_index);
             output.show(&MemberList { zone, last_index, members })
         }
+        ControlPlaneCommand::Transfer { member, zone: named, dry_run } => {
+            let in_zone = zone.meant(named)?;
+            let member = member.map_or_else(|| successor(&zone, &in_zone), Ok)?;
+            zone.ask(
+                TRANSFER,
+                &v1::TransferLeaderRequest { zone: in_zone, member, client_token: token, dry_run },
+            )?;
+            output.show(&NewLeaderView { leader: member, dry_run })
+        }
         ControlPlaneCommand::Add { address, zone: named, dry_run } => {
             let in_zone = zone.meant(named)?;
             let request =
@@ -138,6 +159,36 @@ fn ask(
             let answer = zone.ask("remove a member", &request)?;
             let v1::RemoveMemberResponse { member, address, dry_run, .. } = answer;
             output.show(&RemovedView { member, address, dry_run })
+        }
+    }
+}
+
+const TRANSFER: &str = "transfer the leadership";
+
+fn successor(control: &connect::ZoneClient, zone: &str) -> Result<u64, Failure> {
+    let request = v1::ListMembersRequest { zone: zone.to_owned(), ..Default::default() };
+    let members = control.ask(TRANSFER, &request)?.members.into_iter();
+    let fit =
+        members.filter(|one| !one.leader && one.reachable && one.role() != v1::MemberRole::Learner);
+    let best = fit.max_by_key(|member| member.matched_index).map(|member| member.id);
+    best.ok_or_else(|| {
+        Failure::new(FailureKind::Conflict, TRANSFER).because("no other voter is reachable")
+    })
+}
+
+#[derive(Debug, Serialize)]
+struct NewLeaderView {
+    leader: u64,
+    dry_run: bool,
+}
+
+impl Show for NewLeaderView {
+    fn table(&self) -> String {
+        let Self { leader, dry_run } = self;
+        if *dry_run {
+            format!("dry run: member-{leader} would lead")
+        } else {
+            format!("member-{leader} is the leader")
         }
     }
 }

@@ -8,14 +8,14 @@ use ashlar_types::limit::{ERROR_AFTER_MILLIS_MAX, ERROR_AFTER_MILLIS_MIN};
 const UNITS: &[(&str, u64)] =
     &[("ms", 1), ("s", 1_000), ("", 1_000), ("m", 60_000), ("min", 60_000), ("h", 3_600_000)];
 
-/// Parses a time into milliseconds; 0 for `never`.
+/// Parses any time into milliseconds; `None` for `never`.
 ///
 /// # Errors
-/// A message for the user if `text` is not a time, or out of range.
-pub(crate) fn parse(text: &str) -> Result<u64, String> {
+/// A message for the user if `text` is not a time.
+pub(crate) fn parse_any(text: &str) -> Result<Option<u64>, String> {
     let text = text.trim();
     if text == "never" {
-        return Ok(0);
+        return Ok(None);
     }
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let unit = text.get(digits.len()..).unwrap_or_default().trim();
@@ -26,7 +26,15 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
         .iter()
         .find(|(name, _)| *name == unit)
         .ok_or_else(|| format!("`{unit}` is not a unit; use ms, s, m or h"))?;
-    let millis = count.saturating_mul(*each);
+    Ok(Some(count.saturating_mul(*each)))
+}
+
+/// Parses the time after which requests fail into milliseconds; 0 for `never`.
+///
+/// # Errors
+/// A message for the user if `text` is not a time, or out of range.
+pub(crate) fn parse(text: &str) -> Result<u64, String> {
+    let Some(millis) = parse_any(text)? else { return Ok(0) };
     if (ERROR_AFTER_MILLIS_MIN..=ERROR_AFTER_MILLIS_MAX).contains(&millis) {
         return Ok(millis);
     }

@@ -16,4 +16,18 @@ pub(crate) struct GlobalArgs {
     /// Command timeout, in seconds.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 10)]
     pub(crate) timeout: u64,
+    /// What the command is about; `zone/names.rs` sets it.
+    #[arg(skip)]
+    pub(crate) subject: CommandSubject,
+}
+
+/// Decides which member is called first.
+#[derive(Debug, Clone, Default)]
+pub(crate) enum CommandSubject {
+    /// The endpoints keep their order, because it chooses the zone of a command that names none.
+    #[default]
+    Region,
+    /// A volume in any zone.
+    Volume,
+    Zone(String),
 }

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use ashlar_proto::v1::Build;
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 mod attach;
 mod bench;
@@ -43,6 +43,7 @@ mod sim;
 mod size;
 mod status;
 mod stuck;
+mod throttle;
 mod transfer;
 mod unreachable_zones;
 mod upgrade;
@@ -109,7 +110,10 @@ enum TopCommand {
     /// Run and manage members of a zone's control plane.
     #[command(subcommand)]
     Controlplane(controlplane::ControlPlaneCommand),
-    /// Show the zones of the region.
+    /// Limit calls or rebuilds in a zone.
+    #[command(subcommand, alias = "throttles")]
+    Throttle(throttle::ThrottleCommand),
+    /// Show and isolate the zones of the region.
     #[command(subcommand, alias = "zones")]
     Zone(zone::ZonesCommand),
     /// Show what each process runs, and finish an upgrade.
@@ -160,7 +164,7 @@ pub fn main() -> ExitCode {
         Ok(true) => return ExitCode::SUCCESS,
         Err(error) => return failure::usage(&error),
     }
-    let arguments = match Cli::try_parse() {
+    let arguments = match parse() {
         Ok(arguments) => arguments,
         Err(error) => return failure::usage(&with_noun(error)),
     };
@@ -169,6 +173,25 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure::report(&failure, output.format()),
     }
+}
+
+/// All commands with all their options.
+fn commands() -> clap::Command {
+    zone::names::with_option(Cli::command())
+}
+
+fn parse() -> Result<Cli, clap::Error> {
+    let matches = commands().try_get_matches()?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    let default_zone = || Some(connect::configured(&cli.global).ok()?.default_zone()?.to_owned());
+    let (subject, qualified) = zone::names::subject(&matches, default_zone);
+    if let Some(volume) = qualified {
+        cli = Cli::from_arg_matches(
+            &zone::names::with_volume(commands(), &volume).try_get_matches()?,
+        )?;
+    }
+    cli.global.subject = subject;
+    Ok(cli)
 }
 
 /// If a `volume` subcommand was typed without `volume`, suggests that instead of a similarly spelled command.
@@ -220,7 +243,8 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Place(command) => place::run(command, global, output),
         TopCommand::Remirror(command) => remirror::run(command, global, output),
         TopCommand::Controlplane(command) => controlplane::run(command, global, output),
-        TopCommand::Zone(command) => zone::run(&command, global, output),
+        TopCommand::Throttle(command) => throttle::run(command, global, output),
+        TopCommand::Zone(command) => zone::run(command, global, output),
         TopCommand::Upgrade(command) => upgrade::run(command, global, output),
         TopCommand::Sim(command) => sim::run(&command, output),
         TopCommand::Bench(arguments) => bench::run(&arguments, global, output),

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use clap::{Arg, ArgAction, Command, CommandFactory};
+use clap::{Arg, ArgAction, Command};
 use serde::Serialize;
 
 use crate::failure::{Failure, FailureKind};
 use crate::render::{Renderer, Show};
-use crate::{Cli, process};
+use crate::{commands, process};
 
 mod configuration;
 
@@ -65,7 +65,7 @@ pub(crate) fn write_man_pages(folder: &Path, output: &Renderer) -> Result<(), Fa
             .because(error)
     };
     std::fs::create_dir_all(folder).map_err(failed)?;
-    clap_mangen::generate_to(Cli::command(), folder).map_err(failed)?;
+    clap_mangen::generate_to(commands(), folder).map_err(failed)?;
     let mut pages = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
@@ -92,7 +92,7 @@ impl Show for ManPages {
 
 /// Renders the command-line reference.
 fn page() -> String {
-    let mut root = Cli::command().disable_help_subcommand(true);
+    let mut root = commands().disable_help_subcommand(true);
     root.build();
     let mut text = OPENING.to_owned();
     text.push_str("\n## Exit codes\n\n| code | meaning |\n|---|---|\n| 0 | done |\n");
@@ -143,7 +143,7 @@ fn is_shown(argument: &Arg) -> bool {
 }
 
 fn is_of_every_command(argument: &Arg) -> bool {
-    let root = Cli::command();
+    let root = commands();
     argument.is_global_set()
         && root.get_arguments().any(|other| other.get_id() == argument.get_id())
 }
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn the_command_line_is_well_formed() {
-        Cli::command().debug_assert();
+        commands().debug_assert();
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
             }
         }
         let page = page();
-        walk(&Cli::command(), "ashlar", &page);
+        walk(&commands(), "ashlar", &page);
         assert!(!page.contains("## ashlar reference"), "it is hidden");
         assert!(page.contains("| 6 | "), "{page}");
         assert_eq!(page.matches("crash-node,crash-member").count(), 1, "long rows stand once");
@@ -256,6 +256,6 @@ mod tests {
             }
             command.get_subcommands().for_each(walk);
         }
-        walk(&Cli::command());
+        walk(&commands());
     }
 }

@@ -16,12 +16,21 @@ const VARIABLE: &str = "ASHLAR_CONFIG";
 const OF_HOST: &str = "/etc/ashlar/config.toml";
 
 /// The keys of the file.
-pub(crate) const SETTINGS: &[Setting] = &[Setting::required(
-    "endpoint",
-    "ip:port,...",
-    "",
-    "Members of the control plane, of any zone. `--endpoint` and `ASHLAR_ENDPOINT` override it.",
-)];
+pub(crate) const SETTINGS: &[Setting] = &[
+    Setting::required(
+        "endpoint",
+        "ip:port,...",
+        "",
+        "Members of the control plane, of any zone. `--endpoint` and `ASHLAR_ENDPOINT` override it.",
+    ),
+    Setting::optional(
+        "zone",
+        "none",
+        "name",
+        "",
+        "The zone of new volumes and of volume names, used along with this `endpoint`. `--zone` and `ASHLAR_ZONE` override it.",
+    ),
+];
 
 /// Content of the file.
 #[derive(Debug, PartialEq, serde::Deserialize)]
@@ -29,6 +38,8 @@ pub(crate) const SETTINGS: &[Setting] = &[Setting::required(
 pub(crate) struct Settings {
     /// Addresses of the control plane, as for `--endpoint`.
     pub(crate) endpoint: String,
+    /// The default zone.
+    pub(crate) zone: Option<String>,
 }
 
 impl Settings {

@@ -191,6 +191,9 @@ struct StatusView {
     /// Present while an operator throttles rebuilding.
     #[serde(skip_serializing_if = "Option::is_none")]
     remirror_limit: Option<LimitView>,
+    /// Why calls are shed or throttled, if they are.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    load: Vec<String>,
     /// Present while many nodes are lost, and for some time after.
     interruption: Option<InterruptionView>,
     /// `stuck`, as shown in the table.
@@ -270,6 +273,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             erasing_replicas: answer.erasing_replicas,
             remirror: RemainingWork::of(answer),
             remirror_limit: LimitView::of(answer),
+            load: answer.load.iter().flat_map(crate::zone::load::problems).collect(),
             interruption: answer.interruption.as_ref().map(|i| InterruptionView {
                 on: i.on,
                 since_millis: i.since_millis,
@@ -362,6 +366,7 @@ impl StatusView {
         lines.extend(self.partitioned_pairs.sentence());
         lines.extend(self.interruption.as_ref().map(InterruptionView::sentence));
         lines.extend(self.remirror_limit.as_ref().map(LimitView::sentence));
+        lines.extend(self.load.iter().cloned());
         lines
     }
 

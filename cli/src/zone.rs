@@ -1,14 +1,20 @@
-//! `ashlar zone`: lists the zones of a region, as the member that answers sees them.
+//! `ashlar zone`: lists the zones of a region, shows their load, and isolates them.
 
 use ashlar_proto::v1;
 use clap::Subcommand;
 use serde::Serialize;
 
+use crate::completion;
 use crate::connect;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::process;
 use crate::render::{Renderer, Show, columns};
+use crate::throttle::ThrottleTerms;
+
+mod isolate;
+pub(crate) mod load;
+pub(crate) mod names;
 
 /// Commands for zones.
 #[derive(Debug, Subcommand)]
@@ -16,6 +22,32 @@ pub(crate) enum ZonesCommand {
     /// List the zones of the region.
     #[command(alias = "ls")]
     List,
+    /// Show the calls that a zone's leader has admitted and shed, and who makes most.
+    Load {
+        /// Zone (default: that of the first member to respond).
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+    },
+    /// Cut a zone off from the regional API; its volumes keep working.
+    ///
+    /// Other zones no longer forward calls to it or wait for it. It creates, changes and deletes no volumes. Its own
+    /// members still serve attach, detach and reads. The zone need not answer for this command.
+    Isolate {
+        /// The zone.
+        #[arg(value_name = "ZONE", add = completion::zones())]
+        name: String,
+        #[command(flatten)]
+        terms: ThrottleTerms,
+    },
+    /// End the isolation of a zone.
+    Rejoin {
+        /// The zone.
+        #[arg(value_name = "ZONE", add = completion::zones())]
+        name: String,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 /// Runs the command.
@@ -23,14 +55,29 @@ pub(crate) enum ZonesCommand {
 /// # Errors
 /// If no member answers.
 pub(crate) fn run(
-    command: &ZonesCommand,
+    command: ZonesCommand,
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
+    let control = connect::find(global)?;
     match command {
+        ZonesCommand::Isolate { name, terms } => isolate::isolate(control, name, &terms, output),
+        ZonesCommand::Rejoin { name, dry_run } => isolate::rejoin(control, name, dry_run, output),
+        ZonesCommand::Load { zone } => {
+            let what = "show the load of a zone";
+            let status = control.ask(
+                what,
+                &v1::GetStatusRequest { zone: control.meant(zone)?, ..Default::default() },
+            )?;
+            let too_old = || {
+                Failure::new(FailureKind::Conflict, what)
+                    .because("its members run an earlier release")
+            };
+            output.show(&load::ZoneLoadView::new(status.zone, status.load.ok_or_else(too_old)?))
+        }
         ZonesCommand::List => {
-            let answer = connect::find(global)?.zones()?;
+            let answer = control.zones()?;
             output.show(&ZoneList { zones: answer.zones.into_iter().map(ZoneView::from).collect() })
         }
     }

@@ -25,6 +25,8 @@ use tonic::{Code, Status};
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Timeout per member for a call that needs no other node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// How long a call is retried that another member could serve, or the end of an election in another zone.
+const ZONE_BACK_WITHIN: Duration = Duration::from_secs(2);
 /// Minimum remaining time for a retry. With less, it would time out and hide the last member's error.
 const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(500);
 
@@ -391,7 +393,12 @@ impl ControlPlane {
         // A member that is down must not hide what another one answered.
         let mut answered = None;
         let may_ask_next = |failed: &FailedTry<'_>| {
-            if failed.status.and_then(ApiError::from_status).is_some() {
+            if let Some(error) = failed.status.and_then(ApiError::from_status) {
+                let needs_user =
+                    ["volume_ids", "isolated"].iter().any(|key| error.metadata.contains_key(*key));
+                if needs_user && within.saturating_sub(failed.left) >= ZONE_BACK_WITHIN {
+                    return false;
+                }
                 answered = Some(failed.to_string());
             }
             failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
@@ -421,15 +428,17 @@ fn client(members: Vec<MemberChannel>) -> ControlPlaneClient {
 
 /// Whether a call that failed with this status is worth retrying, on another member or later on the same one.
 fn is_worth_retrying(status: &Status, left: Duration) -> bool {
-    let is_throttled =
-        || ApiError::from_status(status).is_some_and(|error| error.reason == Reason::Throttled);
+    let passes = || {
+        ApiError::from_status(status)
+            .is_some_and(|error| error.reason == Reason::Throttled || error.awaits_reclaim())
+    };
     match status.code() {
         // A member that exits breaks the connection, which can produce several codes.
         _ if is_broken(status) => true,
         Code::Unavailable | Code::Cancelled | Code::Unknown => true,
         // This attempt had only part of the time, and the retry is the same call.
         Code::DeadlineExceeded => left > RETRY_TIME_LEFT_MIN,
-        Code::ResourceExhausted => is_throttled(),
+        Code::ResourceExhausted => passes(),
         _ => false,
     }
 }

@@ -7,11 +7,14 @@ use crate::admission::CallAdmission;
 use crate::conventions::DEADLINE_DEFAULT;
 use crate::errors::api_error;
 use crate::hop::Hop;
-use crate::machine::MemberHandle;
+use crate::machine::{MemberHandle, now};
 use crate::methods::{Reply, Request, send};
+use crate::pipeline::CallContext;
 use crate::region::is_unanswered;
 use crate::server::endpoint;
 use crate::watch::{self, WatchMessage, WatchRequest};
+use ashlar_controlplane_core::admission::queues::CallTicket;
+use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::client::{explain_unknown_call, is_broken};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -24,17 +27,19 @@ use tonic::{Code, Status};
 
 /// How long to wait for a leader change before retrying a call.
 pub const LEADER_POLL: Duration = Duration::from_millis(100);
-/// Maximum cached connections to members: twice the maximum number of members.
-const CACHED_CHANNELS_MAX: usize = 16;
+/// Maximum cached connections: for twice the maximum number of members.
+const CACHED_CHANNELS_MAX: usize = 16 * CallClass::ALL.len();
+/// Opening a watch sends about as much as a status.
+const WATCH_COST: u32 = 16;
 
 /// Answers calls for the local zone.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalCalls {
     member: MemberHandle,
     reach: Arc<dyn Connector>,
-    /// Connections to members by address, made when they are first used.
-    others: Arc<Mutex<BTreeMap<String, Channel>>>,
-    admission: Arc<CallAdmission>,
+    /// Connections to members by address. Each class has its own, so that an attach does not wait behind lists.
+    others: Arc<Mutex<BTreeMap<(String, CallClass), Channel>>>,
+    pub(crate) admission: Arc<CallAdmission>,
 }
 
 impl LocalCalls {
@@ -47,35 +52,52 @@ impl LocalCalls {
         &self.member
     }
 
-    /// Gets a reply before `until`, from this member or from the leader. A call that `is_forwarded`
-    /// by another member is answered here or refused.
+    /// Asks the own member when it is the call's turn. A follower answers at once, so only the leader's queues fill,
+    /// and they see all callers of the zone.
+    async fn ask_member(
+        &self,
+        request: &Request,
+        context: &CallContext,
+    ) -> Result<Reply, ApiError> {
+        let caller = || context.caller.clone();
+        let _turn =
+            self.admission.turn(request.ticket(caller(), now().time + context.left())).await?;
+        let mut reply = self.member.call(request.clone(), caller(), context.left()).await?;
+        if let Reply::GetStatus(status) = &mut reply {
+            status.load.get_or_insert_default().classes = self.admission.load();
+        }
+        Ok(reply)
+    }
+
+    /// Gets a reply in time, from this member or from the leader. A call that a follower has forwarded is answered here
+    /// or refused.
     pub(crate) async fn answer(
         &self,
         request: Request,
-        until: Instant,
-        is_forwarded: bool,
+        context: &CallContext,
     ) -> Result<Reply, Status> {
-        let _place = self.admission.call(request.properties().cost)?;
-        let had = until.saturating_duration_since(Instant::now());
+        let _place =
+            self.admission.call(request.properties().class).map_err(api_error::jittered)?;
+        let (until, had) = (context.until, context.left());
+        let is_forwarded = context.hop == Some(Hop::Leader);
         let mut leadership = self.member.leadership();
         loop {
             // Only changes from here on count.
             leadership.mark_unchanged();
-            let left = until.saturating_duration_since(Instant::now());
-            let error = match self.member.call(request.clone(), left).await {
+            let error = match self.ask_member(&request, context).await {
                 Ok(reply) => return Ok(reply),
-                Err(error) => error,
+                Err(error) => api_error::jittered(error),
             };
             let again = match error.reason {
                 Reason::NotLeader if !is_forwarded => {
-                    match self.forward(&error, &request, until).await {
+                    match self.forward(&error, &request, context).await {
                         Some(Ok(reply)) => return Ok(reply),
                         Some(Err(status)) => check_safe_to_retry(&status, &request)
                             .map(|()| prefer_leader_error(status, error)),
                         None => Ok(error.into()),
                     }
                 }
-                Reason::NoQuorum | Reason::InsufficientVolumeCapacity if !is_forwarded => {
+                Reason::NoQuorum if !is_forwarded => {
                     let status = error.to_status();
                     check_safe_to_retry(&status, &request).map(|()| status)
                 }
@@ -90,29 +112,39 @@ impl LocalCalls {
         }
     }
 
-    /// Serves a watch if this member is the leader, otherwise proxies the leader's. The watch must be open by `until`.
+    /// Serves a watch if this member is the leader, otherwise proxies the leader's.
     pub(crate) async fn watch<W: WatchRequest>(
         &self,
         watch: W,
-        until: Instant,
-        is_forwarded: bool,
+        context: &CallContext,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
+        let (CallContext { caller, hop, until }, class) = (context.clone(), CallClass::Describe);
         let mut leadership = self.member.leadership();
         loop {
             let known = *leadership.borrow_and_update();
             if known.serving {
-                return watch::serve(watch, &self.member, &self.admission);
+                let ticket = CallTicket {
+                    caller,
+                    class,
+                    cost: WATCH_COST,
+                    deadline: now().time + context.left(),
+                };
+                let turn = self.admission.turn(ticket).await.map_err(api_error::jittered)?;
+                return watch::serve(watch, &self.member, &self.admission, Some(turn));
             }
-            if is_forwarded {
+            if hop == Some(Hop::Leader) {
                 return Err(api_error::watch_interrupted().into());
             }
             let address =
                 known.leader.and_then(|id| self.member.members().addresses.get(&id).cloned());
-            let way = address.and_then(|address| self.channel_to(&address));
+            let way = address.and_then(|address| self.channel_to(&address, class));
             let left = until.saturating_duration_since(Instant::now());
             if let Some(channel) = way {
-                match timeout(left, Hop::Leader.send(watch.clone(), channel, DEADLINE_DEFAULT))
-                    .await
+                match timeout(
+                    left,
+                    Hop::Leader.send(watch.clone(), &caller, channel, DEADLINE_DEFAULT),
+                )
+                .await
                 {
                     Ok(Ok(news)) => return Ok(watch::proxy_stream(news)),
                     Ok(Err(status)) if status.code() == Code::Unimplemented => {
@@ -132,16 +164,16 @@ impl LocalCalls {
     }
 
     /// The cached connection to a member.
-    fn channel_to(&self, address: &str) -> Option<Channel> {
+    fn channel_to(&self, address: &str, class: CallClass) -> Option<Channel> {
         let mut others = self.others.lock().ok()?;
-        if let Some(channel) = others.get(address) {
+        if let Some(channel) = others.get(&(address.to_owned(), class)) {
             return Some(channel.clone());
         }
         let channel = self.reach.way(&endpoint(address).ok()?);
         if others.len() >= CACHED_CHANNELS_MAX {
             others.clear();
         }
-        others.insert(address.to_owned(), channel.clone());
+        others.insert((address.to_owned(), class), channel.clone());
         Some(channel)
     }
 
@@ -150,12 +182,12 @@ impl LocalCalls {
         &self,
         error: &ApiError,
         request: &Request,
-        until: Instant,
+        context: &CallContext,
     ) -> Option<Result<Reply, Status>> {
         let address = error.metadata.get("leader_address")?;
-        let channel = self.channel_to(address)?;
-        let left = until.saturating_duration_since(Instant::now());
-        let answer = send(channel, request.clone(), left, Hop::Leader).await;
+        let channel = self.channel_to(address, request.properties().class)?;
+        let answer =
+            send(channel, request.clone(), context.left(), (Hop::Leader, &context.caller)).await;
         Some(
             answer.map_err(|status| {
                 explain_unknown_call(status, &format!("the leader at {address}"))
@@ -187,7 +219,8 @@ fn named(status: Status, request: &Request, had: Duration) -> Status {
 
 /// Whether a retry, at another member or later at this one, may succeed.
 pub(crate) fn is_worth_retrying(status: &Status) -> bool {
-    ApiError::from_status(status).is_none_or(|error| error.is_transient())
+    ApiError::from_status(status)
+        .is_none_or(|error| error.is_transient() && error.reason != Reason::Throttled)
 }
 
 /// Checks that a call that failed this way is safe to retry.
@@ -200,7 +233,6 @@ pub fn check_safe_to_retry(status: &Status, request: &Request) -> Result<(), Sta
         Some(error) => match error.reason {
             Reason::NotLeader | Reason::ShuttingDown => true,
             Reason::NoQuorum => request.is_repeatable() || !error.metadata.contains_key("outcome"),
-            Reason::InsufficientVolumeCapacity => error.awaits_reclaim(),
             _ => false,
         },
         // The connection broke: whether the leader acted is unknown. gRPC has several codes for that.
@@ -226,28 +258,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_has_1024_calls_at_a_time_and_throttles_others_at_once() {
+    async fn a_member_has_4096_calls_of_a_class_and_throttles_others_at_once() {
         let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
         let until = Instant::now() + Duration::from_secs(60);
-        let ask = || {
-            let request = Request::ListNodes(v1::ListNodesRequest::default());
-            Box::pin(calls.answer(request, until, false))
-        };
-        // Each of them waits for a leader.
-        let mut waiting: Vec<_> = (0..1_024).map(|_| ask()).collect();
-        assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
-        assert_eq!(reason(&ask().await.unwrap_err()), Reason::Throttled);
-        let forwarded = calls.answer(Request::ListNodes(Default::default()), until, true);
-        assert_eq!(reason(&forwarded.await.unwrap_err()), Reason::Throttled);
-        drop(waiting.pop());
-        assert!(ask().now_or_never().is_none(), "one has ended, and left its place");
+        let context = CallContext { caller: Default::default(), hop: None, until };
+        let list = || calls.answer(Request::ListNodes(Default::default()), &context);
+        let mut places: Vec<_> =
+            (0..4_096).map(|_| calls.admission.call(CallClass::Describe).unwrap()).collect();
+        assert_eq!(reason(&list().await.unwrap_err()), Reason::Throttled);
+        let lookup = calls.answer(Request::GetVolume(Default::default()), &context);
+        assert!(lookup.now_or_never().is_none(), "another class waits for a leader");
+        drop(places.pop());
+        assert!(list().now_or_never().is_none(), "one has ended, and left its place");
     }
 
     #[tokio::test]
     async fn a_member_has_256_watchers_and_throttles_others_at_once() {
         let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
-        let watch =
-            || watch::serve(v1::WatchNodesRequest::default(), &calls.member, &calls.admission);
+        let watch = || {
+            watch::serve(v1::WatchNodesRequest::default(), &calls.member, &calls.admission, None)
+        };
         // No task runs meanwhile, so no watch has failed with "not leader" yet.
         let watchers: Vec<_> = (0..256).map(|_| watch().unwrap()).collect();
         let Err(refused) = watch() else { panic!("one more is served") };
@@ -284,7 +314,7 @@ mod tests {
         assert!(check_safe_to_retry(&unknown, &create("")).is_err());
         assert!(check_safe_to_retry(&api_error::no_quorum().to_status(), &create("")).is_ok());
         let full = |error: ApiError| check_safe_to_retry(&error.to_status(), &create(""));
-        assert!(full(api_error::space_being_reclaimed(&[NodeId(1)])).is_ok());
+        assert!(full(api_error::space_being_reclaimed(&[NodeId(1)])).is_err(), "the caller waits");
         assert!(full(ApiError::new(Reason::InsufficientVolumeCapacity, "it is full")).is_err());
         let broken = Status::unavailable("connection reset");
         assert!(check_safe_to_retry(&broken, &create("t")).is_ok());

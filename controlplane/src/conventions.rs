@@ -99,7 +99,12 @@ impl ReadMask {
 
 /// Admits a watch, or a call that this member answers at once, and returns its timeout.
 pub(crate) fn admit_read<M>(metadata: &MetadataMap, _request: &M) -> Result<Duration, ApiError> {
-    Ok(cut(requested_timeout(metadata), CallClass::Describe))
+    Ok(timeout_of(metadata, CallClass::Describe))
+}
+
+/// The timeout of a call whose body is not known yet.
+pub(crate) fn timeout_of(metadata: &MetadataMap, class: CallClass) -> Duration {
+    cut(requested_timeout(metadata), class)
 }
 
 fn within(requested: Option<Duration>, request: &Request) -> Duration {

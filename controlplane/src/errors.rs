@@ -141,8 +141,8 @@ pub(crate) mod api_error {
     pub(crate) fn too_many_calls(wait_millis: u64) -> ApiError {
         let minutes = wait_millis.div_ceil(60_000);
         let text = format!(
-            "a zone accepts at most {TOKENS_MAX} mutating calls in 24 hours, and no volume create \
-             or grow after {TOKENS_FOR_VOLUMES_MAX} of them; retry in {minutes} min"
+            "below feature level 3 a zone accepts at most {TOKENS_MAX} mutating calls in 24 hours, and no volume \
+             create or grow after {TOKENS_FOR_VOLUMES_MAX} of them; run `ashlar upgrade finalize`, or retry in {minutes} min"
         );
         ApiError::new(Reason::Throttled, text)
             .retry_after(Duration::from_secs(wait_millis.div_ceil(1_000)))
@@ -220,13 +220,13 @@ pub(crate) mod api_error {
     /// A volume was found by its name, but not all zones answered.
     pub(crate) fn name_may_be_ambiguous(
         name: &str,
-        id: &str,
+        (id, command): (&str, &str),
         missing: &[v1::UnreachableZone],
     ) -> ApiError {
         let zones = zone_names(missing);
         let text = format!(
             "zone {zones} does not answer and may also have a volume {name:?}; an irreversible \
-             call needs the id: {id}"
+             call needs the zone ({command}) or the id: {id}"
         );
         missing_zones(text, zones).with("volume_ids", id)
     }
@@ -255,7 +255,26 @@ pub(crate) mod api_error {
 
     /// Adds jitter, so that many callers do not retry at the same time.
     fn spread(least: Duration) -> Duration {
-        bulkhead::spread(least, SeededRng::system().next_u64())
+        let wait = bulkhead::spread(least, SeededRng::system().next_u64());
+        Duration::new(wait.as_secs(), wait.subsec_millis() * 1_000_000)
+    }
+
+    /// The same for the retry-after of an error. The member does not do this itself, as it must be deterministic.
+    pub(crate) fn jittered(mut error: ApiError) -> ApiError {
+        let short = |wait: Duration| wait.min(Duration::from_secs(5));
+        error.retry_after = error.retry_after.map(|wait| wait - short(wait) + spread(short(wait)));
+        error
+    }
+
+    /// An operator has cut a zone off from the regional API.
+    pub(crate) fn zone_isolated(zone: ZoneId) -> ApiError {
+        let text = format!(
+            "an operator has isolated zone {zone}: its volumes keep working, and its own members serve attach, \
+             detach and reads; `ashlar zone rejoin {zone}` ends that"
+        );
+        ApiError::new(Reason::ZoneUnreachable, text)
+            .with("isolated", zone.to_string())
+            .retry_after(Duration::from_secs(5))
     }
 
     /// A field that is wrong.

@@ -1,5 +1,7 @@
 //! The header that marks a call which one member forwards to another.
 
+use ashlar_controlplane_core::admission::caller::CallerId;
+use ashlar_proto::caller::CALLER_HEADER;
 use ashlar_proto::deadline::DefaultDeadline;
 use ashlar_proto::rpc::Rpc;
 use std::time::Duration;
@@ -36,11 +38,15 @@ impl Hop {
     pub(crate) async fn send<R: Rpc>(
         self,
         message: R,
+        caller: &CallerId,
         channel: Channel,
         left: Duration,
     ) -> Result<R::Reply, Status> {
         let mut request = Request::new(message);
         request.metadata_mut().insert(self.header(), MetadataValue::from_static("1"));
+        if let Ok(caller) = caller.0.parse() {
+            request.metadata_mut().insert(CALLER_HEADER, caller);
+        }
         Ok(R::send_with(request, DefaultDeadline(left).on(channel)).await?.into_inner())
     }
 }

@@ -16,6 +16,7 @@ use crate::member::{
 use crate::notice::RaftWakeup;
 use crate::probe::Probe;
 use crate::raft_thread::{PeerQueues, RaftThread};
+use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_proto::reason::{ApiError, Reason};
@@ -70,7 +71,7 @@ type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
 /// What the thread receives.
 enum MemberEvent {
     Input(MemberInput),
-    Call(Request, Time, ReplySender),
+    Call(Request, CallerId, Time, ReplySender),
     NodeOpened(SessionKey, Registration, NodeDetails, NodeSender),
     /// The Raft thread has output for the member.
     Raft,
@@ -177,10 +178,15 @@ impl MemberHandle {
     }
 
     /// Makes a call. The reply comes before `within` has passed, or is a deadline error.
-    pub(crate) async fn call(&self, request: Request, within: Duration) -> Result<Reply, ApiError> {
+    pub(crate) async fn call(
+        &self,
+        request: Request,
+        caller: CallerId,
+        within: Duration,
+    ) -> Result<Reply, ApiError> {
         let (sender, answer) = oneshot::channel();
         let deadline = now().time + within;
-        self.send(MemberEvent::Call(request, deadline, sender))?;
+        self.send(MemberEvent::Call(request, caller, deadline, sender))?;
         let answer = answer.await.unwrap_or_else(|_| Err(shutting_down()));
         answer.map(MemberReply::finish)
     }
@@ -232,7 +238,7 @@ fn shutting_down() -> ApiError {
     ApiError::new(Reason::ShuttingDown, "this member is shutting down; try another one")
 }
 
-fn now() -> Now {
+pub(crate) fn now() -> Now {
     let clock = SystemClock;
     Now { time: Time::from_nanos(clock.now_nanos()), wall_millis: clock.wall_millis() }
 }
@@ -373,7 +379,11 @@ impl MemberLoop {
         let (mut events, mut inputs, mut outputs) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             let next_tick = last_tick + self.tick_interval();
-            let wait = next_tick.since(now().time);
+            let wait = if self.member.has_ready_calls() {
+                Duration::ZERO
+            } else {
+                next_tick.since(now().time)
+            };
             let mut is_running = inbox.next(wait, &mut events).await;
             for event in events.drain(..) {
                 is_running &= self.take(event, &mut inputs);
@@ -415,11 +425,11 @@ impl MemberLoop {
                 }
                 inputs.push(input);
             }
-            MemberEvent::Call(request, deadline, answer) => {
+            MemberEvent::Call(request, caller, deadline, answer) => {
                 let call = CallId(self.next_call);
                 self.next_call += 1;
                 self.calls.insert(call, answer);
-                inputs.push(MemberInput::Call { call, request, deadline });
+                inputs.push(MemberInput::Call { call, caller, request, deadline });
             }
             MemberEvent::NodeOpened(session, registration, details, sender) => {
                 self.nodes.insert(session, sender);

@@ -16,6 +16,7 @@
 
 mod attachments;
 mod calls;
+mod catalogue;
 mod drain;
 mod due;
 mod erasing;
@@ -24,6 +25,7 @@ mod identity;
 mod key;
 mod leader;
 mod limit;
+mod load;
 mod maps;
 mod members;
 mod place;
@@ -41,11 +43,13 @@ mod sessions;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod throttles;
 mod upgrade;
 mod view;
 mod volumes;
 
 use crate::errors::api_error;
+use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
 use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::observe::ProbeResult;
@@ -67,7 +71,7 @@ use ashlar_zone_raft::{CommittedEntry, DriverError, RaftOptions, StorageError};
 use bytes::Bytes;
 use leader::LeaderState;
 use raft::{LogSize, RaftRole};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -148,6 +152,8 @@ pub enum MemberInput {
     Call {
         /// Comes back in [`MemberOutput::Answer`], exactly once.
         call: CallId,
+        /// Who it is.
+        caller: CallerId,
         /// What it asks for.
         request: Request,
         /// When the caller stops waiting.
@@ -367,6 +373,12 @@ pub struct Member {
     clock: CommandClock,
     /// Bounds the staleness of the state.
     known: reads::KnownCommitted,
+    /// Calls that may be answered from the state, once a turn has time for them.
+    ready: VecDeque<reads::WaitingCall>,
+    /// The volumes as lists show them, if somebody has asked lately.
+    catalogue: Option<catalogue::VolumeCatalogue>,
+    /// By the id of the throttle.
+    throttle_meters: BTreeMap<String, load::ThrottleMeter>,
     /// The states published to watchers.
     watched: published::PublishedStates,
     /// The addresses of members have to be announced.
@@ -437,8 +449,8 @@ impl Member {
             }
             MemberInput::Watched => self.on_watched(now),
             MemberInput::PeerUnreachable { peer } => self.raft.report_unreachable(peer),
-            MemberInput::Call { call, request, deadline } => {
-                self.on_call(now, (call, deadline), request, out);
+            MemberInput::Call { call, caller, request, deadline } => {
+                self.on_call(now, (call, deadline), &caller, request, out);
             }
             MemberInput::NodeOpened { session, registration } => {
                 self.on_node_opened(now, session, registration, NodeDetails::default(), out);
@@ -473,6 +485,7 @@ impl Member {
             lead.seen.on_tick(now.time);
             lead.plan_due = true;
         }
+        let mut read_budget = reads::COST_PER_TURN;
         for _ in 0..ROUNDS_MAX {
             self.begin_leadership_check();
             let raft = self.raft.settle()?;
@@ -487,8 +500,9 @@ impl Member {
             self.apply_all(now, raft.committed, out)?;
             self.check_own_level()?;
             self.track_raft_role(now, out);
-            let answered = self.answer_confirmed_calls(now, raft.confirmed, out);
-            if !self.plan_and_propose(now, out) && !answered {
+            let confirmed = self.note_confirmed(raft.confirmed);
+            let proposed = self.plan_and_propose(now, out);
+            if !self.answer_ready_calls(now, &mut read_budget, out) && !proposed && !confirmed {
                 break;
             }
         }
@@ -534,6 +548,8 @@ impl Member {
                 self.changes += applied.changed.len();
                 self.draft.iter_mut().for_each(|draft| draft.on_changed(&applied.changed));
                 self.note_for_watchers(index, &applied.changed);
+                self.note_for_catalogue(&applied.changed);
+                self.note_changed_throttles(now, &applied.changed);
                 let is_member = |key: &Key| matches!(key, Key::Member(_) | Key::ZoneKey);
                 self.members_due |= applied.changed.iter().any(is_member);
                 changed = union(changed, self.on_applied(now, (index, term), applied, out));
@@ -617,6 +633,7 @@ impl Member {
         let leadership = (leader, self.is_serving());
         if self.reported_leadership != Some(leadership) {
             self.reported_leadership = Some(leadership);
+            self.catalogue = None;
             out.push(MemberOutput::Leader { leader: leadership.0, serving: leadership.1 });
         }
     }

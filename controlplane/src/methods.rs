@@ -15,9 +15,12 @@ use crate::member::{CallStep, Member, Now};
 use crate::pipeline;
 use crate::region::Gateway;
 use crate::watch::WatchMessage;
+use ashlar_controlplane_core::admission::caller::CallerId;
+use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_types::Time;
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -28,9 +31,9 @@ pub(crate) struct CallProperties<'a> {
     pub(crate) name: &'static str,
     pub(crate) kind: CallKind<'a>,
     pub(crate) target: TargetZone<'a>,
-    /// Decides its longest timeout, and its bulkhead when it goes to another zone.
+    /// Decides its queue, its longest timeout, and its bulkhead when it goes to another zone.
     pub(crate) class: CallClass,
-    /// The places that it takes while it is in flight (`admission.rs`).
+    /// Its work, relative to the read of one volume.
     pub(crate) cost: u32,
     pub(crate) permission: Permission,
 }
@@ -119,6 +122,13 @@ impl Request {
         self.consistency() == Some(v1::Consistency::Stale)
     }
 
+    /// What admission needs to know of the call.
+    #[must_use]
+    pub fn ticket(&self, caller: CallerId, deadline: Time) -> CallTicket {
+        let CallProperties { class, cost, .. } = self.properties();
+        CallTicket { caller, class, cost, deadline }
+    }
+
     /// Whether the call is idempotent.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
@@ -191,6 +201,10 @@ macro_rules! calls {
         #[allow(missing_docs, reason = "each is the response message of the call with that name")]
         pub enum Reply { $($($call(v1::$out),)*)* }
 
+        /// Name, class and cost of each call.
+        pub(crate) const CALLS: &[(&str, CallClass, u32)] =
+            &[$($((stringify!($call), CallClass::$class, $cost),)*)*];
+
         /// Identifies a mutation in the hash that binds a client token to its request. The hashes are in the zone's
         /// log, so a number must never be changed or reused.
         #[derive(Clone, Copy, Debug)]
@@ -203,7 +217,7 @@ macro_rules! calls {
                     $($(Self::$call($request) => CallProperties {
                         kind: $kind,
                         target: $target,
-                        name: stringify!($method),
+                        name: stringify!($call),
                         class: CallClass::$class,
                         cost: $cost,
                         permission: Permission::$permission,
@@ -240,11 +254,11 @@ macro_rules! calls {
             channel: Channel,
             request: Request,
             left: Duration,
-            hop: Hop,
+            (hop, caller): (Hop, &CallerId),
         ) -> Result<Reply, Status> {
             match request {
                 $($(Request::$call(message) => {
-                    hop.send(message, channel, left).await.map(Reply::$call)
+                    hop.send(message, caller, channel, left).await.map(Reply::$call)
                 })*)*
             }
         }
@@ -303,13 +317,13 @@ calls! {
         list_volumes: ListVolumes(request: ListVolumesRequest) -> ListVolumesResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrAll(&request.zone),
-            class: Describe, cost: 1, permission: View,
+            class: Describe, cost: 4, permission: View,
             revision_field: revisions,
         }
         get_volume: GetVolume(request: GetVolumeRequest) -> GetVolumeResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },
-            class: Describe, cost: 1, permission: View,
+            class: Lookup, cost: 1, permission: View,
             revision_field: revision,
         }
         attach_volume: AttachVolume(request: AttachVolumeRequest) -> AttachVolumeResponse {
@@ -329,7 +343,7 @@ calls! {
                 name: &request.volume,
                 irreversible: request.force && !request.dry_run,
             },
-            class: Attach, cost: 1, permission: Attach,
+            class: Detach, cost: 1, permission: Attach,
             revision_field: revision,
         }
         get_volume_map: GetVolumeMap(request: GetVolumeMapRequest) -> GetVolumeMapResponse {
@@ -342,14 +356,14 @@ calls! {
             kind: CallKind::Change(&request.client_token),
             token_number: 7,
             target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
         acknowledge_risk: AcknowledgeRisk(request: AcknowledgeRiskRequest) -> AcknowledgeRiskResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 8,
             target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
     }
@@ -361,86 +375,112 @@ calls! {
         get_status: GetStatus(request: GetStatusRequest) -> GetStatusResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            class: Describe, cost: 1, permission: View,
+            class: Describe, cost: 16, permission: View,
             revision_field: revision,
         }
         list_nodes: ListNodes(request: ListNodesRequest) -> ListNodesResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrAll(&request.zone),
-            class: Describe, cost: 1, permission: View,
+            class: Describe, cost: 2, permission: View,
             revision_field: revisions,
         }
         explain_placement: ExplainPlacement(request: ExplainPlacementRequest)
             -> ExplainPlacementResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::volume_or_zone(&request.volume, &request.zone),
-            class: Describe, cost: 1, permission: View,
+            class: Describe, cost: 4, permission: View,
             revision_field: revision,
         }
         list_remirrors: ListRemirrors(request: ListRemirrorsRequest) -> ListRemirrorsResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::volume_or_zone(&request.volume, &request.zone),
-            class: Describe, cost: 1, permission: View,
+            class: Describe, cost: 4, permission: View,
             revision_field: revision,
         }
         limit_remirrors: LimitRemirrors(request: LimitRemirrorsRequest) -> LimitRemirrorsResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 12,
             target: TargetZone::NamedZone(&request.zone),
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        set_throttle: SetThrottle(request: SetThrottleRequest) -> SetThrottleResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 13,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        list_throttles: ListThrottles(request: ListThrottlesRequest) -> ListThrottlesResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Operate, cost: 1, permission: View,
+            revision_field: revision,
+        }
+        clear_throttles: ClearThrottles(request: ClearThrottlesRequest) -> ClearThrottlesResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 14,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
         drain_node: DrainNode(request: DrainNodeRequest) -> DrainNodeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 9,
             target: TargetZone::NamedZone(&request.zone),
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
         remove_node: RemoveNode(request: RemoveNodeRequest) -> RemoveNodeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 11,
             target: TargetZone::NamedZone(&request.zone),
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
         finalize_upgrade: FinalizeUpgrade(request: FinalizeUpgradeRequest) -> FinalizeUpgradeResponse {
             kind: CallKind::Change(&request.client_token),
             target: TargetZone::NamedZone(&request.zone),
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
         list_members: ListMembers(request: ListMembersRequest) -> ListMembersResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            class: Describe, cost: 1, permission: View,
+            class: Lookup, cost: 1, permission: View,
             revision_field: revision,
         }
         add_member: AddMember(request: AddMemberRequest) -> AddMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 5,
             target: TargetZone::NamedZone(&request.zone),
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
         remove_member: RemoveMember(request: RemoveMemberRequest) -> RemoveMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 6,
             target: TargetZone::NamedZone(&request.zone),
-            class: Change, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        transfer_leader: TransferLeader(request: TransferLeaderRequest) -> TransferLeaderResponse {
+            kind: CallKind::Change(&request.client_token),
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
         join_member: JoinMember(_request: JoinMemberRequest) -> JoinMemberResponse {
             kind: CallKind::Report,
             target: TargetZone::Own,
-            class: Change, cost: 1, permission: Member,
+            class: Operate, cost: 1, permission: Member,
             revision_field: revision,
         }
         report_lost_member: ReportLostMember(_request: ReportLostMemberRequest)
             -> ReportLostMemberResponse {
             kind: CallKind::Report,
             target: TargetZone::Own,
-            class: Change, cost: 1, permission: Member,
+            class: Operate, cost: 1, permission: Member,
             revision_field: revision,
         }
     }

@@ -18,12 +18,13 @@ use crate::calls::LocalCalls;
 use crate::conventions::{self, ReadMask};
 use crate::errors::api_error;
 use crate::hop::Hop;
-use crate::machine::MemberHandle;
-use crate::methods::{CallProperties, Reply, Request};
+use crate::machine::{MemberHandle, now};
+use crate::methods::{CALLS, CallProperties, Reply, Request};
 use crate::pipeline::{self, CallContext};
 use crate::server::ServerError;
 use crate::watch::{self, WatchMessage, WatchRequest};
-use ashlar_controlplane_core::region::remote_calls::EACH_ZONE_WITHIN;
+use ashlar_controlplane_core::admission::queues::CallTicket;
+use ashlar_controlplane_core::region::remote_calls::{CallClass, EACH_ZONE_WITHIN};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -85,6 +86,33 @@ impl Gateway {
         })
     }
 
+    /// Sheds a call by its method and headers, before its body is decoded. Only the body says whether a call is for another
+    /// zone, so a call that may be is shed after decoding.
+    pub(crate) fn shed_early<B>(
+        &self,
+        method: &str,
+        request: &tonic::Request<B>,
+    ) -> Result<(), ApiError> {
+        let (metadata, row) = (request.metadata(), CALLS.iter().find(|(name, ..)| *name == method));
+        let is_local = self.others.is_empty() || Hop::made(metadata).is_some();
+        let Some(&(_, class, cost)) = row.filter(|_| is_local) else { return Ok(()) };
+        let caller = pipeline::identify(metadata, request.remote_addr());
+        let deadline = now().time + conventions::timeout_of(metadata, class);
+        self.own
+            .admission
+            .check(&CallTicket { caller, class, cost, deadline })
+            .map_err(api_error::jittered)
+    }
+
+    /// Refuses to forward a call to an isolated zone. Operators' calls pass, so that any member can end the isolation.
+    fn check_isolation(&self, zone: ZoneId, class: CallClass) -> Result<(), ApiError> {
+        if class != CallClass::Operate && self.own.member().members().isolated_zones.contains(&zone)
+        {
+            return Err(api_error::jittered(api_error::zone_isolated(zone)));
+        }
+        Ok(())
+    }
+
     /// Gets the reply of the zone that the call is for.
     pub(crate) async fn answer(&self, request: tonic::Request<Request>) -> Result<Reply, Status> {
         let CallProperties { name, permission, .. } = request.get_ref().properties();
@@ -97,38 +125,37 @@ impl Gateway {
         Ok(pipeline::run(name, permission, request, conventions::admit, route).await?.into_inner())
     }
 
-    async fn route_call(
-        &self,
-        CallContext { hop, until }: CallContext,
-        request: Request,
-    ) -> Result<Reply, Status> {
+    async fn route_call(&self, context: CallContext, request: Request) -> Result<Reply, Status> {
         let is_other = |zone: &ZoneId| self.others.contains_key(zone);
-        let is_alone = hop.is_some() || self.others.is_empty();
+        let is_alone = context.hop.is_some() || self.others.is_empty();
         match route(&request, self.zone, is_alone, is_other).map_err(|wrong| {
             let known = self.names();
             wrong.to_error(self.zone, &known).to_status()
         })? {
-            CallRoute::Here => self.own.answer(request, until, hop == Some(Hop::Leader)).await,
-            CallRoute::Zone(zone) => self.call_zone(zone, request, until).await,
+            CallRoute::Here => self.own.answer(request, &context).await,
+            CallRoute::Zone(zone) => self.call_zone(zone, request, &context).await,
             CallRoute::Named(name) => {
-                self.go(FanOut::by_name(name, request, self.all()), until).await
+                self.go(FanOut::by_name(name, request, self.all()), &context).await
             }
-            CallRoute::Everywhere => self.go(FanOut::of_all(request, self.all()), until).await,
+            CallRoute::Everywhere => self.go(FanOut::of_all(request, self.all()), &context).await,
         }
     }
 
     /// Opens a watch in the zone that the request names.
     pub(crate) async fn watch<W: WatchRequest>(
         &self,
-        CallContext { hop, until }: CallContext,
+        context: CallContext,
         watch: W,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
         let named = watch.zone().to_owned();
-        let other = named.parse().ok().and_then(|zone: ZoneId| self.others.get(&zone));
-        let news = match other.filter(|_| hop.is_none()) {
-            Some(way) => way.watch(watch, until).await?,
+        let other = named.parse().ok().and_then(|zone: ZoneId| self.others.get_key_value(&zone));
+        let news = match other.filter(|_| context.hop.is_none()) {
+            Some((zone, way)) => {
+                self.check_isolation(*zone, CallClass::Describe)?;
+                way.watch(watch, context).await?
+            }
             None if named.is_empty() || named == self.zone.to_string() => {
-                self.own.watch(watch, until, hop == Some(Hop::Leader)).await?
+                self.own.watch(watch, &context).await?
             }
             None => {
                 return Err(RouteError::Unknown(named).to_error(self.zone, &self.names()).into());
@@ -138,14 +165,14 @@ impl Gateway {
     }
 
     /// Carries out a call to several zones, step by step.
-    async fn go(&self, mut asking: FanOut, until: Instant) -> Result<Reply, Status> {
+    async fn go(&self, mut asking: FanOut, context: &CallContext) -> Result<Reply, Status> {
         let mut step = asking.begin();
         loop {
             let parts = match step {
                 GatewayStep::Done(answered) => return answered,
-                GatewayStep::Each(requests) => self.call_zones(requests, until).await,
+                GatewayStep::Each(requests) => self.call_zones(requests, context).await,
                 GatewayStep::One(zone, request) => {
-                    vec![(zone, self.call_zone(zone, request, until).await)]
+                    vec![(zone, self.call_zone(zone, request, context).await)]
                 }
             };
             step = asking.heard(parts);
@@ -164,6 +191,11 @@ impl Gateway {
         let mut zones: BTreeMap<ZoneId, v1::Zone> =
             self.others.iter().map(|(zone, way)| (*zone, way.describe())).collect();
         zones.insert(self.zone, own);
+        for isolated in &self.own.member().members().isolated_zones {
+            if let Some(zone) = zones.get_mut(isolated) {
+                (zone.reachable, zone.cause) = (false, "an operator has isolated it".to_owned());
+            }
+        }
         v1::ListZonesResponse {
             zone: self.zone.to_string(),
             zones: zones.into_values().collect(),
@@ -193,26 +225,32 @@ impl Gateway {
         &self,
         zone: ZoneId,
         request: Request,
-        until: Instant,
+        context: &CallContext,
     ) -> Result<Reply, Status> {
         match self.others.get(&zone) {
-            Some(way) => way.call(request, until).await,
-            None => self.own.answer(request, until, false).await,
+            Some(way) => {
+                self.check_isolation(zone, request.properties().class)?;
+                way.call(request, context).await
+            }
+            None => self.own.answer(request, context).await,
         }
     }
 
     /// Calls several zones at once, each with a request of its own, and waits a bounded time for
     /// each.
-    async fn call_zones(&self, requests: Vec<(ZoneId, Request)>, until: Instant) -> Vec<ZoneCall> {
-        let now = Instant::now();
-        let left = until.saturating_duration_since(now);
-        let until = now + EACH_ZONE_WITHIN.min(left.mul_f32(0.75));
+    async fn call_zones(
+        &self,
+        requests: Vec<(ZoneId, Request)>,
+        context: &CallContext,
+    ) -> Vec<ZoneCall> {
+        let until = Instant::now() + EACH_ZONE_WITHIN.min(context.left().mul_f32(0.75));
+        let context = &CallContext { until, ..context.clone() };
         join_all(requests.into_iter().map(|(zone, request)| async move {
             // An election in this zone must not delay the replies of the others.
             if zone == self.zone && !self.has_leader() && !request.may_be_stale() {
                 return (zone, Err(api_error::no_quorum().into()));
             }
-            (zone, self.call_zone(zone, request, until).await)
+            (zone, self.call_zone(zone, request, context).await)
         }))
         .await
     }

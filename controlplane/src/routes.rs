@@ -2,6 +2,7 @@
 //!
 //! tonic's own router pulls in axum; a map is enough.
 
+use crate::region::Gateway;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,12 +16,18 @@ type RouteFuture = BoxFuture<http::Response<Body>, Infallible>;
 type Route = Arc<dyn Fn(http::Request<Body>) -> RouteFuture + Send + Sync>;
 
 /// The services by name.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Routes {
+    gateway: Gateway,
     routes: BTreeMap<&'static str, Route>,
 }
 
 impl Routes {
+    /// No services yet. The gateway sheds calls before a service decodes them.
+    pub(crate) const fn new(gateway: Gateway) -> Self {
+        Self { gateway, routes: BTreeMap::new() }
+    }
+
     /// With one more service.
     pub(crate) fn with<S>(mut self, service: S) -> Self
     where
@@ -49,6 +56,16 @@ impl Service<http::Request<Body>> for Routes {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> RouteFuture {
+        let (head, body) = request.into_parts();
+        let method = head.uri.path().split('/').nth(2).unwrap_or_default();
+        let bodiless = tonic::Request::from_http(http::Request::from_parts(head.clone(), ()));
+        if let Err(refusal) = self.gateway.shed_early(method, &bodiless) {
+            return Box::pin(async move {
+                discard(body).await;
+                Ok(with_plain_blanks(refusal.to_status().into_http()))
+            });
+        }
+        let request = http::Request::from_parts(head, body);
         let name = request.uri().path().split('/').nth(1).unwrap_or_default();
         match self.routes.get(name) {
             Some(route) => {
@@ -61,6 +78,14 @@ impl Service<http::Request<Body>> for Routes {
             }
         }
     }
+}
+
+/// An unread body resets its stream, and HTTP/2 closes a connection after many resets.
+async fn discard(mut body: Body) {
+    use tonic::codegen::Body as _;
+    while let Some(Ok(_)) =
+        std::future::poll_fn(|task| std::pin::Pin::new(&mut body).poll_frame(task)).await
+    {}
 }
 
 /// tonic encodes spaces in an error message as `%20`, which gRPC does not require. Python's client was seen to show

@@ -347,7 +347,7 @@ where
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     const MAX: usize = GRPC_MESSAGE_BYTES_MAX;
-    let routes = Routes::default()
+    let routes = Routes::new(gateway.clone())
         .with(health)
         .with(reflection().build_v1()?)
         .with(reflection().build_v1alpha()?)

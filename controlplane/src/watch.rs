@@ -6,7 +6,7 @@
 //! `calls.rs` and `region.rs` find the member that serves a watch; the members in between pass
 //! messages on.
 
-use crate::admission::CallAdmission;
+use crate::admission::{CallAdmission, CallTurn};
 use crate::errors::api_error;
 use crate::machine::MemberHandle;
 use crate::member::{MemberInput, PublishedZone, Revisioned};
@@ -218,13 +218,14 @@ pub(crate) fn until_stopped<T: Send + 'static>(
     Box::pin(futures::StreamExt::take_until(news, stop.cancelled_owned()).chain(last_word))
 }
 
-/// Serves a watch from this member, which is the leader.
+/// Serves a watch from this member, which is the leader. Its `turn` ends with the first messages.
 pub(crate) fn serve<W: WatchRequest>(
     watch: W,
     member: &MemberHandle,
     admission: &CallAdmission,
+    turn: Option<CallTurn>,
 ) -> Result<WatchMessage<W::WatchMessage>, Status> {
-    let place = admission.watch()?;
+    let place = admission.watch().map_err(api_error::jittered)?;
     let (sender, news) = mpsc::channel(BUFFER);
     // Reserves room for the final error, however full the buffer is by then.
     let last_word = sender.clone().try_reserve_owned();
@@ -232,7 +233,7 @@ pub(crate) fn serve<W: WatchRequest>(
         last_word.map_err(|_| Status::internal("a new watch buffer is already full"))?;
     let member = member.clone();
     let streaming = async move {
-        if let Err(WatchEnd::Failed(error)) = follow(&watch, &member, &Buffer(sender)).await {
+        if let Err(WatchEnd::Failed(error)) = follow(&watch, &member, &Buffer(sender), turn).await {
             last_word.send(Err(error.into()));
         }
         drop(place);
@@ -269,6 +270,7 @@ async fn follow<W: WatchRequest>(
     watch: &W,
     member: &MemberHandle,
     buffer: &Buffer<W::WatchMessage>,
+    mut turn: Option<CallTurn>,
 ) -> Result<Infallible, WatchEnd> {
     let mut published_zones = member.published_zones();
     let (began, from) = (Instant::now(), watch.begins_at());
@@ -302,6 +304,8 @@ async fn follow<W: WatchRequest>(
         } else if position.is_none() && began.elapsed() >= CAUGHT_UP_WITHIN {
             return Err(WatchEnd::Failed(api_error::revision_not_reached(from)));
         }
+        // A watcher that waits for a revision uses nothing meanwhile.
+        turn.take_if(|_| position.is_some() || from > 0);
         tokio::select! {
             changed = published_zones.changed() => if changed.is_err() {
                 return Err(WatchEnd::Failed(api_error::watch_interrupted()));

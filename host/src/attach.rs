@@ -112,12 +112,20 @@ pub fn folder(host: &Host, volume: &str) -> Result<PathBuf, Failure> {
     if let Some(folder) = daemon::find(root, volume) {
         return Ok(folder);
     }
-    let name = folder_name(volume).ok_or_else(|| {
+    let (zone, name) = volume.split_once('/').unwrap_or(("", volume));
+    let is_zone = name == volume || zone.parse::<ashlar_types::ZoneId>().is_ok();
+    let name = folder_name(name).filter(|_| is_zone).ok_or_else(|| {
         Failure::new(FailureKind::Usage, format!("attach volume {volume}"))
             .because("not a valid volume id or name")
     })?;
-    Ok(root.join(name))
+    // A volume of that name in another zone may be attached here.
+    let is_taken = !zone.is_empty()
+        && daemon::list(root).iter().any(|(folder, ..)| *folder == root.join(&name));
+    Ok(root.join(if is_taken { format!("{zone}{ZONE_MARK}{name}") } else { name }))
 }
+
+/// Stands for the slash after a zone.
+const ZONE_MARK: char = '@';
 
 /// Prefix for volume names that would make the folder hidden or escape its parent. Not valid in a volume name.
 const DOT_MARK: &str = "+";
@@ -132,7 +140,7 @@ fn folder_name(volume: &str) -> Option<String> {
 /// The volume id or name, as the user gave it, that an attachment folder belongs to.
 pub(crate) fn volume_of(folder: &Path) -> String {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
-    name.strip_prefix(DOT_MARK).unwrap_or(&name).to_owned()
+    name.replace(DOT_MARK, "").replace(ZONE_MARK, "/")
 }
 
 impl Host {

@@ -17,8 +17,11 @@ use ashlar_proto::client::{
 use ashlar_proto::connector::transport;
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason, exit_code};
+use ashlar_proto::retry::RetryBudget;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tonic::{Code, Response, Status};
 
 use crate::failure::{self, Failure, FailureKind};
@@ -32,6 +35,9 @@ const ZONE_BACK_WITHIN: Duration = Duration::from_secs(3);
 /// Minimum remaining time for another attempt to be useful.
 const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(500);
 
+/// How long to look for the nearest member.
+const PROBE_WITHIN: Duration = Duration::from_millis(500);
+
 /// Example of the endpoint syntax.
 const EXAMPLE: &str = "addresses with their ports, as in 10.1.0.11:7100,10.1.0.12:7100";
 
@@ -41,12 +47,20 @@ pub struct ZoneClient {
     endpoints: Vec<String>,
     /// Overall timeout of a command, including retries. A leader election takes about a second.
     within: Duration,
+    /// The zone of calls that name none.
+    default_zone: Option<String>,
+    budget: RetryBudget,
 }
 
 impl ZoneClient {
     /// A client for these endpoints, for callers that pass a timeout with each call.
     pub fn of(endpoints: Vec<String>) -> Self {
-        Self { endpoints, within: Duration::ZERO }
+        Self {
+            endpoints,
+            within: Duration::ZERO,
+            default_zone: None,
+            budget: RetryBudget::default(),
+        }
     }
 
     /// Overall timeout of a command, including retries.
@@ -90,7 +104,7 @@ impl ZoneClient {
                 .because("it contains no address")
                 .try_next(EXAMPLE));
         }
-        Ok(Self { endpoints, within })
+        Ok(Self::of(endpoints).with_timeout(within))
     }
 
     /// Makes one blocking call. Briefly retries an unreachable zone.
@@ -155,8 +169,10 @@ impl ZoneClient {
             }
             is_passing || is_worth_retrying(status, failed.left)
         };
-        let answer =
-            ControlPlaneClient::new(members, jitter).call(limits, may_ask_next, call).await;
+        let answer = ControlPlaneClient::new(members, jitter)
+            .with_budget(self.budget.clone())
+            .call(limits, may_ask_next, call)
+            .await;
         answer.map_err(|error| match error {
             CallError::Refused(status) => from_status(what, &status),
             CallError::Unanswered { last, timed_out } => match &passing {
@@ -202,13 +218,59 @@ impl ZoneClient {
         self.ask("list the zones of the region", &v1::ListZonesRequest {})
     }
 
-    /// Resolves a command's target zone: the given one, or that of the first member to respond. The call then names it,
-    /// so that all retries go to the same zone.
+    /// Resolves a command's target zone: the given one, the default, or that of the first member to respond. The call
+    /// then names it, so that all retries go to the same zone.
     ///
     /// # Errors
     /// As [`ZoneClient::call`].
     pub fn meant(&self, named: Option<String>) -> Result<String, Failure> {
-        named.map_or_else(|| Ok(self.zones()?.zone), Ok)
+        named.or_else(|| self.default_zone.clone()).map_or_else(|| Ok(self.zones()?.zone), Ok)
+    }
+
+    /// Sets the zone that [`Self::meant`] returns if none is named.
+    pub fn with_default_zone(self, default_zone: Option<String>) -> Self {
+        Self { default_zone, ..self }
+    }
+
+    /// That zone.
+    pub fn default_zone(&self) -> Option<&str> {
+        self.default_zone.as_deref()
+    }
+
+    /// Begins the endpoints with one that responds, of this zone if possible. A call then neither waits for each member
+    /// of a frozen zone, nor passes through a flooded one.
+    ///
+    /// # Errors
+    /// If no runtime can be started.
+    pub fn nearest_first(mut self, zone: Option<&str>) -> Result<Self, Failure> {
+        let ask = async |(index, endpoint): (usize, &String)| {
+            let member = MemberChannel::at(endpoint, &*transport(), PROBE_WITHIN).ok()?;
+            let mut client = ControlPlaneClient::new(vec![member], jitter);
+            let zones =
+                client.call_once(PROBE_WITHIN, |_| false, |way| v1::ListZonesRequest {}.send(way));
+            let own = zones.await.ok()?.zone;
+            Some((index, zone.is_none_or(|zone| zone == own)))
+        };
+        let find = async {
+            let mut endpoints = self.endpoints.iter().enumerate();
+            let mut asked: FuturesUnordered<_> = endpoints.by_ref().take(1).map(&ask).collect();
+            let mut best = tokio::time::timeout(PROBE_WITHIN / 10, asked.next())
+                .await
+                .ok()
+                .flatten()
+                .flatten();
+            asked.extend(endpoints.map(&ask));
+            while !matches!(best, Some((_, true)))
+                && let Some(answer) = asked.next().await
+            {
+                best = answer.filter(|(_, is_own)| *is_own).or(best).or(answer);
+            }
+            best.map_or(0, |(index, _)| index)
+        };
+        let first =
+            runtime()?.block_on(async { if self.endpoints.len() > 1 { find.await } else { 0 } });
+        self.endpoints.rotate_left(first);
+        Ok(self)
     }
 }
 

@@ -7,6 +7,8 @@
 use crate::address::Address;
 use crate::connector::Connector;
 use crate::deadline::{BoundedChannel, DefaultDeadline};
+use crate::reason::Reason;
+use crate::retry::{RetryBudget, pushback};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use std::error::Error;
 use std::fmt;
@@ -120,13 +122,21 @@ pub struct ControlPlaneClient {
     preferred: usize,
     /// RNG for jitter, which spreads out the retries of many clients.
     jitter: fn() -> u64,
+    budget: RetryBudget,
 }
 
 impl ControlPlaneClient {
     /// A client of these members, called in this order.
     #[must_use]
     pub fn new(members: Vec<MemberChannel>, jitter: fn() -> u64) -> Self {
-        Self { members, preferred: 0, jitter }
+        Self { members, preferred: 0, jitter, budget: RetryBudget::default() }
+    }
+
+    /// Shares the retry budget of other clients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_budget(self, budget: RetryBudget) -> Self {
+        Self { budget, ..self }
     }
 
     /// The members, in the order in which they were given.
@@ -137,6 +147,9 @@ impl ControlPlaneClient {
 
     /// Calls members in turn, round after round, until one answers. `may_ask_next` decides after each failed attempt
     /// whether to retry, at another member or later at the same one.
+    ///
+    /// A call that is shed or throttled waits as long as the zone says. It is refused if the time or the retry budget
+    /// does not allow that.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -152,8 +165,28 @@ impl ControlPlaneClient {
     {
         let time = TimeLeft { began: Instant::now(), within: limits.within };
         let mut waits = Backoff::new(BETWEEN_ROUNDS);
+        self.budget.on_call();
         loop {
-            let outcome = self.call_round(time, limits.each, &mut may_ask_next, &call).await;
+            let mut told = None;
+            let mut ask_next = |failed: &FailedTry<'_>| {
+                let may = may_ask_next(failed);
+                told = failed.status.and_then(pushback).filter(|_| may);
+                may && told.is_none()
+            };
+            let outcome = self.call_round(time, limits.each, &mut ask_next, &call).await;
+            if let Some((reason, wait)) = told {
+                let is_free =
+                    reason == Reason::InsufficientVolumeCapacity || limits.within == Duration::MAX;
+                if wait.saturating_add(ROUND_MIN) >= time.left()
+                    || !(is_free || self.budget.take_retry())
+                {
+                    return outcome;
+                }
+                // Each gateway has its own bulkheads.
+                self.preferred += usize::from(reason == Reason::ZoneShedding);
+                sleep(wait).await;
+                continue;
+            }
             let wait = waits.next_wait((self.jitter)());
             let is_unanswered = matches!(outcome, Err(CallError::Unanswered { .. }));
             if !is_unanswered || wait + ROUND_MIN >= time.left() {
@@ -225,7 +258,10 @@ impl ControlPlaneClient {
             unanswered =
                 CallError::Unanswered { last: failed.to_string(), timed_out: error.is_none() };
             match error {
-                Some(status) if !ask_next => return Err(CallError::Refused(status)),
+                Some(status) if !ask_next => {
+                    self.preferred = index;
+                    return Err(CallError::Refused(status));
+                }
                 _ if time.left().is_zero() => break,
                 _ => {}
             }
@@ -329,6 +365,32 @@ mod tests {
         };
         let outcome = client.call(limits, |_failed| true, refused_once).await;
         assert!(matches!(outcome, Err(CallError::Unanswered { timed_out: false, .. })));
+    }
+
+    #[tokio::test]
+    async fn a_shed_call_waits_as_told_within_the_budget_and_then_reports_the_refusal() {
+        let (mut client, tries, began) = (client(), AtomicUsize::new(0), Instant::now());
+        let limits =
+            CallLimits { within: Duration::from_secs(60), each: PerMemberTimeout::HalfOfRest };
+        let mut call = async |wait| {
+            let shed = |_channel| {
+                tries.fetch_add(1, Ordering::Relaxed);
+                let error =
+                    crate::reason::ApiError::new(Reason::Throttled, "busy").retry_after(wait);
+                async { Err::<Response<()>, _>(error.into()) }
+            };
+            assert!(matches!(
+                client.call(limits, |_failed| true, shed).await,
+                Err(CallError::Refused(_))
+            ));
+        };
+        call(Duration::from_secs(61)).await;
+        assert_eq!(tries.swap(0, Ordering::Relaxed), 1, "no other member is asked");
+        for _ in 0..101 {
+            call(Duration::from_millis(5)).await;
+        }
+        assert_eq!(tries.load(Ordering::Relaxed), 101 + 10 + 10);
+        assert!(began.elapsed() >= Duration::from_millis(20 * 5));
     }
 
     #[tokio::test]

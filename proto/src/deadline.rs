@@ -1,5 +1,6 @@
-//! Adds a deadline to calls that have none, since zones refuse changes without a deadline.
+//! Adds a deadline to calls that have none, since zones refuse changes without a deadline. Likewise the caller's name.
 
+use crate::caller::{CALLER_HEADER, OWN_NAME};
 use std::time::Duration;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -28,6 +29,11 @@ impl Interceptor for DefaultDeadline {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if !request.metadata().contains_key(DEADLINE_HEADER) {
             request.set_timeout(self.0);
+        }
+        if let Some(name) =
+            OWN_NAME.as_ref().filter(|_| !request.metadata().contains_key(CALLER_HEADER))
+        {
+            request.metadata_mut().insert(CALLER_HEADER, name.clone());
         }
         Ok(request)
     }

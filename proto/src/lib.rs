@@ -7,6 +7,8 @@
 
 #[doc(hidden)]
 pub mod address;
+#[doc(hidden)]
+pub mod caller;
 pub mod checksum;
 pub mod client;
 mod compat;
@@ -16,6 +18,8 @@ pub mod deadline;
 pub mod frame;
 pub mod mask;
 pub mod reason;
+#[doc(hidden)]
+pub mod retry;
 #[doc(hidden)]
 pub mod rpc;
 pub mod token;

@@ -373,7 +373,10 @@ impl World {
             }
             ControlPlaneEvent::Call { call, member, life, request, deadline } => {
                 if self.control.is_up(member, life) {
-                    self.member_input(member, MemberInput::Call { call, request, deadline });
+                    self.member_input(
+                        member,
+                        MemberInput::Call { call, caller: Default::default(), request, deadline },
+                    );
                 }
             }
             ControlPlaneEvent::Probed { member, life, node, network } => {

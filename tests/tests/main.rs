@@ -52,6 +52,7 @@ mod space;
 mod speed;
 mod stopped_primary;
 mod surface;
+mod throttles;
 mod transfers;
 mod tutorial;
 mod upgrade;

@@ -23,13 +23,15 @@ pub enum Feature {
     ContentDigests,
     /// A rescued control plane adopts chunks that only nodes know.
     RescueAdoption,
+    /// The zone remembers the client tokens of more than a million calls.
+    ManyClientTokens,
 }
 
 impl FeatureLevel {
     /// The level of releases that know no levels, and the lowest that this build supports.
     pub const LOWEST: Self = Self(1);
     /// The highest level that this build supports.
-    pub const HIGHEST: Self = Self(2);
+    pub const HIGHEST: Self = Self(3);
 
     /// Whether every member and node of a zone at this level supports the feature.
     #[must_use]
@@ -40,6 +42,7 @@ impl FeatureLevel {
             | Feature::ResumePoints
             | Feature::ContentDigests
             | Feature::RescueAdoption => 2,
+            Feature::ManyClientTokens => 3,
         };
         self.0 >= since
     }

@@ -19,6 +19,7 @@ use crate::remirror::limit::LimitView;
 use crate::render::counted;
 use crate::size;
 use crate::stuck::{self, StuckChunks, StuckGroup};
+use crate::zone::load;
 
 /// A member this far behind needs a long time to catch up, or a snapshot.
 const ENTRIES_BEHIND_MAX: u64 = 10_000;
@@ -123,6 +124,22 @@ impl CheckedZone {
             self.creating(status, now),
             self.scrub(status),
         ];
+        if let Some(load) = &status.load {
+            let remedy = "`ashlar zone load` shows the callers; stop one, or limit it with `ashlar throttle set --caller`";
+            checks.push(self.check(
+                "ZONE_LOAD",
+                &load::overloads(load),
+                "no calls are shed",
+                remedy,
+            ));
+            let remedy = "see `ashlar throttle list`; `ashlar throttle clear` or `ashlar zone rejoin` ends it";
+            checks.push(self.check(
+                "ZONE_THROTTLES",
+                &load::throttles(load),
+                "no calls are throttled",
+                remedy,
+            ));
+        }
         if !status.missed_growths.is_empty() {
             let found =
                 format!("a rescue missed the growth of {}", status.missed_growths.join(", "));

@@ -204,7 +204,11 @@ impl AttachAttempt<'_> {
             .attach(volume, name, &kept.client_token, config.force, fenced_by, ATTACH_WITHIN)
             .await
             .inspect_err(|error| {
-                let undecided = matches!(error.reason(), None | Some(Reason::AdoptionPending));
+                // An earlier try may have been committed before this one was shed.
+                let undecided = matches!(
+                    error.reason(),
+                    None | Some(Reason::AdoptionPending | Reason::Throttled | Reason::ZoneShedding)
+                );
                 if !undecided && let Err(error) = state.forget() {
                     tracing::warn!(%error, "cannot remove the state of a rejected attachment");
                 }

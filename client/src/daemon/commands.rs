@@ -211,7 +211,7 @@ pub fn list(root: &Path) -> Vec<(PathBuf, String, String)> {
 /// The folder below `root` with a saved attachment of this volume, given by id or name.
 #[must_use]
 pub fn find(root: &Path, volume: &str) -> Option<PathBuf> {
-    let found = list(root).into_iter().find(|(_, id, name)| id == volume || name == volume);
+    let found = list(root).into_iter().find(|(_, id, name)| state::names_volume(volume, id, name));
     found.map(|(dir, _, _)| dir)
 }
 

@@ -136,8 +136,14 @@ impl SavedAttach {
     pub(super) fn is(&self, requested: &str) -> bool {
         let attached = self.attached.as_ref();
         self.requested == requested
-            || attached.is_some_and(|kept| kept.volume == requested || kept.name == requested)
+            || attached.is_some_and(|kept| names_volume(requested, &kept.volume, &kept.name))
     }
+}
+
+/// Whether the text is a volume's id or name, with or without `zone/` before it.
+pub(super) fn names_volume(text: &str, id: &str, name: &str) -> bool {
+    let zone = id.parse().map(|id: VolumeId| format!("{}/", id.zone)).unwrap_or_default();
+    [id, name].contains(&text.strip_prefix(&zone).unwrap_or(text))
 }
 
 impl KeptAttachment {

@@ -10,12 +10,14 @@
 //! | [`plan`] | what the leader proposes next: elections, rebuilds, moves, drains |
 //! | [`describe`] | health, causes and events, for operators |
 //! | [`region`] | limits on calls to other zones (design.md section 10) |
+//! | [`admission`] | which calls run, wait or are refused under load (design.md section 9) |
 //!
 //! No clock, no random numbers, no I/O: time is an argument, and random numbers come in commands. Applying a command
 //! never depends on one leader's observations, except as evidence that the command carries.
 #![no_std]
 extern crate alloc;
 
+pub mod admission;
 mod compat;
 pub mod describe;
 pub mod liveness;

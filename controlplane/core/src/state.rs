@@ -31,6 +31,7 @@ pub mod rescue;
 pub mod salvage;
 pub mod sharing;
 pub(crate) mod stage_counts;
+pub mod throttle;
 pub(crate) mod wire;
 
 use crate::state::apply::CommandResult;
@@ -44,8 +45,10 @@ use crate::state::raft_snapshot::SnapshotDraft;
 use crate::state::records::TaggedRecords;
 use crate::state::rescue::RescueRecord;
 use crate::state::salvage::AtRisk;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ashlar_types::codec::{self, CodecError, Reader, Wire};
 use ashlar_types::{
@@ -77,7 +80,7 @@ pub const CHUNKS_PER_ZONE_MAX: usize = 1_000_000;
 pub const REPLICAS_PER_NODE_MAX: usize = 300_000;
 /// Most nodes of a zone. Three times a second each reports on all others, and the leader processes that.
 pub const NODES_MAX: usize = 256;
-/// Most client tokens remembered at a time; more calls than that in 24 hours are throttled.
+/// Most client tokens remembered below feature level 3.
 pub const TOKENS_MAX: usize = 100_000;
 /// How long a token is remembered (design.md section 9).
 pub const TOKEN_LIFE_MILLIS: u64 = 24 * 60 * 60 * 1_000;
@@ -210,8 +213,9 @@ pub struct ZoneState {
     pub(crate) names: BTreeMap<String, VolumeId>,
     pub(crate) chunks: BTreeMap<ChunkId, Chunk>,
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
-    pub(crate) tokens: BTreeMap<String, TokenRecord>,
-    pub(crate) token_expiry: BTreeSet<(u64, String)>,
+    /// Each [`TokenRecord`] is kept encoded, which halves the memory of a full table.
+    pub(crate) tokens: BTreeMap<Arc<str>, Box<[u8]>>,
+    pub(crate) token_expiry: BTreeSet<(u64, Arc<str>)>,
     pub(crate) erasures: BTreeSet<(ChunkId, ReplicaId)>,
     pub(crate) zone_key: Option<[u8; 32]>,
     /// Members, removed ones too. Empty until they change for the first time: before, every
@@ -472,8 +476,10 @@ impl ZoneState {
             Key::Chunk(id) => usual(self.chunks.get(id), out),
             Key::Node(id) => usual(self.nodes.get(id), out),
             Key::Token(token) => {
-                let record = self.tokens.get(token);
-                usual(record.map(|record| (token.clone(), record.clone())).as_ref(), out)
+                let Some(record) = self.tokens.get(token.as_str()) else { return false };
+                usual(Some(token), out);
+                out.extend_from_slice(record);
+                true
             }
             Key::Erase(chunk, replica) => usual(self.erasures.get(&(*chunk, *replica)), out),
             Key::ZoneKey => usual(self.zone_key.as_ref(), out),
@@ -519,7 +525,7 @@ impl ZoneState {
         };
         let tokens = match last {
             None | Some(Key::Chunk(_) | Key::Node(_)) => Some(Bound::Unbounded),
-            Some(Key::Token(token)) => Some(Bound::Excluded(token.clone())),
+            Some(Key::Token(token)) => Some(Bound::Excluded(token.as_str().into())),
             Some(_later) => None,
         };
         let erasures = match last {
@@ -528,7 +534,7 @@ impl ZoneState {
         };
         let chunks = keys_from(&self.chunks, chunks).map(|id| Key::Chunk(*id));
         let nodes = keys_from(&self.nodes, nodes).map(|id| Key::Node(*id));
-        let tokens = keys_from(&self.tokens, tokens).map(|token| Key::Token(token.clone()));
+        let tokens = keys_from(&self.tokens, tokens).map(|token| Key::Token(token.as_ref().into()));
         let end: Bound<(ChunkId, ReplicaId)> = Bound::Unbounded;
         let erasures = self.erasures.range::<(ChunkId, ReplicaId), _>((erasures, end));
         let erasures = erasures.map(|(chunk, replica)| Key::Erase(*chunk, *replica));
@@ -659,8 +665,9 @@ impl ZoneState {
     }
 
     pub(crate) fn put_token(&mut self, token: String, record: TokenRecord) {
-        self.token_expiry.insert((record.expires_millis, token.clone()));
-        self.tokens.insert(token, record);
+        let token: Arc<str> = token.into();
+        self.token_expiry.insert((record.expires_millis, Arc::clone(&token)));
+        self.tokens.insert(token, codec::encode(&record).as_slice().into());
     }
 
     /// Encodes the whole state.

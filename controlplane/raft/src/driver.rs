@@ -527,9 +527,14 @@ impl Driver {
         let others = self.voters().iter().filter(|id| **id != me && self.is_heard(**id));
         let matched = |id: &u64| self.node.raft.prs().get(*id).map_or(0, |p| p.matched);
         let Some(to) = others.copied().max_by_key(matched) else { return false };
+        self.transfer_to(to);
+        true
+    }
+
+    /// Transfers leadership to this voter. Raft gives that up after an election timeout.
+    pub fn transfer_to(&mut self, to: u64) {
         tracing::info!(to, "transferring leadership to another member");
         self.node.transfer_leader(to);
-        true
     }
 
     fn propose_change(

@@ -4,6 +4,7 @@
 
 use super::calls::{AfterCommit, CallStep, refuse, token, volume_of};
 use super::leader::{CommitWaiter, PendingAttach, leading};
+use super::maps::ReplyRest;
 use super::{CallId, Member, MemberOutput, MemberReply, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
@@ -27,7 +28,7 @@ impl Member {
         request: &v1::AttachVolumeRequest,
     ) -> Result<CallStep, ApiError> {
         if request.read_only {
-            return self.attach_reader(now, request).map(CallStep::DoneWithMap);
+            return self.attach_reader(now, request).map(CallStep::DoneInPart);
         }
         let name = &request.client_name;
         // A client that died before the reply retries from another process, perhaps with `force`. That is the same
@@ -52,7 +53,7 @@ impl Member {
         }
         if request.dry_run {
             let reply = v1::AttachVolumeResponse { dry_run: true, ..Default::default() };
-            return Ok(CallStep::DoneWithMap(self.with_map(now, volume, reply)));
+            return Ok(CallStep::DoneInPart(self.with_map(now, volume, reply)));
         }
         let (volume, client_name, force) = (volume.id, name.clone(), request.force);
         let after = stated.map_or(AfterCommit::Adoption, AfterCommit::FenceStatement);
@@ -92,7 +93,7 @@ impl Member {
     ) -> MemberReply {
         let (map, chunks) = self.view(now).map(volume);
         let reply = v1::AttachVolumeResponse { map: Some(map), ..reply };
-        MemberReply { reply: Reply::AttachVolume(reply), chunks }
+        MemberReply { reply: Reply::AttachVolume(reply), rest: ReplyRest::Chunks(chunks) }
     }
 
     pub(crate) fn detach_volume(

@@ -5,9 +5,12 @@
 
 use super::leader::{CommitWaiter, leading};
 use super::members::PlannedMemberChange;
+use super::reads::WaitingCall;
 use super::{CallId, Member, MemberOutput, MemberReply, Now, Reply, Request, view};
+use crate::admission::ADOPTIONS_MAX;
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
+use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::client_tokens;
@@ -23,8 +26,8 @@ use std::fmt;
 pub(crate) enum CallStep {
     /// Send this reply.
     Done(Reply),
-    /// Send this reply, which includes a volume map.
-    DoneWithMap(MemberReply),
+    /// Send this reply, once another thread has completed it.
+    DoneInPart(MemberReply),
     /// Commit this action first.
     Commit(ZoneAction, AfterCommit),
     /// Commit this membership change first.
@@ -78,6 +81,7 @@ impl Member {
         &mut self,
         now: Now,
         (call, deadline): (CallId, Time),
+        caller: &CallerId,
         request: Request,
         out: &mut Vec<MemberOutput>,
     ) {
@@ -85,11 +89,14 @@ impl Member {
         if deadline <= now.time {
             return refuse(call, api_error::deadline_passed_before_start(), out);
         }
-        if request.may_be_stale() {
-            return self.execute_call(now, (call, deadline), &request, out);
-        }
-        if !self.is_serving() {
+        if !self.is_serving() && !request.may_be_stale() {
             return refuse(call, self.not_leader(), out);
+        }
+        if let Err(error) = self.check_throttles(now, caller, &request) {
+            return refuse(call, error, out);
+        }
+        if request.may_be_stale() {
+            return self.ready.push_back(WaitingCall { call, request, deadline });
         }
         if request.consistency().is_none()
             && let Err(error) = self.check_not_rolled_back()
@@ -98,12 +105,17 @@ impl Member {
         }
         // Committing an entry proves that this member is the leader. All other answers wait for
         // that proof.
-        let is_done =
-            |step: &CallStep| matches!(step, CallStep::Done(_) | CallStep::DoneWithMap(_));
+        let is_done = |step: &CallStep| matches!(step, CallStep::Done(_) | CallStep::DoneInPart(_));
         let step = match request.consistency() {
             Some(_) => None,
             None => self.begin(now, &request).ok().filter(|step| !is_done(step)),
         };
+        if let Some(CallStep::Commit(action, _)) = &step
+            && let Err(error) =
+                self.check_token_budget(now, (caller, request.properties().class), action)
+        {
+            return refuse(call, error, out);
+        }
         match step {
             Some(step) => self.continue_call(now, (call, deadline), step, out),
             None => {
@@ -114,21 +126,24 @@ impl Member {
         }
     }
 
-    /// Executes a call that may be answered from the current state.
+    /// Executes a call that may be answered from the current state. Returns the number of chunks that it copied.
     pub(super) fn execute_call(
         &mut self,
         now: Now,
         (call, deadline): (CallId, Time),
         request: &Request,
         out: &mut Vec<MemberOutput>,
-    ) {
-        let stale = request.may_be_stale().then_some(now);
-        match self.begin(now, request) {
+    ) -> usize {
+        let (stale, step) = (request.may_be_stale().then_some(now), self.begin(now, request));
+        let chunks =
+            if let Ok(CallStep::DoneInPart(reply)) = &step { reply.chunk_count() } else { 0 };
+        match step {
             Ok(CallStep::Done(reply)) => out.push(self.answered(call, reply.into(), stale)),
-            Ok(CallStep::DoneWithMap(reply)) => out.push(self.answered(call, reply, stale)),
+            Ok(CallStep::DoneInPart(reply)) => out.push(self.answered(call, reply, stale)),
             Ok(step) => self.continue_call(now, (call, deadline), step, out),
             Err(error) => refuse(call, error, out),
         }
+        chunks
     }
 
     fn continue_call(
@@ -140,7 +155,7 @@ impl Member {
     ) {
         let proposed = match step {
             CallStep::Done(reply) => return out.push(self.answered(call, reply.into(), None)),
-            CallStep::DoneWithMap(reply) => return out.push(self.answered(call, reply, None)),
+            CallStep::DoneInPart(reply) => return out.push(self.answered(call, reply, None)),
             CallStep::AwaitAdoption(volume) => {
                 return self.wait_for_adoption(call, &volume, deadline);
             }
@@ -178,12 +193,14 @@ impl Member {
     pub(super) fn check_quota_of_volumes(&mut self, now: Now) -> Result<(), ApiError> {
         let at_millis = self.command_millis(now);
         let wait_millis =
-            self.state.throttled_millis(client_tokens::TOKENS_FOR_VOLUMES_MAX, at_millis);
+            self.state.throttled_millis(self.state.tokens_for_volumes_max(), at_millis);
         wait_millis.map_or(Ok(()), |wait_millis| Err(api_error::too_many_calls(wait_millis)))
     }
 
     pub(super) fn find(&self, id_or_name: &str) -> Result<&VolumeRecord, ApiError> {
-        if let Some(volume) = self.state.find_volume(id_or_name) {
+        let in_zone =
+            id_or_name.split_once('/').filter(|(zone, _)| zone.parse() == Ok(self.options.zone));
+        if let Some(volume) = self.state.find_volume(in_zone.map_or(id_or_name, |(_, name)| name)) {
             return Ok(volume);
         }
         if let Ok(id) = id_or_name.parse::<VolumeId>()
@@ -204,8 +221,7 @@ impl Member {
         &self,
         token: Option<&TokenUse>,
     ) -> Result<Option<CommandResult>, ApiError> {
-        let answer = self.state.replay(token).map_err(|refusal| errors::refusal(&refusal, None))?;
-        Ok(answer.cloned())
+        self.state.replay(token).map_err(|refusal| errors::refusal(&refusal, None))
     }
 
     /// An entry was applied: answers the call that waits for it.
@@ -268,10 +284,9 @@ impl Member {
                 *pending = None;
             }
         }
-        let (late, still): (Vec<_>, Vec<_>) = std::mem::take(&mut lead.attachments)
-            .into_iter()
-            .partition(|attaching| attaching.deadline <= now.time);
-        lead.attachments = still;
+        let mut late: Vec<_> =
+            lead.attachments.extract_if(.., |attaching| attaching.deadline <= now.time).collect();
+        late.extend(lead.attachments.drain(..lead.attachments.len().saturating_sub(ADOPTIONS_MAX)));
         for attaching in late {
             let error = self.pending_adoption(&attaching);
             out.push(MemberOutput::Answer { call: attaching.call, result: Box::new(Err(error)) });

@@ -5,6 +5,7 @@
 use super::calls::AfterCommit;
 use super::due::DueOrders;
 use super::erasing::ErasureWatch;
+use super::load::LeaderLoad;
 use super::processes::KnownProcesses;
 use super::reads::UnconfirmedCalls;
 use super::relay::Relay;
@@ -108,6 +109,7 @@ pub(super) struct LeaderState {
     pub(super) seen: Observations,
     pub(super) sessions: BTreeMap<SessionKey, NodeSession>,
     pub(super) processes: KnownProcesses,
+    pub(super) load: LeaderLoad,
     /// A node that has seen a later state than this leader has (`identity.rs`).
     pub(super) behind_node: Option<NodeId>,
     /// Nodes for which a new process connected while the previous one still seemed alive, and when.
@@ -163,6 +165,7 @@ impl LeaderState {
             seen: Observations::new(now),
             sessions: BTreeMap::new(),
             processes: KnownProcesses::default(),
+            load: LeaderLoad::default(),
             behind_node: None,
             suspected_clones: BTreeMap::new(),
             relays: BTreeMap::new(),
@@ -436,7 +439,8 @@ impl Member {
         lead.refuse(std::mem::take(&mut plan.refused), out);
         self.run_periodic_checks(now);
         let settled = self.continue_settling(now, out);
-        self.execute(now, plan) || found || settled
+        let expired = self.propose_throttle_expiry(now);
+        self.execute(now, plan) || found || settled || expired
     }
 
     /// Proposes elections first, in an entry of their own, and asks live primaries to become secondaries.
@@ -622,8 +626,7 @@ impl Member {
     /// # Errors
     /// Too many are pending.
     pub(super) fn check_pending(&self) -> Result<(), ApiError> {
-        let waits =
-            |lead: &LeaderState| lead.pending.len() + lead.attachments.len() + lead.unsure.len();
+        let waits = |lead: &LeaderState| lead.pending.len() + lead.unsure.len();
         let waiting = self.lead.as_ref().map_or(0, waits);
         if waiting >= PENDING_MAX {
             return Err(Overload::Pending.into());

@@ -1,9 +1,9 @@
-//! Replies with a volume map, which has up to 65,536 chunks.
+//! Large replies: a map of up to 65,536 chunks, or a list of up to 10,000 volumes.
 //!
-//! The member only copies the configurations. To offload it, the task that awaits the reply does the much slower
-//! conversion to the wire format.
+//! The member only hands over their source. The task that awaits the reply completes it, on another thread.
 
 use super::Reply;
+use super::catalogue::VolumeSelection;
 use ashlar_proto::v1;
 use ashlar_types::ChunkConfig;
 
@@ -11,11 +11,22 @@ use ashlar_types::ChunkConfig;
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberReply {
     pub(super) reply: Reply,
-    /// The chunks of the reply's map, which does not contain them yet.
-    pub(super) chunks: Vec<ChunkConfig>,
+    pub(super) rest: ReplyRest,
+}
+
+/// What a reply does not contain yet.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum ReplyRest {
+    Nothing,
+    Chunks(Vec<ChunkConfig>),
+    Volumes(VolumeSelection),
 }
 
 impl MemberReply {
+    pub(super) fn chunk_count(&self) -> usize {
+        if let ReplyRest::Chunks(chunks) = &self.rest { chunks.len() } else { 0 }
+    }
+
     /// Sets the revision that the reply is based on.
     pub(super) fn at_revision(self, revision: v1::Revision) -> Self {
         Self { reply: self.reply.at_revision(revision), ..self }
@@ -24,11 +35,22 @@ impl MemberReply {
     /// The reply as its caller gets it.
     #[must_use]
     pub fn finish(self) -> Reply {
-        let Self { mut reply, chunks } = self;
-        if let Reply::GetVolumeMap(v1::GetVolumeMapResponse { map: Some(map), .. })
-        | Reply::AttachVolume(v1::AttachVolumeResponse { map: Some(map), .. }) = &mut reply
-        {
-            map.chunks = chunks.iter().map(Into::into).collect();
+        let Self { mut reply, rest } = self;
+        match (&mut reply, rest) {
+            (_, ReplyRest::Nothing) => {}
+            (
+                Reply::GetVolumeMap(v1::GetVolumeMapResponse { map: Some(map), .. })
+                | Reply::AttachVolume(v1::AttachVolumeResponse { map: Some(map), .. }),
+                ReplyRest::Chunks(chunks),
+            ) => map.chunks = chunks.iter().map(Into::into).collect(),
+            (Reply::ListVolumes(list), ReplyRest::Volumes(selection)) => {
+                (list.volumes, list.next_page_token) = selection.page();
+            }
+            (Reply::GetStatus(status), ReplyRest::Volumes(selection)) => {
+                status.volumes = selection.page().0;
+                status.chunks = status.chunks.map(|_| super::view::sum_of(&status.volumes));
+            }
+            (reply, _) => unreachable!("this reply has no such part: {reply:?}"),
         }
         reply
     }
@@ -36,6 +58,6 @@ impl MemberReply {
 
 impl From<Reply> for MemberReply {
     fn from(reply: Reply) -> Self {
-        Self { reply, chunks: Vec::new() }
+        Self { reply, rest: ReplyRest::Nothing }
     }
 }

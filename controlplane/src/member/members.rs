@@ -16,7 +16,7 @@ use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::{TokenUse, ZoneAction, ZoneCommand};
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
-use ashlar_types::{InstallationId, Time};
+use ashlar_types::{InstallationId, Time, ZoneId};
 use ashlar_zone_raft::{ChangeError, Driver, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -45,6 +45,8 @@ pub struct MemberAddresses {
     pub joining: bool,
     /// The installation that they belong to, once the zone has its key.
     pub installation: Option<InstallationId>,
+    /// Zones to which no calls are forwarded.
+    pub isolated_zones: BTreeSet<ZoneId>,
 }
 
 impl MemberAddresses {
@@ -70,6 +72,7 @@ impl Member {
         let mut members = MemberAddresses {
             joining: self.is_joining(),
             installation: self.installation(),
+            isolated_zones: self.isolated_zones().collect(),
             ..MemberAddresses::default()
         };
         for record in self.state.members() {
@@ -88,6 +91,30 @@ impl Member {
             }
         }
         members
+    }
+
+    /// The member that took the call retries it until the new leader answers.
+    pub(crate) fn transfer_leader(
+        &mut self,
+        _now: Now,
+        request: &v1::TransferLeaderRequest,
+    ) -> Result<CallStep, ApiError> {
+        let to = request.member;
+        let Some(member) = self.member_views().into_iter().find(|member| member.id == to) else {
+            return Err(errors::refusal(&CommandRefusal::UnknownMember(to), None));
+        };
+        if to != self.id() && (!member.reachable || member.role() == v1::MemberRole::Learner) {
+            let text = format!("member {to} cannot lead: it is unreachable, or does not vote yet");
+            return Err(ApiError::new(Reason::IncorrectState, text));
+        }
+        if to == self.id() || request.dry_run {
+            return Ok(CallStep::Done(
+                Reply::TransferLeader(v1::TransferLeaderResponse::default()),
+            ));
+        }
+        self.raft.transfer_to(to);
+        let text = format!("member {to} has not taken over yet; try again");
+        Err(ApiError::new(Reason::NoQuorum, text).retry_after(CHANGE_WAIT))
     }
 
     fn is_joining(&self) -> bool {

@@ -131,6 +131,9 @@ const fn wire_kind(kind: EventKind) -> v1::EventKind {
         EventKind::StoreRestored => v1::EventKind::StoreRestored,
         EventKind::NodeRefused => v1::EventKind::NodeRefused,
         EventKind::UpgradeFinalized => v1::EventKind::UpgradeFinalized,
+        EventKind::ThrottleSet => v1::EventKind::ThrottleSet,
+        EventKind::ThrottleEnded => v1::EventKind::ThrottleEnded,
+        EventKind::CallerSlowed => v1::EventKind::CallerSlowed,
     }
 }
 

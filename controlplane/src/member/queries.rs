@@ -1,10 +1,9 @@
 //! Calls that read volumes and nodes. `view.rs` renders them; `reads.rs` decides when the reply may be sent.
 
-use super::view::View;
+use super::maps::ReplyRest;
 use super::{CallStep, Member, MemberReply, Now, Reply};
 use crate::errors::api_error;
 use ashlar_controlplane_core::describe::filter::Filter;
-use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 
@@ -47,7 +46,10 @@ impl Member {
             lead.seen.on_map_lookup(now.time, id);
         }
         let reply = v1::GetVolumeMapResponse { map: Some(map), token, revision: None };
-        Ok(CallStep::DoneWithMap(MemberReply { reply: Reply::GetVolumeMap(reply), chunks }))
+        Ok(CallStep::DoneInPart(MemberReply {
+            reply: Reply::GetVolumeMap(reply),
+            rest: ReplyRest::Chunks(chunks),
+        }))
     }
 
     pub(crate) fn list_nodes(
@@ -83,18 +85,10 @@ impl Member {
                 "only the leader knows the state of chunks: retry without CONSISTENCY_STALE";
             return Err(api_error::invalid("filter", problem));
         }
-        let view = View::of_many(now, self);
-        let admits = |volume: &&VolumeRecord| {
-            filter.admits(volume, &self.state, |volume| view.counts(volume))
-        };
-        let mut rest = self.state.volumes_after(after).filter(admits).peekable();
-        let page: Vec<&VolumeRecord> = rest.by_ref().take(size).collect();
-        let last = page.last().filter(|_| rest.peek().is_some());
-        let reply = v1::ListVolumesResponse {
-            next_page_token: last.map(|volume| volume.id.to_string()).unwrap_or_default(),
-            volumes: page.into_iter().map(|volume| view.volume(volume)).collect(),
-            ..Default::default()
-        };
-        Ok(CallStep::Done(Reply::ListVolumes(reply)))
+        let rest = self.catalogue(now).select(filter, after, size);
+        Ok(CallStep::DoneInPart(MemberReply {
+            reply: Reply::ListVolumes(Default::default()),
+            rest,
+        }))
     }
 }

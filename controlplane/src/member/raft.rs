@@ -383,6 +383,10 @@ impl SharedRaft {
         has_successor
     }
 
+    pub(super) fn transfer_to(&self, member: u64) {
+        self.lock().leading().into_iter().for_each(|driver| driver.transfer_to(member));
+    }
+
     /// Whether [`Self::compact`] would do anything now.
     pub(super) fn may_compact(&self, index: u64, keep: u64) -> bool {
         self.lock().begin_compaction(index, keep).is_some()

@@ -5,6 +5,7 @@
 //! One round serves all waiting calls. A read that allows staleness is answered at once, with an upper bound on the
 //! state's age.
 
+use super::calls::refuse;
 use super::{CallId, Member, MemberOutput, Now, Request};
 use crate::errors::api_error;
 use ashlar_proto::reason::ApiError;
@@ -13,12 +14,17 @@ use ashlar_types::Time;
 use ashlar_zone_raft::ReadIndex;
 use std::time::Duration;
 
+/// The cost of the reads that one turn answers: some milliseconds of work. Elections are planned between turns.
+pub(super) const COST_PER_TURN: usize = 64;
+/// Copying this many chunks of a map costs as much as the read of a volume.
+const CHUNKS_PER_COST: usize = 256;
+
 /// A call whose answer waits.
 #[derive(Debug)]
 pub(super) struct WaitingCall {
     pub(super) call: CallId,
-    request: Request,
-    deadline: Time,
+    pub(super) request: Request,
+    pub(super) deadline: Time,
 }
 
 /// Calls waiting for leadership to be confirmed.
@@ -147,21 +153,44 @@ impl Member {
         }
     }
 
-    /// Answers the calls for which a round has confirmed leadership. True if there were any.
-    pub(super) fn answer_confirmed_calls(
-        &mut self,
-        now: Now,
-        confirmed: Option<ReadIndex>,
-        out: &mut Vec<MemberOutput>,
-    ) -> bool {
+    /// Makes the calls ready for which a round has confirmed leadership. True if there were any.
+    pub(super) fn note_confirmed(&mut self, confirmed: Option<ReadIndex>) -> bool {
         let Some(lead) = &mut self.lead else { return false };
         lead.unsure.confirmed = confirmed.or(lead.unsure.confirmed);
         let sure = lead.unsure.take_confirmed_calls(self.applied.0);
         let any = !sure.is_empty();
-        for WaitingCall { call, request, deadline } in sure {
-            self.execute_call(now, (call, deadline), &request, out);
-        }
+        self.ready.extend(sure);
         any
+    }
+
+    /// Whether the next turn has work without a new input.
+    #[must_use]
+    pub fn has_ready_calls(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Answers ready calls while the turn's budget lasts. True if there were any.
+    pub(super) fn answer_ready_calls(
+        &mut self,
+        now: Now,
+        budget: &mut usize,
+        out: &mut Vec<MemberOutput>,
+    ) -> bool {
+        let before = *budget;
+        while *budget > 0
+            && let Some(WaitingCall { call, request, deadline }) = self.ready.pop_front()
+        {
+            if deadline <= now.time {
+                refuse(call, api_error::deadline_passed_before_reply(), out);
+            } else if request.may_be_stale() || self.is_serving() {
+                let chunks = self.execute_call(now, (call, deadline), &request, out);
+                *budget = budget
+                    .saturating_sub(request.properties().cost as usize + chunks / CHUNKS_PER_COST);
+            } else {
+                refuse(call, self.not_leader(), out);
+            }
+        }
+        *budget < before
     }
 
     /// Answers calls whose deadline passes before leadership is confirmed.

@@ -182,15 +182,10 @@ impl Member {
                 let members = members.cloned().map(ControlDown::Members);
                 let peers = Some(peers_for_nodes(&self.state, &lead.seen))
                     .filter(|peers| peers.len() <= PEERS_MAX);
-                let search = Some(ControlDown::Search(search));
-                [
-                    peers.map(ControlDown::Peers),
-                    self.key.public_key_message(&self.state),
-                    members,
-                    search,
-                ]
+                [peers.map(ControlDown::Peers), self.key.public_key_message(&self.state), members]
             });
-            let messages = greeting.iter().flatten().cloned();
+            let search = ControlDown::Search(self.state.budget_of(*node, search));
+            let messages = greeting.iter().flatten().cloned().chain([search]);
             out.extend(messages.map(|message| relay.message(*node, term, message)));
         }
     }

@@ -444,6 +444,7 @@ impl Member {
                 tell(ControlDown::Peers(peers.clone()));
             }
             key.iter().for_each(|key| tell(key.clone()));
+            let search = self.state.budget_of(session.registration.node, search);
             if session.search_told.replace(search) != Some(search) {
                 tell(ControlDown::Search(search));
             }

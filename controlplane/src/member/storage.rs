@@ -21,7 +21,7 @@ use ashlar_types::ZoneId;
 use ashlar_types::level::FeatureLevel;
 use ashlar_zone_raft::{Driver, PersistentState};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Key for the index of the last entry applied to the store: 8 bytes little-endian, written with that entry's effects.
@@ -100,6 +100,9 @@ impl Member {
             term_clock: TermClock::default(),
             clock: CommandClock::default(),
             known: KnownCommitted::default(),
+            ready: VecDeque::new(),
+            catalogue: None,
+            throttle_meters: BTreeMap::new(),
             watched,
             members_due: true,
             limits_searches: true,
@@ -134,6 +137,7 @@ impl Member {
         self.applied = (index, 0);
         self.changes = 0;
         self.draft = None;
+        self.catalogue = None;
         self.watched.begin_after(index);
         self.members_due = true;
         tracing::info!(index, "installed a snapshot from the leader");

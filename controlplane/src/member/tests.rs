@@ -9,6 +9,7 @@ mod entries;
 mod erasures;
 mod events;
 mod limits;
+mod load;
 mod maps;
 mod members;
 mod placement;
@@ -470,7 +471,10 @@ impl World {
         let call = CallId(self.next);
         self.next += 1;
         let deadline = Time::from_millis(self.millis + millis);
-        self.feed(member, MemberInput::Call { call, request, deadline });
+        self.feed(
+            member,
+            MemberInput::Call { call, caller: Default::default(), request, deadline },
+        );
         call
     }
 

@@ -2,7 +2,8 @@
 
 use super::leader::LeaderState;
 use super::processes::KnownProcesses;
-use super::{CallStep, Member, MemberOptions, Now, Reply, salvage, sessions};
+use super::{CallStep, Member, MemberOptions, MemberReply, Now, Reply, salvage, sessions};
+use ashlar_controlplane_core::describe::filter::Filter;
 use ashlar_controlplane_core::describe::filter::VolumeState;
 use ashlar_controlplane_core::describe::networks::{self, PoorNetwork};
 use ashlar_controlplane_core::describe::partitions::partitioned_pairs;
@@ -22,6 +23,7 @@ use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::message::data::Network;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, ZoneId};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Most partitioned pairs of nodes in a status.
 const PAIRS_LISTED_MAX: usize = 100;
@@ -46,7 +48,7 @@ pub(super) struct View<'a> {
     processes: Option<&'a KnownProcesses>,
     verdicts: Verdicts,
     /// All stuck chunks, precomputed when many volumes are shown.
-    stuck: Option<BTreeSet<ChunkId>>,
+    pub(super) stuck: Option<Arc<BTreeSet<ChunkId>>>,
     /// `ip:port` of the members of the control plane.
     members: Vec<String>,
     headroom_percent: u8,
@@ -79,7 +81,7 @@ impl<'a> View<'a> {
     pub(super) fn of_many(now: Now, member: &'a Member) -> Self {
         let view = Self::new(now, member);
         let stuck = |seen| describe::stuck_chunks(view.state, seen, &view.verdicts);
-        Self { stuck: view.seen.map(stuck), ..view }
+        Self { stuck: view.seen.map(stuck).map(Arc::new), ..view }
     }
 
     pub(super) fn counts(&self, volume: &VolumeRecord) -> HealthCounts {
@@ -322,12 +324,13 @@ impl<'a> View<'a> {
     }
 
     /// Stuck chunks, longest stuck first. New ones may not be recorded yet.
-    fn stuck(&self, seen: &Observations) -> Vec<v1::StuckChunk> {
+    pub(super) fn longest_stuck(&self) -> Vec<v1::StuckChunk> {
+        let Some(seen) = self.seen else { return Vec::new() };
         let since = |chunk: &ChunkId| {
             let since = seen.stuck_since(*chunk);
             (since.is_none(), since, *chunk)
         };
-        let mut longest: Vec<_> = self.stuck.iter().flatten().map(since).collect();
+        let mut longest: Vec<_> = self.stuck.as_deref().into_iter().flatten().map(since).collect();
         // There may be a hundred thousand: sort only those that are listed.
         if longest.len() > STUCK_LISTED_MAX {
             longest.select_nth_unstable(STUCK_LISTED_MAX);
@@ -402,7 +405,7 @@ const fn wire_share(share: NodeBalance) -> v1::Balance {
 }
 
 /// The combined chunk health of these volumes.
-fn sum_of(volumes: &[v1::Volume]) -> v1::ChunkCounts {
+pub(super) fn sum_of(volumes: &[v1::Volume]) -> v1::ChunkCounts {
     let mut sum = v1::ChunkCounts::default();
     for counts in volumes.iter().filter_map(|volume| volume.chunks.as_ref()) {
         sum.total += counts.total;
@@ -429,20 +432,22 @@ impl Member {
         now: Now,
         _request: &v1::GetStatusRequest,
     ) -> Result<CallStep, ApiError> {
-        let view = View::of_many(now, self);
-        let raft = self.raft.status();
-        let volumes: Vec<v1::Volume> =
-            self.state.volumes().map(|volume| view.volume(volume)).collect();
-        Ok(CallStep::Done(Reply::GetStatus(v1::GetStatusResponse {
+        let catalogue = self.catalogue(now);
+        let rest = catalogue.select(Filter::default(), None, usize::MAX);
+        let (stuck, missed_growths) =
+            (catalogue.longest_stuck.clone(), catalogue.missed_growths.clone());
+        let load = Some(self.load(now));
+        let (view, raft) = (self.view(now), self.raft.status());
+        let reply = Reply::GetStatus(v1::GetStatusResponse {
             zone: self.options.zone.to_string(),
             leader: raft.leader.unwrap_or(0),
             term: raft.term,
             applied_index: self.applied.0,
             members: self.member_views(),
             nodes: view.nodes(),
-            chunks: view.seen.map(|_| sum_of(&volumes)),
-            volumes,
-            stuck: view.seen.map(|seen| view.stuck(seen)).unwrap_or_default(),
+            chunks: view.seen.map(|_| v1::ChunkCounts::default()),
+            volumes: Vec::new(),
+            stuck,
             erasing_replicas: u32::try_from(self.state.awaited_erasure_count()).unwrap_or(u32::MAX),
             interruption: self.lead.as_ref().and_then(|lead| interruption(now, lead)),
             erasing_stalled_millis: self
@@ -454,16 +459,11 @@ impl Member {
             remirror_budget: self.remirror_budget(now),
             feature_level: self.state.level().0,
             installation: self.installation().map(|id| id.to_string()).unwrap_or_default(),
-            missed_growths: self
-                .state
-                .volumes()
-                .filter(|volume| {
-                    view.seen.is_some_and(|seen| seen.inquiry.has_missed_growth(volume))
-                })
-                .map(|volume| volume.id.to_string())
-                .collect(),
+            missed_growths,
+            load,
             rolled_back: self.rolled_back().unwrap_or_default(),
             revision: None,
-        })))
+        });
+        Ok(CallStep::DoneInPart(MemberReply { reply, rest }))
     }
 }

@@ -1,7 +1,7 @@
 //! Finds a volume's zone by the volume's name, which is unique only within a zone.
 //!
 //! All zones are asked. If several have a volume of that name, the error lists the ids. A zone that does not answer is
-//! ignored, since one zone's failure must not stop work in another. Only an irreversible call then needs the id.
+//! ignored, since one zone's failure must not stop work in another. Only an irreversible call then needs the zone or the id.
 
 use super::fan_out::{GatewayStep, ZoneCall};
 use super::unreachable;
@@ -82,7 +82,12 @@ impl NameLookup {
             }
             [(zone, volume, revision)] => {
                 if is_irreversible(&self.request) && !found.missing.is_empty() {
-                    let error = api_error::name_may_be_ambiguous(name, &volume.id, &found.missing);
+                    let command = command_in(*zone, name, &self.request);
+                    let error = api_error::name_may_be_ambiguous(
+                        name,
+                        (&volume.id, &command),
+                        &found.missing,
+                    );
                     return GatewayStep::Done(Err(error.into()));
                 }
                 if let Request::GetVolume(_) = self.request {
@@ -141,6 +146,18 @@ fn sort(parts: Vec<ZoneCall>) -> Result<FoundVolumes, Status> {
         }
     }
     Ok(found)
+}
+
+/// How to make the call without asking other zones.
+fn command_in(zone: ZoneId, name: &str, request: &Request) -> String {
+    let command = match request {
+        Request::AttachVolume(_) => "attach --force",
+        Request::DetachVolume(_) => "detach --force",
+        Request::DeleteVolume(delete) if delete.force => "volume delete --force",
+        Request::DeleteVolume(_) => "volume delete",
+        _other => return format!("add `--zone {zone}`"),
+    };
+    format!("`ashlar {command} {name} --zone {zone}`")
 }
 
 fn is_not_found(status: &Status) -> bool {

@@ -7,8 +7,10 @@ use crate::conventions::DEADLINE_DEFAULT;
 use crate::errors::api_error;
 use crate::hop::Hop;
 use crate::methods::{Reply, Request, call_class_of, send};
+use crate::pipeline::CallContext;
 use crate::server::{ServerError, endpoint};
 use crate::watch::{self, WatchMessage, WatchRequest};
+use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::region::bulkhead::CallOutcome;
 use ashlar_controlplane_core::region::remote_calls::{
     Attempt, Attempts, CallClass, OPEN, PROBE_WITHIN,
@@ -75,18 +77,11 @@ impl ZoneRoute {
         Ok(way)
     }
 
-    fn gate(&self, api: CallClass) -> &ZoneGate {
-        let [describe, change, attach] = &self.gates;
-        match api {
-            CallClass::Describe => describe,
-            CallClass::Change => change,
-            CallClass::Attach => attach,
-        }
-    }
-
     /// What is known of the zone.
     pub(super) fn describe(&self) -> v1::Zone {
-        let open = self.gate(CallClass::Describe).open_since();
+        let open = [CallClass::Describe, CallClass::Lookup]
+            .into_iter()
+            .find_map(|class| class.of(&self.gates).open_since());
         v1::Zone {
             name: self.zone.to_string(),
             members: self.members.addresses.clone(),
@@ -98,11 +93,15 @@ impl ZoneRoute {
     }
 
     /// Makes a call, if the bulkhead admits it.
-    pub(super) async fn call(&self, request: Request, until: Instant) -> Result<Reply, Status> {
+    pub(super) async fn call(
+        &self,
+        request: Request,
+        context: &CallContext,
+    ) -> Result<Reply, Status> {
         let api = call_class_of(&request);
-        let until = until.min(Instant::now() + api.timeout_max());
+        let until = context.until.min(Instant::now() + api.timeout_max());
         let pass = self.enter(api, until).await?;
-        let result = self.try_members(&request, until, &pass).await;
+        let result = self.try_members(&request, &context.caller, until, &pass).await;
         let outcome = match &result {
             Err(status) if is_unanswered(status) => CallOutcome::Failed,
             Ok(_) | Err(_) => CallOutcome::Answered,
@@ -114,7 +113,7 @@ impl ZoneRoute {
     /// Waits for a slot in the bulkhead.
     async fn enter(&self, api: CallClass, until: Instant) -> Result<Permit, Status> {
         let left = until.saturating_duration_since(Instant::now());
-        match timeout(left, self.gate(api).enter(now() + left)).await {
+        match timeout(left, api.of(&self.gates).enter(now() + left)).await {
             Ok(Ok(pass)) => Ok(pass),
             Ok(Err(refusal)) => {
                 Err(api_error::zone_refused(self.zone, api.name(), &refusal).into())
@@ -127,7 +126,7 @@ impl ZoneRoute {
     pub(super) async fn watch<W: WatchRequest>(
         &self,
         watch: W,
-        until: Instant,
+        CallContext { caller, until, .. }: CallContext,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
         let pass = self.enter(CallClass::Describe, until).await?;
         let count = self.members.channels.len();
@@ -144,7 +143,7 @@ impl ZoneRoute {
             let silence = || Status::unavailable("no answer in time");
             let opened = match channel {
                 Some(channel) => {
-                    let open = Hop::Zone.send(watch.clone(), channel, DEADLINE_DEFAULT);
+                    let open = Hop::Zone.send(watch.clone(), &caller, channel, DEADLINE_DEFAULT);
                     timeout(until.since(now()), open).await.unwrap_or_else(|_| Err(silence()))
                 }
                 None => Err(silence()),
@@ -165,6 +164,7 @@ impl ZoneRoute {
     async fn try_members(
         &self,
         request: &Request,
+        caller: &CallerId,
         until: Instant,
         pass: &Permit,
     ) -> Result<Reply, Status> {
@@ -174,7 +174,8 @@ impl ZoneRoute {
         let mut tries = Attempts::new(first, count, request.is_repeatable(), deadline);
         loop {
             let Attempt { member, until } = tries.next(now());
-            let result = self.call_member(member, request.clone(), until.since(now())).await;
+            let result =
+                self.call_member(member, request.clone(), caller, until.since(now())).await;
             let silent = result.as_ref().is_err_and(is_unanswered);
             self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
             if !silent || !tries.may_try_next(now()) || !pass.may_retry() {
@@ -187,12 +188,13 @@ impl ZoneRoute {
         &self,
         index: usize,
         request: Request,
+        caller: &CallerId,
         limit: Duration,
     ) -> Result<Reply, Status> {
         let Some(channel) = self.members.channels.get(index) else {
             return Err(Status::unavailable("no member of the zone is configured"));
         };
-        match timeout(limit, send(channel.clone(), request, limit, Hop::Zone)).await {
+        match timeout(limit, send(channel.clone(), request, limit, (Hop::Zone, caller))).await {
             Ok(result) => result,
             Err(_elapsed) => Err(Status::deadline_exceeded("no answer in time")),
         }
@@ -241,15 +243,16 @@ async fn probe(way: ZoneRoute, gate: ZoneGate) {
         tokio::time::sleep(at.since(now())).await;
         let index = way.members.preferred.load(Ordering::Relaxed);
         let request = Request::ListMembers(v1::ListMembersRequest::default());
-        let outcome = match way.call_member(index, request, PROBE_WITHIN).await {
-            Err(status) if is_unanswered(&status) => {
-                // The next probe goes to another member.
-                let next = (index + 1) % way.members.channels.len().max(1);
-                way.members.preferred.store(next, Ordering::Relaxed);
-                CallOutcome::Failed
-            }
-            Ok(_) | Err(_) => CallOutcome::Answered,
-        };
+        let outcome =
+            match way.call_member(index, request, &CallerId::default(), PROBE_WITHIN).await {
+                Err(status) if is_unanswered(&status) => {
+                    // The next probe goes to another member.
+                    let next = (index + 1) % way.members.channels.len().max(1);
+                    way.members.preferred.store(next, Ordering::Relaxed);
+                    CallOutcome::Failed
+                }
+                Ok(_) | Err(_) => CallOutcome::Answered,
+            };
         tracing::info!(zone = %way.zone, ?outcome, "probed an unreachable zone");
         gate.probed(outcome);
     }

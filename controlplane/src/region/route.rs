@@ -71,6 +71,7 @@ pub fn route(
     match request.properties().target {
         TargetZone::Volume { name, .. } => match name.parse::<VolumeId>() {
             Ok(id) => in_zone(id.zone),
+            Err(_) if let Some((zone, _)) = name.split_once('/') => named(zone),
             // No volume can have this name: the member's error says why.
             Err(_) if is_alone || name.is_empty() || name.starts_with("vol-") => {
                 Ok(CallRoute::Here)
@@ -117,6 +118,8 @@ mod tests {
         assert_eq!(of(&get(&id("c")), false), Err(RouteError::Unknown("c".into())));
         assert_eq!(of(&get("demo"), false), Ok(CallRoute::Named("demo".into())));
         assert_eq!(of(&get("vol-b-1"), false), Ok(CallRoute::Here));
+        assert_eq!(of(&get("b/demo"), false), Ok(b.clone()));
+        assert_eq!(of(&get("a/demo"), false), Ok(CallRoute::Here));
         assert_eq!(of(&create("b"), false), Ok(b));
         assert_eq!(of(&create("B!"), false), Err(RouteError::Unknown("B!".into())));
         // Repeated at another zone's member, it would make a second volume.

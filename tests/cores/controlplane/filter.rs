@@ -2,13 +2,16 @@
 
 use super::*;
 use ashlar_controlplane_core::describe::HealthCounts;
-use ashlar_controlplane_core::describe::filter::Filter;
+use ashlar_controlplane_core::describe::filter::{Filter, VolumeState};
 
 fn admitted(zone: &Zone, filter: &str, counts: HealthCounts) -> Vec<String> {
     let filter = Filter::parse(filter).unwrap();
     let volumes = zone.state.volumes();
     volumes
-        .filter(|volume| filter.admits(volume, &zone.state, |_| counts))
+        .filter(|volume| {
+            let grows = zone.state.grows_to(volume.id).is_some();
+            filter.admits(&volume.name, VolumeState::of(volume), grows, counts)
+        })
         .map(|volume| volume.name.clone())
         .collect()
 }

@@ -170,6 +170,33 @@ fn replicas_that_are_away_are_written_as_version_6_has_them() {
     holds(VERSION_6, 6, ZoneAction::Change { changes });
 }
 
+#[test]
+fn a_throttle_is_written_as_version_16_has_it() {
+    use ashlar_controlplane_core::state::throttle::ThrottleRecord;
+    let [class, api, caller, volume, to_zone, reason, set_by] =
+        ["c", "a", "w", "v", "z", "r", "o"].map(String::from);
+    let (node, per_second, expires_millis) = (1, 2, 3);
+    let set = ThrottleRecord {
+        class,
+        api,
+        caller,
+        volume,
+        node,
+        to_zone,
+        per_second,
+        expires_millis,
+        reason,
+        set_by,
+    };
+    let fixture = "100009000000000000001800010000000500000063616c6c73011b000000\
+                   0a01631201611a0177220176280132017a380240034a017252016f";
+    holds(
+        fixture,
+        16,
+        ZoneAction::Throttle { token: None, clear: vec!["calls".into()], set: Some(set) },
+    );
+}
+
 /// Checks that the bytes decode to this command and, if their version is the newest, that it encodes to them.
 fn holds(fixture: &str, version: u16, action: ZoneAction) {
     let command = ZoneCommand { at_millis: 9, action };

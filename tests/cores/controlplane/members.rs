@@ -87,7 +87,7 @@ fn a_repeated_call_to_add_gets_the_number_given_first() {
         address: "127.0.0.9:1".into(),
         before: before(),
     });
-    assert_eq!(zone.state.replay(Some(&token)), Ok(answer.answer.as_ref().ok()));
+    assert_eq!(zone.state.replay(Some(&token)), Ok(answer.answer.clone().ok()));
     let other = TokenUse { request_hash: request_hash(9, &[b"y"]), ..token };
     assert_eq!(zone.state.replay(Some(&other)), Err(CommandRefusal::TokenMismatch));
 }

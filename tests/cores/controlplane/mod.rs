@@ -1,5 +1,6 @@
 //! The rules of the committed state, and the leader's plans.
 
+mod admission;
 mod balance;
 mod blame;
 mod deleted_volumes;

@@ -6,7 +6,7 @@ use super::{SourceFile, TidyReport};
 /// Source folders and their modules. A module may import only those before it.
 const LAYERS: &[(&str, &str)] = &[
     ("chaos/src/", "history region scenario verdict report load run series drill"),
-    ("controlplane/core/src/", "testing state liveness place plan describe region"),
+    ("controlplane/core/src/", "testing state liveness place plan describe region admission"),
 ];
 
 /// These may import everything.

@@ -51,6 +51,12 @@ pub enum EventKind {
     NodeRefused,
     /// The feature level was raised.
     UpgradeFinalized,
+    /// A throttle was set.
+    ThrottleSet,
+    /// A throttle was cleared, or has expired.
+    ThrottleEnded,
+    /// A caller makes more changes than the zone can remember.
+    CallerSlowed,
 }
 
 /// One of them.

@@ -8,7 +8,7 @@
 //! A volume is listed if every term holds. An empty text filters nothing.
 
 use crate::describe::HealthCounts;
-use crate::state::{VolumeRecord, ZoneState};
+use crate::state::VolumeRecord;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -115,20 +115,22 @@ impl Filter {
         self.0.iter().any(|term| matches!(term, FilterTerm::Chunks(_)))
     }
 
-    /// Whether a volume matches. `counts` is called only if a term needs it.
+    /// Whether a volume with these properties matches.
+    #[must_use]
     pub fn admits(
         &self,
-        volume: &VolumeRecord,
-        state: &ZoneState,
-        counts: impl Fn(&VolumeRecord) -> HealthCounts,
+        name: &str,
+        state: VolumeState,
+        grows: bool,
+        counts: HealthCounts,
     ) -> bool {
         self.0.iter().all(|term| match term {
-            FilterTerm::State(wanted) => VolumeState::of(volume) == *wanted,
-            FilterTerm::Attached(wanted) => volume.attachment.is_some() == *wanted,
-            FilterTerm::Growing(wanted) => state.grows_to(volume.id).is_some() == *wanted,
-            FilterTerm::Chunks(wanted) => WorstHealth::of(counts(volume)) == *wanted,
-            FilterTerm::Name(name) => volume.name == *name,
-            FilterTerm::NameBegins(begin) => volume.name.starts_with(begin.as_str()),
+            FilterTerm::State(wanted) => state == *wanted,
+            FilterTerm::Attached(wanted) => (state == VolumeState::InUse) == *wanted,
+            FilterTerm::Growing(wanted) => grows == *wanted,
+            FilterTerm::Chunks(wanted) => WorstHealth::of(counts) == *wanted,
+            FilterTerm::Name(wanted) => name == wanted,
+            FilterTerm::NameBegins(begin) => name.starts_with(begin.as_str()),
         })
     }
 }

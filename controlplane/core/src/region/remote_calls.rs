@@ -19,28 +19,38 @@ pub const PROBE_WITHIN: Duration = Duration::from_secs(1);
 /// make every list wait for a zone that hangs, until its breaker opens.
 pub const EACH_ZONE_WITHIN: Duration = Duration::from_secs(1);
 
-/// Kinds of calls that must not hold each other up.
+/// Kinds of calls that must not hold each other up, the most important first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallClass {
-    /// Reads.
-    Describe,
-    /// Changes of volumes and members.
-    Change,
-    /// What clients need for their data: attach, detach, maps. Waits for nodes.
+    /// What an operator needs to end an emergency: throttles, members, drains, salvage.
+    Operate,
+    /// Ends an attachment.
+    Detach,
+    /// What clients need for their data: attach, maps. Waits for nodes.
     Attach,
+    /// Reads of one volume or of the members, which precede most other calls.
+    Lookup,
+    /// Creates, changes and deletes volumes.
+    Change,
+    /// Lists and reports.
+    Describe,
 }
 
 impl CallClass {
-    /// All kinds: one bulkhead each.
-    pub const ALL: [Self; 3] = [Self::Describe, Self::Change, Self::Attach];
+    /// All kinds, in order.
+    pub const ALL: [Self; 6] =
+        [Self::Operate, Self::Detach, Self::Attach, Self::Lookup, Self::Change, Self::Describe];
 
-    /// Its name in errors.
+    /// Its name in errors and throttles.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Describe => "describe",
-            Self::Change => "change",
+            Self::Operate => "operate",
+            Self::Detach => "detach",
             Self::Attach => "attach",
+            Self::Lookup => "lookup",
+            Self::Change => "change",
+            Self::Describe => "describe",
         }
     }
 
@@ -48,9 +58,9 @@ impl CallClass {
     #[must_use]
     pub const fn timeout_max(self) -> Duration {
         match self {
-            Self::Describe => Duration::from_secs(5),
-            Self::Change => Duration::from_secs(10),
-            Self::Attach => Duration::from_secs(60),
+            Self::Describe | Self::Lookup => Duration::from_secs(5),
+            Self::Change | Self::Operate => Duration::from_secs(10),
+            Self::Attach | Self::Detach => Duration::from_secs(60),
         }
     }
 
@@ -58,10 +68,10 @@ impl CallClass {
     #[must_use]
     pub const fn limits(self) -> BulkheadLimits {
         let (running_max, cancel_timeout) = match self {
-            Self::Describe => (64, Duration::from_secs(1)),
-            Self::Change => (32, Duration::from_secs(2)),
+            Self::Describe | Self::Lookup => (64, Duration::from_secs(1)),
+            Self::Change | Self::Operate => (32, Duration::from_secs(2)),
             // A map can have 32 MiB, and nodes may take long to adopt a generation.
-            Self::Attach => (32, Duration::from_secs(20)),
+            Self::Attach | Self::Detach => (32, Duration::from_secs(20)),
         };
         BulkheadLimits {
             running_max,
@@ -71,6 +81,18 @@ impl CallClass {
             cancel_timeout,
             retries_stored_max: 10,
         }
+    }
+}
+
+#[allow(clippy::indexing_slicing, reason = "there is an element for each class")]
+impl CallClass {
+    /// Its element of an array in the order of [`Self::ALL`].
+    pub const fn of<T>(self, all: &[T; Self::ALL.len()]) -> &T {
+        &all[self as usize]
+    }
+
+    pub(crate) const fn of_mut<T>(self, all: &mut [T; Self::ALL.len()]) -> &mut T {
+        &mut all[self as usize]
     }
 }
 

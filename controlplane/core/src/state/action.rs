@@ -20,6 +20,7 @@ use crate::state::command::{
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
 use crate::state::rescue::SettledChunk;
+use crate::state::throttle::ThrottleRecord;
 use crate::state::wire::wire_enum;
 use crate::state::{Key, ZoneState};
 use Reserved::{Growth, Learners, Nothing, Volume};
@@ -396,6 +397,21 @@ commands! { |action, state, changed, outcomes|
     }
     version: 14, level: 2, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
     apply: state.limit_remirrors(limit, changed);
+
+    /// Clears throttles, then sets one: see [`crate::state::throttle`].
+    24 => Throttle {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// Their ids.
+        clear: Vec<String>,
+        /// It replaces the one with the same id.
+        set: Option<ThrottleRecord>,
+    }
+    version: 16, level: 3, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
+    apply: {
+        state.clear_throttles(|throttle| clear.contains(&throttle.id()), changed);
+        set.iter().try_for_each(|throttle| state.set_throttle(throttle, changed)).and(DONE)
+    };
 
     /// Raises the zone's feature level.
     23 => RaiseLevel {

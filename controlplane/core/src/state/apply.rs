@@ -21,7 +21,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, Incarnation, NodeId, ReplicaId,
-    StartNumber, StoreId, VolumeId,
+    StartNumber, StoreId, VolumeId, codec,
 };
 use thiserror::Error;
 
@@ -111,7 +111,7 @@ pub enum CommandRefusal {
     #[error("the client token was already used for a different request")]
     TokenMismatch,
     /// Too many tokens are remembered.
-    #[error("a zone accepts at most {TOKENS_MAX} mutating calls in 24 hours")]
+    #[error("the zone cannot remember more mutating calls")]
     TooManyTokens,
     /// Too many volumes or chunks.
     #[error("a zone has at most {VOLUMES_MAX} volumes and {CHUNKS_PER_ZONE_MAX} chunks")]
@@ -235,12 +235,16 @@ impl ZoneState {
     pub fn replay(
         &self,
         token: Option<&TokenUse>,
-    ) -> Result<Option<&CommandResult>, CommandRefusal> {
+    ) -> Result<Option<CommandResult>, CommandRefusal> {
         let Some(token) = token else { return Ok(None) };
-        match self.tokens.get(&token.token) {
+        match self.tokens.get(token.token.as_str()).map(|bytes| codec::decode::<TokenRecord>(bytes))
+        {
             None => Ok(None),
-            Some(record) if record.request_hash == token.request_hash => Ok(Some(&record.answer)),
-            Some(_) => Err(CommandRefusal::TokenMismatch),
+            Some(Ok(record)) if record.request_hash == token.request_hash => {
+                Ok(Some(record.answer))
+            }
+            Some(Ok(_)) => Err(CommandRefusal::TokenMismatch),
+            Some(Err(error)) => unreachable!("a token record was encoded here: {error}"),
         }
     }
 
@@ -250,13 +254,20 @@ impl ZoneState {
             self.clock_millis = at_millis;
             changed.insert(Key::Clock);
         }
+        self.expire_throttles(changed);
+        // A million tokens at once would hold up elections. Earlier releases drop all that have expired.
+        let kept = if self.tokens_max() > TOKENS_MAX {
+            self.tokens.len().saturating_sub(4_096)
+        } else {
+            0
+        };
         while let Some((expires, token)) = self.token_expiry.first().cloned() {
-            if expires > self.clock_millis {
+            if expires > self.clock_millis || self.tokens.len() < kept {
                 break;
             }
             self.token_expiry.pop_first();
             self.tokens.remove(&token);
-            changed.insert(Key::Token(token));
+            changed.insert(Key::Token(token.as_ref().into()));
         }
     }
 
@@ -271,9 +282,9 @@ impl ZoneState {
             TokenRule::Untracked => None,
         };
         if let Some(answer) = self.replay(token)? {
-            return Ok(answer.clone());
+            return Ok(answer);
         }
-        if token.is_some() && self.tokens.len() >= TOKENS_MAX {
+        if token.is_some() && self.tokens.len() >= self.tokens_max() {
             return Err(CommandRefusal::TooManyTokens);
         }
         let answer = action.apply(self, &mut applied.changed, &mut applied.outcomes)?;

@@ -74,7 +74,7 @@ impl CommandClock {
         if now >= next {
             let is_new =
                 |called: u64| called.saturating_add(TOKEN_RETENTION_MIN_MILLIS) > zone_millis;
-            let has_calls = state.last_call_millis().is_some_and(is_new);
+            let has_calls = state.call_millis().next_back().is_some_and(is_new);
             upto = if has_calls { zone_millis.saturating_add(UNSEEN_MAX_MILLIS) } else { u64::MAX };
             next = now + TOKEN_RETENTION_MIN;
         }

@@ -6,6 +6,7 @@
 //! rate.
 
 use crate::state::apply::{CommandRefusal, CommandResult};
+use crate::state::throttle::ThrottleRecord;
 use crate::state::{Key, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -69,20 +70,14 @@ impl ZoneState {
         if let Some(unknown) = limit.closed.iter().find(|node| self.node(**node).is_none()) {
             return Err(CommandRefusal::UnknownNode(*unknown));
         }
+        self.clear_throttles(ThrottleRecord::is_part_of_limit, changed);
         self.put_limit(limit.clone(), changed);
+        self.note_parts_of_limit(changed);
         Ok(CommandResult::Done {})
     }
 
-    /// Forgets that a removed node was closed, as another node may get its number.
-    pub(crate) fn forget_closed(&mut self, node: NodeId, changed: &mut BTreeSet<Key>) {
-        if let Some(mut limit) = self.limit.clone().filter(|_| self.is_closed(node)) {
-            limit.closed.retain(|closed| *closed != node);
-            self.put_limit(limit, changed);
-        }
-    }
-
     /// An empty limit is not stored, so that the zone can be downgraded to an earlier release.
-    fn put_limit(&mut self, limit: RemirrorLimit, changed: &mut BTreeSet<Key>) {
+    pub(super) fn put_limit(&mut self, limit: RemirrorLimit, changed: &mut BTreeSet<Key>) {
         self.limit = Some(limit).filter(|limit| *limit != RemirrorLimit::default());
         changed.insert(Key::Limit);
     }

@@ -5,6 +5,7 @@
 
 use crate::state::level::LevelRecord;
 use crate::state::pauses::PauseRecord;
+use crate::state::throttle::ThrottleRecord;
 use crate::state::{Key, ZoneState, ZoneStateError};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -83,4 +84,5 @@ macro_rules! records {
 records! {
     2 => level: LevelRecord,
     3 => pauses: PauseRecord,
+    4 => throttles: ThrottleRecord,
 }

@@ -115,7 +115,8 @@ impl ZoneState {
         if self.draining.remove(&node).is_some() {
             changed.insert(Key::Draining(node));
         }
-        self.forget_closed(node, changed);
+        // Another node may get its number.
+        self.clear_throttles(|throttle| throttle.node == node.0, changed);
         self.nodes.remove(&node);
         changed.insert(Key::Node(node));
         Ok(CommandResult::Done {})

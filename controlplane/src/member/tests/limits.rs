@@ -111,7 +111,7 @@ fn texts_and_pages_are_taken_up_to_their_limits() {
 /// A client creates and deletes volumes in a loop, and a host is lost.
 #[test]
 fn a_zone_that_remembers_no_more_calls_says_for_how_long_and_lets_volumes_be_taken_over() {
-    let mut world = World::new(93);
+    let mut world = World::at_lowest_level(93);
     world.settle();
     world.create("data").unwrap();
     world.attach("data", "lost").unwrap();

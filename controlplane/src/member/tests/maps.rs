@@ -13,7 +13,12 @@ fn whoever_waits_for_a_map_converts_its_chunks() {
     let consistency = v1::Consistency::Stale.into();
     let map = v1::GetVolumeMapRequest { volume: "v".into(), consistency, ..Default::default() };
     let (call, deadline) = (CallId(9_999), now.time + Duration::from_secs(1));
-    let input = MemberInput::Call { call, request: Request::GetVolumeMap(map), deadline };
+    let input = MemberInput::Call {
+        call,
+        caller: Default::default(),
+        request: Request::GetVolumeMap(map),
+        deadline,
+    };
     let mut out = Vec::new();
     member.handle(now, input, &mut out).unwrap();
     let answer = out.into_iter().find_map(|output| match output {
@@ -25,6 +30,6 @@ fn whoever_waits_for_a_map_converts_its_chunks() {
         other => panic!("{other:?}"),
     };
     let answer = answer.unwrap();
-    assert_eq!((chunks(&answer.reply), answer.chunks.len()), (0, 4));
+    assert_eq!((chunks(&answer.reply), answer.chunk_count()), (0, 4));
     assert_eq!(chunks(&answer.finish()), 4);
 }

@@ -127,6 +127,7 @@ fn nodes_and_clients_are_told_where_the_members_are() {
 fn one_that_joins_hears_everybody_until_it_knows_the_zone() {
     let known = |joining| MemberAddresses {
         installation: None,
+        isolated_zones: [].into(),
         addresses: [(2, "127.0.0.2:1".to_owned())].into(),
         removed: [3].into(),
         joining,

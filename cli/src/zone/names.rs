@@ -1,0 +1,64 @@
+//! `--zone` for every command that names an existing volume: the name becomes `zone/name`, which involves no other zone.
+
+use ashlar_types::{VolumeId, ZoneId};
+use clap::{Arg, ArgMatches, Command};
+
+use crate::completion;
+use crate::global::CommandSubject;
+
+/// Commands get the option if they have an argument of this id.
+const VOLUME: &str = "volume";
+const VOLUME_ZONE: &str = "volume_zone";
+
+/// Adds the option to all commands that need it and have none.
+pub(crate) fn with_option(command: Command) -> Command {
+    let has = |id: &str| command.get_arguments().any(|argument| argument.get_id() == id);
+    let option = Arg::new(VOLUME_ZONE)
+        .long("zone")
+        .value_name("ZONE")
+        .value_parser(|text: &str| text.parse::<ZoneId>().map(|zone| zone.to_string()))
+        .add(completion::zones())
+        .help("Zone of the volume, so that no other zone has to answer (default: $ASHLAR_ZONE, then `zone` in the settings)");
+    let option = (has(VOLUME) && !has("zone")).then_some(option);
+    command.args(option).mut_subcommands(with_option)
+}
+
+/// Makes the commands with that option read this volume, whatever was typed.
+pub(crate) fn with_volume(command: Command, volume: &str) -> Command {
+    let command = command.mut_subcommands(|inner| with_volume(inner, volume));
+    if command.get_arguments().all(|argument| argument.get_id() != VOLUME_ZONE) {
+        return command;
+    }
+    command.mut_args(|argument| {
+        let volume = volume.to_owned();
+        if argument.get_id() == VOLUME {
+            argument.value_parser(move |_: &str| Ok::<_, String>(volume.clone()))
+        } else {
+            argument
+        }
+    })
+}
+
+/// What a command line is about, and its volume if a zone has to be put before it.
+pub(crate) fn subject(
+    matches: &ArgMatches,
+    default_zone: impl FnOnce() -> Option<String>,
+) -> (CommandSubject, Option<String>) {
+    if let Some((_, inner)) = matches.subcommand() {
+        return subject(inner, default_zone);
+    }
+    let text = |id| matches.try_get_one::<String>(id).ok().flatten().cloned();
+    let (Some(volume), None) = (text(VOLUME), text("zone")) else {
+        return (text("zone").map_or(CommandSubject::Region, CommandSubject::Zone), None);
+    };
+    let in_id = volume.parse().ok().map(|id: VolumeId| id.zone.to_string());
+    let own = in_id.or_else(|| Some(volume.split_once('/')?.0.to_owned()));
+    match text(VOLUME_ZONE).or_else(|| own.clone()).or_else(default_zone) {
+        // If the option contradicts the id, no volume is found.
+        Some(zone) => {
+            let qualified = (own.as_ref() != Some(&zone)).then(|| format!("{zone}/{volume}"));
+            (CommandSubject::Zone(zone), qualified)
+        }
+        None => (CommandSubject::Volume, None),
+    }
+}
