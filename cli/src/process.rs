@@ -21,11 +21,18 @@ pub(crate) use ashlar_host::internal::operator;
 /// Ends the process quietly when the reader of standard output has closed it, as in `ashlar … |
 /// head`.
 ///
-/// Only for commands: a daemon writes to sockets, which may be closed at any time.
+/// A closed socket raises the same signal, and must only fail its call.
+#[allow(unsafe_code, reason = "Rust ignores SIGPIPE at startup")]
 pub(crate) fn end_on_broken_pipe() {
-    // SAFETY: the default action runs none of our code in the signal's context.
-    #[allow(unsafe_code, reason = "Rust ignores SIGPIPE at startup; restore the default")]
-    let outcome = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
+    extern "C" fn on_signal(_: libc::c_int) {
+        if stdout_is_closed() {
+            // SAFETY: the default action runs none of our code.
+            unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) }.ok();
+            nix::sys::signal::raise(Signal::SIGPIPE).ok();
+        }
+    }
+    // SAFETY: the handler calls only poll, signal and raise, which are async-signal-safe.
+    let outcome = unsafe { signal(Signal::SIGPIPE, SigHandler::Handler(on_signal)) };
     // If it fails, a broken pipe leads to an error message, which is acceptable.
     outcome.ok();
 }
@@ -37,7 +44,7 @@ pub(crate) fn stdout_is_closed() -> bool {
     // not block.
     #[allow(unsafe_code, reason = "std has no API for this query")]
     let found = unsafe { libc::poll(&raw mut output, 1, 0) };
-    found > 0 && output.revents & libc::POLLERR != 0
+    found > 0 && output.revents & (libc::POLLERR | libc::POLLHUP) != 0
 }
 
 /// State of the system clock.

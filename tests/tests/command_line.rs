@@ -113,6 +113,19 @@ fn assert_quiet_on_a_closed_pipe(command: &mut Command) {
 }
 
 #[test]
+fn the_signal_of_a_closed_socket_does_not_end_a_command() {
+    use nix::sys::signal::{Signal, kill};
+    let member = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = member.local_addr().unwrap().to_string();
+    let mut command = Command::new(binary::ashlar());
+    let mut child =
+        command.args(["zone", "list", "--timeout", "2", "--endpoint", &endpoint]).spawn().unwrap();
+    let _connection = member.accept().unwrap();
+    kill(nix::unistd::Pid::from_raw(child.id().cast_signed()), Signal::SIGPIPE).unwrap();
+    assert_eq!(child.wait().unwrap().signal(), None);
+}
+
+#[test]
 fn a_closed_pipe_ends_a_command_without_noise() {
     for arguments in [
         &["--help"][..],
