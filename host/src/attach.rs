@@ -167,14 +167,24 @@ impl Host {
 /// # Errors
 /// Any error from the control plane or the host.
 pub fn ensure(arguments: &AttachOptions, host: &Host) -> Result<DaemonReport, Failure> {
+    Ok(find_or_start(arguments, host)?.0)
+}
+
+/// The same, and whether this call has started the daemon.
+pub(crate) fn find_or_start(
+    arguments: &AttachOptions,
+    host: &Host,
+) -> Result<(DaemonReport, bool), Failure> {
     let folder = folder(host, &arguments.volume)?;
     if let Ok(report) = daemon::report(&folder) {
-        return Ok(report);
+        return Ok((report, false));
     }
     match holder::status(&folder) {
-        Ok(Some(holder)) if holder.starts_again => follow(&folder),
-        _ => in_background(arguments, host, &folder)
-            .or_else(|failure| started_by_others(&folder).ok_or(failure)),
+        Ok(Some(holder)) if holder.starts_again => Ok((follow(&folder)?, false)),
+        _ => match in_background(arguments, host, &folder) {
+            Ok(report) => Ok((report, true)),
+            Err(failure) => Ok((started_by_others(&folder).ok_or(failure)?, false)),
+        },
     }
 }
 
@@ -441,6 +451,9 @@ pub fn from_daemon(what: &str, error: &DaemonError) -> Failure {
     let failed = |kind| Failure::new(kind, what.to_owned()).because(error);
     match error {
         DaemonError::Control(error) => connect::from_control(what, error),
+        DaemonError::Refused(why) if why.starts_with("stopped, but not detached") => {
+            failed(FailureKind::Unavailable)
+        }
         DaemonError::State(StateError::Locked(_))
         | DaemonError::OtherVolume { .. }
         | DaemonError::Over(_)

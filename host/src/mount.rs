@@ -50,10 +50,14 @@ impl Host {
     /// # Errors
     /// Any error from the control plane or the host. A conflict if it is mounted elsewhere or in another way.
     pub fn mount(&self, options: &MountOptions) -> Result<MountedVolume, Failure> {
-        match already_mounted(options, self) {
-            Some(mounted) => Ok(MountedVolume::of(&options.volume, mounted)),
-            None => mount_anew(options, self, None, options.format_if_blank.map(MkfsOptions::from)),
-        }
+        let found = || {
+            already_mounted(options, self)
+                .map(|mounted| MountedVolume::of(&options.volume, mounted))
+        };
+        let anew =
+            || mount_anew(options, self, None, options.format_if_blank.map(MkfsOptions::from));
+        // An overlapping retry may have mounted it meanwhile.
+        found().map_or_else(anew, Ok).or_else(|failure| found().ok_or(failure))
     }
 
     /// Unmounts the volume at a folder, if there is one. With `force`, pending writes fail and the attachment ends.
@@ -108,8 +112,9 @@ pub fn mount_anew(
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let mut attach = AttachOptions::new(&arguments.volume);
     attach.read_only = arguments.read_only;
-    let report =
-        attach::ensure(&attach, host).inspect_err(|_| made.remove_folder(&arguments.folder))?;
+    let (report, has_started) = attach::find_or_start(&attach, host)
+        .inspect_err(|_| made.remove_folder(&arguments.folder))?;
+    made.attachment &= has_started;
     let Some(file) = report.status.fuse_file else {
         let failure = Failure::new(FailureKind::Conflict, what())
             .because("it is attached without a FUSE file (--no-fuse), which a mount needs")

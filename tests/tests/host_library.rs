@@ -36,7 +36,8 @@ fn every_operation_of_a_host_can_be_repeated() {
         return;
     }
     let cluster = Cluster::start(&[]);
-    let at = |name| cluster.folder().join(name);
+    let folder = cluster.folder();
+    let at = |name| folder.join(name);
     let host = Host::new(binary::ashlar(), &cluster.members().join(",")).unwrap();
     let host = host.attachments(at("attach")).timeout(Duration::from_secs(60));
     let mount = |volume, file_system, read_only| {
@@ -80,7 +81,10 @@ fn every_operation_of_a_host_can_be_repeated() {
     conflicts(host.import(&import, drop));
 
     conflicts(mount("second", FileSystem::Xfs, false));
-    mount("second", FileSystem::Ext4, false).unwrap();
+    std::thread::scope(|overlapping| {
+        overlapping.spawn(|| mount("second", FileSystem::Ext4, false).unwrap());
+        mount("second", FileSystem::Ext4, false).unwrap();
+    });
     assert_eq!(fs::read(at("mounted/file")).unwrap(), b"kept", "it was not formatted again");
     twice(|| drop(host.detach("second", true).unwrap()));
     assert!(!is_mounted(&at("mounted")));
