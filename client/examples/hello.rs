@@ -12,10 +12,10 @@ async fn main() -> Result<(), ClientError> {
 
 pub(crate) async fn run(endpoints: Vec<String>) -> Result<(), ClientError> {
     let client = Client::connect(endpoints).await?;
-    client.create_volume("hello", 64 << 20).send().await?;
-    let volume = client.attach("hello").send().await?;
+    let id = client.create_volume("hello", 64 << 20).send().await?.id;
+    let volume = client.attach(&id).send().await?;
     volume.write(4096, "hello, world".into()).await?;
     assert_eq!(volume.read(4096, 12).await?, "hello, world");
     volume.detach(Duration::from_secs(30)).await?;
-    client.delete_volume("hello").await
+    client.delete_volume(&id).await
 }

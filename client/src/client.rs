@@ -5,6 +5,7 @@
 use crate::control::{ControlError, ControlPlane, per_member_timeout};
 use crate::volume::{ATTACH_WITHIN, client_token};
 use crate::{ClientError, Volume, VolumeOptions, WaitPolicy};
+use ashlar_proto::address::Address;
 use ashlar_proto::convert::ConvertError;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
@@ -95,7 +96,17 @@ impl ClientBuilder {
     /// # Errors
     /// An address is malformed, or no member answered.
     pub async fn connect(self) -> Result<Client, ClientError> {
-        let (mut control, timeout) = (ControlPlane::new(&self.endpoints)?, self.timeout);
+        // `https` would promise an encryption that there is not.
+        let plain = |one: Address<'_>| {
+            if one.is_plain() {
+                Ok(one.to_string())
+            } else {
+                Err(ControlError::Endpoint(one.to_string()))
+            }
+        };
+        let endpoints: Vec<String> =
+            Address::list(&self.endpoints.join(",")).map(plain).collect::<Result<_, _>>()?;
+        let (mut control, timeout) = (ControlPlane::new(&endpoints)?, self.timeout);
         let zones =
             control.call(timeout, per_member_timeout(timeout), &v1::ListZonesRequest {}).await?;
         Ok(Client { control, timeout, zone: zones.zone })

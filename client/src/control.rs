@@ -3,13 +3,14 @@
 
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_proto::address::Address;
 use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
 };
 use ashlar_proto::connector::{Connector, Transport, transport};
 use ashlar_proto::convert::ConvertError;
-use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::PeerAddress;
@@ -399,7 +400,18 @@ impl ControlPlane {
                 if needs_user && within.saturating_sub(failed.left) >= ZONE_BACK_WITHIN {
                     return false;
                 }
-                answered = Some(failed.to_string());
+                let has_no_leader = matches!(
+                    error.exact_reason(),
+                    Some(
+                        ErrorReason::NotLeader
+                            | ErrorReason::NoQuorum
+                            | ErrorReason::ShuttingDown
+                            | ErrorReason::DeadlineExceeded
+                    )
+                );
+                let is_refusal = !has_no_leader && !is_strangers(failed);
+                answered =
+                    Some(if is_refusal { Err(Box::new(error)) } else { Ok(failed.to_string()) });
             }
             failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
                 || is_strangers(failed)
@@ -408,9 +420,15 @@ impl ControlPlane {
             Ok(answer) => Ok(answer),
             Err(CallError::Refused(status)) => Err(refused(&status)),
             Err(CallError::Unanswered { last, .. }) => {
-                let last = answered.unwrap_or(last);
-                let addresses: Vec<&str> =
-                    self.client.members().iter().map(MemberChannel::address).collect();
+                let last = answered.unwrap_or(Ok(last)).map_err(ControlError::Refused)?;
+                let mut addresses: Vec<&str> = self
+                    .client
+                    .members()
+                    .iter()
+                    .map(|one| Address::new(one.address()).authority())
+                    .collect();
+                addresses.sort_unstable();
+                addresses.dedup();
                 Err(ControlError::Unreachable { within, endpoints: addresses.join(", "), last })
             }
         }

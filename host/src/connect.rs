@@ -83,11 +83,7 @@ impl ZoneClient {
     /// # Errors
     /// If it is empty, or one is not valid.
     pub fn from_addresses(text: &str, within: Duration) -> Result<Self, Failure> {
-        let endpoints: Vec<String> = text
-            .split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace())
-            .filter(|address| !address.is_empty())
-            .map(Address::url)
-            .collect();
+        let endpoints: Vec<String> = Address::list(text).map(Address::url).collect();
         for endpoint in &endpoints {
             let address = Address::new(endpoint);
             address.endpoint().map_err(|error| {

@@ -28,6 +28,13 @@ impl<'a> Address<'a> {
         Address::new(&address.to_string()).to_string()
     }
 
+    /// The addresses in a list, separated as people do it.
+    pub fn list(text: &'a str) -> impl Iterator<Item = Self> {
+        let parts =
+            text.split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace());
+        parts.filter(|part| !part.is_empty()).map(Self::new)
+    }
+
     /// `host:port`.
     #[must_use]
     pub const fn authority(self) -> &'a str {

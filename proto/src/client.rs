@@ -13,6 +13,8 @@ use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
@@ -118,8 +120,8 @@ pub enum CallError {
 #[derive(Clone, Debug)]
 pub struct ControlPlaneClient {
     members: Vec<MemberChannel>,
-    /// The one that answered last: it is called first.
-    preferred: usize,
+    /// The one that answered last: it is called first. Clones share it.
+    preferred: Arc<AtomicUsize>,
     /// RNG for jitter, which spreads out the retries of many clients.
     jitter: fn() -> u64,
     budget: RetryBudget,
@@ -129,7 +131,7 @@ impl ControlPlaneClient {
     /// A client of these members, called in this order.
     #[must_use]
     pub fn new(members: Vec<MemberChannel>, jitter: fn() -> u64) -> Self {
-        Self { members, preferred: 0, jitter, budget: RetryBudget::default() }
+        Self { members, preferred: Arc::default(), jitter, budget: RetryBudget::default() }
     }
 
     /// Shares the retry budget of other clients.
@@ -183,7 +185,8 @@ impl ControlPlaneClient {
                     return outcome;
                 }
                 // Each gateway has its own bulkheads.
-                self.preferred += usize::from(reason == Reason::ZoneShedding);
+                self.preferred
+                    .fetch_add(usize::from(reason == Reason::ZoneShedding), Ordering::Relaxed);
                 sleep(wait).await;
                 continue;
             }
@@ -231,7 +234,13 @@ impl ControlPlaneClient {
     {
         let count = self.members.len();
         let mut unanswered = CallError::Unanswered { last: String::new(), timed_out: false };
-        let in_turn = self.members.iter().enumerate().cycle().skip(self.preferred).take(count);
+        let in_turn = self
+            .members
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(self.preferred.load(Ordering::Relaxed))
+            .take(count);
         for (turn, (index, MemberChannel { address, channel })) in in_turn.enumerate() {
             let left = time.left();
             let limit = match each {
@@ -242,7 +251,7 @@ impl ControlPlaneClient {
             let answer = timeout(limit, call(DefaultDeadline(limit).on(channel.clone()))).await;
             let error = match answer {
                 Ok(Ok(answer)) => {
-                    self.preferred = index;
+                    self.preferred.store(index, Ordering::Relaxed);
                     return Ok(answer.into_inner());
                 }
                 // tonic watches the same deadline, and may be the first to see it pass.
@@ -259,7 +268,7 @@ impl ControlPlaneClient {
                 CallError::Unanswered { last: failed.to_string(), timed_out: error.is_none() };
             match error {
                 Some(status) if !ask_next => {
-                    self.preferred = index;
+                    self.preferred.store(index, Ordering::Relaxed);
                     return Err(CallError::Refused(status));
                 }
                 _ if time.left().is_zero() => break,
@@ -312,7 +321,6 @@ pub fn root_cause(status: &Status) -> String {
 mod tests {
     use super::*;
     use crate::connector::TcpConnector;
-    use std::sync::atomic::{AtomicUsize, Ordering};
 
     const SOON: Duration = Duration::from_millis(100);
 

@@ -205,10 +205,8 @@ impl AttachAttempt<'_> {
             .await
             .inspect_err(|error| {
                 // An earlier try may have been committed before this one was shed.
-                let undecided = matches!(
-                    error.reason(),
-                    None | Some(Reason::AdoptionPending | Reason::Throttled | Reason::ZoneShedding)
-                );
+                let undecided =
+                    !matches!(error, ControlError::Refused(refusal) if !refusal.is_transient());
                 if !undecided && let Err(error) = state.forget() {
                     tracing::warn!(%error, "cannot remove the state of a rejected attachment");
                 }

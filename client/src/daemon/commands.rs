@@ -178,6 +178,8 @@ pub async fn detach_kept_by_force(
 ) -> Result<(), DaemonError> {
     match detach_saved(state_dir, endpoints, within, true).await {
         Err(DaemonError::Control(ControlError::Unreachable { .. })) => {}
+        Err(DaemonError::Control(error))
+            if error.reason() == Some(ashlar_proto::reason::Reason::ZoneUnreachable) => {}
         decided => return decided,
     }
     let state = end::take_over(state_dir).await?;
