@@ -29,7 +29,7 @@ const TIME_LEFT_MIN: Duration = Duration::from_millis(1);
 pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duration, ApiError> {
     let requested = requested_timeout(metadata);
     if let Some(token) = request.client_token() {
-        if token.is_empty() {
+        if !(1..=CLIENT_TOKEN_BYTES_MAX).contains(&token.len()) {
             let problem = format!(
                 "mutating calls need one so that they can be retried safely: 1 to \
                  {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters, unique per change and the \

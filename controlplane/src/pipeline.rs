@@ -1,6 +1,7 @@
 //! The steps that every call and watch passes at each member: identify, authorise, admit, route, record.
 //!
-//! The forwarding headers only keep a call from being forwarded again. Any caller can set them, so they skip no step.
+//! The forwarding headers only keep a call from being forwarded again, which confines it to this zone just as naming
+//! the zone does. Any caller can set them, so they skip no step. Streams of nodes and of Raft do not pass here.
 
 use crate::hop::Hop;
 use crate::methods::Permission;

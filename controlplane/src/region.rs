@@ -147,7 +147,9 @@ impl Gateway {
         context: CallContext,
         watch: W,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
-        let named = watch.zone().to_owned();
+        let named = watch
+            .zone_of_filter()?
+            .map_or_else(|| watch.zone().to_owned(), |zone| zone.to_string());
         let other = named.parse().ok().and_then(|zone: ZoneId| self.others.get_key_value(&zone));
         let news = match other.filter(|_| context.hop.is_none()) {
             Some((zone, way)) => {

@@ -57,6 +57,11 @@ pub(crate) trait WatchRequest: Rpc<Reply = Streaming<Self::WatchMessage>> {
     /// The zone; empty: that of the member asked.
     fn zone(&self) -> &str;
 
+    /// The zone that its filter implies.
+    fn zone_of_filter(&self) -> Result<Option<ZoneId>, ApiError> {
+        Ok(None)
+    }
+
     /// The revision to resume from; 0 starts with the whole state.
     fn begins_at(&self) -> u64;
 
@@ -93,6 +98,17 @@ fn changed<'a, T: Clone + 'a>(
 
 impl WatchRequest for v1::WatchVolumesRequest {
     type WatchMessage = v1::WatchVolumesResponse;
+
+    fn zone_of_filter(&self) -> Result<Option<ZoneId>, ApiError> {
+        match self.volume.parse::<VolumeId>() {
+            Ok(id) => Ok(Some(id.zone)),
+            Err(_) if self.volume.is_empty() => Ok(None),
+            Err(_) => Err(api_error::invalid(
+                "volume",
+                "a watch needs the id; GetVolume finds it by the name",
+            )),
+        }
+    }
 
     fn zone(&self) -> &str {
         &self.zone
