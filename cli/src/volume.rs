@@ -28,6 +28,7 @@ pub(crate) use salvage::node_number;
 
 mod client;
 mod grow;
+mod limits;
 mod salvage;
 mod status;
 mod watch;
@@ -62,6 +63,8 @@ pub(crate) enum VolumeCommand {
         /// Fail blocked requests after this time, from 5s to 24h, for example 30s (default: never).
         #[arg(long, value_name = "TIME", value_parser = duration::parse)]
         error_after: Option<u64>,
+        #[command(flatten)]
+        limits: limits::VolumeLimitArgs,
         /// Idempotency token, for safely retrying the command (default: a new token).
         #[arg(long)]
         client_token: Option<String>,
@@ -129,6 +132,8 @@ pub(crate) enum VolumeCommand {
     /// resize2fs or xfs_growfs. NBD clients see the new size when they reconnect.
     #[command(aliases = ["resize", "extend"])]
     Grow(grow::GrowArgs),
+    /// Change the IOPS and bandwidth limits of a volume, even while it is in use.
+    Modify(limits::ModifyArgs),
     /// Delete a volume and all of its replicas.
     #[command(aliases = ["rm", "remove"])]
     Delete {
@@ -171,6 +176,7 @@ pub(crate) fn run(
             copies,
             chunk_size,
             error_after,
+            limits,
             client_token: token,
             dry_run,
             wait,
@@ -184,6 +190,7 @@ pub(crate) fn run(
                 dry_run,
                 zone: zone.meant(named)?,
                 error_after_millis: error_after.unwrap_or(0),
+                limits: limits.of_new_volume(),
             };
             create(&zone, request, wait, output)
         }
@@ -212,6 +219,7 @@ pub(crate) fn run(
         VolumeCommand::Export(arguments) => transfer::export(&arguments, &zone, global, output),
         VolumeCommand::Import(arguments) => transfer::import(&arguments, &zone, global, output),
         VolumeCommand::Grow(arguments) => grow::run(&zone, arguments, global, output),
+        VolumeCommand::Modify(arguments) => limits::modify(&zone, arguments, output),
         VolumeCommand::Delete { volume, force, dry_run, wait } => {
             delete(&zone, volume, (force, dry_run), wait, output)
         }
@@ -230,6 +238,11 @@ fn create(
     let answer =
         answer.map_err(|failure| advise(failure, request.size_bytes, request.chunk_bytes))?;
     let made = answer.volume.unwrap_or_default();
+    if request.limits.is_some() && made.limits.is_none() {
+        return Err(Failure::new(FailureKind::Usage, format!("limit the new volume {}", made.id))
+            .because("it has no limits: members of an earlier release ignore them")
+            .try_next("finish the upgrade, then run `ashlar volume modify`"));
+    }
     let made = if wait { wait_available(zone, &what, (made, answer.revision))? } else { made };
     if request.dry_run {
         return output.show(&CreatePlanView(VolumeView::from(&made)));
@@ -362,6 +375,9 @@ pub(crate) struct VolumeView {
     created_unix_millis: u64,
     /// Time after which blocked requests fail; 0: they wait for ever.
     error_after_millis: u64,
+    /// Its limits; 0: none.
+    iops_max: u64,
+    bytes_per_second_max: u64,
     /// Number of chunks that may have lost writes in a salvage.
     chunks_at_risk: u32,
     /// These chunks one by one; only if a single volume is shown.
@@ -482,6 +498,8 @@ impl From<&v1::Volume> for VolumeView {
             chunks: volume.chunks.as_ref().map(ChunksView::from).unwrap_or_default(),
             created_unix_millis: volume.created_unix_millis,
             error_after_millis: volume.error_after_millis,
+            iops_max: volume.limits.unwrap_or_default().iops,
+            bytes_per_second_max: volume.limits.unwrap_or_default().bytes_per_second,
             chunks_at_risk: volume.chunks_at_risk,
             at_risk: volume.at_risk.iter().map(RiskView::from).collect(),
             takes_over: false,
@@ -611,6 +629,7 @@ impl Show for VolumeView {
                 ),
                 pair("attached", attached),
                 pair("on faults", duration::show(self.error_after_millis)),
+                pair("limits", self.limits()),
             ],
         );
         let name = if self.name.is_empty() { &self.id } else { &self.name };

@@ -47,6 +47,13 @@ impl Client {
         CreateVolumeBuilder { client: self, request }
     }
 
+    /// Changes the limits of a volume, by id or name, also while it is in use.
+    pub fn modify_volume(&self, volume: &str) -> ModifyVolumeBuilder<'_> {
+        let (volume, client_token) = (volume.to_owned(), client_token());
+        let request = v1::ModifyVolumeRequest { volume, client_token, ..Default::default() };
+        ModifyVolumeBuilder { client: self, request }
+    }
+
     /// Attaches a volume, by id or name.
     pub fn attach(&self, volume: &str) -> AttachBuilder<'_> {
         AttachBuilder { client: self, volume: volume.to_owned(), options: VolumeOptions::default() }
@@ -134,7 +141,49 @@ impl CreateVolumeBuilder<'_> {
         self
     }
 
+    /// Limits its requests per second: at least 100.
+    pub fn iops(mut self, iops: u64) -> Self {
+        self.request.limits.get_or_insert_default().iops = iops;
+        self
+    }
+
+    /// Limits its bytes per second: at least 1 MiB.
+    pub fn bandwidth(mut self, bytes_per_second: u64) -> Self {
+        self.request.limits.get_or_insert_default().bytes_per_second = bytes_per_second;
+        self
+    }
+
     /// Creates the volume, which can be attached at once.
+    ///
+    /// # Errors
+    /// The control plane rejected the call, or no member answered.
+    pub async fn send(self) -> Result<VolumeInfo, ClientError> {
+        Ok(VolumeInfo::read(self.client.call(&self.request).await?.volume)?)
+    }
+}
+
+/// The options of [`Client::modify_volume`]. What is not set stays as it is.
+#[derive(Clone, Debug)]
+#[must_use = "call `send`"]
+pub struct ModifyVolumeBuilder<'a> {
+    client: &'a Client,
+    request: v1::ModifyVolumeRequest,
+}
+
+impl ModifyVolumeBuilder<'_> {
+    /// Limits its requests per second: at least 100. `None` removes the limit.
+    pub fn iops(mut self, iops: impl Into<Option<u64>>) -> Self {
+        self.request.iops = Some(iops.into().unwrap_or(0));
+        self
+    }
+
+    /// Limits its bytes per second: at least 1 MiB. `None` removes the limit.
+    pub fn bandwidth(mut self, bytes_per_second: impl Into<Option<u64>>) -> Self {
+        self.request.bytes_per_second = Some(bytes_per_second.into().unwrap_or(0));
+        self
+    }
+
+    /// Changes the volume.
     ///
     /// # Errors
     /// The control plane rejected the call, or no member answered.
@@ -201,6 +250,10 @@ pub struct VolumeInfo {
     pub replicas: u32,
     /// The name of the client that has it attached.
     pub attached_to: Option<String>,
+    /// Its limit on requests per second.
+    pub iops: Option<u64>,
+    /// Its limit on bytes per second.
+    pub bandwidth: Option<u64>,
 }
 
 impl VolumeInfo {
@@ -212,6 +265,8 @@ impl VolumeInfo {
             size_bytes: wire.geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes,
             replicas: wire.copies_wanted,
             attached_to: wire.attachment.map(|attachment| attachment.client_name),
+            iops: wire.limits.map(|limits| limits.iops).filter(|limit| *limit > 0),
+            bandwidth: wire.limits.map(|limits| limits.bytes_per_second).filter(|limit| *limit > 0),
         })
     }
 }

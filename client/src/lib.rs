@@ -25,7 +25,9 @@ pub mod volume;
 pub use ashlar_client_core::{VolumeStatus, WaitPolicy};
 pub use ashlar_proto::reason::ErrorReason;
 pub use bytes::Bytes;
-pub use client::{AttachBuilder, Client, ClientBuilder, CreateVolumeBuilder, VolumeInfo};
+pub use client::{
+    AttachBuilder, Client, ClientBuilder, CreateVolumeBuilder, ModifyVolumeBuilder, VolumeInfo,
+};
 #[doc(hidden)]
 pub use compat::Whereabouts;
 pub use error::ClientError;

@@ -20,9 +20,9 @@ use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_proto::reason::{ApiError, Reason};
-use ashlar_proto::v1::ZoneStamp;
+use ashlar_proto::v1::{LimitedVolume, ZoneStamp};
 use ashlar_types::Time;
-use ashlar_types::message::cluster::{ControlUp, Order, Registration};
+use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Registration};
 use ashlar_zone_raft::EncodedMessage;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -63,7 +63,8 @@ pub enum MemberExecutor {
 }
 
 /// The queue to one node. The node's stream task converts messages to the wire format, to offload the member.
-pub(crate) type NodeSender = mpsc::Sender<Result<(Order, Option<ZoneStamp>), Status>>;
+pub(crate) type NodeSender =
+    mpsc::Sender<Result<(Order, Option<ZoneStamp>, Vec<LimitedVolume>), Status>>;
 
 /// The reply channel of a call. The waiting task does the expensive part of the conversion to the wire format.
 type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
@@ -452,6 +453,19 @@ impl MemberLoop {
         });
     }
 
+    fn send_to_node(
+        &mut self,
+        session: SessionKey,
+        order: Order,
+        limited: Vec<LimitedVolume>,
+    ) -> Option<MemberInput> {
+        let stamp = self.member.stamp(order.term);
+        self.nodes.get(&session)?.try_send(Ok((order, stamp, limited))).err()?;
+        self.nodes.remove(&session);
+        tracing::warn!("node stream closed: the node is not reading its messages");
+        Some(MemberInput::NodeClosed { session })
+    }
+
     fn execute(&mut self, output: MemberOutput) -> Option<MemberInput> {
         match output {
             MemberOutput::Raft { to, bytes } => self.peers.send(to, bytes.into()),
@@ -462,13 +476,15 @@ impl MemberLoop {
                 }
             }
             MemberOutput::Node { session, term, message } => {
-                let order = (Order { term, message }, self.member.stamp(term));
-                let node = self.nodes.get(&session);
-                let sent = node.is_some_and(|node| node.try_send(Ok(order)).is_ok());
-                if !sent && self.nodes.remove(&session).is_some() {
-                    tracing::warn!("node stream closed: the node is not reading its messages");
-                    return Some(MemberInput::NodeClosed { session });
-                }
+                return self.send_to_node(session, Order { term, message }, Vec::new());
+            }
+            MemberOutput::VolumeLimits { session, term, limits } => {
+                let limited = limits.into_iter().map(|(volume, limits)| LimitedVolume {
+                    volume: volume.to_string(),
+                    limits: Some(limits.into()),
+                });
+                let order = Order { term, message: ControlDown::Configs(Vec::new()) };
+                return self.send_to_node(session, order, limited.collect());
             }
             MemberOutput::CloseNode { session, error } => {
                 if let Some(node) = self.nodes.remove(&session) {

@@ -46,6 +46,7 @@ mod tests;
 mod throttles;
 mod upgrade;
 mod view;
+mod volume_limits;
 mod volumes;
 
 use crate::errors::api_error;
@@ -66,6 +67,7 @@ use ashlar_proto::v1;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Registration};
 use ashlar_types::message::data::Network;
+use ashlar_types::message::load::IoLimit;
 use ashlar_types::{ControlTerm, NodeId, Time, ZoneId};
 use ashlar_zone_raft::{CommittedEntry, DriverError, RaftOptions, StorageError};
 use bytes::Bytes;
@@ -232,6 +234,15 @@ pub enum MemberOutput {
         term: ControlTerm,
         /// What.
         message: ControlDown,
+    },
+    /// Limits of volumes for a node, delivered like [`Self::Node`] and in order with it.
+    VolumeLimits {
+        /// The stream.
+        session: SessionKey,
+        /// Term of the leader that sends them.
+        term: ControlTerm,
+        /// The present limits of some volumes.
+        limits: Vec<(ashlar_types::VolumeId, IoLimit)>,
     },
     /// End a node's stream with this error. [`MemberInput::NodeClosed`] need not follow.
     CloseNode {

@@ -314,6 +314,13 @@ calls! {
             class: Change, cost: 1, permission: Provision,
             revision_field: revision,
         }
+        modify_volume: ModifyVolume(request: ModifyVolumeRequest) -> ModifyVolumeResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 15,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Change, cost: 1, permission: Provision,
+            revision_field: revision,
+        }
         list_volumes: ListVolumes(request: ListVolumesRequest) -> ListVolumesResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrAll(&request.zone),

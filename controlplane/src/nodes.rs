@@ -61,8 +61,9 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         });
         drop(task);
         let messages = ReceiverStream::new(messages);
-        let messages = messages
-            .map(|order| order.map(|(order, stamp)| v1::NodeDown { stamp, ..(&order).into() }));
+        let messages = messages.map(|order| {
+            order.map(|(order, stamp, limited)| v1::NodeDown { stamp, limited, ..(&order).into() })
+        });
         let last = std::iter::once_with(move || stopped.is_cancelled().then(|| Err(stopping())));
         let messages = messages.take_until(told_left).chain(futures::stream::iter(last.flatten()));
         Ok(Response::new(Box::pin(messages)))

@@ -382,6 +382,14 @@ impl Control {
                     return StreamEnd::Stopping;
                 }
             }
+            let parsed =
+                |one: &v1::LimitedVolume| Some((one.volume.parse().ok()?, one.limits?.into()));
+            let limits: Vec<_> = message.limited.iter().filter_map(parsed).collect();
+            if !limits.is_empty()
+                && self.events.send(ControlEvent::VolumeLimits(limits)).await.is_err()
+            {
+                return StreamEnd::Stopping;
+            }
         }
     }
 

@@ -16,6 +16,7 @@ mod hint;
 mod identity;
 mod known_members;
 mod known_peers;
+mod limits_file;
 mod log_line;
 mod net;
 mod resume_file;

@@ -12,6 +12,7 @@ use crate::failed_stores::FailedStores;
 use crate::identity::ZoneIdentity;
 use crate::known_members;
 use crate::known_peers;
+use crate::limits_file::LimitsFile;
 use crate::net::dial::{Diallers, Sources};
 use crate::net::listen;
 use crate::net::table::ConnectionTable;
@@ -429,7 +430,10 @@ fn machine(
     }
     let mut core = DataCore::new(now, me, timing(config), states, &mut out);
     core.handle(now, NodeInput::Level(links.zone.level()), &mut out);
+    let (limits_file, limits) = LimitsFile::load(&config.data_dir);
+    core.handle(now, limits, &mut out);
     let mut machine = NodeLoop::new(core, out, clock, links, queues);
+    machine.limits_file = Some(limits_file);
     machine.resume_file = Some(resume_file);
     machine
 }

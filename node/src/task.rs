@@ -15,6 +15,7 @@ use crate::beats::{BeatOrders, ToBeats};
 use crate::failed_stores::FailedStores;
 use crate::huge_pages::HugePages;
 use crate::identity::ZoneIdentity;
+use crate::limits_file::LimitsFile;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
@@ -32,7 +33,8 @@ use ashlar_env::task::spawn_thread;
 use ashlar_node_core::{Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOutbox};
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
-use ashlar_types::{StoreId, Time};
+use ashlar_types::message::load::IoLimit;
+use ashlar_types::{StoreId, Time, VolumeId};
 use idle_memory::{IdleMemory, MemoryStep};
 use start::StartPhase;
 use std::fmt;
@@ -106,6 +108,8 @@ pub enum ControlEvent {
     Closed,
     /// An order has arrived.
     Down(Order),
+    /// Limits of volumes have arrived.
+    VolumeLimits(Vec<(VolumeId, IoLimit)>),
     /// The last known nodes of the zone.
     KnownPeers(Vec<PeerAddress>),
 }
@@ -176,6 +180,7 @@ pub(crate) struct NodeLoop<S> {
     huge_pages: HugePages,
     idle_memory: IdleMemory,
     pub(crate) resume_file: Option<ResumeFile>,
+    pub(crate) limits_file: Option<LimitsFile>,
     /// The turn has a single message, so its output is flushed before a journal is written inline.
     is_alone: bool,
 }
@@ -222,6 +227,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             huge_pages: HugePages::new(now),
             idle_memory: IdleMemory::default(),
             resume_file: None,
+            limits_file: None,
             is_alone: false,
         }
     }
@@ -310,6 +316,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
         if let Some(file) = &mut self.resume_file {
             file.on_tick(now, &mut self.core);
         }
+        if let Some(file) = &mut self.limits_file {
+            file.on_tick(&self.core);
+        }
         let unserved = self.core.unserved();
         self.start.take_if(|start| start.note(now, unserved));
         self.huge_pages.on_tick(now, unserved);
@@ -363,6 +372,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
         for effect in self.out.drain() {
             match effect {
                 NodeEffect::Send { to, message } => self.table.send(to, &message, &mut self.inputs),
+                NodeEffect::Load { node, network, report } => {
+                    self.table.send_load(node, network, &report)
+                }
                 NodeEffect::Persist { store, seq, record } => {
                     if let Some(content) = record.content() {
                         self.idle_memory.note_content(content.data.len());
@@ -465,6 +477,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 }
                 self.inputs.push(NodeInput::Control(order));
             }
+            ControlEvent::VolumeLimits(limits) => self.inputs.push(NodeInput::VolumeLimits(limits)),
             ControlEvent::KnownPeers(peers) => self.update_peers(&peers),
         }
     }

@@ -26,6 +26,7 @@ use ashlar_types::blocks::{BLOCK_SIZE, BlockChecksums, BlockData, BlockDataError
 use ashlar_types::codec::{CodecError, Reader, Wire};
 use ashlar_types::limit::IO_BYTES_MAX;
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply};
+use ashlar_types::message::load::LoadReport;
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 
@@ -188,6 +189,12 @@ pub fn push_frame(frame: &Frame, out: &mut FrameQueue) {
 pub fn push_message(message: &DataMessage, out: &mut FrameQueue) {
     let (kind, data) = message::message_kind_and_data(message);
     out.push(kind, data, |body| message::put_message_body(message, body));
+}
+
+/// Appends a load report to the send queue. It is not a [`Frame`], whose variants are fixed by a release.
+#[doc(hidden)]
+pub fn push_load_report(report: &LoadReport, out: &mut FrameQueue) {
+    out.push(message::LOAD_REPORT, None, |body| report.put(body));
 }
 
 fn header(kind: u8, body: &[u8], data_len: usize) -> [u8; HEADER_BYTES] {

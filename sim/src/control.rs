@@ -352,6 +352,9 @@ impl World {
                 }
             }
             ControlPlaneEvent::Down { session, order, .. } => self.order_arrives(session, order),
+            ControlPlaneEvent::Limits { session, limits, .. } => {
+                self.limits_arrive(session, limits)
+            }
             ControlPlaneEvent::Close { session, leader } => self.end_session(session, leader),
             ControlPlaneEvent::Gone { session, member, life } => {
                 if self.control.is_up(member, life) {
@@ -545,6 +548,7 @@ impl World {
                     SimEvent::Control(ControlPlaneEvent::Down { session, node, order }),
                 );
             }
+            MemberOutput::VolumeLimits { session, limits, .. } => self.send_limits(session, limits),
             MemberOutput::CloseNode { session, error } => {
                 let known = self.control.sessions.get(&session).copied();
                 if let Some(known) = known.filter(|_| error.reason.is_permanent_node_refusal()) {

@@ -5,6 +5,7 @@ use crate::faults::SimFault;
 use crate::net::{SimHost, SimWire};
 use ashlar_node_core::{ConnectionId, JournalSeq, ReadTicket};
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::load::LoadReport;
 use ashlar_types::{
     BlockData, BlockRange, ChunkId, NodeId, SessionId, StoreId, Term, Time, VolumeId,
 };
@@ -38,6 +39,11 @@ pub(crate) enum SimEvent {
         wire: SimWire,
         connection: u64,
         message: DataMessage,
+    },
+    Load {
+        wire: SimWire,
+        connection: u64,
+        report: LoadReport,
     },
     Synced {
         node: NodeId,
@@ -139,7 +145,9 @@ impl SimEvent {
             | Self::FormerHeard { node, .. } => Some(SimHost::Node(*node)),
             Self::Dial { from, .. } => Some(SimHost::Node(*from)),
             Self::LinkLost { wire, .. } => Some(wire.from),
-            Self::Deliver { wire, .. } | Self::Arrived { wire, .. } => Some(wire.to),
+            Self::Deliver { wire, .. } | Self::Arrived { wire, .. } | Self::Load { wire, .. } => {
+                Some(wire.to)
+            }
             Self::ClientDial { client, .. }
             | Self::ClientLinkLost { client, .. }
             | Self::ClientTick { client, .. }

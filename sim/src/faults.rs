@@ -126,6 +126,8 @@ pub(crate) enum SimFault {
     LookAtStatus,
     /// An operator limits the rebuilding of replicas.
     Limit(crate::operator::limit::LimitRequest),
+    /// An operator sets the limits of the first volume.
+    LimitVolume { iops: u64, bytes_per_second: u64 },
     /// An operator drains a node, or cancels that.
     Drain { node: NodeId, cancel: bool },
     /// An operator removes a node.
@@ -205,7 +207,7 @@ impl SimFault {
             Self::CloneClient { .. } => "clone client",
             Self::RestartClient { .. } => "restart client",
             Self::Salvage => "salvage",
-            Self::Limit(_) => "limit",
+            Self::Limit(_) | Self::LimitVolume { .. } => "limit",
             Self::LookAtStatus => "look at status",
             Self::Drain { cancel: false, .. } => "drain",
             Self::RemoveNode { .. } => "remove node",
@@ -261,11 +263,7 @@ impl World {
                     known.reads_late_until = self.now + length;
                 }
             }
-            SimFault::Mend { wires } => {
-                for wire in wires {
-                    self.net.heal_wire(wire);
-                }
-            }
+            SimFault::Mend { wires } => wires.into_iter().for_each(|wire| self.net.heal_wire(wire)),
             SimFault::Pause { host, length } => self.pause(host, length),
             SimFault::Reattach { length } => self.reattach(length),
             SimFault::CloneClient { length } => self.clone_client(length),
@@ -275,6 +273,9 @@ impl World {
             SimFault::Strand => self.strand(),
             SimFault::Salvage => self.begin_salvage(),
             SimFault::Limit(limit) => self.begin_limit(limit),
+            SimFault::LimitVolume { iops, bytes_per_second: bytes } => {
+                self.limit_volume(iops, bytes)
+            }
             SimFault::LookAtStatus => self.poll_status(),
             SimFault::Drain { node, cancel } => self.begin_drain(node, cancel),
             SimFault::RemoveNode { node } => self.begin_removal(node),

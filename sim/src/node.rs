@@ -14,9 +14,10 @@ use ashlar_types::level::FeatureLevel;
 #[cfg(not(debug_assertions))]
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::data::Network;
+use ashlar_types::message::load::IoLimit;
 use ashlar_types::{
     BlockChecksums, BlockData, BlockRange, ChunkId, Lsn, NodeId, ReplicaId, StartNumber, StoreId,
-    Time, ZoneId,
+    Time, VolumeId, ZoneId,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -76,6 +77,8 @@ pub(crate) struct SimNode {
     /// Its machine is powered off.
     pub(crate) off: bool,
     clock: LocalClock,
+    /// The limits of volumes that the last process has saved.
+    limits: Vec<(VolumeId, IoLimit)>,
 }
 
 /// Why a read of the store fails.
@@ -155,6 +158,7 @@ impl SimNode {
             ends: BTreeMap::new(),
             off: false,
             clock: LocalClock::default(),
+            limits: Vec::new(),
         }
     }
 
@@ -209,11 +213,14 @@ impl SimNode {
         let now = self.clock.at(now);
         let core = self.core.insert(NodeCore::new(now, self.identity, self.timing, states, out));
         core.handle(now, NodeInput::Level(FeatureLevel::HIGHEST), out);
+        core.handle(now, NodeInput::VolumeLimits(self.limits.clone()), out);
     }
 
     /// Terminates the process. Returns how many unsynced records were lost.
     pub(crate) fn end_process(&mut self, how: ProcessExit, rng: &mut SeededRng) -> u64 {
-        self.core = None;
+        if let Some(core) = self.core.take() {
+            self.limits = core.volume_limits().1.clone().into_iter().collect();
+        }
         (self.stalled_until, self.backlog) = (Time::ZERO, Vec::new());
         self.off = matches!(how, ProcessExit::PowerCut | ProcessExit::Torn);
         self.stores.iter_mut().map(|store| store.end(how, rng)).sum()

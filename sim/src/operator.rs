@@ -9,3 +9,4 @@ pub(crate) mod renewal;
 pub(crate) mod salvage;
 mod status;
 pub(crate) mod volume_churn;
+pub(crate) mod volume_limits;

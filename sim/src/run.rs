@@ -270,6 +270,7 @@ impl SimOptions {
                 FaultKind::Churn,
                 FaultKind::CloneClient,
                 FaultKind::Restore,
+                FaultKind::LimitVolume,
             ];
             kinds = others.into_iter().fold(kinds, Kinds::without);
         }
@@ -516,6 +517,7 @@ impl World {
             None => {
                 self.expect_lines_of(self.swarm.kinds);
                 self.schedule_in(Duration::from_millis(300), SimEvent::Fault(SimFault::Draw));
+                self.schedule_volume_limits(options.seed, options.storm);
                 if self.swarm.kinds.contains(FaultKind::CloneClient) {
                     let (at, length) = (self.draw_fault_time(options.storm / 2), options.storm);
                     self.schedule_in(at, SimEvent::Fault(SimFault::CloneClient { length }));

@@ -125,6 +125,7 @@ impl fmt::Display for TraceLine<'_> {
             SimEvent::Arrived { wire, connection, message } => {
                 write!(f, "{wire} #{connection}, read late: {}", MessageSummary(message))
             }
+            SimEvent::Load { wire, report, .. } => write!(f, "{wire}: {report:?}"),
             SimEvent::Synced { node, store, seq, .. } => {
                 write!(f, "{node} journal of {store} durable to {}", seq.0)
             }

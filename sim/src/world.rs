@@ -33,6 +33,7 @@ use crate::operator::limit::LimitRequests;
 use crate::operator::renewal::Renewals;
 use crate::operator::salvage::Salvages;
 use crate::operator::volume_churn::VolumeChurn;
+use crate::operator::volume_limits::LimitedRate;
 use crate::queue::EventQueue;
 use crate::run::{InjectedBug, SimOptions};
 use crate::scenario::{ProtocolTrigger, Script};
@@ -93,6 +94,7 @@ pub(crate) struct World {
     pub(crate) drains: Drains,
     pub(crate) growth: GrowthRequests,
     pub(crate) limits: LimitRequests,
+    pub(crate) limited: LimitedRate,
     pub(crate) passing: VolumeChurn,
     pub(crate) renewals: Renewals,
     pub(crate) watch: InvariantMonitor,
@@ -170,6 +172,7 @@ impl World {
             drains: Drains::default(),
             growth: GrowthRequests::default(),
             limits: LimitRequests::default(),
+            limited: LimitedRate::default(),
             passing: VolumeChurn::default(),
             renewals: Renewals::default(),
             watch: InvariantMonitor::default(),
@@ -245,8 +248,12 @@ impl World {
         let host = event.host().or_else(|| self.caller_of(&event));
         if let Some(host) = host.filter(|host| self.is_paused(*host)) {
             self.keep_for(host, event);
-            return;
+        } else {
+            self.dispatch(event);
         }
+    }
+
+    fn dispatch(&mut self, event: SimEvent) {
         match event {
             SimEvent::NodeTick { node, life } => self.node_ticks(node, life),
             SimEvent::Start { node } => self.start_node(node),
@@ -303,6 +310,9 @@ impl World {
             SimEvent::AttachAgain => self.attach_again(),
             SimEvent::SalvageAgain => self.retry_salvage(),
             SimEvent::DrainAgain { node } => self.retry_drain(node),
+            SimEvent::Load { wire, connection, report } => {
+                self.load_arrives(wire, connection, report)
+            }
             SimEvent::LimitAgain => self.retry_limit(),
             SimEvent::GrowAgain => self.grow_again(),
             SimEvent::PassingAgain { name } => self.retry_churn_call(name),
@@ -451,6 +461,10 @@ impl World {
                 node::NodeEffect::Send { to: Endpoint::Client(connection), message } => {
                     self.note_data(id, Endpoint::Client(connection), &message);
                     self.answer_client(id, connection, message);
+                }
+                node::NodeEffect::Load { node: to, network, report } => {
+                    let wire = SimWire { from: SimHost::Node(id), to: SimHost::Node(to), network };
+                    self.send_load(wire, report);
                 }
                 node::NodeEffect::Persist { store, seq, record } => {
                     if !persisted.contains(&store) {

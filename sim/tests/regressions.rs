@@ -166,6 +166,7 @@ fn no_seed_that_failed_once_fails_again() {
             .into_iter()
             .fold(Kinds::ALL, Kinds::without)
             .without(FaultKind::CloneClient)
+            .without(FaultKind::LimitVolume)
             .without(FaultKind::Restore);
         passes(SimOptions { kinds, ..SimOptions::of_many(*seed) }, found);
     }

@@ -81,6 +81,12 @@ impl Cluster {
         Self::start_zones(ClusterPermit::shared(), None, arguments)
     }
 
+    /// The same with no other cluster running.
+    #[must_use]
+    pub fn start_region_alone(arguments: &[&str]) -> Self {
+        Self::start_zones(ClusterPermit::alone(), None, arguments)
+    }
+
     /// The same in a separate network.
     #[must_use]
     pub fn start_in(netns: Option<Netns>, arguments: &[&str]) -> Self {

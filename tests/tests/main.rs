@@ -57,5 +57,6 @@ mod transfers;
 mod tutorial;
 mod upgrade;
 mod users_paths;
+mod volume_limits;
 mod watch;
 mod whole_host;

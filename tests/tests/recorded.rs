@@ -21,6 +21,8 @@ const FORMATS: [&str; 3] = ["table", "json", "yaml"];
 const FIXED_NUMBERS: &[&str] = &[
     "size_bytes",
     "growing_to_bytes",
+    "iops_max",
+    "bytes_per_second_max",
     "chunk_bytes",
     "copies_wanted",
     "copies_min",
@@ -91,6 +93,8 @@ const COMMANDS: &[&str] = &[
     "volume status new-{f}",
     "volume grow new-{f} 96MiB --dry-run",
     "volume grow new-{f} 96MiB --wait",
+    "volume modify new-{f} --iops 500 --bandwidth 20MiB --dry-run",
+    "volume modify new-{f} --iops 5",
     "volume salvage new-{f} --dry-run",
     "place explain --size 64MiB",
     "place explain new-{f} 7",

@@ -25,6 +25,8 @@ pub enum Feature {
     RescueAdoption,
     /// The zone remembers the client tokens of more than a million calls.
     ManyClientTokens,
+    /// Nodes send each other load reports.
+    LoadReports,
 }
 
 impl FeatureLevel {
@@ -42,7 +44,7 @@ impl FeatureLevel {
             | Feature::ResumePoints
             | Feature::ContentDigests
             | Feature::RescueAdoption => 2,
-            Feature::ManyClientTokens => 3,
+            Feature::ManyClientTokens | Feature::LoadReports => 3,
         };
         self.0 >= since
     }

@@ -96,6 +96,7 @@ pub(crate) async fn ensure_volume(
         dry_run: false,
         zone: first.clone(),
         error_after_millis: 0,
+        limits: None,
     };
     let created = zone.call("create the demo volume", CALL_WITHIN, &request);
     created.await.map(drop)

@@ -11,6 +11,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal};
+use ashlar_types::message::load::THROTTLED_ID;
 use ashlar_types::{
     BlockData, BlockRange, ChunkConfig, ChunkIndex, NodeId, RequestId, SessionId, Time,
 };
@@ -153,6 +154,7 @@ impl VolumeCore {
             DataMessage::Refused { refusal: Refusal::SessionEnded, .. } if !self.is_reader() => {
                 self.fence(Fence::Session, out);
             }
+            DataMessage::Refused { id: THROTTLED_ID, .. } => self.on_throttled(now, id),
             DataMessage::Refused { id: request, refusal } => {
                 if let Some(slot) = self.answered(id, session, request) {
                     self.on_refused(now, slot, refusal, out);

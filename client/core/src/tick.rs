@@ -50,6 +50,24 @@ impl VolumeCore {
         }
     }
 
+    /// A node delays requests for the volume's limit. That is no fault, so the timers restart for all that wait for it.
+    pub(crate) fn on_throttled(&mut self, now: Time, node: NodeId) {
+        let delayed = self.parts.iter().filter(|(_, part)| {
+            let is_refused =
+                part.refused_by.is_some() || matches!(part.state, PartState::Waiting { .. });
+            !is_refused && self.primary_of(part.chunk) == Some(node)
+        });
+        for slot in delayed.map(|(slot, _)| slot).collect::<Vec<_>>() {
+            let part = self.parts.get_mut(slot);
+            if let PartState::InFlight { sent, .. } = &mut part.state {
+                *sent = now;
+            }
+            let (op, chunk) = (part.op, part.chunk);
+            self.op_mut(op).submitted = now;
+            self.chunk_mut(chunk).lookup = None;
+        }
+    }
+
     fn retry_waiting(&mut self, now: Time, out: &mut ClientOutbox) {
         let due: Vec<u16> = self
             .parts

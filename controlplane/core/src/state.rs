@@ -32,6 +32,7 @@ pub mod salvage;
 pub mod sharing;
 pub(crate) mod stage_counts;
 pub mod throttle;
+pub mod volume_limits;
 pub(crate) mod wire;
 
 use crate::state::apply::CommandResult;

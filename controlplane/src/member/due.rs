@@ -8,12 +8,15 @@
 use ashlar_controlplane_core::liveness::observe::HEARTBEAT_TIMEOUT;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_types::message::cluster::{ControlDown, ReplicaReport};
-use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, Time};
+use ashlar_types::message::load::IoLimit;
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, Time, VolumeId};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
 /// Most configurations in one message: some 100 KiB.
 const CONFIGS_PER_MESSAGE_MAX: usize = 256;
+/// Most limits of volumes in one message.
+const LIMITS_PER_MESSAGE_MAX: usize = 4_096;
 /// Most erasures in one message.
 const ERASURES_PER_MESSAGE_MAX: usize = 1_024;
 /// A node with at most this many replicas is sent all at once, which is faster than waiting for its reports.
@@ -31,6 +34,8 @@ pub(super) struct DueOrders {
     rest: Option<Bound<ChunkId>>,
     /// While the cursor waits for the node's reports: the last chunk reported, and when the reports last advanced.
     reported: Option<(Option<ChunkId>, Time)>,
+    /// Volumes whose limits are to be sent. They follow each configuration, as a node keeps none without a replica.
+    pub(super) limited: BTreeSet<VolumeId>,
     /// Erase orders issued since the scan began.
     pub(super) erase: BTreeSet<DueErasure>,
     /// Cursor into the node's remaining erase orders.
@@ -45,6 +50,7 @@ impl DueOrders {
             configs: BTreeSet::new(),
             rest: Some(Bound::Unbounded),
             reported: None,
+            limited: BTreeSet::new(),
             erase: BTreeSet::new(),
             rest_to_erase: Some(Bound::Unbounded),
         }
@@ -92,6 +98,8 @@ impl DueOrders {
         for _ in 0..room {
             let are_changed = !self.configs.is_empty();
             let chunks = self.next_chunks(state, node, CONFIGS_PER_MESSAGE_MAX);
+            let volumes = chunks.iter().map(|chunk| chunk.volume);
+            self.limited.extend(volumes.filter(|volume| state.volume_limits(*volume).is_some()));
             let message = if !chunks.is_empty() {
                 let known = chunks.iter().filter_map(|chunk| state.config(*chunk));
                 let settled = known.filter(|config| state.is_settled(config));
@@ -110,6 +118,12 @@ impl DueOrders {
             }
         }
         told
+    }
+
+    /// Dequeues the limits for one message.
+    pub(super) fn take_limits(&mut self, state: &ZoneState) -> Vec<(VolumeId, IoLimit)> {
+        let volumes = take_message_batch(&mut self.limited, LIMITS_PER_MESSAGE_MAX).into_iter();
+        volumes.filter_map(|volume| Some((volume, state.volume_limits(volume)?))).collect()
     }
 
     /// Dequeues chunks to send to the node, scanning a bounded number.

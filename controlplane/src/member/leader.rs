@@ -27,6 +27,7 @@ use ashlar_controlplane_core::state::command::{
 };
 use ashlar_controlplane_core::state::level::LevelRecord;
 use ashlar_controlplane_core::state::replaced;
+use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
 use ashlar_controlplane_core::state::{Key, REPLICAS_PER_NODE_MAX, ZoneState};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlDown, Proposal, SearchBudget};
@@ -364,6 +365,12 @@ impl LeaderState {
         }
         for (node, chunks) in configs {
             self.pending_orders_of(node).for_each(|due| due.configs.extend(&chunks));
+        }
+        for volume in changed.iter().filter_map(VolumeLimitRecord::volume_of) {
+            let replicas = state.volume_configs(volume).flat_map(ChunkConfig::replicas);
+            for node in replicas.map(|replica| replica.node).collect::<BTreeSet<_>>() {
+                self.pending_orders_of(node).for_each(|due| due.limited.extend([volume]));
+            }
         }
         for (node, orders) in erase {
             self.pending_orders_of(node).for_each(|due| due.erase.extend(&orders));

@@ -455,6 +455,12 @@ impl Member {
             let has_adopted = |config: &ChunkConfig| lead.seen.has_reported_adoption(node, config);
             session.due.check_stalled_reports(now.time);
             session.room -= session.due.send_batch(&self.state, node, room, has_adopted, tell);
+            // May take one reserved slot, so that configurations cannot hold limits back.
+            if room > 0 && !session.due.limited.is_empty() {
+                session.room = session.room.saturating_sub(1);
+                let limits = session.due.take_limits(&self.state);
+                out.push(MemberOutput::VolumeLimits { session: session.key, term, limits });
+            }
         }
         lead.relays.retain(|_, relay| relay.is_used(now));
         for (node, relay) in &mut lead.relays {

@@ -295,7 +295,9 @@ impl World {
                 self.ways.insert(id, members);
             }
             MemberOutput::Published(published) => self.published_zones.push(published),
-            MemberOutput::Probe { .. } | MemberOutput::Leader { .. } => {}
+            MemberOutput::VolumeLimits { .. }
+            | MemberOutput::Probe { .. }
+            | MemberOutput::Leader { .. } => {}
         }
     }
 

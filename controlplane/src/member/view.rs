@@ -130,6 +130,7 @@ impl<'a> View<'a> {
             at_risk: Vec::new(),
             error_after_millis: self.state.error_after_millis(volume.id),
             growing_to_bytes: self.state.grows_to(volume.id).unwrap_or(0),
+            limits: self.state.volume_limits(volume.id).and_then(super::volume_limits::shown),
         }
     }
 

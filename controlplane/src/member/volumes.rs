@@ -3,7 +3,7 @@
 use super::attachments::attached;
 use super::calls::{CallStep, token, volume_of};
 use super::leader::LeaderState;
-use super::{Member, Now, Reply};
+use super::{Member, Now, Reply, volume_limits};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::liveness::{self, Verdicts};
@@ -11,13 +11,14 @@ use ashlar_controlplane_core::place::{self, NoPlacement};
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::{ErrorAfter, Placement, TokenUse, ZoneAction};
+use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::limit::{
     CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, ERROR_AFTER_MILLIS_MAX, ERROR_AFTER_MILLIS_MIN,
     VOLUME_NAME_BYTES_MAX,
 };
-use ashlar_types::{ByteSize, Generation, Geometry, GeometryError, NodeId, VolumeId};
+use ashlar_types::{ByteSize, Generation, Geometry, GeometryError, NodeId, VolumeId, codec};
 use std::collections::BTreeSet;
 
 /// Default number of replicas.
@@ -31,7 +32,8 @@ impl Member {
         now: Now,
         request: &v1::CreateVolumeRequest,
     ) -> Result<CallStep, ApiError> {
-        let token = creation_token(request)?;
+        let limits = volume_limits::requested(request)?;
+        let token = creation_token(request, limits)?;
         if let Some(answer) = self.replayed(token.as_ref())? {
             return Ok(CallStep::Done(self.created(now, answer)));
         }
@@ -67,7 +69,7 @@ impl Member {
                 attachment: None,
                 created_millis: now.wall_millis,
             };
-            return Ok(CallStep::Done(self.planned(now, &planned, &placement, error_after)));
+            return Ok(CallStep::Done(self.planned(now, &planned, &placement, request)));
         }
         let name = request.name.clone();
         let action = ZoneAction::CreateVolume {
@@ -80,7 +82,7 @@ impl Member {
             placement,
             error_after,
         };
-        Ok(CallStep::commit(action, Self::created))
+        Ok(CallStep::commit(volume_limits::with_limits(action, limits), Self::created))
     }
 
     /// Rejects early, and in dry runs, what the state machine would reject on apply.
@@ -131,12 +133,13 @@ impl Member {
         now: Now,
         volume: &VolumeRecord,
         placement: &Placement,
-        error_after: ErrorAfter,
+        request: &v1::CreateVolumeRequest,
     ) -> Reply {
         let nodes: BTreeSet<u32> = placement.0.iter().flatten().map(|place| place.node.0).collect();
         Reply::CreateVolume(v1::CreateVolumeResponse {
             volume: Some(v1::Volume {
-                error_after_millis: error_after.millis,
+                error_after_millis: request.error_after_millis,
+                limits: request.limits.and_then(|limits| volume_limits::shown(limits.into())),
                 ..self.view(now).volume(volume)
             }),
             dry_run: true,
@@ -212,7 +215,10 @@ impl Member {
 
 /// What the client token is bound to. Fields unknown to earlier releases count only if set, so that a retry across an
 /// upgrade is the same call.
-fn creation_token(request: &v1::CreateVolumeRequest) -> Result<Option<TokenUse>, ApiError> {
+fn creation_token(
+    request: &v1::CreateVolumeRequest,
+    limits: Option<VolumeLimitRecord>,
+) -> Result<Option<TokenUse>, ApiError> {
     let numbers = (request.size_bytes.to_le_bytes(), request.copies.to_le_bytes());
     let (chunk, error_after) =
         (request.chunk_bytes.to_le_bytes(), request.error_after_millis.to_le_bytes());
@@ -220,6 +226,8 @@ fn creation_token(request: &v1::CreateVolumeRequest) -> Result<Option<TokenUse>,
     if request.error_after_millis != 0 {
         parameters.push(&error_after);
     }
+    let limits = limits.as_ref().map(codec::encode);
+    parameters.extend(limits.as_deref());
     token(&request.client_token, TokenNumber::CreateVolume, &parameters)
 }
 

@@ -290,6 +290,7 @@ impl ImportPlan<'_> {
             dry_run: false,
             zone: self.in_zone.clone(),
             error_after_millis: 0,
+            limits: None,
         };
         let answer = zone.call(&self.what, zone.within(), &request);
         Ok(answer.await?.volume.unwrap_or_default().id)

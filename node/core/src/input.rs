@@ -4,9 +4,11 @@ use crate::beats::BeatEvent;
 use crate::outbox::{ConnectionId, Endpoint, ReadTicket};
 use crate::peers::PeerProcess;
 use crate::record::JournalSeq;
+use alloc::vec::Vec;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::Order;
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::load::{IoLimit, LoadReport};
 use ashlar_types::{BlockData, NodeId, StoreId, VolumeId};
 
 /// Everything that the data core reacts to.
@@ -21,6 +23,15 @@ pub enum NodeInput {
         /// The message.
         message: DataMessage,
     },
+    /// A peer's load report arrived.
+    Load {
+        /// The peer.
+        node: NodeId,
+        /// The report.
+        report: LoadReport,
+    },
+    /// The limits of some volumes. Those without a replica here are ignored.
+    VolumeLimits(Vec<(VolumeId, IoLimit)>),
     /// All received frames are handled: queries that serve several of them are sent now.
     BatchEnd,
     /// A connection that this node dialled is established, and hellos are exchanged.

@@ -45,6 +45,7 @@ mod shared_chunks;
 mod stores;
 mod tick_schedule;
 mod urgency;
+mod volume_queues;
 
 pub use beats::{BeatCore, BeatEffect, BeatEvent, BeatInput, BeatOrder};
 pub use context::NodeIdentity;

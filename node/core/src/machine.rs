@@ -27,6 +27,7 @@ use crate::stores::Stores;
 use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
 use crate::urgency::Fills;
+use crate::volume_queues::VolumeQueues;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -49,6 +50,7 @@ mod clients;
 mod copies;
 mod first_writes;
 mod inspect;
+mod queues;
 mod reads;
 mod replica_lifecycle;
 mod ticks;
@@ -89,6 +91,7 @@ pub struct DataCore {
     quiet_changes: Pace,
     /// Newest session of each volume's attachment.
     sessions: BTreeMap<VolumeId, (Generation, SessionId)>,
+    queues: VolumeQueues,
     /// Chunks that had reads or writes since the last end of a batch, once for each.
     touched: Vec<ChunkId>,
     last_tick: Time,
@@ -137,6 +140,7 @@ impl DataCore {
             copied_bytes: 0,
             quiet_changes: Pace::new(IDLE_CHANGES_PER_SECOND, IDLE_CHANGES_BURST),
             sessions: BTreeMap::new(),
+            queues: VolumeQueues::default(),
             touched: Vec::new(),
             last_tick: now,
             last_heartbeat: now,
@@ -261,6 +265,26 @@ impl DataCore {
     pub fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         let before = out.len();
         let is_tick = matches!(input, NodeInput::Tick);
+        let is_in_batch = matches!(input, NodeInput::Frame { .. });
+        self.dispatch(now, input, out);
+        let mut unseen = before;
+        while self.begin_queued(now, unseen, out) && !is_in_batch {
+            unseen = out.len();
+            self.on_batch_end(now, out);
+        }
+        if is_tick {
+            self.report_limit_use(now, out);
+        }
+        if let Some(store) = self.stores.first() {
+            self.uplink.route(before, store, &self.peers, out);
+        }
+        self.networks.pace(now, before, out);
+        if cfg!(debug_assertions) && (is_tick || self.replicas.len() <= ALWAYS_CHECKED_MAX) {
+            self.check();
+        }
+    }
+
+    fn dispatch(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         match input {
             NodeInput::Tick => self.on_tick(now, out),
             NodeInput::Frame { from: Endpoint::Client(connection), message } => {
@@ -272,6 +296,8 @@ impl DataCore {
                 self.peers.received(now, node, message.content_bytes());
                 self.on_peer(now, node, message, out);
             }
+            NodeInput::Load { node, report } => self.queues.on_report(now, node, report),
+            NodeInput::VolumeLimits(limits) => self.on_volume_limits(limits),
             NodeInput::BatchEnd => self.on_batch_end(now, out),
             NodeInput::LinkUp { node, network, process } => {
                 self.networks.forget(Endpoint::Peer(node, network));
@@ -295,6 +321,7 @@ impl DataCore {
             }
             NodeInput::ClientGone { connection, volume } => {
                 self.networks.forget(Endpoint::Client(connection));
+                self.queues.forget_client(now, connection, volume);
                 self.with_primaries_of(now, volume, out, |primary, _, _| {
                     primary.forget_client(connection);
                 });
@@ -313,13 +340,6 @@ impl DataCore {
             NodeInput::Space { store, capacity_bytes, used_bytes } => {
                 self.on_space(now, store, (capacity_bytes, used_bytes), out);
             }
-        }
-        if let Some(store) = self.stores.first() {
-            self.uplink.route(before, store, &self.peers, out);
-        }
-        self.networks.pace(now, before, out);
-        if cfg!(debug_assertions) && (is_tick || self.replicas.len() <= ALWAYS_CHECKED_MAX) {
-            self.check();
         }
     }
 
@@ -482,7 +502,10 @@ impl DataCore {
                 self.create_if_named(now, config, ConfigSource::Peer, out);
             }
             DataMessage::Copy { data, .. } => self.copied_bytes += data.data.len() as u64,
-            DataMessage::Mirror { data, .. } => self.copy_pace.note_request(data.data.len()),
+            DataMessage::Mirror { chunk, data, .. } => {
+                self.copy_pace.note_request(data.data.len());
+                self.note_mirror(now, from, chunk.volume, out);
+            }
             _about_a_chunk => {}
         }
         let Some(chunk) = message.peer_chunk() else { return };

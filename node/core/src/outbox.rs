@@ -5,6 +5,7 @@ use crate::record::{JournalSeq, Record};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlDown, ControlUp};
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::load::LoadReport;
 use ashlar_types::{BlockRange, ChunkId, Lsn, NodeId, StoreId, VolumeId};
 
 /// Number of a client's connection, given by the shell; never reused in one process.
@@ -33,6 +34,15 @@ pub enum NodeEffect {
         to: Endpoint,
         /// What.
         message: DataMessage,
+    },
+    /// Send a load report to a peer; drop it if the connection is gone.
+    Load {
+        /// The peer.
+        node: NodeId,
+        /// Over which network.
+        network: Network,
+        /// The report.
+        report: LoadReport,
     },
     /// Append a record to a store's journal; report [`crate::input::NodeInput::Durable`] when it and all earlier
     /// records of that journal are on stable media.

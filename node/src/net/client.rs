@@ -4,13 +4,14 @@
 //! TCP slows the client down. Nor is one that has used its share of the node's memory (`budget.rs`). If its writes do
 //! not move then, it is read again and further writes are refused: reads and trims must get past them.
 
-use super::budget::{ClientBudget, GUARANTEED_BYTES};
+use super::budget::{BudgetCharge, ClientBudget, GUARANTEED_BYTES};
 use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
 use super::{AcceptedOrigin, ClientAttachment};
 use crate::sessions::SessionEnd;
 use ashlar_proto::token::Rights;
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
+use ashlar_types::message::load::THROTTLED_ID;
 use ashlar_types::{BLOCK_SIZE, RequestId};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -43,7 +44,7 @@ pub(super) struct ConnectedClient {
     unanswered: HashMap<RequestId, (usize, bool)>,
     credit: ClientCredit,
     /// What the node's budget counts for this connection.
-    pub(super) charged: usize,
+    pub(super) charged: BudgetCharge,
     /// It is not read.
     pub(super) is_paused: bool,
 }
@@ -58,11 +59,17 @@ struct ClientCredit {
     owed: usize,
     /// Checks that found the connection paused since one of these writes was last answered.
     stalls: u8,
+    /// Answers that are still due to the requests that last waited for the volume's limit.
+    throttled: usize,
 }
 
 impl ClientCredit {
     const fn held(&self, outbound: &Outbound) -> usize {
         self.unanswered + outbound.waiting_bytes()
+    }
+
+    const fn charge(&self, outbound: &Outbound) -> BudgetCharge {
+        BudgetCharge { bytes: self.held(outbound), is_throttled: self.throttled > 0 }
     }
 
     const fn allows_reading(&self, outbound: &Outbound, share: usize) -> bool {
@@ -87,7 +94,7 @@ impl ConnectedClient {
             end,
             unanswered: HashMap::new(),
             credit: ClientCredit::default(),
-            charged: 0,
+            charged: BudgetCharge::default(),
             is_paused: false,
         }
     }
@@ -105,7 +112,7 @@ impl ConnectedClient {
         let (mut is_touched, share) = (false, budget.share(self.charged));
         self.is_paused = !self.credit.allows_reading(&self.outbound, share);
         if !self.is_paused {
-            self.inbound.receive(&self.socket, |message| {
+            self.inbound.receive(&self.socket, None, |message| {
                 let (id, bytes) = check_request(&message, self.attachment)?;
                 let is_write = message.content_bytes() > 0;
                 if self.unanswered.insert(id, (bytes, is_write)).is_some() {
@@ -125,6 +132,12 @@ impl ConnectedClient {
                     self.unanswered.remove(&id);
                     self.credit.owed += bytes;
                     is_touched |= self.outbound.push(&DataMessage::Refused { id, refusal })?;
+                } else if matches!(message, DataMessage::FindConfig { .. }) {
+                    // It is answered at once. A client asks about each chunk that is slow, and hundreds of queries
+                    // must not get its next request refused.
+                    self.unanswered.remove(&id);
+                    self.credit.owed += bytes;
+                    take(message);
                 } else {
                     self.credit.unanswered += bytes;
                     self.credit.writes += if is_write { bytes } else { 0 };
@@ -134,7 +147,7 @@ impl ConnectedClient {
                 Ok(if self.is_paused { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
         }
-        budget.charge(&mut self.charged, self.credit.held(&self.outbound));
+        budget.charge(&mut self.charged, self.credit.charge(&self.outbound));
         self.socket.0.report_readable(!self.is_paused)?;
         Ok(is_touched)
     }
@@ -142,7 +155,10 @@ impl ConnectedClient {
     /// Queues an answer, see [`Outbound::push`]. A superseded session gets refusals only.
     pub(super) fn answer(&mut self, message: &DataMessage) -> Result<bool, CloseReason> {
         let Some(id) = answered_id(message) else { return self.outbound.push(message) };
-        if let Some((bytes, is_write)) = self.unanswered.remove(&id) {
+        if id == THROTTLED_ID {
+            (self.credit.throttled, self.credit.stalls) = (self.unanswered.len(), 0);
+        } else if let Some((bytes, is_write)) = self.unanswered.remove(&id) {
+            self.credit.throttled = self.credit.throttled.saturating_sub(1);
             self.credit.unanswered -= bytes;
             self.credit.owed += bytes;
             if is_write {
@@ -167,7 +183,7 @@ impl ConnectedClient {
         if self.outbound.waiting_bytes() <= CREDIT_HELD_ABOVE {
             self.credit.owed = 0;
         }
-        budget.charge(&mut self.charged, self.credit.held(&self.outbound));
+        budget.charge(&mut self.charged, self.credit.charge(&self.outbound));
         Ok(self.is_paused && self.credit.allows_reading(&self.outbound, budget.share(self.charged)))
     }
 

@@ -6,8 +6,11 @@
 use ashlar_env::disk::RecycledBuf;
 use ashlar_env::poller::PolledSource;
 use ashlar_env::tcp;
-use ashlar_proto::frame::{Frame, FrameError, FrameInput, FrameQueue, push_message};
+use ashlar_proto::frame::{
+    Frame, FrameError, FrameInput, FrameQueue, push_load_report, push_message,
+};
 use ashlar_types::message::data::DataMessage;
+use ashlar_types::message::load::LoadReport;
 use bytes::BytesMut;
 use std::cell::Cell;
 use std::io::{self, IoSliceMut, Read};
@@ -85,18 +88,19 @@ impl Inbound {
     }
 
     /// Passes on the messages that have arrived, until `take` breaks or the connection has had its turn. After a break,
-    /// messages may be left that the socket does not announce.
+    /// messages may be left that the socket does not announce. Without `reports`, a load report is an error.
     ///
     /// # Errors
     /// If the connection must be closed. The messages before the error were passed on.
     pub(crate) fn receive(
         &mut self,
         socket: &DataSocket,
+        mut reports: Option<&mut Vec<LoadReport>>,
         mut take: impl FnMut(DataMessage) -> Result<ControlFlow<()>, CloseReason>,
     ) -> Result<(), CloseReason> {
         let mut bytes_left = TURN_BYTES;
         loop {
-            while let Some(frame) = self.0.next_frame()? {
+            while let Some(frame) = self.next_frame(reports.as_deref_mut())? {
                 let Frame::Message(message) = frame else {
                     return Err(CloseReason::Violation("unexpected second hello"));
                 };
@@ -115,6 +119,18 @@ impl Inbound {
                 Err(error) => return Err(error.into()),
             };
         }
+    }
+
+    fn next_frame(
+        &mut self,
+        reports: Option<&mut Vec<LoadReport>>,
+    ) -> Result<Option<Frame>, FrameError> {
+        if let Some(reports) = reports {
+            while let Some(report) = self.0.next_load_report()? {
+                reports.push(report);
+            }
+        }
+        self.0.next_frame()
     }
 
     /// Reads once. Returns the bytes read, and whether the read was short, so that the socket is drained.
@@ -163,6 +179,14 @@ impl Outbound {
         }
         push_message(message, &mut self.queue);
         Ok(self.touch())
+    }
+
+    /// Like [`Self::push`], but drops the report if too much is waiting.
+    pub(crate) fn push_load(&mut self, report: &LoadReport) -> bool {
+        if self.queue.waiting_bytes() <= self.bytes_max {
+            push_load_report(report, &mut self.queue);
+        }
+        self.touch()
     }
 
     /// Lets the next flush continue, because the socket is writable again. Returns the same as [`Self::push`].

@@ -6,7 +6,7 @@
 //! - A peer's newer connection on the same network replaces the older one, and nothing more is read from the older one.
 //! - A connection that fails, or whose other side reads too slowly, is closed at once, and the core is told.
 
-use super::budget::ClientBudget;
+use super::budget::{BudgetCharge, ClientBudget};
 use super::client::ConnectedClient;
 use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
 use super::dial::Diallers;
@@ -17,6 +17,7 @@ use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess};
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::load::LoadReport;
 use ashlar_types::{NodeId, Time};
 use socket2::SockRef;
 use std::collections::BTreeMap;
@@ -226,7 +227,10 @@ impl ConnectionTable {
                 inputs.push(NodeInput::Frame { from, message });
                 Ok(ControlFlow::Continue(()))
             };
-            if let Err(end) = peer.inbound.receive(&peer.socket, take) {
+            let (node, mut reports) = (peer.node, Vec::new());
+            let outcome = peer.inbound.receive(&peer.socket, Some(&mut reports), take);
+            inputs.extend(reports.into_iter().map(|report| NodeInput::Load { node, report }));
+            if let Err(end) = outcome {
                 peer.origin.log_end(&end);
                 self.accepted.remove(&connection);
             }
@@ -271,6 +275,14 @@ impl ConnectionTable {
             }
         };
         self.note(to, outcome, inputs);
+    }
+
+    /// Queues a load report; drops it if the connection is gone.
+    pub(crate) fn send_load(&mut self, node: NodeId, network: Network, report: &LoadReport) {
+        if self.links.get_mut(&(node, network)).is_some_and(|link| link.outbound.push_load(report))
+        {
+            self.touched.push(Endpoint::Peer(node, network));
+        }
     }
 
     /// Notes that a connection now needs a flush (`Ok(true)`), or closes it.
@@ -339,7 +351,7 @@ impl ConnectionTable {
         match link {
             Endpoint::Client(connection) => {
                 if let Some(mut client) = self.clients.remove(&ConnectionNumber(connection.0)) {
-                    self.budget.charge(&mut client.charged, 0);
+                    self.budget.charge(&mut client.charged, BudgetCharge::default());
                     client.origin.log_end(&end);
                     let volume = client.attachment.volume;
                     inputs.push(NodeInput::ClientGone { connection, volume });

@@ -7,6 +7,7 @@ use ashlar_types::message::cluster::{
     PathState, PeerEvidence, PoorPath, Proposal, Registration, Relayed, RemovalReason,
     ReplicaReport, ReplicaState, ScrubState, SearchBudget, SearchTime, StoreState,
 };
+use ashlar_types::message::load::IoLimit;
 use ashlar_types::{ControlTerm, Epoch, Generation, StartNumber};
 use std::time::Duration;
 use v1::path_state::State as WirePath;
@@ -208,7 +209,7 @@ impl From<&ControlDown> for v1::NodeDown {
                 })
             }
         };
-        Self { term: 0, stamp: None, message: Some(message) }
+        Self { term: 0, stamp: None, limited: Vec::new(), message: Some(message) }
     }
 }
 
@@ -567,5 +568,17 @@ impl TryFrom<&v1::Proposal> for Proposal {
             proposer: required(wire.proposer.as_ref(), "proposal.proposer")?.try_into()?,
             change,
         })
+    }
+}
+
+impl From<IoLimit> for v1::VolumeLimits {
+    fn from(IoLimit { iops, bytes_per_second }: IoLimit) -> Self {
+        Self { iops, bytes_per_second }
+    }
+}
+
+impl From<v1::VolumeLimits> for IoLimit {
+    fn from(v1::VolumeLimits { iops, bytes_per_second }: v1::VolumeLimits) -> Self {
+        Self { iops, bytes_per_second }
     }
 }

@@ -4,6 +4,8 @@
 //! buffer, which the caller provides. If that is aligned, they are written to disk from there, without a copy.
 
 use super::{Frame, FrameError, FrameHeader, message};
+use ashlar_types::codec;
+use ashlar_types::message::load::LoadReport;
 use bytes::{Buf, Bytes, BytesMut};
 use std::io::{self, IoSliceMut};
 
@@ -13,6 +15,9 @@ pub const LARGE_BYTES: usize = 64 << 10;
 /// Read-ahead limit after a large frame, since the next is probably large too: enough for its header, and its body with
 /// the checksums of 256 blocks.
 const AHEAD_BYTES: usize = 2 << 10;
+
+/// Offset of the kind in a header.
+const KIND_AT: usize = 4;
 
 /// Buffers received bytes and splits them into frames. `B` is the buffer type for large frames.
 #[derive(Debug)]
@@ -41,6 +46,21 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
     /// Begins with bytes that have `arrived`. One read takes up to `read_bytes` of small frames.
     pub fn new(arrived: BytesMut, read_bytes: usize, allocate: fn(usize) -> B) -> Self {
         Self { shared: arrived, read_bytes, allocate, large: None, was_large: false }
+    }
+
+    /// Takes the next frame if it is a complete load report, which [`Self::next_frame`] would reject.
+    ///
+    /// # Errors
+    /// As [`Self::next_frame`].
+    #[doc(hidden)]
+    pub fn next_load_report(&mut self) -> Result<Option<LoadReport>, FrameError> {
+        if self.large.is_some() || self.shared.get(KIND_AT) != Some(&message::LOAD_REPORT) {
+            return Ok(None);
+        }
+        let header = FrameHeader::at(&self.shared)?
+            .filter(|header| header.data_bytes == 0 && header.head_bytes() <= self.shared.len());
+        let Some(header) = header else { return Ok(None) };
+        Ok(Some(codec::decode(&header.take_body(&mut self.shared)?)?))
     }
 
     /// Takes the next complete frame. Call it again until it returns `None`, then [`Self::read`].

@@ -46,6 +46,7 @@ const RECALLED: u8 = 50;
 const COMPARE: u8 = 51;
 const RELAY: u8 = 52;
 const RELAYED: u8 = 53;
+pub(super) const LOAD_REPORT: u8 = 54;
 
 pub(super) fn kind_and_data(frame: &Frame) -> (u8, Option<&Bytes>) {
     match frame {

@@ -89,6 +89,7 @@ impl World {
             return;
         };
         let Some(asked) = self.asked.remove(&(connection.0, request.0)) else { return };
+        self.note_served_under_limit(asked.chunk.volume);
         if !self.short_of_space.is_empty() {
             match asked.write {
                 Some(_) if asked.zeroes => self.tally.note("trims done while space is short"),

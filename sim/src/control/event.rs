@@ -5,7 +5,8 @@ use ashlar_controlplane::member::{CallId, Reply, Request, SessionKey};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlUp, Order};
 use ashlar_types::message::data::Network;
-use ashlar_types::{NodeId, Time};
+use ashlar_types::message::load::IoLimit;
+use ashlar_types::{NodeId, Time, VolumeId};
 use bytes::Bytes;
 
 /// Events of the control plane.
@@ -37,6 +38,11 @@ pub(crate) enum ControlPlaneEvent {
         session: SessionKey,
         node: NodeId,
         order: Order,
+    },
+    Limits {
+        session: SessionKey,
+        node: NodeId,
+        limits: Vec<(VolumeId, IoLimit)>,
     },
     Close {
         session: SessionKey,
@@ -102,7 +108,7 @@ impl ControlPlaneEvent {
             | Self::Call { member, .. } => Some(SimHost::Member(*member)),
             Self::Raft { to, .. } => Some(SimHost::Member(*to)),
             Self::Notified { member, .. } => Some(SimHost::Member(*member)),
-            Self::Open { node, .. } | Self::Down { node, .. } | Self::Lost { node, .. } => {
+            Self::Open { node, .. } | Self::Down { node, .. } | Self::Limits { node, .. } | Self::Lost { node, .. } => {
                 Some(SimHost::Node(*node))
             }
             Self::Up { member, .. } => Some(SimHost::Member(*member)),

@@ -6,9 +6,10 @@ use crate::node::SimNode;
 use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{MemberInput, SessionKey};
 use ashlar_node_core as node;
-use ashlar_types::NodeId;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, ControlUp, Registration};
 use ashlar_types::message::data::Network;
+use ashlar_types::message::load::IoLimit;
+use ashlar_types::{NodeId, VolumeId};
 use std::time::Duration;
 
 /// Timeout of a node's registration at a member that accepts the connection and does not answer.
@@ -131,6 +132,24 @@ impl World {
         self.control.try_next.insert(session.node, next);
         if self.lives(session.node, session.node_life) {
             self.control_dial(session.node, session.node_life);
+        }
+    }
+
+    pub(super) fn send_limits(&mut self, session: SessionKey, limits: Vec<(VolumeId, IoLimit)>) {
+        let Some(&NodeStream { member, node, .. }) = self.control.sessions.get(&session) else {
+            return;
+        };
+        if self.is_cut_between(SimHost::Member(member), SimHost::Node(node)) {
+            return self.control_in(REDIAL_MAX, ControlPlaneEvent::Close { session, leader: None });
+        }
+        let at = self.arrival(SimHost::Member(member), SimHost::Node(node));
+        self.schedule(at, SimEvent::Control(ControlPlaneEvent::Limits { session, node, limits }));
+    }
+
+    pub(super) fn limits_arrive(&mut self, session: SessionKey, limits: Vec<(VolumeId, IoLimit)>) {
+        let known = self.control.sessions.get(&session).copied();
+        if let Some(known) = known.filter(|known| self.lives(known.node, known.node_life)) {
+            self.input(known.node, node::NodeInput::VolumeLimits(limits));
         }
     }
 

@@ -101,6 +101,8 @@ pub enum FaultKind {
     CloneClient,
     /// A node, or one of its disks, is put back to a snapshot; once.
     Restore,
+    /// An operator sets and changes the IOPS and bandwidth limits of the first volume.
+    LimitVolume,
 }
 
 /// The node's log line when it continues without a store.
@@ -116,7 +118,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -164,6 +166,7 @@ impl FaultKind {
         Self::YearsWrong,
         Self::CloneClient,
         Self::Restore,
+        Self::LimitVolume,
     ];
 
     /// Kinds that give a zone its size and age (`age.rs`).
@@ -232,6 +235,7 @@ impl FaultKind {
             Self::YearsWrong => "years-wrong",
             Self::CloneClient => "clone-client",
             Self::Restore => "restore",
+            Self::LimitVolume => "limit-volume",
         }
     }
 
@@ -325,6 +329,7 @@ impl FaultKind {
             | Self::ManyChunks
             | Self::Churn
             | Self::Restore
+            | Self::LimitVolume
             | Self::YearsWrong => 0,
         }
     }

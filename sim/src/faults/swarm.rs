@@ -28,6 +28,8 @@ const SALVAGE_ONE_IN: u64 = 6;
 const CLONE_ONE_IN: u64 = 3;
 /// One seed in this many tries to restore a node.
 const RESTORE_ONE_IN: u64 = 4;
+/// One seed in this many limits a volume.
+const LIMIT_ONE_IN: u64 = 5;
 
 /// The enabled kinds of a seed, and their frequency.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +75,9 @@ impl Swarm {
         }
         if rng.chance(1, RESTORE_ONE_IN) {
             kinds = kinds.with(FaultKind::Restore);
+        }
+        if rng.chance(1, LIMIT_ONE_IN) {
+            kinds = kinds.with(FaultKind::LimitVolume);
         }
         Self { kinds: kinds.and(allowed), calm_max, away_max }
     }

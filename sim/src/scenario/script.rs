@@ -182,6 +182,9 @@ impl World {
                     u32::try_from(step.amount).unwrap_or(u32::MAX),
                 ))]
             }
+            StepVerb::LimitIops => {
+                vec![SimFault::LimitVolume { iops: step.amount, bytes_per_second: 0 }]
+            }
             StepVerb::CloseNodes => vec![SimFault::Limit(LimitRequest::CloseNodes)],
             StepVerb::LookAtStatus => vec![SimFault::LookAtStatus],
             StepVerb::Grow => vec![SimFault::Grow { chunks: step.amount }],

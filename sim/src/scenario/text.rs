@@ -96,6 +96,8 @@ pub(crate) enum StepVerb {
     LookAtStatus,
     /// An operator lets each node search `amount` times a second, until the next limit or the end of the faults.
     LimitSearches,
+    /// An operator limits the volume to `amount` requests a second.
+    LimitIops,
     /// The same, but the nodes that have joined get no new replicas.
     CloseNodes,
     /// An operator drains a node: retries the call until the zone agrees.

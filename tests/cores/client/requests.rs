@@ -492,3 +492,19 @@ fn a_superseded_process_is_fenced_by_the_answer_to_any_request() {
     );
     assert_eq!(zone.core.fenced(), Some(Fence::Session));
 }
+
+#[test]
+fn a_throttled_request_is_not_stuck_sent_again_or_timed_out() {
+    let mut zone = ModelZone::new(1, WaitPolicy::EioAfter(Duration::from_secs(2)));
+    let (node, session, _) = first_sent(&mut zone);
+    let mut out = ClientOutbox::new();
+    for _ in 0..300 {
+        zone.now = zone.now + Duration::from_millis(200);
+        zone.core.handle(zone.now, ClientInput::Tick, &mut out);
+        let message = ashlar_types::message::load::THROTTLED;
+        zone.core.handle(zone.now, ClientInput::Message { node, session, message }, &mut out);
+    }
+    assert!(out.is_empty() && zone.core.status().doubtful_chunks.is_empty(), "{out:?}");
+    zone.core.handle(zone.now + Duration::from_secs(2), ClientInput::Tick, &mut out);
+    assert_eq!(results(&out), [Err(OpError::TimedOut)]);
+}

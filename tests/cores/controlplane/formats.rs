@@ -151,6 +151,17 @@ fn a_feature_level_is_written_as_version_15_has_it() {
 }
 
 #[test]
+fn limits_of_a_volume_are_written_as_version_17_has_them() {
+    let limits = ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord {
+        iops: Some(100),
+        bytes_per_second: Some(0),
+    };
+    let fixture =
+        "1100090000000000000019006100000000000000010000000000000000000000000000000400000008641000";
+    holds(fixture, 17, ZoneAction::ModifyVolume { token: None, volume: volume_id(1), limits });
+}
+
+#[test]
 fn replicas_that_are_away_are_written_as_version_6_has_them() {
     let replica = |node: u32| ReplicaId {
         node: NodeId(node),

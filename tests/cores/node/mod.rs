@@ -38,3 +38,4 @@ mod suspect;
 mod tick_schedule;
 mod tombstones;
 mod unreachable_secondary;
+mod volume_queues;

@@ -12,6 +12,7 @@ use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, Heartbeat, NotedVolume, Order, ReplicaReport, ReplicaState,
 };
 use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, RequestFence};
+use ashlar_types::message::load::LoadReport;
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ControlTerm, Epoch,
     Generation, Lsn, NodeId, RequestId, SessionId, StartNumber, StoreId, Term, Time,
@@ -88,6 +89,7 @@ pub(crate) struct TestNode {
     pub(crate) searched: Vec<ChunkId>,
     /// How often an erasure was confirmed.
     pub(crate) erasures: usize,
+    pub(crate) loads: Vec<(NodeId, LoadReport)>,
     pub(crate) alarms: Vec<Alarm>,
     pub(crate) reported: Vec<ReplicaReport>,
     /// Volumes of erased replicas that were reported to the control plane.
@@ -123,6 +125,7 @@ impl TestNode {
             proposals_per_message_max: 0,
             searched: vec![],
             erasures: 0,
+            loads: vec![],
             alarms: vec![],
             reported: vec![],
             journals: BTreeMap::new(),
@@ -189,6 +192,7 @@ impl TestNode {
                     self.noted.extend(beat.noted.clone());
                     self.last_heartbeat = beat;
                 }
+                NodeEffect::Load { node, report, .. } => self.loads.push((node, report)),
                 NodeEffect::Control(_) => {}
                 NodeEffect::VolumeLeft(_) | NodeEffect::RelayedOrder(_) => {}
                 NodeEffect::Alarm(alarm) => self.alarms.push(alarm),

@@ -117,7 +117,7 @@ impl<'a> StubCore<'a> {
                 };
                 self.report(reports);
             }
-            ControlEvent::KnownPeers(_) => {}
+            ControlEvent::KnownPeers(_) | ControlEvent::VolumeLimits(_) => {}
         }
     }
 

@@ -26,6 +26,7 @@ const PATHS: &[&str] = &[
     "/ashlar.v1.VolumeService/AttachVolume",
     "/ashlar.v1.VolumeService/DetachVolume",
     "/ashlar.v1.VolumeService/GrowVolume",
+    "/ashlar.v1.VolumeService/ModifyVolume",
     "/ashlar.v1.VolumeService/GetVolumeMap",
 ];
 

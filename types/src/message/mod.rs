@@ -3,3 +3,5 @@
 
 pub mod cluster;
 pub mod data;
+#[doc(hidden)]
+pub mod load;

@@ -86,6 +86,7 @@ const TESTS: &[LongTest] = &[
     test("bench", 5, LIVE, "speed::every_workload"),
     test("memory", 2, LIVE, "memory::nodes_need"),
     test("fio", 5, LIVE, "speed::fio_through_nbd"),
+    test("neighbours", 6, LIVE, "volume_limits::"),
     test("remirror", 4, LIVE, "remirror::"),
     test("log-cases", 3, units("log"), ""),
     test("env-cases", 3, units("env"), ""),

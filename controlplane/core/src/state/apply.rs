@@ -393,7 +393,7 @@ impl ZoneState {
         action: &ZoneAction,
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
-        let ZoneAction::CreateVolume {
+        let (ZoneAction::CreateVolume {
             volume: id,
             name,
             geometry,
@@ -402,7 +402,17 @@ impl ZoneState {
             placement,
             error_after,
             ..
-        } = action
+        }
+        | ZoneAction::CreateLimitedVolume {
+            volume: id,
+            name,
+            geometry,
+            copies_wanted,
+            copies_min,
+            placement,
+            error_after,
+            ..
+        }) = action
         else {
             unreachable!("{action:?} does not create a volume")
         };
@@ -500,6 +510,7 @@ impl ZoneState {
         }
         self.clear_fence_declaration(id, changed);
         self.forget_salvages(id, changed);
+        self.forget_volume_limits(id, changed);
         changed.insert(Key::Volume(id));
         Ok(CommandResult::Deleted { volume: id })
     }

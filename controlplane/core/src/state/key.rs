@@ -9,6 +9,7 @@
 //! ```
 
 use crate::state::command::StoreLocation;
+use crate::state::volume_limits::VolumeLimitRecord;
 use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, NodeId, ReplicaId, VolumeId};
@@ -66,7 +67,7 @@ impl Key {
 
     /// The volume that the entry belongs to.
     #[must_use]
-    pub const fn volume(&self) -> Option<VolumeId> {
+    pub fn volume(&self) -> Option<VolumeId> {
         match self {
             Self::Volume(id) | Self::Fenced(id) | Self::ErrorAfter(id) | Self::Growth(id) => {
                 Some(*id)
@@ -82,8 +83,8 @@ impl Key {
             | Self::Revoked(_)
             | Self::Draining(_)
             | Self::Rescue
-            | Self::Record(..)
             | Self::Limit => None,
+            Self::Record(..) => VolumeLimitRecord::volume_of(self),
         }
     }
 

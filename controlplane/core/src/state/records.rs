@@ -6,6 +6,7 @@
 use crate::state::level::LevelRecord;
 use crate::state::pauses::PauseRecord;
 use crate::state::throttle::ThrottleRecord;
+use crate::state::volume_limits::VolumeLimitRecord;
 use crate::state::{Key, ZoneState, ZoneStateError};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -85,4 +86,5 @@ records! {
     2 => level: LevelRecord,
     3 => pauses: PauseRecord,
     4 => throttles: ThrottleRecord,
+    5 => volume_limits: VolumeLimitRecord,
 }

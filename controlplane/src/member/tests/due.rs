@@ -7,6 +7,7 @@ use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::state::command::{
     ErrorAfter, NodeRecord, Placement, StoreLocation, ZoneAction,
 };
+use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
 use ashlar_types::{Epoch, Geometry, VolumeId};
 
 /// A volume of so many chunks, to be created on node 1.
@@ -165,4 +166,28 @@ fn a_node_without_its_primary_network_is_told_little_at_a_time_and_of_chunks_in_
     );
     chunks.extend(told(&seen, 1_001));
     assert_eq!((chunks.len(), chunks.into_iter().collect::<BTreeSet<_>>().len()), (2_030, 2_030));
+}
+
+#[test]
+fn a_node_that_was_away_is_told_that_a_limit_was_removed_and_a_delete_leaves_no_record() {
+    let (mut state, mut seen) = (zone(3), Observations::new(Time::ZERO));
+    let volume = state.configs().next().unwrap().chunk.volume;
+    let limits =
+        [100, 0].map(|iops| VolumeLimitRecord { iops: Some(iops), bytes_per_second: None });
+    commit(
+        &mut state,
+        limits.map(|limits| ZoneAction::ModifyVolume { token: None, volume, limits }),
+    );
+    let mut state = ZoneState::from_snapshot(volume.zone, &state.to_snapshot()).unwrap();
+    assert!(!seen.on_reports(&state, NodeId(1), state.configs().map(serving).collect()));
+    let mut due = DueOrders::everything();
+    assert!(told(&mut due, &state, &seen, 1).is_empty());
+    assert_eq!(due.take_limits(&state), [(volume, IoLimit::default())]);
+
+    let action = ZoneAction::DeleteVolume { token: None, volume, force: false };
+    let changed = state.apply(&ZoneCommand { at_millis: 1, action }).changed;
+    assert!(
+        changed.iter().any(|key| matches!(key, Key::Record(..)) && key.volume() == Some(volume))
+    );
+    assert_eq!(state.volume_limits(volume), None);
 }

@@ -1,14 +1,16 @@
 //! Requests of clients.
 
 use super::DataCore;
+use super::queues::prospect;
 use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
 use crate::replica::ReplicaRole;
+use crate::volume_queues::{Prospect, QueuedIo};
 use alloc::boxed::Box;
 use ashlar_types::Time;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 
 impl DataCore {
-    /// Admits the session of a client's request and passes the request to the chunk's primary.
+    /// Admits the session of a client's request and passes the request to the chunk's primary, or queues it.
     pub(super) fn on_client(
         &mut self,
         now: Time,
@@ -38,20 +40,37 @@ impl DataCore {
             // Clients send nothing else.
             _other => return,
         };
-        if !self.replicas.contains(&stamp.chunk) {
-            out.push(reply(DataMessage::Refused { id, refusal: Refusal::UnknownChunk }));
+        let io = QueuedIo::new(connection, id, stamp, message);
+        if !self.accepts(now, &io, out) {
             return;
         }
-        let refusal = if stamp.generation.is_readers() {
-            // A reader has no session, and does not end another client's.
-            matches!(message, DataMessage::Write { .. }).then_some(Refusal::BadRequest)
+        if self.queues.on_request(now, stamp.chunk.volume)
+            && prospect(&self.replicas, &io) != Prospect::Refused
+        {
+            self.queues.push(now, io);
         } else {
-            self.admit_session(now, stamp, out)
-        };
-        if let Some(refusal) = refusal {
-            out.push(reply(DataMessage::Refused { id, refusal }));
-            return;
+            self.pass_to_replica(now, io, out);
         }
+    }
+
+    /// Refuses a request unless this node holds its chunk and admits its session.
+    pub(super) fn accepts(&mut self, now: Time, io: &QueuedIo, out: &mut NodeOutbox) -> bool {
+        let refusal = if !self.replicas.contains(&io.stamp.chunk) {
+            Some(Refusal::UnknownChunk)
+        } else if io.stamp.generation.is_readers() {
+            // A reader has no session, and does not end another client's.
+            io.is_write().then_some(Refusal::BadRequest)
+        } else {
+            self.admit_session(now, io.stamp, out)
+        };
+        let Some(refusal) = refusal else { return true };
+        let message = DataMessage::Refused { id: io.id, refusal };
+        out.push(NodeEffect::Send { to: Endpoint::Client(io.connection), message });
+        false
+    }
+
+    pub(super) fn pass_to_replica(&mut self, now: Time, io: QueuedIo, out: &mut NodeOutbox) {
+        let QueuedIo { connection, id, stamp, message, .. } = io;
         self.touched.push(stamp.chunk);
         self.with_replica(now, stamp.chunk, out, |replica, context| match &mut replica.role {
             ReplicaRole::Primary(primary) => {

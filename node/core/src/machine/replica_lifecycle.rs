@@ -190,7 +190,7 @@ impl DataCore {
         }
     }
 
-    fn has_replica_of_volume(&self, volume: VolumeId) -> bool {
+    pub(super) fn has_replica_of_volume(&self, volume: VolumeId) -> bool {
         let first = ChunkId { volume, index: ChunkIndex(0) };
         self.replicas.range(first..).next().is_some_and(|(next, _)| next.volume == volume)
     }
@@ -247,6 +247,7 @@ impl DataCore {
         let volume = chunk.volume;
         if !self.has_replica_of_volume(volume) {
             self.sessions.remove(&volume);
+            self.queues.set_limit(volume, Default::default());
             out.push(NodeEffect::VolumeLeft(volume));
         }
     }

@@ -35,6 +35,7 @@ impl DataCore {
         }
         self.begin_next_first_writes(now, out);
         self.continue_copies(now, out);
+        self.tick_queues(now, out);
         self.tick_replicas(now, out);
         self.begin_next_openings(now, out);
         for store in self.stores.ids() {

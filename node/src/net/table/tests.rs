@@ -4,9 +4,10 @@ use super::super::dial::Sources;
 use super::super::{ClientAttachment, DiallerNumber, NetContext};
 use super::*;
 use ashlar_env::poller::Poller;
-use ashlar_proto::frame::{FrameQueue, push_message};
+use ashlar_proto::frame::{FrameQueue, push_load_report, push_message};
 use ashlar_proto::token::Rights;
 use ashlar_types::message::data::{Lane, NotReady, Refusal, RequestFence};
+use ashlar_types::message::load::{BucketUse, THROTTLED, VolumeUse};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, Epoch, Generation,
     RequestId, SessionId, StartNumber, StoreId, VolumeId,
@@ -346,4 +347,51 @@ fn no_peer_stays_connected_whose_handshake_listed_a_failed_store() {
     assert_eq!(connected.read(&mut [0]).unwrap(), 0);
     let mut connecting = rig.peer_open(1, 2);
     assert_eq!(connecting.read(&mut [0]).unwrap(), 0);
+}
+
+#[test]
+fn throttled_clients_leave_the_budget_to_the_others() {
+    let (mut rig, mut far) = (Rig::new(), Vec::new());
+    for number in 1..6 {
+        far.push(rig.greedy_client());
+        assert_eq!(rig.next_inputs().len(), 32);
+        rig.table.send(Endpoint::Client(ConnectionId(number)), &THROTTLED, &mut Vec::new());
+        assert!(rig.turn(false).is_empty());
+    }
+}
+
+#[test]
+fn queries_about_many_slow_chunks_get_no_request_refused() {
+    let mut rig = Rig::new();
+    let (volume, generation, session) = (chunk().volume, Generation(1), SessionId(1));
+    let stamp = RequestFence { chunk: chunk(), epoch: Epoch(1), generation, session };
+    let request = |id| match id {
+        900..1_200 => DataMessage::FindConfig { id: RequestId(id), chunk: chunk() },
+        _ => DataMessage::Read { id: RequestId(id), stamp, range: BlockRange::new(0, 1) },
+    };
+    let attachment = ClientAttachment { volume, generation, session, rights: Rights::Read };
+    let remote = Remote::Client(attachment, crate::sessions::SessionEnd::default());
+    let _far = rig.accept(remote, encoded((0..1_201).map(request)));
+    assert_eq!(rig.next_inputs().len(), 1_201);
+}
+
+#[test]
+fn a_load_report_has_fixed_bytes_and_may_arrive_in_pieces() {
+    let requests = BucketUse { taken_micros: 1, debt_micros: 2 };
+    let used = VolumeUse { volume: chunk().volume, requests, bytes: BucketUse::default() };
+    let report = LoadReport { is_contended: true, volumes: vec![used] };
+    let (mut queue, mut bytes) = (FrameQueue::default(), Vec::new());
+    push_load_report(&report, &mut queue);
+    queue.write(|slices| bytes.write_vectored(slices)).unwrap();
+    let volume = ashlar_types::codec::encode(&used.volume);
+    let body = [&[1, 1, 0, 0, 0][..], &volume, &[1, 0, 0, 0, 2], &[0; 11]].concat();
+    assert_eq!((bytes[4], &bytes[24..]), (54, &body[..]));
+
+    let mut rig = Rig::new();
+    let mut far = rig.peer_open(1, 1);
+    rig.next_inputs();
+    far.write_all(&bytes[..30]).unwrap();
+    assert!(rig.turn(true).is_empty());
+    far.write_all(&bytes[30..]).unwrap();
+    assert_eq!(rig.next_inputs(), [NodeInput::Load { node: PEER, report }]);
 }

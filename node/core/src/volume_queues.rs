@@ -1,0 +1,313 @@
+//! A queue per volume in front of this node's primaries (docs/volume-limits.md).
+//!
+//! A request waits first for its volume's limit (`limiter.rs`), then for room in its volume's window (`window.rs`).
+//! Links, journals and disks serve in order of arrival. They need no scheduler, because the windows keep their queues
+//! short. Requests of a volume that has no limit and no competitor (`contention.rs`) are not queued or tracked.
+//!
+//! To the protocol, a queued request is still on the network: it is checked when it leaves. The credit of a client's
+//! connection bounds the queues.
+
+use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use ashlar_types::limit::IO_BLOCKS_MAX;
+use ashlar_types::message::data::{DataMessage, RequestFence};
+use ashlar_types::message::load::{IoLimit, LoadReport, THROTTLED, VolumeUse};
+use ashlar_types::{BLOCK_SIZE, NodeId, RequestId, Time, VolumeId};
+use contention::Contention;
+use core::time::Duration;
+use limiter::VolumeLimiter;
+use window::{IoWindow, REQUEST_BYTES_MIN};
+
+mod contention;
+mod limiter;
+mod window;
+
+/// A request that takes longer leaves its window, so that a stuck chunk does not stop the volume's other chunks.
+const OVERDUE_AFTER: Duration = Duration::from_millis(250);
+/// Interval of [`THROTTLED`]: well within the 500 ms after which a client looks for another primary.
+const NOTICE_EVERY: Duration = Duration::from_millis(150);
+/// Unused queues and unanswered requests are forgotten after this time. Clients send a request again after 30 s.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(40);
+
+/// A client's read, write or block status query.
+#[derive(Debug)]
+pub(crate) struct QueuedIo {
+    pub(crate) connection: ConnectionId,
+    pub(crate) id: RequestId,
+    pub(crate) stamp: RequestFence,
+    pub(crate) message: DataMessage,
+    /// Of its content, or of its answer's.
+    bytes: u64,
+}
+
+impl QueuedIo {
+    pub(crate) fn new(
+        connection: ConnectionId,
+        id: RequestId,
+        stamp: RequestFence,
+        message: DataMessage,
+    ) -> Self {
+        let bytes = match &message {
+            DataMessage::Read { range, .. } => range.count.min(IO_BLOCKS_MAX) as usize * BLOCK_SIZE,
+            other => other.content_bytes(),
+        };
+        Self { connection, id, stamp, message, bytes: bytes as u64 }
+    }
+
+    pub(crate) const fn is_write(&self) -> bool {
+        matches!(self.message, DataMessage::Write { .. })
+    }
+}
+
+/// What a request's chunk would do with it now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Prospect {
+    Served,
+    /// It would wait for the chunk, so it needs no room in a window.
+    Blocked,
+    /// It can never be executed, so it needs no tokens either.
+    Refused,
+}
+
+/// A request that has left its queue, and has no answer yet.
+#[derive(Debug)]
+struct AdmittedIo {
+    volume: VolumeId,
+    is_write: bool,
+    since: Time,
+    /// What it occupies of its window.
+    bytes: u64,
+    /// What the window held when it began.
+    bytes_in_flight: u64,
+}
+
+#[derive(Debug, Default)]
+struct VolumeQueue {
+    limiter: VolumeLimiter,
+    reads: IoWindow,
+    writes: IoWindow,
+    used: Time,
+}
+
+impl VolumeQueue {
+    const fn window(&mut self, is_write: bool) -> &mut IoWindow {
+        if is_write { &mut self.writes } else { &mut self.reads }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.limiter
+            .queued()
+            .chain(&self.reads.waiting)
+            .chain(&self.writes.waiting)
+            .next()
+            .is_none()
+    }
+
+    /// The next request that may begin, and what it occupies of its window.
+    fn pop(
+        &mut self,
+        now: Time,
+        is_contended: bool,
+        prospect: impl Fn(&QueuedIo) -> Prospect,
+    ) -> Option<(QueuedIo, u64)> {
+        while let Some(io) = self.limiter.pop(now) {
+            if io.bytes == 0 {
+                return Some((io, 0));
+            }
+            self.window(io.is_write()).waiting.push_back(io);
+        }
+        [&mut self.reads, &mut self.writes].into_iter().find_map(|window| {
+            let is_served = prospect(window.waiting.front()?) == Prospect::Served;
+            let may_begin = !is_served || !is_contended || window.has_room();
+            let io = window.waiting.pop_front_if(|_| may_begin)?;
+            let bytes = if is_served { io.bytes.max(REQUEST_BYTES_MIN) } else { 0 };
+            Some((io, bytes))
+        })
+    }
+}
+
+/// The limits and queues of all volumes.
+#[derive(Debug, Default)]
+pub(crate) struct VolumeQueues {
+    pub(crate) contention: Contention,
+    limits: BTreeMap<VolumeId, IoLimit>,
+    limit_changes: u64,
+    queues: BTreeMap<VolumeId, VolumeQueue>,
+    admitted: BTreeMap<(ConnectionId, RequestId), AdmittedIo>,
+    /// Volumes that may have a request to begin.
+    ready: Vec<VolumeId>,
+    last_tick: Time,
+    last_notice: Time,
+}
+
+impl VolumeQueues {
+    pub(crate) const fn limits(&self) -> (u64, &BTreeMap<VolumeId, IoLimit>) {
+        (self.limit_changes, &self.limits)
+    }
+
+    pub(crate) fn set_limit(&mut self, volume: VolumeId, limit: IoLimit) {
+        let before = if limit == IoLimit::default() {
+            self.limits.remove(&volume)
+        } else {
+            self.limits.insert(volume, limit)
+        };
+        if before.unwrap_or_default() != limit {
+            self.limit_changes += 1;
+            self.queues.entry(volume).and_modify(|queue| queue.limiter.set_limit(limit));
+        }
+    }
+
+    fn queue(&mut self, now: Time, volume: VolumeId) -> &mut VolumeQueue {
+        let queue = self.queues.entry(volume).or_insert_with(|| VolumeQueue {
+            limiter: VolumeLimiter::new(self.limits.get(&volume).copied().unwrap_or_default()),
+            ..VolumeQueue::default()
+        });
+        queue.used = now;
+        queue
+    }
+
+    /// Notes a request, and returns whether it has to pass through its volume's queue.
+    pub(crate) fn on_request(&mut self, now: Time, volume: VolumeId) -> bool {
+        self.contention.on_request(now, volume);
+        self.contention.is_contended(now) || self.limits.contains_key(&volume)
+    }
+
+    pub(crate) fn push(&mut self, now: Time, io: QueuedIo) {
+        self.ready.push(io.stamp.chunk.volume);
+        self.queue(now, io.stamp.chunk.volume).limiter.push(io);
+    }
+
+    /// Whether no request is ready or tracked.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.ready.is_empty() && self.admitted.is_empty()
+    }
+
+    /// The next request that may begin.
+    pub(crate) fn pop(
+        &mut self,
+        now: Time,
+        prospect: impl Fn(&QueuedIo) -> Prospect,
+    ) -> Option<QueuedIo> {
+        let is_contended = self.contention.is_contended(now);
+        loop {
+            let volume = *self.ready.last()?;
+            let queue = self.queue(now, volume);
+            let next = queue.pop(now, is_contended, &prospect);
+            let Some((io, bytes)) = next else {
+                self.ready.pop();
+                continue;
+            };
+            let is_write = io.is_write();
+            queue.window(is_write).bytes_in_flight += bytes;
+            let bytes_in_flight = queue.window(is_write).bytes_in_flight;
+            let admitted = AdmittedIo { volume, is_write, since: now, bytes, bytes_in_flight };
+            if let Some(same_id) = self.admitted.insert((io.connection, io.id), admitted) {
+                self.finish(now, &same_id, false);
+            }
+            return Some(io);
+        }
+    }
+
+    /// Ends the requests that the effects from index `from` onward answer.
+    pub(crate) fn note_answers(&mut self, now: Time, from: usize, out: &mut NodeOutbox) {
+        for effect in out.since(from) {
+            let NodeEffect::Send { to: Endpoint::Client(connection), message } = effect else {
+                continue;
+            };
+            let (id, is_done) = match message {
+                DataMessage::ReadDone { id, .. } | DataMessage::WriteDone { id } => (*id, true),
+                DataMessage::BlockStatusReply { id, .. } | DataMessage::Refused { id, .. } => {
+                    (*id, false)
+                }
+                _never_queued => continue,
+            };
+            if let Some(io) = self.admitted.remove(&(*connection, id)) {
+                self.finish(now, &io, is_done);
+            }
+        }
+    }
+
+    fn finish(&mut self, now: Time, io: &AdmittedIo, is_done: bool) {
+        let window = self.queue(now, io.volume).window(io.is_write);
+        window.bytes_in_flight -= io.bytes;
+        if is_done && io.bytes > 0 {
+            window.measure(io.bytes_in_flight, now.since(io.since));
+        }
+        if !window.waiting.is_empty() {
+            self.ready.push(io.volume);
+        }
+    }
+
+    pub(crate) fn forget_client(&mut self, now: Time, connection: ConnectionId, volume: VolumeId) {
+        if let Some(queue) = self.queues.get_mut(&volume) {
+            queue.limiter.extract(|io| io.connection == connection);
+            queue.reads.waiting.retain(|io| io.connection != connection);
+            queue.writes.waiting.retain(|io| io.connection != connection);
+        }
+        let all = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
+        for (_, io) in self.admitted.extract_if(all, |_, _| true).collect::<Vec<_>>() {
+            self.finish(now, &io, false);
+        }
+    }
+
+    /// Returns the requests that wait for a limit in vain, because they will be refused.
+    pub(crate) fn on_tick(
+        &mut self,
+        now: Time,
+        prospect: impl Fn(&QueuedIo) -> Prospect,
+        out: &mut NodeOutbox,
+    ) -> Vec<QueuedIo> {
+        let mut overdue = BTreeSet::new();
+        self.admitted.retain(|_, io| {
+            if now.since(io.since) >= OVERDUE_AFTER
+                && let Some(queue) = self.queues.get_mut(&io.volume)
+            {
+                queue.window(io.is_write).bytes_in_flight -= core::mem::take(&mut io.bytes);
+                overdue.insert(io.volume);
+            }
+            now.since(io.since) < FORGOTTEN_AFTER
+        });
+        let since_last = now.since(core::mem::replace(&mut self.last_tick, now));
+        self.queues.retain(|volume, queue| {
+            queue.limiter.on_tick(since_last);
+            self.ready.extend((!queue.is_empty()).then_some(*volume));
+            !queue.is_empty() || now.since(queue.used) < FORGOTTEN_AFTER
+        });
+        if now.since(self.last_notice) < NOTICE_EVERY {
+            return Vec::new();
+        }
+        self.last_notice = now;
+        let (mut refused, mut throttled) = (Vec::new(), BTreeSet::new());
+        for (volume, queue) in &mut self.queues {
+            refused.extend(queue.limiter.extract(|io| prospect(io) == Prospect::Refused));
+            // The notice would keep the client from finding out that this primary is stuck or deposed.
+            if !overdue.contains(volume) {
+                throttled.extend(queue.limiter.queued().map(|io| io.connection));
+            }
+        }
+        for connection in throttled {
+            out.push(NodeEffect::Send { to: Endpoint::Client(connection), message: THROTTLED });
+        }
+        refused
+    }
+
+    /// What peers have to be told.
+    pub(crate) fn take_uses(&mut self, now: Time) -> Vec<VolumeUse> {
+        self.queues
+            .iter_mut()
+            .filter_map(|(volume, queue)| queue.limiter.report(now, *volume))
+            .collect()
+    }
+
+    pub(crate) fn on_report(&mut self, now: Time, from: NodeId, report: LoadReport) {
+        if report.is_contended {
+            self.contention.on_contended_peer(now);
+        }
+        for used in report.volumes {
+            if self.limits.contains_key(&used.volume) {
+                self.queue(now, used.volume).limiter.on_report(now, from, used);
+            }
+        }
+    }
+}
