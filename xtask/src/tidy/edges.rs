@@ -64,7 +64,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     // Checks a running region from outside: its API, and volumes through the client library.
-    ("ashlar-chaos", &["ashlar-proto", "ashlar-env", "ashlar-client", "ashlar-plot"]),
+    (
+        "ashlar-chaos",
+        &["ashlar-proto", "ashlar-env", "ashlar-client", "ashlar-bench", "ashlar-plot"],
+    ),
     (
         "ashlar-cli",
         &[
