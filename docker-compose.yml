@@ -5,6 +5,8 @@
 #   ashlar dev compose --nodes 6   print this file for another size
 #   docker-compose build           rebuild after source changes
 #   docker-compose exec client ashlar status
+#   docker cp $(docker-compose ps -q client):/usr/bin/ashlar .
+#   ./ashlar chaos run kill-primary      on this host: inject a fault, and print a verdict
 #   docker-compose down -v         remove containers and volumes
 #
 # The image is built from the sources; without internet run docker/offline.sh first. Each node has

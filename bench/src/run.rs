@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use anyhow::Context;
+use ashlar_client::Volume;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use hdrhistogram::Histogram;
@@ -28,6 +29,20 @@ pub trait Device {
     fn write(&self, offset: u64, data: Bytes) -> impl Future<Output = anyhow::Result<()>>;
     /// Returns when every write that was answered before is durable.
     fn flush(&self) -> impl Future<Output = anyhow::Result<()>>;
+}
+
+impl Device for Volume {
+    async fn read(&self, offset: u64, length: u32) -> anyhow::Result<Bytes> {
+        self.read(offset, length).await.with_context(|| self.id())
+    }
+
+    async fn write(&self, offset: u64, data: Bytes) -> anyhow::Result<()> {
+        self.write(offset, data).await.with_context(|| self.id())
+    }
+
+    async fn flush(&self) -> anyhow::Result<()> {
+        self.flush().await.with_context(|| self.id())
+    }
 }
 
 /// Why there is no result.

@@ -8,15 +8,18 @@ use crate::history::HistoryEvent;
 use crate::history::record::is_in_doubt;
 use crate::region::backends::BackendKind;
 use crate::report::outage::OutageReport;
+use crate::scenario::Scenario;
 use crate::scenario::plan::RunPlan;
 use crate::verdict::{CheckResult, seconds};
 
 pub(crate) mod april;
+mod details;
 pub(crate) mod latency;
 pub(crate) mod outage;
 mod plot;
 
 pub use crate::verdict::Injection;
+pub use details::RunDetails;
 
 /// Maximum number of timeline points: the plot cannot resolve more.
 const POINTS_MAX: u32 = 300;
@@ -65,6 +68,9 @@ pub struct RunReport {
     pub outage: Option<OutageReport>,
     /// The parameters needed to replay the run.
     pub plan: RunPlan,
+    /// Its circumstances.
+    #[serde(flatten)]
+    pub details: RunDetails,
 }
 
 /// Aggregates the requests since `from`, at equal intervals.
@@ -135,6 +141,30 @@ impl RunReport {
         page(&format!("ashlar chaos: {}", self.scenario), &self.content())
     }
 
+    /// Several reports as one page.
+    #[must_use]
+    pub fn html_of_all(reports: &[Self]) -> String {
+        let sections = reports
+            .iter()
+            .map(|report| format!("<h1>{}</h1>\n{}", escape(&report.scenario), report.content()));
+        page("ashlar chaos", &sections.collect::<String>())
+    }
+
+    /// The command that runs the same scenario with the same load.
+    fn command(&self) -> String {
+        let Self { scenario, backend, zone, plan, .. } = self;
+        let what = if Scenario::named(scenario).is_ok() {
+            scenario.clone()
+        } else {
+            format!("--file {scenario:?}")
+        };
+        let (seed, stall, seconds) =
+            (plan.seed, plan.stall_max_millis, plan.at_least_millis / 1_000);
+        format!(
+            "ashlar chaos run {what} --backend {backend} --zone {zone} --seed {seed} --stall-max {stall}ms --seconds {seconds}"
+        )
+    }
+
     /// The page body below the title.
     pub(crate) fn content(&self) -> String {
         let mut page = format!(
@@ -146,7 +176,9 @@ impl RunReport {
             self.requests,
             self.seconds,
         );
-        page.push_str(&plot::svg(&self.timeline, &self.faults));
+        let (summary, command) = (self.details.summary(), escape(&self.command()));
+        page.push_str(&format!("<p>{summary}</p>\n<p>To repeat it: <code>{command}</code></p>\n"));
+        page.push_str(&plot::svg(&self.timeline, &self.faults, self.plan.stall_max_millis as f64));
         if let Some(outage) = &self.outage {
             page.push_str(&outage.content(&self.faults));
         }
@@ -170,7 +202,7 @@ impl RunReport {
             ));
         }
         page.push_str("</table>\n");
-        page
+        page + &self.details.events_table()
     }
 }
 
@@ -222,6 +254,10 @@ pub(crate) mod tests {
             }],
             outage: None,
             plan: RunPlan::default(),
+            details: RunDetails {
+                events: vec![(1.0, "<u>dead".to_owned())],
+                ..RunDetails::default()
+            },
         }
     }
 
@@ -233,6 +269,11 @@ pub(crate) mod tests {
         }
         assert!(page.contains("a &amp; b &quot;quoted&quot;"), "{page}");
         assert!(page.contains("<svg") && page.contains("&lt;script&gt;alert(1)"), "{page}");
+        for wanted in
+            ["1970-01-01", "chaos run --file", "&lt;u&gt;dead", "\nlimit\n", "<title>kill node-1"]
+        {
+            assert!(page.contains(wanted), "{wanted}: {page}");
+        }
         assert!(!page.contains("src=") && !page.contains("href="), "{page}");
     }
 

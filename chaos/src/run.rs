@@ -15,13 +15,14 @@ use tokio::time::sleep;
 use crate::history::record::SharedRecord;
 use crate::load::context::{END_WITHIN, RunTarget, ScenarioRun};
 use crate::load::crowd::Crowd;
+use crate::load::overload::Overloads;
 use crate::load::side::SideLoads;
 use crate::load::workload::{LoadResults, VOLUME_BYTES, VerifiedLoad};
 use crate::region::api::{ZoneApi, client};
 use crate::region::backends::{BackendKind, Capabilities, RunningRegion, WithOperator};
 use crate::region::faults::{Faults, blocking};
 use crate::region::undo::UndoFile;
-use crate::report::{RunReport, timeline};
+use crate::report::{RunDetails, RunReport, timeline};
 use crate::run::clean::undo_all;
 use crate::run::outage::poller::{ZonePoller, ZoneSample, copied, searches};
 use crate::run::storm::FaultSchedule;
@@ -34,6 +35,7 @@ use crate::verdict::replicas::{equal_after_load, not_compared};
 use crate::verdict::{self, CheckResult, RunEvidence, check_run};
 
 pub(crate) mod clean;
+mod evidence;
 mod observed;
 mod outage;
 mod storm;
@@ -110,9 +112,9 @@ pub enum ChaosError {
     /// Replicas are missing before the first fault.
     #[error("zone {0} has nodes that are not up, or chunks with missing replicas")]
     NotWhole(String),
-    /// The user stopped it. Cleanup is complete.
+    /// The user stopped it. Cleanup is complete. The report shows what had happened, if the load had begun.
     #[error("stopped early; all faults are healed")]
-    Stopped,
+    Stopped(Option<Box<RunReport>>),
     /// Faults or volumes remain, and there is no verdict.
     #[error("cleanup is incomplete: {0:#}")]
     Left(anyhow::Error),
@@ -184,11 +186,15 @@ pub(crate) async fn run_at(
         seed: options.seed.unwrap_or_else(new_seed),
         notice,
         creating: &creating,
+        trace: Default::default(),
     };
-    let outcome = tokio::select! {
+    let mut outcome = tokio::select! {
         outcome = Box::pin(run.checked_report()) => outcome,
-        () = stopped(stop, &creating) => Err(ChaosError::Stopped),
+        () = stopped(stop, &creating) => Err(ChaosError::Stopped(run.unfinished_report().map(Box::new))),
     };
+    if let Ok(report) = &mut outcome {
+        evidence::keep_if_damaged(report, place.faults);
+    }
     notice(RunNotice::Event("cleaning up".to_owned()));
     concluded(outcome, undo_all(place.region, place.faults).await)
 }
@@ -207,7 +213,7 @@ fn concluded(
 ) -> Result<RunReport, ChaosError> {
     match (outcome, undone) {
         (Ok(mut report), undone) => {
-            report.add(verdict::undone(&undone));
+            report.add(verdict::undone(&undone, &report.details.kept_volumes));
             Ok(report)
         }
         (Err(_), Err(error)) => Err(ChaosError::Left(error)),
@@ -215,8 +221,11 @@ fn concluded(
     }
 }
 
-/// The target zone, if the scenario can run there.
-pub(crate) fn zone_of(
+/// The target zone.
+///
+/// # Errors
+/// If the scenario cannot run there.
+pub fn zone_of(
     region: &RunningRegion,
     scenario: &Scenario,
     options: &RunOptions,
@@ -325,13 +334,15 @@ impl ScenarioRun<'_> {
     }
 
     /// The executor of the steps. Roles refer to the volume with this id.
-    pub(crate) fn storm(
-        &self,
+    pub(crate) fn storm<'a>(
+        &'a self,
+        overloads: &'a Overloads<'a>,
         api: ZoneApi,
         load: SharedRecord,
         volume: String,
         began: Instant,
-    ) -> FaultSchedule<'_> {
+    ) -> FaultSchedule<'a> {
+        self.trace.borrow_mut().load = Some((load.clone(), began));
         FaultSchedule {
             region: self.place.targets,
             is_drill: self.place.is_drill,
@@ -345,6 +356,8 @@ impl ScenarioRun<'_> {
             began,
             notice: self.notice,
             injections: Vec::new(),
+            overloads: Some(overloads),
+            trace: &self.trace,
         }
     }
 
@@ -352,26 +365,32 @@ impl ScenarioRun<'_> {
     async fn checked_report(&self) -> Result<RunReport, ChaosError> {
         let api = self.whole_zone().await?;
         let crashes = CrashCounts::of(self.place.region).await?;
+        let (mut observer, status) = reach(self.place.region, self.place.zone).await?;
+        let flipped = self.place.region.backend.flipped_blocks();
         let mut report = match &self.scenario.outage {
             Some(outage) => Box::pin(self.outage(api, outage)).await?,
             None => Box::pin(self.on_one_volume(api)).await?,
         };
+        evidence::add_flips(&mut report, self.place.region.backend.flipped_blocks() - flipped);
+        report.details.add_zone(&status, observer.events(status.applied_index).await);
         report.add(crashes.check_since(self.place.region, self.place.faults).await);
         Ok(report)
     }
 
     /// A run that is not an outage.
     async fn on_one_volume(&self, mut api: ZoneApi) -> Result<RunReport, ChaosError> {
+        // First, so that the volume in use gains nothing from being the oldest.
+        let crowd = Box::pin(Crowd::start(self, &mut api)).await?;
         let (volume, id) = self.volume(&mut api).await?;
         let idle = self.reader(&api, &id).await?;
-        let crowd = Box::pin(Crowd::start(self, &mut api)).await?;
+        let overloads = Box::pin(Overloads::prepare(self, &mut api)).await?;
         let side_loads = SideLoads::start(self, &mut api).await?;
         let neighbours = self.neighbours();
         let mut workload = VerifiedLoad::start(volume, idle, self.options.at_least, self.seed);
         let observer = ZoneApi::new(self.place.zone, api.endpoints().to_vec())?;
         let looks = ZonePoller::start(observer, workload.shared(), Vec::new());
         let began = Instant::now();
-        let mut storm = self.storm(api, workload.shared(), id, began);
+        let mut storm = self.storm(&overloads, api, workload.shared(), id, began);
         let work = async {
             storm.run(self.options.at_least).await;
             self.announce("waiting until every chunk has all its replicas");
@@ -381,10 +400,11 @@ impl ScenarioRun<'_> {
             whole_after = work => whole_after,
             never = report_load(workload.shared(), self.notice) => match never {},
         };
-        let (lasted, injections) = (began.elapsed(), std::mem::take(&mut storm.injections));
+        let (lasted, injections) = (began.elapsed(), storm.injections.clone());
         self.announce("reading every block");
         workload.stop(END_WITHIN).await;
-        let (side_loads, counts) = side_loads.end(self.stall_max()).await;
+        let (side_loads, mut counts) = side_loads.end(self.stall_max()).await;
+        counts.extend([overloads.evidence.borrow().shed()]);
         let crowd = match crowd {
             Some(crowd) => Some(Box::pin(crowd.end()).await),
             None => None,
@@ -394,20 +414,8 @@ impl ScenarioRun<'_> {
         }
         let neighbours = neighbours.map(|neighbours| neighbours.calls());
         let LoadResults { events, errors, last, stall, volume } = workload.finish().await;
-        let replicas = match &volume {
-            _ if whole_after.is_none() => not_compared("replicas are still missing"),
-            None => not_compared("a request of the load is still pending"),
-            Some(volume) => {
-                self.announce("comparing all replicas");
-                equal_after_load(volume, storm.api.endpoints(), self.scenario.repaired_within())
-                    .await
-            }
-        };
-        if let Some(volume) = volume
-            && let Err(error) = volume.detach(END_WITHIN).await
-        {
-            tracing::warn!("deleting the volume while it is still attached: {error}");
-        }
+        let replicas = self.compare_and_detach(volume, &storm.api, whole_after.is_some()).await;
+        let of_overloads = overloads.evidence.borrow().check(&events, &injections, began);
         let evidence = RunEvidence {
             injections,
             events,
@@ -424,8 +432,30 @@ impl ScenarioRun<'_> {
         report.add(searches(&seen, SEARCHES_MAX.saturating_add(chunks)));
         report.add(copied(&seen, report.faults.len()));
         let further = side_loads.into_iter().chain(crowd).chain(self.observed(&seen, counts));
-        further.for_each(|check| report.add(check));
+        further.chain(of_overloads).for_each(|check| report.add(check));
         Ok(report)
+    }
+
+    async fn compare_and_detach(
+        &self,
+        volume: Option<Volume>,
+        api: &ZoneApi,
+        is_whole: bool,
+    ) -> CheckResult {
+        let replicas = match &volume {
+            _ if !is_whole => not_compared("replicas are still missing"),
+            None => not_compared("a request of the load is still pending"),
+            Some(volume) => {
+                self.announce("comparing all replicas");
+                equal_after_load(volume, api.endpoints(), self.scenario.repaired_within()).await
+            }
+        };
+        if let Some(volume) = volume
+            && let Err(error) = volume.detach(END_WITHIN).await
+        {
+            tracing::warn!("deleting the volume while it is still attached: {error}");
+        }
+        replicas
     }
 
     /// Checks what the zone was seen doing. `counts` are those of the side loads.
@@ -436,7 +466,10 @@ impl ScenarioRun<'_> {
     ) -> impl Iterator<Item = CheckResult> {
         counts.extend(observed::of_zone(seen));
         let minimums = observed::check_minimums(&self.scenario.at_least, &counts);
-        observed::check_closed_nodes(seen).into_iter().chain(minimums)
+        observed::check_closed_nodes(seen)
+            .into_iter()
+            .chain(minimums)
+            .chain(observed::check_maximums(&self.scenario.at_most, &counts))
     }
 
     pub(crate) fn stall_max(&self) -> Duration {
@@ -464,6 +497,7 @@ impl ScenarioRun<'_> {
             faults: evidence.injections,
             outage: None,
             plan: RunPlan::of(self.scenario, self.options, self.seed),
+            details: RunDetails::since(began),
         }
     }
 }
@@ -507,13 +541,15 @@ mod tests {
             timeline: Vec::new(),
             outage: None,
             plan: RunPlan::default(),
+            details: RunDetails::default(),
         };
         let whole = concluded(Ok(report()), Ok(())).unwrap();
         assert!(whole.passed && whole.checks.iter().all(|check| check.passed));
         let left = concluded(Ok(report()), Err(anyhow::anyhow!("zone b is silent"))).unwrap();
         assert!(!left.passed && left.checks[0].name == "undone", "{:?}", left.checks);
         assert!(left.checks[0].found.contains("zone b is silent"), "{:?}", left.checks);
-        let none = concluded(Err(ChaosError::Stopped), Err(anyhow::anyhow!("zone b is silent")));
+        let none =
+            concluded(Err(ChaosError::Stopped(None)), Err(anyhow::anyhow!("zone b is silent")));
         assert!(matches!(none, Err(ChaosError::Left(_))));
     }
 

@@ -16,6 +16,7 @@ mod files;
 mod observed;
 mod outage;
 mod overlap;
+mod overload;
 pub(crate) mod plan;
 pub(crate) mod side_load;
 mod step;
@@ -24,6 +25,7 @@ mod target;
 use files::FILES;
 pub use observed::{Observed, ObservedCounts};
 pub use outage::Outage;
+pub use overload::{FloodStep, NoisyNeighbour};
 pub use side_load::SideLoad;
 use step::span;
 pub use step::{FaultStep, FaultVerb, StepNetworks};
@@ -48,8 +50,10 @@ pub struct Scenario {
     /// A one-sentence description.
     pub about: String,
     /// Maximum request latency.
-    #[serde(deserialize_with = "span")]
+    #[serde(deserialize_with = "span", default = "stall_max_usual")]
     pub stall_max: Duration,
+    /// Arguments of `ashlar dev`, if it should have a region and a host to itself.
+    region: Option<String>,
     /// Time after healing within which every chunk must have all its replicas.
     #[serde(deserialize_with = "span", default = "whole_within_usual")]
     pub whole_within: Duration,
@@ -70,8 +74,16 @@ pub struct Scenario {
     /// What the faults must cause.
     #[serde(default)]
     pub at_least: ObservedCounts,
+    /// What they must not exceed.
+    #[serde(default)]
+    pub at_most: ObservedCounts,
+    /// Floods of calls, in order.
+    #[serde(rename = "flood", default)]
+    pub floods: Vec<FloodStep>,
+    /// A client that competes with the run's load.
+    pub noisy_neighbour: Option<NoisyNeighbour>,
     /// The faults.
-    #[serde(rename = "step")]
+    #[serde(rename = "step", default)]
     pub steps: Vec<FaultStep>,
 }
 
@@ -131,10 +143,12 @@ impl Scenario {
         let mut scenario: Self = toml::from_str(text).map_err(|e| invalid(e.to_string()))?;
         name.clone_into(&mut scenario.name);
         text.clone_into(&mut scenario.text);
-        if scenario.steps.is_empty() {
+        if scenario.steps.is_empty() && !scenario.has_overload() {
             return Err(invalid("it has no [[step]]".to_owned()));
         }
         scenario.check_loads().map_err(invalid)?;
+        scenario.check_overloads().map_err(|why| invalid(why.to_owned()))?;
+        scenario.own_region().map_or(Ok(()), outage::check_region).map_err(invalid)?;
         if let Some(outage) = &scenario.outage {
             outage.check(&scenario.steps).map_err(|why| invalid(format!("[outage]: {why}")))?;
         }
@@ -168,6 +182,11 @@ impl Scenario {
             return Err(format!(
                 "`idle-volumes` must be at most {IDLE_VOLUMES_MAX}, and at least `idle-clients`"
             ));
+        }
+        if self.steps.iter().any(|step| step.of == FaultTarget::Client)
+            && !loads.contains(&SideLoad::FileSystem)
+        {
+            return Err("the target `client` needs `side-loads = [\"file-system\"]`".to_owned());
         }
         let has_volumes = self.idle_volumes > 0 || loads.iter().any(|load| load.has_volume());
         if self.outage.is_some() && has_volumes {
@@ -203,14 +222,26 @@ impl Scenario {
         if let Some(target) = targets.find(|target| !target.is_in(region, zone)) {
             return Some(format!("zone {zone} has no {target}"));
         }
-        let is_alone = self.at_least.contains_key(&Observed::ShedCalls) && region.zones().len() < 2;
-        is_alone.then(|| "it has no second zone".to_owned())
+        (self.needs_second_zone() && region.zones().len() < 2)
+            .then(|| "it has no second zone".to_owned())
+    }
+
+    /// Whether it calls or loads another zone too.
+    #[must_use]
+    pub fn needs_second_zone(&self) -> bool {
+        self.at_least.contains_key(&Observed::ShedCalls)
+            || self.side_loads.contains(&SideLoad::Names)
+            || self.noisy_neighbour.is_some()
     }
 
     /// The capabilities that the region's processes need.
     #[must_use]
     pub fn needs(&self) -> Vec<Capabilities> {
         let mut needs: Vec<Capabilities> = self.steps.iter().filter_map(FaultStep::needs).collect();
+        needs.extend(
+            self.side_loads.contains(&SideLoad::FileSystem).then_some(Capabilities::Mounts),
+        );
+        needs.sort_unstable();
         needs.dedup();
         needs
     }
@@ -224,10 +255,14 @@ impl Scenario {
     /// Arguments with which `ashlar dev` starts a suitable region.
     #[must_use]
     pub fn region(&self) -> String {
-        match &self.outage {
-            Some(outage) => outage.region.clone(),
-            None => format!("--netns --nodes {}", self.nodes_min.max(4)),
-        }
+        self.own_region()
+            .map_or_else(|| format!("--netns --nodes {}", self.nodes_min.max(4)), str::to_owned)
+    }
+
+    /// Those arguments, if it should not share its region with other scenarios.
+    #[must_use]
+    pub fn own_region(&self) -> Option<&str> {
+        self.outage.as_ref().map(|outage| outage.region.as_str()).or(self.region.as_deref())
     }
 
     /// The same scenario with every step delayed. The intervals stay, because the limits depend on them.
@@ -236,6 +271,9 @@ impl Scenario {
         let mut later = self.clone();
         for step in &mut later.steps {
             step.at = step.at.saturating_add(by);
+        }
+        for flood in &mut later.floods {
+            flood.at = flood.at.saturating_add(by);
         }
         later
     }
@@ -252,6 +290,11 @@ impl Scenario {
         all.sort_by_key(|(at, ..)| *at);
         all
     }
+}
+
+/// The failover target of docs/design.md.
+fn stall_max_usual() -> Duration {
+    Duration::from_secs(4)
 }
 
 fn whole_within_usual() -> Duration {
@@ -281,6 +324,15 @@ mod tests {
     }
 
     #[test]
+    fn a_scenario_that_allows_longer_stalls_than_the_design_says_why() {
+        for scenario in Scenario::all().unwrap() {
+            let before = scenario.text.lines().take_while(|line| !line.starts_with("stall-max"));
+            let says_why = before.last().unwrap().starts_with("# ");
+            assert!(scenario.stall_max <= stall_max_usual() || says_why, "{}", scenario.name);
+        }
+    }
+
+    #[test]
     fn the_scenario_in_the_manual_is_valid() {
         let page = include_str!("../../docs/failures.md");
         let (_, rest) = page.split_once("```toml\n").unwrap();
@@ -289,7 +341,8 @@ mod tests {
         let chart = include_str!("../../docs/longest-stalls.svg");
         for known in Scenario::all().unwrap() {
             assert!(
-                chart.split(['<', '>']).any(|text| text.trim() == known.name),
+                chart.split(['<', '>']).any(|text| text.trim() == known.name)
+                    || page.contains(&format!("| `{}` |", known.name)),
                 "{}",
                 known.name
             );
@@ -331,7 +384,12 @@ mod tests {
     #[test]
     fn mistakes_are_named_with_their_step() {
         for (step, word) in [
-            ("", "missing field `step`"),
+            ("", "no [[step]]"),
+            ("[[flood]]\ncallers = 0\nfor = \"1s\"", "1 to 10000"),
+            (&"[[flood]]\ncallers = 1\nfor = \"1s\"\n".repeat(2), "must end before"),
+            ("region = \"--dir x\"\n[noisy-neighbour]\nturns = 1", "not --dir"),
+            ("[[step]]\nfault = \"kill\"\nof = \"client\"\nfor = \"1s\"", "file-system"),
+            ("[[step]]\nfault = \"cpu\"\nof = \"nodes\"\nfor = \"1s\"", "need `percent`"),
             ("step = []", "no [[step]]"),
             ("side-loads = [\"tea\"]", "expected one of `one-block`"),
             (
@@ -428,7 +486,10 @@ mod tests {
             ("fault = \"cut\"\nabove = 900", "only valid with `loss`"),
             ("fault = \"rate\"", "`mbit`"),
             ("fault = \"rate\"\nmbit = 0", "at least 1"),
-            ("fault = \"rate\"\nmbit = 1\npercent = 10", "only valid with `loss` and `delay`"),
+            (
+                "fault = \"rate\"\nmbit = 1\npercent = 10",
+                "only valid with `loss`, `delay` and `cpu`",
+            ),
             ("fault = \"delay\"", "`millis`"),
             ("fault = \"delay\"\nmillis = 40\nway = \"in\"", "`way` is only valid with"),
             ("fault = \"delay\"\nmillis = 10001", "at most 10000"),

@@ -11,6 +11,7 @@ use crate::verdict::neighbours::NeighbourCalls;
 
 pub(crate) mod crashes;
 pub(crate) mod neighbours;
+pub(crate) mod overload;
 pub(crate) mod replicas;
 
 /// A fault that a run has injected.
@@ -114,13 +115,14 @@ pub(crate) fn check_run(
 }
 
 /// Checks that cleanup restored the region. Known only after the rest of the verdict.
-pub(crate) fn undone(outcome: &anyhow::Result<()>) -> CheckResult {
+pub(crate) fn undone(outcome: &anyhow::Result<()>, kept: &[String]) -> CheckResult {
     CheckResult {
         name: "undone",
-        promise: "every fault is healed, and the volume is deleted".to_owned(),
+        promise: "every fault is healed, and the volume is deleted unless it is damaged".to_owned(),
         passed: outcome.is_ok(),
         found: match outcome {
-            Ok(()) => "nothing is left".to_owned(),
+            Ok(()) if kept.is_empty() => "nothing is left".to_owned(),
+            Ok(()) => format!("kept as evidence until `ashlar volume delete`: {}", named(kept)),
             Err(error) => format!("{error:#}; retry with `ashlar chaos clean`"),
         },
     }

@@ -6,13 +6,9 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
-use ashlar_bench::{
-    BenchError, BenchReport, ConcatDevice, CpuTime, Device, Latency, Pattern, Workload,
-};
+use ashlar_bench::{BenchError, BenchReport, ConcatDevice, CpuTime, Latency, Pattern, Workload};
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_env::task::spawn_named;
-use bytes::Bytes;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 
@@ -145,7 +141,7 @@ async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport
     let block_bytes = u32::try_from(arguments.block)
         .map_err(|_| Failure::new(FailureKind::Usage, what()).because("the block is too large"))?;
     let devices = attach_all(&arguments.volumes, zone).await?;
-    let sizes = devices.iter().map(|device| device.0.geometry().size_bytes());
+    let sizes = devices.iter().map(|device| device.geometry().size_bytes());
     let mut each_bytes = sizes.chain(arguments.span).min().unwrap_or_default();
     if devices.len() > 1 {
         // Keeps the next volume's blocks aligned.
@@ -178,13 +174,13 @@ async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport
 }
 
 /// Attaches all volumes, or none.
-async fn attach_all(names: &[String], zone: &ZoneClient) -> Result<Vec<OfVolume>, Failure> {
+async fn attach_all(names: &[String], zone: &ZoneClient) -> Result<Vec<Volume>, Failure> {
     let mut attached = Vec::new();
     for name in names {
         let options =
             VolumeOptions { client_name: "ashlar bench".to_owned(), ..VolumeOptions::default() };
         match Volume::attach(zone.endpoints(), name, options).await {
-            Ok(volume) => attached.push(OfVolume(volume)),
+            Ok(volume) => attached.push(volume),
             Err(error) => {
                 if let Err(failure) = detach_all(attached).await {
                     tracing::warn!("cannot detach a volume: {failure:?}");
@@ -197,10 +193,10 @@ async fn attach_all(names: &[String], zone: &ZoneClient) -> Result<Vec<OfVolume>
 }
 
 /// Returns the first failure, but still detaches the other volumes.
-async fn detach_all(volumes: Vec<OfVolume>) -> Result<(), Failure> {
-    let detach = async |volume: OfVolume| {
-        let what = format!("detach {}", volume.0.id());
-        volume.0.detach(DETACH_WITHIN).await.map_err(|error| connect::from_control(&what, &error))
+async fn detach_all(volumes: Vec<Volume>) -> Result<(), Failure> {
+    let detach = async |volume: Volume| {
+        let what = format!("detach {}", volume.id());
+        volume.detach(DETACH_WITHIN).await.map_err(|error| connect::from_control(&what, &error))
     };
     let each = stream::iter(volumes).map(detach).buffer_unordered(DETACHED_AT_ONCE);
     each.collect::<Vec<_>>().await.into_iter().collect()
@@ -208,7 +204,7 @@ async fn detach_all(volumes: Vec<OfVolume>) -> Result<(), Failure> {
 
 /// Optionally fills the device first; the fill is not measured.
 async fn run_workload(
-    device: &ConcatDevice<OfVolume>,
+    device: &ConcatDevice<Volume>,
     workload: &Workload,
     fill: bool,
 ) -> Result<BenchReport, BenchError> {
@@ -228,22 +224,6 @@ fn measured_processes() -> Vec<u32> {
     let mut processes = dev::processes(&dev::folder());
     processes.push(std::process::id());
     processes
-}
-
-struct OfVolume(Volume);
-
-impl Device for OfVolume {
-    async fn read(&self, offset: u64, length: u32) -> anyhow::Result<Bytes> {
-        self.0.read(offset, length).await.with_context(|| self.0.id())
-    }
-
-    async fn write(&self, offset: u64, data: Bytes) -> anyhow::Result<()> {
-        self.0.write(offset, data).await.with_context(|| self.0.id())
-    }
-
-    async fn flush(&self) -> anyhow::Result<()> {
-        self.0.flush().await.with_context(|| self.0.id())
-    }
 }
 
 /// Printable view of the report.

@@ -1,8 +1,9 @@
 //! `ashlar chaos`: injects faults into a running region and checks its behaviour.
 //!
-//! Faults, workload and verdict are in `chaos/`. This file finds the region, shows progress and prints the result of a
-//! single run. See `soak.rs` and `replay.rs` for multiple runs, and `drill.rs` for drills.
+//! Faults, workload and verdict are in `chaos/`. This file finds the region, shows progress and prints results.
+//! See `run.rs`, `soak.rs` and `replay.rs` for runs, and `drill.rs` for drills.
 
+use std::cell::OnceCell;
 use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -14,15 +15,15 @@ use ashlar_chaos::region::backends::{
 use ashlar_chaos::region::undo::UndoLog;
 use ashlar_chaos::report::{Injection, RunReport};
 use ashlar_chaos::scenario::{Scenario, ScenarioError};
-use ashlar_chaos::{ChaosError, CheckResult, LoadStatus, RunNotice, RunOptions};
+use ashlar_chaos::{ChaosError, CheckResult, LoadStatus, RunNotice};
+use ashlar_env::span::parse_span;
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use serde::Serialize;
 
 use crate::failure::{Failure, FailureKind};
-use crate::process::StopSignals;
 use crate::render::{Format, Renderer, Show, columns};
-use crate::{completion, connect, dev, logging, process};
+use crate::{connect, dev, process};
 
 mod cleanup_process;
 mod drill;
@@ -31,25 +32,28 @@ mod outage;
 mod own_region;
 mod replay;
 mod rounds;
+mod run;
 mod soak;
-
-use own_region::OwnRegion;
 
 /// State file for runs against containers.
 const COMPOSE_FILE: &str = "chaos-compose.jsonl";
+
+/// For those who try it in a container.
+const ON_THE_HOST: &str = "for containers, run it on their host, in the folder of docker-compose.yml: \
+                           `docker cp $(docker-compose ps -q client):/usr/bin/ashlar .` gets the program";
 
 /// Commands for failure injection.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ChaosCommand {
     /// List the scenarios.
     List,
-    /// Run a fault scenario against a running region. Exits with 0 if it passes, 1 if not.
+    /// Run fault scenarios against a running region. Exits with 0 if they pass, 1 if not.
     ///
     /// Creates a volume, runs I/O on it while injecting faults, reverts the faults, and deletes the volume. The faults
     /// also affect the zone's other volumes. Full-zone scenarios, such as april-2011, start their own region if none is
-    /// running in `--dir`.
-    Run(ChaosRunArgs),
-    /// Run a scenario against a region in use, with safety limits. Exits with 0 if it passes, 1 if it fails or is
+    /// running in `--dir`. A failed run keeps damaged volumes, and the folder of its own region.
+    Run(run::ChaosRunArgs),
+    /// Run a scenario against a local region in use, with safety limits. Exits with 0 if it passes, 1 if it fails or is
     /// aborted.
     ///
     /// Targets only the named nodes and members, and only if the zone is healthy. Aborts and reverts all faults within
@@ -88,40 +92,22 @@ pub(crate) enum ChaosCommand {
     },
 }
 
-/// Options of `ashlar chaos run`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ChaosRunArgs {
-    /// Scenario name; see `ashlar chaos list`.
-    #[arg(required_unless_present = "file", conflicts_with = "file")]
-    name: Option<String>,
-    /// Custom scenario file.
-    #[arg(long, value_name = "SCENARIO.toml")]
-    file: Option<PathBuf>,
-    #[command(flatten)]
-    place: RegionArgs,
-    /// Target zone (default: the first).
-    #[arg(long, add = completion::zones())]
-    zone: Option<String>,
-    /// Repeat the scenario until this time has passed.
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=3600))]
-    seconds: u64,
-    /// Maximum request latency, in seconds (default: set by the scenario).
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
-    stall_max: Option<u64>,
-    /// Also write a report to this file: HTML with plots, or JSON for `ashlar chaos replay` if the name ends in .json.
-    #[arg(long, value_name = "FILE", value_parser = crate::output_file::report())]
-    report: Option<PathBuf>,
-    /// Corrupt a block, to test that the run then fails.
-    #[arg(long, hide = true)]
-    wrong_block: bool,
+/// Parses `--stall-max`.
+fn stall_limit(text: &str) -> Result<Duration, &'static str> {
+    let limit = parse_span(text).or_else(|| parse_span(&format!("{text}s")));
+    limit
+        .filter(|limit| limit.as_millis() > 0)
+        .ok_or("use a time from 1ms to 3600s, such as 4s or 500ms")
 }
 
 /// Options that select the region.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RegionArgs {
-    /// Kind of region.
-    #[arg(long, value_enum, default_value_t = BackendArg::Processes)]
-    backend: BackendArg,
+    /// Kind of region (default: that of `ashlar dev` if it runs, otherwise the containers of the current folder).
+    #[arg(long, value_enum)]
+    backend: Option<BackendArg>,
+    #[arg(skip)]
+    detected: OnceCell<BackendArg>,
     /// Folder of the `ashlar dev` region.
     #[arg(long, env = dev::FOLDER_VARIABLE, default_value = dev::FOLDER)]
     dir: PathBuf,
@@ -171,7 +157,7 @@ pub(crate) fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failu
             let all = Scenario::all().map_err(|error| invalid(&error))?;
             output.show(&ScenarioList { scenarios: all.iter().map(ScenarioView::from).collect() })
         }
-        ChaosCommand::Run(arguments) => run_scenario(arguments, output),
+        ChaosCommand::Run(arguments) => run::run(arguments, output),
         ChaosCommand::Drill(arguments) => drill::run(arguments, output),
         ChaosCommand::Soak(arguments) => soak::run(arguments, output),
         ChaosCommand::Replay(arguments) => replay::run(arguments, output),
@@ -189,7 +175,7 @@ pub(crate) fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failu
 fn clean(backend: Option<BackendArg>, dir: &Path, output: &Renderer) -> Result<(), Failure> {
     let (mut cleaned, mut outcome) = (CleanView::default(), Ok(()));
     for backend in to_clean(backend, dir) {
-        let place = RegionArgs { backend, dir: dir.to_owned() };
+        let place = RegionArgs::new(backend, dir.to_owned());
         match place.clean() {
             Ok(left) => {
                 cleaned.healed.extend(left.faults.values().map(ToString::to_string));
@@ -224,15 +210,38 @@ fn to_clean(backend: Option<BackendArg>, dir: &Path) -> Vec<BackendArg> {
 }
 
 impl RegionArgs {
+    fn new(backend: BackendArg, dir: PathBuf) -> Self {
+        Self { backend: Some(backend), detected: OnceCell::new(), dir }
+    }
+
+    fn backend(&self) -> BackendArg {
+        let runs = |backend| {
+            Self::new(backend, self.dir.clone())
+                .region()
+                .is_ok_and(|region| region.is_up().unwrap_or(false))
+        };
+        // Whoever names a folder means its region. And Compose alone would also look in the parent folders.
+        let may_be_compose = self.dir == Path::new(dev::FOLDER)
+            && (Path::new("docker-compose.yml").exists()
+                || std::env::var_os("COMPOSE_FILE").is_some());
+        let detect =
+            || match may_be_compose && !runs(BackendArg::Processes) && runs(BackendArg::Compose) {
+                true => BackendArg::Compose,
+                false => BackendArg::Processes,
+            };
+        self.backend.unwrap_or_else(|| *self.detected.get_or_init(detect))
+    }
+
     /// The region, running or not.
     fn region(&self) -> Result<RunningRegion, Failure> {
-        let found = match self.backend {
-            BackendArg::Compose => compose::find(self.dir.join(COMPOSE_FILE))
-                .map_err(|error| Failure::caused_by("find the containers", &error))?,
+        let found = match self.backend() {
+            BackendArg::Compose => compose::find(self.dir.join(COMPOSE_FILE)).map_err(|error| {
+                Failure::caused_by("find the containers", &error).try_next(ON_THE_HOST)
+            })?,
             BackendArg::Netns | BackendArg::Processes => dev::region(&self.dir)?,
         };
         let region = found.ok_or_else(|| self.nothing_runs("find a region"))?;
-        if self.backend == BackendArg::Netns && region.kind != RegionKind::Netns {
+        if self.backend() == BackendArg::Netns && region.kind != RegionKind::Netns {
             return Err(Failure::new(FailureKind::Conflict, "cut networks")
                 .because(format!("the region in {} was created on loopback", self.dir.display()))
                 .try_next("ashlar dev --netns --dir FOLDER, and the same --dir here"));
@@ -248,7 +257,7 @@ impl RegionArgs {
     }
 
     fn nothing_runs(&self, what: &str) -> Failure {
-        let place = match self.backend {
+        let place = match self.backend() {
             BackendArg::Compose => {
                 "no region is running in the current folder's containers".to_owned()
             }
@@ -256,8 +265,13 @@ impl RegionArgs {
                 format!("no `ashlar dev` is running in {}", self.dir.display())
             }
         };
-        let next = format!("`{}` starts one", self.backend.start_command());
-        Failure::new(FailureKind::Unavailable, what).because(place).try_next(next)
+        let next = format!("`{}` starts one; {ON_THE_HOST}", self.backend().start_command());
+        Failure::new(FailureKind::Unavailable, what)
+            .because(place)
+            .because(
+                "faults cannot be injected into an installed cluster, so --endpoint is not used",
+            )
+            .try_next(next)
     }
 
     fn explain(&self, what: &str, error: ChaosError) -> Failure {
@@ -271,9 +285,10 @@ impl RegionArgs {
             }
             ChaosError::OtherProject(project) => failed(FailureKind::Conflict)
                 .try_next(format!("run it in that project's folder, or with COMPOSE_PROJECT_NAME={project}; if its containers are gone, delete {}", self.dir.join(COMPOSE_FILE).display())),
-            ChaosError::Unsupported { .. } => failed(FailureKind::Usage),
+            ChaosError::Unsupported { .. }
+            | ChaosError::Unequipped { equipment: Capabilities::CpuQuota | Capabilities::Mounts, .. } => failed(FailureKind::Usage),
             ChaosError::Unequipped { equipment: Capabilities::Disks | Capabilities::Clocks, .. }
-                if self.backend == BackendArg::Compose =>
+                if self.backend() == BackendArg::Compose =>
             {
                 failed(FailureKind::Usage).try_next(
                     "as root, start the containers from the file that `ashlar dev compose --disks --clocks` writes",
@@ -289,7 +304,7 @@ impl RegionArgs {
             ChaosError::Unequipped { equipment: Capabilities::Access, .. } => {
                 failed(FailureKind::Usage).try_next("run it as root on the host of the Docker engine")
             }
-            ChaosError::Unsuitable { region, .. } if self.backend == BackendArg::Compose => {
+            ChaosError::Unsuitable { region, .. } if self.backend() == BackendArg::Compose => {
                 let size = region.replace("--netns ", "");
                 failed(FailureKind::Conflict).try_next(format!("`ashlar dev compose {size}` writes the file of a suitable region"))
             }
@@ -297,60 +312,16 @@ impl RegionArgs {
                 "`ashlar dev {region} --dir FOLDER` starts a suitable region; use the same --dir here"
             )),
             ChaosError::NoZone(_) => failed(FailureKind::NotFound).try_next("ashlar zone list"),
-            ChaosError::Unreachable { .. } if self.backend == BackendArg::Compose => {
+            ChaosError::Unreachable { .. } if self.backend() == BackendArg::Compose => {
                 failed(FailureKind::Unavailable).try_next(
                     "run it on the host of the Docker engine, which can reach the containers' networks",
                 )
             }
             ChaosError::Unreachable { .. } => failed(FailureKind::Unavailable),
             ChaosError::NotWhole(_) => failed(FailureKind::Conflict).try_next("`ashlar status` shows them"),
-            ChaosError::Stopped | ChaosError::Other(_) => failed(FailureKind::Error),
+            ChaosError::Stopped(_) | ChaosError::Other(_) => failed(FailureKind::Error),
         }
     }
-}
-
-fn run_scenario(arguments: &ChaosRunArgs, output: &Renderer) -> Result<(), Failure> {
-    logging::start("warn");
-    let scenario = scenario(arguments.file.as_deref(), arguments.name.as_deref())?;
-    if let Some(file) = &arguments.report {
-        check_file(file)?;
-    }
-    let options = RunOptions {
-        zone: arguments.zone.clone(),
-        at_least: Duration::from_secs(arguments.seconds),
-        stall_max: arguments.stall_max.map(Duration::from_secs),
-        wrong_block: arguments.wrong_block,
-        ..RunOptions::default()
-    };
-    let what = format!("run {}", scenario.name);
-    let bar = progress(output.format());
-    let notice = |notice| show(&bar, output.format(), notice);
-    let outcome = connect::runtime()?.block_on(async {
-        let mut signals = StopSignals::new()?;
-        let mut place = arguments.place.clone();
-        // The region stops at the end of this block, after cleanup.
-        let _own = match own_region::wanted(&scenario, &place)? {
-            Some(wanted) => {
-                let folder = own_region::folder(&place.dir, &scenario.name);
-                notice(RunNotice::Event(format!("starting a region in {}", folder.display())));
-                let own = OwnRegion::start(folder, wanted, signals.wait()).await?;
-                place = own.place();
-                Some(own)
-            }
-            None => None,
-        };
-        let region = place.region()?;
-        let run = ashlar_chaos::run(&region, &scenario, &options, &notice, signals.wait());
-        run.await.map_err(|error| place.explain(&what, error))
-    });
-    bar.finish_and_clear();
-    let view = ChaosView(outcome?);
-    // Print the result first: it took minutes, and writing the file may fail.
-    let shown = output.show(&view);
-    let file = arguments.report.as_deref();
-    let written = file.map_or(Ok(()), |file| write_report(file, &view.0, || view.0.html()));
-    shown?;
-    conclude(verdict(&view.0), written)
 }
 
 /// The scenario in a file, or the one with this name.
@@ -464,6 +435,8 @@ struct ScenarioView {
     name: String,
     about: String,
     backends: Vec<RegionKind>,
+    /// Options of `ashlar dev` or `ashlar dev compose`, `root`, and `own region`.
+    needs: Vec<String>,
     /// `ashlar dev` options for the dedicated region it needs; absent if it can share a region.
     #[serde(skip_serializing_if = "Option::is_none")]
     own_region: Option<String>,
@@ -474,11 +447,26 @@ struct ScenarioView {
 
 impl From<&Scenario> for ScenarioView {
     fn from(scenario: &Scenario) -> Self {
+        let word = |needed| match needed {
+            Capabilities::Disks => "--disks",
+            Capabilities::Clocks => "--clocks",
+            Capabilities::Releases => "--other-release",
+            Capabilities::Access | Capabilities::CpuQuota | Capabilities::Mounts => "root",
+        };
+        let mut needs: Vec<String> =
+            scenario.needs().into_iter().map(|needed| word(needed).to_owned()).collect();
+        needs.dedup();
+        if scenario.own_region().is_some() {
+            needs.push("own region".to_owned());
+        } else if scenario.needs_second_zone() {
+            needs.push("--zones 2".to_owned());
+        }
         Self {
+            needs,
             name: scenario.name.clone(),
             about: scenario.about.clone(),
             backends: scenario.backends(),
-            own_region: scenario.outage.as_ref().map(|outage| outage.region.clone()),
+            own_region: scenario.own_region().map(str::to_owned),
             other_release: scenario.needs().contains(&Capabilities::Releases),
         }
     }
@@ -494,9 +482,14 @@ impl Show for ScenarioList {
         let row = |scenario: &ScenarioView| {
             let backends: Vec<String> =
                 scenario.backends.iter().map(RegionKind::to_string).collect();
-            [scenario.name.clone(), backends.join(", "), scenario.about.clone()]
+            [
+                scenario.name.clone(),
+                backends.join(", "),
+                scenario.needs.join(", "),
+                scenario.about.clone(),
+            ]
         };
-        columns(["SCENARIO", "BACKENDS", "WHAT HAPPENS"], self.scenarios.iter().map(row))
+        columns(["SCENARIO", "BACKENDS", "NEEDS", "WHAT HAPPENS"], self.scenarios.iter().map(row))
     }
 }
 
@@ -522,17 +515,6 @@ impl Show for CleanView {
         let deleted = deleted.map(|name| format!("deleted: {name}"));
         let lines: Vec<String> = healed.chain(deleted).collect();
         if lines.is_empty() { "nothing to clean up".to_owned() } else { lines.join("\n") }
-    }
-}
-
-/// Printable view of a report.
-#[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct ChaosView(RunReport);
-
-impl Show for ChaosView {
-    fn table(&self) -> String {
-        report_table(&self.0)
     }
 }
 
@@ -574,6 +556,13 @@ mod tests {
         fs::write(dir.join("chaos.jsonl"), "").unwrap();
         assert_eq!(to_clean(None, dir), [BackendArg::Processes, BackendArg::Compose]);
         assert_eq!(to_clean(Some(BackendArg::Netns), dir), [BackendArg::Netns]);
+    }
+
+    #[test]
+    fn a_stall_limit_is_a_time_or_a_number_of_seconds() {
+        let millis = ["90", "0.5", "500ms", "4s", "0", "3601", "x"]
+            .map(|text| stall_limit(text).map_or(0, |limit| limit.as_millis()));
+        assert_eq!(millis, [90_000, 500, 500, 4_000, 0, 0, 0]);
     }
 
     #[test]

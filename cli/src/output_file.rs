@@ -16,6 +16,7 @@ pub(crate) fn report() -> impl TypedValueParser<Value = PathBuf> {
             "<!DOCTYPE html>\n<html lang=\"en\">\n<head><meta",
             "{\n  \"scenario\":",
             "{\n  \"seed\":",
+            "{\n  \"rounds\":",
             "{\n  \"preview\":",
         ],
     )

@@ -31,7 +31,7 @@ const WITHIN: Duration = Duration::from_secs(120);
 const PATIENT: [&str; 4] = ["--stall-max", "90", "-o", "json"];
 
 /// Runs `ashlar chaos run`; returns its exit code and the report.
-fn run(cluster: &Cluster, arguments: &[&str]) -> (i32, Value) {
+pub(crate) fn run(cluster: &Cluster, arguments: &[&str]) -> (i32, Value) {
     let (code, output, error) =
         cluster.ashlar(&[&["chaos", "run"], arguments, &PATIENT[..]].concat());
     let report = serde_json::from_str(&output);
@@ -39,13 +39,13 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> (i32, Value) {
 }
 
 /// Names of the checks that failed.
-fn failed(report: &Value) -> Vec<&str> {
+pub(crate) fn failed(report: &Value) -> Vec<&str> {
     let checks = report["checks"].as_array().unwrap().iter();
     checks.filter(|check| check["passed"] == false).map(|c| c["name"].as_str().unwrap()).collect()
 }
 
 /// Writes a test-specific scenario.
-fn scenario(cluster: &Cluster, steps: &str) -> String {
+pub(crate) fn scenario(cluster: &Cluster, steps: &str) -> String {
     let path = cluster.folder().join("mine.toml");
     fs::write(&path, format!("about = \"mine\"\nstall-max = \"5s\"\n{steps}")).unwrap();
     path.display().to_string()
@@ -59,7 +59,7 @@ fn traces(cluster: &Cluster) -> Vec<PathBuf> {
     held.chain(state.exists().then_some(state)).collect()
 }
 
-fn assert_nothing_is_left(cluster: &Cluster) {
+pub(crate) fn assert_nothing_is_left(cluster: &Cluster) {
     assert_eq!(traces(cluster), Vec::<PathBuf>::new());
     let volumes = cluster.must(&["volume", "list", "-o", "json"]);
     assert!(!volumes.contains("\"chaos-"), "{volumes}");
@@ -113,6 +113,44 @@ fn side_loads_get_right_answers_while_a_node_is_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn several_scenarios_run_in_turn_and_all_nodes_die_at_once() {
+    let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
+    let (code, report) = run(&cluster, &["kill-all-nodes", "stop-primary"]);
+    assert_eq!((code, &report["rounds"][1]["scenario"]), (0, &"stop-primary".into()), "{report:#}");
+    assert!(report["rounds"][1]["events"].to_string().contains("node-"), "{report:#}");
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+}
+
+#[test]
+fn a_mounted_file_system_outlives_its_client_and_a_killed_run_leaves_no_mount() {
+    if !needs::has_all("chaos", &[needs::MOUNT, &[Need::Tool("mkfs.ext4")]].concat()) {
+        return;
+    }
+    let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
+    let steps = |fault, lasts| {
+        format!(
+            "side-loads = [\"file-system\"]\n[[step]]\nat = \"1s\"\nfault = \"{fault}\"\nof = \"client\"\nfor = \"{lasts}\"\n"
+        )
+    };
+    let (code, report) = run(&cluster, &["--file", &scenario(&cluster, &steps("kill", "1s"))]);
+    assert_eq!((code, failed(&report)), (0, Vec::new()), "{:#}", report["checks"]);
+    let killed = begin(&cluster, &steps("pause", "600s"));
+    wait::until("the fault to begin", WITHIN, || {
+        fs::read_to_string(cluster.folder().join("chaos.jsonl"))
+            .ok()?
+            .contains("paused")
+            .then_some(())
+    });
+    end(killed, Signal::SIGKILL);
+    assert!(cluster.must(&["chaos", "clean"]).contains("healed: pause client"));
+    assert!(!cluster.folder().join("chaos.client").exists());
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+}
+
+#[test]
 fn a_wrong_block_fails_the_verdict() {
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     let step = "[[step]]\nat = \"1s\"\nfault = \"pause\"\nof = \"secondary\"\nfor = \"1s\"\n";
@@ -123,6 +161,7 @@ fn a_wrong_block_fails_the_verdict() {
     let found = lost.unwrap()["found"].as_str().unwrap();
     // One block that is constantly overwritten, and the first block that is written only once.
     assert!(found.contains("block 0:") && found.contains("block 24:"), "{found}");
+    cluster.must(&["volume", "delete", report["kept_volumes"][0].as_str().unwrap()]);
     assert_nothing_is_left(&cluster);
     cluster.stop();
 }
@@ -298,7 +337,8 @@ fn nodes_get_no_descriptor_and_no_memory_and_then_have_their_own_limits_again() 
 /// Starts a run of these steps without waiting for it.
 fn begin(cluster: &Cluster, steps: &str) -> Child {
     Command::new(binary::ashlar())
-        .args(["chaos", "run", "--file", &scenario(cluster, steps)])
+        .args(["chaos", "run", "--file", &scenario(cluster, steps), "--report"])
+        .arg(cluster.folder().join("begun.html"))
         .env("ASHLAR_DEV_DIR", cluster.folder())
         .stdin(Stdio::null())
         .spawn()
@@ -354,6 +394,8 @@ fn an_interrupted_run_heals_everything_and_a_killed_one_is_cleaned_up() {
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     assert_eq!(interrupt(&cluster, Signal::SIGINT).code(), Some(1));
     assert_nothing_is_left(&cluster);
+    let page = fs::read_to_string(cluster.folder().join("begun.html")).unwrap();
+    assert!(page.contains("it was stopped") && page.contains("kill node-"), "{page}");
 
     assert_eq!(interrupt(&cluster, Signal::SIGKILL).code(), None);
     let (code, _, error) = cluster.ashlar(&["chaos", "run", "kill-primary"]);

@@ -10,7 +10,11 @@ use std::fs;
 use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
+use ashlar_tests::needs::{self, Need};
+use ashlar_tests::wait;
 use serde_json::Value;
+
+use crate::chaos::{assert_nothing_is_left, failed, run, scenario};
 
 const WITHIN: Duration = Duration::from_secs(120);
 
@@ -32,5 +36,53 @@ fn the_control_plane_is_measured_and_so_is_a_volume_named_control() {
     cluster.wait_whole(WITHIN);
     run("volume create control --size 1MiB --wait");
     assert!(run("bench control --seconds 1 --overwrite")["operations"].as_u64() > Some(0));
+    cluster.stop();
+}
+
+/// Checks of speed, which only the full scenarios judge: they have the host to themselves.
+const OF_A_CALM_HOST: [&str; 5] =
+    ["failover-in-flood", "normal-again", "small-writes", "neighbour-throughput", "other-zones"];
+
+/// Runs a scenario until it passes and `is_good` holds, because a stalled host can time out any call.
+fn passes(cluster: &Cluster, text: &str, is_good: fn(&Value) -> bool) {
+    wait::until_ok("the scenario to pass", WITHIN, || {
+        let (_, report) = run(cluster, &["--file", &scenario(cluster, text)]);
+        let mut wrong = failed(&report);
+        wrong.retain(|name| !OF_A_CALM_HOST.contains(name));
+        let may_time_out = |name: &&str| ["attaches", "side-loads", "at-least"].contains(name);
+        assert!(wrong.iter().all(may_time_out), "{:#}", report["checks"]);
+        if wrong.is_empty() && is_good(&report) {
+            Ok(())
+        } else {
+            Err(format!("{:#}", report["checks"]))
+        }
+    });
+    assert_nothing_is_left(cluster);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_noisy_neighbour_is_compared_with_one_in_another_zone() {
+    let mut cluster =
+        Cluster::start_region(&["--zones", "2", "--members", "1", "--nodes", "3", "--no-mount"]);
+    passes(&cluster, "noisy-neighbour = { turns = 1 }", |report| {
+        report["checks"].to_string().contains("small-writes")
+    });
+    cluster.stop();
+}
+
+#[test]
+fn a_node_is_short_of_cpu_and_then_back_in_its_cgroup() {
+    if !needs::has_all("chaos", &[Need::Root]) {
+        return;
+    }
+    let mut cluster = Cluster::start(&["--members", "1", "--nodes", "3", "--no-mount"]);
+    let pid = cluster.pid("node-1").unwrap();
+    let groups = || fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+    let before = groups();
+    passes(&cluster, "step = [{ fault = 'cpu', percent = 2, of = 'node:1', for = '1s' }]", |_| {
+        true
+    });
+    assert_eq!(groups(), before);
     cluster.stop();
 }

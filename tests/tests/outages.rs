@@ -60,7 +60,7 @@ const OF_A_CALM_HOST: [&str; 3] = ["isolation", "settled", "copied"];
 /// The error of a call that timed out.
 const UNANSWERED: &str = "no control-plane member answered";
 
-/// The same at its full size, and other outages: all scenarios that need a region of their own.
+/// The same at its full size, other outages, and overloads: all scenarios that need a region of their own.
 fn at_night() -> Vec<String> {
     let mut list = Command::new(binary::ashlar());
     let listed = list.args(["chaos", "list", "-o", "json"]).output().unwrap().stdout;
@@ -120,7 +120,21 @@ fn f01_to_f05_a_full_zone_loses_nodes_as_in_april_2011_and_its_neighbour_fails_n
     assert_eq!(outage["april"].as_array().unwrap().len(), 7);
     assert_eq!(outage["stalls"].as_array().unwrap().len(), 12, "one for each volume in use");
     assert!(outage["copied_bytes"].as_u64() > Some(0), "the node lacked nothing: {outage:#}");
+    let has_two_cores = std::thread::available_parallelism().unwrap().get() > 1;
+    assert!(
+        !has_two_cores || report["checks"].to_string().contains("separate cores"),
+        "{:#}",
+        report["checks"]
+    );
     fs::remove_file(file).unwrap();
+    if report["passed"] == false {
+        assert!(folder.path().join("dev-small/log").exists(), "the evidence is gone");
+        Command::new(binary::ashlar())
+            .args(["chaos", "clean", "--dir"])
+            .arg(folder.path().join("dev"))
+            .status()
+            .unwrap();
+    }
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "its region is still there");
     drop(turn);
 

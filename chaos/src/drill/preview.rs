@@ -80,7 +80,7 @@ pub async fn preview(
     if scenario.outage.is_some() {
         return Err(too_much("fills the zone with volumes".to_owned()));
     }
-    if !scenario.side_loads.is_empty() {
+    if !scenario.side_loads.is_empty() || scenario.has_overload() {
         return Err(too_much("has side loads, which affect all users of the zone".to_owned()));
     }
     if scenario.idle_volumes > 0 {

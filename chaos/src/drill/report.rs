@@ -68,7 +68,7 @@ pub(super) fn concluded(
 ) -> Result<Option<RunReport>, DrillError> {
     let (verdict, left) = match outcome {
         Ok(report) => (Some(report), None),
-        Err(ChaosError::Stopped) if aborted.is_some() => (None, None),
+        Err(ChaosError::Stopped(_)) if aborted.is_some() => (None, None),
         Err(ChaosError::Left(error)) if aborted.is_some() => (None, Some(format!("{error:#}"))),
         Err(error) => return Err(error.into()),
     };
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn the_end_of_an_aborted_drill_says_what_is_healed() {
         let mut stopped = abort(Some(5.25));
-        assert!(concluded(Err(ChaosError::Stopped), &mut stopped, 9.0).unwrap().is_none());
+        assert!(concluded(Err(ChaosError::Stopped(None)), &mut stopped, 9.0).unwrap().is_none());
         let stopped = stopped.unwrap();
         assert!(stopped.is_in_time());
         let text = "aborted after 5.0 s (stopped): <it> was stopped; every fault was healed 250 ms \
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(stopped.to_string(), text);
         // The second attempt healed it.
         let mut late = abort(None);
-        concluded(Err(ChaosError::Stopped), &mut late, 9.0).unwrap();
+        concluded(Err(ChaosError::Stopped(None)), &mut late, 9.0).unwrap();
         let late = late.unwrap();
         assert_eq!((late.healed_seconds, late.is_in_time()), (Some(9.0), false));
         let mut left = abort(None);

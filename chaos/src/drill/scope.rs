@@ -50,7 +50,7 @@ impl Scope {
     pub(crate) fn nodes(&self) -> BTreeSet<u32> {
         let number = |process: &RegionProcess| match process.role {
             ProcessRole::Node(id) => Some(id),
-            ProcessRole::Member { .. } => None,
+            ProcessRole::Member { .. } | ProcessRole::Client => None,
         };
         self.named.iter().filter_map(number).collect()
     }
@@ -81,7 +81,7 @@ impl Scope {
             return Err(format!("uses {fault}: healing may not undo all its effects"));
         }
         let others = names(self.others.iter().filter(|other| may_be(target, &other.role)));
-        if !is_role(target) && !others.is_empty() {
+        if !target.is_role() && !others.is_empty() {
             return Err(format!(
                 "targets {target}, but the drill does not allow {}",
                 others.join(", ")
@@ -115,7 +115,7 @@ impl Scope {
             let found = names(named.clone().filter(|process| may_be(step.of, &process.role)));
             // Simultaneous steps resolve a role to the same process.
             let role = (step.of, if step.same_target { step.at } else { at });
-            if !is_role(step.of) && !step.one_by_one {
+            if !step.of.is_role() && !step.one_by_one {
                 known.extend(found);
             } else if !found.is_empty() && !roles.contains(&role) {
                 roles.push(role);
@@ -153,6 +153,7 @@ fn is_undone(fault: FaultVerb) -> bool {
             | FaultVerb::Delay
             | FaultVerb::NoDescriptors
             | FaultVerb::NoMemory
+            | FaultVerb::Cpu
             | FaultVerb::DiskStall
             | FaultVerb::DiskFull
             | FaultVerb::DiskError
@@ -175,17 +176,6 @@ fn lasts_at(step: &FaultStep, moment: Duration) -> bool {
     let last = step.every.saturating_mul(step.times.saturating_sub(1));
     let end = step.at.saturating_add(last).saturating_add(step.lasts);
     (step.at..=end).contains(&moment)
-}
-
-/// Whether the target is known only at injection time.
-fn is_role(target: FaultTarget) -> bool {
-    matches!(
-        target,
-        FaultTarget::Primary
-            | FaultTarget::Secondary
-            | FaultTarget::OtherSecondary
-            | FaultTarget::Leader
-    )
 }
 
 /// Whether a target can be a process with this role.
@@ -211,7 +201,7 @@ fn is_called(process: &RegionProcess, noun: &str, word: &str) -> bool {
     let number = match &process.role {
         ProcessRole::Node(id) if noun == "node" => u64::from(*id),
         ProcessRole::Member { id, .. } if noun == "member" => *id,
-        ProcessRole::Node(_) | ProcessRole::Member { .. } => return false,
+        _ => return false,
     };
     let word = word.strip_prefix(&format!("{}-", process.zone)).unwrap_or(word);
     let word = word.strip_prefix(&format!("{noun}-")).unwrap_or(word);

@@ -1,18 +1,21 @@
 //! What the loads and steps of one run share: its target, its options, and where its progress is reported.
 
+use std::cell::RefCell;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use ashlar_bench::control::ZoneTarget;
 use tokio::sync::Mutex;
 
-use crate::history::record::LoadStatus;
+use crate::history::record::{LoadStatus, SharedRecord};
 use crate::load::workload::CHUNK_BYTES;
 use crate::region::api::ZoneApi;
 use crate::region::backends::RunningRegion;
 use crate::region::faults::Faults;
 use crate::scenario::Scenario;
 use crate::scenario::plan::RunOptions;
+use crate::verdict::Injection;
 
 /// Time allowed for the last requests of the load, and for the detach call.
 pub(crate) const END_WITHIN: Duration = Duration::from_secs(30);
@@ -48,6 +51,27 @@ pub(crate) struct RunTarget<'a> {
     pub(crate) faults: &'a Arc<Faults>,
 }
 
+impl RunTarget<'_> {
+    /// The first zone that has no faults.
+    pub(crate) fn other_zone(&self) -> anyhow::Result<ZoneTarget> {
+        let zone = self
+            .region
+            .zones()
+            .into_iter()
+            .find(|zone| zone != self.zone)
+            .context("there is no second zone")?;
+        Ok(ZoneTarget { endpoints: self.region.endpoints(&zone), zone })
+    }
+}
+
+/// What is known about a run that ends without a verdict.
+#[derive(Debug, Default)]
+pub(crate) struct RunTrace {
+    /// The load, and when it began.
+    pub(crate) load: Option<(SharedRecord, Instant)>,
+    pub(crate) injections: Vec<Injection>,
+}
+
 pub(crate) struct ScenarioRun<'a> {
     pub(crate) place: &'a RunTarget<'a>,
     pub(crate) scenario: &'a Scenario,
@@ -57,6 +81,7 @@ pub(crate) struct ScenarioRun<'a> {
     pub(crate) notice: &'a dyn Fn(RunNotice),
     /// Held while its volumes are being created.
     pub(crate) creating: &'a Mutex<()>,
+    pub(crate) trace: RefCell<RunTrace>,
 }
 
 impl ScenarioRun<'_> {

@@ -13,13 +13,17 @@ use tokio::time::{Instant, timeout_at};
 use crate::load::context::ScenarioRun;
 use crate::load::workload::CHUNK_BYTES;
 use crate::region::api::ZoneApi;
+use crate::region::backends::client::MountClient;
+use crate::region::faults::blocking;
 use crate::scenario::{ObservedCounts, SideLoad};
 use crate::verdict::replicas::replicas_equal;
 use crate::verdict::{CheckResult, check, seconds};
 
 mod batches;
 mod creates;
+mod files;
 mod members;
+mod names;
 mod progress;
 mod takeovers;
 
@@ -40,6 +44,7 @@ impl SideLoads {
         for load in &run.scenario.side_loads {
             let progress = SideLoadProgress::new();
             let task = start(*load, run, api, progress.clone()).await?;
+            progress.restart();
             all.push((*load, progress, task.abort_on_drop()));
         }
         Ok(Self(all))
@@ -93,6 +98,20 @@ async fn start(
             place.faults.record(|undo| undo.volume(&name))?;
             let (callers, period) = (creates::callers(place)?, creates::period(run.scenario));
             return Ok(spawn_named(TASK, creates::run(callers, name, period, progress)));
+        }
+        SideLoad::Names => {
+            let other = place.other_zone()?;
+            place.faults.record(|undo| undo.crowd(&other.zone, &name))?;
+            return Ok(spawn_named(TASK, names::run(other, name, progress)));
+        }
+        SideLoad::FileSystem => {
+            let (client, id) =
+                (MountClient::of(place.region), run.create(api, &name, CHUNK_BYTES).await?);
+            // Cleanup would miss a mount that is still being made.
+            let _creating = run.creating.lock().await;
+            let (client, id) =
+                blocking(|| client.mount(&id, &["--mkfs", "ext4"]).map(|()| (client, id))).await?;
+            return Ok(spawn_named(TASK, files::run(client, id, progress)));
         }
         SideLoad::Members => {
             let newcomers = members::Newcomers::new(place, api.clone())?;

@@ -162,6 +162,13 @@ impl ZoneApi {
         None
     }
 
+    /// The leader's events since a revision; none if it does not answer.
+    pub(crate) async fn events(&mut self, from_revision: u64) -> Vec<v1::Event> {
+        let request = v1::WatchEventsRequest { zone: self.zone.clone(), from_revision };
+        let first = async { self.call(ANSWER_WITHIN, &request).await.ok()?.message().await.ok()? };
+        timeout(ANSWER_WITHIN, first).await.ok().flatten().unwrap_or_default().events
+    }
+
     /// Waits until a node is up, or a member participates.
     ///
     /// # Errors
@@ -386,6 +393,7 @@ fn takes_part(member: &v1::Member) -> bool {
 
 fn has_part(status: &v1::GetStatusResponse, role: &ProcessRole) -> bool {
     match role {
+        ProcessRole::Client => false,
         ProcessRole::Node(id) => {
             status.nodes.iter().any(|node| node.id == *id && node.state() == v1::NodeState::Up)
         }
@@ -406,7 +414,9 @@ fn note_members(known: &mut BTreeSet<u64>, status: &v1::GetStatusResponse) -> bo
 fn is_worth_retrying(status: &Status) -> bool {
     let passing = [Code::Unavailable, Code::Cancelled, Code::Unknown, Code::DeadlineExceeded];
     // A graceful shutdown closes connections with HTTP/2's NO_ERROR, which gRPC reports as an internal error.
-    passing.contains(&status.code()) || is_broken(status)
+    passing.contains(&status.code())
+        || is_broken(status)
+        || ApiError::from_status(status).is_some_and(|error| error.reason == Reason::Throttled)
 }
 
 fn is_volume_not_found(status: &Status) -> bool {

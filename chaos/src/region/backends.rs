@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::region::faults::{FaultNetwork, ProcessFault};
 
+pub(crate) mod client;
 mod clock;
-mod command;
+pub(crate) mod command;
 pub mod compose;
+pub(crate) mod cpu;
 mod delay;
 mod disk;
 #[cfg(test)]
@@ -54,7 +56,7 @@ impl fmt::Display for BackendKind {
 }
 
 /// Prerequisites of some faults. On request, `ashlar dev` gives processes their own disks, clocks and releases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capabilities {
     /// A disk for each process.
     Disks,
@@ -64,6 +66,10 @@ pub enum Capabilities {
     Access,
     /// Another release that each process can run.
     Releases,
+    /// A cgroup for each process.
+    CpuQuota,
+    /// Mounts on this host.
+    Mounts,
 }
 
 impl Capabilities {
@@ -78,6 +84,8 @@ impl fmt::Display for Capabilities {
             Self::Clocks => "clocks",
             Self::Access => "access to network namespaces and limits",
             Self::Releases => "releases",
+            Self::CpuQuota => "CPU quotas",
+            Self::Mounts => "mounts",
         })
     }
 }
@@ -115,6 +123,19 @@ pub trait Backend: fmt::Debug + Send + Sync {
     /// If the process is not running, or a tool fails.
     fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()>;
 
+    /// Pauses these processes at the same moment.
+    ///
+    /// # Errors
+    /// As [`Self::inject`].
+    fn pause_all(&self, pauses: &[ProcessFault]) -> anyhow::Result<()> {
+        pauses.iter().try_for_each(|pause| self.inject(pause))
+    }
+
+    /// The number of blocks in which faults have flipped bits so far.
+    fn flipped_blocks(&self) -> u64 {
+        0
+    }
+
     /// Whether the fault has taken effect.
     ///
     /// # Errors
@@ -146,6 +167,8 @@ pub enum ProcessRole {
         /// Address of its services, as `http://ip:port`; empty if it currently has none.
         endpoint: String,
     },
+    /// The attach daemon that a run has started. No region lists it.
+    Client,
 }
 
 /// A process of a region.
@@ -225,7 +248,7 @@ impl RunningRegion {
         let members = self.processes.iter().filter(|process| process.zone == zone);
         let endpoint = |process: &RegionProcess| match &process.role {
             ProcessRole::Member { endpoint, .. } if !endpoint.is_empty() => Some(endpoint.clone()),
-            ProcessRole::Member { .. } | ProcessRole::Node(_) => None,
+            _ => None,
         };
         members.filter_map(endpoint).collect()
     }

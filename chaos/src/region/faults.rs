@@ -3,7 +3,7 @@
 //! The backend implements the faults. This module ensures that every fault is recorded before it is injected
 //! (`undo.rs`), and that none outlives its run. Everything here blocks, so tasks call it on blocking threads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,8 @@ mod kinds;
 
 pub use jump::ClockJump;
 pub use kinds::{
-    Direction, DiskFault, Fault, FaultNetwork, OperatorLimit, Packets, ProcessFault, Resource,
+    CoreHalf, Direction, DiskFault, Fault, FaultNetwork, OperatorLimit, Packets, ProcessFault,
+    Resource,
 };
 
 /// Time allowed for a fault to take effect: a graceful stop in a container may take 20 s.
@@ -142,6 +143,28 @@ impl Faults {
         Ok(injected)
     }
 
+    /// Pauses those of the processes that run, all at the same moment.
+    pub(crate) fn freeze(
+        self: &Arc<Self>,
+        processes: BTreeSet<String>,
+    ) -> anyhow::Result<Vec<FaultGuard>> {
+        // Declared before the lock, which a guard needs when it is dropped.
+        let (mut guards, mut pauses) = (Vec::new(), Vec::new());
+        let mut state = self.state();
+        ensure!(!state.closed, "the run is ending");
+        for process in processes {
+            if self.backend.runs(&process)? {
+                let injury = ProcessFault { process, fault: Fault::Pause };
+                let id = state.undo.fault(&injury)?;
+                state.open.insert(id, injury.clone());
+                pauses.push(injury.clone());
+                guards.push(FaultGuard { faults: self.clone(), id, injury });
+            }
+        }
+        self.backend.pause_all(&pauses)?;
+        Ok(guards)
+    }
+
     /// Whether a fault has taken effect.
     fn has_taken_effect(&self, id: u64, injury: &ProcessFault) -> anyhow::Result<bool> {
         // Hold the lock throughout: verifying may inject too, e.g. refill a disk that has free space again.
@@ -263,6 +286,26 @@ mod tests {
         assert_eq!(faults.inject(other).unwrap_err().to_string(), "it was not running");
         first.heal().unwrap();
         faults.inject(again).unwrap().heal().unwrap();
+    }
+
+    #[test]
+    fn frozen_processes_can_be_killed_and_a_failed_freeze_is_undone() {
+        for refuses in [false, true] {
+            let (folder, fake) =
+                (tempfile::tempdir().unwrap(), Arc::new(FakeBackend::new(refuses)));
+            let faults = Faults::new(
+                fake.clone(),
+                open_again(&folder.path().join("undo")).0,
+                BTreeMap::new(),
+            );
+            let frozen = faults.freeze(["node-1", "node-2"].map(str::to_owned).into());
+            assert_eq!(
+                [faults.runs("node-2").unwrap(), faults.inject(kill("node-1")).is_err()],
+                [refuses; 2]
+            );
+            drop(frozen);
+            assert!(fake.is_whole());
+        }
     }
 
     #[test]

@@ -57,6 +57,15 @@ fn millis(time: Duration) -> f64 {
 }
 
 impl P99Comparison {
+    /// The rule of [`Self::allowed_millis`] in words.
+    pub(crate) fn allowed_growth() -> String {
+        format!(
+            "{} % or {} ms, plus {TURNS} times the host's growth",
+            SLOWER_PERCENT - 100,
+            SLOWER_BY.as_millis()
+        )
+    }
+
     /// The allowed p99 in milliseconds, adjusted for the host's own slowdown.
     pub(crate) fn allowed_millis(&self, host: &Self) -> f64 {
         let slower = self.before_millis * f64::from(SLOWER_PERCENT) / 100.0;

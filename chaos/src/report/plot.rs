@@ -5,12 +5,17 @@ use ashlar_plot::{LineChart, lines};
 use super::{Injection, TimelinePoint};
 
 /// Completed requests, and their highest latency.
-pub(crate) fn svg(timeline: &[TimelinePoint], faults: &[Injection]) -> String {
+pub(crate) fn svg(timeline: &[TimelinePoint], faults: &[Injection], limit_millis: f64) -> String {
+    let limit =
+        vec![(0.0, limit_millis), (timeline.last().map_or(0.0, |at| at.seconds), limit_millis)];
     let rates = timeline.iter().map(|at| (at.seconds, at.requests_per_second)).collect();
     let waits = timeline.iter().map(|at| (at.seconds, at.longest_millis)).collect();
     lines(&[
         LineChart { curves: vec![("requests per second", rates)], ..chart("Load", "", faults) },
-        LineChart { curves: vec![("requests", waits)], ..latency_chart("Highest latency", faults) },
+        LineChart {
+            curves: vec![("requests", waits), ("limit", limit)],
+            ..latency_chart("Highest latency", faults)
+        },
     ])
 }
 

@@ -6,6 +6,7 @@ use anyhow::Context;
 
 use crate::load::{crowd, side};
 use crate::region::api::ZoneApi;
+use crate::region::backends::client::MountClient;
 use crate::region::backends::{RunningRegion, WithOperator};
 use crate::region::faults::{Faults, blocking};
 use crate::region::undo::{UndoFile, UndoLog};
@@ -33,6 +34,8 @@ pub async fn clean(region: &RunningRegion) -> Result<UndoLog, ChaosError> {
 pub(crate) async fn undo_all(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow::Result<()> {
     let all = faults.clone();
     let healed = blocking(move || all.heal_all()).await;
+    let client = MountClient::of(region);
+    let healed = healed.and(blocking(move || client.clean()).await);
     // Always attempted, but an unhealed fault is the more important error.
     let deleted = delete_volumes(region, faults).await;
     // After the deletions, which the log orders behind any volume or member that was being added.

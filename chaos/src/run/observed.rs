@@ -129,6 +129,24 @@ pub(crate) fn check_minimums(
     (!wanted.is_empty()).then(|| check("at-least", promise, &problems, all.join(", ")))
 }
 
+/// Checks its maximums, if it has any.
+pub(crate) fn check_maximums(
+    allowed: &ObservedCounts,
+    found: &ObservedCounts,
+) -> Option<CheckResult> {
+    let found = |what: &Observed| found.get(what).copied().unwrap_or(0);
+    let all: Vec<String> = allowed
+        .iter()
+        .map(|(what, most)| format!("{what}: {} of {most} allowed", found(what)))
+        .collect();
+    (!allowed.is_empty()).then(|| CheckResult {
+        name: "at-most",
+        promise: "the zone does not overreact".to_owned(),
+        passed: allowed.iter().all(|(what, most)| found(what) <= *most),
+        found: all.join(", "),
+    })
+}
+
 /// Checks that no closed node got a replica, if a node was closed. Paused searches show in
 /// [`Observed::SecondsPaused`] instead: they do not keep a node from getting back its own replicas.
 pub(crate) fn check_closed_nodes(seen: &[ZoneSample]) -> Option<CheckResult> {
@@ -183,6 +201,9 @@ mod tests {
         assert!(passes(Observed::SecondsPaused, 1) && !passes(Observed::SecondsPaused, 2));
         assert!(passes(Observed::DegradedChunks, 3) && !passes(Observed::ChunksWithoutSpace, 1));
         assert!(!passes(Observed::ShedCalls, 1), "nothing has counted them");
+        let allows =
+            |most| check_maximums(&[(Observed::Failovers, most)].into(), &found).unwrap().passed;
+        assert!(allows(8) && !allows(7));
         assert_eq!(check_minimums(&ObservedCounts::new(), &found), None);
     }
 

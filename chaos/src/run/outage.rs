@@ -12,6 +12,7 @@ use tokio::time::sleep_until;
 use crate::history::record::is_in_doubt;
 use crate::load::concurrent::at_once;
 use crate::load::context::{END_WITHIN, ScenarioRun};
+use crate::load::overload::Overloads;
 use crate::load::side::SideLoads;
 use crate::region::api::ZoneApi;
 use crate::region::backends::ProcessRole;
@@ -21,15 +22,16 @@ use crate::report::{Injection, RunReport};
 use crate::run::storm::some_nodes;
 use crate::run::{ChaosError, report_load, unsuitable};
 use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Outage};
+use crate::verdict::overload::OverloadEvidence;
 use crate::verdict::replicas::{not_compared, replicas_equal};
 use crate::verdict::{CheckResult, RunEvidence, check, seconds};
 
 mod copies;
+mod cores;
 mod fill;
 mod load;
 mod neighbour;
 pub(crate) mod poller;
-mod saturation;
 mod verdict;
 
 use copies::{ChunkContent, CopyCounts, FULL, written};
@@ -110,6 +112,7 @@ struct OutageTimeline {
     injections: Vec<Injection>,
     whole_after: Option<Duration>,
     seen: Vec<ZoneSample>,
+    overloads: OverloadEvidence,
 }
 
 impl ScenarioRun<'_> {
@@ -140,10 +143,7 @@ impl ScenarioRun<'_> {
         let load = Box::pin(OutageLoad::start(&endpoints, &volumes.in_use, PACE)).await?;
         let began = Instant::now();
         let neighbour = match other {
-            Some(other) => {
-                let zones = (other.as_str(), zone);
-                Some(Box::pin(Neighbour::start(region, zones, &volumes.beside)).await?)
-            }
+            Some(other) => Some(Neighbour::start(self.place, other, volumes.beside.clone()).await?),
             None => None,
         };
         let members = api.members;
@@ -233,7 +233,7 @@ impl ScenarioRun<'_> {
         let struck = struck.flat_map(of_step);
         let named = struck.filter_map(|process| match process.role {
             ProcessRole::Node(id) => Some((id, process.name)),
-            ProcessRole::Member { .. } => None,
+            ProcessRole::Member { .. } | ProcessRole::Client => None,
         });
         named.collect()
     }
@@ -249,7 +249,8 @@ impl ScenarioRun<'_> {
         let (load, in_use) = (scene.load.shared(), &scene.volumes.in_use);
         let looks = ZonePoller::start(api()?, load.clone(), in_use.clone());
         let first = in_use.first().cloned().unwrap_or_default();
-        let mut storm = self.storm(api()?, load.clone(), first, began);
+        let overloads = Box::pin(Overloads::prepare(self, &mut api()?)).await?;
+        let mut storm = self.storm(&overloads, api()?, load.clone(), first, began);
         storm.api.members.clone_from(&scene.members);
         let work = async {
             storm.run(self.options.at_least).await;
@@ -265,8 +266,14 @@ impl ScenarioRun<'_> {
             whole_after = work => whole_after,
             never = report_load(load, self.notice) => match never {},
         };
-        let injections = std::mem::take(&mut storm.injections);
-        Ok(OutageTimeline { lasted: began.elapsed(), injections, whole_after, seen: looks.seen() })
+        let (injections, overloads) = (storm.injections.clone(), overloads.evidence.take());
+        Ok(OutageTimeline {
+            lasted: began.elapsed(),
+            injections,
+            whole_after,
+            seen: looks.seen(),
+            overloads,
+        })
     }
 
     /// Reads and compares everything, and produces the verdict.
@@ -276,25 +283,16 @@ impl ScenarioRun<'_> {
         scene: OutageSetup,
         course: OutageTimeline,
     ) -> Result<RunReport, ChaosError> {
-        let OutageSetup {
-            endpoints,
-            volumes,
-            placed,
-            promised_percent,
-            mut load,
-            began,
-            neighbour,
-            side_loads,
-            ..
-        } = scene;
+        let OutageSetup { endpoints, volumes, placed, mut load, began, side_loads, .. } = scene;
         let (struck, healed) = span_of(&course.injections, began);
         self.announce("reading every block");
-        let neighbour = match neighbour {
-            Some(neighbour) => Some(Box::pin(neighbour.end()).await),
+        let neighbour = match scene.neighbour {
+            Some(neighbour) => Some(neighbour.end().await?),
             None => None,
         };
         load.stop(END_WITHIN).await;
-        let (side_loads, counts) = side_loads.end(self.stall_max()).await;
+        let (side_loads, mut counts) = side_loads.end(self.stall_max()).await;
+        counts.extend([course.overloads.shed()]);
         let further: Vec<_> =
             side_loads.into_iter().chain(self.observed(&course.seen, counts)).collect();
         if self.options.wrong_block {
@@ -316,7 +314,7 @@ impl ScenarioRun<'_> {
             healed,
             affected_nodes: self.struck().into_values().collect(),
             nodes: self.place.region.nodes(self.place.zone).count(),
-            promised_percent,
+            promised_percent: scene.promised_percent,
             seen: course.seen,
             lacking_bytes: volumes.lacking_bytes(&placed, &written),
             volumes: placed,

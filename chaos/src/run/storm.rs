@@ -3,7 +3,9 @@
 //! Every fault records an [`Injection`], with a problem if it had no effect or its target was not in use. A run whose
 //! faults miss proves nothing, and fails.
 
+use std::cell::RefCell;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +15,10 @@ use ashlar_env::rng::{Rng, SeededRng};
 use tokio::time::{sleep, sleep_until};
 
 use crate::history::record::SharedRecord;
+use crate::load::context::RunTrace;
+use crate::load::overload::Overloads;
 use crate::region::api::{NodesByRole, ZoneApi};
+use crate::region::backends::client::CLIENT;
 use crate::region::backends::{ProcessRole, RegionProcess, RunningRegion};
 use crate::region::faults::{Fault, FaultGuard, Faults, ProcessFault, blocking};
 use crate::report::Injection;
@@ -59,6 +64,16 @@ pub(crate) struct FaultSchedule<'a> {
     pub(crate) notice: &'a dyn Fn(RunNotice),
     /// What was injected.
     pub(crate) injections: Vec<Injection>,
+    /// They run beside the steps.
+    pub(crate) overloads: Option<&'a Overloads<'a>>,
+    /// Gets the injections if the run is stopped.
+    pub(crate) trace: &'a RefCell<RunTrace>,
+}
+
+impl Drop for FaultSchedule<'_> {
+    fn drop(&mut self) {
+        self.trace.borrow_mut().injections.append(&mut self.injections);
+    }
 }
 
 /// An active fault.
@@ -158,10 +173,41 @@ impl FaultSchedule<'_> {
     }
 
     async fn round(&mut self) -> anyhow::Result<()> {
+        let (Some(overloads), began) = (self.overloads, self.began) else {
+            return self.steps().await;
+        };
+        let (outcome, more) = tokio::join!(Box::pin(self.steps()), overloads.round(began));
+        self.injections.extend(more);
+        self.injections.sort_by(|one, other| one.from_seconds.total_cmp(&other.from_seconds));
+        outcome
+    }
+
+    /// Freezes the processes that the steps of this time kill together. Killing one after another takes seconds, in
+    /// which the others would fail over and flush.
+    async fn freeze(&mut self, at: Duration) -> anyhow::Result<Vec<FaultGuard>> {
+        let mut names = BTreeSet::new();
+        for (.., step) in self.scenario.schedule().into_iter().filter(|(its, ..)| *its == at) {
+            let is_abrupt = matches!(
+                step.fault,
+                FaultVerb::Kill | FaultVerb::PowerCut | FaultVerb::DiskReplace
+            );
+            // Any other step may need them running.
+            if !is_abrupt || step.one_by_one || step.of.is_role() {
+                return Ok(Vec::new());
+            }
+            names.extend(self.aim(step.of).await?.into_iter().map(|process| process.name));
+        }
+        let faults = self.faults.clone();
+        if names.len() < 2 { Ok(Vec::new()) } else { blocking(move || faults.freeze(names)).await }
+    }
+
+    async fn steps(&mut self) -> anyhow::Result<()> {
         let (scenario, mut began) = (self.scenario, Instant::now());
         let mut open: Vec<ActiveFault> = Vec::new();
         let mut found: Vec<AffectedTarget> = Vec::new();
-        for (at, number, step) in scenario.schedule() {
+        let (mut frozen, mut first) = (Vec::new(), 0);
+        let mut schedule = scenario.schedule().into_iter().peekable();
+        while let Some((at, number, step)) = schedule.next() {
             // After a slow step, the later ones keep their intervals instead of all being due at once.
             if found.last().is_some_and(|last| last.at < at) {
                 began += Instant::now().saturating_duration_since(began + at);
@@ -178,6 +224,9 @@ impl FaultSchedule<'_> {
             self.recover(at, number, &found, &mut open).await?;
             // Shift the later steps to keep their intervals.
             began += asked.elapsed();
+            if found.last().is_none_or(|last| last.at < at) {
+                (frozen, first) = (self.freeze(at).await?, self.injections.len());
+            }
             let targets = match found.iter().find(|found| found.is_for(at, number, step)) {
                 Some(found) => found.targets.clone(),
                 None => self.find(step.of, &mut open).await?,
@@ -200,6 +249,13 @@ impl FaultSchedule<'_> {
                     self.next_when_whole(&mut open).await?;
                 }
                 open.append(&mut hit);
+            }
+            if !frozen.is_empty() && schedule.peek().is_none_or(|(next, ..)| *next > at) {
+                if let Some([first, others @ ..]) = self.injections.get_mut(first..) {
+                    others.iter_mut().for_each(|other| other.from_seconds = first.from_seconds);
+                }
+                let frozen = std::mem::take(&mut frozen);
+                blocking(|| frozen.into_iter().try_for_each(FaultGuard::heal)).await?;
             }
         }
         self.heal(&mut open, None).await;
@@ -263,7 +319,8 @@ impl FaultSchedule<'_> {
         let needed = |one: &&RegionProcess| {
             *one == process || matches!(one.role, ProcessRole::Member { .. })
         };
-        let hides = |fault| !matches!(fault, Fault::Drift(_) | Fault::OtherRelease);
+        let hides =
+            |fault| !matches!(fault, Fault::Drift(_) | Fault::OtherRelease | Fault::Cores(_));
         let mut needed = self.region.processes.iter().filter(needed);
         !needed.any(|one| self.faults.has(&one.name, hides))
     }
@@ -370,6 +427,15 @@ impl FaultSchedule<'_> {
                 }
             }
             FaultTarget::Leader => leader = self.api.status(ANSWER_WITHIN).await?.leader,
+            FaultTarget::Client => {
+                let (name, zone) = (CLIENT.to_owned(), self.zone.to_owned());
+                return Ok(vec![RegionProcess {
+                    name,
+                    zone,
+                    role: ProcessRole::Client,
+                    links: Vec::new(),
+                }]);
+            }
             FaultTarget::SomeNodes(part) => {
                 return Ok(some_nodes(self.region, self.zone, part, self.seed));
             }

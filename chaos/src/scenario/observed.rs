@@ -1,4 +1,4 @@
-//! The quantities for which a scenario can set a minimum (`[at-least]`).
+//! The quantities for which a scenario can set a minimum or a maximum (`[at-least]`, `[at-most]`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,6 +33,10 @@ pub enum Observed {
     MemberChangesInACut,
     /// Snapshots that were cut off on their way to a new member (side load `members`).
     CutSnapshots,
+    /// Calls of floods that the zone refused because of load.
+    ShedFloodCalls,
+    /// Calls by name in another zone that had to name their zone (side load `names`).
+    CallsWithZone,
 }
 
 impl fmt::Display for Observed {
@@ -50,6 +54,8 @@ impl fmt::Display for Observed {
             Self::ShedCalls => "shed-calls",
             Self::MemberChangesInACut => "member-changes-in-a-cut",
             Self::CutSnapshots => "cut-snapshots",
+            Self::ShedFloodCalls => "shed-flood-calls",
+            Self::CallsWithZone => "calls-with-zone",
         })
     }
 }

@@ -59,19 +59,22 @@ impl Outage {
                  rest is headroom for rebuilding replicas"
             ));
         }
-        if self.region.is_empty() {
-            return Err(
-                "`region` must give the arguments of `ashlar dev`, such as --small".to_owned()
-            );
-        }
-        // A report that is replayed may come from anybody, and other options name programs and folders.
-        let is_size = |word: &str| word.chars().all(|c| c.is_ascii_digit() || c == ',');
-        let is_allowed =
-            |word: &&str| word.split('=').all(|part| OPTIONS.contains(&part) || is_size(part));
-        match self.region.split_whitespace().find(|word| !is_allowed(word)) {
-            Some(word) => Err(format!("`region` allows only {}, not {word}", OPTIONS.join(", "))),
-            None => Ok(()),
-        }
+        Ok(())
+    }
+}
+
+/// Validates the arguments of `ashlar dev` that a scenario gives.
+pub(super) fn check_region(region: &str) -> Result<(), String> {
+    if region.is_empty() {
+        return Err("`region` must give the arguments of `ashlar dev`, such as --small".to_owned());
+    }
+    // A report that is replayed may come from anybody, and other options name programs and folders.
+    let is_size = |word: &str| word.chars().all(|c| c.is_ascii_digit() || c == ',');
+    let is_allowed =
+        |word: &&str| word.split('=').all(|part| OPTIONS.contains(&part) || is_size(part));
+    match region.split_whitespace().find(|word| !is_allowed(word)) {
+        Some(word) => Err(format!("`region` allows only {}, not {word}", OPTIONS.join(", "))),
+        None => Ok(()),
     }
 }
 

@@ -54,6 +54,7 @@ fn is_same(one: &FaultStep, other: &FaultStep) -> bool {
         (FaultVerb::Delay, FaultVerb::Delay) => same_network,
         (FaultVerb::Pause, FaultVerb::Pause)
         | (FaultVerb::NoDescriptors, FaultVerb::NoDescriptors)
+        | (FaultVerb::Cpu, FaultVerb::Cpu)
         | (FaultVerb::NoMemory, FaultVerb::NoMemory)
         | (FaultVerb::ClockJump, FaultVerb::ClockJump)
         | (

@@ -23,12 +23,16 @@ pub enum SideLoad {
     Creates,
     /// A further member of the control plane is added and removed.
     Members,
+    /// Forced attaches and deletes by name in another zone.
+    Names,
+    /// Files on a volume that is mounted on this host.
+    FileSystem,
 }
 
 impl SideLoad {
     /// Whether it needs space for a volume.
     pub(crate) const fn has_volume(self) -> bool {
-        !matches!(self, Self::Creates | Self::Members)
+        !matches!(self, Self::Creates | Self::Members | Self::Names)
     }
 }
 
@@ -41,6 +45,8 @@ impl fmt::Display for SideLoad {
             Self::Takeovers => "takeovers",
             Self::Creates => "creates",
             Self::Members => "members",
+            Self::Names => "names",
+            Self::FileSystem => "file-system",
         })
     }
 }

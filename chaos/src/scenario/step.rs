@@ -44,7 +44,7 @@ pub struct FaultStep {
     pub network: Option<StepNetworks>,
     /// The affected direction; only with `cut`, `loss` and `rate`.
     pub way: Option<Direction>,
-    /// Percentage of packets lost or delayed; only with `loss` and `delay`.
+    /// Percentage of packets lost or delayed, or of one core; only with `loss`, `delay` and `cpu`.
     pub percent: Option<u8>,
     /// Only packets from and to this process are lost; only with `loss`.
     pub with: Option<FaultTarget>,
@@ -117,6 +117,8 @@ pub enum FaultVerb {
     NoDescriptors,
     /// It gets no more memory.
     NoMemory,
+    /// It gets only a part of one core.
+    Cpu,
     /// Its wall clock jumps, and jumps back at the end.
     ClockJump,
     /// It is restarted with a clock that is fast or slow, and at the end with a correct one.
@@ -186,6 +188,7 @@ impl fmt::Display for FaultVerb {
             Self::DiskSwap => "disk-swap",
             Self::NoDescriptors => "no-descriptors",
             Self::NoMemory => "no-memory",
+            Self::Cpu => "cpu",
             Self::ClockJump => "clock-jump",
             Self::ClockDrift => "clock-drift",
             Self::OtherRelease => "other-release",
@@ -246,6 +249,7 @@ impl FaultStep {
             | FaultVerb::DiskSwap => Some(Capabilities::Disks),
             FaultVerb::ClockJump | FaultVerb::ClockDrift => Some(Capabilities::Clocks),
             FaultVerb::OtherRelease => Some(Capabilities::Releases),
+            FaultVerb::Cpu => Some(Capabilities::CpuQuota),
         }
     }
 
@@ -257,6 +261,11 @@ impl FaultStep {
     /// Validates the step.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_network()?;
+        let is_signal = matches!(self.fault, FaultVerb::Kill | FaultVerb::Pause);
+        if (self.of == FaultTarget::Client && !is_signal) || self.with == Some(FaultTarget::Client)
+        {
+            return Err("the `client` can only be killed or paused");
+        }
         if self.by.is_some() != (self.fault == FaultVerb::ClockJump) {
             return Err("`by` is only valid with `clock-jump`, which requires it");
         }
@@ -343,14 +352,16 @@ impl FaultStep {
         }
         match (self.fault, self.percent) {
             (FaultVerb::Loss, Some(100)) if is_partial => {}
-            (FaultVerb::Loss, None) => return Err("`loss` needs `percent`"),
-            (_, None) | (FaultVerb::Loss | FaultVerb::Delay, Some(1..=99)) => {}
-            (FaultVerb::Loss | FaultVerb::Delay, Some(_)) => {
+            (FaultVerb::Loss | FaultVerb::Cpu, None) => {
+                return Err("`loss` and `cpu` need `percent`");
+            }
+            (_, None) | (FaultVerb::Loss | FaultVerb::Delay | FaultVerb::Cpu, Some(1..=99)) => {}
+            (FaultVerb::Loss | FaultVerb::Delay | FaultVerb::Cpu, Some(_)) => {
                 return Err(
                     "`percent` must be at least 1 and at most 99; 100 needs `with`, `above` or `port`",
                 );
             }
-            (_, Some(_)) => return Err("`percent` is only valid with `loss` and `delay`"),
+            (_, Some(_)) => return Err("`percent` is only valid with `loss`, `delay` and `cpu`"),
         }
         if self.mbit.is_some() != (self.fault == FaultVerb::Rate) {
             return Err("`mbit` is only valid with `rate`, which requires it");

@@ -28,6 +28,8 @@ pub enum FaultTarget {
     Node(u32),
     /// The member with this number.
     Member(u64),
+    /// The attach daemon of the side load `file-system`.
+    Client,
 }
 
 /// The size of a subset of the nodes.
@@ -68,11 +70,20 @@ impl fmt::Display for NodeFraction {
 }
 
 impl FaultTarget {
+    /// Whether it is known only at injection time.
+    pub(crate) const fn is_role(self) -> bool {
+        matches!(
+            self,
+            Self::Primary | Self::Secondary | Self::OtherSecondary | Self::Leader | Self::Client
+        )
+    }
+
     /// Whether a zone has it: small ones lack some.
     pub(super) fn is_in(self, region: &RunningRegion, zone: &str) -> bool {
         let (mut nodes, mut members) = (region.nodes(zone), region.members(zone));
         match self {
             Self::Primary | Self::Nodes | Self::SomeNodes(_) => nodes.count() > 0,
+            Self::Client => true,
             Self::Secondary => nodes.count() > 1,
             Self::OtherSecondary => nodes.count() > 2,
             Self::Leader | Self::Members => members.count() > 0,
@@ -91,6 +102,7 @@ impl fmt::Display for FaultTarget {
             Self::OtherSecondary => f.write_str("other-secondary"),
             Self::Leader => f.write_str("leader"),
             Self::Members => f.write_str("members"),
+            Self::Client => f.write_str("client"),
             Self::Nodes => f.write_str("nodes"),
             Self::SomeNodes(part) => write!(f, "nodes:{part}"),
             Self::Node(id) => write!(f, "node:{id}"),
@@ -110,6 +122,7 @@ impl FromStr for FaultTarget {
             Self::Leader,
             Self::Members,
             Self::Nodes,
+            Self::Client,
         ];
         let role = roles.into_iter().find(|role| role.to_string() == text);
         let numbered = || match text.split_once(':')? {

@@ -170,7 +170,7 @@ mod tests {
         let text = serde_json::to_string(&whole()).unwrap();
         let Rerun { before, scenario, options } = read_report(&text).unwrap().remove(0);
         assert_eq!((options.seed, options.zone.as_deref()), (Some(7), Some("a")));
-        assert_eq!(options.stall_max, Some(Duration::from_secs(30)), "that of the scenario");
+        assert_eq!(options.stall_max, Some(Duration::from_secs(4)), "that of the scenario");
         let steps = scenario.later(options.delay);
         let times: Vec<_> = steps.schedule().iter().map(|(at, ..)| at.as_millis()).collect();
         assert_eq!(times, [3_500, 4_000]);

@@ -91,7 +91,7 @@ impl<'a> RandomRuns<'a> {
             Capabilities::OF_SOAKS.into_iter().filter(is_there).collect();
         scenarios.retain(|scenario| {
             // A full zone is unsuitable for the other scenarios, and idle volumes would use up a day's calls.
-            if scenario.outage.is_some()
+            if scenario.own_region().is_some()
                 || scenario.idle_volumes > 0
                 || scenario.lacks_in(region, &zone).is_some()
             {
@@ -204,9 +204,9 @@ mod tests {
     fn every_scenario_is_drawn_before_one_comes_again() {
         let all = Scenario::all().unwrap();
         let is_drawn = |scenario: &&Scenario| {
-            let is_small = scenario.outage.is_none() && scenario.idle_volumes == 0;
-            // This region has no second zone.
-            let is_left_out = scenario.name == "calls-to-a-hung-zone";
+            let is_small = scenario.own_region().is_none() && scenario.idle_volumes == 0;
+            // This region has no second zone, and soaks mount nothing.
+            let is_left_out = ["calls-to-a-hung-zone", "kill-client"].contains(&&*scenario.name);
             is_small && !is_left_out && !scenario.needs().contains(&Capabilities::Releases)
         };
         let all = all.iter().filter(is_drawn).count();

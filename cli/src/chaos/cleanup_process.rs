@@ -33,7 +33,7 @@ impl CleanupProcess {
             Failure::new(FailureKind::Error, "start the drill's cleanup process").because(error)
         };
         let own = std::env::current_exe().map_err(failed)?;
-        let backend = place.backend.to_possible_value();
+        let backend = place.backend().to_possible_value();
         let backend = backend.map(|backend| backend.get_name().to_owned()).unwrap_or_default();
         let child = Command::new(own)
             .args(["chaos", "clean", "--after-input", "--backend", &backend, "--dir"])

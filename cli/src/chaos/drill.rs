@@ -41,9 +41,9 @@ pub(crate) struct DrillArgs {
     /// Time limit of the drill, in minutes.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=60))]
     minutes: u64,
-    /// Maximum request latency, in seconds (default: set by the scenario).
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
-    stall_max: Option<u64>,
+    /// Maximum request latency, such as 4s or 500ms (default: set by the scenario).
+    #[arg(long, value_name = "TIME", value_parser = super::stall_limit)]
+    stall_max: Option<Duration>,
     /// Run the checks and show the possible targets, but inject no faults.
     #[arg(long)]
     dry_run: bool,
@@ -65,7 +65,7 @@ impl DrillArgs {
             members: self.members.clone(),
             volumes: self.volumes.clone(),
             lasts_max: Duration::from_secs(60 * self.minutes),
-            stall_max: self.stall_max.map(Duration::from_secs),
+            stall_max: self.stall_max,
         }
     }
 

@@ -1,7 +1,7 @@
 //! A dedicated region for scenarios that need a special setup: `ashlar dev` in a folder next to `--dir`.
 //!
-//! The region is stopped and its folder deleted when the run ends. If the run is killed, `chaos clean` or the next run
-//! deletes the leftovers. A folder that was not created by a run is never touched.
+//! The region is stopped and its folder deleted when the run ends. If the run fails or is killed, `chaos clean` or the
+//! next run deletes the leftovers. A folder that was not created by a run is never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -44,6 +44,8 @@ const LINES_SHOWN: usize = 4;
 pub(super) struct OwnRegion {
     dev: Child,
     folder: PathBuf,
+    /// Its folder stays, as evidence.
+    pub(super) is_kept: bool,
 }
 
 /// `ashlar dev` arguments for the scenario's dedicated region; `None` if it needs none, or a region is already running.
@@ -54,13 +56,13 @@ pub(super) fn wanted<'a>(
     scenario: &'a Scenario,
     place: &RegionArgs,
 ) -> Result<Option<&'a str>, Failure> {
-    let Some(outage) = &scenario.outage else { return Ok(None) };
-    if place.backend == BackendArg::Compose {
+    let Some(arguments) = scenario.own_region() else { return Ok(None) };
+    if place.backend == Some(BackendArg::Compose) {
         return Ok(None);
     }
     let found = dev::region(&place.dir)?;
     let runs = found.is_some_and(|region| region.is_up().unwrap_or_default());
-    Ok((!runs).then_some(outage.region.as_str()))
+    Ok((!runs).then_some(arguments))
 }
 
 impl OwnRegion {
@@ -83,7 +85,7 @@ impl OwnRegion {
         let dev = spawn(&folder, arguments);
         let dev =
             dev.map_err(|error| Failure::new(FailureKind::Error, what.clone()).because(error))?;
-        let mut region = Self { dev, folder };
+        let mut region = Self { dev, folder, is_kept: false };
         let ready = tokio::select! {
             ready = region.ready() => ready,
             () = stop => Err("stopped before it was ready".to_owned()),
@@ -97,7 +99,7 @@ impl OwnRegion {
 
     /// Arguments that select this region.
     pub(super) fn place(&self) -> RegionArgs {
-        RegionArgs { backend: BackendArg::Processes, dir: self.folder.clone() }
+        RegionArgs::new(BackendArg::Processes, self.folder.clone())
     }
 
     async fn ready(&mut self) -> Result<(), String> {
@@ -129,7 +131,9 @@ impl Drop for OwnRegion {
         }
         self.dev.kill().ok();
         self.dev.wait().ok();
-        if let Err(failure) = dev::delete(&self.folder) {
+        if !self.is_kept
+            && let Err(failure) = dev::delete(&self.folder)
+        {
             tracing::warn!("{failure}");
         }
     }
@@ -230,7 +234,7 @@ mod tests {
     #[test]
     fn only_a_full_zone_needs_a_region_of_its_own_and_only_if_none_runs() {
         let folder = tempfile::tempdir().unwrap();
-        let place = |backend| RegionArgs { backend, dir: folder.path().join("none") };
+        let place = |backend| RegionArgs::new(backend, folder.path().join("none"));
         let wanted = |name: &str, backend| {
             let scenario = Scenario::named(name).unwrap();
             wanted(&scenario, &place(backend)).unwrap().map(str::to_owned)

@@ -61,7 +61,7 @@ pub(super) fn run(arguments: &ChaosReplayArgs, output: &Renderer) -> Result<(), 
     let reruns = arguments.reruns()?;
     let before = reruns.first().map(|rerun| BackendArg::from(rerun.before.backend));
     let backend = arguments.backend.or(before).unwrap_or(BackendArg::Processes);
-    let place = RegionArgs { backend, dir: arguments.dir.clone() };
+    let place = RegionArgs::new(backend, arguments.dir.clone());
     let region = place.region()?;
     let progress = RoundsProgress::new(output.format());
     let notice = |notice| progress.show(notice);

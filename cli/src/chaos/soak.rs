@@ -30,9 +30,9 @@ pub(crate) struct SoakArgs {
     /// Target zone (default: the first).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
-    /// Maximum request latency, in seconds (default: set by each scenario).
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
-    stall_max: Option<u64>,
+    /// Maximum request latency, such as 4s or 500ms (default: set by each scenario).
+    #[arg(long, value_name = "TIME", value_parser = super::stall_limit)]
+    stall_max: Option<Duration>,
     /// Also write a report to this file: HTML, or JSON for `ashlar chaos replay` if the name ends in .json.
     #[arg(long, value_name = "FILE", value_parser = crate::output_file::report())]
     report: Option<PathBuf>,
@@ -59,7 +59,7 @@ pub(super) fn run(arguments: &SoakArgs, output: &Renderer) -> Result<(), Failure
     let seed = arguments.seed.unwrap_or_else(new_seed);
     let options = RunOptions {
         zone: arguments.zone.clone(),
-        stall_max: arguments.stall_max.map(Duration::from_secs),
+        stall_max: arguments.stall_max,
         ..RunOptions::default()
     };
     let progress = RoundsProgress::new(output.format());

@@ -107,6 +107,7 @@ impl ComposeArgs {
              #\n\
              #   docker-compose up -d\n\
              #   docker-compose exec client ashlar status\n\
+             #   ashlar chaos run kill-primary\n\
              #   docker-compose down -v\n\
              #\n\
              # If it is not called docker-compose.yml, name it first: export COMPOSE_FILE=NAME. The image has to be\n\

@@ -75,7 +75,7 @@ const TESTS: &[LongTest] = &[
     test("daemon-restarts", 8, LIVE, "daemon_restarts::"),
     test("exchanges", 4, LIVE, "exchanges::"),
     test("stopped-primary", 4, LIVE, "stopped_primary::"),
-    test("outages", 12, LIVE, "outages::"),
+    test("outages", 22, LIVE, "outages::"),
     test("full-stores", 20, LIVE, "space::"),
     test("real-sizes", 9, LIVE, "real_sizes::"),
     test("network-table", 5, LIVE, "network_table::"),

@@ -23,7 +23,7 @@ const VOLUME_BYTES: u64 = 64 << 40;
 /// Pause of a caller without a period after a call that was shed, which takes no time.
 const PAUSE_IF_SHED: Duration = Duration::from_millis(100);
 
-/// Time between two turns of a caller. An outage also measures the other zone, whose cores are the same ones.
+/// Time between two turns of a caller. An outage compares the other zone's latency, so its load must be steady.
 pub(super) const fn period(scenario: &Scenario) -> Duration {
     if scenario.outage.is_some() { Duration::from_secs(2) } else { Duration::ZERO }
 }

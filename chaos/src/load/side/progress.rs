@@ -34,6 +34,11 @@ impl SideLoadProgress {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Forgets the time that the load took to start.
+    pub(super) fn restart(&self) {
+        self.state().last_answer = Instant::now();
+    }
+
     /// The load has received an answer, or has stopped waiting for one.
     pub(super) fn answered(&self) {
         let mut state = self.state();

@@ -13,7 +13,7 @@ const SECONDS_MAX: &str = "60";
 ///
 /// # Errors
 /// If it cannot be run, times out, or fails. The error includes its output.
-pub(super) fn run(words: &[&str], input: &str) -> anyhow::Result<String> {
+pub(crate) fn run(words: &[&str], input: &str) -> anyhow::Result<String> {
     let line = words.join(" ");
     let mut child = Command::new("timeout")
         .arg(SECONDS_MAX)

@@ -20,7 +20,7 @@ use super::operator::NOT_OF_A_PROCESS;
 use super::port::Port;
 use super::{
     Backend, BackendKind, Capabilities, ProcessRole, RegionProcess, RunningRegion, clock, command,
-    limits,
+    cpu, limits,
 };
 use crate::region::faults::{ClockJump, Direction, Fault, FaultNetwork, ProcessFault};
 
@@ -229,6 +229,13 @@ impl Backend for ComposeBackend {
     }
 
     fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
+        if let Fault::Cpu { .. } = injury.fault {
+            let shown = self.inspect(&injury.process)?;
+            let is_set = |key| shown.pointer(key).and_then(Value::as_i64) > Some(0);
+            if is_set("/HostConfig/CpuQuota") || is_set("/HostConfig/NanoCpus") {
+                bail!("its container has a CPU limit, which healing would clear");
+            }
+        }
         let Fault::Limit { resource, .. } = injury.fault else { return Ok(injury) };
         let before = limits::soft(self.pid(&injury.process)?, resource)?;
         Ok(ProcessFault { fault: Fault::Limit { resource, before }, ..injury })
@@ -254,8 +261,21 @@ impl Backend for ComposeBackend {
                 self.start(injury)?.begin()?;
                 self.start_anew(&injury.process, &["restart"])
             }
-            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
+            Fault::Cpu { percent, .. } => {
+                self.docker(&["update", &format!("--cpu-quota={}", cpu::quota_micros(percent)), id])
+            }
+            Fault::Cores(half) => cpu::confine(self.pid(&injury.process)?, Some(half)),
+            Fault::Operator(_) | Fault::Client { .. } => bail!(NOT_OF_A_PROCESS),
         }
+    }
+
+    fn pause_all(&self, pauses: &[ProcessFault]) -> anyhow::Result<()> {
+        let ids = pauses.iter().map(|pause| self.id(&pause.process));
+        self.docker(&[Ok("pause")].into_iter().chain(ids).collect::<anyhow::Result<Vec<_>>>()?)
+    }
+
+    fn flipped_blocks(&self) -> u64 {
+        self.disks.flipped_blocks()
     }
 
     fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
@@ -280,7 +300,9 @@ impl Backend for ComposeBackend {
                 let start = self.start(injury)?;
                 Ok(self.find_pid(&injury.process)?.is_some_and(|pid| start.is_that_of(pid)))
             }
-            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
+            Fault::Cpu { .. } => cpu::is_throttled(self.pid(&injury.process)?),
+            Fault::Cores(half) => cpu::is_confined(self.pid(&injury.process)?, half),
+            Fault::Operator(_) | Fault::Client { .. } => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -320,13 +342,18 @@ impl Backend for ComposeBackend {
             Fault::Limit { resource, before } => {
                 limits::restore(|| self.find_pid(&injury.process), resource, before)
             }
-            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
+            Fault::Cpu { .. } => self.docker(&["update", "--cpu-quota=-1", id]),
+            Fault::Cores(_) => {
+                self.find_pid(&injury.process)?.map_or(Ok(()), |pid| cpu::confine(pid, None))
+            }
+            Fault::Operator(_) | Fault::Client { .. } => bail!(NOT_OF_A_PROCESS),
         }
     }
 
     fn check(&self, process: &str, equipment: Capabilities) -> anyhow::Result<()> {
         match equipment {
-            Capabilities::Access => {}
+            Capabilities::Access | Capabilities::CpuQuota => {}
+            Capabilities::Mounts => ashlar_client::mount::possible()?,
             Capabilities::Disks => self.check_disk(process)?,
             Capabilities::Clocks => drop(self.clock(process)?),
             Capabilities::Releases => drop(self.release(process)?),

@@ -20,14 +20,14 @@ use super::operator::NOT_OF_A_PROCESS;
 use super::port::Port;
 use super::start::StartOptions;
 use super::veth::{Interface, VethPair};
-use super::{Backend, Capabilities, ClockControl, Release, clock, limits};
+use super::{Backend, Capabilities, ClockControl, Release, clock, cpu, limits};
 use crate::region::faults::{ClockJump, DiskFault, Fault, FaultNetwork, ProcessFault};
 
 /// Content of the hold files of faults. Those of `ashlar dev kill` are empty, and stay.
 const HELD_BY_FAULT: &str = "ashlar chaos\n";
 
 /// State of a suspended process in `/proc/PID/stat`.
-const SUSPENDED: char = 'T';
+pub(super) const SUSPENDED: char = 'T';
 
 /// Files of a supervised process.
 #[derive(Clone, Debug)]
@@ -89,6 +89,10 @@ impl Backend for LocalBackend {
     }
 
     fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
+        if let Fault::Cpu { percent, .. } = injury.fault {
+            let pid = self.find(&injury.process)?.pid()?.as_raw();
+            return Ok(ProcessFault { fault: Fault::Cpu { percent, pid }, ..injury });
+        }
         let Fault::Limit { resource, .. } = injury.fault else { return Ok(injury) };
         let before = limits::soft(self.find(&injury.process)?.pid()?, resource)?;
         Ok(ProcessFault { fault: Fault::Limit { resource, before }, ..injury })
@@ -119,8 +123,14 @@ impl Backend for LocalBackend {
                 process.start(injury.fault)?.begin()?;
                 process.restart()
             }
-            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
+            Fault::Cpu { percent, pid } => cpu::set_quota(pid, percent),
+            Fault::Cores(half) => cpu::confine(process.pid()?, Some(half)),
+            Fault::Operator(_) | Fault::Client { .. } => bail!(NOT_OF_A_PROCESS),
         }
+    }
+
+    fn flipped_blocks(&self) -> u64 {
+        self.disks.flipped_blocks()
     }
 
     fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
@@ -146,7 +156,9 @@ impl Backend for LocalBackend {
                 let start = process.start(injury.fault)?;
                 Ok(process.pid().is_ok_and(|pid| start.is_that_of(pid)))
             }
-            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
+            Fault::Cpu { .. } => cpu::is_throttled(process.pid()?),
+            Fault::Cores(half) => cpu::is_confined(process.pid()?, half),
+            Fault::Operator(_) | Fault::Client { .. } => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -192,7 +204,9 @@ impl Backend for LocalBackend {
                 }
                 Ok(())
             }
-            Fault::Operator(_) => bail!(NOT_OF_A_PROCESS),
+            Fault::Cpu { pid, .. } => cpu::clear_quota(pid),
+            Fault::Cores(_) => process.pid().map_or(Ok(()), |pid| cpu::confine(pid, None)),
+            Fault::Operator(_) | Fault::Client { .. } => bail!(NOT_OF_A_PROCESS),
         }
     }
 
@@ -209,6 +223,8 @@ impl Backend for LocalBackend {
             Capabilities::Releases => {
                 found.start(Fault::OtherRelease).with_context(|| process.to_owned())?;
             }
+            Capabilities::CpuQuota => cpu::check_quotas()?,
+            Capabilities::Mounts => ashlar_client::mount::possible()?,
             Capabilities::Access => {}
         }
         Ok(())
@@ -328,7 +344,7 @@ impl ProcessFiles {
 
 /// The state in the text of `/proc/PID/stat`: it follows the name, which is in parentheses and may
 /// itself contain any character.
-fn state_in(stat: &str) -> Option<char> {
+pub(super) fn state_in(stat: &str) -> Option<char> {
     stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 

@@ -1,17 +1,20 @@
-//! Faults that an operator causes through the API (`ashlar remirror limit`), on top of any backend.
+//! Faults that an operator causes through the API (`ashlar remirror limit`), on top of any backend. Those of the run's
+//! own client are the same on all backends too, and go to `client.rs`.
 //!
 //! A zone has one limit, so each fault changes only its own part of it. A part that an operator has already set is
 //! refused, because healing would clear it.
 
 use anyhow::{Context, anyhow, ensure};
 use ashlar_proto::v1::RemirrorLimit;
+use nix::sys::signal::Signal;
 
+use super::client::{self, CLIENT, MountClient};
 use super::{Backend, Capabilities, ProcessRole, RegionProcess, RunningRegion};
 use crate::region::api::ZoneApi;
 use crate::region::faults::{Fault, OperatorLimit, ProcessFault};
 
 /// The answer of the other backends, which never get these faults.
-pub(super) const NOT_OF_A_PROCESS: &str = "only the control plane can set an operator's limit";
+pub(super) const NOT_OF_A_PROCESS: &str = "this is not a fault of a node or a member";
 
 /// The backend of a region, with the faults of an operator.
 #[derive(Debug)]
@@ -29,7 +32,7 @@ impl LimitPart {
         match (limit, &process.role) {
             (OperatorLimit::Searches(per_second), _) => Ok(Self::Searches(per_second)),
             (OperatorLimit::Closed, ProcessRole::Node(id)) => Ok(Self::Closed(*id)),
-            (OperatorLimit::Closed, ProcessRole::Member { .. }) => Err(anyhow!("it is not a node")),
+            (OperatorLimit::Closed, _) => Err(anyhow!("it is not a node")),
         }
     }
 
@@ -87,6 +90,9 @@ impl WithOperator {
 
 impl Backend for WithOperator {
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
+        if process == CLIENT {
+            return MountClient::of(&self.0).pid().map(|_| true);
+        }
         self.0.backend.runs(process)
     }
 
@@ -95,26 +101,50 @@ impl Backend for WithOperator {
     }
 
     fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
+        if let Fault::Client { is_killed, .. } = injury.fault {
+            return Ok(ProcessFault {
+                fault: Fault::Client { is_killed, paused: MountClient::of(&self.0).pid()? },
+                ..injury
+            });
+        }
         let Fault::Operator(_) = injury.fault else { return self.0.backend.complete(injury) };
         ensure!(!self.has_taken_effect(&injury)?, "the zone already has such a limit");
         Ok(injury)
     }
 
     fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()> {
-        let Fault::Operator(limit) = injury.fault else { return self.0.backend.inject(injury) };
-        self.change((&injury.process, limit), LimitPart::set).map(drop)
+        match injury.fault {
+            Fault::Operator(limit) => {
+                self.change((&injury.process, limit), LimitPart::set).map(drop)
+            }
+            Fault::Client { paused, .. } => {
+                MountClient::of(&self.0).signal(paused, Signal::SIGSTOP)
+            }
+            _ => self.0.backend.inject(injury),
+        }
+    }
+
+    fn pause_all(&self, pauses: &[ProcessFault]) -> anyhow::Result<()> {
+        self.0.backend.pause_all(pauses)
     }
 
     fn has_taken_effect(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         match injury.fault {
             Fault::Operator(limit) => self.change((&injury.process, limit), |_, _| ()),
+            Fault::Client { paused, .. } => client::is_paused(paused),
             _ => self.0.backend.has_taken_effect(injury),
         }
     }
 
     fn heal(&self, injury: &ProcessFault) -> anyhow::Result<()> {
-        let Fault::Operator(limit) = injury.fault else { return self.0.backend.heal(injury) };
-        self.change((&injury.process, limit), LimitPart::clear).map(drop)
+        match injury.fault {
+            Fault::Operator(limit) => {
+                self.change((&injury.process, limit), LimitPart::clear).map(drop)
+            }
+            Fault::Client { is_killed, paused } => MountClient::of(&self.0)
+                .signal(paused, if is_killed { Signal::SIGKILL } else { Signal::SIGCONT }),
+            _ => self.0.backend.heal(injury),
+        }
     }
 
     fn check(&self, process: &str, equipment: Capabilities) -> anyhow::Result<()> {

@@ -127,6 +127,16 @@ pub enum OperatorLimit {
     Closed,
 }
 
+/// Half of a host's cores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CoreHalf {
+    /// Those with the lower numbers.
+    Lower,
+    /// The others.
+    Upper,
+}
+
 /// A kind of process fault, with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -193,6 +203,22 @@ pub enum Fault {
     OtherRelease,
     /// Limited by an operator.
     Operator(OperatorLimit),
+    /// Short of CPU.
+    Cpu {
+        /// Its quota, in percent of one core.
+        percent: u8,
+        /// Its id at the injection, which names the cgroup that is created for it.
+        pid: i32,
+    },
+    /// Confined to half of the cores.
+    Cores(CoreHalf),
+    /// The run's attach daemon is paused.
+    Client {
+        /// Whether it is killed at the end. It cannot be kept down: its holder restarts it at once.
+        is_killed: bool,
+        /// Its process id.
+        paused: i32,
+    },
 }
 
 impl Fault {
@@ -228,6 +254,8 @@ impl ProcessFault {
         let same = match (self.fault, other.fault) {
             (Fault::Kill | Fault::Stop, Fault::Kill | Fault::Stop)
             | (Fault::Pause, Fault::Pause)
+            | (Fault::Cpu { .. }, Fault::Cpu { .. })
+            | (Fault::Client { .. }, Fault::Client { .. })
             | (Fault::Clock(_), Fault::Clock(_))
             // Another release may not support drift.
             | (Fault::Drift(_) | Fault::OtherRelease, Fault::Drift(_) | Fault::OtherRelease)
@@ -256,9 +284,11 @@ impl fmt::Display for ProcessFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let process = &self.process;
         match self.fault {
-            Fault::Kill => write!(f, "kill {process}"),
+            Fault::Kill | Fault::Client { is_killed: true, .. } => write!(f, "kill {process}"),
             Fault::Stop => write!(f, "stop {process}"),
-            Fault::Pause => write!(f, "pause {process}"),
+            Fault::Cpu { percent, .. } => write!(f, "limit {process} to {percent} % of a core"),
+            Fault::Cores(_) => write!(f, "confine {process} to half of the cores"),
+            Fault::Pause | Fault::Client { .. } => write!(f, "pause {process}"),
             Fault::Cut { network, way, .. } => {
                 let way = match way {
                     Direction::Both => "",

@@ -3,8 +3,8 @@
 //! Callers also ask its members for volumes in the affected zone. In 2011 such calls exhausted a control plane that all
 //! zones shared.
 //!
-//! Unlike real zones, both share one host's CPUs and disk. So the host is measured too: slower wake-ups, slower synced
-//! writes and saturated CPUs there are not held against the zones.
+//! Unlike real zones, both are on one host. Each gets half of its cores (`cores.rs`), but they share its disk. So the
+//! host is measured too, on the neighbour's cores: a wake-up and a synced write.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,17 +16,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use ashlar_env::task::{Task, spawn_named, spawn_thread};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
+use super::cores::{OF_NEIGHBOUR, SeparateCores};
 use super::fill::CHUNK_BYTES;
 use super::load::{LoadOutcome, OutageLoad};
-use super::saturation::{IdleTicks, Saturation};
 use super::verdict::NeighbourEvidence;
 use crate::history::record::is_in_doubt;
-use crate::load::context::END_WITHIN;
+use crate::load::context::{END_WITHIN, RunTarget};
 use crate::region::api::ZoneApi;
-use crate::region::backends::RunningRegion;
+use crate::region::backends::{RunningRegion, cpu};
+use crate::region::faults::blocking;
 use crate::report::latency::LatencySample;
 use crate::verdict::check_no_lost_writes;
 
@@ -42,62 +43,78 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A growing list of latency samples, which wakes waiters on each addition.
 type Samples = watch::Sender<Vec<LatencySample>>;
 
-/// What runs in the other zone, and the host that both share.
+/// The thread that loads and measures the other zone.
 #[derive(Debug)]
 pub(super) struct Neighbour {
-    zone: String,
-    load: OutageLoad,
-    calls: ApiLatencies,
-    /// Calls for the affected zone.
-    _through: ApiLatencies,
-    host: HostMonitor,
+    /// Dropping it ends the measurement.
+    running: oneshot::Sender<()>,
+    evidence: oneshot::Receiver<anyhow::Result<NeighbourEvidence>>,
+    cores: anyhow::Result<SeparateCores>,
 }
 
 impl Neighbour {
     /// Starts the load on these volumes of a zone, and the calls to its control plane.
-    ///
-    /// # Errors
-    /// If a volume cannot be attached, or the host cannot be measured.
     pub(super) async fn start(
-        region: &RunningRegion,
-        (zone, struck): (&str, &str),
-        ids: &[String],
+        place: &RunTarget<'_>,
+        zone: String,
+        ids: Vec<String>,
     ) -> anyhow::Result<Self> {
-        let endpoints = region.endpoints(zone);
-        let folder = region.undo.parent().unwrap_or(Path::new("."));
-        Ok(Self {
-            zone: zone.to_owned(),
-            load: OutageLoad::start(&endpoints, ids, WRITER_PACE).await?,
-            calls: ApiLatencies::start(ZoneApi::new(zone, endpoints.clone())?),
-            _through: ApiLatencies::start(ZoneApi::new(struck, endpoints)?),
-            host: HostMonitor::start(folder).context("measure the host")?,
-        })
+        let cores = SeparateCores::begin(place, zone.clone()).await;
+        let (region, struck, is_apart) =
+            (place.region.clone(), place.zone.to_owned(), cores.is_ok());
+        let ((running, stop), (report, evidence), (starting, started)) =
+            (oneshot::channel(), oneshot::channel(), oneshot::channel::<()>());
+        let work = move || {
+            if is_apart {
+                cpu::confine_this_thread(OF_NEIGHBOUR)?;
+            }
+            let until = async {
+                drop(starting);
+                stop.await.ok();
+            };
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(observe(&region, (zone, &struck), &ids, until))
+        };
+        spawn_thread("chaos-neighbour", move || drop(report.send(work())))?;
+        started.await.ok();
+        Ok(Self { running, evidence, cores })
     }
 
     /// Stops the load and the calls, and returns the results.
-    pub(super) async fn end(mut self) -> NeighbourEvidence {
-        let (calls, host, mut errors) =
-            (self.calls.times(), self.host.times(), self.calls.errors());
-        let measured = host.first().map_or(Duration::ZERO, |(began, _)| began.elapsed());
-        let saturation = Saturation { periods: all(&self.host.saturated), measured };
-        self.load.stop(END_WITHIN).await;
-        let LoadOutcome { events, errors: failed, last } = self.load.finish().await;
-        errors.extend(failed);
-        let kept = check_no_lost_writes(&events, &last);
-        if !kept.passed {
-            errors.push(kept.found);
-        }
-        let writes = events.iter().filter(|event| event.write && !is_in_doubt(event));
-        let took = writes.map(|event| (event.began, event.ended.duration_since(event.began)));
-        NeighbourEvidence {
-            zone: self.zone,
-            calls,
-            writes: took.collect(),
-            host,
-            saturation,
-            errors,
-        }
+    pub(super) async fn end(self) -> anyhow::Result<NeighbourEvidence> {
+        drop(self.running);
+        let evidence = self.evidence.await??;
+        let shares_cores =
+            blocking(|| self.cores.map(drop)).await.err().map(|why| format!("{why:#}"));
+        Ok(NeighbourEvidence { shares_cores, ..evidence })
     }
+}
+
+async fn observe(
+    region: &RunningRegion,
+    (zone, struck): (String, &str),
+    ids: &[String],
+    until: impl Future<Output = ()>,
+) -> anyhow::Result<NeighbourEvidence> {
+    let endpoints = region.endpoints(&zone);
+    let mut load = OutageLoad::start(&endpoints, ids, WRITER_PACE).await?;
+    let calls = ApiLatencies::start(ZoneApi::new(&zone, endpoints.clone())?);
+    let _for_the_affected_zone = ApiLatencies::start(ZoneApi::new(struck, endpoints)?);
+    let host = HostMonitor::start(region.undo.parent().unwrap_or(Path::new(".")))
+        .context("measure the host")?;
+    until.await;
+    let (calls, host, mut errors) = (calls.times(), host.times(), calls.errors());
+    load.stop(END_WITHIN).await;
+    let LoadOutcome { events, errors: failed, last } = load.finish().await;
+    errors.extend(failed);
+    let kept = check_no_lost_writes(&events, &last);
+    if !kept.passed {
+        errors.push(kept.found);
+    }
+    let writes = events.iter().filter(|event| event.write && !is_in_doubt(event));
+    let writes =
+        writes.map(|event| (event.began, event.ended.duration_since(event.began))).collect();
+    Ok(NeighbourEvidence { zone, calls, writes, host, shares_cores: None, errors })
 }
 
 /// Calls to a control plane.
@@ -150,8 +167,6 @@ async fn call(mut api: ZoneApi, times: Samples, errors: Arc<Mutex<Vec<String>>>)
 #[derive(Debug)]
 struct HostMonitor {
     times: Samples,
-    /// Periods in which the CPUs were saturated.
-    saturated: Samples,
     ends: Arc<AtomicBool>,
 }
 
@@ -165,11 +180,9 @@ impl HostMonitor {
         let file = File::create(&path)?;
         // The file lives as long as it is open, so it needs no cleanup.
         fs::remove_file(path)?;
-        let host =
-            Self { times: Samples::default(), saturated: Samples::default(), ends: Arc::default() };
-        let (times, saturated, ends) =
-            (host.times.clone(), host.saturated.clone(), host.ends.clone());
-        spawn_thread("chaos-host", move || measure(&file, &times, &saturated, &ends))?;
+        let host = Self { times: Samples::default(), ends: Arc::default() };
+        let (times, ends) = (host.times.clone(), host.ends.clone());
+        spawn_thread("chaos-host", move || measure(&file, &times, &ends))?;
         Ok(host)
     }
 
@@ -184,8 +197,7 @@ impl Drop for HostMonitor {
     }
 }
 
-fn measure(file: &File, times: &Samples, saturated: &Samples, ends: &AtomicBool) {
-    let mut last = (Instant::now(), IdleTicks::now());
+fn measure(file: &File, times: &Samples, ends: &AtomicBool) {
     while !ends.load(Ordering::Relaxed) {
         let due = Instant::now() + PACE;
         // The wake-up delay is part of the measurement.
@@ -194,10 +206,6 @@ fn measure(file: &File, times: &Samples, saturated: &Samples, ends: &AtomicBool)
         // Ignore write errors, such as a full disk.
         written.ok();
         add(times, due, due.elapsed());
-        let (began, before) = std::mem::replace(&mut last, (Instant::now(), IdleTicks::now()));
-        if last.1.zip(before).is_some_and(|(now, before)| now.is_saturated_since(before)) {
-            add(saturated, began, last.0 - began);
-        }
     }
 }
 

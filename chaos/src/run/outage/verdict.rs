@@ -4,7 +4,6 @@ use std::time::Instant;
 
 use super::copies::CopyCounts;
 use super::poller::{RebuildWork, ZoneSample, longest_stuck, searches, work};
-use super::saturation::Saturation;
 use crate::report::april::mib;
 use crate::report::latency::{LatencySample, P99Comparison, compare, highest_each_second};
 use crate::report::outage::{
@@ -48,7 +47,8 @@ pub(super) struct NeighbourEvidence {
     pub(super) calls: Vec<LatencySample>,
     pub(super) writes: Vec<LatencySample>,
     pub(super) host: Vec<LatencySample>,
-    pub(super) saturation: Saturation,
+    /// Why it could not have cores of its own.
+    pub(super) shares_cores: Option<String>,
     /// Calls and requests that failed.
     pub(super) errors: Vec<String>,
 }
@@ -111,7 +111,7 @@ impl OutageEvidence {
             self.copies(report),
         ];
         let neighbour = self.neighbour.as_ref().zip(report.neighbour.as_ref());
-        checks.extend(neighbour.map(|(beside, found)| isolated(beside, self.struck, found)));
+        checks.extend(neighbour.map(|(beside, found)| isolated(beside, found)));
         checks
     }
 
@@ -196,28 +196,25 @@ impl NeighbourEvidence {
 }
 
 /// Checks that the neighbouring zone was unaffected.
-fn isolated(seen: &NeighbourEvidence, struck: Instant, found: &NeighbourReport) -> CheckResult {
+fn isolated(seen: &NeighbourEvidence, found: &NeighbourReport) -> CheckResult {
     let NeighbourReport { zone, calls, writes, host, .. } = found;
-    let (mut problems, mut good) = (seen.errors.clone(), String::new());
-    for (what, times, samples) in [("calls", calls, &seen.calls), ("writes", writes, &seen.writes)]
-    {
-        // Before the faults too, or a saturated start would raise the limit.
-        let own = compare(&seen.saturation.subtracted_from(samples), struck);
-        let (allowed, own) = (own.allowed_millis(host), own.since_millis);
-        let text = format!("{what}: {}, {own:.0} ms without saturation", slow(times));
-        if times.count == 0 {
-            problems.push(format!("no {what} were answered"));
-        } else if own > allowed {
-            problems.push(format!("{text}, at most {allowed:.0} ms is allowed"));
-        }
-        good += &format!("{text}; ");
-    }
     let promise = format!(
-        "no request fails in zone {zone}, and its p99 grows by at most 20 % or 10 ms more than the host's"
+        "no request fails in zone {zone}, and its p99 grows by at most {}",
+        P99Comparison::allowed_growth()
     );
-    let percent = seen.saturation.percent();
-    good += &format!("host: {}, CPUs saturated {percent:.0} % of the time", slow(host));
-    check("isolation", promise, &problems, good)
+    let mut result = check("isolation", promise, &seen.errors, "none failed".to_owned());
+    for (what, times) in [("calls", calls), ("writes", writes)] {
+        let allowed = times.allowed_millis(host);
+        result.passed &= times.count > 0 && times.since_millis <= allowed;
+        result.found +=
+            &format!("; {} {what}: {}, {allowed:.0} ms allowed", times.count, slow(times));
+    }
+    let cores = seen
+        .shares_cores
+        .as_ref()
+        .map_or("separate cores".to_owned(), |why| format!("shared cores ({why})"));
+    result.found += &format!("; host: {}; {cores}", slow(host));
+    result
 }
 
 fn slow(times: &P99Comparison) -> String {
@@ -280,7 +277,7 @@ mod tests {
                 calls: times(),
                 writes: times(),
                 host: times(),
-                saturation: Saturation::default(),
+                shares_cores: None,
                 errors: Vec::new(),
             }),
         }
@@ -321,21 +318,7 @@ mod tests {
         let beside = slow.neighbour.as_mut().unwrap();
         beside.calls.last_mut().unwrap().1 = Duration::from_millis(60);
         assert_eq!(failed(&slow), ["isolation"]);
-        let beside = slow.neighbour.as_mut().unwrap();
-        beside.saturation = Saturation {
-            periods: vec![*beside.calls.last().unwrap()],
-            measured: Duration::from_secs(10),
-        };
-        assert_eq!(failed(&slow), Vec::<&str>::new());
-    }
-
-    #[test]
-    fn saturation_before_the_faults_does_not_raise_the_limit() {
-        let mut facts = good();
-        let beside = facts.neighbour.as_mut().unwrap();
-        beside.calls.iter_mut().for_each(|(_, took)| *took = Duration::from_millis(60));
-        let (periods, measured) = (vec![beside.calls[0]], Duration::from_secs(10));
-        beside.saturation = Saturation { periods, measured };
-        assert_eq!(failed(&facts), ["isolation"]);
+        let found = slow.check(&slow.report()).pop().unwrap().found;
+        assert!(found.contains("calls: 60 ms, 10 ms before, 24 ms allowed"), "{found}");
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::region::backends::RegionProcess;
 use crate::region::faults::{Fault, FaultNetwork, OperatorLimit, Packets, ProcessFault, Resource};
-use crate::scenario::{FaultStep, FaultVerb};
+use crate::scenario::{FaultStep, FaultTarget, FaultVerb};
 
 /// A step on both networks yields two faults. `peer` is the process that the step names in `with`.
 pub(super) fn injuries(
@@ -12,9 +12,13 @@ pub(super) fn injuries(
     target: &RegionProcess,
     peer: Option<&RegionProcess>,
 ) -> Vec<ProcessFault> {
-    // The previous limit is filled in at injection time.
+    // The previous limit and process ids are filled in at injection time.
     let limit = |resource| vec![Fault::Limit { resource, before: None }];
     let faults = match step.fault {
+        verb if step.of == FaultTarget::Client => {
+            vec![Fault::Client { is_killed: verb == FaultVerb::Kill, paused: 0 }]
+        }
+        FaultVerb::Cpu => vec![Fault::Cpu { percent: step.percent.unwrap_or_default(), pid: 0 }],
         FaultVerb::Kill => vec![Fault::Kill],
         // A restart is a stop that ends at once.
         FaultVerb::Stop | FaultVerb::Restart => vec![Fault::Stop],

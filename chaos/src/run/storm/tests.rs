@@ -61,6 +61,8 @@ async fn injections_of(
         began: Instant::now(),
         notice: &count,
         injections: Vec::new(),
+        overloads: None,
+        trace: &RefCell::default(),
     };
     tokio::select! {
         () = storm.run(Duration::ZERO) => {}

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, ensure};
@@ -47,6 +48,7 @@ pub(in crate::region::backends) struct DiskFaultInjector {
     /// Keyed by the disk's folder.
     stalls: Mutex<BTreeMap<PathBuf, Stall>>,
     flips: Mutex<BTreeMap<PathBuf, BitFlips>>,
+    flipped_blocks: AtomicU64,
 }
 
 impl DiskFaultInjector {
@@ -56,6 +58,11 @@ impl DiskFaultInjector {
 
     fn flips(&self) -> MutexGuard<'_, BTreeMap<PathBuf, BitFlips>> {
         self.flips.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The blocks that all healed faults have corrupted.
+    pub(in crate::region::backends) fn flipped_blocks(&self) -> u64 {
+        self.flipped_blocks.load(Ordering::Relaxed)
     }
 
     /// Injects the fault. `kill` kills the process that uses the disk, for the faults that need it.
@@ -142,7 +149,8 @@ impl DiskFaultInjector {
             // The region has to repair these.
             DiskFault::Replaced => Ok(()),
             DiskFault::FlippedBits => {
-                self.flips().remove(&disk.folder);
+                let blocks = self.flips().remove(&disk.folder).map_or(0, |flips| flips.blocks);
+                self.flipped_blocks.fetch_add(blocks, Ordering::Relaxed);
                 Ok(())
             }
             DiskFault::PowerCut if disk.works() => Ok(()),

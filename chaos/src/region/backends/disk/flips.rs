@@ -33,8 +33,9 @@ type StampedBlocks = BTreeSet<(u64, u64)>;
 pub(super) struct BitFlips {
     /// Opened for direct I/O, as in the store: a dirty cached page could fail the store's next sync.
     data: File,
-    /// `None` once bits have flipped.
-    before: Option<StampedBlocks>,
+    before: StampedBlocks,
+    /// The number of corrupted blocks.
+    pub(super) blocks: u64,
 }
 
 impl BitFlips {
@@ -44,17 +45,18 @@ impl BitFlips {
             OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT).open(&path);
         let data = data.with_context(|| format!("open {}", path.display()))?;
         ensure!(disk.has(&data)?, "no disk is mounted at {}", disk.folder.display());
-        Ok(Self { before: Some(stamped(&data)?), data })
+        Ok(Self { before: stamped(&data)?, data, blocks: 0 })
     }
 
     /// Flips bits if there are new blocks. Returns whether any have been flipped so far.
     pub(super) fn inject(&mut self) -> anyhow::Result<bool> {
-        let Some(before) = &self.before else { return Ok(true) };
+        if self.blocks > 0 {
+            return Ok(true);
+        }
         let (now, mut rng) = (stamped(&self.data)?, SeededRng::system());
         let mut memory = vec![0; 2 * BLOCK_BYTES];
         let block = aligned(&mut memory, BLOCK_BYTES);
-        let mut has_flipped = false;
-        for (at, version) in now.difference(before).step_by(ONE_IN) {
+        for (at, version) in now.difference(&self.before).step_by(ONE_IN) {
             self.data.read_exact_at(block, *at).context("read a block")?;
             if stamp::any_version_of(block) != Some(*version) {
                 continue;
@@ -62,10 +64,9 @@ impl BitFlips {
             let byte = usize::try_from(rng.below(BLOCK_BYTES as u64)).unwrap_or_default();
             block.iter_mut().skip(byte).take(1).for_each(|byte| *byte ^= 1 << rng.below(8));
             self.data.write_all_at(block, *at).context("write a block")?;
-            has_flipped = true;
+            self.blocks += 1;
         }
-        self.before.take_if(|_| has_flipped);
-        Ok(has_flipped)
+        Ok(self.blocks > 0)
     }
 }
 
