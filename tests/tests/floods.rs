@@ -61,6 +61,27 @@ fn passes(cluster: &Cluster, text: &str, is_good: fn(&Value) -> bool) {
 }
 
 #[test]
+fn a_flood_is_shed_while_attaches_and_a_failover_go_on() {
+    let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
+    let text = "idle-volumes = 500\nat-least = { shed-flood-calls = 1 }\n\
+                flood = [{ callers = 900, for = '8s' }]\n\
+                step = [{ at = '2s', fault = 'kill', of = 'primary', for = '6s' }]";
+    // The failover did not wait for the end of the flood.
+    passes(&cluster, text, |report| report["longest_millis"].as_f64() < Some(5_000.0));
+    cluster.stop();
+}
+
+#[test]
+fn names_work_beside_a_frozen_zone() {
+    let mut cluster =
+        Cluster::start_region(&["--zones", "2", "--members", "1", "--nodes", "3", "--no-mount"]);
+    let text = "side-loads = ['names']\nat-least = { calls-with-zone = 2 }\n\
+                step = [{ fault = 'pause', of = 'members', for = '5s' }]";
+    passes(&cluster, text, |_| true);
+    cluster.stop();
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_noisy_neighbour_is_compared_with_one_in_another_zone() {
     let mut cluster =

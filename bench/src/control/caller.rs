@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use ashlar_client::volume::client_token;
 use ashlar_proto::address::Address;
+use ashlar_proto::caller::CALLER_HEADER;
 use ashlar_proto::client::{is_broken, root_cause};
 use ashlar_proto::connector::transport;
 use ashlar_proto::deadline::DefaultDeadline;
@@ -62,7 +63,7 @@ impl NamedCaller {
 
     fn named<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        request.metadata_mut().insert("ashlar-caller", self.name.clone());
+        request.metadata_mut().insert(CALLER_HEADER, self.name.clone());
         request
     }
 

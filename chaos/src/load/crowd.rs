@@ -53,7 +53,7 @@ impl Crowd {
         let mut ids = Vec::new();
         for batch in names.chunks(BATCH) {
             let _creating = run.creating.lock().await;
-            ids.extend(at_once(batch.to_vec(), |name| create(api.clone(), name)).await?);
+            ids.extend(many_at_once(batch, |name| create(api.clone(), name)).await?);
         }
         timeout(DONE_WITHIN, api.await_all_volumes()).await.context("create the idle volumes")?;
         run.announce(&format!("attaching {attached} of them"));
@@ -93,7 +93,16 @@ pub(crate) async fn delete(mut api: ZoneApi, prefix: &str) -> anyhow::Result<()>
         let mut api = api.clone();
         async move { api.delete_volume(&id).await }
     };
-    at_once(ids.collect(), delete).await.map(drop)
+    many_at_once(&ids.collect::<Vec<_>>(), delete).await.map(drop)
+}
+
+/// Four times as many as usual: the control plane commits concurrent calls together.
+async fn many_at_once<R, F>(all: &[String], call: impl Fn(String) -> F) -> anyhow::Result<Vec<R>>
+where
+    F: Future<Output = anyhow::Result<R>>,
+{
+    let parts = all.chunks(all.len().div_ceil(4).max(1)).map(<[_]>::to_vec).collect();
+    Ok(at_once(parts, |part| at_once(part, &call)).await?.into_iter().flatten().collect())
 }
 
 async fn create(mut api: ZoneApi, name: String) -> anyhow::Result<String> {

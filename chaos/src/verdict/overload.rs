@@ -87,7 +87,7 @@ impl OverloadEvidence {
         single.into_iter().flatten().chain(several).collect()
     }
 
-    /// Compares the faults of primaries before the first flood with those since.
+    /// Compares the faults of single nodes before the first flood with those since.
     fn failover(
         &self,
         events: &[HistoryEvent],
@@ -96,8 +96,10 @@ impl OverloadEvidence {
     ) -> Option<CheckResult> {
         let (first, at) =
             (self.floods.first()?.period.start, |seconds| began + Duration::from_secs_f64(seconds));
-        let of_primaries = faults.iter().filter(|fault| fault.role == "primary");
-        let (quiet, flooded): (Vec<_>, Vec<_>) = of_primaries
+        let of_nodes = faults
+            .iter()
+            .filter(|fault| fault.role == "primary" || fault.role.starts_with("node:"));
+        let (quiet, flooded): (Vec<_>, Vec<_>) = of_nodes
             .map(|fault| at(fault.from_seconds)..at(fault.to_seconds))
             .partition(|fault| fault.start < first);
         let (before, pause) = (
