@@ -58,13 +58,17 @@ pub(crate) async fn ensure_volume(
 ) -> Result<(), Failure> {
     let zone = ZoneClient::of(cluster.endpoints());
     let first = cluster.zones.first().map(|zone| zone.name.clone()).unwrap_or_default();
-    let found = zone
-        .call(
-            "look for the demo volume",
-            CALL_WITHIN,
-            &v1::GetVolumeRequest { volume: VOLUME.to_owned(), ..Default::default() },
-        )
-        .await;
+    let look = async |volume| {
+        let request = v1::GetVolumeRequest { volume, ..Default::default() };
+        zone.call("look for the demo volume", CALL_WITHIN, &request).await
+    };
+    let found = match look(VOLUME.to_owned()).await {
+        // A bare name does not wait for zones that are slow, as they are just after their start.
+        Err(failure) if failure.has_reason(Reason::ZoneUnreachable) => {
+            look(format!("{first}/{VOLUME}")).await
+        }
+        found => found,
+    };
     match found {
         Ok(_) => return Ok(()),
         Err(failure) if failure.kind() == FailureKind::NotFound => {}
