@@ -26,9 +26,9 @@ use crate::report::{RunDetails, RunReport, timeline};
 use crate::run::clean::undo_all;
 use crate::run::outage::poller::{ZonePoller, ZoneSample, copied, searches};
 use crate::run::storm::FaultSchedule;
-use crate::scenario::ObservedCounts;
 use crate::scenario::Scenario;
 use crate::scenario::plan::{RunPlan, new_seed};
+use crate::scenario::{Observed, ObservedCounts};
 use crate::verdict::crashes::CrashCounts;
 use crate::verdict::neighbours::Neighbours;
 use crate::verdict::replicas::{equal_after_load, not_compared};
@@ -406,7 +406,11 @@ impl ScenarioRun<'_> {
         let (side_loads, mut counts) = side_loads.end(self.stall_max()).await;
         counts.extend([overloads.evidence.borrow().shed()]);
         let crowd = match crowd {
-            Some(crowd) => Some(Box::pin(crowd.end()).await),
+            Some(crowd) => {
+                let changes = Box::pin(crowd.changes_per_chunk(&storm.api)).await;
+                counts.insert(Observed::ChangesPerIdleChunk, changes);
+                Some(Box::pin(crowd.end()).await)
+            }
             None => None,
         };
         if self.options.wrong_block {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use ashlar_client::Volume;
+use ashlar_client::control::ControlPlane;
 use tokio::time::timeout;
 
 use crate::history::stamp::{self, BLOCK_BYTES};
@@ -26,6 +27,9 @@ const BATCH: usize = 256;
 /// accepts only 1,024.
 const WRITERS_MAX: usize = 128;
 
+/// Volumes whose changes of configuration are counted.
+const SAMPLED: usize = 32;
+
 /// Time allowed for all volumes to be served, and for a request.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
 
@@ -34,6 +38,9 @@ const DONE_WITHIN: Duration = Duration::from_secs(120);
 pub(crate) struct Crowd {
     volumes: usize,
     clients: Vec<Volume>,
+    /// Ids of some of the volumes, and the sum of their epochs before the faults.
+    sample: Vec<String>,
+    epochs: u64,
 }
 
 impl Crowd {
@@ -57,9 +64,10 @@ impl Crowd {
         }
         timeout(DONE_WITHIN, api.await_all_volumes()).await.context("create the idle volumes")?;
         run.announce(&format!("attaching {attached} of them"));
+        let sample: Vec<String> = ids.iter().step_by(volumes.div_ceil(SAMPLED)).cloned().collect();
         ids.truncate(attached);
         let clients = at_once(ids, |id| attach(api.endpoints(), id)).await?;
-        let crowd = Self { volumes, clients };
+        let crowd = Self { volumes, clients, epochs: epochs(api, &sample).await?, sample };
         at_once(crowd.writers(), write).await.context("write to an idle volume")?;
         Ok(Some(crowd))
     }
@@ -67,6 +75,14 @@ impl Crowd {
     /// The clients that write, spread over all, each with the version of its block.
     fn writers(&self) -> Vec<(u64, &Volume)> {
         (1..).zip(&self.clients).step_by(self.clients.len().div_ceil(WRITERS_MAX).max(1)).collect()
+    }
+
+    /// The mean number of changes since the start, rounded up. Too many if the zone does not say.
+    pub(crate) async fn changes_per_chunk(&self, api: &ZoneApi) -> u64 {
+        let now = epochs(api, &self.sample).await;
+        now.map_or(u64::MAX, |now| {
+            now.saturating_sub(self.epochs).div_ceil(self.sample.len() as u64)
+        })
     }
 
     /// Checks that the clients still work, and find what they wrote.
@@ -83,6 +99,15 @@ impl Crowd {
         let promise = "idle clients find their data, and can write".to_owned();
         check("idle-volumes", promise, problem.as_slice(), found)
     }
+}
+
+async fn epochs(api: &ZoneApi, ids: &[String]) -> anyhow::Result<u64> {
+    let (mut control, mut sum) = (ControlPlane::new(api.endpoints())?, 0);
+    for id in ids {
+        let chunks = control.map(id, &[], DONE_WITHIN).await?.map.configs;
+        sum += chunks.iter().map(|chunk| chunk.epoch.0).sum::<u64>();
+    }
+    Ok(sum)
 }
 
 /// Deletes the volumes of a zone whose names have this prefix.

@@ -43,7 +43,9 @@ impl ScenarioRun<'_> {
     pub(super) fn unfinished_report(&self) -> Option<RunReport> {
         let RunTrace { load, mut injections } = self.trace.take();
         let (load, began) = load?;
-        for unhealed in injections.iter_mut().filter(|fault| fault.to_seconds <= fault.from_seconds)
+        for unhealed in injections
+            .iter_mut()
+            .filter(|fault| fault.problem.is_none() && fault.to_seconds <= fault.from_seconds)
         {
             unhealed.to_seconds = began.elapsed().as_secs_f64();
         }
@@ -59,7 +61,10 @@ impl ScenarioRun<'_> {
             neighbours: None,
         };
         let mut report = self.report(evidence, began, began.elapsed());
-        report.checks.retain(|check| ["requests-succeed", "longest-stall"].contains(&check.name));
+        // The last reads take the record away.
+        report.checks.retain(|check| {
+            report.requests > 0 && ["requests-succeed", "longest-stall"].contains(&check.name)
+        });
         report.add(check(
             "finished",
             "the run reaches its verdict".to_owned(),

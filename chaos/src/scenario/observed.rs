@@ -37,6 +37,8 @@ pub enum Observed {
     ShedFloodCalls,
     /// Calls by name in another zone that had to name their zone (side load `names`).
     CallsWithZone,
+    /// Mean changes of configuration in a sample of the idle volumes, until the zone is whole again.
+    ChangesPerIdleChunk,
 }
 
 impl fmt::Display for Observed {
@@ -56,6 +58,7 @@ impl fmt::Display for Observed {
             Self::CutSnapshots => "cut-snapshots",
             Self::ShedFloodCalls => "shed-flood-calls",
             Self::CallsWithZone => "calls-with-zone",
+            Self::ChangesPerIdleChunk => "changes-per-idle-chunk",
         })
     }
 }
