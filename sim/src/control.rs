@@ -4,6 +4,7 @@
 
 mod calls;
 mod event;
+mod flood;
 pub(crate) mod lines;
 pub(crate) mod member;
 pub(crate) mod replace;
@@ -12,6 +13,7 @@ mod streams;
 
 use crate::control::member::{MEMBERS, SimMember};
 use crate::control::replace::Replacements;
+use crate::faults::processor::member_micros;
 use crate::net::{SimHost, SimWire};
 use crate::node::SimNode;
 use crate::region::REGION_CALLS;
@@ -69,6 +71,7 @@ pub(crate) struct SimControl {
     /// Calls of clients and operators in progress, and the member that gets the next one.
     calls: BTreeMap<CallId, Request>,
     client_tries: usize,
+    flood: flood::SimFlood,
     /// The members that clients, and each node, know of.
     client_knows: Vec<u64>,
     node_knows: BTreeMap<NodeId, Vec<u64>>,
@@ -96,6 +99,7 @@ impl SimControl {
             ran: false,
             calls: BTreeMap::new(),
             client_tries: 1,
+            flood: flood::SimFlood::default(),
             client_knows: (1..=MEMBERS).collect(),
             node_knows: BTreeMap::new(),
             replacements: Replacements::default(),
@@ -369,16 +373,14 @@ impl World {
                     self.input(node, node::NodeInput::ControlLost);
                 }
             }
-            ControlPlaneEvent::Missed { session } => {
-                if self.is_missed(session) {
-                    self.end_session(session, None);
-                }
-            }
+            ControlPlaneEvent::Missed { session } if !self.is_missed(session) => {}
+            ControlPlaneEvent::Missed { session } => self.end_session(session, None),
             ControlPlaneEvent::Call { call, member, life, request, deadline } => {
                 if self.control.is_up(member, life) {
+                    let caller = Default::default();
                     self.member_input(
                         member,
-                        MemberInput::Call { call, caller: Default::default(), request, deadline },
+                        MemberInput::Call { call, caller, request, deadline },
                     );
                 }
             }
@@ -388,6 +390,7 @@ impl World {
                     self.member_input(member, MemberInput::Probed { node, network, result });
                 }
             }
+            ControlPlaneEvent::FloodCall { caller } => self.flood_call(caller),
             ControlPlaneEvent::Replace { turn } => self.continue_replacing(turn),
             ControlPlaneEvent::Rescue { left } => self.rescue_control(left),
             ControlPlaneEvent::Notified { member, life } => {
@@ -485,6 +488,7 @@ impl World {
 
     /// Gives a member an input, and executes the outputs.
     fn member_input(&mut self, id: u64, input: MemberInput) {
+        self.spend(SimHost::Member(id), member_micros(&input));
         let mut out = Vec::new();
         let now = self.now;
         self.control.ran = true;

@@ -9,6 +9,7 @@ pub(crate) mod kinds;
 mod loads;
 pub(crate) mod misplaced;
 pub(crate) mod pause;
+pub(crate) mod processor;
 pub(crate) mod restore;
 mod stranding;
 pub(crate) mod swarm;
@@ -150,6 +151,10 @@ pub(crate) enum SimFault {
     CutOff { length: Duration },
     /// A process cannot open file descriptors for `length`.
     NoDescriptors { host: SimHost, length: Duration },
+    /// A process gets only one part in `factor` of a processor.
+    Starve { host: SimHost, factor: u32, length: Duration },
+    /// Callers flood the leader.
+    Flood { callers: u64, length: Duration },
     /// A process can open descriptors again, unless another such fault lasts longer.
     Descriptors { host: SimHost },
     /// A node's disk is put into another node for the given time. Both processes are restarted.
@@ -221,6 +226,8 @@ impl SimFault {
             Self::Beyond { loss } => loss.name(),
             Self::CutOff { .. } => "cut off",
             Self::NoDescriptors { .. } => "no descriptors",
+            Self::Starve { .. } => "starve",
+            Self::Flood { .. } => "flood",
             Self::Descriptors { .. } => "descriptors again",
             Self::PutDisk { .. } => "put disk",
             Self::TakeDiskOut { .. } => "take disk out",
@@ -265,6 +272,8 @@ impl World {
             }
             SimFault::Mend { wires } => wires.into_iter().for_each(|wire| self.net.heal_wire(wire)),
             SimFault::Pause { host, length } => self.pause(host, length),
+            SimFault::Starve { host, factor, length } => self.starve(host, factor, length),
+            SimFault::Flood { callers, length } => self.begin_flood(callers, length),
             SimFault::Reattach { length } => self.reattach(length),
             SimFault::CloneClient { length } => self.clone_client(length),
             SimFault::RestartClient { client } => self.restart_client(client),

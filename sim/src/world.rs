@@ -20,6 +20,7 @@ use crate::faults::budget::FaultBudget;
 use crate::faults::descriptors::Descriptors;
 use crate::faults::misplaced::MisplacedDisks;
 use crate::faults::pause::Pauses;
+use crate::faults::processor::{SimProcessors, node_micros};
 use crate::faults::restore::NodeSnapshot;
 use crate::faults::swarm::Swarm;
 use crate::net::{SimHost, SimNet, SimWire};
@@ -107,6 +108,7 @@ pub(crate) struct World {
     /// Captured log lines of members and their libraries.
     pub(crate) lines: Lines,
     pub(crate) pauses: Pauses,
+    pub(crate) processors: SimProcessors,
     /// Processes without file descriptors.
     pub(crate) descriptors: Descriptors,
     /// Disks in wrong nodes.
@@ -182,6 +184,7 @@ impl World {
             lines_allowed: Vec::new(),
             lines: Lines::default(),
             pauses: Pauses::default(),
+            processors: SimProcessors::default(),
             descriptors: Descriptors::default(),
             misplaced: MisplacedDisks::default(),
             asked: BTreeMap::new(),
@@ -431,6 +434,7 @@ impl World {
 
     /// Gives a node's core an input, and executes the effects.
     pub(crate) fn input(&mut self, id: NodeId, input: node::NodeInput) {
+        self.spend(SimHost::Node(id), node_micros(&input));
         let now = self.now;
         let mut out = core::mem::take(&mut self.outbox);
         if let Some(node) = self.nodes.get_mut(&id) {

@@ -205,7 +205,12 @@ fn is_hidden(votes: Votes, fresh: bool) -> bool {
 fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -> Verdict {
     let votes = ballot.about(node);
     let fresh = is_fresh(now, node, seen);
-    if !seen.is_grace_period_over(now) {
+    let view = seen.node(node);
+    let contact = view.and_then(|view| view.last_contact);
+    // A leader that stalls again and again must still replace a process that it has seen end.
+    let has_ended =
+        view.zip(contact).is_some_and(|(view, at)| !view.connected && view.refused_since(at));
+    if !seen.is_grace_period_over(now) && !has_ended {
         let cause = "the leader is new or was stalled, and has too few heartbeats to decide".into();
         return if fresh { Verdict::Up { cut: false } } else { Verdict::Unknown { cause } };
     }
@@ -217,8 +222,6 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
         }
         return Verdict::Up { cut };
     }
-    let view = seen.node(node);
-    let contact = view.and_then(|view| view.last_contact);
     let silence = now.since(contact.unwrap_or(Time::ZERO).max(seen.listening_since));
     let millis = silence.as_millis();
     let relayed = view.and_then(|view| view.relayed_by(now));

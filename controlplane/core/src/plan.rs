@@ -7,6 +7,7 @@
 pub mod balance;
 pub mod drain;
 pub mod elect;
+pub mod idle_window;
 pub mod moves;
 pub mod primary_balance;
 pub mod salvage_plan;
@@ -91,7 +92,8 @@ pub fn plan(
         ProposalValidator { now, state, seen, verdicts, search, peers_per_node_max, space, blames };
     // A node that would contradict an accusation may not have connected to this leader yet.
     let is_grace_period_over = seen.is_grace_period_over(now);
-    let is_due = |proposal: &Proposal| is_grace_period_over || !is_accusation(&proposal.change);
+    let is_due =
+        |proposal: &Proposal| is_grace_period_over || !is_accusation(&proposal.change, verdicts);
     for proposal in seen.proposals(CHANGES_PER_COMMAND_MAX, is_due) {
         plan.looks += 1;
         planner.evaluate(proposal, &mut plan);
@@ -221,9 +223,12 @@ fn slow_node(proposal: &Proposal) -> Option<NodeId> {
 }
 
 /// Whether the primary's claim is checked against the reports of others.
-const fn is_accusation(change: &Change) -> bool {
+fn is_accusation(change: &Change, verdicts: &Verdicts) -> bool {
     match change {
-        Change::RemoveSecondary { reason, .. } => !matches!(reason, RemovalReason::ReportedGone),
+        Change::RemoveSecondary { reason, replica } => {
+            *reason != RemovalReason::ReportedGone
+                && !verdicts.get(&replica.node).is_some_and(Verdict::is_dead)
+        }
         Change::StepDown { .. }
         | Change::ReadoptStale { .. }
         | Change::SeekLearner

@@ -20,6 +20,7 @@ use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::place::search_gate::SearchGate;
 use ashlar_controlplane_core::place::{self, ZoneSpace};
 use ashlar_controlplane_core::plan::elect::{Elections, elections};
+use ashlar_controlplane_core::plan::idle_window::IdleElectionWindow;
 use ashlar_controlplane_core::plan::primary_balance::PrimaryBalancer;
 use ashlar_controlplane_core::plan::{LeaderPlan, plan};
 use ashlar_controlplane_core::state::command::{
@@ -146,6 +147,7 @@ pub(super) struct LeaderState {
     pub(super) gate: SearchGate,
     /// Rebalances primaries across nodes.
     spreading: PrimaryBalancer,
+    idle_window: IdleElectionWindow,
     /// Members that lost their store, with the time at which this leader learned of it.
     pub(super) lost_since: BTreeMap<u64, Time>,
     /// Proposed, not applied yet.
@@ -185,6 +187,7 @@ impl LeaderState {
             interruption: Interruption::default(),
             gate: SearchGate::default(),
             spreading: PrimaryBalancer::default(),
+            idle_window: IdleElectionWindow::default(),
             lost_since: BTreeMap::new(),
             readying: BTreeSet::new(),
             forgetting: BTreeSet::new(),
@@ -409,7 +412,8 @@ impl Member {
             matches!(verdict, Verdict::Hidden { .. }).then_some(*node)
         };
         lead.seen.note_hidden(now.time, verdicts.iter().filter_map(hidden));
-        let elections = elections(now.time, &self.state, &lead.seen, &verdicts);
+        let mut elections = elections(now.time, &self.state, &lead.seen, &verdicts);
+        lead.idle_window.narrow(now.time, &self.state, &lead.seen, &mut elections);
         let elections_looks = elections.looks;
         lead.seen.note_idle_elections(now.time, elections.quiet);
         let found = self.elect(now, elections, out) || found;

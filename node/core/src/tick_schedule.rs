@@ -9,7 +9,8 @@
 //!   everything else;
 //! - when a peer connects or falls silent, the primaries that its replicas follow are queued (`shared_chunks.rs`). They
 //!   may be many. The limit per tick is lower just after a connect: one of the two nodes may have started, and must
-//!   open all its terms first.
+//!   open all its terms first;
+//! - the limit also falls while ticks come late. The node is short of CPU then, and visits start most work on idle chunks.
 //!
 //! In debug builds each tick checks that all other replicas are idle.
 
@@ -24,6 +25,10 @@ const TURNS_MAX: usize = 1_024;
 /// The lower limit just after a peer has connected, and how long it applies.
 const VISITS_AFTER_CONNECT_MAX: usize = 256;
 const AFTER_LINK: Duration = Duration::from_secs(2);
+
+/// A longer gap between ticks halves the limit. Two ticks on time double it again.
+const LATE_TICK: Duration = Duration::from_millis(80);
+const HALVINGS_MAX: u32 = 7;
 
 /// A replica's state on the schedule.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,6 +56,8 @@ pub(crate) struct TickSchedule {
     all: bool,
     /// Until when the lower limit per tick applies.
     yields_until: Time,
+    /// Twice the number of times that the limit is halved.
+    lateness: u32,
     /// Replica visits by all ticks, plus primary visits for events that affect several primaries.
     looks: u64,
 }
@@ -79,6 +86,12 @@ impl TickSchedule {
         self.yields_until = now + AFTER_LINK;
     }
 
+    /// Adapts the limit per tick to the time since the last one.
+    pub(crate) fn on_tick(&mut self, gap: Duration) {
+        let later = (self.lateness + 2).min(2 * HALVINGS_MAX);
+        self.lateness = if gap > LATE_TICK { later } else { self.lateness.saturating_sub(1) };
+    }
+
     /// Queues the replica after an event that may affect it and many others.
     pub(crate) fn schedule_visit(&mut self, replica: &mut Replica) {
         if !replica.due.has_turn {
@@ -96,6 +109,7 @@ impl TickSchedule {
         }
         let mut due = core::mem::take(&mut self.next);
         let most = if now < self.yields_until { VISITS_AFTER_CONNECT_MAX } else { TURNS_MAX };
+        let most = most.min(TURNS_MAX >> (self.lateness / 2));
         for chunk in self.turns.drain(..self.turns.len().min(most)) {
             if let Some(replica) = replicas.get_mut(&chunk) {
                 replica.due.has_turn = false;

@@ -107,6 +107,9 @@ impl World {
     }
 
     pub(super) fn answered(&mut self, call: CallId, result: Result<Reply, ApiError>) {
+        if self.flood_answered(call) {
+            return;
+        }
         let Some(request) = self.control.calls.remove(&call) else {
             if self.control.awaited == Some(call) {
                 self.control.answers.push(result);

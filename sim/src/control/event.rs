@@ -79,6 +79,10 @@ pub(crate) enum ControlPlaneEvent {
     CallEnds {
         call: CallId,
     },
+    /// A caller of a flood has waited as it was told.
+    FloodCall {
+        caller: u64,
+    },
     /// The next step of replacing a member is due.
     Replace {
         turn: usize,
@@ -115,6 +119,7 @@ impl ControlPlaneEvent {
             Self::Start { .. }
             | Self::Close { .. }
             | Self::Missed { .. }
+            | Self::FloodCall { .. }
             | Self::Replace { .. }
             | Self::Rescue { .. }
             // Handled by the caller's host, which `calls.rs` looks up.

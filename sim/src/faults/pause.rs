@@ -79,12 +79,17 @@ impl World {
 
     /// Pauses a host for the given time. A pause in progress is extended if it would end earlier.
     pub(crate) fn pause(&mut self, host: SimHost, length: Duration) {
+        self.hold(host, length);
+        self.schedule_ping_timeouts(host);
+    }
+
+    /// The same, but other threads of the process still answer pings.
+    pub(crate) fn hold(&mut self, host: SimHost, length: Duration) {
         self.pauses.count += 1;
         let number = self.pauses.count;
         let paused = self.pauses.hosts.entry(host);
         paused.or_insert(Paused { number, waiting: Vec::new() }).number = number;
         self.schedule_in(length, SimEvent::Resume { host, number });
-        self.schedule_ping_timeouts(host);
     }
 
     /// Resumes a host, unless a later pause lasts longer.

@@ -176,6 +176,7 @@ impl World {
             StepVerb::Lose => vec![SimFault::Lose { one_in: step.amount, length }],
             StepVerb::Reattach => vec![SimFault::Reattach { length }],
             StepVerb::RestartClient => vec![SimFault::RestartClient { client: FIRST }],
+            StepVerb::Flood => vec![SimFault::Flood { callers: step.amount, length }],
             StepVerb::Salvage => vec![SimFault::Salvage],
             StepVerb::LimitSearches => {
                 vec![SimFault::Limit(LimitRequest::Searches(
@@ -276,6 +277,9 @@ impl World {
         match verb {
             StepVerb::Pause => Some(SimFault::Pause { host, length }),
             StepVerb::NoDescriptors => Some(SimFault::NoDescriptors { host, length }),
+            StepVerb::Starve => {
+                Some(SimFault::Starve { host, factor: step.amount.try_into().ok()?, length })
+            }
             _not_of_all => None,
         }
     }

@@ -86,6 +86,10 @@ pub(crate) enum StepVerb {
     /// The process runs out of file descriptors for `for`: it can neither accept nor open connections or files. Open
     /// ones keep working.
     NoDescriptors,
+    /// The process gets one part in `amount` of a processor.
+    Starve,
+    /// `amount` callers ask the leader for its status in a loop.
+    Flood,
     /// The volume is attached elsewhere by force; the former client keeps writing for `for`.
     Reattach,
     /// The client's process crashes and restarts under its own attachment.

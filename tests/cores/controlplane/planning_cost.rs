@@ -196,6 +196,50 @@ fn a_node_that_ends_after_each_start_is_waited_for_for_a_minute() {
 }
 
 #[test]
+fn nodes_that_pause_keep_their_idle_primaries_and_lose_those_in_use() {
+    let mut zone = Zone::new();
+    for (chunks, nodes) in [(300, [1, 3, 4]), (300, [2, 3, 4]), (10, [1, 3, 4])] {
+        fill(&mut zone, chunks, 64 * MIB, Some(&nodes));
+    }
+    zone.apply(ZoneAction::MarkReady { volumes: [1, 2, 3].map(volume_id).into() });
+    zone.run(20_000);
+    zone.seen.on_map_lookup(zone.now, volume_id(3));
+    zone.beating.retain(|node| *node > 2);
+    zone.down = [(3, 1), (4, 1), (3, 2), (4, 2)]
+        .map(|(by, of)| (by, of, PathState::Silent { millis: 3_000 }))
+        .into();
+    zone.run(3_000);
+    assert_eq!(elected(&zone).changes.len(), 10);
+    zone.run(12_000);
+    assert_eq!(elected(&zone).changes.len(), 610);
+}
+
+#[test]
+fn idle_chunks_get_primaries_as_fast_as_nodes_open_them() {
+    let mut zone = led_by_the_dead(&[1_000, 200]);
+    zone.seen.on_map_lookup(zone.now, volume_id(2));
+    let mut window = ashlar_controlplane_core::plan::idle_window::IdleElectionWindow::default();
+    let mut elect = |zone: &mut Zone| {
+        let mut due = elected(zone);
+        window.narrow(zone.now, &zone.state, &zone.seen, &mut due);
+        zone.apply(ZoneAction::Change { changes: due.changes }).outcomes.len()
+    };
+    assert_eq!([elect(&mut zone), elect(&mut zone)], [200 + 128, 0]);
+    zone.report_working(0, zone.config(0).primary);
+    assert_eq!(elect(&mut zone), 1);
+    zone.run(2_000);
+    assert_eq!(elect(&mut zone), 128, "openings that hang block no others");
+}
+
+#[test]
+fn a_leader_that_has_stalled_replaces_a_process_that_has_ended() {
+    let mut zone = led_by_the_dead(&[5]);
+    zone.now = zone.now + std::time::Duration::from_millis(400);
+    zone.seen.on_tick(zone.now);
+    assert_eq!(elected(&zone).changes.len(), 5);
+}
+
+#[test]
 fn no_node_is_waited_for_once_a_second_one_is_dead() {
     let mut zone = led_by_the_dead(&[2_000]);
     zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });

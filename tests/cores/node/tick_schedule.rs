@@ -47,9 +47,9 @@ fn with_idle_primaries() -> TestNode {
     }
     let (mut node, _) = TestNode::new(1, 1, found);
     // They serve once no lease of an earlier process can be valid.
-    for _ in 0..45 {
+    for _ in 0..70 {
         node.sync();
-        node.tick_after(TICK * 4);
+        node.tick_after(TICK);
     }
     assert!(node.core.looks() >= 20_000);
     node
@@ -214,6 +214,28 @@ fn a_node_with_many_replicas_may_restart_without_a_change_of_those_that_nobody_u
 #[test]
 fn chunks_that_are_down_to_their_last_replica_wait_for_no_restart() {
     assert!(without_node_3(300, &[3], true).proposed.len() > 200);
+}
+
+#[test]
+fn idle_chunks_wait_out_a_pause_of_both_their_secondaries() {
+    let mut node = without_node_3(300, &[2, 3], true);
+    node.link_up(3, 1);
+    pass(&mut node, 2_500, &[]);
+    assert_eq!(node.proposed, []);
+    pass(&mut node, 4_000, &[]);
+    assert!(node.proposed.len() > 200);
+}
+
+#[test]
+fn a_node_whose_ticks_are_late_visits_few_idle_chunks() {
+    let mut node = without_node_3(300, &[2, 3], false);
+    let mut visits = |gap| {
+        (0..14).for_each(|_| drop(node.tick_after(gap)));
+        let before = node.core.looks();
+        node.tick_after(gap);
+        node.core.looks() - before
+    };
+    assert_eq!([visits(TICK * 2), visits(TICK)], [8, 300]);
 }
 
 /// Otherwise more messages would make ticks longer, during which still more messages would arrive.

@@ -374,8 +374,8 @@ impl Observations {
         self.forget_vote(node);
         let view = self.nodes.entry(node).or_default();
         view.on_connection(now, true);
+        view.on_heard_anew(now);
         view.last_contact = Some(now);
-        view.heard_since = now;
         view.relayed = None;
         // The observations of an earlier process no longer count.
         view.evidence.clear();
@@ -408,7 +408,7 @@ impl Observations {
         let view = self.nodes.entry(node).or_default();
         let noticed = Duration::from_millis(SILENT_VOTE_MILLIS.into());
         if view.last_contact.is_none_or(|at| now.since(at) >= noticed) {
-            view.heard_since = now;
+            view.on_heard_anew(now);
         }
         view.last_message_at = Some(now);
         view.last_contact = Some(now);

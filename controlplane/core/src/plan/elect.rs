@@ -32,6 +32,8 @@ pub const AGREE_WITHIN: Duration = Duration::from_millis(300);
 const ACTIVE_CHUNKS_PER_PLAN: usize = CHANGES_PER_COMMAND_MAX;
 /// The same for idle chunks: the burst size of their elections.
 const IDLE_CHUNKS_PER_PLAN: usize = IDLE_ELECTIONS_BURST as usize;
+/// A paused node that leads more chunks than this keeps the idle ones. Fewer elections harm nobody.
+const PAUSED_KEEPS_ABOVE: u32 = 256;
 /// How long to wait for a node in a crash loop.
 const RESTARTS_AWAITED: Duration = Duration::from_secs(60);
 
@@ -114,6 +116,11 @@ fn is_attached(volume: VolumeId, state: &ZoneState) -> bool {
     state.volume(volume).is_some_and(|volume| volume.attachment.is_some())
 }
 
+/// Whether a volume is, or may be, in use.
+pub(super) fn is_used(now: Time, volume: VolumeId, state: &ZoneState, seen: &Observations) -> bool {
+    is_attached(volume, state) || seen.was_looked_up_recently(now, volume)
+}
+
 /// Sort key, most urgent first: attached volumes; then chunks with a single live replica, as only a primary can have a
 /// new one placed; then by waiting time.
 fn urgency(
@@ -180,7 +187,7 @@ impl<'a> Primaries<'a> {
 
     /// Whether a volume is, or may be, in use.
     pub(crate) fn is_used(&self, volume: VolumeId) -> bool {
-        is_attached(volume, self.state) || self.seen.was_looked_up_recently(self.now, volume)
+        is_used(self.now, volume, self.state, self.seen)
     }
 
     /// Chunks whose primary may have to be replaced: those with a faulty primary, and those with a surplus replica. A
@@ -189,8 +196,8 @@ impl<'a> Primaries<'a> {
     pub fn election_candidates(&self) -> BTreeMap<ChunkId, &'a ChunkConfig> {
         let (state, seen) = (self.state, self.seen);
         let (mut used, mut quiet) = (Vec::new(), Vec::new());
-        let awaited = self.awaited();
-        for of_volume in self.in_doubt(awaited).chunk_by(|one, other| one.volume == other.volume) {
+        let awaited: BTreeSet<NodeId> = self.paused().chain(self.restarting()).collect();
+        for of_volume in self.in_doubt(&awaited).chunk_by(|one, other| one.volume == other.volume) {
             let is_used = of_volume.first().is_some_and(|chunk| self.is_used(chunk.volume));
             let part = if is_used { &mut used } else { &mut quiet };
             part.extend_from_slice(of_volume);
@@ -199,7 +206,7 @@ impl<'a> Primaries<'a> {
             quiet.clear();
         }
         // If not all fit into this plan, chunks that are already degraded do not wait for their turn.
-        let short_max = if awaited.is_some() || quiet.len() > IDLE_CHUNKS_PER_PLAN {
+        let short_max = if !awaited.is_empty() || quiet.len() > IDLE_CHUNKS_PER_PLAN {
             IDLE_CHUNKS_PER_PLAN
         } else {
             0
@@ -224,9 +231,20 @@ impl<'a> Primaries<'a> {
         seems_well && !alone()
     }
 
+    /// Nodes that lead many chunks and seem only paused. They keep their idle primaries however many they are: on hosts
+    /// that pause in turn, those would move back and forth.
+    fn paused(&self) -> impl Iterator<Item = NodeId> {
+        self.verdicts.keys().copied().filter(|node| {
+            let is_fresh = liveness::is_fresh(self.now, *node, self.seen);
+            self.seen.node(*node).is_some_and(|view| view.seems_paused(self.now, is_fresh))
+                && self.state.primaries_on(*node) > PAUSED_KEEPS_ABOVE
+                && !self.is_healthy(*node)
+        })
+    }
+
     /// A node that leads many chunks and may just be restarting: it keeps its idle primaries. None if a second node is
     /// also faulty, as chunks may then be down to one replica.
-    fn awaited(&self) -> Option<NodeId> {
+    fn restarting(&self) -> Option<NodeId> {
         let mut unwell = self.verdicts.keys().copied().filter(|node| !self.is_healthy(*node));
         let node = unwell.next().filter(|_| unwell.next().is_none())?;
         // Its stream has ended, or is so new that its peers may not have found it yet.
@@ -264,13 +282,14 @@ impl<'a> Primaries<'a> {
 
     /// Chunks whose primary is on a faulty node or store, or reports a fault itself. Returns only ids, which are cheap
     /// even in large numbers.
-    fn in_doubt(&self, awaited: Option<NodeId>) -> Vec<ChunkId> {
+    fn in_doubt(&self, awaited: &BTreeSet<NodeId>) -> Vec<ChunkId> {
         let mut chunks = Vec::new();
         for (node, store, held) in self.state.held() {
-            if self.state.is_gone(node, store) || (awaited != Some(node) && !self.is_healthy(node))
+            if self.state.is_gone(node, store)
+                || (!awaited.contains(&node) && !self.is_healthy(node))
             {
                 chunks.extend(&held.leads);
-            } else if awaited == Some(node) {
+            } else if awaited.contains(&node) {
                 chunks.extend(self.urgent_chunks(&held.leads));
             }
         }

@@ -20,6 +20,7 @@ impl DataCore {
         if now.since(self.last_tick) > self.timing.tick_gap {
             self.peers.reset_silence_timers(now);
         }
+        self.tick_schedule.on_tick(now.since(self.last_tick));
         self.last_tick = now;
         self.networks.on_tick(now);
         self.copy_pace.on_tick(now);

@@ -34,6 +34,9 @@ use core::time::Duration;
 /// Part of the budget for non-blocking changes that is reserved for chunks with a single responding replica.
 const KEPT_FOR_LAST_REPLICAS: usize = 128;
 
+/// How long such chunks wait for a node that is silent, as one is on an overloaded host.
+const PAUSE_AWAITED: Duration = Duration::from_secs(5);
+
 /// Longer than the control plane takes to declare a node dead whose process has ended.
 const REFUSED_AS_SILENT: Duration = Duration::from_secs(2);
 
@@ -202,7 +205,7 @@ impl Primary {
             let can_wait = self.followers.iter().any(answers);
             let kept = if can_wait { KEPT_FOR_LAST_REPLICAS } else { 0 };
             // Until the primary serves, the creation of a volume may be waiting for it.
-            let is_early = can_wait && self.is_serving() && awaits_restart(&change, context);
+            let is_early = self.is_serving() && awaits_return(&change, can_wait, context);
             if is_early || context.quiet_changes.left(now) <= kept {
                 return;
             }
@@ -423,13 +426,19 @@ fn with_duration(
     }
 }
 
-/// Whether a change would remove a replica from a node that has many, and that may merely be restarting.
-fn awaits_restart(change: &Change, context: &Context<'_>) -> bool {
-    let Change::RemoveSecondary { replica: ReplicaId { node, .. }, .. } = *change else {
+/// Whether a change would remove a replica from a node that has many, and that may merely be restarting. A chunk that
+/// cannot wait for that still waits out a pause.
+fn awaits_return(change: &Change, can_wait: bool, context: &Context<'_>) -> bool {
+    let Change::RemoveSecondary { replica: ReplicaId { node, .. }, reason } = *change else {
         return false;
     };
+    let awaited = match reason {
+        _ if can_wait => RESTART_AWAITED,
+        RemovalReason::Silent { .. } => PAUSE_AWAITED,
+        _ended => Duration::ZERO,
+    };
     context.shared.chunks_shared_with(node) > IDLE_CHANGES_BURST as usize
-        && context.peers.silent_for(context.now, node) < RESTART_AWAITED
+        && context.peers.silent_for(context.now, node) < awaited
 }
 
 /// Whether a replica's node is absent for an unknown reason, or still has the replica's store.

@@ -39,6 +39,8 @@ pub struct ObservedNode {
     pub last_contact: Option<Time>,
     /// Since when it has been in contact, without a gap that its peers also noticed.
     pub heard_since: Time,
+    /// When it last returned from such a gap.
+    returned_at: Option<Time>,
     /// Its stores as of its last heartbeat.
     pub stores: Vec<StoreState>,
     /// It has exited because all its stores failed.
@@ -65,7 +67,23 @@ pub struct ObservedNode {
     pub probe_asked: Option<Time>,
 }
 
+/// For this long after a node has returned from a silence, it is expected to return from the next one too.
+const RETURN_REMEMBERED: Duration = Duration::from_secs(120);
+
 impl ObservedNode {
+    /// It is heard after a gap, or for the first time.
+    pub(super) fn on_heard_anew(&mut self, now: Time) {
+        (self.heard_since, self.returned_at) = (now, self.last_contact.map(|_| now));
+    }
+
+    /// Whether a node that is not well seems to be only paused, or to have just continued.
+    pub(crate) fn seems_paused(&self, now: Time, is_fresh: bool) -> bool {
+        let since = if is_fresh { self.returned_at } else { self.last_contact };
+        let has_returned = self.returned_at.is_some_and(|at| now.since(at) < RETURN_REMEMBERED);
+        (self.connected || has_returned)
+            && since.is_some_and(|at| now.since(at) < RESTART_AWAITED && !self.refused_since(at))
+    }
+
     /// Its stream has opened or closed.
     pub(super) fn on_connection(&mut self, now: Time, connected: bool) {
         let has_rested = now.since(self.connection_changed) >= RESTART_AWAITED;
