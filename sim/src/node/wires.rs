@@ -93,6 +93,8 @@ impl World {
         }
         let host = SimHost::Node(id);
         self.pauses.forget(host);
+        // The others may have writes that its journal has not taken. The checker knows whether they were acknowledged.
+        self.lines_allowed.push("TailDiscarded".into());
         if self.is_off(id) {
             // The connections are not closed: the peers notice when TCP times out.
             for wire in self.net.wires_of(host).into_iter().filter(|wire| wire.to == host) {
