@@ -378,10 +378,8 @@ impl World {
             ControlPlaneEvent::Call { call, member, life, request, deadline } => {
                 if self.control.is_up(member, life) {
                     let caller = Default::default();
-                    self.member_input(
-                        member,
-                        MemberInput::Call { call, caller, request, deadline },
-                    );
+                    let input = MemberInput::Call { call, caller, request, deadline };
+                    self.member_input(member, input);
                 }
             }
             ControlPlaneEvent::Probed { member, life, node, network } => {

@@ -304,9 +304,7 @@ impl World {
             of_the_net @ (SimFault::Clog { .. }
             | SimFault::Slow { .. }
             | SimFault::Impair { .. }
-            | SimFault::Lose { .. }) => {
-                self.inject_network_fault(of_the_net);
-            }
+            | SimFault::Lose { .. }) => self.inject_network_fault(of_the_net),
             of_a_member @ (SimFault::CrashMember { .. }
             | SimFault::ReplaceMember { .. }
             | SimFault::LoseOtherMembers { .. }

@@ -44,8 +44,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a returning replica with committed writes that its primary lacks stops the chunk",
         changes: &[(
             "node/core/src/primary/witnesses.rs",
-            "history.committed > witness.bound",
-            "false",
+            "Some(history.committed > self.bound)",
+            "Some(false)",
         )],
         noticed_by: &[NODE],
     },
