@@ -38,9 +38,8 @@ const DONE_WITHIN: Duration = Duration::from_secs(120);
 pub(crate) struct Crowd {
     volumes: usize,
     clients: Vec<Volume>,
-    /// Ids of some of the volumes, and the sum of their epochs before the faults.
+    /// Ids of some of the volumes. Their maps are read only at the end: a lookup makes a volume count as in use.
     sample: Vec<String>,
-    epochs: u64,
 }
 
 impl Crowd {
@@ -67,7 +66,7 @@ impl Crowd {
         let sample: Vec<String> = ids.iter().step_by(volumes.div_ceil(SAMPLED)).cloned().collect();
         ids.truncate(attached);
         let clients = at_once(ids, |id| attach(api.endpoints(), id)).await?;
-        let crowd = Self { volumes, clients, epochs: epochs(api, &sample).await?, sample };
+        let crowd = Self { volumes, clients, sample };
         at_once(crowd.writers(), write).await.context("write to an idle volume")?;
         Ok(Some(crowd))
     }
@@ -77,12 +76,10 @@ impl Crowd {
         (1..).zip(&self.clients).step_by(self.clients.len().div_ceil(WRITERS_MAX).max(1)).collect()
     }
 
-    /// The mean number of changes since the start, rounded up. Too many if the zone does not say.
+    /// The mean number of changes since their creation, rounded up. Too many if the zone does not say.
     pub(crate) async fn changes_per_chunk(&self, api: &ZoneApi) -> u64 {
-        let now = epochs(api, &self.sample).await;
-        now.map_or(u64::MAX, |now| {
-            now.saturating_sub(self.epochs).div_ceil(self.sample.len() as u64)
-        })
+        let sum = changes(api, &self.sample).await;
+        sum.map_or(u64::MAX, |sum| sum.div_ceil(self.sample.len() as u64))
     }
 
     /// Checks that the clients still work, and find what they wrote.
@@ -101,11 +98,12 @@ impl Crowd {
     }
 }
 
-async fn epochs(api: &ZoneApi, ids: &[String]) -> anyhow::Result<u64> {
+/// Each change raises the epoch, which starts at 1.
+async fn changes(api: &ZoneApi, ids: &[String]) -> anyhow::Result<u64> {
     let (mut control, mut sum) = (ControlPlane::new(api.endpoints())?, 0);
     for id in ids {
         let chunks = control.map(id, &[], DONE_WITHIN).await?.map.configs;
-        sum += chunks.iter().map(|chunk| chunk.epoch.0).sum::<u64>();
+        sum += chunks.iter().map(|chunk| chunk.epoch.0.saturating_sub(1)).sum::<u64>();
     }
     Ok(sum)
 }
