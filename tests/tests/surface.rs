@@ -80,14 +80,17 @@ async fn described(
         panic!("no list of services: {listed:?}");
     };
     let (mut services, mut fields) = (BTreeMap::new(), BTreeMap::new());
-    for service in listed.service.iter().filter(|service| service.name.starts_with("ashlar.")) {
-        let symbol = MessageRequest::FileContainingSymbol(service.name.clone());
-        let found = reflect(channel, symbol).await;
+    let names = listed.service.into_iter().map(|service| service.name);
+    let ours = names.filter(|name| name.starts_with("ashlar."));
+    let mut questions: Vec<_> = ours.map(MessageRequest::FileContainingSymbol).collect();
+    while let Some(question) = questions.pop() {
+        let found = reflect(channel, question.clone()).await;
         let Some(MessageResponse::FileDescriptorResponse(files)) = found.message_response else {
-            panic!("{} is listed and not described: {found:?}", service.name);
+            panic!("{question:?} is not described: {found:?}");
         };
         for file in &files.file_descriptor_proto {
             let file = FileDescriptorProto::decode(file.as_slice()).unwrap();
+            questions.extend(file.dependency.iter().cloned().map(MessageRequest::FileByFilename));
             for described in &file.service {
                 let name = format!("{}.{}", file.package(), described.name());
                 services.insert(name, described.method.clone());
