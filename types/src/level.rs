@@ -27,6 +27,8 @@ pub enum Feature {
     ManyClientTokens,
     /// Nodes send each other load reports.
     LoadReports,
+    /// Nodes hold commits and serve views for a snapshot.
+    Snapshots,
 }
 
 impl FeatureLevel {
@@ -44,7 +46,7 @@ impl FeatureLevel {
             | Feature::ResumePoints
             | Feature::ContentDigests
             | Feature::RescueAdoption => 2,
-            Feature::ManyClientTokens | Feature::LoadReports => 3,
+            Feature::ManyClientTokens | Feature::LoadReports | Feature::Snapshots => 3,
         };
         self.0 >= since
     }

@@ -30,6 +30,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("ashlar-client", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client-core"]),
     ("ashlar-host", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client"]),
+    ("ashlar-snapshot", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client"]),
     (
         "ashlar-sim",
         // The simulation runs whole members, with their real log on a simulated disk and their real messages.
@@ -78,6 +79,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-controlplane",
             "ashlar-client",
             "ashlar-host",
+            "ashlar-snapshot",
             "ashlar-sim",
             "ashlar-bench",
             "ashlar-chaos",

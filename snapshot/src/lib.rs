@@ -1,0 +1,1 @@
+//! Snapshots: the repository, and the worker that fills it.
