@@ -148,6 +148,18 @@ reasons! {
     /// No other node can take the replicas of this node; metadata `node` and `chunk`, and the reason
     /// for each candidate.
     NoNewHome, "NO_NEW_HOME", FailedPrecondition, "";
+    /// No snapshot has that id or label.
+    SnapshotNotFound, "SNAPSHOT_NOT_FOUND", NotFound, "InvalidSnapshot.NotFound";
+    /// The volume has a snapshot of that name.
+    SnapshotExists, "SNAPSHOT_EXISTS", AlreadyExists, "";
+    /// No consistent cut was possible, or its replicas were lost before the upload ended.
+    SnapshotFailed, "SNAPSHOT_FAILED", Aborted, "";
+    /// The member has no usable `snapshots.repository`.
+    NoRepository, "NO_REPOSITORY", FailedPrecondition, "";
+    /// The repository is slow, full or unreachable, or refuses the credentials; the message says which.
+    RepositoryFailed, "REPOSITORY_FAILED", Aborted, "";
+    /// An object of the repository is missing or fails its checksum; the message names it.
+    RepositoryDamaged, "REPOSITORY_DAMAGED", DataLoss, "";
     /// A newer stream of the same node has taken over.
     SessionReplaced, "SESSION_REPLACED", Aborted, "";
     /// The disk of the member has failed, and the member stops.

@@ -1,1 +1,6 @@
-//! Snapshots: the repository, and the worker that fills it.
+//! The snapshot repository, and the worker that fills it.
+
+mod error;
+mod source;
+
+pub use error::SnapshotError;

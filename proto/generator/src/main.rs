@@ -39,6 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .out_dir(&out)
         .bytes(".ashlar.v1.RaftEnvelope")
         .bytes(".ashlar.v1.MessagePart")
+        .bytes(".ashlar.v1.ReadSnapshotResponse")
         .compile_fds(descriptors)?;
     let code = out.join(format!("{PACKAGE}.rs"));
     let text = fs::read_to_string(&code)? + &calls;

@@ -1,0 +1,61 @@
+//! Why work on snapshots fails, and the reason that callers are given.
+
+use ashlar_client::control::ControlError;
+use ashlar_proto::reason::{ApiError, ErrorReason};
+use thiserror::Error;
+use tonic::Status;
+
+/// Why work on snapshots failed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum SnapshotError {
+    /// The replica that was being read no longer has the content of the cut.
+    #[error("{0}")]
+    ViewLost(String),
+    /// No cut was possible.
+    #[error("{0}")]
+    Cut(String),
+    /// A call to the control plane failed.
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    /// The repository's server or file system failed a request.
+    #[error("{0}")]
+    Repository(String),
+    /// An object is missing or not what was written.
+    #[error("the repository is damaged: {0}")]
+    Damaged(String),
+    /// The request cannot be served as it is.
+    #[error("{1}")]
+    Refused(ErrorReason, String),
+}
+
+impl SnapshotError {
+    /// The stable reason.
+    pub(crate) fn reason(&self) -> ErrorReason {
+        match self {
+            Self::ViewLost(_) | Self::Cut(_) => ErrorReason::SnapshotFailed,
+            Self::Control(ControlError::Refused(error)) => {
+                error.exact_reason().unwrap_or(ErrorReason::SnapshotFailed)
+            }
+            Self::Control(_) => ErrorReason::NoQuorum,
+            Self::Repository(_) => ErrorReason::RepositoryFailed,
+            Self::Damaged(_) => ErrorReason::RepositoryDamaged,
+            Self::Refused(reason, _) => *reason,
+        }
+    }
+}
+
+impl From<SnapshotError> for ApiError {
+    fn from(error: SnapshotError) -> Self {
+        match error {
+            SnapshotError::Control(ControlError::Refused(error)) => *error,
+            other => other.reason().error(other.to_string()),
+        }
+    }
+}
+
+impl From<SnapshotError> for Status {
+    fn from(error: SnapshotError) -> Self {
+        ApiError::from(error).into()
+    }
+}
