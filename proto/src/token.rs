@@ -7,6 +7,9 @@
 //! last 64     Ed25519 signature (RFC 8032) over everything before, by the key of the zone
 //! ```
 //!
+//! Rights 2 are those of a writer whose volume is being restored. A snapshot token has the version
+//! [`SNAPSHOT_TOKEN_VERSION`], then only the expiry and the signature. Both need feature level 3.
+//!
 //! The control plane signs. Nodes know only the public key, so that a node cannot forge a token.
 //! The expiry limits the first use at a node: a token that a node has accepted stays valid until
 //! the node learns of a newer generation, because the I/O of an attached volume must not depend on
@@ -22,6 +25,10 @@ pub use crate::compat::{Signs, Verifies};
 
 /// Version of the token's bytes that this build writes and reads.
 pub const TOKEN_VERSION: u16 = 1;
+/// Version of a token that allows cutting and reading every volume of the zone.
+pub const SNAPSHOT_TOKEN_VERSION: u16 = 2;
+/// The rights byte of a writer whose volume is being restored.
+const RESTORING: u8 = 2;
 /// Size in bytes of a zone's secret key and of its public key.
 pub const KEY_BYTES: usize = 32;
 /// How long a new token is accepted by a node that has not seen it before, in seconds: a day.
@@ -50,20 +57,22 @@ pub struct Grant {
 }
 
 impl Grant {
-    fn signed_bytes(&self) -> Vec<u8> {
+    fn signed_bytes(&self, is_restoring: bool) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u16_le(TOKEN_VERSION);
         self.volume.put(&mut out);
         self.generation.put(&mut out);
         out.put_u8(match self.rights {
             Rights::Read => 0,
+            Rights::ReadWrite if is_restoring => RESTORING,
             Rights::ReadWrite => 1,
         });
         self.expires.put(&mut out);
         out
     }
 
-    fn read(bytes: &[u8]) -> Result<Self, TokenRefusal> {
+    /// The grant, and whether its volume is being restored.
+    fn read(bytes: &[u8]) -> Result<(Self, bool), TokenRefusal> {
         let malformed = |_: CodecError| TokenRefusal::Malformed;
         let mut reader = Reader::new(bytes);
         if u16::get(&mut reader).map_err(malformed)? != TOKEN_VERSION {
@@ -71,15 +80,32 @@ impl Grant {
         }
         let volume = Wire::get(&mut reader).map_err(malformed)?;
         let generation = Wire::get(&mut reader).map_err(malformed)?;
-        let rights = match u8::get(&mut reader).map_err(malformed)? {
+        let byte = u8::get(&mut reader).map_err(malformed)?;
+        let rights = match byte {
             0 => Rights::Read,
-            1 => Rights::ReadWrite,
+            1 | RESTORING => Rights::ReadWrite,
             _unknown => return Err(TokenRefusal::Malformed),
         };
         let expires = Wire::get(&mut reader).map_err(malformed)?;
         reader.finish().map_err(malformed)?;
-        Ok(Self { volume, generation, rights, expires })
+        Ok((Self { volume, generation, rights, expires }, byte == RESTORING))
     }
+}
+
+/// Whether the volume was being restored when this token was signed. The token tells its holder, because every client
+/// keeps it with the attachment. The signature is not checked.
+#[must_use]
+pub fn is_restoring(token: &[u8]) -> bool {
+    matches!(split(token).and_then(|(signed, _)| Grant::read(signed)), Ok((_, true)))
+}
+
+/// What is signed, and the signature.
+fn split(token: &[u8]) -> Result<(&[u8], &[u8]), TokenRefusal> {
+    if token.is_empty() {
+        return Err(TokenRefusal::Missing);
+    }
+    let at = token.len().checked_sub(SIGNATURE_LENGTH);
+    at.and_then(|at| token.split_at_checked(at)).ok_or(TokenRefusal::Malformed)
 }
 
 /// The secret key of a zone. Only its control plane has it.
@@ -102,7 +128,22 @@ impl TokenSigner {
     /// Signs a token.
     #[must_use]
     pub fn sign(&self, grant: &Grant) -> Vec<u8> {
-        let mut token = grant.signed_bytes();
+        self.with_signature(grant.signed_bytes(false))
+    }
+
+    /// Signs a token for which [`is_restoring`] holds, if it allows writing.
+    #[must_use]
+    pub fn sign_restoring(&self, grant: &Grant) -> Vec<u8> {
+        self.with_signature(grant.signed_bytes(true))
+    }
+
+    /// Signs a snapshot token that expires at this time, in seconds since 1970.
+    #[must_use]
+    pub fn sign_snapshot(&self, expires: u64) -> Vec<u8> {
+        self.with_signature(ashlar_types::codec::encode(&(SNAPSHOT_TOKEN_VERSION, expires)))
+    }
+
+    fn with_signature(&self, mut token: Vec<u8>) -> Vec<u8> {
         let signature = self.0.sign(&token);
         token.extend(signature.to_bytes());
         token
@@ -131,19 +172,27 @@ impl TokenVerifier {
     /// # Errors
     /// What is wrong with the token.
     pub fn read(&self, token: &[u8]) -> Result<Grant, TokenRefusal> {
-        if token.is_empty() {
-            return Err(TokenRefusal::Missing);
-        }
-        let (signed, signature) = token
-            .len()
-            .checked_sub(SIGNATURE_LENGTH)
-            .and_then(|at| token.split_at_checked(at))
-            .ok_or(TokenRefusal::Malformed)?;
+        let (signed, signature) = split(token)?;
         // Check the version first: a later one may be signed in another way.
-        let grant = Grant::read(signed)?;
+        let (grant, _) = Grant::read(signed)?;
+        self.verify(signed, signature).map(|()| grant)
+    }
+
+    /// The expiry of a snapshot token that the zone has signed, in seconds since 1970. The caller checks it.
+    ///
+    /// # Errors
+    /// What is wrong with the token.
+    pub fn read_snapshot(&self, token: &[u8]) -> Result<u64, TokenRefusal> {
+        let (signed, signature) = split(token)?;
+        let expires = signed.strip_prefix(&SNAPSHOT_TOKEN_VERSION.to_le_bytes());
+        let expires = expires.ok_or(TokenRefusal::Version)?.try_into();
+        let expires = expires.map(u64::from_le_bytes).map_err(|_| TokenRefusal::Malformed)?;
+        self.verify(signed, signature).map(|()| expires)
+    }
+
+    fn verify(&self, signed: &[u8], signature: &[u8]) -> Result<(), TokenRefusal> {
         let signature = Signature::from_slice(signature).map_err(|_| TokenRefusal::Malformed)?;
-        self.0.verify_strict(signed, &signature).map_err(|_| TokenRefusal::Signature)?;
-        Ok(grant)
+        self.0.verify_strict(signed, &signature).map_err(|_| TokenRefusal::Signature)
     }
 }
 
@@ -168,6 +217,26 @@ mod tests {
         let other = TokenSigner::from_secret(&[8; KEY_BYTES]).sign(&grant());
         assert_eq!(key.read(&other), Err(TokenRefusal::Signature));
         assert_eq!(key.read(&[]), Err(TokenRefusal::Missing));
+    }
+
+    #[test]
+    fn a_snapshot_token_and_an_attachment_s_do_not_pass_for_each_other() {
+        let signs = TokenSigner::from_secret(&[7; KEY_BYTES]);
+        let key = TokenVerifier::from_public(&signs.public()).unwrap();
+        assert_eq!(key.read_snapshot(&signs.sign_snapshot(1_000)), Ok(1_000));
+        assert_eq!(key.read(&signs.sign_snapshot(1_000)), Err(TokenRefusal::Version));
+        assert_eq!(key.read_snapshot(&signs.sign(&grant())), Err(TokenRefusal::Version));
+        let other = TokenSigner::from_secret(&[8; KEY_BYTES]).sign_snapshot(1_000);
+        assert_eq!(key.read_snapshot(&other), Err(TokenRefusal::Signature));
+    }
+
+    #[test]
+    fn a_token_tells_its_holder_of_a_restore_and_a_node_the_same_rights() {
+        let signs = TokenSigner::from_secret(&[7; KEY_BYTES]);
+        let key = TokenVerifier::from_public(&signs.public()).unwrap();
+        assert_eq!(key.read(&signs.sign_restoring(&grant())), Ok(grant()));
+        assert!(is_restoring(&signs.sign_restoring(&grant())));
+        assert!(!is_restoring(&signs.sign(&grant())) && !is_restoring(&[]));
     }
 
     #[test]
