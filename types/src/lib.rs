@@ -20,6 +20,8 @@ pub mod level;
 pub mod limit;
 pub mod message;
 pub mod pace;
+#[doc(hidden)]
+pub mod restore;
 pub mod setting;
 pub mod time;
 

@@ -89,7 +89,9 @@ pub enum Io {
 
 impl Io {
     /// Whether the request may modify the volume.
-    pub(crate) const fn writes(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn writes(&self) -> bool {
         match self {
             Self::Read { .. } | Self::Survey { .. } | Self::Flush => false,
             Self::Write { .. } | Self::Zero { .. } => true,
@@ -97,7 +99,9 @@ impl Io {
     }
 
     /// Offset and length of the request.
-    pub(crate) fn range(&self) -> Option<(u64, u64)> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn range(&self) -> Option<(u64, u64)> {
         match self {
             Self::Read { offset, len } | Self::Survey { offset, len } => {
                 Some((*offset, u64::from(*len)))

@@ -24,6 +24,8 @@ mod point_in_time;
 mod probe;
 mod refused;
 mod reply;
+#[doc(hidden)]
+pub mod restore;
 mod route;
 mod slab;
 mod submit;

@@ -11,5 +11,6 @@ mod clones;
 mod readers;
 mod refused;
 mod requests;
+mod restore;
 mod unaligned;
 mod window;
