@@ -153,6 +153,7 @@ fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAt
         old_client_fenced: arguments.old_client_fenced,
         operator: process::operator(),
         read_only: arguments.read_only,
+        restore_role: v1::RestoreRole::Client.into(),
     };
     let what = format!("attach volume {}", arguments.volume);
     let answer = connect::find(global)?.ask(&what, &request)?;

@@ -5,8 +5,15 @@
 use ashlar_types::limit::{ERROR_AFTER_MILLIS_MAX, ERROR_AFTER_MILLIS_MIN};
 
 /// Units and their milliseconds.
-const UNITS: &[(&str, u64)] =
-    &[("ms", 1), ("s", 1_000), ("", 1_000), ("m", 60_000), ("min", 60_000), ("h", 3_600_000)];
+const UNITS: &[(&str, u64)] = &[
+    ("ms", 1),
+    ("s", 1_000),
+    ("", 1_000),
+    ("m", 60_000),
+    ("min", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+];
 
 /// Parses any time into milliseconds; `None` for `never`.
 ///
@@ -25,7 +32,7 @@ pub(crate) fn parse_any(text: &str) -> Result<Option<u64>, String> {
     let (_, each) = UNITS
         .iter()
         .find(|(name, _)| *name == unit)
-        .ok_or_else(|| format!("`{unit}` is not a unit; use ms, s, m or h"))?;
+        .ok_or_else(|| format!("`{unit}` is not a unit; use ms, s, m, h or d"))?;
     Ok(Some(count.saturating_mul(*each)))
 }
 

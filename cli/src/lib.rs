@@ -32,6 +32,7 @@ mod logging;
 mod mount;
 mod nbd;
 mod node;
+mod operation;
 mod output_file;
 mod place;
 mod process;
@@ -110,6 +111,9 @@ enum TopCommand {
     /// Run and manage members of a zone's control plane.
     #[command(subcommand)]
     Controlplane(controlplane::ControlPlaneCommand),
+    /// Show and steer long work, such as snapshots, restores and drains.
+    #[command(subcommand, aliases = ["op", "operations"])]
+    Operation(operation::OperationCommand),
     /// Limit calls or rebuilds in a zone.
     #[command(subcommand, alias = "throttles")]
     Throttle(throttle::ThrottleCommand),
@@ -243,6 +247,7 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Place(command) => place::run(command, global, output),
         TopCommand::Remirror(command) => remirror::run(command, global, output),
         TopCommand::Controlplane(command) => controlplane::run(command, global, output),
+        TopCommand::Operation(command) => operation::run(command, global, output),
         TopCommand::Throttle(command) => throttle::run(command, global, output),
         TopCommand::Zone(command) => zone::run(command, global, output),
         TopCommand::Upgrade(command) => upgrade::run(command, global, output),

@@ -29,6 +29,8 @@ pub(crate) use salvage::node_number;
 mod client;
 mod grow;
 mod limits;
+mod recycle_bin;
+mod restore;
 mod salvage;
 mod status;
 mod watch;
@@ -92,6 +94,9 @@ pub(crate) enum VolumeCommand {
         /// Watch for changes and print each changed volume, until Ctrl-C.
         #[arg(long, conflicts_with_all = ["filter", "stale"])]
         watch: bool,
+        /// List the recycle bin instead.
+        #[arg(long, conflicts_with_all = ["filter", "stale", "watch"])]
+        deleted: bool,
     },
     /// Show one volume.
     #[command(aliases = ["info", "inspect"])]
@@ -136,22 +141,35 @@ pub(crate) enum VolumeCommand {
     Modify(limits::ModifyArgs),
     /// Delete a volume and all of its replicas.
     #[command(aliases = ["rm", "remove"])]
-    Delete {
-        /// Volume, by id or name.
-        #[arg(add = completion::volumes())]
-        volume: String,
-        /// Delete the volume even if it is attached, and fence its client.
-        #[arg(long)]
-        force: bool,
-        /// Validate, but delete nothing.
-        #[arg(long)]
-        dry_run: bool,
-        /// Wait up to --timeout for all replicas to be erased. Erasing continues if you interrupt the command.
-        #[arg(long, conflicts_with = "dry_run")]
-        wait: bool,
-    },
+    Delete(DeleteVolumeArgs),
+    /// Take a volume out of the recycle bin.
+    Undelete(recycle_bin::UndeleteVolumeArgs),
+    /// Delete a volume in the recycle bin for good.
+    Purge(recycle_bin::RecycledVolumeArgs),
+    /// Set how long a zone keeps deleted volumes. By default it keeps none.
+    RecycleBin(recycle_bin::RecycleBinArgs),
     /// Recover chunks from stale replicas after all in-sync replicas are lost; see docs/recovery.md.
     Salvage(salvage::SalvageArgs),
+}
+
+/// Options of `ashlar volume delete`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteVolumeArgs {
+    /// Volume, by id or name.
+    #[arg(add = completion::volumes())]
+    volume: String,
+    /// Delete the volume even if it is attached, and fence its client.
+    #[arg(long)]
+    force: bool,
+    /// Validate, but delete nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Wait up to --timeout for all replicas to be erased. Erasing continues if you interrupt the command.
+    #[arg(long, conflicts_with = "dry_run")]
+    wait: bool,
+    /// Bypass the zone's recycle bin.
+    #[arg(long)]
+    purge: bool,
 }
 
 /// Runs the command.
@@ -191,11 +209,15 @@ pub(crate) fn run(
                 zone: zone.meant(named)?,
                 error_after_millis: error_after.unwrap_or(0),
                 limits: limits.of_new_volume(),
+                restore_source: String::new(),
             };
             create(&zone, request, wait, output)
         }
         VolumeCommand::List { zone: named, watch: true, .. } => watch::list(&zone, named, output),
-        VolumeCommand::List { zone: named, filter, options, watch: _ } => {
+        VolumeCommand::List { zone: named, deleted: true, .. } => {
+            output.show(&recycle_bin::list(&zone, named)?)
+        }
+        VolumeCommand::List { zone: named, filter, options, .. } => {
             let request = v1::ListVolumesRequest {
                 zone: named.unwrap_or_default(),
                 filter: filter.unwrap_or_default(),
@@ -206,13 +228,7 @@ pub(crate) fn run(
             output.show(&list(&zone, request)?)
         }
         VolumeCommand::Show { volume, watch: true, .. } => watch::one(&zone, &volume, output),
-        VolumeCommand::Show { volume, options, watch: _ } => {
-            let answer = read(&zone, &volume, options)?;
-            unreachable_zones::warn(&answer.unreachable_zones);
-            let volume = VolumeView::from(&answer.volume.unwrap_or_default());
-            let revision = consistency::views(&answer.revision).pop();
-            output.show(&ShownVolume { volume, revision })
-        }
+        VolumeCommand::Show { volume, options, .. } => output.show(&read(&zone, &volume, options)?),
         VolumeCommand::Status { volume, options } => {
             output.show(&status::read(&zone, &volume, options)?)
         }
@@ -220,9 +236,10 @@ pub(crate) fn run(
         VolumeCommand::Import(arguments) => transfer::import(&arguments, &zone, global, output),
         VolumeCommand::Grow(arguments) => grow::run(&zone, arguments, global, output),
         VolumeCommand::Modify(arguments) => limits::modify(&zone, arguments, output),
-        VolumeCommand::Delete { volume, force, dry_run, wait } => {
-            delete(&zone, volume, (force, dry_run), wait, output)
-        }
+        VolumeCommand::Delete(arguments) => delete(&zone, arguments, output),
+        VolumeCommand::Undelete(arguments) => recycle_bin::undelete(&zone, arguments, output),
+        VolumeCommand::Purge(arguments) => recycle_bin::purge(&zone, &arguments, output),
+        VolumeCommand::RecycleBin(arguments) => recycle_bin::set(&zone, arguments, output),
         VolumeCommand::Salvage(arguments) => salvage::run(&zone, arguments, output),
     }
 }
@@ -312,32 +329,31 @@ fn list(zone: &ZoneClient, mut request: v1::ListVolumesRequest) -> Result<Volume
     }
 }
 
-fn read(
-    zone: &ZoneClient,
-    volume: &str,
-    options: ReadOptions,
-) -> Result<v1::GetVolumeResponse, Failure> {
-    zone.ask(
+fn read(zone: &ZoneClient, volume: &str, options: ReadOptions) -> Result<ShownVolume, Failure> {
+    let answer = zone.ask(
         &format!("show volume {volume}"),
         &v1::GetVolumeRequest {
             volume: volume.to_owned(),
             consistency: options.consistency(),
             ..Default::default()
         },
-    )
+    )?;
+    unreachable_zones::warn(&answer.unreachable_zones);
+    let volume = VolumeView::from(&answer.volume.unwrap_or_default());
+    Ok(ShownVolume { volume, revision: consistency::views(&answer.revision).pop() })
 }
 
 fn delete(
     zone: &ZoneClient,
-    volume: String,
-    (force, dry_run): (bool, bool),
-    wait: bool,
+    arguments: DeleteVolumeArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
+    let DeleteVolumeArgs { volume, force, dry_run, wait, purge } = arguments;
     let what = format!("delete volume {volume}");
     // The call is repeated while waiting, when the name no longer exists, so use the id.
     let volume = if wait { show(zone, &volume)?.volume.unwrap_or_default().id } else { volume };
-    let request = v1::DeleteVolumeRequest { volume, force, client_token: client_token(), dry_run };
+    let request =
+        v1::DeleteVolumeRequest { volume, force, client_token: client_token(), dry_run, purge };
     let ask = || zone.ask(&what, &request);
     let deadline = Instant::now() + zone.within();
     let mut answer = ask()?;
@@ -353,8 +369,11 @@ fn delete(
         std::thread::sleep(CHECK_INTERVAL);
         answer = ask()?;
     }
-    let v1::DeleteVolumeResponse { volume_id, dry_run, erasing_replicas, .. } = answer;
-    output.show(&DeleteView { volume_id, dry_run, erasing_replicas })
+    let v1::DeleteVolumeResponse {
+        volume_id, dry_run, erasing_replicas, purge_unix_millis, ..
+    } = answer;
+    let purge_unix_millis = Some(purge_unix_millis).filter(|at| *at > 0);
+    output.show(&DeleteView { volume_id, dry_run, erasing_replicas, purge_unix_millis })
 }
 
 /// Printable view of a volume.
@@ -378,6 +397,9 @@ pub(crate) struct VolumeView {
     /// Its limits; 0: none.
     iops_max: u64,
     bytes_per_second_max: u64,
+    /// Present while it is being filled from a snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restore: Option<restore::RestoreView>,
     /// Number of chunks that may have lost writes in a salvage.
     chunks_at_risk: u32,
     /// These chunks one by one; only if a single volume is shown.
@@ -500,6 +522,7 @@ impl From<&v1::Volume> for VolumeView {
             error_after_millis: volume.error_after_millis,
             iops_max: volume.limits.unwrap_or_default().iops,
             bytes_per_second_max: volume.limits.unwrap_or_default().bytes_per_second,
+            restore: volume.restore.clone().map(Into::into),
             chunks_at_risk: volume.chunks_at_risk,
             at_risk: volume.at_risk.iter().map(RiskView::from).collect(),
             takes_over: false,
@@ -634,7 +657,8 @@ impl Show for VolumeView {
         );
         let name = if self.name.is_empty() { &self.id } else { &self.name };
         let client = self.attachment.as_ref().and_then(|made| client::sentence(name, made));
-        for sentence in client.into_iter().chain(self.waits_sentence()) {
+        let restore = self.restore.as_ref().map(|restore| restore.sentence(self.size_bytes));
+        for sentence in restore.into_iter().chain(client).chain(self.waits_sentence()) {
             table = format!("{table}\n\n{sentence}");
         }
         if let Some(sentence) = self.risk_sentence() {
@@ -682,6 +706,9 @@ struct DeleteView {
     dry_run: bool,
     /// Number of replicas that are not erased yet.
     erasing_replicas: u32,
+    /// It is in the recycle bin until then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    purge_unix_millis: Option<u64>,
 }
 
 impl Show for DeleteView {
@@ -689,7 +716,13 @@ impl Show for DeleteView {
         if self.dry_run {
             return format!("dry run: {} would be deleted", self.volume_id);
         }
-        format!("deleted {}", self.volume_id)
+        let kept =
+            |until| format!("; `ashlar volume undelete` brings it back until {}", date(until));
+        format!(
+            "deleted {}{}",
+            self.volume_id,
+            self.purge_unix_millis.map(kept).unwrap_or_default()
+        )
     }
 }
 

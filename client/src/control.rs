@@ -229,9 +229,18 @@ impl ControlPlane {
             old_client_fenced: fenced_by.is_some(),
             operator: fenced_by.unwrap_or_default().to_owned(),
             read_only: false,
+            restore_role: v1::RestoreRole::Client.into(),
         };
+        self.attach_as(&request, within).await
+    }
+
+    pub(crate) async fn attach_as(
+        &mut self,
+        request: &v1::AttachVolumeRequest,
+        within: Duration,
+    ) -> Result<Attached, ControlError> {
         // The server uses its share of the timeout to wait for nodes to adopt the generation.
-        let answer = self.call(within, within, &request).await?;
+        let answer = self.call(within, within, request).await?;
         let map = answer.map.ok_or(ConvertError::Missing("map"))?;
         Ok(Attached { map: read_map(&map)?, token: answer.token })
     }
@@ -360,7 +369,7 @@ impl ControlPlane {
         }
     }
 
-    async fn volume(
+    pub(crate) async fn volume(
         &mut self,
         volume: &str,
         generation: Generation,

@@ -19,6 +19,8 @@ pub mod mount;
 #[doc(hidden)]
 pub mod origin;
 pub mod replicas;
+#[doc(hidden)]
+pub mod restore;
 mod task;
 pub mod volume;
 

@@ -64,6 +64,8 @@ pub(crate) enum TaskRequest {
     Copy(oneshot::Sender<Result<PointInTimeReader, CopyError>>),
     /// Abort the copy and release its held writes: the volume is about to be closed.
     EndCopy,
+    /// Fetch the map, and with it a new token.
+    Renew,
 }
 
 /// Where the volume's data is, as far as known: what a client keeps on disk.
@@ -155,38 +157,38 @@ impl VolumeTask {
         running.publish();
         running.run(RareInputs::new(maps_in, news_in, asks)).await;
     }
+}
 
-    /// Closes the queue, and fails the requests in it. Does not wait.
-    fn fail_queued(&mut self, error: IoError) {
-        let fail_batch = move |Submission { commands, sink }| {
-            let fail = |command: Command| Completion { tag: command.tag, result: Err(error) };
-            sink.complete(&mut commands.into_iter().map(fail).collect());
-        };
-        let mut queue = std::mem::replace(&mut self.queue, mpsc::channel(1).1);
-        queue.close();
-        loop {
-            match queue.try_recv() {
-                Ok(submission) => fail_batch(submission),
-                Err(TryRecvError::Disconnected) => return,
-                Err(TryRecvError::Empty) => break,
+/// Closes the queue, and fails the requests in it. Does not wait.
+pub(crate) fn fail_queued(queue: &mut mpsc::Receiver<Submission>, error: IoError) {
+    let fail_batch = move |Submission { commands, sink }| {
+        let fail = |command: Command| Completion { tag: command.tag, result: Err(error) };
+        sink.complete(&mut commands.into_iter().map(fail).collect());
+    };
+    let mut queue = std::mem::replace(queue, mpsc::channel(1).1);
+    queue.close();
+    loop {
+        match queue.try_recv() {
+            Ok(submission) => fail_batch(submission),
+            Err(TryRecvError::Disconnected) => return,
+            Err(TryRecvError::Empty) => break,
+        }
+    }
+    // A submitter may have reserved a place without filling it yet. Its requests must fail too, but it may keep the
+    // place for any time, so another task waits for it.
+    if tokio::runtime::Handle::try_current().is_ok() {
+        spawn_named("client-drain", async move {
+            while let Some(submission) = queue.recv().await {
+                fail_batch(submission);
             }
-        }
-        // A submitter may have reserved a place without filling it yet. Its requests must fail too, but it may keep the
-        // place for any time, so another task waits for it.
-        if tokio::runtime::Handle::try_current().is_ok() {
-            spawn_named("client-drain", async move {
-                while let Some(submission) = queue.recv().await {
-                    fail_batch(submission);
-                }
-            });
-        }
+        });
     }
 }
 
 /// The task may be aborted before it has run.
 impl Drop for VolumeTask {
     fn drop(&mut self) {
-        self.fail_queued(IoError::Closed);
+        fail_queued(&mut self.queue, IoError::Closed);
     }
 }
 
@@ -259,6 +261,7 @@ impl Running {
                     tracing::debug!("the caller that wanted a copy is gone");
                 }
             }
+            Some(TaskRequest::Renew) => self.refresh_map(),
             Some(TaskRequest::EndCopy) => self.end_copy(CopyError::Closed),
             Some(TaskRequest::GiveUp(answer)) => {
                 self.closing = Some(answer);
@@ -385,7 +388,7 @@ impl Running {
                 self.handle(now, ClientInput::Grow { geometry: map.geometry });
                 self.handle(now, ClientInput::Map { configs: map.configs });
                 self.publish();
-                self.publish_size();
+                self.publish_size(map.geometry.size_bytes());
             }
             Err(error) => {
                 tracing::info!(%error, "cannot get the map from the control plane");
@@ -525,12 +528,13 @@ impl Running {
         self.task.cached_map.send_replace(Arc::new(cached_map));
     }
 
-    fn publish_size(&self) {
-        let size_bytes = self.task.core.geometry().size_bytes();
+    /// The core's size may include the bitmap of a restore, which users do not see.
+    fn publish_size(&self, visible_bytes: u64) {
+        let size_bytes = self.task.core.geometry().size_bytes().min(visible_bytes);
         let is_news = self.task.size.send_if_modified(|known| {
-            let differs = *known != size_bytes;
-            *known = size_bytes;
-            differs
+            let is_larger = size_bytes > *known;
+            *known = size_bytes.max(*known);
+            is_larger
         });
         if is_news {
             tracing::info!(volume = %self.task.identity.volume, size_bytes, "the volume has grown");
@@ -544,7 +548,7 @@ impl Drop for Running {
         for (sink, tag) in self.requests.take_all() {
             sink.complete(&mut vec![Completion { tag, result: Err(self.last_error) }]);
         }
-        self.task.fail_queued(self.last_error);
+        fail_queued(&mut self.task.queue, self.last_error);
         if let Some(closing) = self.closing.take()
             && closing.send(()).is_err()
         {

@@ -11,6 +11,7 @@ use ashlar_client_core::{Progress, VolumeCore, VolumeSettings, VolumeStatus, Wai
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_types::message::data::DATA_PROTOCOL_VERSION;
+use ashlar_types::restore::Bitmap;
 use ashlar_types::{Generation, Geometry, SessionId, VolumeId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -75,6 +76,8 @@ pub struct Volume {
     geometry: Geometry,
     generation: Generation,
     _task: Task<()>,
+    /// Stands before the task, if the volume was being restored when it was attached.
+    _layer: Option<Task<()>>,
 }
 
 impl Volume {
@@ -106,20 +109,52 @@ impl Volume {
         Ok(Self::open(control, attachment, &options))
     }
 
-    /// Opens a volume that is already attached. Needs no control plane while the map is valid. Call within a tokio
-    /// runtime.
+    /// Opens a volume that is already attached. Needs no control plane while the map is valid, unless the volume is
+    /// being restored. Call within a tokio runtime.
     #[must_use]
-    pub fn open(
+    pub fn open(control: ControlPlane, attachment: Attachment, options: &VolumeOptions) -> Self {
+        if !ashlar_proto::token::is_restoring(&attachment.token) {
+            let geometry = attachment.map.geometry;
+            return Self::open_stored(control, attachment, options, geometry);
+        }
+        let policy = options.policy.unwrap_or(attachment.map.policy);
+        let mut volume = Self::open_with_bitmap(control, attachment, options);
+        Arc::make_mut(&mut volume.device.info).read_only = options.read_only;
+        let attached = (volume.control.clone(), volume.id, volume.generation);
+        let channels = (&mut volume.device, &mut volume.asks, &mut volume.progress);
+        volume._layer = Some(crate::restore::layer::insert(attached, policy, channels));
+        volume
+    }
+
+    /// Opens a restoring volume as it is stored, with the right to write.
+    pub(crate) fn open_with_bitmap(
+        control: ControlPlane,
+        attachment: Attachment,
+        options: &VolumeOptions,
+    ) -> Self {
+        // It fails only for a volume that has grown since, so its restore is over.
+        let visible = attachment.map.geometry;
+        let stored = Bitmap::stored_geometry(visible).unwrap_or(visible);
+        Self::open_stored(
+            control,
+            attachment,
+            &VolumeOptions { read_only: false, ..options.clone() },
+            stored,
+        )
+    }
+
+    fn open_stored(
         mut control: ControlPlane,
         attachment: Attachment,
         options: &VolumeOptions,
+        stored: Geometry,
     ) -> Self {
         let map = attachment.map;
         let read_only = options.read_only || map.generation.is_readers();
         control.learn(&map.members);
         let settings = VolumeSettings {
             volume: map.volume,
-            geometry: map.geometry,
+            geometry: stored,
             generation: map.generation,
             first_session: attachment.first_session,
             read_only,
@@ -163,6 +198,7 @@ impl Volume {
             geometry: map.geometry,
             generation: map.generation,
             _task: spawn_named("client-volume", task.run(asks_in)).abort_on_drop(),
+            _layer: None,
         }
     }
 

@@ -6,7 +6,9 @@ use ashlar_controlplane_core::plan::salvage_plan::{ChunkPlan, SalvageRequestErro
 use ashlar_controlplane_core::region::bulkhead;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_controlplane_core::state::grow::GrowthRefusal;
+use ashlar_controlplane_core::state::operation::OperationRefusal;
 use ashlar_controlplane_core::state::removal::RemovalObstacle;
+use ashlar_controlplane_core::state::restore::RestoreRefusal;
 use ashlar_controlplane_core::state::salvage::SalvageRefusal;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
@@ -296,7 +298,11 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
                 .with("client_name", client_name.clone())
                 .with("generation", generation.to_string())
         }
-        CommandRefusal::NotAttached => ApiError::new(Reason::IncorrectState, text),
+        CommandRefusal::NotAttached | CommandRefusal::Restore(RestoreRefusal::Finished) => {
+            ApiError::new(Reason::IncorrectState, text)
+        }
+        CommandRefusal::Restore(_) => ErrorReason::VolumeRestoring.error(text),
+        CommandRefusal::Operation(refusal) => operation_reason(*refusal).error(text),
         CommandRefusal::OtherGeneration { current } => {
             ApiError::new(Reason::Fenced, text).with("current", current.to_string())
         }
@@ -344,6 +350,19 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
     match volume {
         Some(volume) => error.with("volume", volume.to_string()),
         None => error,
+    }
+}
+
+const fn operation_reason(refusal: OperationRefusal) -> ErrorReason {
+    match refusal {
+        OperationRefusal::NotFound => ErrorReason::OperationNotFound,
+        OperationRefusal::NoSchedule => ErrorReason::ScheduleNotFound,
+        OperationRefusal::NotActive | OperationRefusal::NotDeadLetter => {
+            ErrorReason::IncorrectState
+        }
+        OperationRefusal::TooMany | OperationRefusal::TooManySchedules => {
+            ErrorReason::OperationLimitExceeded
+        }
     }
 }
 
@@ -505,6 +524,8 @@ fn not_grown(refusal: &GrowthRefusal) -> ApiError {
             ByteSize(*largest_bytes)
         ))
         .with("largest_bytes", largest_bytes.to_string()),
+        GrowthRefusal::Restoring => ErrorReason::VolumeRestoring.error(refusal.to_string()),
+        GrowthRefusal::WithinBitmap { .. } => size("specify a larger size".to_owned()),
         GrowthRefusal::Size(error) => {
             ApiError::field(Reason::UnsupportedSize, "size_bytes", error.to_string())
         }

@@ -11,7 +11,7 @@
 
 use crate::conventions::admit_read;
 use crate::hop::Hop;
-use crate::member::{CallStep, Member, Now};
+use crate::member::{CallStep, Member, Now, zone_of_operation};
 use crate::pipeline;
 use crate::region::Gateway;
 use crate::watch::WatchMessage;
@@ -60,7 +60,7 @@ pub(crate) enum CallKind<'a> {
     Change(&'a str),
     /// A read, with the required consistency.
     Read(v1::Consistency),
-    /// A member's report about itself. Idempotent.
+    /// A report of a member, worker or attachment about itself. Harmless if repeated.
     Report,
 }
 
@@ -366,6 +366,34 @@ calls! {
             class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
+        set_recycle_bin: SetRecycleBin(request: SetRecycleBinRequest) -> SetRecycleBinResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 22,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Change, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        list_deleted_volumes: ListDeletedVolumes(request: ListDeletedVolumesRequest)
+            -> ListDeletedVolumesResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 4, permission: View,
+            revision_field: revision,
+        }
+        undelete_volume: UndeleteVolume(request: UndeleteVolumeRequest) -> UndeleteVolumeResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 23,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Change, cost: 1, permission: Provision,
+            revision_field: revision,
+        }
+        report_restore: ReportRestore(request: ReportRestoreRequest)
+            -> ReportRestoreResponse {
+            kind: CallKind::Report,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Attach, cost: 1, permission: Attach,
+            revision_field: revision,
+        }
         acknowledge_risk: AcknowledgeRisk(request: AcknowledgeRiskRequest) -> AcknowledgeRiskResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 8,
@@ -475,6 +503,96 @@ calls! {
             kind: CallKind::Change(&request.client_token),
             target: TargetZone::NamedZone(&request.zone),
             class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        start_operation: StartOperation(request: StartOperationRequest)
+            -> StartOperationResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 16,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Change, cost: 1, permission: Provision,
+            revision_field: revision,
+        }
+        get_operation: GetOperation(request: GetOperationRequest)
+            -> GetOperationResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(zone_of_operation(&request.operation)),
+            class: Lookup, cost: 1, permission: View,
+            revision_field: revision,
+        }
+        list_operations: ListOperations(request: ListOperationsRequest)
+            -> ListOperationsResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 4, permission: View,
+            revision_field: revision,
+        }
+        cancel_operation: CancelOperation(request: CancelOperationRequest)
+            -> CancelOperationResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 17,
+            target: TargetZone::ZoneOrOwn(zone_of_operation(&request.operation)),
+            class: Operate, cost: 1, permission: Provision,
+            revision_field: revision,
+        }
+        redrive_operation: RedriveOperation(request: RedriveOperationRequest)
+            -> RedriveOperationResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 18,
+            target: TargetZone::ZoneOrOwn(zone_of_operation(&request.operation)),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        discard_operation: DiscardOperation(request: DiscardOperationRequest)
+            -> DiscardOperationResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 19,
+            target: TargetZone::ZoneOrOwn(zone_of_operation(&request.operation)),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        claim_operation: ClaimOperation(_request: ClaimOperationRequest)
+            -> ClaimOperationResponse {
+            kind: CallKind::Report,
+            target: TargetZone::Own,
+            class: Operate, cost: 1, permission: Member,
+            revision_field: revision,
+        }
+        report_operation: ReportOperation(request: ReportOperationRequest)
+            -> ReportOperationResponse {
+            kind: CallKind::Report,
+            target: TargetZone::ZoneOrOwn(zone_of_operation(&request.operation)),
+            class: Operate, cost: 1, permission: Member,
+            revision_field: revision,
+        }
+        get_snapshot_access: GetSnapshotAccess(request: GetSnapshotAccessRequest)
+            -> GetSnapshotAccessResponse {
+            kind: CallKind::Read(request.consistency()),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Lookup, cost: 4, permission: Attach,
+            revision_field: revision,
+        }
+        set_snapshot_schedule: SetSnapshotSchedule(request: SetSnapshotScheduleRequest)
+            -> SetSnapshotScheduleResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 20,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Change, cost: 1, permission: Provision,
+            revision_field: revision,
+        }
+        list_snapshot_schedules: ListSnapshotSchedules(request: ListSnapshotSchedulesRequest)
+            -> ListSnapshotSchedulesResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 2, permission: View,
+            revision_field: revision,
+        }
+        delete_snapshot_schedule: DeleteSnapshotSchedule(request: DeleteSnapshotScheduleRequest)
+            -> DeleteSnapshotScheduleResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 21,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Change, cost: 1, permission: Provision,
             revision_field: revision,
         }
         join_member: JoinMember(_request: JoinMemberRequest) -> JoinMemberResponse {

@@ -52,6 +52,7 @@ impl Reason {
         match exact {
             ErrorReason::RescuePending => Self::MemberChangePending,
             ErrorReason::NodeHoldsCopies => Self::CopiesAtRisk,
+            ErrorReason::VolumeRestoring => Self::IncorrectState,
             // Not by gRPC code: a caller would take any missing thing for its deleted volume.
             _ => Self::from_text(exact.text()).unwrap_or(Self::NotBuilt),
         }

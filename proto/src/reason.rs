@@ -171,6 +171,14 @@ reasons! {
     RescuePending, "RESCUE_PENDING", Unavailable, "Unavailable";
     /// The node is to be removed and still holds replicas; metadata `node` and `cause`.
     NodeHoldsCopies, "NODE_HOLDS_COPIES", FailedPrecondition, "";
+    /// The zone has no operation with that id, or has pruned it.
+    OperationNotFound, "OPERATION_NOT_FOUND", NotFound, "";
+    /// The zone has reached its limit of unfinished operations or of schedules.
+    OperationLimitExceeded, "OPERATION_LIMIT_EXCEEDED", ResourceExhausted, "";
+    /// The zone has no snapshot schedule with that name.
+    ScheduleNotFound, "SCHEDULE_NOT_FOUND", NotFound, "";
+    /// The volume is being restored from a snapshot, which does not allow the call yet.
+    VolumeRestoring, "VOLUME_RESTORING", FailedPrecondition, "IncorrectState";
 }
 
 impl ErrorReason {

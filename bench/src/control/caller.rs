@@ -153,6 +153,7 @@ impl NamedCaller {
             force: true,
             client_token: client_token(),
             dry_run: false,
+            purge: false,
         }
     }
 

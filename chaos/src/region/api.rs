@@ -331,6 +331,7 @@ impl ZoneApi {
             force: true,
             client_token: client_token(),
             dry_run: false,
+            purge: false,
         };
         let answer = self.call(CALL_WITHIN, &request);
         match answer.await {

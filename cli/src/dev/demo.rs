@@ -101,6 +101,7 @@ pub(crate) async fn ensure_volume(
         zone: first.clone(),
         error_after_millis: 0,
         limits: None,
+        restore_source: String::new(),
     };
     let created = zone.call("create the demo volume", CALL_WITHIN, &request);
     created.await.map(drop)

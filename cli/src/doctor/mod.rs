@@ -21,6 +21,7 @@ mod files;
 pub(crate) mod health;
 mod host;
 mod networks;
+mod operations;
 pub(crate) mod region;
 mod zone;
 

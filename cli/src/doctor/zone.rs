@@ -140,6 +140,7 @@ impl CheckedZone {
                 remedy,
             ));
         }
+        checks.extend(super::operations::checks(&self.about, status));
         if !status.missed_growths.is_empty() {
             let found =
                 format!("a rescue missed the growth of {}", status.missed_growths.join(", "));

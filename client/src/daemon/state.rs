@@ -16,6 +16,7 @@ use crate::mount::FORMAT_FILES;
 use crate::origin::StateOrigin;
 use crate::task::CachedMap;
 use ashlar_client_core::WaitPolicy;
+use ashlar_proto::token;
 use ashlar_types::codec::{decode, encode};
 use ashlar_types::{ChunkConfig, Generation, Geometry, NodeId, SessionId, VolumeId};
 use nix::fcntl::{Flock, FlockArg};
@@ -29,6 +30,9 @@ use thiserror::Error;
 
 /// Version of the files; others are refused.
 const VERSION: u32 = 1;
+/// Version of `attachment.json` for a volume that was being restored. Earlier releases would read its absent parts as
+/// zeros, so they must refuse it.
+const RESTORING_VERSION: u32 = 2;
 /// Session numbers reserved for one start of the daemon.
 const SESSIONS_PER_START: u64 = 1 << 32;
 
@@ -60,7 +64,7 @@ pub enum StateError {
         problem: String,
     },
     /// Written by another version of the program.
-    #[error("{} has version {found}; this build reads version {VERSION}", path.display())]
+    #[error("{} has version {found}; this build reads up to {RESTORING_VERSION}", path.display())]
     Version {
         /// File.
         path: PathBuf,
@@ -238,7 +242,10 @@ impl StateDir {
     }
 
     pub(super) fn save(&self, kept: &SavedAttach) -> Result<(), StateError> {
-        self.write("attachment.json", &to_json(kept))
+        let is_restoring =
+            kept.attached.as_ref().is_some_and(|kept| token::is_restoring(&kept.token));
+        let version = if is_restoring { RESTORING_VERSION } else { VERSION };
+        self.write("attachment.json", &to_json(&SavedAttach { version, ..kept.clone() }))
     }
 
     /// Saves the size of a volume that has grown, for a start without a control plane.
@@ -382,7 +389,7 @@ pub(super) fn load(dir: &Path) -> Result<Option<SavedAttach>, StateError> {
         version: u32,
     }
     let StateHead { version } = serde_json::from_slice(&bytes).map_err(damaged)?;
-    if version != VERSION {
+    if ![VERSION, RESTORING_VERSION].contains(&version) {
         return Err(StateError::Version { path, found: version });
     }
     serde_json::from_slice(&bytes).map(Some).map_err(damaged)
@@ -531,8 +538,8 @@ mod tests {
         let path = dir.path().join("attachment.json");
         std::fs::write(&path, b"{\"version\":1}").unwrap();
         assert!(matches!(state.load(), Err(StateError::Damaged { .. })));
-        std::fs::write(&path, b"{\"version\":2}").unwrap();
-        assert!(matches!(state.load(), Err(StateError::Version { found: 2, .. })));
+        std::fs::write(&path, b"{\"version\":3}").unwrap();
+        assert!(matches!(state.load(), Err(StateError::Version { found: 3, .. })));
         std::fs::write(dir.path().join("session"), b"x").unwrap();
         assert!(matches!(state.next_sessions(), Err(StateError::Damaged { .. })));
     }

@@ -23,6 +23,9 @@ pub(crate) enum CopyError {
     /// Another client writes the volume, and its writes cannot be held back here.
     #[error("the volume is attached read-only on this host")]
     Reader,
+    /// Some of its content is still only in a snapshot.
+    #[error("the volume is being restored from a snapshot; try again when that has finished")]
+    Restoring,
     /// A write has waited too long.
     #[error("it was too slow: a write was blocked for {HELD_MAX:?} or longer, and was released")]
     TooSlow,
@@ -142,7 +145,7 @@ impl Running {
         }
         // Its copier has just gone.
         self.end_copy(CopyError::Closed);
-        let size_bytes = self.task.core.geometry().size_bytes();
+        let size_bytes = *self.task.size.borrow();
         let (steps, steps_in) = mpsc::channel(STEPS_MAX);
         let (wanted_out, wanted) = watch::channel(Ok(Vec::new()));
         let moment = PointInTimeCopy::new(size_bytes);

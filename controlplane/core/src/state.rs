@@ -21,14 +21,18 @@ pub mod level;
 pub mod limit;
 pub(crate) mod members;
 pub mod missed_growth;
+pub mod operation;
 mod pauses;
 pub(crate) mod pending;
 pub mod raft_snapshot;
 pub(crate) mod records;
+pub mod recycle_bin;
 pub mod removal;
 pub mod replaced;
 pub mod rescue;
+pub mod restore;
 pub mod salvage;
+pub mod schedule;
 pub mod sharing;
 pub(crate) mod stage_counts;
 pub mod throttle;
@@ -304,7 +308,7 @@ impl ZoneState {
     /// The volume with this id or name.
     #[must_use]
     pub fn find_volume(&self, id_or_name: &str) -> Option<&VolumeRecord> {
-        let by_id = id_or_name.parse().ok().and_then(|id: VolumeId| self.volumes.get(&id));
+        let by_id = id_or_name.parse().ok().and_then(|id| self.listed_volume(id));
         by_id.or_else(|| self.names.get(id_or_name).and_then(|id| self.volumes.get(id)))
     }
 

@@ -38,6 +38,9 @@ impl Member {
         let stated = stated(request)?;
         if let Some(answer) = self.replayed(token.as_ref())? {
             let volume = volume_of(answer);
+            if request.restore_role() == v1::RestoreRole::Unspecified {
+                self.check_restore_role(&volume, v1::RestoreRole::Unspecified)?;
+            }
             return Ok(match stated {
                 Some(by) => CallStep::Commit(fenced(&volume, by), AfterCommit::Adoption),
                 None => CallStep::AwaitAdoption(volume),
@@ -48,6 +51,7 @@ impl Member {
             return Err(api_error::invalid("client_name", problem));
         }
         let volume = self.find(&request.volume)?;
+        self.check_restore_role(volume, request.restore_role())?;
         if let Some(attachment) = volume.attachment.as_ref().filter(|_| !request.force) {
             return Err(attached(volume, &attachment.client_name));
         }
@@ -56,6 +60,10 @@ impl Member {
             return Ok(CallStep::DoneInPart(self.with_map(now, volume, reply)));
         }
         let (volume, client_name, force) = (volume.id, name.clone(), request.force);
+        if request.restore_role() == v1::RestoreRole::Filler {
+            let action = ZoneAction::AttachFiller { token, volume };
+            return Ok(CallStep::Commit(action, AfterCommit::Adoption));
+        }
         let after = stated.map_or(AfterCommit::Adoption, AfterCommit::FenceStatement);
         Ok(CallStep::Commit(ZoneAction::Attach { token, volume, client_name, force }, after))
     }
@@ -72,6 +80,7 @@ impl Member {
             return Err(api_error::invalid("read_only", problem));
         }
         let volume = self.find(&request.volume)?;
+        self.check_restore_role(volume, v1::RestoreRole::Unspecified)?;
         let right = (Generation::READER, Rights::Read);
         // Nodes admit no client before the zone has its key.
         let token = self.token_for(now, volume, right).ok_or_else(api_error::just_elected)?;
@@ -217,8 +226,9 @@ impl Member {
     pub(super) fn renewed(&self, now: Now, volume: &VolumeRecord, token: &[u8]) -> Option<Vec<u8>> {
         let public = self.key.signs(&self.state)?.public();
         let grant = TokenVerifier::from_public(&public)?.read(token).ok()?;
-        let present = grant.generation.is_readers()
-            || (volume.attachment.is_some() && grant.generation == volume.generation);
+        let is_held = volume.attachment.is_some() || self.state.restoring(volume.id).is_some();
+        let present =
+            grant.generation.is_readers() || (is_held && grant.generation == volume.generation);
         let right = (grant.generation, grant.rights);
         (present && grant.volume == volume.id).then(|| self.token_for(now, volume, right)).flatten()
     }
@@ -231,15 +241,17 @@ impl Member {
         (generation, rights): (Generation, Rights),
     ) -> Option<Vec<u8>> {
         let signs = self.key.signs(&self.state)?;
+        let grant =
+            Grant { volume: volume.id, generation, rights, expires: self.token_expiry(now) };
+        let is_restoring = self.state.restoring(volume.id).is_some();
+        Some(if is_restoring { signs.sign_restoring(&grant) } else { signs.sign(&grant) })
+    }
+
+    /// When a token that is signed now expires, in seconds since 1970.
+    pub(super) fn token_expiry(&self, now: Now) -> u64 {
         // If the wall clock was set back, the token would already be expired. A token that lasts too long because the
         // zone's clock is ahead does less harm (docs/limits.md).
-        let millis = now.wall_millis.max(self.state.clock_millis());
-        Some(signs.sign(&Grant {
-            volume: volume.id,
-            generation,
-            rights,
-            expires: millis / 1_000 + TOKEN_LIFE_SECONDS,
-        }))
+        now.wall_millis.max(self.state.clock_millis()) / 1_000 + TOKEN_LIFE_SECONDS
     }
 
     pub(super) fn pending_adoption(&self, attaching: &PendingAttach) -> ApiError {

@@ -38,7 +38,7 @@ pub(super) struct VolumeCatalogue {
 impl VolumeCatalogue {
     fn of(now: Now, member: &Member) -> Self {
         let view = View::of_many(now, member);
-        let all = || member.state.volumes();
+        let all = || member.state.listed_volumes();
         let volumes: BTreeMap<_, _> =
             all().map(|volume| (volume.id, Arc::new(view.volume(volume)))).collect();
         let work =
@@ -62,7 +62,7 @@ impl VolumeCatalogue {
         view.stuck.clone_from(&self.stuck);
         let volumes = Arc::make_mut(&mut self.volumes);
         for id in std::mem::take(&mut self.changed) {
-            match member.state.volume(id) {
+            match member.state.listed_volume(id) {
                 Some(volume) => volumes.insert(id, Arc::new(view.volume(volume))),
                 None => volumes.remove(&id),
             };

@@ -6,9 +6,11 @@ use super::calls::AfterCommit;
 use super::due::DueOrders;
 use super::erasing::ErasureWatch;
 use super::load::LeaderLoad;
+use super::operations::KnownWorkers;
 use super::processes::KnownProcesses;
 use super::reads::UnconfirmedCalls;
 use super::relay::Relay;
+use super::restore::RestoreProgress;
 use super::sessions::NodeSession;
 use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, MemberOutput, Now, SessionKey};
 use crate::admission::{Overload, PENDING_MAX};
@@ -112,6 +114,8 @@ pub(super) struct LeaderState {
     pub(super) sessions: BTreeMap<SessionKey, NodeSession>,
     pub(super) processes: KnownProcesses,
     pub(super) load: LeaderLoad,
+    pub(super) workers: KnownWorkers,
+    pub(super) restores: BTreeMap<VolumeId, RestoreProgress>,
     /// A node that has seen a later state than this leader has (`identity.rs`).
     pub(super) behind_node: Option<NodeId>,
     /// Nodes for which a new process connected while the previous one still seemed alive, and when.
@@ -169,6 +173,8 @@ impl LeaderState {
             sessions: BTreeMap::new(),
             processes: KnownProcesses::default(),
             load: LeaderLoad::default(),
+            workers: KnownWorkers::default(),
+            restores: BTreeMap::new(),
             behind_node: None,
             suspected_clones: BTreeMap::new(),
             relays: BTreeMap::new(),
@@ -337,6 +343,9 @@ impl LeaderState {
                 }
                 Key::Volume(volume) | Key::Growth(volume) => {
                     self.readying.remove(volume);
+                    if state.restoring(*volume).is_none() {
+                        self.restores.remove(volume);
+                    }
                     if state.volume(*volume).is_none() {
                         self.seen.forget_volume(*volume);
                         self.processes.forget_client(*volume);
@@ -450,7 +459,7 @@ impl Member {
         lead.refuse(std::mem::take(&mut plan.refused), out);
         self.run_periodic_checks(now);
         let settled = self.continue_settling(now, out);
-        let expired = self.propose_throttle_expiry(now);
+        let expired = self.propose_throttle_expiry(now) | self.supervise_operations(now);
         self.execute(now, plan) || found || settled || expired
     }
 

@@ -54,7 +54,7 @@ fn keeps_client_running(request: &Request) -> bool {
     match request {
         Request::GetVolumeMap(map) => !map.token.is_empty(),
         Request::GetVolume(get) => get.attached_generation != 0,
-        other => matches!(other, Request::ListMembers(_)),
+        other => matches!(other, Request::ListMembers(_) | Request::ReportRestore(_)),
     }
 }
 

@@ -156,8 +156,14 @@ impl Member {
             volumes.extend(changed.iter().filter_map(Key::volume));
         }
         for key in changed {
+            // A volume that is back from the recycle bin is no longer deleted.
+            if let Key::Volume(id) = key
+                && self.state.listed_volume(*id).is_some()
+            {
+                self.watched.deleted.retain(|(_, deleted)| deleted != id);
+            }
             let forgotten = match key {
-                Key::Volume(id) if self.state.volume(*id).is_none() => {
+                Key::Volume(id) if self.state.listed_volume(*id).is_none() => {
                     remember(&mut self.watched.deleted, index, *id)
                 }
                 Key::Node(id) if self.state.node(*id).is_none() => {
@@ -198,7 +204,7 @@ impl Member {
         let number = self.watched.number;
         let view = View::of_many(now, self);
         let is_unchanged = |id| self.watched.changed.as_ref().is_some_and(|ids| !ids.contains(&id));
-        let volumes = self.state.volumes().map(|volume| {
+        let volumes = self.state.listed_volumes().map(|volume| {
             let known = before.and_then(|published| published.volumes.get(&volume.id));
             // Without a log entry, only a volume's stuck chunks and attachment wait can change.
             if let Some(known) = known.filter(|known| !shows_waiting(&known.value))

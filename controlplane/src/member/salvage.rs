@@ -97,7 +97,7 @@ impl Member {
     ) -> v1::SalvageVolumeResponse {
         v1::SalvageVolumeResponse {
             volume: Some(self.view(now).whole_volume(volume)),
-            chunks: plan.chunks.iter().map(|one| chunk_of(volume, one)).collect(),
+            chunks: plan.chunks.iter().map(|one| chunk_of(volume, one, &self.state)).collect(),
             revoked: plan.revoked.iter().copied().map(revoked_store).collect(),
             ..Default::default()
         }
@@ -198,7 +198,7 @@ fn check_decided<'a>(
 /// What salvages of a volume may have lost, in order of chunk.
 pub(super) fn at_risk(volume: &VolumeRecord, state: &ZoneState) -> Vec<v1::ChunkAtRisk> {
     let record = |index: ChunkIndex, risk: &AtRisk| {
-        let (offset_bytes, length_bytes) = range_of(volume, index);
+        let (offset_bytes, length_bytes) = range_of(volume, index, state);
         v1::ChunkAtRisk {
             index: index.0,
             offset_bytes,
@@ -214,20 +214,25 @@ pub(super) fn at_risk(volume: &VolumeRecord, state: &ZoneState) -> Vec<v1::Chunk
 }
 
 /// Offset and length of a chunk in its volume, in bytes: the last one may be shorter.
-fn range_of(volume: &VolumeRecord, index: ChunkIndex) -> (u64, u64) {
-    let (size, chunk) = (volume.geometry.size_bytes(), volume.geometry.chunk_bytes());
+/// With the bitmap of a restore, all of the volume is at risk.
+fn range_of(volume: &VolumeRecord, index: ChunkIndex, state: &ZoneState) -> (u64, u64) {
+    let (size, chunk) =
+        (state.visible_geometry(volume).size_bytes(), volume.geometry.chunk_bytes());
+    if state.holds_bitmap(volume, index) {
+        return (0, size);
+    }
     let offset = u64::from(index.0).saturating_mul(chunk);
     (offset, size.saturating_sub(offset).min(chunk))
 }
 
-fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan) -> v1::ChunkSalvage {
+fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan, state: &ZoneState) -> v1::ChunkSalvage {
     let mut chunk = v1::ChunkSalvage { index: one.chunk.index.0, ..Default::default() };
     match &one.step {
         SalvageStep::TakesOver { primary, complete_to, .. } => {
             chunk.set_step(v1::SalvageStep::TakesOver);
             chunk.replica = Some((*primary).into());
             chunk.complete_to = complete_to.0;
-            (chunk.offset_bytes, chunk.length_bytes) = range_of(volume, one.chunk.index);
+            (chunk.offset_bytes, chunk.length_bytes) = range_of(volume, one.chunk.index, state);
             chunk.cause = format!(
                 "{} takes over; writes acknowledged after epoch {complete_to} may be lost",
                 primary.node

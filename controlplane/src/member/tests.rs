@@ -1,6 +1,19 @@
 //! Three hand-driven members on in-memory disks: the same inputs give the same bytes, crashes lose nothing that was
 //! acknowledged, and calls get exactly one reply.
 
+/// Asks the leader with a request of these fields, and gives the reply of the same name.
+macro_rules! ask {
+    ($world:expr, $call:ident { $($field:ident: $value:expr),* $(,)? }) => {{
+        #[allow(unused_mut, reason = "a request may have no fields")]
+        let mut request = Request::$call(Default::default());
+        $(if let Request::$call(request) = &mut request { request.$field = $value.into(); })*
+        $world.ask(&request).map(|reply| match reply {
+            Reply::$call(reply) => reply,
+            other => panic!("{other:?}"),
+        })
+    }};
+}
+
 mod attachments;
 mod calls;
 mod damage;
@@ -12,11 +25,14 @@ mod limits;
 mod load;
 mod maps;
 mod members;
+mod operations;
 mod placement;
 mod reads;
+mod recycle_bin;
 mod remirror;
 mod removal;
 mod rescue;
+mod restore;
 mod salvage;
 mod stored;
 mod streams;

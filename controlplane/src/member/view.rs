@@ -2,6 +2,7 @@
 
 use super::leader::LeaderState;
 use super::processes::KnownProcesses;
+use super::restore::{self, RestoreProgress};
 use super::{CallStep, Member, MemberOptions, MemberReply, Now, Reply, salvage, sessions};
 use ashlar_controlplane_core::describe::filter::Filter;
 use ashlar_controlplane_core::describe::filter::VolumeState;
@@ -21,8 +22,8 @@ use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::message::data::Network;
-use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, ZoneId};
-use std::collections::BTreeSet;
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, VolumeId, ZoneId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Most partitioned pairs of nodes in a status.
@@ -46,6 +47,7 @@ pub(super) struct View<'a> {
     state: &'a ZoneState,
     seen: Option<&'a Observations>,
     processes: Option<&'a KnownProcesses>,
+    restores: Option<&'a BTreeMap<VolumeId, RestoreProgress>>,
     verdicts: Verdicts,
     /// All stuck chunks, precomputed when many volumes are shown.
     pub(super) stuck: Option<Arc<BTreeSet<ChunkId>>>,
@@ -70,6 +72,7 @@ impl<'a> View<'a> {
             state,
             seen,
             processes: member.lead.as_ref().map(|lead| &lead.processes),
+            restores: member.lead.as_ref().map(|lead| &lead.restores),
             verdicts,
             stuck: None,
             members,
@@ -103,7 +106,7 @@ impl<'a> View<'a> {
         v1::Volume {
             id: volume.id.to_string(),
             name: volume.name.clone(),
-            geometry: Some(volume.geometry.into()),
+            geometry: Some(self.state.visible_geometry(volume).into()),
             copies_wanted: volume.copies_wanted.into(),
             copies_min: volume.copies_min.into(),
             state: state.into(),
@@ -131,6 +134,7 @@ impl<'a> View<'a> {
             error_after_millis: self.state.error_after_millis(volume.id),
             growing_to_bytes: self.state.grows_to(volume.id).unwrap_or(0),
             limits: self.state.volume_limits(volume.id).and_then(super::volume_limits::shown),
+            restore: restore::shown(volume, self.state, self.restores),
         }
     }
 
@@ -176,7 +180,7 @@ impl<'a> View<'a> {
         let map = v1::VolumeMap {
             volume: Some(self.whole_volume(volume)),
             generation: volume.generation.0,
-            geometry: Some(volume.geometry.into()),
+            geometry: Some(self.state.visible_geometry(volume).into()),
             chunks: Vec::new(),
             nodes: sessions::peers(self.state).iter().map(Into::into).collect(),
             members: self.members.clone(),
@@ -278,7 +282,7 @@ impl<'a> View<'a> {
     }
 
     /// The progress of a node's drain, if any.
-    fn drain(&self, node: NodeId) -> Option<v1::Drain> {
+    pub(super) fn drain(&self, node: NodeId) -> Option<v1::Drain> {
         let record = self.state.draining().find(|record| record.node == node)?;
         let seen = self.seen?;
         let progress = drain::progress(node, self.state, seen, &self.verdicts);
@@ -438,6 +442,7 @@ impl Member {
         let (stuck, missed_growths) =
             (catalogue.longest_stuck.clone(), catalogue.missed_growths.clone());
         let load = Some(self.load(now));
+        let operations = Some(self.operation_summary());
         let (view, raft) = (self.view(now), self.raft.status());
         let reply = Reply::GetStatus(v1::GetStatusResponse {
             zone: self.options.zone.to_string(),
@@ -462,6 +467,7 @@ impl Member {
             installation: self.installation().map(|id| id.to_string()).unwrap_or_default(),
             missed_growths,
             load,
+            operations,
             rolled_back: self.rolled_back().unwrap_or_default(),
             revision: None,
         });

@@ -6,6 +6,7 @@ use crate::errors::api_error;
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::state::apply::CommandResult;
 use ashlar_controlplane_core::state::command::ZoneAction;
+use ashlar_controlplane_core::state::restore::RestoreRecord;
 use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -80,9 +81,13 @@ pub(super) fn requested(
     limits.map(|limits| checked(Some(limits.iops), Some(limits.bytes_per_second))).transpose()
 }
 
-/// Adds limits to a create. Without any it stays the command that earlier releases read.
-pub(super) fn with_limits(action: ZoneAction, limits: Option<VolumeLimitRecord>) -> ZoneAction {
-    match (action, limits) {
+/// Adds limits and a restore to a create. Without either it stays the command that earlier releases read.
+pub(super) fn extended(
+    action: ZoneAction,
+    limits: Option<VolumeLimitRecord>,
+    restore: Option<RestoreRecord>,
+) -> ZoneAction {
+    match (action, limits.is_some() || restore.is_some()) {
         (
             ZoneAction::CreateVolume {
                 token,
@@ -94,7 +99,7 @@ pub(super) fn with_limits(action: ZoneAction, limits: Option<VolumeLimitRecord>)
                 placement,
                 error_after,
             },
-            Some(limits),
+            true,
         ) => ZoneAction::CreateLimitedVolume {
             token,
             volume,
@@ -105,6 +110,7 @@ pub(super) fn with_limits(action: ZoneAction, limits: Option<VolumeLimitRecord>)
             placement,
             error_after,
             limits,
+            restore,
         },
         (action, _) => action,
     }

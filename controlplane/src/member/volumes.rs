@@ -3,7 +3,7 @@
 use super::attachments::attached;
 use super::calls::{CallStep, token, volume_of};
 use super::leader::LeaderState;
-use super::{Member, Now, Reply, volume_limits};
+use super::{Member, Now, Reply, restore, volume_limits};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::liveness::{self, Verdicts};
@@ -40,8 +40,8 @@ impl Member {
         self.check_quota_of_volumes(now)?;
         check_name(&request.name)?;
         let error_after = error_after(request.error_after_millis)?;
-        let geometry =
-            geometry(request.size_bytes, request.chunk_bytes, self.options.small_chunks)?;
+        let visible = geometry(request.size_bytes, request.chunk_bytes, self.options.small_chunks)?;
+        let (geometry, restore) = restore::requested(&request.restore_source, visible)?;
         let copies_wanted = copies_wanted(request.copies)?;
         let copies_min = if copies_wanted >= 3 { 2 } else { 1 };
         if let Some(taken) = self.state.find_volume(&request.name)
@@ -61,7 +61,7 @@ impl Member {
             let planned = VolumeRecord {
                 id: volume,
                 name: request.name.clone(),
-                geometry,
+                geometry: visible,
                 copies_wanted,
                 copies_min,
                 ready: false,
@@ -82,7 +82,7 @@ impl Member {
             placement,
             error_after,
         };
-        Ok(CallStep::commit(volume_limits::with_limits(action, limits), Self::created))
+        Ok(CallStep::commit(volume_limits::extended(action, limits, restore), Self::created))
     }
 
     /// Rejects early, and in dry runs, what the state machine would reject on apply.
@@ -164,12 +164,15 @@ impl Member {
         _now: Now,
         request: &v1::DeleteVolumeRequest,
     ) -> Result<CallStep, ApiError> {
-        let parameters: &[&[u8]] = &[request.volume.as_bytes(), &[u8::from(request.force)]];
+        let flags = u8::from(request.force) | u8::from(request.purge) << 1;
+        let parameters: &[&[u8]] = &[request.volume.as_bytes(), &[flags]];
         let token = token(&request.client_token, TokenNumber::DeleteVolume, parameters)?;
         if let Some(answer) = self.replayed(token.as_ref())? {
             return Ok(CallStep::Done(self.deleted(&answer, false)));
         }
-        let volume = self.find(&request.volume)?;
+        let recycled = self.find_recycled(&request.volume).ok().filter(|_| request.purge);
+        let volume =
+            recycled.map_or_else(|| self.find(&request.volume), |(volume, _)| Ok(volume))?;
         if let Some(attachment) = volume.attachment.as_ref().filter(|_| !request.force) {
             return Err(attached(volume, &attachment.client_name));
         }
@@ -179,7 +182,13 @@ impl Member {
             ));
         }
         let (volume, force) = (volume.id, request.force);
-        let action = ZoneAction::DeleteVolume { token, volume, force };
+        // A restore that is given up lets go of its snapshot, so its volume could not come back.
+        let is_kept = self.state.recycle_millis() > 0 && self.state.restoring(volume).is_none();
+        let action = match recycled {
+            Some(_) => ZoneAction::PurgeVolume { token, volume },
+            None if is_kept && !request.purge => ZoneAction::RecycleVolume { token, volume, force },
+            None => ZoneAction::DeleteVolume { token, volume, force },
+        };
         Ok(CallStep::commit(action, |member, _now, answer| member.deleted(&answer, false)))
     }
 
@@ -208,6 +217,7 @@ impl Member {
             volume_id: id.to_string(),
             dry_run,
             erasing_replicas: u32::try_from(erasing).unwrap_or(u32::MAX),
+            purge_unix_millis: self.state.recycled(id).map_or(0, |kept| kept.purge_millis),
             revision: None,
         })
     }
@@ -228,6 +238,7 @@ fn creation_token(
     }
     let limits = limits.as_ref().map(codec::encode);
     parameters.extend(limits.as_deref());
+    parameters.extend(Some(request.restore_source.as_bytes()).filter(|source| !source.is_empty()));
     token(&request.client_token, TokenNumber::CreateVolume, &parameters)
 }
 

@@ -291,6 +291,7 @@ impl ImportPlan<'_> {
             zone: self.in_zone.clone(),
             error_after_millis: 0,
             limits: None,
+            restore_source: String::new(),
         };
         let answer = zone.call(&self.what, zone.within(), &request);
         Ok(answer.await?.volume.unwrap_or_default().id)

@@ -26,6 +26,7 @@ mod primary_balance;
 mod remirror;
 mod removal;
 mod rescue;
+mod restore;
 mod rollback;
 mod rules;
 mod salvage;

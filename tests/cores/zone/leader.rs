@@ -196,6 +196,7 @@ impl Zone {
             CommandResult::Volume { volume } => Ok(volume),
             other @ (CommandResult::Done { .. }
             | CommandResult::Deleted { .. }
+            | CommandResult::Operation { .. }
             | CommandResult::Member { .. }) => {
                 panic!("{other:?}")
             }

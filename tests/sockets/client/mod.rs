@@ -7,5 +7,6 @@ mod fuse;
 mod mount;
 mod nbd;
 mod released_api;
+mod restore;
 mod support;
 mod volume;

@@ -19,7 +19,11 @@ use crate::state::command::{
 };
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
+use crate::state::operation::OperationChange;
+use crate::state::recycle_bin::RecycleBinRecord;
 use crate::state::rescue::SettledChunk;
+use crate::state::restore::{RestoreChange, RestoreRecord};
+use crate::state::schedule::ScheduleRecord;
 use crate::state::throttle::ThrottleRecord;
 use crate::state::volume_limits::VolumeLimitRecord;
 use crate::state::wire::wire_enum;
@@ -434,7 +438,7 @@ commands! { |action, state, changed, outcomes|
     version: 17, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
     apply: state.limit_volume(*volume, *limits, changed);
 
-    /// [`ZoneAction::CreateVolume`] with limits.
+    /// [`ZoneAction::CreateVolume`] with limits, or from a snapshot.
     26 => CreateLimitedVolume {
         /// Protection against repetition.
         token: Option<TokenUse>,
@@ -453,10 +457,110 @@ commands! { |action, state, changed, outcomes|
         /// Its request timeout.
         error_after: ErrorAfter,
         /// Its limits.
-        limits: VolumeLimitRecord,
+        limits: Option<VolumeLimitRecord>,
+        /// Its restore. `geometry` then includes the bitmap.
+        restore: Option<RestoreRecord>,
     }
-    version: 17, level: 3, token: Normal(token), reserves: Volume(*geometry, placement), in_rescue: Kept,
-    apply: state.create(action, changed).and_then(|_| state.limit_volume(*volume, *limits, changed));
+    version: 18, level: 3, token: Normal(token), reserves: Volume(*geometry, placement), in_rescue: Kept,
+    apply: {
+        let created = state.create(action, changed)?;
+        restore.iter().for_each(|restore| state.put_restore(*volume, restore.clone(), changed));
+        limits.map_or(Ok(created), |limits| state.limit_volume(*volume, limits, changed))
+    };
+
+    /// Starts or advances an operation: see [`crate::state::operation`].
+    27 => Operate {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// What happens.
+        change: OperationChange,
+    }
+    version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.operate(change, changed);
+
+    /// Gives a worker the right to fill a detached volume, under a new generation: see [`crate::state::restore`].
+    28 => AttachFiller {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+    }
+    version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.settled(*volume)?.attach_filler(*volume, changed);
+
+    /// A restore is prepared or finished.
+    29 => AdvanceRestore {
+        /// The volume.
+        volume: VolumeId,
+        /// What its attachment has reported.
+        change: RestoreChange,
+    }
+    version: 18, level: 3, token: Untracked, reserves: Nothing, in_rescue: Kept,
+    apply: state.advance_restore(*volume, *change, changed);
+
+    /// Sets or deletes a snapshot schedule: see [`crate::state::schedule`].
+    30 => Schedule {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// Its name.
+        name: String,
+        /// Absent: it is deleted.
+        set: Option<ScheduleRecord>,
+    }
+    version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.set_schedule(name, set.as_ref(), changed);
+
+    /// Starts the operations of the schedules that are due.
+    31 => RunSchedules {}
+    version: 18, level: 3, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: state.run_schedules(changed);
+
+    /// Sets how long deleted volumes are kept: see [`crate::state::recycle_bin`].
+    32 => SetRecycleBin {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The setting.
+        bin: RecycleBinRecord,
+    }
+    version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Kept,
+    apply: {
+        state.put_record(&[], *bin, changed);
+        DONE
+    };
+
+    /// Moves a volume to the recycle bin.
+    33 => RecycleVolume {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// Even while attached.
+        force: bool,
+    }
+    version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.settled(*volume)?.recycle(*volume, *force, changed);
+
+    /// Takes a volume out of the recycle bin.
+    34 => UndeleteVolume {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// Its name from now on; may be empty.
+        name: String,
+    }
+    version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Kept,
+    apply: state.undelete(*volume, name, changed);
+
+    /// Deletes a volume if it is still in the recycle bin.
+    35 => PurgeVolume {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+    }
+    version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
+    apply: state.purge(*volume, changed);
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

@@ -9,7 +9,9 @@ use crate::state::command::{
     ChunkChange, NodeRecord, StoreLocation, TokenUse, ZoneAction, ZoneCommand,
 };
 use crate::state::grow::GrowthRefusal;
+use crate::state::operation::OperationRefusal;
 use crate::state::removal::RemovalObstacle;
+use crate::state::restore::RestoreRefusal;
 use crate::state::salvage::SalvageRefusal;
 use crate::state::wire::wire_enum;
 use crate::state::{
@@ -47,6 +49,11 @@ pub enum CommandResult {
         /// `ip:port` of its services.
         address: String,
     },
+    /// An operation was started or changed.
+    Operation {
+        /// Its number.
+        number: u64,
+    },
 }
 
 wire_enum! { CommandResult {
@@ -54,6 +61,7 @@ wire_enum! { CommandResult {
     1 => Volume { volume },
     2 => Deleted { volume },
     3 => Member { member, address },
+    4 => Operation { number },
 } }
 
 /// The outcome of one chunk change.
@@ -155,6 +163,12 @@ pub enum CommandRefusal {
     /// The volume cannot grow as requested.
     #[error(transparent)]
     Growth(GrowthRefusal),
+    /// The volume's restore does not allow this.
+    #[error(transparent)]
+    Restore(RestoreRefusal),
+    /// An operation or schedule cannot be changed as requested.
+    #[error(transparent)]
+    Operation(OperationRefusal),
     /// Nothing was named to salvage.
     #[error("no chunk to salvage was specified")]
     NothingToSalvage,
@@ -292,9 +306,13 @@ impl ZoneState {
         Ok(answer)
     }
 
-    /// The state, for a change that must wait until the volume has settled after a rescue.
+    /// The state, for a change that must wait until the volume has settled after a rescue, and that must not touch it
+    /// in the recycle bin.
     pub(super) fn settled(&mut self, volume: VolumeId) -> Result<&mut Self, CommandRefusal> {
         self.check_settled(volume)?;
+        if self.recycled(volume).is_some() {
+            return Err(CommandRefusal::VolumeNotFound(volume));
+        }
         Ok(self)
     }
 
@@ -511,6 +529,8 @@ impl ZoneState {
         self.clear_fence_declaration(id, changed);
         self.forget_salvages(id, changed);
         self.forget_volume_limits(id, changed);
+        self.forget_restore(id, changed);
+        self.forget_schedules_of(id, changed);
         changed.insert(Key::Volume(id));
         Ok(CommandResult::Deleted { volume: id })
     }
@@ -524,6 +544,7 @@ impl ZoneState {
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         refuse_attached(volume, force)?;
+        self.check_attach_in_restore(volume).map_err(CommandRefusal::Restore)?;
         let attachment =
             AttachmentRecord { client_name: client_name.into(), since_millis: self.clock_millis };
         self.raise_generation(id, Some(attachment), changed)
@@ -642,7 +663,7 @@ impl ZoneState {
     }
 }
 
-fn refuse_attached(volume: &VolumeRecord, force: bool) -> Result<(), CommandRefusal> {
+pub(super) fn refuse_attached(volume: &VolumeRecord, force: bool) -> Result<(), CommandRefusal> {
     match &volume.attachment {
         Some(attachment) if !force => Err(CommandRefusal::Attached {
             client_name: attachment.client_name.clone(),

@@ -14,7 +14,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use ashlar_types::limit::{CHUNKS_MAX, GROWTH_CHUNKS_MAX};
 use ashlar_types::{
-    ByteSize, ChunkConfig, ChunkId, ChunkIndex, Geometry, GeometryError, VolumeId, wire_struct,
+    BLOCK_SIZE, ByteSize, ChunkConfig, ChunkId, ChunkIndex, Geometry, GeometryError, VolumeId,
+    wire_struct,
 };
 use thiserror::Error;
 
@@ -45,6 +46,15 @@ pub enum GrowthRefusal {
     /// Its first chunks do not all serve yet.
     #[error("the volume is still being created")]
     Creating,
+    /// Its bitmap is in the way.
+    #[error("the volume is being restored from a snapshot; it can grow once that has finished")]
+    Restoring,
+    /// The new size would end within the blocks that held its bitmap.
+    #[error("a restored volume first grows to at least {smallest_bytes} bytes")]
+    WithinBitmap {
+        /// The smallest size that it can grow to.
+        smallest_bytes: u64,
+    },
     /// One growth at a time.
     #[error("the volume is already growing to {}", ByteSize(*size_bytes))]
     Growing {
@@ -110,7 +120,9 @@ impl ZoneState {
         &self,
         volume: &VolumeRecord,
     ) -> impl Iterator<Item = &ChunkConfig> {
-        let count = volume.geometry.chunk_count();
+        let is_restoring = self.restoring(volume.id).is_some();
+        let count = if is_restoring { volume.geometry } else { self.visible_geometry(volume) };
+        let count = count.chunk_count();
         self.volume_configs(volume.id).take_while(move |config| config.chunk.index.0 < count)
     }
 
@@ -128,7 +140,7 @@ impl ZoneState {
         volume: &VolumeRecord,
         size_bytes: u64,
     ) -> Result<Option<Geometry>, GrowthRefusal> {
-        let has = self.grows_to(volume.id).unwrap_or(volume.geometry.size_bytes());
+        let has = self.grows_to(volume.id).unwrap_or(self.visible_geometry(volume).size_bytes());
         let to = target(volume.geometry, size_bytes);
         let wanted = to.map_or(size_bytes, Geometry::size_bytes);
         if wanted < has && wanted > 0 {
@@ -136,6 +148,13 @@ impl ZoneState {
         }
         if wanted == has {
             return Ok(None);
+        }
+        if self.restoring(volume.id).is_some() {
+            return Err(GrowthRefusal::Restoring);
+        }
+        if (1..=volume.geometry.size_bytes()).contains(&wanted) {
+            let smallest_bytes = volume.geometry.size_bytes() + BLOCK_SIZE as u64;
+            return Err(GrowthRefusal::WithinBitmap { smallest_bytes });
         }
         if !volume.ready {
             return Err(GrowthRefusal::Creating);
@@ -229,6 +248,7 @@ impl ZoneState {
         let (id, larger) = (volume.id, VolumeRecord { geometry: to, ..volume });
         self.recount(id, |state| state.put_volume(larger.clone()));
         changed.insert(Key::Volume(id));
+        self.forget_restore(id, changed);
         larger
     }
 

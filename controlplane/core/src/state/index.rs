@@ -545,6 +545,16 @@ impl ZoneState {
         &self.index.blocked
     }
 
+    /// Whether a volume should have several replicas, but some chunk has only one in sync.
+    #[must_use]
+    pub fn is_on_last_replica(&self, volume: &super::VolumeRecord) -> bool {
+        match volume.copies_wanted {
+            2 => self.short_of(volume.id).next().is_some(),
+            // Writes need two, or else the only one.
+            _ => self.blocked().range(chunks_of(volume.id)).next().is_some(),
+        }
+    }
+
     /// Chunks of a volume with fewer in sync than are wanted.
     pub(crate) fn short_of(&self, volume: VolumeId) -> impl Iterator<Item = ChunkId> {
         self.index.short.range(chunks_of(volume)).copied()

@@ -4,7 +4,11 @@
 //! choice. Storing, loading and snapshots follow from the row.
 
 use crate::state::level::LevelRecord;
+use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::pauses::PauseRecord;
+use crate::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
+use crate::state::restore::{RestoreChange, RestoreRecord};
+use crate::state::schedule::ScheduleRecord;
 use crate::state::throttle::ThrottleRecord;
 use crate::state::volume_limits::VolumeLimitRecord;
 use crate::state::{Key, ZoneState, ZoneStateError};
@@ -31,7 +35,35 @@ impl ZoneState {
         R::all_mut(&mut self.records).insert(id.to_vec(), record);
         changed.insert(Key::Record(R::KIND, id.to_vec()));
     }
+
+    /// Removes a record, if it exists.
+    pub(crate) fn remove_record<R: TaggedRecord>(
+        &mut self,
+        id: &[u8],
+        changed: &mut BTreeSet<Key>,
+    ) {
+        if R::all_mut(&mut self.records).remove(id).is_some() {
+            changed.insert(Key::Record(R::KIND, id.to_vec()));
+        }
+    }
 }
+
+macro_rules! tagged_wire {
+    ($($record:ty),*) => {
+        $(impl Wire for $record {
+            fn put(&self, out: &mut impl BufMut) {
+                self.encode_to_vec().put(out);
+            }
+
+            fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
+                Self::decode(Vec::<u8>::get(from)?.as_slice()).map_err(|_| CodecError::Short)
+            }
+        })*
+    };
+}
+
+// Commands carry these, but they are not stored.
+tagged_wire!(OperationChange, RestoreChange);
 
 macro_rules! records {
     ($($kind:literal => $field:ident: $record:ty,)*) => {
@@ -67,17 +99,9 @@ macro_rules! records {
             fn all_mut(records: &mut TaggedRecords) -> &mut BTreeMap<Vec<u8>, Self> {
                 &mut records.$field
             }
-        }
-
-        impl Wire for $record {
-            fn put(&self, out: &mut impl BufMut) {
-                self.encode_to_vec().put(out);
-            }
-
-            fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
-                Self::decode(Vec::<u8>::get(from)?.as_slice()).map_err(|_| CodecError::Short)
-            }
         })*
+
+        tagged_wire!($($record),*);
     };
 }
 
@@ -87,4 +111,9 @@ records! {
     3 => pauses: PauseRecord,
     4 => throttles: ThrottleRecord,
     5 => volume_limits: VolumeLimitRecord,
+    6 => operations: OperationRecord,
+    7 => restores: RestoreRecord,
+    8 => schedules: ScheduleRecord,
+    9 => recycle_bin: RecycleBinRecord,
+    10 => recycled: RecycledRecord,
 }

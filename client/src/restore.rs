@@ -1,0 +1,111 @@
+//! Lazy restore: a volume is usable at once, and is filled from its snapshot by whoever has it attached.
+//!
+//! The rules are in `client/core/src/restore.rs`, and `restore/layer.rs` carries them out. This file has the two steps
+//! that a snapshot worker takes.
+
+pub(crate) mod layer;
+mod source;
+
+pub use ashlar_types::restore::{Bitmap, PART_BYTES};
+
+use crate::control::{Attached, ControlError, ControlPlane, per_member_timeout};
+use crate::volume::{ATTACH_WITHIN, client_token};
+use crate::{Attachment, ClientError, Volume, VolumeOptions};
+use ashlar_proto::reason::Reason;
+use ashlar_proto::v1;
+use ashlar_types::{Generation, SessionId};
+use bytes::Bytes;
+use std::time::Duration;
+
+/// Why a step of a restore failed.
+pub type RestoreError = ClientError;
+
+/// Timeout of a call to the control plane. It outlasts an election.
+const CALL_WITHIN: Duration = Duration::from_secs(10);
+/// How often [`fill`] looks at the volume.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Marks every part of a new volume as absent, and allows attaching it. Does nothing if that is done already.
+///
+/// # Errors
+/// The volume is gone, or cannot be written; or another worker has taken over.
+pub async fn prepare(mut control: ControlPlane, volume: &str) -> Result<(), RestoreError> {
+    let found = control.volume(volume, Generation::READER, CALL_WITHIN).await?;
+    if found.restore.is_none_or(|restore| restore.prepared) {
+        return Ok(());
+    }
+    let attachment = attach_filler(&mut control, &found.id).await?;
+    let (volume, generation) = (found.id, attachment.map.generation.0);
+    let mut report = v1::ReportRestoreRequest { volume, generation, ..Default::default() };
+    // Another worker may have prepared it before this attachment, and a client may have written since.
+    if self::report(&mut control, &report).await?.is_none_or(|restore| restore.prepared) {
+        return Ok(());
+    }
+    let size_bytes = attachment.map.geometry.size_bytes();
+    let stored = Volume::open_with_bitmap(control.clone(), attachment, &VolumeOptions::default());
+    stored
+        .write(size_bytes, Bytes::copy_from_slice(Bitmap::all_absent(size_bytes).bytes()))
+        .await?;
+    report.prepared = true;
+    self::report(&mut control, &report).await?;
+    Ok(())
+}
+
+/// Returns when the restore has finished or the volume is deleted. Fills the volume whenever no client has it. Calls
+/// `progress` with the bytes that are present, all bytes, and why it stands still, if that is known.
+///
+/// # Errors
+/// The control plane did not answer for 10 s.
+pub async fn fill(
+    mut control: ControlPlane,
+    volume: &str,
+    mut progress: impl FnMut(u64, u64, &str),
+) -> Result<(), RestoreError> {
+    let (mut volume, mut filler) = (volume.to_owned(), None::<Volume>);
+    loop {
+        let found = match control.volume(&volume, Generation::READER, CALL_WITHIN).await {
+            Err(error) if error.reason() == Some(Reason::VolumeNotFound) => return Ok(()),
+            found => found?,
+        };
+        let Some(restore) = found.restore else { return Ok(()) };
+        // Another volume may get the name.
+        volume = found.id;
+        let (total, mut waits_for) =
+            (found.geometry.unwrap_or_default().size_bytes, restore.waits_for);
+        filler.take_if(|filler| filler.generation().0 != found.generation);
+        if filler.is_none() && found.attachment.is_none() {
+            match attach_filler(&mut control, &volume).await {
+                Ok(attachment) => {
+                    filler =
+                        Some(Volume::open(control.clone(), attachment, &VolumeOptions::default()))
+                }
+                // Mostly a client was quicker. The next look tells.
+                Err(error) => waits_for = error.to_string(),
+            }
+        }
+        progress(total.saturating_sub(restore.absent_bytes.unwrap_or(total)), total, &waits_for);
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn attach_filler(
+    control: &mut ControlPlane,
+    volume: &str,
+) -> Result<Attachment, ControlError> {
+    let request = v1::AttachVolumeRequest {
+        volume: volume.to_owned(),
+        client_name: "restore".to_owned(),
+        client_token: client_token(),
+        restore_role: v1::RestoreRole::Filler.into(),
+        ..Default::default()
+    };
+    let Attached { map, token } = control.attach_as(&request, ATTACH_WITHIN).await?;
+    Ok(Attachment { map, token, first_session: SessionId(1) })
+}
+
+async fn report(
+    control: &mut ControlPlane,
+    request: &v1::ReportRestoreRequest,
+) -> Result<Option<v1::VolumeRestore>, ControlError> {
+    Ok(control.call(CALL_WITHIN, per_member_timeout(CALL_WITHIN), request).await?.restore)
+}

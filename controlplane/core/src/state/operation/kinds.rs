@@ -1,0 +1,77 @@
+//! The kinds of operations that workers run: one row each, with its steps.
+
+/// How one step is run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepRule {
+    /// Its name, which tells a worker what to do.
+    pub name: &'static str,
+    /// Failed attempts after which the operation is a dead letter.
+    pub attempts: u32,
+    /// The bound of the wait after the first failure.
+    pub backoff_millis: u64,
+    /// An attempt fails if its progress does not change for this long; 0: never.
+    pub deadline_millis: u64,
+    /// Most operations of the kind that run this step at once. Per step, so that long steps do not hold up short ones.
+    pub running_max: usize,
+}
+
+/// A kind of operation.
+#[derive(Debug, PartialEq, Eq)]
+pub struct OperationKind {
+    /// Its name.
+    pub name: &'static str,
+    /// Its steps, in order.
+    pub steps: &'static [StepRule],
+    /// Undoes whatever the steps have done, if the operation fails or is cancelled.
+    pub compensation: Option<StepRule>,
+}
+
+/// The kind that schedules start.
+pub const SNAPSHOT_CREATE: &str = "snapshot-create";
+
+/// A step that moves data.
+const fn long(name: &'static str, running_max: usize) -> StepRule {
+    StepRule { name, attempts: 5, backoff_millis: 2_000, deadline_millis: 600_000, running_max }
+}
+
+/// A step of a few calls. Its attempts are cheap, so it has more.
+const fn short(name: &'static str) -> StepRule {
+    StepRule {
+        name,
+        attempts: 10,
+        backoff_millis: 1_000,
+        deadline_millis: 120_000,
+        running_max: 16,
+    }
+}
+
+/// While a client has the volume, this step only waits, however long that takes.
+const FILL: StepRule = StepRule { deadline_millis: 0, ..short("fill") };
+
+/// All kinds.
+pub const KINDS: &[OperationKind] = &[
+    OperationKind {
+        name: SNAPSHOT_CREATE,
+        steps: &[long("upload", 8)],
+        compensation: Some(short("abort")),
+    },
+    OperationKind {
+        name: "snapshot-copy",
+        steps: &[long("copy", 2)],
+        compensation: Some(short("abort")),
+    },
+    OperationKind { name: "snapshot-verify", steps: &[long("verify", 2)], compensation: None },
+    OperationKind {
+        name: "volume-restore",
+        steps: &[short("pin"), short("create"), short("prepare"), FILL, short("unpin")],
+        compensation: Some(short("undo")),
+    },
+];
+
+impl OperationKind {
+    /// The kind with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<&'static Self> {
+        KINDS.iter().find(|kind| kind.name == name)
+    }
+}

@@ -1,0 +1,148 @@
+//! Snapshot schedules. Each starts one operation when it is due; the worker applies the retention.
+//!
+//! Nothing piles up: a schedule waits for its last operation, does not make up for missed times, and discards its older
+//! dead letters.
+
+use crate::state::apply::{CommandRefusal, CommandResult};
+use crate::state::operation::kinds::SNAPSHOT_CREATE;
+use crate::state::operation::{
+    OperationChange, OperationEvent, OperationRecord, OperationRefusal, OperationStage,
+};
+use crate::state::{Key, ZoneState};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use ashlar_types::VolumeId;
+
+/// Most schedules of a zone. They leave room for other operations even if each has two.
+pub const SCHEDULES_MAX: usize = 256;
+
+/// Its id is its name.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ScheduleRecord {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Ids of its volumes.
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: Vec<String>,
+    /// Time between snapshots.
+    #[prost(uint64, tag = "3")]
+    pub interval_millis: u64,
+    /// Number of snapshots to keep.
+    #[prost(uint32, tag = "4")]
+    pub keep: u32,
+    /// Those of its operations.
+    #[prost(bytes = "vec", tag = "5")]
+    pub parameters: Vec<u8>,
+    /// When its last snapshot was due, milliseconds since 1970; 0: it has taken none.
+    #[prost(uint64, tag = "6")]
+    pub last_millis: u64,
+    /// The number of its last operation.
+    #[prost(uint64, tag = "7")]
+    pub last_operation: u64,
+}
+
+impl ScheduleRecord {
+    /// When its next snapshot is due, milliseconds since 1970.
+    #[must_use]
+    pub const fn next_millis(&self) -> u64 {
+        if self.last_millis == 0 { 0 } else { self.last_millis + self.interval_millis }
+    }
+}
+
+impl ZoneState {
+    /// All schedules, ordered by name.
+    pub fn schedules(&self) -> impl Iterator<Item = &ScheduleRecord> {
+        self.records.schedules.values()
+    }
+
+    /// A schedule.
+    #[must_use]
+    pub fn schedule(&self, name: &str) -> Option<&ScheduleRecord> {
+        self.records.schedules.get(name.as_bytes())
+    }
+
+    /// The schedules that would start an operation at this time.
+    pub fn due_schedules(&self, at_millis: u64) -> impl Iterator<Item = &ScheduleRecord> {
+        self.schedules().filter(move |schedule| {
+            schedule.next_millis() <= at_millis
+                && !self.operation(schedule.last_operation).is_some_and(OperationRecord::is_active)
+                && self.has_room_for_operation()
+        })
+    }
+
+    /// Whether a schedule can be set or deleted.
+    ///
+    /// # Errors
+    /// There are too many, or there is none to delete.
+    pub fn check_schedule(&self, name: &str, is_set: bool) -> Result<(), CommandRefusal> {
+        let refusal = match self.schedule(name) {
+            None if !is_set => OperationRefusal::NoSchedule,
+            None if self.records.schedules.len() >= SCHEDULES_MAX => {
+                OperationRefusal::TooManySchedules
+            }
+            _ => return Ok(()),
+        };
+        Err(CommandRefusal::Operation(refusal))
+    }
+
+    pub(super) fn set_schedule(
+        &mut self,
+        name: &str,
+        set: Option<&ScheduleRecord>,
+        changed: &mut BTreeSet<Key>,
+    ) -> Result<CommandResult, CommandRefusal> {
+        self.check_schedule(name, set.is_some())?;
+        let Some(mut schedule) = set.cloned() else {
+            self.remove_record::<ScheduleRecord>(name.as_bytes(), changed);
+            return Ok(CommandResult::Done {});
+        };
+        let mut volumes = schedule.volumes.iter().filter_map(|id| id.parse().ok());
+        if let Some(gone) = volumes.find(|id| self.listed_volume(*id).is_none()) {
+            return Err(CommandRefusal::VolumeNotFound(gone));
+        }
+        if let Some(old) = self.schedule(name) {
+            (schedule.last_millis, schedule.last_operation) = (old.last_millis, old.last_operation);
+        }
+        self.put_record(name.as_bytes(), schedule, changed);
+        Ok(CommandResult::Done {})
+    }
+
+    pub(super) fn run_schedules(
+        &mut self,
+        changed: &mut BTreeSet<Key>,
+    ) -> Result<CommandResult, CommandRefusal> {
+        let now = self.clock_millis;
+        for mut schedule in self.due_schedules(now).cloned().collect::<Vec<_>>() {
+            let subject = format!("schedule/{}", schedule.name);
+            let is_dead = |one: &&OperationRecord| {
+                one.stage() == OperationStage::DeadLetter && one.subject == subject
+            };
+            let older = self.operations().rev().filter(is_dead).skip(1).map(|one| one.number);
+            for number in older.collect::<Vec<_>>() {
+                self.operate(&OperationChange::of(OperationEvent::Discard, number), changed)?;
+            }
+            let (kind, bytes) = (SNAPSHOT_CREATE.into(), schedule.parameters.clone());
+            let start = OperationChange { kind, text: subject, bytes, ..Default::default() };
+            if let CommandResult::Operation { number } = self.operate(&start, changed)? {
+                schedule.last_operation = number;
+            }
+            // Small delays do not add up.
+            let due = schedule.next_millis();
+            schedule.last_millis =
+                if due > 0 && now - due < schedule.interval_millis / 2 { due } else { now };
+            self.put_record(schedule.name.clone().as_bytes(), schedule, changed);
+        }
+        Ok(CommandResult::Done {})
+    }
+
+    pub(super) fn forget_schedules_of(&mut self, volume: VolumeId, changed: &mut BTreeSet<Key>) {
+        let id = volume.to_string();
+        let ended = self.schedules().filter(|schedule| schedule.volumes.contains(&id));
+        for name in ended.map(|schedule| schedule.name.clone()).collect::<Vec<_>>() {
+            self.remove_record::<ScheduleRecord>(name.as_bytes(), changed);
+        }
+    }
+}
