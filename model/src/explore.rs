@@ -6,6 +6,7 @@ use crate::zone::{Action, Zone};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 /// Threads of a run: CI machines have two cores.
@@ -98,10 +99,25 @@ pub fn seek(scene: Scene, at_most: Duration, property: &'static str) -> ModelRep
 }
 
 fn run(scene: Scene, at_most: Duration, until: HasDiscoveries) -> ModelReport {
+    let about = (scene.name, scene.reaches.clone());
+    check(CheckedScene(scene), about, at_most, until)
+}
+
+/// Explores a model, which has this name and should reach these events.
+pub(crate) fn check<M>(
+    model: M,
+    (name, reaches): (&'static str, Vec<&'static str>),
+    at_most: Duration,
+    until: HasDiscoveries,
+) -> ModelReport
+where
+    M: Model<State: Clone + Hash + PartialEq + Send + Sync, Action: fmt::Debug + Clone + PartialEq>
+        + Send
+        + Sync
+        + 'static,
+{
     let began = Instant::now();
-    let (name, reaches) = (scene.name, scene.reaches.clone());
-    let checker =
-        CheckedScene(scene).checker().threads(THREADS).timeout(at_most).finish_when(until);
+    let checker = model.checker().threads(THREADS).timeout(at_most).finish_when(until);
     let checker = checker.spawn_bfs().join();
     let took = began.elapsed();
     let mut found = checker.discoveries();

@@ -1,5 +1,6 @@
 //! A model of one chunk's protocol (design.md sections 3 and 4): replication, elections and terms, read leases,
-//! filling and promotion of a learner, retirement. A checker explores all its states within given budgets.
+//! filling and promotion of a learner, retirement. A checker explores all its states within given budgets. The cut
+//! of a snapshot has a small model of its own (`cut.rs`).
 //!
 //! The model does not run the real cores. It implements the same rules in less code, with the same names, so that
 //! message loss, reordering, crashes and pauses can be tried in every order. `sim/` runs the real cores, in some
@@ -13,6 +14,7 @@
 
 mod checker;
 mod control;
+mod cut;
 mod explore;
 mod lease;
 mod messages;
@@ -24,6 +26,7 @@ mod scene;
 mod secondary;
 mod zone;
 
+pub use cut::{CutRule, LOG_BEFORE_PAGE, POWER_CUT, explore_cut};
 pub use explore::{Counterexample, ModelReport, explore, seek};
 pub use mutation::Mutation;
 pub use properties::{

@@ -2,5 +2,6 @@
 
 #![allow(clippy::print_stdout, reason = "prints state counts and timings")]
 
+mod cut;
 mod mutants;
 mod scenes;
