@@ -144,6 +144,16 @@ impl AttachTokens {
         Ok(admitted)
     }
 
+    /// Checks the token of a snapshot worker, which expires like a reader's.
+    ///
+    /// # Errors
+    /// Why the token is not accepted.
+    pub(crate) fn admit_worker(&self, token: &[u8], now: u64) -> Result<(), TokenRefusal> {
+        let known = self.known();
+        let expires = known.key.ok_or(TokenRefusal::NoKey)?.read_snapshot(token)?;
+        if expires <= now && known.has_control { Err(TokenRefusal::Expired) } else { Ok(()) }
+    }
+
     /// Forgets the attachment of a volume of which this node holds no replica any more. The file is
     /// updated with the next accepted client.
     pub(crate) fn forget(&self, volume: VolumeId) {

@@ -22,6 +22,7 @@ mod net;
 mod resume_file;
 mod revoked;
 mod ring_reads;
+mod scratch;
 mod server;
 mod sessions;
 mod startup_gate;

@@ -18,6 +18,7 @@ use crate::net::listen;
 use crate::net::table::ConnectionTable;
 use crate::net::{EVENTS_MAX, NetContext};
 use crate::resume_file::ResumeFile;
+use crate::scratch::Scratch;
 use crate::startup_gate;
 use crate::store::{
     NoSpace, NumberedRecord, OpenError, OpenedStore, ReadDone, ReadRequest, Store, StoreFailure,
@@ -341,7 +342,7 @@ async fn start(
     let (zone, failed_stores) = (Arc::clone(&network.zone), Arc::clone(&failed));
     let links =
         Links { table, beats, working_stores, failed_stores, zone, attach_tokens, relayed, waker };
-    let mut machine = machine(config, me, opened, links);
+    let mut machine = machine(config, me, (opened, &store), links);
     let known = known_peers::load(&config.data_dir);
     machine.on_control(ControlEvent::KnownPeers(known.clone()));
 
@@ -414,7 +415,7 @@ fn timing(config: &NodeSettings) -> NodeTiming {
 fn machine(
     config: &NodeSettings,
     me: NodeIdentity,
-    opened: Vec<(usize, OpenedStore)>,
+    (opened, events): (Vec<(usize, OpenedStore)>, &Arc<StoreEvents>),
     links: Links,
 ) -> NodeLoop<Store> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -425,7 +426,10 @@ fn machine(
     let resume_file = ResumeFile::load(&config.data_dir);
     for (number, OpenedStore { store, mut state, id, .. }) in opened {
         resume_file.restore(&mut state);
-        queues.push(StoreQueue::new(number, id, store));
+        let mut queue = StoreQueue::new(number, id, store);
+        let folder = config.stores.get(number).cloned();
+        queue.scratch = folder.map(|folder| Scratch::new(folder, (Arc::clone(events), number)));
+        queues.push(queue);
         states.push((id, state));
     }
     let mut core = DataCore::new(now, me, timing(config), states, &mut out);

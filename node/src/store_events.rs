@@ -6,7 +6,8 @@
 
 use crate::store::{ReadDone, StoreEvent, StoreFailure};
 use crate::sync::{Mutex, PoisonError};
-use ashlar_node_core::JournalSeq;
+use ashlar_node_core::{JournalSeq, ReadTicket, SnapshotInput};
+use bytes::Bytes;
 use std::task::Waker;
 
 /// Events of one store since the last [`StoreEvents::take`].
@@ -16,6 +17,8 @@ pub(crate) struct MergedEvents {
     pub(crate) durable: Option<JournalSeq>,
     /// Completed reads.
     pub(crate) reads: Vec<ReadDone>,
+    /// Completed jobs of its scratch file.
+    pub(crate) scratch: Vec<SnapshotInput>,
     /// The available space has changed.
     pub(crate) space: bool,
     /// The store has failed.
@@ -38,17 +41,28 @@ impl StoreEvents {
 
     /// Adds an event of a store; called from its threads.
     pub(crate) fn put(&self, store: usize, event: StoreEvent) {
-        // A panic while the lock is held aborts the process.
-        let mut all = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(events) = all.get_mut(store) else { unreachable!("there is no store {store}") };
-        match event {
+        self.update(store, |events| match event {
             StoreEvent::Durable(seq) => events.durable = events.durable.max(Some(seq)),
             StoreEvent::Read(done) => events.reads.extend(done),
             StoreEvent::Space(_) => events.space = true,
             StoreEvent::Failed(failure) => {
                 events.failed.get_or_insert(failure);
             }
-        }
+        });
+    }
+
+    /// Adds the outcome of a job of a store's scratch file.
+    pub(crate) fn put_scratch(&self, store: usize, ticket: ReadTicket, outcome: Option<Bytes>) {
+        self.update(store, |events| {
+            events.scratch.push(SnapshotInput::Scratch { ticket, outcome })
+        });
+    }
+
+    fn update(&self, store: usize, change: impl FnOnce(&mut MergedEvents)) {
+        // A panic while the lock is held aborts the process.
+        let mut all = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(events) = all.get_mut(store) else { unreachable!("there is no store {store}") };
+        change(events);
         drop(all);
         self.waker.wake_by_ref();
     }

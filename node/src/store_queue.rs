@@ -9,11 +9,15 @@
 //! `docs/limits.md`), records that are not behind content of their own chunk move ahead
 //! (`StoreBacklog::prioritize_contentless_records`).
 
+mod ordered;
+
 use crate::log_line::log_line;
+use crate::scratch::Scratch;
 use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreUsage};
 use crate::task::Storage;
 use ashlar_node_core::{DataCore, JournalSeq, LogLine, NodeInput, ReadTicket, Record};
 use ashlar_types::{BlockData, ChunkId, StoreId};
+use ordered::OrderedReads;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -45,6 +49,9 @@ pub(crate) struct StoreQueue<S> {
     pub(crate) reads: Vec<ReadRequest>,
     /// Records for which the store has no space, in order, and reads that must come after them.
     pub(crate) full: StoreBacklog,
+    pub(crate) ordered: OrderedReads,
+    /// A store without a folder has none.
+    pub(crate) scratch: Option<Scratch>,
 }
 
 #[derive(Debug, Default)]
@@ -124,6 +131,8 @@ impl<S: Storage> StoreQueue<S> {
             records: Vec::new(),
             reads: Vec::new(),
             full: StoreBacklog::default(),
+            ordered: OrderedReads::default(),
+            scratch: None,
         }
     }
 
@@ -176,6 +185,7 @@ impl<S: Storage> StoreQueue<S> {
         }
         let (mut one, mut has_taken) = (Vec::with_capacity(1), false);
         while let Some(record) = self.full.records.pop_front() {
+            let chunk = record.1.chunk();
             one.push(record);
             let is_overdue = self.full.ticks >= USE_RESERVE_AFTER_TICKS;
             let taken = if is_overdue {
@@ -197,6 +207,7 @@ impl<S: Storage> StoreQueue<S> {
                 return;
             }
             has_taken = true;
+            self.release_ordered(chunk, inputs);
         }
         self.full.ticks = 0;
         if core::mem::take(&mut self.full.is_logged) {
@@ -270,3 +281,6 @@ pub(crate) fn take_reads(done: Vec<ReadDone>, inputs: &mut Vec<NodeInput>) {
         NodeInput::BlocksRead { ticket: ReadTicket(ticket), content }
     }));
 }
+
+#[cfg(test)]
+mod tests;

@@ -30,7 +30,9 @@ use ashlar_env::busy_poll::BusyPoll;
 use ashlar_env::clock::Clock;
 use ashlar_env::poller::{Doorbell, PolledSource, Poller};
 use ashlar_env::task::spawn_thread;
-use ashlar_node_core::{Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOutbox};
+use ashlar_node_core::{
+    Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOutbox, SnapshotEffect,
+};
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
 use ashlar_types::message::load::IoLimit;
@@ -385,12 +387,23 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 }
                 NodeEffect::Read { store, ticket, chunk, range, status_only } => {
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
-                        queue.reads.push(ReadRequest {
-                            ticket: ticket.0,
-                            chunk,
-                            range,
-                            status_only,
-                        });
+                        let ticket = ticket.0;
+                        queue.reads.push(ReadRequest { ticket, chunk, range, status_only });
+                    }
+                }
+                NodeEffect::Snapshot(SnapshotEffect::Send { to, message }) => {
+                    self.table.send_cut(to, &message, &mut self.inputs);
+                }
+                NodeEffect::Snapshot(SnapshotEffect::Read(store, read)) => {
+                    if let Some(queue) = Self::queue(&mut self.stores, store) {
+                        queue.read_ordered(read, &mut self.inputs);
+                    }
+                }
+                NodeEffect::Snapshot(SnapshotEffect::Scratch(store, job)) => {
+                    if let Some(StoreQueue { scratch: Some(scratch), .. }) =
+                        Self::queue(&mut self.stores, store)
+                    {
+                        scratch.submit(job);
                     }
                 }
                 NodeEffect::Control(up) => self.control.enqueue(up),
@@ -449,7 +462,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
         if let Some(seq) = events.durable.map(|seq| queue.full.durable(seq)) {
             self.inputs.push(NodeInput::Durable { store: queue.id, seq });
         }
+        queue.ordered.note_done(&events.reads);
         take_reads(events.reads, &mut self.inputs);
+        self.inputs.extend(events.scratch.into_iter().map(NodeInput::Snapshot));
         if events.space {
             queue.retry_full(&mut self.inputs);
         }

@@ -25,6 +25,7 @@ use crate::checksum;
 use ashlar_types::blocks::{BLOCK_SIZE, BlockChecksums, BlockData, BlockDataError};
 use ashlar_types::codec::{CodecError, Reader, Wire};
 use ashlar_types::limit::IO_BYTES_MAX;
+use ashlar_types::message::cut::{CutBody, CutMessage};
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply};
 use ashlar_types::message::load::LoadReport;
 use bytes::{Buf, Bytes, BytesMut};
@@ -48,6 +49,15 @@ pub enum Frame {
     HelloReply(HelloReply),
     /// All later frames.
     Message(DataMessage),
+}
+
+/// A [`Frame`], whose variants are fixed by a release, or one of the later kinds.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AnyFrame {
+    Frame(Frame),
+    Load(LoadReport),
+    Cut(Box<CutMessage>),
 }
 
 /// Why received bytes are not a valid frame. The connection is closed.
@@ -195,6 +205,13 @@ pub fn push_message(message: &DataMessage, out: &mut FrameQueue) {
 #[doc(hidden)]
 pub fn push_load_report(report: &LoadReport, out: &mut FrameQueue) {
     out.push(message::LOAD_REPORT, None, |body| report.put(body));
+}
+
+/// Appends a message of a snapshot's cut to the send queue.
+#[doc(hidden)]
+pub fn push_cut_message(message: &CutMessage, out: &mut FrameQueue) {
+    let data = if let CutBody::Content { data } = &message.body { Some(&data.data) } else { None };
+    out.push(message::CUT, data, |body| message.put(body));
 }
 
 fn header(kind: u8, body: &[u8], data_len: usize) -> [u8; HEADER_BYTES] {

@@ -144,6 +144,15 @@ impl Checker {
         self.blocks.range(blocks).map(|(block, history)| (*block, history.settled))
     }
 
+    /// The blocks that a client has written, with the least and the highest versions that they may have now.
+    pub(crate) fn bounds_of(
+        &self,
+        client: usize,
+    ) -> impl Iterator<Item = (u64, (CellVersions, u64))> {
+        let own = self.blocks.iter().filter(move |(block, _)| block.client == client);
+        own.map(|(block, history)| (block.number, (history.settled, history.submitted)))
+    }
+
     /// The least versions that a read beginning now may return.
     pub(crate) fn read_floor(&self, block: BlockKey) -> CellVersions {
         self.blocks.get(&block).map_or([0; CELLS], |history| history.settled)

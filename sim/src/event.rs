@@ -3,6 +3,7 @@
 use crate::control::ControlPlaneEvent;
 use crate::faults::SimFault;
 use crate::net::{SimHost, SimWire};
+use crate::snapshot::SnapshotEvent;
 use ashlar_node_core::{ConnectionId, JournalSeq, ReadTicket};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::message::load::LoadReport;
@@ -124,6 +125,7 @@ pub(crate) enum SimEvent {
         wire: SimWire,
         connection: u64,
     },
+    Snapshot(SnapshotEvent),
     Control(ControlPlaneEvent),
     Fault(SimFault),
     Resume {
@@ -142,6 +144,7 @@ impl SimEvent {
             | Self::ReadLate { node, .. }
             | Self::ClientGone { node, .. }
             | Self::Observed { node, .. }
+            | Self::Snapshot(SnapshotEvent::Input { node, .. })
             | Self::FormerHeard { node, .. } => Some(SimHost::Node(*node)),
             Self::Dial { from, .. } => Some(SimHost::Node(*from)),
             Self::LinkLost { wire, .. } => Some(wire.from),
@@ -155,6 +158,7 @@ impl SimEvent {
             Self::Control(event) => event.host(),
             Self::Start { .. }
             | Self::Observe
+            | Self::Snapshot(_)
             | Self::ObserverTold { .. }
             | Self::FormerWrites
             | Self::AttachAgain

@@ -25,6 +25,7 @@ mod run;
 mod scenario;
 mod setup;
 mod shrink;
+mod snapshot;
 mod state;
 mod tally;
 mod trace;

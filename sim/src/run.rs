@@ -67,6 +67,8 @@ pub enum InjectedBug {
     OneBulkhead,
     /// Calls that a zone with faults does not answer have an effect on the calling zone.
     SharedState,
+    /// A snapshot worker takes every hold for intact.
+    TrustHolds,
 }
 
 /// The kind of zone and load.
@@ -271,6 +273,7 @@ impl SimOptions {
                 FaultKind::CloneClient,
                 FaultKind::Restore,
                 FaultKind::LimitVolume,
+                FaultKind::Snapshots,
             ];
             kinds = others.into_iter().fold(kinds, Kinds::without);
         }
@@ -518,6 +521,7 @@ impl World {
                 self.expect_lines_of(self.swarm.kinds);
                 self.schedule_in(Duration::from_millis(300), SimEvent::Fault(SimFault::Draw));
                 self.schedule_volume_limits(options.seed, options.storm);
+                self.schedule_snapshots(options.storm);
                 if self.swarm.kinds.contains(FaultKind::CloneClient) {
                     let (at, length) = (self.draw_fault_time(options.storm / 2), options.storm);
                     self.schedule_in(at, SimEvent::Fault(SimFault::CloneClient { length }));

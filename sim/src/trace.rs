@@ -171,6 +171,7 @@ impl fmt::Display for TraceLine<'_> {
             SimEvent::GivenUp { wire, connection } => {
                 write!(f, "{wire} #{connection}: times out if nothing got through")
             }
+            SimEvent::Snapshot(event) => write!(f, "snapshot: {event:?}"),
             SimEvent::Control(event) => control(event, f),
             SimEvent::Fault(fault) => write!(f, "!! {fault:?}"),
             SimEvent::Resume { host, .. } => write!(f, "!! {host} resumes"),

@@ -38,6 +38,7 @@ use crate::operator::volume_limits::LimitedRate;
 use crate::queue::EventQueue;
 use crate::run::{InjectedBug, SimOptions};
 use crate::scenario::{ProtocolTrigger, Script};
+use crate::snapshot::SimWorker;
 use crate::tally::Tally;
 use crate::trace::Trace;
 use ashlar_env::rng::{Rng, SeededRng};
@@ -59,7 +60,7 @@ pub(crate) const NODE_TICK: Duration = Duration::from_millis(50);
 const LATE_READ_MAX: Duration = Duration::from_secs(6);
 
 /// Keeps which blocks have data, without the data.
-fn block_status_of(content: &BlockData) -> BlockData {
+pub(crate) fn block_status_of(content: &BlockData) -> BlockData {
     let mark = |(_, there): (u32, Option<_>)| there.map(|_| 0);
     let sums = BlockChecksums::Mixed(content.iter().map(mark).collect());
     BlockData { range: content.range, sums, data: Bytes::new() }
@@ -89,6 +90,7 @@ pub(crate) struct World {
     /// Clients, each with its own volume. Scenarios and operators use the volume of the first one.
     pub(crate) clients: SimClients,
     pub(crate) observer: Observer,
+    pub(crate) worker: SimWorker,
     /// The former client of the first volume, if that is attached elsewhere.
     pub(crate) former: FormerClient,
     pub(crate) salvages: Salvages,
@@ -169,6 +171,7 @@ impl World {
             control,
             clients: SimClients::default(),
             observer: Observer::default(),
+            worker: SimWorker::new(options.seed),
             former: FormerClient::default(),
             salvages: Salvages::default(),
             drains: Drains::default(),
@@ -321,6 +324,7 @@ impl World {
             SimEvent::PassingAgain { name } => self.retry_churn_call(name),
             SimEvent::RenewAgain => self.renew_again(),
             SimEvent::GivenUp { wire, connection } => self.given_up(wire, connection),
+            SimEvent::Snapshot(event) => self.snapshot_event(event),
             SimEvent::Control(event) => self.control_event(event),
             SimEvent::Fault(fault) => self.inject(fault),
             SimEvent::Resume { host, number } => self.resume(host, number),
@@ -494,6 +498,7 @@ impl World {
                     };
                     self.schedule(at, read);
                 }
+                node::NodeEffect::Snapshot(effect) => self.snapshot_effect(id, effect),
                 node::NodeEffect::Control(message) => self.send_to_control_plane(id, message),
                 node::NodeEffect::RelayedOrder(message) => self.control.note_told(id, &message),
                 // Tokens are checked by the shells.

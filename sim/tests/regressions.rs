@@ -167,6 +167,7 @@ fn no_seed_that_failed_once_fails_again() {
             .fold(Kinds::ALL, Kinds::without)
             .without(FaultKind::CloneClient)
             .without(FaultKind::LimitVolume)
+            .without(FaultKind::Snapshots)
             .without(FaultKind::Restore);
         passes(SimOptions { kinds, ..SimOptions::of_many(*seed) }, found);
     }

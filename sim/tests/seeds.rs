@@ -53,6 +53,30 @@ fn a_node_that_is_restored_from_a_snapshot_breaks_no_rule() {
     assert!(failures.is_empty() && restored > 0, "{}", failures.join("\n"));
 }
 
+#[test]
+fn snapshots_are_taken_in_the_swarm_and_break_no_rule() {
+    let all = (99_950..).map(|seed| SimOptions {
+        stores: 1 + u32::from(seed % 4 == 3),
+        ..SimOptions::of_many(seed)
+    });
+    let all = all.filter(|options| options.enabled_kinds().contains(FaultKind::Snapshots));
+    let mut tally = ashlar_sim::Tally::default();
+    for (options, _) in all.zip(0..seeds(3, 300)) {
+        let outcome = run(options);
+        assert_eq!(outcome.violations, [], "{} --log", options.replay_command());
+        tally.add(&outcome.tally);
+    }
+    for what in [
+        "chunks proven",
+        "chunks read by their marks",
+        "saved blocks read",
+        "view reads through a relay",
+    ] {
+        println!("{what}: {}", tally.of(what));
+        assert!(tally.of(what) > 0, "no {what}");
+    }
+}
+
 /// With ceilings, data queues and all small messages overtake it.
 #[test]
 fn no_seed_breaks_a_rule_where_networks_have_ceilings() {
@@ -267,6 +291,16 @@ fn a_store_that_takes_chunks_of_two_volumes_for_one_is_caught() {
 fn two_primaries_that_both_could_acknowledge_are_caught() {
     let kinds = Kinds::NONE.with(FaultKind::PauseNode).with(FaultKind::Isolate);
     must_break("two able to acknowledge", InjectedBug::IgnoreEpochs, kinds, 0);
+}
+
+#[test]
+fn a_snapshot_from_holds_that_have_timed_out_is_caught() {
+    must_break(
+        "inconsistent cut",
+        InjectedBug::TrustHolds,
+        Kinds::NONE.with(FaultKind::Snapshots),
+        0,
+    );
 }
 
 #[test]

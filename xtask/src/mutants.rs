@@ -22,6 +22,7 @@ pub(crate) mod generated;
 mod protocol;
 mod recovery;
 mod region;
+mod snapshots;
 mod storage;
 mod switched;
 
@@ -40,7 +41,13 @@ struct Mutant {
 }
 
 fn rows() -> Vec<&'static Mutant> {
-    let tables = [protocol::MUTANTS, recovery::MUTANTS, control::MUTANTS, storage::MUTANTS];
+    let tables = [
+        protocol::MUTANTS,
+        recovery::MUTANTS,
+        control::MUTANTS,
+        storage::MUTANTS,
+        snapshots::MUTANTS,
+    ];
     tables.into_iter().flatten().collect()
 }
 

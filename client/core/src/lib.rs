@@ -12,6 +12,7 @@ extern crate alloc;
 
 mod check;
 mod content;
+pub mod cut;
 pub mod fuse_wire;
 mod held;
 mod input;

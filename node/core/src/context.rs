@@ -14,6 +14,7 @@ use crate::record::{JournalSeq, Record};
 use crate::resume_points::ResumePoint;
 use crate::search_limiter::SearchLimiter;
 use crate::shared_chunks::SharedChunks;
+use crate::snapshots::Snapshots;
 use crate::stores::Stores;
 use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
@@ -94,6 +95,12 @@ impl Tickets {
         self.last.0 - self.scrubbed
     }
 
+    /// A new ticket. Views keep track of theirs themselves.
+    pub(crate) const fn issue(&mut self) -> ReadTicket {
+        self.last.0 += 1;
+        self.last
+    }
+
     /// Removes and returns the pending read for a ticket.
     pub(crate) fn take_pending_read(&mut self, ticket: ReadTicket) -> Option<PendingRead> {
         self.open.remove(&ticket)
@@ -132,6 +139,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) searches: &'a mut SearchLimiter,
     pub(crate) quiet_changes: &'a mut Pace,
     pub(crate) tick_schedule: &'a mut TickSchedule,
+    pub(crate) snapshots: &'a mut Snapshots,
     /// Changes whenever the control-plane leader or the route to it changes.
     pub(crate) control_changes: u64,
     pub(crate) out: &'a mut NodeOutbox,
@@ -170,6 +178,7 @@ impl NodeContext<'_> {
             networks: self.networks,
             searches: self.searches,
             quiet_changes: self.quiet_changes,
+            snapshots: self.snapshots,
             control_changes: self.control_changes,
             out: self.out,
         }
@@ -214,6 +223,8 @@ pub(crate) struct Context<'a> {
     pub(crate) searches: &'a mut SearchLimiter,
     /// Rate limit for proposals that block no client.
     pub(crate) quiet_changes: &'a mut Pace,
+    /// Holds, views and change marks.
+    pub(crate) snapshots: &'a mut Snapshots,
     /// Changes whenever the control-plane leader or the route to it changes.
     pub(crate) control_changes: u64,
     pub(crate) out: &'a mut NodeOutbox,
@@ -224,6 +235,9 @@ impl Context<'_> {
     pub(crate) fn persist(&mut self, durable: &mut ReplicaDurable, record: Record) -> JournalSeq {
         durable.apply(&record);
         assert!(durable.replica.store == self.store, "a record for the journal of another store");
+        if let Some(data) = record.content() {
+            self.snapshots.before_write(record.chunk(), data.range, self.tickets, self.out);
+        }
         let (store, seq) = (self.store, self.gate.number(record.may_wait()));
         self.out.push(NodeEffect::Persist { store, seq, record });
         seq
@@ -313,6 +327,7 @@ impl Context<'_> {
         let is_let = is_due && self.networks.try_admit_copy(now, to, (bytes, place.is_awaited()));
         if is_let && bytes > 0 {
             self.copy_pace.note_sent(now, copy, self.timing);
+            self.snapshots.reads.note_rebuild(now);
         }
         is_let
     }
@@ -361,11 +376,10 @@ impl Context<'_> {
 
     /// Asks the store for blocks.
     pub(crate) fn read(&mut self, chunk: ChunkId, range: BlockRange, purpose: ReadPurpose) {
-        self.tickets.last.0 += 1;
+        let ticket = self.tickets.issue();
         if matches!(purpose, ReadPurpose::Scrub(_) | ReadPurpose::Compare(..)) {
             self.tickets.scrubbed += 1;
         }
-        let ticket = self.tickets.last;
         let store = self.store;
         self.tickets.open.insert(ticket, (store, chunk, range, purpose));
         let status_only = matches!(

@@ -4,6 +4,7 @@ use crate::beats::BeatEvent;
 use crate::outbox::{ConnectionId, Endpoint, ReadTicket};
 use crate::peers::PeerProcess;
 use crate::record::JournalSeq;
+use crate::snapshots::SnapshotInput;
 use alloc::vec::Vec;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::Order;
@@ -30,6 +31,8 @@ pub enum NodeInput {
         /// The report.
         report: LoadReport,
     },
+    /// An input that concerns snapshots. What follows from it may wait for [`Self::BatchEnd`].
+    Snapshot(SnapshotInput),
     /// The limits of some volumes. Those without a replica here are ignored.
     VolumeLimits(Vec<(VolumeId, IoLimit)>),
     /// All received frames are handled: queries that serve several of them are sent now.

@@ -23,6 +23,7 @@ use crate::relay::{Uplink, send_replica_reports};
 use crate::replica::{Replica, ReplicaRole, Replicas};
 use crate::search_limiter::SearchLimiter;
 use crate::shared_chunks::{SharedChunks, peers_of};
+use crate::snapshots::Snapshots;
 use crate::stores::Stores;
 use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
@@ -48,6 +49,7 @@ const ALWAYS_CHECKED_MAX: usize = 32;
 
 mod clients;
 mod copies;
+mod cuts;
 mod first_writes;
 mod inspect;
 mod queues;
@@ -105,6 +107,7 @@ pub struct DataCore {
     /// first time.
     control_term: ControlTerm,
     uplink: Uplink,
+    snapshots: Snapshots,
 }
 
 impl DataCore {
@@ -148,6 +151,7 @@ impl DataCore {
             tick_schedule: TickSchedule::default(),
             control_term: ControlTerm::default(),
             uplink: Uplink::default(),
+            snapshots: Snapshots::default(),
         };
         let recovered: Vec<(StoreId, DurableState)> = recovered.into_iter().collect();
         let mut found = FoundReplicas::default();
@@ -198,6 +202,7 @@ impl DataCore {
             searches: &mut self.searches,
             quiet_changes: &mut self.quiet_changes,
             tick_schedule: &mut self.tick_schedule,
+            snapshots: &mut self.snapshots,
             control_changes: self.control_term.0.wrapping_add(self.uplink.changes()),
             out,
         };
@@ -297,6 +302,7 @@ impl DataCore {
                 self.on_peer(now, node, message, out);
             }
             NodeInput::Load { node, report } => self.queues.on_report(now, node, report),
+            NodeInput::Snapshot(input) => self.on_snapshot(now, input, out),
             NodeInput::VolumeLimits(limits) => self.on_volume_limits(limits),
             NodeInput::BatchEnd => self.on_batch_end(now, out),
             NodeInput::LinkUp { node, network, process } => {
@@ -459,6 +465,7 @@ impl DataCore {
         let was_short = part.is_short_of_space();
         part.space = space;
         if part.is_short_of_space() != was_short {
+            self.snapshots.give_up_scratch(store, out);
             self.update_beat_core(now, out);
         }
     }
@@ -501,7 +508,10 @@ impl DataCore {
             | DataMessage::OpenLearner { config, .. } => {
                 self.create_if_named(now, config, ConfigSource::Peer, out);
             }
-            DataMessage::Copy { data, .. } => self.copied_bytes += data.data.len() as u64,
+            DataMessage::Copy { data, .. } => {
+                self.copied_bytes += data.data.len() as u64;
+                self.snapshots.reads.note_rebuild(now);
+            }
             DataMessage::Mirror { chunk, data, .. } => {
                 self.copy_pace.note_request(data.data.len());
                 self.note_mirror(now, from, chunk.volume, out);
@@ -606,6 +616,7 @@ impl DataCore {
                 }
             }
             ControlDown::Peers(peers) => {
+                self.peers.listed = peers.iter().map(|peer| peer.node).collect();
                 let storeless = peers.iter().filter(|peer| peer.store == StoreId(0));
                 self.peers.storeless = storeless.map(|peer| peer.node).collect();
                 for peer in peers.iter().filter(|peer| peer.node != self.me.node) {
@@ -680,6 +691,7 @@ impl DataCore {
     }
 
     fn on_batch_end(&mut self, now: Time, out: &mut NodeOutbox) {
+        self.end_late_holds(now, out);
         let mut touched = core::mem::take(&mut self.touched);
         touched.sort_unstable();
         touched.dedup();
@@ -695,6 +707,7 @@ impl DataCore {
         self.begin_next_openings(now, out);
         self.begin_next_fills(now, out);
         self.continue_copies(now, out);
+        self.continue_view_reads(now, out);
         self.begin_next_first_writes(now, out);
         self.report_changes(out);
     }

@@ -2,6 +2,7 @@
 
 use crate::beats::BeatOrder;
 use crate::record::{JournalSeq, Record};
+use crate::snapshots::SnapshotEffect;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlDown, ControlUp};
 use ashlar_types::message::data::{DataMessage, Network};
@@ -67,6 +68,8 @@ pub enum NodeEffect {
         /// Report only which blocks have data, without the data.
         status_only: bool,
     },
+    /// An action for snapshots.
+    Snapshot(SnapshotEffect),
     /// Send a message to the control plane; drop it if that is unreachable.
     Control(ControlUp),
     /// Addresses or keys from the control plane that a peer has relayed. The shell uses them; otherwise it gets them

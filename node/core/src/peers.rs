@@ -178,6 +178,8 @@ pub struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// Silence before this time does not count: this node itself was not running then.
     listening_since: Time,
+    /// The nodes of the zone, as the control plane last listed them to this process.
+    pub(crate) listed: Vec<NodeId>,
     /// Some peer is short of space.
     any_short: bool,
     /// Counts route changes to any peer: a new connection, or a failover to the other network.

@@ -7,8 +7,10 @@ use ashlar_env::disk::RecycledBuf;
 use ashlar_env::poller::PolledSource;
 use ashlar_env::tcp;
 use ashlar_proto::frame::{
-    Frame, FrameError, FrameInput, FrameQueue, push_load_report, push_message,
+    AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_load_report,
+    push_message,
 };
+use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::load::LoadReport;
 use bytes::BytesMut;
@@ -23,6 +25,8 @@ use thiserror::Error;
 const READ_BYTES: usize = 128 << 10;
 /// A connection is read no further in a turn once it has delivered this much, so that the others get their turn.
 const TURN_BYTES: usize = 256 << 10;
+
+pub(super) const SECOND_HELLO: &str = "unexpected second hello";
 
 /// Why a connection ends.
 #[derive(Debug, Error)]
@@ -87,24 +91,35 @@ impl Inbound {
         Self(FrameInput::new(arrived, READ_BYTES, RecycledBuf::new))
     }
 
-    /// Passes on the messages that have arrived, until `take` breaks or the connection has had its turn. After a break,
-    /// messages may be left that the socket does not announce. Without `reports`, a load report is an error.
-    ///
-    /// # Errors
-    /// If the connection must be closed. The messages before the error were passed on.
+    /// Like [`Self::receive_any`], where only data messages are allowed.
     pub(crate) fn receive(
         &mut self,
         socket: &DataSocket,
-        mut reports: Option<&mut Vec<LoadReport>>,
         mut take: impl FnMut(DataMessage) -> Result<ControlFlow<()>, CloseReason>,
+    ) -> Result<(), CloseReason> {
+        self.receive_any(socket, |frame| match frame {
+            AnyFrame::Frame(Frame::Message(message)) => take(message),
+            AnyFrame::Frame(_) => Err(CloseReason::Violation(SECOND_HELLO)),
+            AnyFrame::Load(_) | AnyFrame::Cut(_) => {
+                Err(CloseReason::Violation("a client sent a message reserved for others"))
+            }
+        })
+    }
+
+    /// Passes on the frames that have arrived, until `take` breaks or the connection has had its turn. After a break,
+    /// frames may be left that the socket does not announce.
+    ///
+    /// # Errors
+    /// If the connection must be closed. The frames before the error were passed on.
+    pub(crate) fn receive_any(
+        &mut self,
+        socket: &DataSocket,
+        mut take: impl FnMut(AnyFrame) -> Result<ControlFlow<()>, CloseReason>,
     ) -> Result<(), CloseReason> {
         let mut bytes_left = TURN_BYTES;
         loop {
-            while let Some(frame) = self.next_frame(reports.as_deref_mut())? {
-                let Frame::Message(message) = frame else {
-                    return Err(CloseReason::Violation("unexpected second hello"));
-                };
-                if take(message)?.is_break() {
+            while let Some(frame) = self.0.next_any_frame()? {
+                if take(frame)?.is_break() {
                     return Ok(());
                 }
             }
@@ -119,18 +134,6 @@ impl Inbound {
                 Err(error) => return Err(error.into()),
             };
         }
-    }
-
-    fn next_frame(
-        &mut self,
-        reports: Option<&mut Vec<LoadReport>>,
-    ) -> Result<Option<Frame>, FrameError> {
-        if let Some(reports) = reports {
-            while let Some(report) = self.0.next_load_report()? {
-                reports.push(report);
-            }
-        }
-        self.0.next_frame()
     }
 
     /// Reads once. Returns the bytes read, and whether the read was short, so that the socket is drained.
@@ -174,10 +177,19 @@ impl Outbound {
     /// # Errors
     /// If too much is waiting already; the connection must be closed.
     pub(crate) fn push(&mut self, message: &DataMessage) -> Result<bool, CloseReason> {
+        self.push_with(|queue| push_message(message, queue))
+    }
+
+    /// Like [`Self::push`].
+    pub(crate) fn push_cut(&mut self, message: &CutMessage) -> Result<bool, CloseReason> {
+        self.push_with(|queue| push_cut_message(message, queue))
+    }
+
+    fn push_with(&mut self, push: impl FnOnce(&mut FrameQueue)) -> Result<bool, CloseReason> {
         if self.queue.waiting_bytes() > self.bytes_max {
             return Err(CloseReason::TooSlow(self.queue.waiting_bytes()));
         }
-        push_message(message, &mut self.queue);
+        push(&mut self.queue);
         Ok(self.touch())
     }
 

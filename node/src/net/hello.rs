@@ -10,6 +10,7 @@ use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::limit::STORES_PER_NODE_MAX;
+use ashlar_types::message::cut::CUT_PROTOCOL_VERSION;
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, Hello, HelloRefusal, HelloReply, HelloRole, INSPECT_PROTOCOL_VERSION,
     INSTALLATION_PROTOCOL_VERSION, Lane, Network,
@@ -110,7 +111,7 @@ pub(crate) async fn receive(
     }
     let checked = check_version(&hello, net.zone.level());
     let admitted = match checked.and_then(|()| check(&hello, me, network, full)) {
-        Ok(()) => identify(hello.role, net).await,
+        Ok(()) => identify(hello, net).await,
         Err(refusal) => Err(refusal),
     };
     match admitted {
@@ -149,10 +150,14 @@ fn is_valid(process: &PeerProcess) -> bool {
 }
 
 /// Identifies the other side; a client proves its right by its token.
-async fn identify(role: HelloRole, net: &NetContext) -> Result<Remote, HelloRefusal> {
-    match role {
+async fn identify(hello: Hello, net: &NetContext) -> Result<Remote, HelloRefusal> {
+    let now = SystemClock.wall_millis() / 1_000;
+    match hello.role {
+        HelloRole::Client { token, .. } if hello.version == CUT_PROTOCOL_VERSION => {
+            net.attach_tokens.admit_worker(&token, now).map_err(HelloRefusal::Token)?;
+            Ok(Remote::Worker)
+        }
         HelloRole::Client { volume, generation, session, token } => {
-            let now = SystemClock.wall_millis() / 1_000;
             let admitted =
                 net.attach_tokens.admit_session((volume, generation), session, &token, now).await;
             let (rights, end) = admitted.map_err(HelloRefusal::Token)?;
@@ -173,6 +178,11 @@ pub(super) const fn peer_versions(level: FeatureLevel) -> (u16, u16) {
 /// Clients of every release are accepted at every level.
 fn check_version(hello: &Hello, level: FeatureLevel) -> Result<(), HelloRefusal> {
     let (oldest, newest) = match hello.role {
+        HelloRole::Client { .. }
+            if hello.version == CUT_PROTOCOL_VERSION && level.allows(Feature::Snapshots) =>
+        {
+            return Ok(());
+        }
         HelloRole::Client { .. } => (DATA_PROTOCOL_VERSION, INSPECT_PROTOCOL_VERSION),
         HelloRole::Node { .. } => peer_versions(level),
     };
@@ -335,8 +345,11 @@ mod tests {
         assert_eq!(check(&good, me, replication, true), Err(HelloRefusal::Network));
         let foreign = Hello { zone: "b".parse().unwrap(), ..good };
         assert_eq!(check(&foreign, me, replication, true), Err(HelloRefusal::Zone));
-        let newer = Hello { version: 9, ..foreign };
-        let version = HelloRefusal::Version { ours: DATA_PROTOCOL_VERSION, theirs: 9 };
+        let worker = Hello { version: CUT_PROTOCOL_VERSION, ..foreign };
+        assert_eq!(check_version(&worker, FeatureLevel::HIGHEST), Ok(()));
+        assert!(check_version(&worker, FeatureLevel(2)).is_err());
+        let newer = Hello { version: 10, ..worker };
+        let version = HelloRefusal::Version { ours: DATA_PROTOCOL_VERSION, theirs: 10 };
         assert_eq!(check_version(&newer, FeatureLevel::HIGHEST), Err(version));
     }
 

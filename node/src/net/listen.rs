@@ -81,7 +81,9 @@ async fn handle_connection(
             return;
         }
     };
-    if matches!(remote, Remote::Client(..)) && !net.startup_gate.admits_clients().await {
+    if matches!(remote, Remote::Client(..) | Remote::Worker)
+        && !net.startup_gate.admits_clients().await
+    {
         return;
     }
     let lane = remote.lane();

@@ -15,6 +15,7 @@ pub(crate) mod hello;
 pub(crate) mod listen;
 mod padding;
 pub(crate) mod table;
+mod worker;
 
 use crate::attach_tokens::AttachTokens;
 use crate::identity::ZoneIdentity;
@@ -96,13 +97,20 @@ pub(crate) struct ClientAttachment {
 #[derive(Debug)]
 pub(crate) enum Remote {
     Client(ClientAttachment, SessionEnd),
-    Node { node: NodeId, network: Network, lane: Lane, process: PeerProcess },
+    /// A snapshot worker.
+    Worker,
+    Node {
+        node: NodeId,
+        network: Network,
+        lane: Lane,
+        process: PeerProcess,
+    },
 }
 
 impl Remote {
     const fn lane(&self) -> Lane {
         match self {
-            Self::Client(..) => Lane::Data,
+            Self::Client(..) | Self::Worker => Lane::Data,
             Self::Node { lane, .. } => *lane,
         }
     }

@@ -8,14 +8,17 @@
 
 use super::budget::{BudgetCharge, ClientBudget};
 use super::client::ConnectedClient;
-use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
+use super::connection::{CloseReason, DataSocket, Inbound, Outbound, SECOND_HELLO};
 use super::dial::Diallers;
 use super::padding::padding;
+use super::worker::ConnectedWorker;
 use super::{AcceptedConnection, AcceptedOrigin, ConnectionNumber, NetEvent, Remote, name};
 use ashlar_env::poller::{ReadySource, Registry};
 use ashlar_env::tcp::{self, SentPackets};
-use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess};
+use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess, SnapshotInput};
+use ashlar_proto::frame::{AnyFrame, Frame};
 use ashlar_types::message::cluster::PeerAddress;
+use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::message::load::LoadReport;
 use ashlar_types::{NodeId, Time};
@@ -45,6 +48,7 @@ pub(crate) struct ConnectionTable {
     registry: Registry,
     last: ConnectionNumber,
     clients: BTreeMap<ConnectionNumber, ConnectedClient>,
+    workers: BTreeMap<ConnectionNumber, ConnectedWorker>,
     budget: ClientBudget,
     paused_checked: Time,
     /// Accepted from peers: this node only reads from them.
@@ -84,6 +88,7 @@ impl ConnectionTable {
             registry,
             last: ConnectionNumber(0),
             clients: BTreeMap::new(),
+            workers: BTreeMap::new(),
             budget: ClientBudget::default(),
             paused_checked: Time::ZERO,
             accepted: BTreeMap::new(),
@@ -155,6 +160,9 @@ impl ConnectionTable {
                     ConnectedClient::new((socket, inbound, origin), attachment, end),
                 );
             }
+            Remote::Worker => {
+                self.workers.insert(connection, ConnectedWorker::new(socket, inbound, origin));
+            }
             Remote::Node { node, process, .. } => {
                 let peer = InboundPeer { socket, inbound, origin, node, process, reads: 0 };
                 self.on_peer_open(connection, peer);
@@ -223,14 +231,19 @@ impl ConnectionTable {
                 SockRef::from(peer.socket.0.get()).set_tcp_quickack(false).ok();
             }
             peer.reads = peer.reads.wrapping_add(1);
-            let take = |message| {
-                inputs.push(NodeInput::Frame { from, message });
+            let node = peer.node;
+            let take = |frame| {
+                inputs.push(match frame {
+                    AnyFrame::Frame(Frame::Message(message)) => NodeInput::Frame { from, message },
+                    AnyFrame::Frame(_) => return Err(CloseReason::Violation(SECOND_HELLO)),
+                    AnyFrame::Load(report) => NodeInput::Load { node, report },
+                    AnyFrame::Cut(message) => {
+                        NodeInput::Snapshot(SnapshotInput::Message { from, message })
+                    }
+                });
                 Ok(ControlFlow::Continue(()))
             };
-            let (node, mut reports) = (peer.node, Vec::new());
-            let outcome = peer.inbound.receive(&peer.socket, Some(&mut reports), take);
-            inputs.extend(reports.into_iter().map(|report| NodeInput::Load { node, report }));
-            if let Err(end) = outcome {
+            if let Err(end) = peer.inbound.receive_any(&peer.socket, take) {
                 peer.origin.log_end(&end);
                 self.accepted.remove(&connection);
             }
@@ -248,6 +261,14 @@ impl ConnectionTable {
                 Ok(false)
             };
             self.note(from, outcome.map(|has_refused| has_refused || is_touched), inputs);
+        } else if let Some(worker) = self.workers.get_mut(&connection) {
+            let from = Endpoint::Client(ConnectionId(connection.0));
+            let is_touched = ready.is_writable && worker.outbound.on_writable();
+            let take = |message| {
+                inputs.push(NodeInput::Snapshot(SnapshotInput::Message { from, message }))
+            };
+            let outcome = worker.receive(take);
+            self.note(from, outcome.map(|()| is_touched), inputs);
         } else if let Some((&(node, network), link)) =
             self.links.iter_mut().find(|(_, link)| link.connection == connection)
         {
@@ -275,6 +296,24 @@ impl ConnectionTable {
             }
         };
         self.note(to, outcome, inputs);
+    }
+
+    /// Queues a message for a snapshot worker or a relay; drops it if the connection is gone.
+    pub(crate) fn send_cut(
+        &mut self,
+        to: Endpoint,
+        message: &CutMessage,
+        inputs: &mut Vec<NodeInput>,
+    ) {
+        let outcome = match to {
+            Endpoint::Client(ConnectionId(number)) => {
+                self.workers.get_mut(&ConnectionNumber(number)).map(|worker| worker.answer(message))
+            }
+            Endpoint::Peer(node, network) => {
+                self.links.get_mut(&(node, network)).map(|link| link.outbound.push_cut(message))
+            }
+        };
+        self.note(to, outcome.unwrap_or(Ok(false)), inputs);
     }
 
     /// Queues a load report; drops it if the connection is gone.
@@ -321,10 +360,14 @@ impl ConnectionTable {
             let outcome = match to {
                 Endpoint::Client(ConnectionId(number)) => {
                     let connection = ConnectionNumber(number);
-                    let Some(client) = self.clients.get_mut(&connection) else { continue };
-                    client
-                        .flush(&mut self.budget)
-                        .map(|resumes| self.unread.extend(resumes.then_some(connection)))
+                    match self.clients.get_mut(&connection) {
+                        Some(client) => client
+                            .flush(&mut self.budget)
+                            .map(|resumes| self.unread.extend(resumes.then_some(connection))),
+                        None => {
+                            self.workers.get_mut(&connection).map_or(Ok(()), ConnectedWorker::flush)
+                        }
+                    }
                 }
                 Endpoint::Peer(node, network) => {
                     let Some(link) = self.links.get_mut(&(node, network)) else { continue };
@@ -355,6 +398,9 @@ impl ConnectionTable {
                     client.origin.log_end(&end);
                     let volume = client.attachment.volume;
                     inputs.push(NodeInput::ClientGone { connection, volume });
+                } else if let Some(worker) = self.workers.remove(&ConnectionNumber(connection.0)) {
+                    // Its views stay: it may connect again.
+                    worker.origin.log_end(&end);
                 }
             }
             Endpoint::Peer(node, network) => {

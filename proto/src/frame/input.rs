@@ -3,9 +3,7 @@
 //! Small frames share a buffer, so that one read gets many. The blocks of a large frame are read into a separate
 //! buffer, which the caller provides. If that is aligned, they are written to disk from there, without a copy.
 
-use super::{Frame, FrameError, FrameHeader, message};
-use ashlar_types::codec;
-use ashlar_types::message::load::LoadReport;
+use super::{AnyFrame, Frame, FrameError, FrameHeader, message};
 use bytes::{Buf, Bytes, BytesMut};
 use std::io::{self, IoSliceMut};
 
@@ -15,9 +13,6 @@ pub const LARGE_BYTES: usize = 64 << 10;
 /// Read-ahead limit after a large frame, since the next is probably large too: enough for its header, and its body with
 /// the checksums of 256 blocks.
 const AHEAD_BYTES: usize = 2 << 10;
-
-/// Offset of the kind in a header.
-const KIND_AT: usize = 4;
 
 /// Buffers received bytes and splits them into frames. `B` is the buffer type for large frames.
 #[derive(Debug)]
@@ -48,21 +43,6 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
         Self { shared: arrived, read_bytes, allocate, large: None, was_large: false }
     }
 
-    /// Takes the next frame if it is a complete load report, which [`Self::next_frame`] would reject.
-    ///
-    /// # Errors
-    /// As [`Self::next_frame`].
-    #[doc(hidden)]
-    pub fn next_load_report(&mut self) -> Result<Option<LoadReport>, FrameError> {
-        if self.large.is_some() || self.shared.get(KIND_AT) != Some(&message::LOAD_REPORT) {
-            return Ok(None);
-        }
-        let header = FrameHeader::at(&self.shared)?
-            .filter(|header| header.data_bytes == 0 && header.head_bytes() <= self.shared.len());
-        let Some(header) = header else { return Ok(None) };
-        Ok(Some(codec::decode(&header.take_body(&mut self.shared)?)?))
-    }
-
     /// Takes the next complete frame. Call it again until it returns `None`, then [`Self::read`].
     ///
     /// # Errors
@@ -71,11 +51,26 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
     /// # Panics
     /// If `allocate` returns a buffer of another length.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
+        self.next_with(message::decode)
+    }
+
+    /// Like [`Self::next_frame`], which rejects the later kinds of frames.
+    ///
+    /// # Errors
+    /// As [`Self::next_frame`].
+    #[doc(hidden)]
+    pub fn next_any_frame(&mut self) -> Result<Option<AnyFrame>, FrameError> {
+        self.next_with(message::decode_any)
+    }
+
+    fn next_with<T>(
+        &mut self,
+        decode: impl Fn(u8, &[u8], Bytes) -> Result<T, FrameError>,
+    ) -> Result<Option<T>, FrameError> {
         if let Some(large) =
             self.large.take_if(|large| large.arrived == large.blocks.as_ref().len())
         {
-            return message::decode(large.kind, &large.body, Bytes::from_owner(large.blocks))
-                .map(Some);
+            return decode(large.kind, &large.body, Bytes::from_owner(large.blocks)).map(Some);
         }
         if self.large.is_some() {
             return Ok(None);
@@ -88,7 +83,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
         if arrived >= header.data_bytes {
             let body = header.take_body(&mut self.shared)?;
             let blocks = self.shared.split_to(header.data_bytes).freeze();
-            return message::decode(header.kind, &body, blocks).map(Some);
+            return decode(header.kind, &body, blocks).map(Some);
         }
         if self.was_large {
             let body = header.take_body(&mut self.shared)?;

@@ -1,12 +1,13 @@
 //! Kind numbers and bodies of all messages. The number of a kind is never reused.
 
-use super::{Frame, FrameError, content};
+use super::{AnyFrame, Frame, FrameError, content, verified};
 use crate::convert::NodeMessage;
 use crate::v1;
 use ashlar_types::StoreId;
 use ashlar_types::blocks::BlockData;
-use ashlar_types::codec::{CodecError, Reader, Wire};
+use ashlar_types::codec::{self, CodecError, Reader, Wire};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order};
+use ashlar_types::message::cut::{CutBody, CutMessage};
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply, HelloRole};
 use bytes::Bytes;
 use prost::Message as _;
@@ -47,6 +48,7 @@ const COMPARE: u8 = 51;
 const RELAY: u8 = 52;
 const RELAYED: u8 = 53;
 pub(super) const LOAD_REPORT: u8 = 54;
+pub(super) const CUT: u8 = 55;
 
 pub(super) fn kind_and_data(frame: &Frame) -> (u8, Option<&Bytes>) {
     match frame {
@@ -195,6 +197,24 @@ pub(super) fn put_message_body(message: &DataMessage, out: &mut Vec<u8>) {
 fn put_relay(store: StoreId, message: &ControlUp, out: &mut Vec<u8>) {
     store.put(out);
     out.extend_from_slice(&v1::NodeUp::from(message).encode_to_vec());
+}
+
+pub(super) fn decode_any(kind: u8, body: &[u8], data: Bytes) -> Result<AnyFrame, FrameError> {
+    match kind {
+        LOAD_REPORT if data.is_empty() => Ok(AnyFrame::Load(codec::decode(body)?)),
+        CUT => get_cut(body, data).map(|message| AnyFrame::Cut(Box::new(message))),
+        _released => decode(kind, body, data).map(AnyFrame::Frame),
+    }
+}
+
+fn get_cut(body: &[u8], data: Bytes) -> Result<CutMessage, FrameError> {
+    let mut message: CutMessage = codec::decode(body)?;
+    if let CutBody::Content { data: content } = &mut message.body {
+        *content = verified(BlockData { data, ..content.clone() })?;
+    } else if !data.is_empty() {
+        return Err(FrameError::Body(CodecError::Trailing));
+    }
+    Ok(message)
 }
 
 pub(super) fn decode(kind: u8, body: &[u8], data: Bytes) -> Result<Frame, FrameError> {

@@ -243,3 +243,32 @@ fn damage_to_a_large_frame_is_noticed_wherever_it_is() {
     assert_eq!(damaged(1_000), FrameError::DataChecksum { block: 9 });
     assert_eq!(damaged(whole.len() - 1), FrameError::DataChecksum { block: 48 });
 }
+
+/// Sends a message of a cut through a queue, and returns its bytes.
+fn cut_bytes(body: CutBody) -> (CutMessage, Vec<u8>) {
+    let cut = ashlar_types::message::cut::CutId(5);
+    let message = CutMessage { node: NodeId(2), connection: 3, id: RequestId(4), cut, body };
+    let (mut queue, mut bytes) = (FrameQueue::default(), Vec::new());
+    push_cut_message(&message, &mut queue);
+    queue.write(|slices| std::io::Write::write_vectored(&mut bytes, slices)).unwrap();
+    (message, bytes)
+}
+
+fn any_frame(bytes: &[u8]) -> Result<Option<AnyFrame>, FrameError> {
+    FrameInput::new(bytes.into(), 1_024, |bytes| vec![0; bytes]).next_any_frame()
+}
+
+#[test]
+fn the_bytes_of_a_cut_stay_as_they_are_and_its_blocks_are_verified() {
+    let (_, bytes) = cut_bytes(CutBody::List { chunk: chunk(), from: 6 });
+    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(text, include_str!("cut.fixture").trim());
+    assert_eq!(next_frame(&mut bytes[..].into()), Err(FrameError::Kind(55)));
+    let (message, mut bytes) = cut_bytes(CutBody::Content { data: content_of(2) });
+    assert_eq!(any_frame(&bytes), Ok(Some(AnyFrame::Cut(Box::new(message)))));
+    *bytes.last_mut().unwrap() ^= 1;
+    assert_eq!(any_frame(&bytes), Err(FrameError::DataChecksum { block: 10 }));
+    let (_, short) =
+        cut_bytes(CutBody::Content { data: BlockData { data: Bytes::new(), ..content_of(2) } });
+    assert!(matches!(any_frame(&short), Err(FrameError::Content(_))));
+}

@@ -103,6 +103,8 @@ pub enum FaultKind {
     Restore,
     /// An operator sets and changes the IOPS and bandwidth limits of the first volume.
     LimitVolume,
+    /// A worker takes snapshots of the first volume, one after another.
+    Snapshots,
 }
 
 /// The node's log line when it continues without a store.
@@ -118,7 +120,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 49] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -167,6 +169,7 @@ impl FaultKind {
         Self::CloneClient,
         Self::Restore,
         Self::LimitVolume,
+        Self::Snapshots,
     ];
 
     /// Kinds that give a zone its size and age (`age.rs`).
@@ -236,6 +239,7 @@ impl FaultKind {
             Self::CloneClient => "clone-client",
             Self::Restore => "restore",
             Self::LimitVolume => "limit-volume",
+            Self::Snapshots => "snapshots",
         }
     }
 
@@ -330,6 +334,7 @@ impl FaultKind {
             | Self::Churn
             | Self::Restore
             | Self::LimitVolume
+            | Self::Snapshots
             | Self::YearsWrong => 0,
         }
     }

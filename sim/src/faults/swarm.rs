@@ -30,6 +30,8 @@ const CLONE_ONE_IN: u64 = 3;
 const RESTORE_ONE_IN: u64 = 4;
 /// One seed in this many limits a volume.
 const LIMIT_ONE_IN: u64 = 5;
+/// One seed in this many takes snapshots.
+const SNAPSHOTS_ONE_IN: u64 = 2;
 
 /// The enabled kinds of a seed, and their frequency.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +80,9 @@ impl Swarm {
         }
         if rng.chance(1, LIMIT_ONE_IN) {
             kinds = kinds.with(FaultKind::LimitVolume);
+        }
+        if rng.chance(1, SNAPSHOTS_ONE_IN) {
+            kinds = kinds.with(FaultKind::Snapshots);
         }
         Self { kinds: kinds.and(allowed), calm_max, away_max }
     }

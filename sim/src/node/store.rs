@@ -211,6 +211,13 @@ impl SimStore {
         self.waiting.iter().any(|(_, record)| record.chunk() == chunk)
     }
 
+    /// The content with all records so far, including those that wait for space.
+    pub(crate) fn with_waiting(&self) -> Blocks {
+        let mut blocks = self.live.clone();
+        self.waiting.iter().for_each(|(_, record)| blocks.apply(record));
+        blocks
+    }
+
     /// Removes the records that can be written now: all of them, or those up to an erasure, for which space is
     /// reserved.
     pub(crate) fn take_room(&mut self, now: Time) -> Vec<(JournalSeq, Record)> {

@@ -5,6 +5,7 @@
 pub(crate) mod client;
 pub(crate) mod leader;
 pub(crate) mod node;
+pub(crate) mod worker;
 
 use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, Incarnation, NodeId, ReplicaId, StoreId,

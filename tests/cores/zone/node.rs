@@ -6,7 +6,7 @@ use super::{store_of, zone_id};
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{
     Alarm, BeatEvent, ConnectionId, Endpoint, JournalSeq, NodeCore, NodeEffect, NodeIdentity,
-    NodeInput, NodeOutbox, NodeTiming, PeerProcess, ReadTicket, Record,
+    NodeInput, NodeOutbox, NodeTiming, PeerProcess, ReadTicket, Record, SnapshotEffect,
 };
 use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, Heartbeat, NotedVolume, Order, ReplicaReport, ReplicaState,
@@ -90,6 +90,8 @@ pub(crate) struct TestNode {
     /// How often an erasure was confirmed.
     pub(crate) erasures: usize,
     pub(crate) loads: Vec<(NodeId, LoadReport)>,
+    /// Each with the number of records before it.
+    pub(crate) snapshots: Vec<(usize, SnapshotEffect)>,
     pub(crate) alarms: Vec<Alarm>,
     pub(crate) reported: Vec<ReplicaReport>,
     /// Volumes of erased replicas that were reported to the control plane.
@@ -126,6 +128,7 @@ impl TestNode {
             searched: vec![],
             erasures: 0,
             loads: vec![],
+            snapshots: vec![],
             alarms: vec![],
             reported: vec![],
             journals: BTreeMap::new(),
@@ -193,6 +196,7 @@ impl TestNode {
                     self.last_heartbeat = beat;
                 }
                 NodeEffect::Load { node, report, .. } => self.loads.push((node, report)),
+                NodeEffect::Snapshot(effect) => self.snapshots.push((self.journal.len(), effect)),
                 NodeEffect::Control(_) => {}
                 NodeEffect::VolumeLeft(_) | NodeEffect::RelayedOrder(_) => {}
                 NodeEffect::Alarm(alarm) => self.alarms.push(alarm),

@@ -2,6 +2,8 @@
 //! the stream between a node and its zone's control plane as gRPC.
 
 pub mod cluster;
+#[doc(hidden)]
+pub mod cut;
 pub mod data;
 #[doc(hidden)]
 pub mod load;

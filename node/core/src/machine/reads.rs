@@ -46,7 +46,7 @@ impl DataCore {
         out: &mut NodeOutbox,
     ) {
         let Some((store, chunk, range, purpose)) = self.tickets.take_pending_read(ticket) else {
-            return;
+            return self.on_view_blocks(ticket, content, out);
         };
         if content.is_none() {
             out.push(NodeEffect::Alarm(Alarm::Unreadable { chunk, range }));

@@ -87,6 +87,7 @@ impl DataCore {
         let may_be_lost = has_gaps && !config.is_learner(named);
         self.with_replica(now, chunk, out, |former, context| former.adopt(config, context));
         self.erase_on_other_store(chunk, named, out);
+        self.snapshots.forget(chunk, out);
         let (_, mut common) = self.split(now, out);
         let mut context = common.at(named.store);
         let durable = ReplicaDurable::new(named, config.clone());
@@ -244,6 +245,7 @@ impl DataCore {
         self.erased.note(now, chunk, upto, &self.timing);
         self.dirty.remove(&chunk);
         self.searches.times.forget(chunk);
+        self.snapshots.forget(chunk, out);
         let volume = chunk.volume;
         if !self.has_replica_of_volume(volume) {
             self.sessions.remove(&volume);

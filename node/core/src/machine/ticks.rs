@@ -35,7 +35,9 @@ impl DataCore {
             self.last_heartbeat = Time::ZERO;
         }
         self.begin_next_first_writes(now, out);
+        self.tick_cuts(now, out);
         self.continue_copies(now, out);
+        self.continue_view_reads(now, out);
         self.tick_queues(now, out);
         self.tick_replicas(now, out);
         self.begin_next_openings(now, out);

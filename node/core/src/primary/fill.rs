@@ -47,7 +47,7 @@ use ashlar_types::{BlockRange, Epoch, Lsn, StartNumber, Time};
 
 use copies::PendingCopies;
 use missed_writes::{CopiedRanges, FillPlan};
-use pieces::PieceSet;
+pub(crate) use pieces::PieceSet;
 
 /// A fill of up to this many copies is small, and needs no fill permit.
 const SMALL_COPIES_MAX: u32 = 4;

@@ -43,7 +43,7 @@ mod witnesses;
 mod write;
 
 pub use backlog::Backlog;
-pub(crate) use fill::MissedWrites;
+pub(crate) use fill::{MissedWrites, PieceSet};
 pub(crate) use resend::is_question;
 pub(crate) use slow::{NETWORK_BYTES_PER_SECOND, SHARED_LINK_TRANSIT_MAX, TRANSIT_TIME_MAX};
 

@@ -151,7 +151,8 @@ impl Primary {
             .iter()
             .filter(|follower| self.is_required(follower.replica, durable))
             .map(|follower| follower.acked)
-            .fold(self.own_durable, Lsn::min);
+            .fold(self.own_durable, Lsn::min)
+            .min(context.snapshots.confirmable(durable));
         if reach.term == self.term && reach > self.committed {
             self.commit(reach);
             self.announce_after_pause(durable, context);

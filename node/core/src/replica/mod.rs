@@ -236,6 +236,17 @@ impl Replica {
         self.answer_collect(context);
     }
 
+    /// Confirms the writes that a snapshot's hold has kept back.
+    pub(crate) fn on_hold_ended(&mut self, context: &mut Context<'_>) {
+        match &mut self.role {
+            ReplicaRole::Primary(primary) => primary.on_durable(&mut self.durable, context),
+            ReplicaRole::Secondary(_) => {
+                self.acknowledge_prefix(self.durable.config.primary.node, context);
+            }
+            ReplicaRole::Stale | ReplicaRole::Suspect => {}
+        }
+    }
+
     /// Whether ticks may have work for it. False for most replicas of a node: secondaries that owe no reply.
     pub(crate) fn may_have_tick_work(&self) -> bool {
         matches!(self.role, ReplicaRole::Primary(_)) || self.asked.is_some()

@@ -366,8 +366,9 @@ impl Replica {
         is_filled || self.durable.last > self.durable.committed
     }
 
-    fn acknowledge_prefix(&self, to: NodeId, context: &mut Context<'_>) {
-        context.acknowledge(self.durable.config.chunk, self.prefix(to));
+    pub(super) fn acknowledge_prefix(&self, to: NodeId, context: &mut Context<'_>) {
+        let lsn = context.snapshots.confirmable(&self.durable);
+        context.acknowledge(self.durable.config.chunk, Acknowledge { lsn, ..self.prefix(to) });
     }
 
     /// Confirms that this replica knows no later epoch or term, so that the sender is still the primary.

@@ -17,7 +17,7 @@ const WORDS_OF_RANGE_MAX: u32 = 16;
 
 /// A set of equally sized pieces of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::primary) struct PieceSet {
+pub(crate) struct PieceSet {
     /// Blocks per piece: a power of two.
     size: u32,
     copy_blocks: u32,
@@ -37,12 +37,12 @@ const fn runs(word: u64) -> u32 {
 
 impl PieceSet {
     /// An empty set, for copies of `copy_blocks` blocks.
-    pub(in crate::primary) fn none(copy_blocks: u32) -> Self {
+    pub(crate) fn none(copy_blocks: u32) -> Self {
         Self { size: 1, copy_blocks: copy_blocks.max(1), words: BTreeMap::new() }
     }
 
     /// Adds every piece that a range touches.
-    pub(in crate::primary) fn note(&mut self, range: BlockRange) {
+    pub(crate) fn note(&mut self, range: BlockRange) {
         let Some(last_block) = range.end().checked_sub(1).filter(|_| range.count > 0) else {
             return;
         };
@@ -56,7 +56,7 @@ impl PieceSet {
     }
 
     /// Adds all pieces of another set.
-    pub(in crate::primary) fn join(&mut self, other: &Self) {
+    pub(crate) fn join(&mut self, other: &Self) {
         let mut other = other.clone();
         self.coarsen_while(|pieces| pieces.size < other.size);
         other.coarsen_while(|pieces| pieces.size < self.size);
@@ -79,8 +79,32 @@ impl PieceSet {
         }
     }
 
-    pub(in crate::primary) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.words.is_empty()
+    }
+
+    /// The runs of blocks within a range, in order.
+    pub(crate) fn runs_in(&self, range: BlockRange) -> impl Iterator<Item = BlockRange> + '_ {
+        let words =
+            self.words.range(range.first / self.size / WORD..=range.end() / self.size / WORD);
+        let of_word = move |(at, word): (&u32, &u64)| {
+            let (at, mut left) = (*at, *word);
+            core::iter::from_fn(move || {
+                let from = Some(left.trailing_zeros()).filter(|from| *from < WORD)?;
+                let count = (left >> from).trailing_ones();
+                left &= !bits(from, count);
+                Some(BlockRange::new((at * WORD + from) * self.size, count * self.size))
+            })
+        };
+        let mut runs =
+            words.flat_map(of_word).filter_map(move |run| run.intersection(range)).peekable();
+        core::iter::from_fn(move || {
+            let mut run = runs.next()?;
+            while let Some(next) = runs.next_if(|next| next.first == run.end()) {
+                run.count += next.count;
+            }
+            Some(run)
+        })
     }
 
     /// Total number of blocks.
