@@ -1,5 +1,6 @@
 //! The snapshot repository, and the worker that fills it.
 
+mod cut;
 mod error;
 mod source;
 

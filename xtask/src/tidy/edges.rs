@@ -30,7 +30,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("ashlar-client", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client-core"]),
     ("ashlar-host", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client"]),
-    ("ashlar-snapshot", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client"]),
+    // The client's core judges cuts, so that the simulation can too.
+    (
+        "ashlar-snapshot",
+        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client-core", "ashlar-client"],
+    ),
     (
         "ashlar-sim",
         // The simulation runs whole members, with their real log on a simulated disk and their real messages.

@@ -1,0 +1,190 @@
+//! A worker's connection for one node: to that node, or to a peer that relays. Requests are sent in order, several at
+//! a time. It never reconnects (`links.rs` does).
+
+use ashlar_env::task::spawn_named;
+use ashlar_proto::connector::transport;
+use ashlar_proto::frame::{
+    AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_frame,
+};
+use ashlar_types::message::cut::{CUT_REQUESTS_MAX, CutBody, CutId, CutMessage, CutRefusal};
+use ashlar_types::message::data::{Hello, HelloRefusal, HelloReply};
+use ashlar_types::{NodeId, RequestId};
+use bytes::BytesMut;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use thiserror::Error;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// Requests that wait to be sent: more than a group has volumes.
+const QUEUED_MAX: usize = 1_024;
+/// Buffer space for each read of the socket.
+const READ_BYTES: usize = 64 << 10;
+/// How long a dropped connection stays open, so that its last requests arrive.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// Why a node has not served a request.
+#[derive(Debug, Error)]
+pub(super) enum CallError {
+    #[error("{0}")]
+    Refused(CutRefusal),
+    #[error("rejected: {0}")]
+    Rejected(HelloRefusal),
+    #[error("it does not answer")]
+    Silent,
+    #[error("the connection was closed")]
+    Closed,
+    #[error("unexpected frame")]
+    Unexpected,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    /// A recent attempt to connect has failed for this reason.
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+type QueuedCall = (CutId, CutBody, oneshot::Sender<CutBody>);
+
+#[derive(Debug)]
+pub(super) struct WorkerConnection {
+    /// The node that serves the requests.
+    pub(super) node: NodeId,
+    pub(super) is_relayed: bool,
+    calls: mpsc::Sender<QueuedCall>,
+    broken: CancellationToken,
+}
+
+impl WorkerConnection {
+    /// Connects to `dialled` at its address, for requests to `node`.
+    pub(super) async fn open(
+        (dialled, address): (NodeId, SocketAddr),
+        hello: &Hello,
+        node: NodeId,
+    ) -> Result<Self, CallError> {
+        let stream = transport().dial(address, None).await?;
+        stream.set_nodelay(true)?;
+        let input = FrameInput::new(BytesMut::new(), READ_BYTES, |bytes| vec![0; bytes]);
+        let mut socket = WorkerSocket { stream, input, output: FrameQueue::default() };
+        push_frame(&Frame::Hello(hello.clone()), &mut socket.output);
+        match socket.next_frame().await? {
+            AnyFrame::Frame(Frame::HelloReply(HelloReply::Welcome { node, .. }))
+                if node == dialled => {}
+            AnyFrame::Frame(Frame::HelloReply(HelloReply::Refused(why))) => {
+                return Err(CallError::Rejected(why));
+            }
+            _other => return Err(CallError::Unexpected),
+        }
+        let ((calls, queued), broken) = (mpsc::channel(QUEUED_MAX), CancellationToken::new());
+        let ended = broken.clone();
+        drop(spawn_named("cut-connection", async move {
+            if let Some(Err(error)) = ended.run_until_cancelled(socket.serve(node, queued)).await {
+                tracing::debug!(%node, %error, "a snapshot's connection has ended");
+            }
+        }));
+        let connection = Self { node, is_relayed: node != dialled, calls, broken };
+        if connection.is_relayed {
+            connection.call(CutId::default(), CutBody::Renew).await?;
+        }
+        Ok(connection)
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !self.calls.is_closed() && !self.broken.is_cancelled()
+    }
+
+    /// Sends a request without waiting for its answer. It may be lost.
+    pub(super) fn tell(&self, cut: CutId, body: CutBody) {
+        self.calls.try_send((cut, body, oneshot::channel().0)).ok();
+    }
+
+    pub(super) async fn call(&self, cut: CutId, body: CutBody) -> Result<CutBody, CallError> {
+        let (answer, answered) = oneshot::channel();
+        self.calls.send((cut, body, answer)).await.map_err(|_| CallError::Closed)?;
+        match answered.await.map_err(|_| CallError::Closed)? {
+            CutBody::Refused { refusal } => Err(CallError::Refused(refusal)),
+            body => Ok(body),
+        }
+    }
+
+    /// Closes the connection if the answer is late: a relay may have lost it.
+    pub(super) async fn call_within(
+        &self,
+        within: Duration,
+        cut: CutId,
+        body: CutBody,
+    ) -> Result<CutBody, CallError> {
+        timeout(within, self.call(cut, body)).await.unwrap_or_else(|_| {
+            self.broken.cancel();
+            Err(CallError::Silent)
+        })
+    }
+}
+
+struct WorkerSocket {
+    stream: TcpStream,
+    input: FrameInput<Vec<u8>>,
+    output: FrameQueue,
+}
+
+impl WorkerSocket {
+    /// Sends what is queued until a frame has arrived. May be cancelled.
+    async fn next_frame(&mut self) -> Result<AnyFrame, CallError> {
+        let stream = &self.stream;
+        loop {
+            let is_sent = self.output.write(|slices| stream.try_write_vectored(slices))?;
+            if let Some(frame) = self.input.next_any_frame()? {
+                return Ok(frame);
+            }
+            match self.input.read(
+                |buffer| stream.try_read_buf(buffer),
+                |places| stream.try_read_vectored(places),
+            ) {
+                Ok(0) => return Err(CallError::Closed),
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => tokio::select! {
+                    ready = stream.readable() => ready?,
+                    ready = stream.writable(), if !is_sent => ready?,
+                },
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    async fn serve(
+        mut self,
+        node: NodeId,
+        mut queued: mpsc::Receiver<QueuedCall>,
+    ) -> Result<(), CallError> {
+        let (mut unanswered, mut id) = (BTreeMap::new(), RequestId(0));
+        let mut is_dropped = false;
+        while !is_dropped || !unanswered.is_empty() {
+            let has_room = !is_dropped && unanswered.len() < CUT_REQUESTS_MAX;
+            tokio::select! {
+                biased;
+                call = queued.recv(), if has_room => match call {
+                    Some((cut, body, answer)) => {
+                        id.0 += 1;
+                        unanswered.insert(id, answer);
+                        push_cut_message(&CutMessage { node, connection: 0, id, cut, body }, &mut self.output);
+                    }
+                    None => is_dropped = true,
+                },
+                frame = self.next_frame() => {
+                    let AnyFrame::Cut(message) = frame? else { return Err(CallError::Unexpected) };
+                    // Its caller may have stopped waiting.
+                    unanswered.remove(&message.id).map(|answer| answer.send(message.body));
+                }
+                () = sleep(LINGER), if !has_room => if queued.is_closed() {
+                    return Err(CallError::Silent);
+                },
+            }
+        }
+        Ok(())
+    }
+}
