@@ -386,7 +386,11 @@ impl ControlPlane {
     }
 
     /// Calls members in turn until one answers.
-    pub(crate) async fn call<R: Rpc>(
+    ///
+    /// # Errors
+    /// The control plane rejected the call, or no member answered within `within`.
+    #[doc(hidden)]
+    pub async fn call<R: Rpc>(
         &mut self,
         within: Duration,
         each_within: Duration,

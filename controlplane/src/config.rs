@@ -218,9 +218,11 @@ impl MemberSettings {
 
     /// Parses a file's content. Reports all wrong keys, whereas the TOML parser reports only one.
     fn read(text: &str) -> Result<Self, MemberConfigError> {
-        let table: toml::Table = toml::from_str(text)?;
+        let mut table: toml::Table = toml::from_str(text)?;
         match wrong_keys(&keys(&table), SETTINGS) {
             Some(wrong) => Err(MemberConfigError::Keys(wrong)),
+            // The member's snapshot worker reads that table.
+            None if table.remove("snapshots").is_some() => Ok(table.try_into()?),
             None => Ok(toml::from_str(text)?),
         }
     }

@@ -19,6 +19,7 @@
 //! | `notice.rs` | wakes the member when Raft has output for it |
 //! | `probe.rs` | connection probes to silent nodes |
 //! | `rescue.rs` | recovers a zone that lost its quorum |
+//! | `snapshots.rs` | passes calls to the snapshot worker |
 //! | `routes.rs` | several services behind one listener |
 //! | `errors.rs` | maps the core's rejections to API errors |
 
@@ -44,6 +45,7 @@ mod region;
 mod rescue;
 mod routes;
 pub mod server;
+mod snapshots;
 mod sync;
 mod watch;
 
@@ -54,6 +56,8 @@ pub use rescue::rescue;
 pub use server::{
     INITIAL_LEVEL_VARIABLE, MemberEnvironment, ServerError, run, run_blocking, serve,
 };
+#[doc(hidden)]
+pub use snapshots::set_snapshot_worker;
 
 /// The gateway's routing logic, without sockets or clock, so that the simulation can drive it too.
 pub mod gateway {

@@ -12,6 +12,7 @@ use crate::peers::{self, MemberPair, RaftReceiver};
 use crate::probe;
 use crate::region::Gateway;
 use crate::routes::Routes;
+use crate::snapshots::SnapshotProxy;
 use ashlar_env::disk::{DiskError, RealDisk};
 use ashlar_env::listener;
 use ashlar_env::meta::{MetaError, SledOptions, SledStore, SledTuning};
@@ -24,6 +25,7 @@ use ashlar_proto::v1::cluster_service_server::{self, ClusterServiceServer};
 use ashlar_proto::v1::node_service_server::{self, NodeServiceServer};
 use ashlar_proto::v1::raft_service_server::{self, RaftServiceServer};
 use ashlar_proto::v1::region_service_server::{self, RegionServiceServer};
+use ashlar_proto::v1::snapshot_service_server::{self, SnapshotServiceServer};
 use ashlar_proto::v1::volume_service_server::{self, VolumeServiceServer};
 use ashlar_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_BYTES_MAX};
 use ashlar_types::ZoneId;
@@ -354,6 +356,7 @@ where
         .with(VolumeServiceServer::new(gateway.clone()).max_encoding_message_size(MAX))
         .with(ClusterServiceServer::new(gateway.clone()).max_encoding_message_size(MAX))
         .with(RegionServiceServer::new(gateway))
+        .with(SnapshotServiceServer::new(SnapshotProxy::new()?))
         .with(
             NodeServiceServer::new(nodes)
                 .max_decoding_message_size(MAX)
@@ -401,8 +404,11 @@ const NEED_A_LEADER: [&str; 4] = [
     node_service_server::SERVICE_NAME,
 ];
 /// Services that need no leader.
-const NEED_NO_LEADER: [&str; 2] =
-    [region_service_server::SERVICE_NAME, raft_service_server::SERVICE_NAME];
+const NEED_NO_LEADER: [&str; 3] = [
+    region_service_server::SERVICE_NAME,
+    raft_service_server::SERVICE_NAME,
+    snapshot_service_server::SERVICE_NAME,
+];
 
 /// Sets the initial health status of each service.
 async fn init_health(reporter: &HealthReporter, leadership: &mut watch::Receiver<Leadership>) {

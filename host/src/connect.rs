@@ -334,7 +334,7 @@ pub fn jitter() -> u64 {
 }
 
 /// Converts a control-plane error into a command failure.
-fn from_status(what: &str, status: &Status) -> Failure {
+pub fn from_status(what: &str, status: &Status) -> Failure {
     let kind = FailureKind::from_exit_code(exit_code(status.code()));
     let failure = Failure::new(kind, what.to_owned()).because(status.message());
     match ApiError::from_status(status) {

@@ -3,7 +3,7 @@
 use ashlar_client::control::ControlError;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use thiserror::Error;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Why work on snapshots failed.
 #[derive(Debug, Error)]
@@ -30,6 +30,28 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
+    pub(crate) fn invalid(why: impl Into<String>) -> Self {
+        Self::Refused(ErrorReason::InvalidParameter, why.into())
+    }
+
+    /// Whether a control plane did not answer, or not yet.
+    pub(crate) fn is_transient(&self) -> bool {
+        let code = self.reason().code();
+        matches!(code, Code::Unavailable | Code::DeadlineExceeded)
+            || self.reason() == ErrorReason::Throttled
+    }
+
+    /// Whether another attempt is useless.
+    pub(crate) fn is_permanent(&self) -> bool {
+        match self {
+            Self::ViewLost(_)
+            | Self::Cut(_)
+            | Self::Repository(_)
+            | Self::Refused(ErrorReason::NoRepository, _) => false,
+            Self::Control(_) | Self::Damaged(_) | Self::Refused(..) => !self.is_transient(),
+        }
+    }
+
     /// The stable reason.
     pub(crate) fn reason(&self) -> ErrorReason {
         match self {

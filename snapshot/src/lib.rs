@@ -1,7 +1,30 @@
-//! The snapshot repository, and the worker that fills it.
+//! Snapshots: the repository, and the worker that fills it and serves it (`docs/snapshots.md`).
+//!
+//! This crate is a part of the `ashlar` binary, not a library: programs use `SnapshotService`.
 
+#![doc(hidden)]
+
+mod access;
+mod copy;
 mod cut;
 mod error;
+mod operations;
+mod overlay;
+mod progress;
+mod repository;
+mod restore;
+mod service;
+mod settings;
 mod source;
+mod take;
+mod worker;
 
 pub use error::SnapshotError;
+pub use repository::check_location;
+pub use service::{LongCall, ProgressStream, UnaryCall};
+pub use settings::WorkerSettings;
+pub use worker::{SnapshotWorker, process::run};
+
+fn unix_millis() -> u64 {
+    ashlar_env::clock::Clock::wall_millis(&ashlar_env::clock::SystemClock)
+}

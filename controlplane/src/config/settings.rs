@@ -60,6 +60,35 @@ pub const SETTINGS: &[Setting] = &[
          encrypted or authenticated.",
     ),
     Setting::optional(
+        "snapshots.repository",
+        "\"\"",
+        "location",
+        "",
+        "Where [snapshots](snapshots.md#the-repository) are kept: a folder that all members \
+         share, or `s3://BUCKET/PREFIX?credentials=FILE`. Must match on all members of all zones.",
+    ),
+    Setting::optional(
+        "snapshots.copy_to",
+        "{}",
+        "name = location",
+        "",
+        "Other repositories, for `ashlar snapshot copy --to NAME`.",
+    ),
+    Setting::optional(
+        "snapshots.recycle_hours",
+        "168",
+        "hours",
+        "",
+        "How long a deleted snapshot stays in the recycle bin.",
+    ),
+    Setting::optional(
+        "snapshots.protective_per_hour",
+        "60",
+        "snapshots",
+        "",
+        "Most snapshots that a zone takes unasked, of volumes with one replica left. 0: none.",
+    ),
+    Setting::optional(
         "placement.peers_per_node_max",
         "32",
         "nodes",

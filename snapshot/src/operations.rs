@@ -1,0 +1,314 @@
+//! Long work as operations of a zone: starts one, follows it, and runs its steps.
+
+use crate::progress::Progress;
+use crate::service::ProgressStream;
+use crate::take::{self, SnapshotRun};
+use crate::worker::ControlCalls;
+use crate::{SnapshotError, SnapshotWorker, copy, restore};
+use ashlar_proto::reason::ErrorReason;
+use ashlar_proto::v1::{self, OperationState};
+use futures::{StreamExt, stream};
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+pub(crate) const CREATE: &str = "snapshot-create";
+pub(crate) const COPY: &str = "snapshot-copy";
+pub(crate) const VERIFY: &str = "snapshot-verify";
+pub(crate) const RESTORE: &str = "volume-restore";
+
+/// Shortest and longest interval between two looks at running work. It grows with the work's age.
+const LOOK_EVERY: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+/// How long a caller waits for a control plane that no longer answers.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// An operation to start.
+pub(crate) struct NewOperation {
+    pub(crate) kind: &'static str,
+    /// Empty: the worker's own.
+    pub(crate) zone: String,
+    pub(crate) subject: String,
+    pub(crate) parameters: Vec<u8>,
+    pub(crate) client_token: String,
+}
+
+fn pause(began: Instant) -> Duration {
+    (began.elapsed() / 20).clamp(LOOK_EVERY[0], LOOK_EVERY[1])
+}
+
+fn message(operation: &str, progress: v1::OperationProgress) -> v1::SnapshotProgress {
+    let v1::OperationProgress { phase, done, total } = progress;
+    v1::SnapshotProgress {
+        operation: operation.to_owned(),
+        phase,
+        done,
+        total,
+        ..Default::default()
+    }
+}
+
+fn parameters<M: Message + Default>(operation: &v1::Operation) -> Result<M, SnapshotError> {
+    M::decode(operation.parameters.as_slice())
+        .map_err(|_| SnapshotError::invalid("malformed parameters"))
+}
+
+/// A failure as text for the zone's log, from which [`failure_of`] restores the reason.
+pub(crate) fn failure_text(error: &SnapshotError) -> String {
+    let reason = error.reason().text();
+    let text = error.to_string();
+    format!("{reason}: {}", text.strip_prefix(&format!("{reason}: ")).unwrap_or(&text))
+}
+
+fn failure_of(operation: &v1::Operation) -> SnapshotError {
+    let named = operation
+        .error
+        .split_once(": ")
+        .and_then(|(reason, why)| Some((ErrorReason::from_text(reason)?, why)));
+    let (reason, why) = named.unwrap_or((ErrorReason::SnapshotFailed, &operation.error));
+    let id = &operation.id;
+    SnapshotError::Refused(
+        reason,
+        match operation.state() {
+            OperationState::DeadLetter => {
+                format!("{why}; try again with `ashlar operation redrive {id}`")
+            }
+            OperationState::Cancelled => format!("operation {id} was cancelled"),
+            _ => why.to_owned(),
+        },
+    )
+}
+
+impl SnapshotWorker {
+    pub(crate) async fn start(
+        &self,
+        control: &ControlCalls,
+        new: NewOperation,
+    ) -> Result<String, SnapshotError> {
+        let NewOperation { kind, zone, subject, parameters, client_token } = new;
+        let zone = if zone.is_empty() { self.zone.clone() } else { zone };
+        let request = v1::StartOperationRequest {
+            zone,
+            kind: kind.to_owned(),
+            subject,
+            parameters,
+            client_token,
+            dry_run: false,
+        };
+        let started = control.call(&request).await?;
+        self.has_work.notify_one();
+        Ok(started.operation.unwrap_or_default().id)
+    }
+
+    /// Starts an operation and follows it until it ends, or until it has reached the step `until`. Without a control
+    /// plane the work runs within the call.
+    pub(crate) async fn follow(
+        self: &Arc<Self>,
+        new: NewOperation,
+        until: Option<&'static str>,
+    ) -> Result<ProgressStream, SnapshotError> {
+        let Some(control) = self.control.clone() else { return Ok(self.run_here(new)) };
+        let id = self.start(&control, new).await?;
+        let first = message(
+            &id,
+            v1::OperationProgress { phase: "queued".to_owned(), ..Default::default() },
+        );
+        let (worker, began) = (Arc::clone(self), Instant::now());
+        let next = move |last: Option<v1::SnapshotProgress>| {
+            let (worker, control) = (Arc::clone(&worker), control.clone());
+            async move {
+                let Some(last) = last else { return Ok(None) };
+                let (next, is_last) = worker.next_change(&control, &last, (began, until)).await?;
+                Ok(Some((next.clone(), (!is_last).then_some(next))))
+            }
+        };
+        Ok(stream::iter([Ok(first.clone())]).chain(stream::try_unfold(Some(first), next)).boxed())
+    }
+
+    async fn next_change(
+        &self,
+        control: &ControlCalls,
+        last: &v1::SnapshotProgress,
+        (began, until): (Instant, Option<&str>),
+    ) -> Result<(v1::SnapshotProgress, bool), SnapshotError> {
+        let (id, mut answered) = (&last.operation, Instant::now());
+        loop {
+            sleep(pause(began)).await;
+            let operation = match control
+                .call(&v1::GetOperationRequest { operation: id.clone() })
+                .await
+            {
+                Ok(answer) => answer.operation.unwrap_or_default(),
+                Err(error) if error.is_transient() && answered.elapsed() < SILENCE_MAX => continue,
+                Err(error) => {
+                    return Err(SnapshotError::Refused(
+                        error.reason(),
+                        format!("cannot follow operation {id}: {error}"),
+                    ));
+                }
+            };
+            answered = Instant::now();
+            let steps: Vec<_> = operation
+                .steps
+                .iter()
+                .take_while(|step| Some(step.name.as_str()) != until)
+                .collect();
+            let has_reached =
+                until.is_some() && !operation.compensating && steps.iter().all(|step| step.done);
+            if has_reached || operation.state() == OperationState::Succeeded {
+                let output = steps
+                    .iter()
+                    .map(|step| String::from_utf8_lossy(&step.output))
+                    .collect::<String>();
+                return Ok((self.result(&operation, &output).await?, true));
+            }
+            if !matches!(operation.state(), OperationState::Pending | OperationState::Running) {
+                return Err(failure_of(&operation));
+            }
+            let phase = match (operation.state(), operation.error.as_str()) {
+                (OperationState::Pending, "") => operation.waits_for.clone(),
+                (OperationState::Pending, error) => format!("to be tried again after {error}"),
+                _ => operation.progress.as_ref().map(|now| now.phase.clone()).unwrap_or_default(),
+            };
+            let next = message(
+                id,
+                v1::OperationProgress { phase, ..operation.progress.unwrap_or_default() },
+            );
+            if next != *last && !next.phase.is_empty() {
+                return Ok((next, false));
+            }
+        }
+    }
+
+    /// Runs the only step of an operation that no zone knows. It stops when the stream is dropped.
+    pub(crate) fn run_here(self: &Arc<Self>, new: NewOperation) -> ProgressStream {
+        let id = format!("call-{}", uuid::Uuid::new_v4().simple());
+        let operation = v1::Operation {
+            id,
+            kind: new.kind.to_owned(),
+            parameters: new.parameters,
+            ..Default::default()
+        };
+        let (worker, progress, began) =
+            (Arc::clone(self), Arc::new(Progress::default()), Instant::now());
+        let shared = Arc::clone(&progress);
+        // A task of its own, because a caller that reads slowly must not hold up the work.
+        let work = ashlar_env::task::spawn_named("snapshot", async move {
+            let output = worker.step(&operation, &shared).await?;
+            worker.result(&v1::Operation { id: String::new(), ..operation }, &output).await
+        });
+        let next = move |work: Option<ashlar_env::task::Task<_>>| {
+            let progress = Arc::clone(&progress);
+            async move {
+                let mut work = work?;
+                Some(match tokio::time::timeout(pause(began), &mut work).await {
+                    Ok(ended) => (
+                        ended
+                            .unwrap_or_else(|stopped| Err(SnapshotError::Cut(stopped.to_string()))),
+                        None,
+                    ),
+                    Err(_) => (Ok(message("", progress.get())), Some(work)),
+                })
+            }
+        };
+        stream::unfold(Some(work.abort_on_drop()), next).boxed()
+    }
+
+    /// The last message of an operation whose steps gave this output: snapshots' ids, or a volume's.
+    async fn result(
+        &self,
+        operation: &v1::Operation,
+        output: &str,
+    ) -> Result<v1::SnapshotProgress, SnapshotError> {
+        let mut result = message(
+            &operation.id,
+            v1::OperationProgress { phase: "done".to_owned(), ..Default::default() },
+        );
+        let mut ids = output.to_owned();
+        if operation.kind == RESTORE {
+            result.volume_id = restore::volume_of(operation);
+            ids = parameters::<v1::RestoreSnapshotRequest>(operation)?.snapshot;
+        }
+        for id in ids.split_whitespace() {
+            // The work is done, whatever has become of the snapshot since.
+            let only_id = |_| v1::Snapshot { id: id.to_owned(), ..Default::default() };
+            result.snapshots.push(self.describe(id).await.unwrap_or_else(only_id));
+        }
+        Ok(result)
+    }
+
+    /// Runs the present step of an operation, and returns its output.
+    pub(crate) async fn step(
+        &self,
+        operation: &v1::Operation,
+        progress: &Progress,
+    ) -> Result<String, SnapshotError> {
+        let (repository, owner) = (&self.repository().await?, operation.id.as_str());
+        match (operation.kind.as_str(), &self.control) {
+            (CREATE, control) => {
+                let request = &parameters::<v1::CreateSnapshotRequest>(operation)?;
+                let volumes: Vec<_> =
+                    request.volumes.iter().filter_map(|id| id.parse().ok()).collect();
+                if operation.compensating {
+                    take::abort(repository, &volumes, owner).await?;
+                    self.collect_soon(volumes);
+                    return Ok(String::new());
+                }
+                let (control, is_repeated) = (control.as_ref(), !operation.history.is_empty());
+                let ids = SnapshotRun {
+                    repository,
+                    control,
+                    cutter: &take::NodeCutter,
+                    request,
+                    owner,
+                    is_repeated,
+                    progress,
+                }
+                .take()
+                .await;
+                // Another attempt would cut at a later moment.
+                let ids = ids.map_err(|error| {
+                    if request.recut {
+                        error
+                    } else {
+                        SnapshotError::Refused(error.reason(), error.to_string())
+                    }
+                })?;
+                self.collect_soon(volumes.into_iter().filter(|_| request.keep > 0));
+                Ok(ids.join(" "))
+            }
+            (COPY, _) => {
+                let request: v1::CopySnapshotRequest = parameters(operation)?;
+                let to = &self.copy_target(&request.to).await?;
+                if let Some(volume) = crate::repository::find::volume_of(&request.snapshot)
+                    .filter(|_| operation.compensating)
+                {
+                    to.update(volume, |catalog| Ok(catalog.abort(owner))).await?;
+                    return to.collect(volume, crate::unix_millis()).await.map(|()| String::new());
+                }
+                let (volume, entry) = repository.find(&request.snapshot).await?;
+                Box::pin(copy::copy([repository, to], (volume, &entry), owner, progress)).await?;
+                Ok(request.snapshot)
+            }
+            (VERIFY, _) => {
+                let request: v1::VerifySnapshotRequest = parameters(operation)?;
+                self.open(&request.snapshot).await?.verify(progress).await?;
+                Ok(request.snapshot)
+            }
+            (RESTORE, Some(control)) => {
+                progress.begin(&operation.step, 0);
+                Box::pin(restore::step(
+                    (repository, control),
+                    operation,
+                    &parameters(operation)?,
+                    progress,
+                ))
+                .await
+            }
+            (kind, _) => Err(SnapshotError::Refused(
+                ErrorReason::NotBuilt,
+                format!("this worker cannot run {kind}"),
+            )),
+        }
+    }
+}

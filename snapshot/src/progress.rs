@@ -1,0 +1,28 @@
+//! How far a piece of long work is, shared with whoever reports it.
+
+use crate::repository::lock;
+use ashlar_proto::v1;
+use std::sync::Mutex;
+
+#[derive(Debug, Default)]
+pub(crate) struct Progress(Mutex<v1::OperationProgress>);
+
+impl Progress {
+    pub(crate) fn begin(&self, phase: &str, total: u64) {
+        self.set(phase, 0, total);
+    }
+
+    pub(crate) fn set(&self, phase: &str, done: u64, total: u64) {
+        *lock(&self.0) = v1::OperationProgress { phase: phase.to_owned(), done, total };
+    }
+
+    /// Work that is done again counts again, so the sum is capped.
+    pub(crate) fn add(&self, bytes: u64) {
+        let mut now = lock(&self.0);
+        now.done = now.total.min(now.done + bytes);
+    }
+
+    pub(crate) fn get(&self) -> v1::OperationProgress {
+        lock(&self.0).clone()
+    }
+}

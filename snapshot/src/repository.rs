@@ -1,0 +1,269 @@
+//! The repository: a folder or S3 bucket outside the zones. `docs/repository.md` defines its format.
+//!
+//! This file reads and writes whole objects. It relies on one thing only: creating an object fails if it exists.
+
+pub(crate) mod catalog;
+mod collect;
+pub(crate) mod find;
+mod location;
+pub(crate) mod manifest;
+mod pack;
+pub(crate) mod reader;
+mod table;
+#[cfg(test)]
+mod tests;
+pub(crate) mod upload;
+mod versions;
+
+use crate::SnapshotError;
+use ashlar_proto::reason::ErrorReason;
+use ashlar_types::VolumeId;
+use bytes::Bytes;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use prost::Message;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+pub use location::check as check_location;
+
+/// Begins every record, with the format version as its last byte.
+const MAGIC: [u8; 8] = *b"ASHSNAP\x01";
+/// Largest record. The largest manifest fits.
+const RECORD_BYTES_MAX: u64 = 128 << 20;
+/// Timeout of a request with its retries. A full pack needs 0.2 MiB/s.
+const ANSWER_WITHIN: Duration = Duration::from_secs(300);
+/// The record that makes a folder or bucket a repository.
+const MARKER: &str = "repository";
+
+pub(crate) const BLOCK: usize = ashlar_types::BLOCK_SIZE;
+pub(crate) const BLOCK_BYTES: u64 = BLOCK as u64;
+/// A volume is stored in segments of this size.
+pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
+const SEGMENT_BLOCKS: usize = 16_384;
+/// Largest read.
+pub(crate) const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// The first 128 bits of BLAKE3. A CRC would not do: all blocks that end in their own have the same.
+type Digest = [u8; 16];
+
+fn digest(bytes: &[u8]) -> Digest {
+    let mut digest = Digest::default();
+    blake3::Hasher::new().update(bytes).finalize_xof().fill(&mut digest);
+    digest
+}
+
+/// A pack or manifest. No two attempts share a name, so garbage never becomes live again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ObjectName {
+    attempt: u64,
+    digest: Digest,
+}
+
+impl ObjectName {
+    fn path(self, volume: VolumeId) -> Path {
+        let digest = u128::from_be_bytes(self.digest);
+        format!("volumes/{volume}/data/{:016x}/{digest:032x}", self.attempt).into()
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MarkerRecord {
+    #[prost(string, tag = "1")]
+    id: String,
+}
+
+/// An open repository.
+#[derive(Debug)]
+pub(crate) struct Repository {
+    store: Arc<dyn ObjectStore>,
+    /// For messages; has no secret.
+    pub(crate) location: String,
+    folder: Option<PathBuf>,
+    /// The newest catalog version seen of each volume, where the next search starts.
+    newest: Mutex<BTreeMap<VolumeId, u64>>,
+}
+
+impl Repository {
+    /// Makes no request yet.
+    pub(crate) fn at(location: &str) -> Result<Self, SnapshotError> {
+        let (store, folder) = location::open(location)?;
+        Ok(Self { folder, ..Self::over(store, location) })
+    }
+
+    fn over(store: Arc<dyn ObjectStore>, location: &str) -> Self {
+        let location = location.split('?').next().unwrap_or_default().to_owned();
+        Self { store, location, folder: None, newest: Mutex::default() }
+    }
+
+    /// Its id. Fails if there is no repository, as when a mount is missing.
+    pub(crate) async fn id(&self) -> Result<String, SnapshotError> {
+        let marker: Option<MarkerRecord> = self.get(&MARKER.into()).await?;
+        marker.map(|marker| marker.id).ok_or_else(|| {
+            let why = format!("{} holds no repository; is a mount missing?", self.location);
+            SnapshotError::Refused(ErrorReason::NoRepository, why)
+        })
+    }
+
+    /// Makes it a repository if it is none, and proves that it refuses to create an object twice. Returns its id.
+    pub(crate) async fn initialise(&self) -> Result<String, SnapshotError> {
+        let marker = match self.get(&MARKER.into()).await? {
+            Some(marker) => marker,
+            None => {
+                let new = MarkerRecord { id: uuid::Uuid::new_v4().simple().to_string() };
+                self.create(&MARKER.into(), seal(&new)).await?;
+                MarkerRecord { id: self.id().await? }
+            }
+        };
+        if self.create(&MARKER.into(), seal(&marker)).await? {
+            let why = format!("{} ignores If-None-Match, which snapshots need", self.location);
+            return Err(SnapshotError::Refused(ErrorReason::NoRepository, why));
+        }
+        Ok(marker.id)
+    }
+
+    /// A record; `None` if it does not exist.
+    pub(crate) async fn get<M: Message + Default>(
+        &self,
+        path: &Path,
+    ) -> Result<Option<M>, SnapshotError> {
+        self.get_bytes(path).await?.map(|bytes| unseal(path, &bytes)).transpose()
+    }
+
+    async fn get_bytes(&self, path: &Path) -> Result<Option<Bytes>, SnapshotError> {
+        let Some(found) = self.request("read", path, self.store.get(path)).await? else {
+            return Ok(None);
+        };
+        if found.meta.size > RECORD_BYTES_MAX {
+            return Err(damaged(path, "is too large"));
+        }
+        self.request("read", path, found.bytes()).await
+    }
+
+    /// Writes a record, or replaces it.
+    pub(crate) async fn set(
+        &self,
+        path: &Path,
+        record: &impl Message,
+    ) -> Result<(), SnapshotError> {
+        self.put(path, seal(record).into()).await
+    }
+
+    async fn put(&self, path: &Path, content: PutPayload) -> Result<(), SnapshotError> {
+        let written = self.request("write", path, self.store.put(path, content)).await?;
+        written.map(drop).ok_or_else(|| self.failed("write", path, "the bucket does not exist"))
+    }
+
+    /// Returns false if the object exists. That may be this call's own, if a reply was lost.
+    async fn create(&self, path: &Path, content: Bytes) -> Result<bool, SnapshotError> {
+        let create = async {
+            match self.store.put_opts(path, content.into(), PutMode::Create.into()).await {
+                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                other => other.map(|_| true),
+            }
+        };
+        let created = self.request("write", path, create).await?;
+        created.ok_or_else(|| self.failed("write", path, "the bucket does not exist"))
+    }
+
+    /// The names directly below a prefix, in order.
+    pub(crate) async fn children(&self, prefix: &Path) -> Result<Vec<String>, SnapshotError> {
+        let listed = self.request("list", prefix, self.store.list_with_delimiter(Some(prefix)));
+        let Some(listed) = listed.await? else { return Ok(Vec::new()) };
+        let paths = listed.objects.iter().map(|object| &object.location);
+        let paths = paths.chain(&listed.common_prefixes);
+        let mut names: Vec<String> = paths.filter_map(Path::filename).map(Into::into).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Bounds a request in time, and names its failure. `None`: the object does not exist.
+    async fn request<T>(
+        &self,
+        verb: &str,
+        path: &Path,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<Option<T>, SnapshotError> {
+        match tokio::time::timeout(ANSWER_WITHIN, request).await {
+            Ok(Ok(answer)) => Ok(Some(answer)),
+            Ok(Err(object_store::Error::NotFound { .. })) => Ok(None),
+            Ok(Err(error)) => Err(self.failed(verb, path, &cause(&error))),
+            Err(_) => Err(self.failed(verb, path, &format!("no answer in {ANSWER_WITHIN:?}"))),
+        }
+    }
+
+    fn failed(&self, verb: &str, path: &Path, cause: &str) -> SnapshotError {
+        let location = &self.location;
+        SnapshotError::Repository(format!("cannot {verb} {path} in repository {location}: {cause}"))
+    }
+}
+
+/// What the server or the operating system said, without the library's wrappers.
+fn cause(error: &object_store::Error) -> String {
+    let chain = std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
+    let text = chain.last().map(ToString::to_string).unwrap_or_default();
+    let between = |tag: &str| {
+        let (_, rest) = text.split_once(&format!("<{tag}>"))?;
+        Some(rest.split_once('<')?.0)
+    };
+    let said = between("Code").zip(between("Message")).map(|(code, why)| format!("{code}: {why}"));
+    let said = said.unwrap_or(text);
+    match error {
+        object_store::Error::PermissionDenied { .. }
+        | object_store::Error::Unauthenticated { .. } => {
+            format!("it refuses the credentials ({said})")
+        }
+        _ => said,
+    }
+}
+
+fn damaged(path: &Path, problem: &str) -> SnapshotError {
+    SnapshotError::Damaged(format!("{path} {problem}"))
+}
+
+fn seal(record: &impl Message) -> Bytes {
+    let body = record.encode_to_vec();
+    [&MAGIC[..], &digest(&body), &body].concat().into()
+}
+
+fn unseal<M: Message + Default>(path: &Path, bytes: &[u8]) -> Result<M, SnapshotError> {
+    let parts = bytes.split_first_chunk::<8>().and_then(|(magic, rest)| {
+        Some((magic, rest.split_first_chunk::<16>()?)).filter(|_| magic[..7] == MAGIC[..7])
+    });
+    let (magic, (sum, body)) = parts.ok_or_else(|| damaged(path, "is no record of Ashlar"))?;
+    if *magic != MAGIC {
+        let why = format!("{path} has format version {}: upgrade Ashlar to read it", magic[7]);
+        return Err(SnapshotError::Refused(ErrorReason::UnsupportedVersion, why));
+    }
+    let record = (digest(body) == *sum).then(|| M::decode(body).ok()).flatten();
+    record.ok_or_else(|| damaged(path, "fails its checksum"))
+}
+
+/// Runs hashing or compression at low priority: the host may also run a member or a node.
+async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let work = move || {
+        lower_priority();
+        work()
+    };
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and drops this task too.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Linux applies it to the calling thread alone.
+#[allow(unsafe_code, reason = "neither std nor nix wraps this call")]
+fn lower_priority() {
+    // SAFETY: the call takes only numbers. If it fails, the priority stays.
+    unsafe { nix::libc::setpriority(nix::libc::PRIO_PROCESS, 0, 10) };
+}
+
+/// No holder of these locks leaves their content half changed.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,147 @@
+//! Finds volumes and snapshots by what users call them. The volumes, and their zones, may be long gone.
+
+use super::Repository;
+use super::catalog::{Catalog, CatalogEntry, not_found};
+use crate::SnapshotError;
+use ashlar_proto::reason::ErrorReason;
+use ashlar_proto::v1;
+use ashlar_types::VolumeId;
+use futures::{StreamExt, stream};
+use object_store::PutPayload;
+use object_store::path::Path;
+
+/// The label of a volume's newest consistent snapshot.
+pub(crate) const LATEST: &str = "latest";
+/// Volumes in a page of snapshots, all read at once.
+const PAGE_VOLUMES: usize = 64;
+/// A page ends early at this many snapshots.
+const PAGE_SNAPSHOTS: usize = 1_000;
+
+/// The id of a volume's snapshot. It names the volume, so it leads to the catalog.
+pub(crate) fn snapshot_id(volume: VolumeId, tag: u32) -> String {
+    format!("snap-{}-{:032x}-{tag:08x}", volume.zone, volume.uuid)
+}
+
+/// The volume in a snapshot's id; `None` if it is no id.
+pub(crate) fn volume_of(id: &str) -> Option<VolumeId> {
+    let (volume, _) = id.strip_prefix("snap-").filter(|_| !id.contains('@'))?.rsplit_once('-')?;
+    format!("vol-{volume}").parse().ok()
+}
+
+fn name_folder(name: &str) -> Path {
+    Path::from_iter(["names", name])
+}
+
+impl Repository {
+    /// Lets the name lead to the volume.
+    pub(crate) async fn put_name(&self, name: &str, volume: VolumeId) -> Result<(), SnapshotError> {
+        match name {
+            "" => Ok(()),
+            name => {
+                self.put(
+                    &name_folder(name).join(volume.to_string()),
+                    PutPayload::from_static(b"\n"),
+                )
+                .await
+            }
+        }
+    }
+
+    /// The volumes that an id, a name or `zone/name` may mean; all if it is empty.
+    pub(crate) async fn volumes(&self, reference: &str) -> Result<Vec<VolumeId>, SnapshotError> {
+        if let Ok(id) = reference.parse() {
+            return Ok(vec![id]);
+        }
+        let (zone, name) = reference.split_once('/').unwrap_or(("", reference));
+        let folder = if name.is_empty() { "volumes".into() } else { name_folder(name) };
+        let names = self.children(&folder).await?;
+        let ids = names.iter().filter_map(|id| id.parse::<VolumeId>().ok());
+        Ok(ids.filter(|id| zone.is_empty() || id.zone.to_string() == zone).collect())
+    }
+
+    /// The snapshot with this id, or the one that `<volume>@<label>` means. Live ones come before deleted ones.
+    pub(crate) async fn find(
+        &self,
+        reference: &str,
+    ) -> Result<(VolumeId, CatalogEntry), SnapshotError> {
+        let (volumes, label) = match (volume_of(reference), reference.split_once('@')) {
+            (Some(volume), _) => (vec![volume], reference),
+            (None, Some((volume, label))) if !volume.is_empty() && !label.is_empty() => {
+                (self.volumes(volume).await?, label)
+            }
+            _ => {
+                let why = format!(
+                    "{reference:?} is no snapshot: give its id, VOLUME@NAME or VOLUME@latest"
+                );
+                return Err(SnapshotError::Refused(ErrorReason::InvalidParameter, why));
+            }
+        };
+        let mut found = Vec::new();
+        for volume in volumes {
+            found.extend(labelled(self.catalog(volume).await?, label).map(|entry| (volume, entry)));
+        }
+        if found.iter().any(|(_, entry)| entry.is_live()) {
+            found.retain(|(_, entry)| entry.is_live());
+        }
+        if found.len() > 1 {
+            let ids: Vec<&str> =
+                found.iter().map(|(_, entry)| entry.snapshot.id.as_str()).collect();
+            let why = format!("{reference} fits snapshots of several volumes: {}", ids.join(", "));
+            return Err(SnapshotError::Refused(ErrorReason::VolumeNameAmbiguous, why));
+        }
+        match found.pop() {
+            Some(found) => Ok(found),
+            None => Err(self.id().await.err().unwrap_or_else(|| not_found(reference))),
+        }
+    }
+
+    pub(crate) async fn list(
+        &self,
+        request: &v1::ListSnapshotsRequest,
+    ) -> Result<v1::ListSnapshotsResponse, SnapshotError> {
+        self.id().await?;
+        let mut volumes = self.volumes(&request.volume).await?;
+        volumes.retain(|volume| volume.to_string() > request.page_token);
+        let mut left = volumes.len();
+        let read = |volume| async move { (volume, self.listed(volume).await) };
+        let mut catalogs =
+            stream::iter(volumes).take(PAGE_VOLUMES).map(read).buffered(PAGE_VOLUMES).boxed();
+        let mut page = v1::ListSnapshotsResponse::default();
+        while page.snapshots.len() < PAGE_SNAPSHOTS
+            && let Some((volume, catalog)) = catalogs.next().await
+        {
+            match catalog {
+                Ok(catalog) => {
+                    let entries =
+                        catalog.entries.into_iter().filter(|e| e.is_live() != request.deleted);
+                    page.snapshots.extend(entries.map(|entry| entry.snapshot));
+                }
+                Err(SnapshotError::Damaged(why)) => page.damaged.push(why),
+                Err(error) => return Err(error),
+            }
+            left -= 1;
+            page.next_page_token = if left > 0 { volume.to_string() } else { String::new() };
+        }
+        Ok(page)
+    }
+
+    /// The catalog of a volume that has a folder, where finding none is suspect.
+    async fn listed(&self, volume: VolumeId) -> Result<Catalog, SnapshotError> {
+        let catalog = self.catalog(volume).await?;
+        if catalog == Catalog::default() {
+            self.check_versions(volume).await?;
+        }
+        Ok(catalog)
+    }
+}
+
+fn labelled(catalog: Catalog, label: &str) -> Option<CatalogEntry> {
+    let fits = |entry: &CatalogEntry| match label {
+        LATEST => entry.is_live() && entry.is_consistent(),
+        _ => {
+            let v1::Snapshot { id, name, .. } = &entry.snapshot;
+            id == label || name == label || id.rsplit('-').next() == Some(label)
+        }
+    };
+    catalog.entries.into_iter().filter(fits).max_by_key(CatalogEntry::is_live)
+}

@@ -1,0 +1,127 @@
+//! Stores a catalog as numbered versions, and changes it by compare-and-set: read N, then create N+1 if it is absent.
+//!
+//! Old versions are emptied, never removed: a writer that paused after reading N must still find N+1 taken.
+
+use super::catalog::Catalog;
+use super::{Repository, damaged, lock, seal, unseal};
+use crate::SnapshotError;
+use ashlar_types::VolumeId;
+use ashlar_types::backoff::{Backoff, BackoffPolicy};
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutPayload};
+use std::time::Duration;
+
+/// Tries of a change that other writers keep overtaking.
+const TRIES_MAX: usize = 50;
+const BETWEEN_TRIES: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(5), max: Duration::from_millis(500) };
+/// Changes that a catalog remembers.
+const CHANGES_KEPT: usize = 64;
+
+fn path(volume: VolumeId, version: u64) -> Path {
+    format!("volumes/{volume}/catalog/{version:012}").into()
+}
+
+impl Repository {
+    /// The present catalog; an empty one if the volume has none.
+    pub(crate) async fn catalog(&self, volume: VolumeId) -> Result<Catalog, SnapshotError> {
+        Ok(self.newest(volume).await?.1)
+    }
+
+    /// Applies `change` to the present catalog, again if another writer was first. Stores nothing if it changes nothing.
+    pub(crate) async fn update<T>(
+        &self,
+        volume: VolumeId,
+        mut change: impl FnMut(&mut Catalog) -> Result<T, SnapshotError>,
+    ) -> Result<T, SnapshotError> {
+        let (id, mut waits) = (rand::random(), Backoff::new(BETWEEN_TRIES));
+        let mut sent = None;
+        for _ in 0..TRIES_MAX {
+            let (version, before) = self.newest(volume).await?;
+            if let Some(result) = sent.take_if(|_| before.changes.contains(&id)) {
+                return Ok(result);
+            }
+            let mut catalog = before.clone();
+            let result = change(&mut catalog)?;
+            if catalog == before {
+                return Ok(result);
+            }
+            catalog.changes.insert(0, id);
+            catalog.changes.truncate(CHANGES_KEPT);
+            if self.create(&path(volume, version + 1), seal(&catalog)).await? {
+                lock(&self.newest).insert(volume, version + 1);
+                // Only saves space, so a failure is none of the change.
+                if version > 0 {
+                    drop(self.put(&path(volume, version), PutPayload::new()).await);
+                }
+                return Ok(result);
+            }
+            sent = Some(result);
+            tokio::time::sleep(waits.next_wait(rand::random())).await;
+        }
+        Err(self.busy(volume))
+    }
+
+    /// Closes an attempt if it is still open. If that fails, the attempt expires.
+    pub(crate) async fn close(&self, volume: VolumeId, attempt: u64) {
+        drop(self.update(volume, |catalog| Ok(catalog.close(attempt))).await);
+    }
+
+    async fn newest(&self, volume: VolumeId) -> Result<(u64, Catalog), SnapshotError> {
+        let mut version = lock(&self.newest).get(&volume).copied().unwrap_or(0);
+        let mut emptied = None;
+        for _ in 0..TRIES_MAX {
+            version = self.last_version(volume, version).await?;
+            if version == 0 {
+                return Ok((0, Catalog::default()));
+            }
+            let path = path(volume, version);
+            match self.get_bytes(&path).await? {
+                Some(bytes) if !bytes.is_empty() => {
+                    lock(&self.newest).insert(volume, version);
+                    return Ok((version, unseal(&path, &bytes)?));
+                }
+                // Its successor has just been written.
+                Some(_) if emptied.replace(version) != Some(version) => {}
+                _ => return Err(damaged(&path, "is empty or missing, and has no successor")),
+            }
+        }
+        Err(self.busy(volume))
+    }
+
+    /// Versions have no gaps, so doubling and halving finds the last without listing them all.
+    async fn last_version(&self, volume: VolumeId, mut known: u64) -> Result<u64, SnapshotError> {
+        let mut step = 1;
+        while self.has_version(volume, known + step).await? {
+            (known, step) = (known + step, step * 2);
+        }
+        while step > 1 {
+            step /= 2;
+            if self.has_version(volume, known + step).await? {
+                known += step;
+            }
+        }
+        Ok(known)
+    }
+
+    async fn has_version(&self, volume: VolumeId, version: u64) -> Result<bool, SnapshotError> {
+        let path = path(volume, version);
+        Ok(self.request("read", &path, self.store.head(&path)).await?.is_some())
+    }
+
+    /// Fails if a version is missing, as after a copy that skipped empty files. The search would then take an old
+    /// catalog, or none, for the present one.
+    pub(super) async fn check_versions(&self, volume: VolumeId) -> Result<(), SnapshotError> {
+        let folder = format!("volumes/{volume}/catalog").into();
+        let names = self.children(&folder).await?;
+        let listed = names.iter().filter_map(|name| name.parse::<u64>().ok()).max().unwrap_or(0);
+        match self.newest(volume).await?.0 {
+            found if found < listed => Err(damaged(&path(volume, found + 1), "is missing")),
+            _ => Ok(()),
+        }
+    }
+
+    fn busy(&self, volume: VolumeId) -> SnapshotError {
+        self.failed("change", &format!("volumes/{volume}/catalog").into(), "too many writers")
+    }
+}

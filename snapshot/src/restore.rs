@@ -1,0 +1,106 @@
+//! The steps of the operation `volume-restore`. Each may run again, also beside an earlier run.
+
+use crate::SnapshotError;
+use crate::progress::Progress;
+use crate::repository::Repository;
+use crate::repository::catalog::Catalog;
+use crate::worker::ControlCalls;
+use ashlar_client::restore;
+use ashlar_proto::reason::ErrorReason;
+use ashlar_proto::v1;
+
+/// The id of the new volume; empty until it exists.
+pub(crate) fn volume_of(operation: &v1::Operation) -> String {
+    let created = operation.steps.iter().find(|step| step.name == "create");
+    created.map(|step| String::from_utf8_lossy(&step.output).into_owned()).unwrap_or_default()
+}
+
+/// Runs the operation's present step, and returns its output.
+pub(crate) async fn step(
+    (repository, control): (&Repository, &ControlCalls),
+    operation: &v1::Operation,
+    request: &v1::RestoreSnapshotRequest,
+    progress: &Progress,
+) -> Result<String, SnapshotError> {
+    let source = crate::repository::find::volume_of(&request.snapshot);
+    let source = source.ok_or_else(|| SnapshotError::invalid("the snapshot needs its id"))?;
+    let (holder, volume) = (&operation.id, volume_of(operation));
+    let unpin = || repository.update(source, |catalog: &mut Catalog| Ok(catalog.unpin(holder)));
+    let failed = |error: restore::RestoreError| SnapshotError::Cut(error.to_string());
+    match operation.step.as_str() {
+        "pin" => {
+            repository.update(source, |catalog| catalog.pin(&request.snapshot, holder)).await?
+        }
+        "create" => return create((repository, control), holder, request).await,
+        "prepare" => restore::prepare(control.client().clone(), &volume).await.map_err(failed)?,
+        "fill" => {
+            let report = |done, total, waits_for: &str| {
+                progress.set(if waits_for.is_empty() { "fill" } else { waits_for }, done, total);
+            };
+            restore::fill(control.client().clone(), &volume, report).await.map_err(failed)?;
+        }
+        "unpin" => unpin().await?,
+        _ => {
+            let may_exist = operation.steps.first().is_some_and(|pin| pin.done);
+            // The reply to the creation may have been lost. The same token gives it again.
+            let volume = match volume.is_empty() && may_exist {
+                true => create((repository, control), holder, request).await,
+                false => Ok(volume),
+            };
+            match volume {
+                Ok(volume) if !volume.is_empty() => remove(control, volume, holder).await?,
+                Err(error) if !error.is_permanent() => return Err(error),
+                _ => {}
+            }
+            unpin().await?;
+        }
+    }
+    Ok(String::new())
+}
+
+/// The request that makes the volume.
+pub(crate) fn creation(
+    request: &v1::RestoreSnapshotRequest,
+    snapshot: &v1::Snapshot,
+    token: &str,
+) -> v1::CreateVolumeRequest {
+    v1::CreateVolumeRequest {
+        name: request.name.clone(),
+        zone: request.zone.clone(),
+        size_bytes: snapshot.size_bytes,
+        copies: if request.copies == 0 { snapshot.copies } else { request.copies },
+        restore_source: snapshot.id.clone(),
+        client_token: token.to_owned(),
+        ..Default::default()
+    }
+}
+
+async fn create(
+    (repository, control): (&Repository, &ControlCalls),
+    token: &str,
+    request: &v1::RestoreSnapshotRequest,
+) -> Result<String, SnapshotError> {
+    let (_, entry) = repository.find(&request.snapshot).await?;
+    let created = control.call(&creation(request, &entry.snapshot, token)).await?;
+    Ok(created.volume.unwrap_or_default().id)
+}
+
+/// Deletes the volume if nobody can have written to it.
+async fn remove(control: &ControlCalls, volume: String, token: &str) -> Result<(), SnapshotError> {
+    let found =
+        control.call(&v1::GetVolumeRequest { volume: volume.clone(), ..Default::default() }).await;
+    match found.map(|found| found.volume.unwrap_or_default().restore) {
+        Ok(Some(restore)) if restore.prepared => Err(SnapshotError::Cut(format!(
+            "{volume} may hold new writes, and still needs its snapshot: delete it, or let it finish"
+        ))),
+        Ok(Some(_)) => {
+            let client_token = format!("{token}-undo");
+            control
+                .call(&v1::DeleteVolumeRequest { volume, client_token, ..Default::default() })
+                .await
+                .map(drop)
+        }
+        Err(error) if error.reason() != ErrorReason::VolumeNotFound => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,169 @@
+//! The worker's process: serves its member on a socket, and runs the steps that it claims from the zone.
+
+use super::{CALL_WITHIN, ControlCalls, SnapshotWorker};
+use crate::operations::failure_text;
+use crate::progress::Progress;
+use crate::repository::lock;
+use crate::service::WorkerService;
+use crate::{SnapshotError, WorkerSettings};
+use ashlar_client::control::ControlPlane;
+use ashlar_proto::v1::report_operation_request::Report;
+use ashlar_proto::v1::{self, snapshot_service_server::SnapshotServiceServer};
+use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt};
+use std::error::Error;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::UnixListenerStream;
+
+/// Interval between claims while there is no work.
+const CLAIM_EVERY: Duration = Duration::from_millis(500);
+/// Intervals between reports: after a change of phase, which a frozen application may wait for, and otherwise.
+const REPORT_EVERY: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+/// Steps that move data, and how many of each a worker runs at a time. Others are not limited here.
+const STEPS_AT_ONCE: [(&str, usize); 4] = [("upload", 4), ("copy", 1), ("verify", 1), ("fill", 16)];
+
+/// Runs the worker of a member, which listens at `address` and keeps its state in `folder`. Returns only on failure.
+///
+/// # Errors
+/// The socket or the address cannot be used.
+pub async fn run(
+    settings: WorkerSettings,
+    (name, address): (String, String),
+    folder: &Path,
+    listener: std::os::unix::net::UnixListener,
+) -> Result<(), Box<dyn Error>> {
+    let control = ControlCalls(ControlPlane::new(&[address])?, CALL_WITHIN);
+    // Once the member answers, it has checked that the folder is its own.
+    let zone = loop {
+        match control.call(&v1::ListZonesRequest {}).await {
+            Ok(zones) => break zones.zone,
+            Err(error) => tracing::debug!(%error, "waiting for the member"),
+        }
+        sleep(CLAIM_EVERY).await;
+    };
+    let remembered = Some(folder.join("repository"));
+    let worker = Arc::new(SnapshotWorker {
+        control: Some(control.clone()),
+        zone,
+        remembered,
+        ..SnapshotWorker::new(settings)
+    });
+    let service = SnapshotServiceServer::new(WorkerService(Arc::clone(&worker)));
+    listener.set_nonblocking(true)?;
+    // Anybody can connect to an abstract socket, but calls must pass the member's checks.
+    let parent = Some(nix::unistd::getppid().as_raw());
+    let incoming =
+        UnixListenerStream::new(UnixListener::from_std(listener)?).try_filter(move |peer| {
+            std::future::ready(peer.peer_cred().is_ok_and(|peer| peer.pid() == parent))
+        });
+    let server = tonic::transport::Server::builder().serve_with_incoming(service, incoming);
+    let status = Mutex::new(v1::WorkerStatus { name, ..Default::default() });
+    tokio::select! {
+        served = server => served?,
+        () = claim(&worker, &control, &status) => {}
+        () = worker.chores(&control, &status) => {}
+    }
+    Ok(())
+}
+
+async fn claim(
+    worker: &Arc<SnapshotWorker>,
+    control: &ControlCalls,
+    status: &Mutex<v1::WorkerStatus>,
+) {
+    let (mut running, mut steps) = (FuturesUnordered::new(), Vec::<String>::new());
+    loop {
+        let status = lock(status).clone();
+        let is_full = |&(step, most): &(&str, usize)| {
+            steps.iter().filter(|name| *name == step).count() >= most
+        };
+        let request = v1::ClaimOperationRequest {
+            except_steps: STEPS_AT_ONCE
+                .into_iter()
+                .filter(is_full)
+                .map(|(step, _)| step.to_owned())
+                .collect(),
+            // It leaves the work to others while only its own way to the repository may be broken.
+            busy: !status.error.is_empty(),
+            worker: Some(status),
+        };
+        if let Ok(v1::ClaimOperationResponse { operation: Some(operation), attempt, .. }) =
+            control.call(&request).await
+        {
+            steps.push(operation.step.clone());
+            let (worker, control) = (Arc::clone(worker), control.clone());
+            running.push(ashlar_env::task::spawn_named("step", async move {
+                attempt_step(&worker, &control, &operation, attempt).await;
+                operation.step
+            }));
+            continue;
+        }
+        tokio::select! {
+            Some(Ok(step)) = running.next() => {
+                steps.iter().position(|name| *name == step).map(|at| steps.swap_remove(at));
+            }
+            () = worker.has_work.notified() => {}
+            () = sleep(CLAIM_EVERY) => {}
+        }
+    }
+}
+
+/// Runs a step until it ends or its claim does. Without a control plane it goes on.
+async fn attempt_step(
+    worker: &SnapshotWorker,
+    control: &ControlCalls,
+    operation: &v1::Operation,
+    attempt: u32,
+) {
+    let report = |report| {
+        send(
+            control,
+            v1::ReportOperationRequest {
+                operation: operation.id.clone(),
+                attempt,
+                report: Some(report),
+            },
+        )
+    };
+    let progress = Progress::default();
+    let keep_claim = async {
+        let (mut phase, mut sent) = (String::new(), Instant::now());
+        loop {
+            sleep(REPORT_EVERY[0]).await;
+            let now = progress.get();
+            if now.phase != phase || sent.elapsed() >= REPORT_EVERY[1] {
+                (phase, sent) = (now.phase.clone(), Instant::now());
+                if report(Report::Progress(now)).await {
+                    return;
+                }
+            }
+        }
+    };
+    let outcome: Result<String, SnapshotError> = tokio::select! {
+        outcome = worker.step(operation, &progress) => outcome,
+        () = keep_claim => return,
+    };
+    let end = match outcome {
+        Ok(output) => Report::Done(v1::StepDone { result: output.clone(), output: output.into() }),
+        Err(error) => {
+            tracing::warn!(operation = operation.id, step = operation.step, "{error}");
+            worker.note(&error);
+            let permanent = error.is_permanent() && !operation.compensating;
+            Report::Failed(v1::StepFailed { error: failure_text(&error), permanent })
+        }
+    };
+    while !report(end.clone()).await {
+        sleep(CLAIM_EVERY).await;
+    }
+}
+
+/// Returns whether the claim has ended.
+async fn send(control: &ControlCalls, report: v1::ReportOperationRequest) -> bool {
+    match control.call(&report).await {
+        Ok(answer) => answer.stop,
+        Err(error) => error.is_permanent(),
+    }
+}
