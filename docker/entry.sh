@@ -61,6 +61,8 @@ config_of_member() {
   # Once all members were up, one with an empty folder has lost something and must not vote.
   if [ ! -e "$ASHLAR_DATA/$zone-formed" ]; then echo "bootstrap = true"; fi
   if [ -n "${ASHLAR_SMALL:-}" ]; then echo "small_chunks = true"; fi
+  # Another release may refuse the key.
+  if [ -z "${ASHLAR_RELEASE_MARK:-}" ]; then echo "snapshots.repository = \"$ASHLAR_DATA/snapshots\""; fi
   echo "[peers]"
   for member in $ASHLAR_MEMBERS; do
     echo "$member = \"$ASHLAR_PRIMARY.$z.$((100 + member)):$PORT\""
@@ -166,6 +168,7 @@ case "${1:-}" in
   member)
     note_part "$@"
     check_place "$2-member-$3"
+    mkdir -p "$ASHLAR_DATA/snapshots"
     config_of_member "$2" "$3" >/run/ashlar.toml
     run_part controlplane
     ;;

@@ -105,6 +105,8 @@ fn run_member(path: &Path) -> Result<(), Failure> {
     let what = || format!("run the member configured in {}", path.display());
     let config = ashlar_controlplane::MemberSettings::load(path)
         .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
+    crate::snapshot::worker::supervise(path)
+        .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
     ashlar_controlplane::run_blocking(config)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))
 }

@@ -42,6 +42,7 @@ mod render;
 mod settings;
 mod sim;
 mod size;
+mod snapshot;
 mod status;
 mod stuck;
 mod throttle;
@@ -88,6 +89,9 @@ enum TopCommand {
     /// Manage volumes.
     #[command(subcommand, aliases = ["vol", "volumes"])]
     Volume(volume::VolumeCommand),
+    /// Take, inspect and delete snapshots. `volume create --from-snapshot` restores one.
+    #[command(aliases = ["snap", "snapshots"])]
+    Snapshot(snapshot::SnapshotArgs),
     /// Attach a volume to this host as an NBD socket and a FUSE file.
     Attach(attach::AttachArgs),
     /// Detach a volume from this host.
@@ -238,6 +242,7 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Health(arguments) => doctor::health::run(&arguments, global, output),
         TopCommand::Events(arguments) => events::run(arguments, global, output),
         TopCommand::Volume(command) => volume::run(command, global, output),
+        TopCommand::Snapshot(arguments) => snapshot::run(arguments, global, output),
         TopCommand::Attach(arguments) => attach::attach(&arguments, global, output),
         TopCommand::Detach(arguments) => detach::detach(&arguments, global, output),
         TopCommand::Nbd(arguments) => nbd::run(&arguments, global),

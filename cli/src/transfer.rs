@@ -178,7 +178,11 @@ impl TransferObserver for TransferBars {
 }
 
 /// A progress bar; hidden if the output is for programs or not a terminal.
-fn bar(total: u64, doing: &'static str, format: Format) -> ProgressBar {
+pub(crate) fn bar(
+    total: u64,
+    doing: impl Into<std::borrow::Cow<'static, str>>,
+    format: Format,
+) -> ProgressBar {
     if format != Format::Table || !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

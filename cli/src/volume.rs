@@ -22,7 +22,7 @@ use crate::render::{Renderer, Show, columns, counted, date};
 use crate::stuck::StuckChunks;
 use crate::transfer;
 use crate::unreachable_zones::{self, MissingZone};
-use crate::{completion, duration, process, size};
+use crate::{completion, duration, process, size, snapshot};
 use salvage::RiskView;
 pub(crate) use salvage::node_number;
 
@@ -46,37 +46,9 @@ pub(crate) enum VolumeCommand {
     /// Create a volume.
     ///
     /// Disk space is allocated on write, but the full size is reserved on the volume's nodes.
-    Create {
-        /// Name, unique in its zone. An unnamed volume is identified by its id only.
-        #[arg(default_value = "")]
-        name: String,
-        /// Zone of the new volume (default: that of the first member to respond).
-        #[arg(long, add = completion::zones())]
-        zone: Option<String>,
-        /// Size, for example 10GiB, 1.5TiB or 10GB (powers of ten).
-        #[arg(long, value_parser = size::of_volume)]
-        size: u64,
-        /// Number of replicas, 1 to 5.
-        #[arg(long, default_value_t = COPIES_USUAL)]
-        copies: u32,
-        /// Chunk size, a power of two (default: chosen by the zone, at least 64MiB).
-        #[arg(long, value_parser = size::parse)]
-        chunk_size: Option<u64>,
-        /// Fail blocked requests after this time, from 5s to 24h, for example 30s (default: never).
-        #[arg(long, value_name = "TIME", value_parser = duration::parse)]
-        error_after: Option<u64>,
-        #[command(flatten)]
-        limits: limits::VolumeLimitArgs,
-        /// Idempotency token, for safely retrying the command (default: a new token).
-        #[arg(long)]
-        client_token: Option<String>,
-        /// Validate and place the volume, but do not create it.
-        #[arg(long)]
-        dry_run: bool,
-        /// Wait up to --timeout for the volume to become available.
-        #[arg(long, conflicts_with = "dry_run")]
-        wait: bool,
-    },
+    Create(CreateVolumeArgs),
+    /// Copy a volume, even while it is in use, through a snapshot. The clone is usable once that is uploaded.
+    Clone(snapshot::restore::CloneArgs),
     /// List the volumes of all zones.
     #[command(alias = "ls")]
     List {
@@ -152,6 +124,46 @@ pub(crate) enum VolumeCommand {
     Salvage(salvage::SalvageArgs),
 }
 
+/// Options of `ashlar volume create`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateVolumeArgs {
+    /// Name, unique in its zone. An unnamed volume is identified by its id only.
+    #[arg(default_value = "")]
+    name: String,
+    /// Zone of the new volume (default: that of the first member to respond).
+    #[arg(long, add = completion::zones())]
+    zone: Option<String>,
+    /// Size, for example 10GiB, 1.5TiB or 10GB (powers of ten).
+    #[arg(long, value_parser = size::of_volume, required_unless_present = "from_snapshot")]
+    size: Option<u64>,
+    /// Fill it from this snapshot, which sets its size: an id, VOLUME@NAME or VOLUME@latest. It is usable at once.
+    #[arg(long, value_name = "SNAPSHOT", conflicts_with_all = ["size", "chunk_size", "error_after", "iops", "bandwidth", "dry_run"])]
+    from_snapshot: Option<String>,
+    /// Restore a snapshot that is not proven consistent.
+    #[arg(long, requires = "from_snapshot", conflicts_with = "size")]
+    accept_doubts: bool,
+    /// Number of replicas, 1 to 5 (default: 3, or as many as the snapshot's volume had).
+    #[arg(long)]
+    copies: Option<u32>,
+    /// Chunk size, a power of two (default: chosen by the zone, at least 64MiB).
+    #[arg(long, value_parser = size::parse)]
+    chunk_size: Option<u64>,
+    /// Fail blocked requests after this time, from 5s to 24h, for example 30s (default: never).
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    error_after: Option<u64>,
+    #[command(flatten)]
+    limits: limits::VolumeLimitArgs,
+    /// Idempotency token, for safely retrying the command (default: a new token).
+    #[arg(long)]
+    client_token: Option<String>,
+    /// Validate and place the volume, but do not create it.
+    #[arg(long)]
+    dry_run: bool,
+    /// Wait up to --timeout for the volume to become available; with --from-snapshot, until it is filled.
+    #[arg(long, conflicts_with = "dry_run")]
+    wait: bool,
+}
+
 /// Options of `ashlar volume delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeleteVolumeArgs {
@@ -187,32 +199,8 @@ pub(crate) fn run(
     }
     let zone = connect::find(global)?;
     match command {
-        VolumeCommand::Create {
-            name,
-            zone: named,
-            size,
-            copies,
-            chunk_size,
-            error_after,
-            limits,
-            client_token: token,
-            dry_run,
-            wait,
-        } => {
-            let request = v1::CreateVolumeRequest {
-                name,
-                size_bytes: size,
-                copies,
-                chunk_bytes: chunk_size.unwrap_or(0),
-                client_token: token.unwrap_or_else(client_token),
-                dry_run,
-                zone: zone.meant(named)?,
-                error_after_millis: error_after.unwrap_or(0),
-                limits: limits.of_new_volume(),
-                restore_source: String::new(),
-            };
-            create(&zone, request, wait, output)
-        }
+        VolumeCommand::Create(arguments) => create(&zone, arguments, output),
+        VolumeCommand::Clone(arguments) => snapshot::restore::clone(&zone, arguments, output),
         VolumeCommand::List { zone: named, watch: true, .. } => watch::list(&zone, named, output),
         VolumeCommand::List { zone: named, deleted: true, .. } => {
             output.show(&recycle_bin::list(&zone, named)?)
@@ -246,10 +234,37 @@ pub(crate) fn run(
 
 fn create(
     zone: &ZoneClient,
-    request: v1::CreateVolumeRequest,
-    wait: bool,
+    arguments: CreateVolumeArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
+    let CreateVolumeArgs { name, copies, accept_doubts, wait, .. } = arguments;
+    let target = zone.meant(arguments.zone)?;
+    let client_token = arguments.client_token.unwrap_or_else(client_token);
+    if let Some(snapshot) = arguments.from_snapshot {
+        let copies = copies.unwrap_or(0);
+        let request = v1::RestoreSnapshotRequest {
+            snapshot,
+            zone: target,
+            name,
+            copies,
+            accept_doubts,
+            wait,
+            client_token,
+        };
+        return snapshot::restore::restore(zone, request, output);
+    }
+    let request = v1::CreateVolumeRequest {
+        name,
+        size_bytes: arguments.size.unwrap_or(0),
+        copies: copies.unwrap_or(COPIES_USUAL),
+        chunk_bytes: arguments.chunk_size.unwrap_or(0),
+        client_token,
+        dry_run: arguments.dry_run,
+        zone: target,
+        error_after_millis: arguments.error_after.unwrap_or(0),
+        limits: arguments.limits.of_new_volume(),
+        restore_source: String::new(),
+    };
     let what = format!("create volume {}", request.name).trim_end().to_owned();
     let answer = zone.ask(&what, &request);
     let answer =

@@ -46,6 +46,8 @@ struct MemberConfig<'a> {
     peers: BTreeMap<String, String>,
     /// All zones with the addresses of their members.
     zones: BTreeMap<String, Vec<String>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    snapshots: BTreeMap<&'static str, String>,
 }
 
 /// Written for `ashlar_node::NodeSettings`.
@@ -66,7 +68,7 @@ struct NodeConfig<'a> {
 }
 
 /// Writes all configuration files. `stores` is the minimum number of stores per node; `small` selects the small
-/// capacity.
+/// capacity; `repository` is where snapshots go.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -75,6 +77,7 @@ pub(crate) fn write_all(
     cluster: &ClusterSpec,
     stores: u8,
     small: bool,
+    repository: Option<&str>,
 ) -> anyhow::Result<()> {
     let zones: BTreeMap<String, Vec<String>> = cluster
         .zones
@@ -89,6 +92,7 @@ pub(crate) fn write_all(
             let mut config = member_config(layout, zone, member);
             config.zones.clone_from(&zones);
             config.small_chunks = small;
+            config.snapshots.extend(repository.map(|place| ("repository", place.to_owned())));
             write(layout, &zone.member_name(member), &config)?;
         }
         for node in &zone.nodes {
@@ -126,6 +130,7 @@ fn member_config<'a>(
             .map(|peer| (peer.id.to_string(), peer.address.to_string()))
             .collect(),
         zones: BTreeMap::new(),
+        snapshots: BTreeMap::new(),
     }
 }
 

@@ -87,6 +87,10 @@ pub(crate) struct DevArgs {
     /// `ashlar` binary of another release, to which `ashlar chaos` can switch members and nodes (this run only).
     #[arg(long, value_name = "PROGRAM")]
     other_release: Option<PathBuf>,
+    /// Snapshot repository: a folder, or 's3://BUCKET/PREFIX?credentials=FILE&endpoint=URL' (default: `snapshots` in
+    /// the cluster folder; this run only).
+    #[arg(long, value_name = "LOCATION", conflicts_with = "other_release")]
+    repository: Option<String>,
     /// Attach the demo volume, but do not mount it.
     #[arg(long)]
     no_mount: bool,
@@ -158,6 +162,7 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
     let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns })?;
     clocks::prepare(&layout, &cluster, arguments.clocks)?;
     releases::prepare(&layout, arguments.other_release.as_deref())?;
+    let repository = repository(arguments, &layout)?;
     let runtime = connect::runtime()?;
     // From here on a signal must not kill this process immediately, which would leak disks and networks.
     let stop = {
@@ -173,14 +178,39 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
         }
         None => None,
     };
-    config::write_all(&layout, &cluster, arguments.stores.unwrap_or(1), arguments.small)
-        .map_err(|error| Failure::caused_by("write the cluster's configuration", &error))?;
+    config::write_all(
+        &layout,
+        &cluster,
+        arguments.stores.unwrap_or(1),
+        arguments.small,
+        repository.as_deref(),
+    )
+    .map_err(|error| Failure::caused_by("write the cluster's configuration", &error))?;
     let mut supervisor = Supervisor::new(layout.clone());
     let outcome =
         runtime.block_on(serve(&layout, &cluster, &mut supervisor, arguments, began, stop));
     disks.resume();
     supervisor.stop_all();
     outcome
+}
+
+/// Where snapshots go. Nowhere beside another release, which may refuse the key.
+fn repository(arguments: &DevArgs, layout: &Layout) -> Result<Option<String>, Failure> {
+    let failed = |error: &dyn std::error::Error| {
+        Failure::new(FailureKind::Usage, "use the repository").because(error)
+    };
+    let folder = match &arguments.repository {
+        Some(url) if url.contains("://") => {
+            return ashlar_snapshot::check_location(url)
+                .map(|()| Some(url.clone()))
+                .map_err(|error| failed(&error));
+        }
+        Some(folder) => absolute(folder.as_ref())?,
+        None if arguments.other_release.is_some() => return Ok(None),
+        None => layout.root().join("snapshots"),
+    };
+    fs::create_dir_all(&folder).map_err(|error| failed(&error))?;
+    Ok(Some(folder.display().to_string()))
 }
 
 /// Starts everything, waits for Ctrl-C or SIGTERM, and unmounts the volume. The caller stops the

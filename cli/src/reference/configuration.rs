@@ -127,6 +127,8 @@ mod tests {
             assert!(member.remove(table), "{table}");
             member.extend(keys::<ashlar_controlplane::MemberSettings>(table));
         }
+        let of_worker = keys::<ashlar_snapshot::WorkerSettings>("");
+        member.extend(of_worker.iter().map(|key| format!("snapshots.{key}")));
         assert_eq!(listed(ashlar_controlplane::config::SETTINGS), member);
         assert_eq!(listed(settings::SETTINGS), keys::<Settings>(""));
         let page = page();
@@ -144,7 +146,11 @@ mod tests {
         assert_eq!(explicit.parse::<ashlar_node::NodeSettings>().unwrap(), node, "{explicit}");
         let member: ashlar_controlplane::MemberSettings = toml::from_str(MEMBER).unwrap();
         let explicit = with_defaults(MEMBER, ashlar_controlplane::config::SETTINGS);
-        let explicit: ashlar_controlplane::MemberSettings = toml::from_str(&explicit).unwrap();
+        let mut explicit: toml::Table = toml::from_str(&explicit).unwrap();
+        let worker: ashlar_snapshot::WorkerSettings =
+            explicit.remove("snapshots").unwrap().try_into().unwrap();
+        assert_eq!(worker, Default::default());
+        let explicit: ashlar_controlplane::MemberSettings = explicit.try_into().unwrap();
         assert_eq!(explicit, member);
     }
 }

@@ -56,33 +56,57 @@ pub(crate) enum ScheduleCommand {
 }
 
 fn interval(text: &str) -> Result<u64, String> {
-    duration::parse_any(text)?.ok_or_else(|| "use a time such as 6h, or delete the schedule".to_owned())
+    duration::parse_any(text)?
+        .ok_or_else(|| "use a time such as 6h, or delete the schedule".to_owned())
 }
 
 /// Runs the command.
 ///
 /// # Errors
 /// If the control plane rejects the call.
-pub(crate) fn run(command: ScheduleCommand, global: &GlobalArgs, output: &Renderer) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: ScheduleCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let (control, client_token) = (connect::find(global)?, client_token());
     match command {
         ScheduleCommand::Set { name, volumes, every, keep, zone, dry_run } => {
             let what = format!("set schedule {name}");
             let zone = zone.map_or_else(|| zone_of(&control, &what, &volumes), Ok)?;
-            let schedule = v1::SnapshotSchedule { name, volumes, interval_millis: every, keep, ..Default::default() };
-            let request = v1::SetSnapshotScheduleRequest { zone, schedule: Some(schedule), client_token, dry_run };
+            let schedule = v1::SnapshotSchedule {
+                name,
+                volumes,
+                interval_millis: every,
+                keep,
+                ..Default::default()
+            };
+            let request = v1::SetSnapshotScheduleRequest {
+                zone,
+                schedule: Some(schedule),
+                client_token,
+                dry_run,
+            };
             let answer = control.ask(&what, &request)?;
-            output.show(&ScheduleList { schedules: views(answer.schedule, answer.revision), dry_run })
+            output
+                .show(&ScheduleList { schedules: views(answer.schedule, answer.revision), dry_run })
         }
         ScheduleCommand::List { zone } => {
             let request = |zone| v1::ListSnapshotSchedulesRequest { zone };
             let answers = ask_zones(&control, "list the schedules", zone, request)?.into_iter();
-            let schedules = answers.flat_map(|answer| views(answer.schedules, answer.revision)).collect();
+            let schedules =
+                answers.flat_map(|answer| views(answer.schedules, answer.revision)).collect();
             output.show(&ScheduleList { schedules, dry_run: false })
         }
         ScheduleCommand::Delete { name, zone, dry_run } => {
-            let zone = zone.unwrap_or_else(|| control.default_zone().unwrap_or_default().to_owned());
-            let request = v1::DeleteSnapshotScheduleRequest { zone, name: name.clone(), client_token, dry_run };
+            let zone =
+                zone.unwrap_or_else(|| control.default_zone().unwrap_or_default().to_owned());
+            let request = v1::DeleteSnapshotScheduleRequest {
+                zone,
+                name: name.clone(),
+                client_token,
+                dry_run,
+            };
             control.ask(&format!("delete schedule {name}"), &request)?;
             output.show(&DeletedSchedule { name, dry_run })
         }
@@ -93,7 +117,10 @@ fn zone_of(control: &ZoneClient, what: &str, volumes: &[String]) -> Result<Strin
     if let Some(zone) = control.default_zone() {
         return Ok(zone.to_owned());
     }
-    let request = v1::GetVolumeRequest { volume: volumes.first().cloned().unwrap_or_default(), ..Default::default() };
+    let request = v1::GetVolumeRequest {
+        volume: volumes.first().cloned().unwrap_or_default(),
+        ..Default::default()
+    };
     Ok(control.ask(what, &request)?.revision.unwrap_or_default().zone)
 }
 
@@ -108,10 +135,28 @@ struct ScheduleView {
     last_operation: String,
 }
 
-fn views(schedules: impl IntoIterator<Item = v1::SnapshotSchedule>, at: Option<v1::Revision>) -> Vec<ScheduleView> {
+fn views(
+    schedules: impl IntoIterator<Item = v1::SnapshotSchedule>,
+    at: Option<v1::Revision>,
+) -> Vec<ScheduleView> {
     let zone = at.unwrap_or_default().zone;
-    let view = |v1::SnapshotSchedule { name, volumes, interval_millis, keep, next_unix_millis, last_operation }| {
-        ScheduleView { zone: zone.clone(), name, volumes, interval_millis, keep, next_unix_millis, last_operation }
+    let view = |v1::SnapshotSchedule {
+                    name,
+                    volumes,
+                    interval_millis,
+                    keep,
+                    next_unix_millis,
+                    last_operation,
+                }| {
+        ScheduleView {
+            zone: zone.clone(),
+            name,
+            volumes,
+            interval_millis,
+            keep,
+            next_unix_millis,
+            last_operation,
+        }
     };
     schedules.into_iter().map(view).collect()
 }
@@ -129,8 +174,16 @@ impl Show for ScheduleList {
         }
         let row = |one: &ScheduleView| {
             let (every, next) = (duration::age(one.interval_millis), date(one.next_unix_millis));
-            [&one.zone, &one.name, &every, &one.keep.to_string(), &next, &one.last_operation, &one.volumes.join("\n")]
-                .map(String::clone)
+            [
+                &one.zone,
+                &one.name,
+                &every,
+                &one.keep.to_string(),
+                &next,
+                &one.last_operation,
+                &one.volumes.join("\n"),
+            ]
+            .map(String::clone)
         };
         let header = ["ZONE", "NAME", "EVERY", "KEEP", "NEXT", "LAST OPERATION", "VOLUMES"];
         let table = columns(header, self.schedules.iter().map(row));

@@ -4,13 +4,15 @@
 //! `--dry-run` shows the effect in advance. The zone makes the decisions, and refuses to lose more
 //! than necessary.
 
+use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use serde::Serialize;
 
 use super::VolumeView;
 use crate::connect::{ZoneClient, client_token};
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::render::{Renderer, Show, columns};
+use crate::snapshot;
 use crate::{completion, process, size};
 
 /// Options of `ashlar volume salvage`.
@@ -85,7 +87,19 @@ pub(super) fn run(
         client_token: token,
         dry_run: arguments.dry_run,
     };
-    let answer = zone.ask(&format!("salvage volume {}", request.volume), &request)?;
+    let answer = zone.ask(&format!("salvage volume {}", request.volume), &request);
+    let lacks_replica = match &answer {
+        Ok(answer) => {
+            answer.chunks.iter().any(|chunk| chunk.step() == v1::SalvageStep::NoCandidate)
+        }
+        Err(failure) => failure.has_reason(Reason::NoSalvageCandidate),
+    };
+    if let Some(offer) =
+        lacks_replica.then(|| snapshot::restore::offer(zone, &request.volume)).flatten()
+    {
+        failure::warn(&offer);
+    }
+    let answer = answer?;
     output.show(&SalvageView::from(&answer))
 }
 
