@@ -7,6 +7,8 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
+mod snapshots;
+
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -149,21 +151,23 @@ impl Postgres {
         command
     }
 
-    /// A new database cluster in a folder of the volume.
-    fn make(cluster: &Cluster) -> Self {
-        // Only root can enter a test's folders; the server must be able to traverse them.
-        let mut folder = cluster.mount_point();
-        while folder != std::env::temp_dir() {
-            std::fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
-            folder = folder.parent().unwrap().to_path_buf();
-        }
+    /// A new database cluster on a mounted volume, perhaps with its WAL on another.
+    fn make(volume: &Path, wal: Option<&Path>) -> Self {
         let sockets = tempfile::tempdir().unwrap();
-        let data = cluster.mount_point().join("postgres");
-        std::fs::create_dir(&data).unwrap();
-        for folder in [sockets.path(), &data] {
-            run(Command::new("chown").arg("postgres").arg(folder));
-        }
-        run(Self::program("initdb").args(["-A", "trust", "-D"]).arg(&data));
+        run(Command::new("chown").arg("postgres").arg(sockets.path()));
+        let own_folder = |volume: &Path| {
+            // Only root can enter a test's folders; the server must be able to traverse them.
+            for folder in volume.ancestors().take_while(|folder| *folder != std::env::temp_dir()) {
+                std::fs::set_permissions(folder, Permissions::from_mode(0o755)).unwrap();
+            }
+            let folder = volume.join("postgres");
+            std::fs::create_dir(&folder).unwrap();
+            run(Command::new("chown").arg("postgres").arg(&folder));
+            folder
+        };
+        let (data, wal) = (own_folder(volume), wal.map(own_folder));
+        let wal = wal.map(|wal| format!("--waldir={}", wal.display()));
+        run(Self::program("initdb").args(["-A", "trust", "-D"]).arg(&data).args(wal));
         let mut postgres = Self { data, sockets, server: None };
         postgres.start();
         postgres
@@ -250,7 +254,7 @@ fn postgres_outlives_nodes_leaders_and_the_power() {
         return;
     }
     let mut cluster = Cluster::start(&[]);
-    let mut postgres = Postgres::make(&cluster);
+    let mut postgres = Postgres::make(&cluster.mount_point(), None);
     postgres.sql("CREATE EXTENSION amcheck");
     postgres.sql("CREATE TABLE ledger (n bigint PRIMARY KEY)");
     run(postgres.client("pgbench").args(["-i", "-q", "-s", "2", "postgres"]));

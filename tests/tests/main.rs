@@ -48,6 +48,7 @@ mod rescue;
 mod restored_node;
 mod salvage;
 mod short_memory;
+mod snapshots;
 mod space;
 mod speed;
 mod stopped_primary;

@@ -1,4 +1,4 @@
-//! `docs/tutorial.md`, followed word by word: its commands in their order, and what they print.
+//! The tutorials, followed word by word: their commands in their order, and what they print.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -134,10 +134,21 @@ fn the_tutorial_is_true_word_by_word() {
     if !needs::has_all("tutorial", &needed) {
         return;
     }
-    let page = fs::read_to_string(binary::repository().join("docs/tutorial.md")).unwrap();
+    follow_page("docs/tutorial.md", 20, &["--no-mount"]).stop();
+}
+
+#[test]
+fn the_escape_from_a_failed_zone_is_true_word_by_word() {
+    if needs::has_all("escape", &["bash", "nbdcopy"].map(needs::Need::Tool)) {
+        follow_page("docs/escape.md", 10, &["--no-mount", "--zones", "2", "--nodes", "3"]);
+    }
+}
+
+fn follow_page(page: &str, steps_min: usize, dev: &[&str]) -> Cluster {
+    let page = fs::read_to_string(binary::repository().join(page)).unwrap();
     let steps = steps(&page);
-    assert!(steps.len() > 20, "the page has {} commands", steps.len());
-    let mut cluster = Cluster::start_region(&["--no-mount"]);
+    assert!(steps.len() > steps_min, "the page has {} commands", steps.len());
+    let cluster = Cluster::start_region(dev);
     cluster.wait_whole(Duration::from_secs(60));
     // In the cluster's folder, so that mounts left by a failure are removed with the cluster.
     let folder = cluster.folder().join("tutorial");
@@ -149,5 +160,5 @@ fn the_tutorial_is_true_word_by_word() {
             std::thread::sleep(Duration::from_millis(200));
         }
     }
-    cluster.stop();
+    cluster
 }

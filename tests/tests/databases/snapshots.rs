@@ -1,0 +1,94 @@
+//! PostgreSQL with data and WAL on two volumes leaves a destroyed zone through its group snapshots.
+
+use super::*;
+use crate::snapshots::json;
+use std::time::Instant;
+
+const VOLUMES: [&str; 2] = ["data", "wal"];
+
+fn mount(cluster: &Cluster, zone: &str, options: &str) {
+    for name in VOLUMES {
+        json(
+            cluster,
+            &format!("mount {zone}/{name} {}{options}", cluster.folder().join(name).display()),
+        );
+    }
+}
+
+#[test]
+fn every_group_snapshot_restores_in_another_zone_with_all_earlier_commits() {
+    let tools = [Need::Tool("runuser"), Need::Tool("/usr/lib/postgresql/15/bin/postgres")];
+    if !needs::has_all("postgres snapshots", &[needs::MOUNT, &tools].concat()) {
+        return;
+    }
+    let cluster =
+        Cluster::start_region(&["--zones", "2", "--nodes", "4,3", "--members", "1", "--no-mount"]);
+    for name in VOLUMES {
+        json(&cluster, &format!("volume create {name} --size 1GiB --zone a --wait"));
+    }
+    mount(&cluster, "a", " --mkfs ext4");
+    let [data, wal] = VOLUMES.map(|name| cluster.folder().join(name));
+    let mut postgres = Postgres::make(&data, Some(&wal));
+    postgres.sql("CREATE EXTENSION amcheck");
+    postgres.sql("CREATE TABLE ledger (n bigint PRIMARY KEY)");
+    run(postgres.client("pgbench").args(["-i", "-q", "postgres"]));
+    let ledger = Ledger::start(postgres.shell(), 0);
+    let mut bench = postgres.client("pgbench");
+    let mut bench = bench
+        .args(["-c", "4", "-T", "100000", "postgres"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let mut committed = Vec::new();
+    for round in 0..sized(2, 12) {
+        let (next, before) = (Instant::now() + Duration::from_secs(sized(0, 10)), ledger.count());
+        wait::until("commits", WITHIN, || (ledger.count() > before + 20).then_some(()));
+        committed.push(ledger.count());
+        let node = cluster.pid(&format!("a-node-{}", round % 4 + 1)).unwrap();
+        // At another point of the snapshot in each round.
+        let killer = std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(round * 40));
+            kill(node, Signal::SIGKILL).unwrap();
+        });
+        json(&cluster, &format!("snapshot create --group data wal --zone a --name {round}"));
+        killer.join().unwrap();
+        cluster.wait_whole(WITHIN);
+        std::thread::sleep(next.saturating_duration_since(Instant::now()));
+    }
+    assert!(bench.try_wait().unwrap().is_none(), "a transaction of pgbench failed");
+    kill_all(&bench);
+    bench.wait().unwrap();
+    postgres.cut();
+    ledger.end();
+    let detach = |zone| {
+        for name in VOLUMES {
+            json(&cluster, &format!("umount {}", cluster.folder().join(name).display()));
+            json(&cluster, &format!("detach {zone}/{name}"));
+        }
+    };
+    detach("a");
+    let zone_a = ["a-member-1", "a-node-1", "a-node-2", "a-node-3", "a-node-4"];
+    cluster.must(&[&["dev", "kill"][..], &zone_a].concat());
+    for process in zone_a {
+        std::fs::remove_dir_all(cluster.folder().join("data").join(process)).unwrap();
+    }
+    for (round, committed) in committed.into_iter().enumerate() {
+        for name in VOLUMES {
+            json(
+                &cluster,
+                &format!("volume create {name} --zone b --from-snapshot {name}@{round}"),
+            );
+        }
+        mount(&cluster, "b", "");
+        postgres.start();
+        postgres.check(committed);
+        let sums = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) - sum(bbalance) FROM pgbench_branches";
+        assert_eq!(postgres.sql(sums).trim(), "0");
+        postgres.cut();
+        detach("b");
+        for name in VOLUMES {
+            json(&cluster, &format!("volume delete b/{name}"));
+        }
+    }
+}

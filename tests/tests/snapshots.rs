@@ -1,0 +1,197 @@
+//! Snapshots as users take and restore them.
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
+
+mod bad_days;
+mod s3;
+mod speed;
+mod stuck;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use ashlar_tests::cluster::Cluster;
+use ashlar_tests::load::{BLOCK, MIB, VolumeLoad, last_blocks, whole};
+use ashlar_tests::{sized, wait};
+use serde_json::Value;
+
+const WITHIN: Duration = Duration::from_secs(120);
+
+/// Runs a command line whose words have no blanks, and returns its JSON.
+pub(crate) fn json(cluster: &Cluster, line: &str) -> Value {
+    let words: Vec<&str> = line.split(' ').chain(["-o", "json"]).collect();
+    serde_json::from_str(&cluster.must(&words)).unwrap()
+}
+
+/// Runs one that must fail with this exit code, and returns its error.
+fn refused(cluster: &Cluster, line: &str, wanted: i32) -> String {
+    let (code, output, error) = cluster.answer(&line.split(' ').collect::<Vec<_>>());
+    assert_eq!(code, wanted, "{line}: {output}{error}");
+    error
+}
+
+fn take(cluster: &Cluster, arguments: &str) -> Value {
+    json(cluster, &format!("snapshot create {arguments}"))["snapshots"][0].clone()
+}
+
+fn listed(cluster: &Cluster, arguments: &str) -> Vec<Value> {
+    json(cluster, format!("snapshot list {arguments}").trim_end())["snapshots"]
+        .as_array()
+        .unwrap()
+        .clone()
+}
+
+fn volume(cluster: &Cluster, name: &str, size: &str) -> VolumeLoad {
+    json(cluster, &format!("volume create {name} --size {size} --zone a --wait"));
+    VolumeLoad::attach(cluster, name)
+}
+
+/// The versions that [`VolumeLoad`] has written, by block, in what `export FILE` gives.
+fn versions(cluster: &Cluster, export: &str) -> BTreeMap<u64, u8> {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("image");
+    json(cluster, &format!("{export} {}", file.display()));
+    let image = fs::read(&file).unwrap();
+    let mut versions = BTreeMap::new();
+    for (number, block) in (0..).zip(image.chunks(4096)).filter(|(_, block)| *block != [0; 4096]) {
+        let word = number << 8 | u64::from(block[0]);
+        assert!(block == word.to_le_bytes().repeat(512), "block {number} is torn or misplaced");
+        versions.insert(number, block[0]);
+    }
+    assert!(
+        file.metadata().unwrap().blocks() * 512 <= versions.len() as u64 * BLOCK + 4 * MIB,
+        "it is sparse"
+    );
+    versions
+}
+
+fn blocks(mibs: std::ops::Range<u64>, version: u8) -> BTreeMap<u64, u8> {
+    (mibs.start * 256..mibs.end * 256).map(|block| (block, version)).collect()
+}
+
+/// Runs `work` beside a writer, which ends when `stop` is set.
+fn beside<T: Send>(write: impl FnOnce() -> T + Send, stop: &AtomicBool, work: impl FnOnce()) {
+    std::thread::scope(|scope| {
+        scope.spawn(write);
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+        stop.store(true, Ordering::Relaxed);
+        outcome.unwrap();
+    });
+}
+
+/// The files that hold packs and manifests.
+fn data_files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
+    let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = paths.flat_map(|path| if path.is_dir() { data_files(&path) } else { vec![path] });
+    files.filter(|path| path.to_string_lossy().contains("/data/")).collect()
+}
+
+#[test]
+fn snapshots_are_incremental_and_outlive_their_volume_and_its_zone() {
+    let cluster =
+        Cluster::start_region(&["--zones", "2", "--nodes", "3", "--members", "1", "--no-mount"]);
+    let db = volume(&cluster, "db", "200MiB");
+    db.write(whole(62..66).chain(whole(199..200)), 4, 1);
+    let first = take(&cluster, "db --name first");
+    assert_eq!(
+        (&first["grade"], &first["changed_bytes"]),
+        (&"consistent".into(), &(5 * MIB).into())
+    );
+    assert!(first["uploaded_bytes"].as_u64().unwrap() < MIB, "it is compressed");
+    db.write(last_blocks(63..65), 1, 2);
+    db.discard(199..200);
+    assert_eq!(take(&cluster, "db")["changed_bytes"], 2 * BLOCK);
+    assert!(refused(&cluster, "snapshot create db --name first", 4).contains("is named first"));
+    let diff = json(&cluster, "snapshot diff db@first db@latest");
+    assert_eq!(diff["ranges"].as_array().unwrap().len(), 3);
+    assert_eq!(
+        diff["ranges"][2],
+        serde_json::json!({"offset": 199 * MIB, "length": MIB, "hole": true})
+    );
+    let mut wanted = blocks(62..66, 1);
+    wanted.extend([(64 * 256 - 1, 2), (65 * 256 - 1, 2)]);
+
+    json(&cluster, "volume clone db twin --wait");
+    assert_eq!(versions(&cluster, "volume export twin"), wanted);
+    json(&cluster, "volume delete db --force");
+    cluster.must(&["dev", "kill", "a-member-1", "a-node-1", "a-node-2", "a-node-3"]);
+    json(&cluster, "snapshot verify db@first");
+    json(&cluster, "snapshot delete db@first");
+    assert!(
+        refused(&cluster, "volume create old --zone b --from-snapshot db@first", 4)
+            .contains("undelete")
+    );
+    json(&cluster, "snapshot undelete db@first");
+    json(&cluster, "snapshot delete db@first --purge");
+    assert_eq!(versions(&cluster, "snapshot export db@latest"), wanted);
+    json(&cluster, "volume create again --zone b --from-snapshot db@latest --wait");
+    assert_eq!(versions(&cluster, "volume export b/again"), wanted);
+
+    json(&cluster, "snapshot delete db@latest --purge");
+    let repository = cluster.folder().join("snapshots");
+    wait::until("the space to be freed", WITHIN, || {
+        data_files(&repository).is_empty().then_some(())
+    });
+    assert_eq!(listed(&cluster, "--deleted"), [Value::Null; 0]);
+}
+
+/// One writer goes round all chunks of two volumes, and waits for each write. So a power cut leaves a prefix.
+#[test]
+fn a_group_is_one_moment_while_writes_go_on_and_nodes_die() {
+    let cluster = Cluster::start(&["--no-mount"]);
+    let loads = ["data", "log"].map(|name| volume(&cluster, name, "128MiB"));
+    let (stop, acknowledged) =
+        (AtomicBool::new(false), || loads.iter().map(VolumeLoad::written).sum::<u64>());
+    let mut bounds = Vec::new();
+    let write = || {
+        for nth in (0..4 * 16_384).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let offset = (nth / 2 % 2 * 16_384 + nth / 4) * BLOCK;
+            loads[(nth % 2) as usize].write(std::iter::once(offset..offset + BLOCK), 1, 1);
+        }
+    };
+    beside(write, &stop, || {
+        for round in 0..sized(4, 40) {
+            if round % 2 == 1 {
+                cluster.kill(&format!("node-{}", round / 2 % 4 + 1));
+            }
+            let before = acknowledged();
+            take(&cluster, &format!("--group data log --name {round}"));
+            bounds.push(before..=acknowledged() + 1);
+            cluster.wait_whole(WITHIN);
+        }
+    });
+    for (round, bounds) in bounds.iter().enumerate() {
+        let of = |(name, side): (&str, u64)| {
+            let found = versions(&cluster, &format!("snapshot export {name}@{round}"));
+            found.into_keys().map(move |block| block % 16_384 * 4 + block / 16_384 * 2 + side)
+        };
+        let mut writes: Vec<u64> = [("data", 0), ("log", 1)].into_iter().flat_map(of).collect();
+        writes.sort_unstable();
+        assert!(writes.iter().copied().eq(0..writes.len() as u64), "snapshot {round} is no prefix");
+        assert!(bounds.contains(&(writes.len() as u64)), "{} writes, not {bounds:?}", writes.len());
+    }
+}
+
+#[test]
+fn a_schedule_takes_snapshots_and_keeps_the_newest() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    volume(&cluster, "db", "64MiB").write(whole(0..1), 1, 1);
+    take(&cluster, "db --name by-hand");
+    json(&cluster, "snapshot schedule set often db --every 1s --keep 2");
+    let mut seen = std::collections::BTreeSet::new();
+    wait::until("four scheduled snapshots, of which two are left", WITHIN, || {
+        let all = listed(&cluster, "db");
+        assert_eq!(all[0]["name"], "by-hand");
+        seen.extend(all.iter().map(|one| one["id"].to_string()));
+        (seen.len() >= 5 && all.len() == 3).then_some(())
+    });
+    json(&cluster, "snapshot schedule delete often");
+    assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..1, 1));
+}

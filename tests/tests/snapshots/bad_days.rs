@@ -1,0 +1,62 @@
+//! A repository that is damaged or gone, and a worker that dies.
+
+use super::*;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+/// The member's only child.
+pub(super) fn worker(cluster: &Cluster, member: &str) -> Pid {
+    wait::until("the worker to run", WITHIN, || {
+        let threads = fs::read_dir(format!("/proc/{}/task", cluster.pid(member)?)).ok()?.flatten();
+        let mut children =
+            threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
+        children.find_map(|child| child.trim().parse().ok()).map(Pid::from_raw)
+    })
+}
+
+pub(super) fn await_health(cluster: &Cluster, text: &str, is_there: bool) {
+    wait::until(&format!("health to say {text}: {is_there}"), WITHIN, || {
+        (cluster.ashlar(&["health"]).1.contains(text) == is_there).then_some(())
+    });
+}
+
+#[test]
+fn each_failure_of_a_folder_is_named_and_fails_no_write() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    let (db, repository) = (volume(&cluster, "db", "64MiB"), cluster.folder().join("snapshots"));
+    db.write(whole(0..2), 1, 1);
+    take(&cluster, "db --name first");
+
+    let pack = data_files(&repository)
+        .into_iter()
+        .max_by_key(|file| file.metadata().unwrap().len())
+        .unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes[100..200].fill(0x55);
+    fs::write(&pack, bytes).unwrap();
+    let image = cluster.folder().join("image");
+    for line in ["verify db@first".to_owned(), format!("export db@first {}", image.display())] {
+        let said = refused(&cluster, &format!("snapshot {line}"), 1);
+        assert!(said.contains(pack.file_name().unwrap().to_str().unwrap()), "{said}");
+    }
+    assert!(!image.exists());
+    take(&cluster, "db --full");
+    assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..2, 1));
+    fs::write(&image, "mine").unwrap();
+    refused(&cluster, &format!("snapshot export db@latest {}", image.display()), 4);
+    assert_eq!(fs::read(&image).unwrap(), b"mine");
+
+    // As if a mount were missing, also when the worker starts.
+    let away = cluster.folder().join("away");
+    fs::rename(&repository, &away).unwrap();
+    fs::create_dir(&repository).unwrap();
+    assert!(refused(&cluster, "snapshot create db", 4).contains("is a mount missing"));
+    kill(worker(&cluster, "member-1"), Signal::SIGKILL).unwrap();
+    assert!(refused(&cluster, "snapshot list", 4).contains("is a mount missing"));
+    await_health(&cluster, "is a mount missing", true);
+    db.write(whole(0..1), 1, 2);
+    fs::rename(&away, &repository).unwrap();
+    assert_eq!(take(&cluster, "db")["changed_bytes"], MIB);
+    await_health(&cluster, "is a mount missing", false);
+    db.assert_content();
+}
