@@ -111,10 +111,19 @@ impl Poller {
     /// # Panics
     /// If the kernel rejects the poller's own descriptor.
     pub fn poll(&mut self, may_sleep: bool) -> bool {
+        self.wait(may_sleep, EpollTimeout::NONE)
+    }
+
+    /// Like [`Self::poll`], but sleeps for a millisecond at most.
+    pub fn poll_briefly(&mut self, may_sleep: bool) -> bool {
+        self.wait(may_sleep, 1_u8.into())
+    }
+
+    fn wait(&mut self, may_sleep: bool, longest: EpollTimeout) -> bool {
         let state = &self.sleeper.state;
         let sleeps = may_sleep
             && state.compare_exchange(0, SLEEPS, Ordering::AcqRel, Ordering::Acquire).is_ok();
-        let mut timeout = if sleeps { EpollTimeout::NONE } else { EpollTimeout::ZERO };
+        let mut timeout = if sleeps { longest } else { EpollTimeout::ZERO };
         self.ready = loop {
             match self.registry.0.wait(&mut self.events, timeout) {
                 Ok(ready) => break ready,

@@ -245,7 +245,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
         loop {
             let has_work = !self.inputs.is_empty() || self.table.has_unread();
             let is_polling = busy_poll.is_polling();
-            self.has_timer_fired |= sources.poller.poll(!has_work && !is_polling);
+            let is_pacing = self.core.is_pacing();
+            let poll = if is_pacing { Poller::poll_briefly } else { Poller::poll };
+            self.has_timer_fired |= poll(&mut sources.poller, !has_work && !is_polling);
             let left_over = self.inputs.len();
             if sources.doorbell.take() && self.poll_channels(&mut sources).is_break() {
                 return Ok(self.stores.into_iter().map(|queue| queue.store).collect());
@@ -267,6 +269,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
             }
             if is_polling && self.inputs.is_empty() {
                 busy_poll.yield_core();
+            }
+            if is_pacing && self.inputs.is_empty() {
+                self.inputs.push(NodeInput::BatchEnd);
             }
             self.is_alone = frames == 1;
             self.round();

@@ -119,7 +119,7 @@ impl VolumeQueue {
         }
         [&mut self.reads, &mut self.writes].into_iter().find_map(|window| {
             let is_served = prospect(window.waiting.front()?) == Prospect::Served;
-            let may_begin = !is_served || !is_contended || window.has_room();
+            let may_begin = !is_served || !is_contended || window.has_room(now);
             let io = window.waiting.pop_front_if(|_| may_begin)?;
             let bytes = if is_served { io.bytes.max(REQUEST_BYTES_MIN) } else { 0 };
             Some((io, bytes))
@@ -130,13 +130,15 @@ impl VolumeQueue {
 /// The limits and queues of all volumes.
 #[derive(Debug, Default)]
 pub(crate) struct VolumeQueues {
-    pub(crate) contention: Contention,
+    contention: Contention,
     limits: BTreeMap<VolumeId, IoLimit>,
     limit_changes: u64,
     queues: BTreeMap<VolumeId, VolumeQueue>,
     admitted: BTreeMap<(ConnectionId, RequestId), AdmittedIo>,
     /// Volumes that may have a request to begin.
     ready: Vec<VolumeId>,
+    /// Volumes whose window rests, by the end of the rest.
+    resting: BTreeSet<(Time, VolumeId)>,
     last_tick: Time,
     last_notice: Time,
 }
@@ -178,9 +180,19 @@ impl VolumeQueues {
         self.queue(now, io.stamp.chunk.volume).limiter.push(io);
     }
 
+    /// Notes a mirrored write. Returns whether to tell its primary that this node is contended.
+    pub(crate) fn on_mirror(&mut self, now: Time, primary: NodeId, volume: VolumeId) -> bool {
+        self.queues.entry(volume).and_modify(|queue| queue.writes.on_mirror(now));
+        self.contention.on_mirror(now, primary, volume)
+    }
+
     /// Whether no request is ready or tracked.
     pub(crate) fn is_idle(&self) -> bool {
-        self.ready.is_empty() && self.admitted.is_empty()
+        self.ready.is_empty() && self.admitted.is_empty() && !self.is_pacing()
+    }
+
+    pub(crate) fn is_pacing(&self) -> bool {
+        !self.resting.is_empty()
     }
 
     /// The next request that may begin.
@@ -190,6 +202,9 @@ impl VolumeQueues {
         prospect: impl Fn(&QueuedIo) -> Prospect,
     ) -> Option<QueuedIo> {
         let is_contended = self.contention.is_contended(now);
+        while self.resting.first().is_some_and(|(until, _)| now >= *until) {
+            self.ready.extend(self.resting.pop_first().map(|(_, volume)| volume));
+        }
         loop {
             let volume = *self.ready.last()?;
             let queue = self.queue(now, volume);
@@ -231,12 +246,15 @@ impl VolumeQueues {
     fn finish(&mut self, now: Time, io: &AdmittedIo, is_done: bool) {
         let window = self.queue(now, io.volume).window(io.is_write);
         window.bytes_in_flight -= io.bytes;
+        let has_waiting = !window.waiting.is_empty();
         if is_done && io.bytes > 0 {
-            window.measure(io.bytes_in_flight, now.since(io.since));
+            let took = now.since(io.since);
+            window.measure(io.bytes_in_flight, took);
+            if let Some(until) = window.rest(now, io.bytes, took) {
+                self.resting.insert((until, io.volume));
+            }
         }
-        if !window.waiting.is_empty() {
-            self.ready.push(io.volume);
-        }
+        self.ready.extend(has_waiting.then_some(io.volume));
     }
 
     pub(crate) fn forget_client(&mut self, now: Time, connection: ConnectionId, volume: VolumeId) {

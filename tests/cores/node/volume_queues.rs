@@ -7,7 +7,10 @@ use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, Refusal, RequestFence};
 use ashlar_types::message::load::{IoLimit, LoadReport, THROTTLED};
-use ashlar_types::{BlockRange, ChunkConfig, ChunkId, Epoch, NodeId, RequestId, SessionId};
+use ashlar_types::{
+    BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, Epoch, NodeId, RequestId,
+    SessionId,
+};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(50);
@@ -47,6 +50,11 @@ fn read(node: &mut TestNode, id: u64, blocks: u32) -> Sent {
         stamp,
         range: BlockRange::new(0, blocks),
     })
+}
+
+fn mebibyte() -> BlockData {
+    let sums = BlockChecksums::Full(vec![0; MIB as usize].into());
+    BlockData { range: BlockRange::new(0, MIB), sums, data: vec![0; 1 << 20].into() }
 }
 
 fn contend(node: &mut TestNode) {
@@ -246,6 +254,43 @@ fn a_window_grows_only_as_far_as_requests_are_served_in_parallel() {
             node.reads.splice(0..0, later);
         }
         assert!(expected.contains(&node.reads.len()), "{} for {parallel}", node.reads.len());
+    }
+}
+
+#[test]
+fn large_writes_that_queue_beside_those_of_another_primary_are_paced() {
+    for is_shared in [false, true] {
+        let (mut node, of) = following();
+        let (chunk, primary) = (zone::chunk(1), replica(2));
+        let own = ChunkConfig {
+            chunk,
+            primary,
+            in_sync: vec![primary],
+            copies_wanted: 1,
+            copies_min: 1,
+            blocks: MIB,
+            ..config(1)
+        };
+        node.feed(order(ControlDown::Configs(vec![own])));
+        run_for(&mut node, 2);
+        contend(&mut node);
+        for id in 0..3 {
+            let (id, stamp) = (RequestId(id), RequestFence { chunk, ..stamp(1) });
+            node.client_says(DataMessage::Write { id, stamp, data: mebibyte() });
+        }
+        let is_done_after = |node: &mut TestNode, millis, id| {
+            node.now = node.now + Duration::from_millis(millis);
+            node.feed(NodeInput::BatchEnd);
+            is_done(&node.sync(), id)
+        };
+        assert!(is_done_after(&mut node, 1, 0));
+        if is_shared {
+            node.peer_says(1, mirror(1, lsn(of, 1), block(0, 1)));
+        }
+        assert!(is_done_after(&mut node, 10, 1));
+        assert_eq!(node.core.is_pacing(), is_shared);
+        assert_eq!(is_done_after(&mut node, 9, 2), !is_shared);
+        assert_eq!(is_done_after(&mut node, 1, 2), is_shared, "the rest is as long as the write");
     }
 }
 

@@ -29,6 +29,12 @@ impl DataCore {
         self.queues.limits()
     }
 
+    /// Whether requests may be due before the next tick. Any input begins them.
+    #[must_use]
+    pub fn is_pacing(&self) -> bool {
+        self.queues.is_pacing()
+    }
+
     pub(super) fn on_volume_limits(&mut self, limits: Vec<(VolumeId, IoLimit)>) {
         for (volume, limit) in limits {
             if self.has_replica_of_volume(volume) {
@@ -91,7 +97,7 @@ impl DataCore {
         volume: VolumeId,
         out: &mut NodeOutbox,
     ) {
-        if self.queues.contention.on_mirror(now, from, volume) {
+        if self.queues.on_mirror(now, from, volume) {
             self.send_load(from, LoadReport { is_contended: true, volumes: Vec::new() }, out);
         }
     }
