@@ -7,6 +7,7 @@
 pub mod balance;
 pub mod drain;
 pub mod elect;
+mod flap_damping;
 pub mod idle_window;
 pub mod moves;
 pub mod primary_balance;

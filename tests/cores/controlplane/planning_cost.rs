@@ -214,6 +214,47 @@ fn nodes_that_pause_keep_their_idle_primaries_and_lose_those_in_use() {
     assert_eq!(elected(&zone).changes.len(), 610);
 }
 
+/// Two volumes are in use: node 2 leads the 10 chunks of the first, node 1 the 300 of the second.
+fn after_pauses_of(nodes: &[u32]) -> Zone {
+    let mut zone = Zone::new();
+    fill(&mut zone, 10, 64 * MIB, Some(&[2, 1, 3]));
+    fill(&mut zone, 300, 64 * MIB, Some(&[1, 3, 4]));
+    zone.apply(ZoneAction::MarkReady { volumes: [1, 2].map(volume_id).into() });
+    [1, 2].into_iter().for_each(|volume| zone.seen.on_map_lookup(zone.now, volume_id(volume)));
+    for node in nodes {
+        pause(&mut zone, *node, 1_500);
+        zone.beating.insert(*node);
+        zone.seen.on_stream_message(zone.now, NodeId(*node));
+        zone.down.clear();
+        zone.run(300);
+    }
+    zone
+}
+
+fn pause(zone: &mut Zone, node: u32, millis: u64) {
+    zone.beating.remove(&node);
+    zone.down = (1..=4).map(|by| (by, node, PathState::Silent { millis: 1_200 })).collect();
+    zone.run(millis);
+}
+
+#[test]
+fn while_most_nodes_flap_a_short_pause_moves_only_primaries_that_clients_wait_for() {
+    let elections = |flapping: &[u32], node, millis, then: fn(&mut Zone)| {
+        let mut zone = after_pauses_of(flapping);
+        pause(&mut zone, node, millis);
+        then(&mut zone);
+        elected(&zone).changes.len()
+    };
+    let most = &[2, 3, 4];
+    assert_eq!(elections(most, 1, 2_000, |_| ()), 0);
+    assert_eq!(elections(most, 1, 4_000, |_| ()), 300, "it stays silent");
+    assert_eq!(elections(&[3, 4], 1, 2_500, |_| ()), 300, "half of the nodes are steady");
+    assert_eq!(elections(most, 2, 2_000, |_| ()), 10, "it leads few");
+    let waits = |zone: &mut Zone| zone.seen.on_map_lookup(zone.now, volume_id(2));
+    assert_eq!(elections(most, 1, 2_000, waits), 300);
+    assert_eq!(elections(most, 1, 2_000, |zone| zone.probe(1, [ProbeResult::Refused; 2])), 300);
+}
+
 #[test]
 fn idle_chunks_get_primaries_as_fast_as_nodes_open_them() {
     let mut zone = led_by_the_dead(&[1_000, 200]);

@@ -247,7 +247,11 @@ impl Observations {
     /// Whether it was looked up recently: a client that finds no primary does so repeatedly.
     #[must_use]
     pub fn was_looked_up_recently(&self, now: Time, volume: VolumeId) -> bool {
-        self.asked_for.get(&volume).is_some_and(|at| now.since(*at) <= RECENT_LOOKUP_WINDOW)
+        self.since_lookup(now, volume).is_some_and(|time| time <= RECENT_LOOKUP_WINDOW)
+    }
+
+    pub(crate) fn since_lookup(&self, now: Time, volume: VolumeId) -> Option<Duration> {
+        self.asked_for.get(&volume).map(|at| now.since(*at))
     }
 
     /// How many primaries may be elected now for chunks of volumes that are not attached.
@@ -372,9 +376,9 @@ impl Observations {
     /// A node's stream opened.
     pub fn on_connected(&mut self, now: Time, node: NodeId) {
         self.forget_vote(node);
+        self.on_heard_anew(now, node);
         let view = self.nodes.entry(node).or_default();
         view.on_connection(now, true);
-        view.on_heard_anew(now);
         view.last_contact = Some(now);
         view.relayed = None;
         // The observations of an earlier process no longer count.
@@ -405,13 +409,20 @@ impl Observations {
     /// Records any message on a node's own stream. It proves the node alive, although its next heartbeat may be queued
     /// behind thousands of reports.
     pub fn on_stream_message(&mut self, now: Time, node: NodeId) {
-        let view = self.nodes.entry(node).or_default();
         let noticed = Duration::from_millis(SILENT_VOTE_MILLIS.into());
-        if view.last_contact.is_none_or(|at| now.since(at) >= noticed) {
-            view.on_heard_anew(now);
+        let last_contact = self.node(node).and_then(|view| view.last_contact);
+        if last_contact.is_none_or(|at| now.since(at) >= noticed) {
+            self.on_heard_anew(now, node);
         }
+        let view = self.nodes.entry(node).or_default();
         view.last_message_at = Some(now);
         view.last_contact = Some(now);
+    }
+
+    fn on_heard_anew(&mut self, now: Time, node: NodeId) {
+        // Otherwise it may have been this leader that paused.
+        let was_lost_by_peer = self.nodes.values().any(|peer| peer.has_lost(node));
+        self.nodes.entry(node).or_default().on_heard_anew(now, was_lost_by_peer);
     }
 
     /// A sign of life, and what the node sees of its peers.

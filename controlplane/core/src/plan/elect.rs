@@ -14,6 +14,7 @@ use crate::liveness::observe::{
 };
 use crate::liveness::{self, Verdict, Verdicts};
 use crate::plan::balance::{self, FillLevels};
+use crate::plan::flap_damping::{are_most_flapping, waits_out_pause};
 use crate::state::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
 use crate::state::index::{chunks_of, in_turn};
 use crate::state::{VolumeRecord, ZoneState};
@@ -172,6 +173,7 @@ pub struct Primaries<'a> {
     verdicts: &'a Verdicts,
     /// Computed lazily when a chunk has a surplus replica, because it takes a full scan.
     levels: OnceCell<FillLevels>,
+    is_damped: OnceCell<bool>,
 }
 
 impl<'a> Primaries<'a> {
@@ -182,7 +184,7 @@ impl<'a> Primaries<'a> {
         seen: &'a Observations,
         verdicts: &'a Verdicts,
     ) -> Self {
-        Self { now, state, seen, verdicts, levels: OnceCell::new() }
+        Self { now, state, seen, verdicts, levels: OnceCell::new(), is_damped: OnceCell::new() }
     }
 
     /// Whether a volume is, or may be, in use.
@@ -315,6 +317,12 @@ impl<'a> Primaries<'a> {
         }
         if state.is_store_gone(config.primary) {
             return Some(ElectionStep::Elect(RemovalEvidence::StoreAway {}));
+        }
+        if state.primaries_on(config.primary.node) > PAUSED_KEEPS_ABOVE
+            && *self.is_damped.get_or_init(|| are_most_flapping(now, state, seen))
+            && waits_out_pause(now, config, seen)
+        {
+            return None;
         }
         let (useless, may_stay) = match verdict {
             Verdict::Dead { .. } => return Some(ElectionStep::Elect(RemovalEvidence::NodeDead {})),

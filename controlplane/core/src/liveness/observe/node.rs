@@ -41,6 +41,8 @@ pub struct ObservedNode {
     pub heard_since: Time,
     /// When it last returned from such a gap.
     returned_at: Option<Time>,
+    /// When its process last continued after a silence that a peer reported too.
+    continued_at: Option<Time>,
     /// Its stores as of its last heartbeat.
     pub stores: Vec<StoreState>,
     /// It has exited because all its stores failed.
@@ -69,11 +71,32 @@ pub struct ObservedNode {
 
 /// For this long after a node has returned from a silence, it is expected to return from the next one too.
 const RETURN_REMEMBERED: Duration = Duration::from_secs(120);
+/// A node counts as flapping for this long after a pause.
+const FLAPPING_FOR: Duration = Duration::from_secs(10);
+/// The longest silence that flap damping waits out.
+const SHORT_PAUSE: Duration = Duration::from_secs(4);
 
 impl ObservedNode {
     /// It is heard after a gap, or for the first time.
-    pub(super) fn on_heard_anew(&mut self, now: Time) {
+    pub(super) fn on_heard_anew(&mut self, now: Time, was_lost_by_peer: bool) {
+        if was_lost_by_peer && self.last_contact.is_some_and(|at| !self.refused_since(at)) {
+            self.continued_at = Some(now);
+        }
         (self.heard_since, self.returned_at) = (now, self.last_contact.map(|_| now));
+    }
+
+    pub(crate) fn is_flapping(&self, now: Time) -> bool {
+        self.continued_at.is_some_and(|at| now.since(at) < FLAPPING_FOR)
+    }
+
+    /// Whether it has fallen silent a moment ago, or has just continued, which its peers may not know yet.
+    pub(crate) fn is_in_short_pause(&self, now: Time) -> bool {
+        let Some(heard) = self.last_contact.filter(|at| !self.refused_since(*at)) else {
+            return false;
+        };
+        let noticed = Duration::from_millis(super::SILENT_TIEBREAK_MILLIS.into());
+        (noticed..SHORT_PAUSE).contains(&now.since(heard))
+            || self.continued_at.is_some_and(|at| now.since(at) < HEARTBEAT_TIMEOUT)
     }
 
     /// Whether a node that is not well seems to be only paused, or to have just continued.
