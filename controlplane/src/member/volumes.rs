@@ -6,7 +6,7 @@ use super::leader::LeaderState;
 use super::{Member, Now, Reply, restore, volume_limits};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::liveness::{self, Verdicts};
+use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::place::{self, NoPlacement};
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
@@ -104,7 +104,14 @@ impl Member {
         if !error.reclaiming_nodes.is_empty() {
             return api_error::space_being_reclaimed(&error.reclaiming_nodes);
         }
-        let settling = self.soon_eligible_nodes(now, lead, verdicts);
+        let mut settling = self.soon_eligible_nodes(now, lead, verdicts);
+        // A zone that is merely full does not hold calls for nodes that it has lost: they would pile up in an outage.
+        if verdicts.values().filter(|verdict| verdict.is_usable()).count() >= error.wanted {
+            settling.retain(|node| {
+                liveness::is_fresh(now.time, *node, &lead.seen)
+                    || matches!(verdicts.get(node), Some(Verdict::Unknown { .. }))
+            });
+        }
         // Without these nodes, more headroom is reserved too.
         let is_for_them = error.headroom_bytes > 0 || error.found + settling.len() >= error.wanted;
         if !settling.is_empty() && is_for_them {

@@ -160,6 +160,18 @@ fn a_new_node_without_a_heartbeat_is_no_lack_of_room() {
     world.until("a refusal", |world| refusal(world).reason == Reason::InsufficientVolumeCapacity);
 }
 
+#[test]
+fn a_full_zone_that_has_just_lost_a_node_refuses_at_once() {
+    let mut world = World::new(46);
+    keep(&mut world, HEADROOM_PERCENT);
+    world.settle();
+    world.ask(&big("first", 4)).unwrap();
+    world.nodes.get_mut(&1).unwrap().dead = true;
+    pass(&mut world, 60);
+    let refused = world.refusal(big("second", 4));
+    assert_eq!(refused.reason, Reason::InsufficientVolumeCapacity, "{refused:?}");
+}
+
 /// This may last for days, and a retry would change nothing.
 #[test]
 fn a_node_that_is_heard_and_cut_off_is_no_reason_to_try_again() {
