@@ -163,6 +163,7 @@ impl EventView {
                 v1::EventKind::ThrottleSet => "throttle-set",
                 v1::EventKind::ThrottleEnded => "throttle-ended",
                 v1::EventKind::CallerSlowed => "caller-slowed",
+                v1::EventKind::WritesDiscarded => "writes-discarded",
             },
             node: (event.node > 0).then(|| format!("node-{}", event.node)),
             volume_id: Some(event.volume.clone()).filter(|id| !id.is_empty()),

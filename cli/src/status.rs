@@ -517,6 +517,17 @@ mod tests {
     }
 
     #[test]
+    fn discarded_writes_are_a_warning_for_a_day() {
+        let now = crate::connect::unix_millis();
+        for (at_unix_millis, health) in [(now, "warning"), (now - 25 * 3_600_000, "ok")] {
+            let mut status = answer();
+            status.nodes[0].discarded_writes =
+                Some(v1::DiscardedWrites { volume: "v".into(), at_unix_millis });
+            assert_eq!(StatusView::from(&status).health, health);
+        }
+    }
+
+    #[test]
     fn a_risk_is_named_by_the_check_that_warns_of_it() {
         let view = StatusView::from(&answer());
         assert_eq!((view.health, view.risks[0]), ("ok", "ZONE_QUORUM"));

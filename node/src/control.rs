@@ -11,6 +11,7 @@
 
 use crate::attach_tokens::AttachTokens;
 use crate::config::endpoint;
+use crate::discarded_writes::LastDiscard;
 use crate::failed_stores::FailedStores;
 use crate::identity::{self, ZoneIdentity};
 use crate::known_members;
@@ -79,6 +80,7 @@ pub struct Control {
     pub(crate) stores: watch::Receiver<Vec<StoreId>>,
     /// The other stores.
     pub(crate) failed_stores: Arc<FailedStores>,
+    pub(crate) last_discard: Arc<LastDiscard>,
     /// The node's installation, and what it has seen of it.
     pub(crate) zone: Arc<ZoneIdentity>,
     /// This process has marked its folders with the installation.
@@ -131,7 +133,7 @@ enum StreamEnd {
     /// The member leads another zone of the same name.
     #[error("it belongs to installation {theirs}, this node's data to {ours}")]
     Foreign { theirs: InstallationId, ours: InstallationId },
-    /// A store has failed, so the node must register again without it.
+    /// A store has failed or has discarded writes, so the node must register again.
     #[error("the node's stores changed")]
     OtherStores,
     /// The machine's thread has ended.
@@ -221,7 +223,7 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
             return std::future::pending().await;
         }
         if matches!(end, StreamEnd::OtherStores) {
-            tracing::info!(%member, "registering again, without the failed store");
+            tracing::info!(%member, "registering again, to report on the stores");
             pointed = Some(member);
             continue;
         }
@@ -278,6 +280,7 @@ impl Control {
             stores: watch::channel(stores).1,
             source,
             failed_stores: Arc::default(),
+            last_discard: Arc::default(),
             zone: Arc::default(),
             has_marked: false,
             attach_tokens: Arc::new(AttachTokens::load(folder)),
@@ -436,6 +439,7 @@ impl Control {
             installation: self.zone.installation().map(|id| id.to_string()).unwrap_or_default(),
             stamp: Some(self.zone.stamp()),
             failed_stores: self.failed_stores.list(),
+            discarded_writes: self.last_discard.get(),
             ..(&self.registration).into()
         };
         let message = Some(v1::node_up::Message::Registration(registration));

@@ -11,6 +11,7 @@ mod attach_tokens;
 mod beats;
 mod bounded_sender;
 mod control;
+mod discarded_writes;
 mod failed_stores;
 mod hint;
 mod identity;

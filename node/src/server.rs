@@ -353,6 +353,7 @@ async fn start(
         registration: registration(config, me, ids, addresses),
         stores: network.stores.clone(),
         failed_stores: failed,
+        last_discard: Arc::clone(&machine.last_discard),
         zone: Arc::clone(&network.zone),
         has_marked: false,
         source: addresses.0.ip(),

@@ -12,6 +12,7 @@
 
 use crate::attach_tokens::AttachTokens;
 use crate::beats::{BeatOrders, ToBeats};
+use crate::discarded_writes::LastDiscard;
 use crate::failed_stores::FailedStores;
 use crate::huge_pages::HugePages;
 use crate::identity::ZoneIdentity;
@@ -167,6 +168,7 @@ pub(crate) struct NodeLoop<S> {
     /// Announces their ids, for hellos and registrations.
     working_stores: watch::Sender<Vec<StoreId>>,
     failed_stores: Arc<FailedStores>,
+    pub(crate) last_discard: Arc<LastDiscard>,
     zone: Arc<ZoneIdentity>,
     /// Accepted attachments.
     attach_tokens: Arc<AttachTokens>,
@@ -219,6 +221,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             failed_stores,
             zone,
             attach_tokens,
+            last_discard: Arc::default(),
             control: ToControl::new(waker),
             relayed,
             inputs: Vec::new(),
@@ -421,7 +424,14 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     let _full = self.relayed.try_send(message);
                 }
                 NodeEffect::VolumeLeft(volume) => self.attach_tokens.forget(volume),
-                NodeEffect::Alarm(alarm) => log_alarm(&alarm),
+                NodeEffect::Alarm(alarm) => {
+                    log_alarm(&alarm);
+                    if let Alarm::TailDiscarded { chunk, .. } = alarm {
+                        // The node then registers again.
+                        let is_due = self.last_discard.note(chunk.volume);
+                        self.working_stores.send_if_modified(|_| is_due);
+                    }
+                }
             }
         }
         self.control.flush();

@@ -39,7 +39,7 @@ masked! {
         id, store, state, cause, primary_address, replication_address, capacity_bytes, used_bytes,
         heartbeat_millis_ago, start, replicas, primaries, zone, stores, drain, rack, peers,
         promised_bytes, balance, headroom_bytes, readopt_window_millis, searches, copied_bytes,
-        primary_use, replication_use, quarantine, build, failed_stores,
+        primary_use, replication_use, quarantine, build, failed_stores, discarded_writes,
     }
 }
 

@@ -33,6 +33,9 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Nodes make erase progress every few seconds, regardless of the backlog.
 const ERASING_STALLED_MAX_MILLIS: u64 = 5 * 60_000;
 
+/// How long discarded writes are a warning. No replica can tell whether they mattered.
+const DISCARD_SHOWN_MILLIS: u64 = 24 * 3_600_000;
+
 /// Number of groups of stuck chunks that are described.
 const STUCK_NAMED_MAX: usize = 5;
 
@@ -148,7 +151,23 @@ impl CheckedZone {
                 "start all nodes and run `ashlar upgrade finalize`: the chunks then return";
             checks.push(DoctorCheck::failure("ZONE_MISSED_GROWTH", &self.about, found, remedy));
         }
+        checks.extend(self.discarded_writes(status, now));
         checks
+    }
+
+    fn discarded_writes(&self, status: &v1::GetStatusResponse, now: u64) -> Option<DoctorCheck> {
+        let recent = status.nodes.iter().filter_map(|node| {
+            let writes = node.discarded_writes.as_ref()?;
+            (now.saturating_sub(writes.at_unix_millis) < DISCARD_SHOWN_MILLIS).then(|| {
+                let (name, volume) = (node_name(node.id), &writes.volume);
+                format!("{name} discarded the last writes of a returning replica of {volume}")
+            })
+        });
+        let found = recent.collect::<Vec<_>>().join("; ");
+        let remedy = "harmless after a power cut; if a node was restored from a snapshot, they may have been \
+                      acknowledged: check the volumes that its log names";
+        (!found.is_empty())
+            .then(|| DoctorCheck::warning("ZONE_WRITES_DISCARDED", &self.about, found, remedy))
     }
 
     /// A check that is ok without faults, and a warning otherwise.

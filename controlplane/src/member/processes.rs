@@ -16,6 +16,7 @@ pub struct NodeDetails {
     pub(super) installation: Option<InstallationId>,
     pub(super) stamp: Option<v1::ZoneStamp>,
     pub(super) failed_stores: Vec<v1::FailedStore>,
+    discarded_writes: Option<v1::DiscardedWrites>,
 }
 
 impl Default for NodeDetails {
@@ -26,6 +27,7 @@ impl Default for NodeDetails {
             installation: None,
             stamp: None,
             failed_stores: Vec::new(),
+            discarded_writes: None,
         }
     }
 }
@@ -51,6 +53,10 @@ impl From<&v1::Registration> for NodeDetails {
                 .take(STORES_PER_NODE_MAX)
                 .map(failed)
                 .collect(),
+            discarded_writes: wire
+                .discarded_writes
+                .as_ref()
+                .map(|writes| v1::DiscardedWrites { volume: cut(&writes.volume), ..*writes }),
         }
     }
 }
@@ -78,7 +84,17 @@ impl KnownProcesses {
             let text = format!("{node} no longer has a failed store in {}", store.folder);
             event(EventKind::StoreRestored, node, text)
         });
-        let events = failed.chain(restored).collect();
+        let is_new = |writes: &&v1::DiscardedWrites| self.discarded_by(node) != Some(writes);
+        let discarded = details.discarded_writes.iter().filter(is_new).map(|writes| {
+            let text = format!(
+                "{node} discarded the last writes of a returning replica of {}; unacknowledged \
+                 unless a node was restored from a snapshot",
+                writes.volume
+            );
+            let volume = writes.volume.parse().ok();
+            ZoneEvent { volume, ..event(EventKind::WritesDiscarded, node, text) }
+        });
+        let events = failed.chain(restored).chain(discarded).collect();
         self.nodes.insert(node, details);
         self.refusals.remove(&node);
         events
@@ -117,11 +133,16 @@ impl KnownProcesses {
         self.nodes.get(&node).map_or(&[], |details| &details.failed_stores)
     }
 
+    fn discarded_by(&self, node: NodeId) -> Option<&v1::DiscardedWrites> {
+        self.nodes.get(&node)?.discarded_writes.as_ref()
+    }
+
     /// Adds all this to the view of a node.
     pub(super) fn describe(&self, view: &mut v1::Node) {
         let node = NodeId(view.id);
         view.build = self.build_of(node).cloned();
         view.failed_stores = self.failed_stores_of(node).to_vec();
+        view.discarded_writes = self.discarded_by(node).cloned();
         if let Some(why) = self.refusals.get(&node).filter(|_| view.state() != v1::NodeState::Up) {
             view.cause = format!("{}; its registration was refused: {why}", view.cause);
         }
@@ -130,4 +151,20 @@ impl KnownProcesses {
 
 const fn event(kind: EventKind, node: NodeId, text: String) -> ZoneEvent {
     ZoneEvent { kind, node: Some(node), volume: None, text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn discarded_writes_are_shown_and_make_one_event() {
+        let discarded_writes = Some(v1::DiscardedWrites { volume: "v".into(), at_unix_millis: 1 });
+        let wire = v1::Registration { discarded_writes, ..Default::default() };
+        let (mut known, mut view) =
+            (KnownProcesses::default(), v1::Node { id: 1, ..Default::default() });
+        assert_eq!([(); 2].map(|()| known.on_node(NodeId(1), (&wire).into()).len()), [1, 0]);
+        known.describe(&mut view);
+        assert_eq!(view.discarded_writes, wire.discarded_writes);
+    }
 }

@@ -134,6 +134,7 @@ const fn wire_kind(kind: EventKind) -> v1::EventKind {
         EventKind::ThrottleSet => v1::EventKind::ThrottleSet,
         EventKind::ThrottleEnded => v1::EventKind::ThrottleEnded,
         EventKind::CallerSlowed => v1::EventKind::CallerSlowed,
+        EventKind::WritesDiscarded => v1::EventKind::WritesDiscarded,
     }
 }
 

@@ -397,6 +397,19 @@ fn a_failed_store_leaves_the_table_and_another_one_works_on() {
 }
 
 #[test]
+fn discarded_writes_make_the_node_register_again_once() {
+    let mut rig = Rig::new();
+    let mut stores = rig.machine.working_stores.subscribe();
+    for is_reported in [true, false] {
+        let alarm = Alarm::TailDiscarded { chunk: chunk(0), node: NodeId(2), writes: 1 };
+        rig.machine.out.push(NodeEffect::Alarm(alarm));
+        rig.machine.round();
+        assert_eq!(stores.borrow_and_update().has_changed(), is_reported);
+    }
+    assert_eq!(rig.machine.last_discard.get().unwrap().volume, chunk(0).volume.to_string());
+}
+
+#[test]
 fn a_control_plane_that_reads_nothing_for_a_minute_keeps_its_stream() {
     let mut rig = Rig::new();
     let (stream, mut messages) = mpsc::channel(4);

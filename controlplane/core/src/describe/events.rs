@@ -57,6 +57,8 @@ pub enum EventKind {
     ThrottleEnded,
     /// A caller makes more changes than the zone can remember.
     CallerSlowed,
+    /// A node has discarded writes that a restore may have lost.
+    WritesDiscarded,
 }
 
 /// One of them.
