@@ -13,6 +13,7 @@ pub(super) const FILES: &[(&str, &str)] = files![
     "all-nodes-isolated",
     "all-nodes-lose-power",
     "april-2011",
+    "attached-volumes-in-pauses",
     "backlog-of-changes",
     "bits-flip-and-kill",
     "bits-flip-on-primary",
