@@ -15,7 +15,7 @@ use crate::node::blocks::{Block, Blocks};
 use crate::run::InjectedBug;
 use crate::world::{SimEvent, World};
 use ashlar_client_core::cut::{
-    ChosenView, ChunkGrade, ChunkPlan, CutBasis, CutEvidence, CutReport,
+    ChosenView, ChunkGrade, ChunkReadPlan, CutBasis, CutEvidence, CutReport,
 };
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::limit::IO_BLOCKS_MAX;
@@ -81,7 +81,7 @@ struct SimCut {
     /// The least and the highest versions that each block may have.
     bounds: BTreeMap<u64, (CellVersions, u64)>,
     /// The chunks still to read, each with the views that are left.
-    plans: VecDeque<(ChunkIndex, ChunkPlan)>,
+    plans: VecDeque<(ChunkIndex, ChunkReadPlan)>,
     /// Requests for the first of them that are still to be sent.
     requests: VecDeque<CutBody>,
     basis: CutBasis,
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// The chunk and the view that are being read.
-    fn current_view(&self) -> Option<(ChunkIndex, &ChunkPlan, Option<&ChosenView>)> {
+    fn current_view(&self) -> Option<(ChunkIndex, &ChunkReadPlan, Option<&ChosenView>)> {
         self.worker.cut.plans.front().map(|(index, plan)| (*index, plan, plan.views.first()))
     }
 
@@ -243,7 +243,7 @@ impl World {
             self.ask_node(node, id, body);
             return self.begin_step(CutStep::Reading(id), 4 * ANSWER_WITHIN);
         }
-        if let Some((index, ChunkPlan { grade, views })) = self.worker.cut.plans.pop_front()
+        if let Some((index, ChunkReadPlan { grade, views })) = self.worker.cut.plans.pop_front()
             && let Some(ChosenView { basis, need }) = views.into_iter().next()
         {
             self.tally.add_to("chunks read by their marks", need.is_some().into());

@@ -10,7 +10,7 @@ mod views;
 use crate::SnapshotError;
 use crate::source::Source;
 use ashlar_client::control::{ControlError, ControlPlane, VolumeMap};
-use ashlar_client_core::cut::{ChunkGrade, ChunkPlan, CutBasis, CutEvidence, CutReport};
+use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis, CutEvidence, CutReport};
 use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
@@ -18,7 +18,7 @@ use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cut::{CUT_VOLUMES_MAX, CutBody, CutId};
 use ashlar_types::{BLOCK_SIZE, ChunkIndex, Geometry, NodeId, VolumeId};
-use connection::{CallError, WorkerConnection};
+use connection::{NodeCallError, WorkerConnection};
 use futures::future::{join, join_all};
 use links::ZoneLinks;
 use std::collections::BTreeMap;
@@ -87,7 +87,7 @@ struct WantedVolume {
 /// A judged cut of one volume.
 struct VolumePlan {
     geometry: Geometry,
-    chunks: Vec<ChunkPlan>,
+    chunks: Vec<ChunkReadPlan>,
     grade: v1::SnapshotGrade,
     doubts: Vec<v1::DoubtfulRange>,
     /// The chunks of which each node has a view.
@@ -207,7 +207,7 @@ impl CutAttempt {
         let (mut nodes, mut refusal) = (Vec::new(), None);
         for (connection, answer) in connections.into_iter().zip(answers) {
             connection.tell(cut, CutBody::Release);
-            if let Ok(Err(CallError::Refused(reason))) = &answer {
+            if let Ok(Err(NodeCallError::Refused(reason))) = &answer {
                 refusal = Some(format!("{} refuses the cut: {reason}", connection.node));
             }
             nodes.push((connection, matches!(answer, Ok(Ok(CutBody::Done)))));

@@ -63,7 +63,7 @@ pub enum ChunkGrade {
 
 /// How to read a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChunkPlan {
+pub struct ChunkReadPlan {
     /// The grade of each of the views.
     pub grade: ChunkGrade,
     /// The views to keep, best first.
@@ -79,7 +79,7 @@ pub struct ChosenView {
     pub basis: ChunkBasis,
 }
 
-impl ChunkPlan {
+impl ChunkReadPlan {
     /// Whether the chunk is known to equal the parent, so that no view is read.
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
@@ -186,14 +186,14 @@ impl CutEvidence<'_> {
 
     /// Grades a chunk, and chooses its views.
     #[must_use]
-    pub fn plan(&self, index: ChunkIndex) -> ChunkPlan {
+    pub fn plan(&self, index: ChunkIndex) -> ChunkReadPlan {
         let graded = self.graded(index);
         // Proven views are equally good. Of others, only those with the longest history are.
         let rank = |grade, view: &ViewState| {
             (grade, Reverse((grade != ChunkGrade::Proven).then_some(view.last)))
         };
         let Some(best) = graded.iter().map(|(grade, .., view)| rank(*grade, view)).min() else {
-            return ChunkPlan { grade: ChunkGrade::Missing, views: Vec::new() };
+            return ChunkReadPlan { grade: ChunkGrade::Missing, views: Vec::new() };
         };
         let proven = graded.iter().filter(|(grade, ..)| *grade == ChunkGrade::Proven);
         let proven: Vec<_> = proven.map(|(.., found, view)| (found.replica.node, *view)).collect();
@@ -212,7 +212,7 @@ impl CutEvidence<'_> {
         }
         views.sort_by_key(|(order, _)| *order);
         let views = views.into_iter().map(|(_, view)| view).take(VIEWS_KEPT).collect();
-        let mut plan = ChunkPlan { grade: best.0, views };
+        let mut plan = ChunkReadPlan { grade: best.0, views };
         if plan.is_unchanged() {
             plan.views.truncate(1);
         }

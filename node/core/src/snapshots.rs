@@ -25,7 +25,7 @@ use ashlar_types::{BlockData, BlockRange, ChunkId, Lsn, StoreId, Time, VolumeId}
 use bytes::Bytes;
 use marks::ChangeMarks;
 use scratch::ScratchSpace;
-use view::View;
+use view::ReplicaView;
 
 pub(crate) use reads::{ViewRead, ViewReads, reply};
 pub use scratch::{ScratchBlock, ScratchJob};
@@ -98,7 +98,7 @@ pub(crate) struct OpenCut {
 #[derive(Debug, Default)]
 struct TrackedReplica {
     marks: ChangeMarks,
-    views: Vec<View>,
+    views: Vec<ReplicaView>,
 }
 
 /// The snapshot state of a node.
@@ -218,8 +218,11 @@ impl Snapshots {
         durable: &ReplicaDurable,
     ) {
         let replica = self.replicas.entry(durable.config.chunk).or_default();
-        let view =
-            View::new(cut, durable, parent.and_then(|parent| replica.marks.any_since(parent)));
+        let view = ReplicaView::new(
+            cut,
+            durable,
+            parent.and_then(|parent| replica.marks.any_since(parent)),
+        );
         replica.marks.begin(cut, parent, &view.state.uncommitted);
         replica.views.push(view);
     }
@@ -238,7 +241,7 @@ impl Snapshots {
         views.iter().find(|view| view.cut == cut).map(|view| &view.state)
     }
 
-    fn view(&self, chunk: ChunkId, cut: CutId) -> Result<&View, CutRefusal> {
+    fn view(&self, chunk: ChunkId, cut: CutId) -> Result<&ReplicaView, CutRefusal> {
         view_of(&self.replicas, chunk, cut)
     }
 
@@ -305,7 +308,7 @@ fn view_of(
     replicas: &BTreeMap<ChunkId, TrackedReplica>,
     chunk: ChunkId,
     cut: CutId,
-) -> Result<&View, CutRefusal> {
+) -> Result<&ReplicaView, CutRefusal> {
     let view = replicas.get(&chunk).and_then(|r| r.views.iter().find(|view| view.cut == cut));
     view.ok_or(CutRefusal::NoView).and_then(|view| view.lost.map_or(Ok(view), Err))
 }
@@ -314,6 +317,6 @@ fn view_mut(
     replicas: &mut BTreeMap<ChunkId, TrackedReplica>,
     chunk: ChunkId,
     cut: CutId,
-) -> Option<&mut View> {
+) -> Option<&mut ReplicaView> {
     replicas.get_mut(&chunk)?.views.iter_mut().find(|view| view.cut == cut)
 }

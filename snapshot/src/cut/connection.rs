@@ -29,7 +29,7 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// Why a node has not served a request.
 #[derive(Debug, Error)]
-pub(super) enum CallError {
+pub(super) enum NodeCallError {
     #[error("{0}")]
     Refused(CutRefusal),
     #[error("rejected: {0}")]
@@ -49,14 +49,14 @@ pub(super) enum CallError {
     Unreachable(String),
 }
 
-type QueuedCall = (CutId, CutBody, oneshot::Sender<CutBody>);
+type QueuedCutCall = (CutId, CutBody, oneshot::Sender<CutBody>);
 
 #[derive(Debug)]
 pub(super) struct WorkerConnection {
     /// The node that serves the requests.
     pub(super) node: NodeId,
     pub(super) is_relayed: bool,
-    calls: mpsc::Sender<QueuedCall>,
+    calls: mpsc::Sender<QueuedCutCall>,
     broken: CancellationToken,
 }
 
@@ -66,7 +66,7 @@ impl WorkerConnection {
         (dialled, address): (NodeId, SocketAddr),
         hello: &Hello,
         node: NodeId,
-    ) -> Result<Self, CallError> {
+    ) -> Result<Self, NodeCallError> {
         let stream = transport().dial(address, None).await?;
         stream.set_nodelay(true)?;
         let input = FrameInput::new(BytesMut::new(), READ_BYTES, |bytes| vec![0; bytes]);
@@ -76,9 +76,9 @@ impl WorkerConnection {
             AnyFrame::Frame(Frame::HelloReply(HelloReply::Welcome { node, .. }))
                 if node == dialled => {}
             AnyFrame::Frame(Frame::HelloReply(HelloReply::Refused(why))) => {
-                return Err(CallError::Rejected(why));
+                return Err(NodeCallError::Rejected(why));
             }
-            _other => return Err(CallError::Unexpected),
+            _other => return Err(NodeCallError::Unexpected),
         }
         let ((calls, queued), broken) = (mpsc::channel(QUEUED_MAX), CancellationToken::new());
         let ended = broken.clone();
@@ -103,11 +103,11 @@ impl WorkerConnection {
         self.calls.try_send((cut, body, oneshot::channel().0)).ok();
     }
 
-    pub(super) async fn call(&self, cut: CutId, body: CutBody) -> Result<CutBody, CallError> {
+    pub(super) async fn call(&self, cut: CutId, body: CutBody) -> Result<CutBody, NodeCallError> {
         let (answer, answered) = oneshot::channel();
-        self.calls.send((cut, body, answer)).await.map_err(|_| CallError::Closed)?;
-        match answered.await.map_err(|_| CallError::Closed)? {
-            CutBody::Refused { refusal } => Err(CallError::Refused(refusal)),
+        self.calls.send((cut, body, answer)).await.map_err(|_| NodeCallError::Closed)?;
+        match answered.await.map_err(|_| NodeCallError::Closed)? {
+            CutBody::Refused { refusal } => Err(NodeCallError::Refused(refusal)),
             body => Ok(body),
         }
     }
@@ -118,10 +118,10 @@ impl WorkerConnection {
         within: Duration,
         cut: CutId,
         body: CutBody,
-    ) -> Result<CutBody, CallError> {
+    ) -> Result<CutBody, NodeCallError> {
         timeout(within, self.call(cut, body)).await.unwrap_or_else(|_| {
             self.broken.cancel();
-            Err(CallError::Silent)
+            Err(NodeCallError::Silent)
         })
     }
 }
@@ -134,7 +134,7 @@ struct WorkerSocket {
 
 impl WorkerSocket {
     /// Sends what is queued until a frame has arrived. May be cancelled.
-    async fn next_frame(&mut self) -> Result<AnyFrame, CallError> {
+    async fn next_frame(&mut self) -> Result<AnyFrame, NodeCallError> {
         let stream = &self.stream;
         loop {
             let is_sent = self.output.write(|slices| stream.try_write_vectored(slices))?;
@@ -145,7 +145,7 @@ impl WorkerSocket {
                 |buffer| stream.try_read_buf(buffer),
                 |places| stream.try_read_vectored(places),
             ) {
-                Ok(0) => return Err(CallError::Closed),
+                Ok(0) => return Err(NodeCallError::Closed),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => tokio::select! {
                     ready = stream.readable() => ready?,
@@ -159,8 +159,8 @@ impl WorkerSocket {
     async fn serve(
         mut self,
         node: NodeId,
-        mut queued: mpsc::Receiver<QueuedCall>,
-    ) -> Result<(), CallError> {
+        mut queued: mpsc::Receiver<QueuedCutCall>,
+    ) -> Result<(), NodeCallError> {
         let (mut unanswered, mut id) = (BTreeMap::new(), RequestId(0));
         let mut is_dropped = false;
         while !is_dropped || !unanswered.is_empty() {
@@ -176,12 +176,12 @@ impl WorkerSocket {
                     None => is_dropped = true,
                 },
                 frame = self.next_frame() => {
-                    let AnyFrame::Cut(message) = frame? else { return Err(CallError::Unexpected) };
+                    let AnyFrame::Cut(message) = frame? else { return Err(NodeCallError::Unexpected) };
                     // Its caller may have stopped waiting.
                     unanswered.remove(&message.id).map(|answer| answer.send(message.body));
                 }
                 () = sleep(LINGER), if !has_room => if queued.is_closed() {
-                    return Err(CallError::Silent);
+                    return Err(NodeCallError::Silent);
                 },
             }
         }

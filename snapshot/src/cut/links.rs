@@ -1,6 +1,6 @@
 //! A worker's way to each node of a zone: direct, or else through a peer, which also has the replication network.
 
-use super::connection::{CallError, WorkerConnection};
+use super::connection::{NodeCallError, WorkerConnection};
 use crate::SnapshotError;
 use ashlar_env::task::spawn_named;
 use ashlar_proto::v1;
@@ -24,21 +24,21 @@ const FAILURES_NAMED: usize = 5;
 #[derive(Debug)]
 pub(super) struct ZoneLinks {
     hello: Hello,
-    links: BTreeMap<NodeId, NodeLink>,
+    links: BTreeMap<NodeId, WorkerLink>,
     /// The stores that the control plane knew of each node.
     pub(super) stores: BTreeMap<NodeId, Vec<StoreId>>,
 }
 
 #[derive(Debug)]
-struct NodeLink {
+struct WorkerLink {
     address: Option<SocketAddr>,
     /// Held while connecting.
     turn: tokio::sync::Mutex<()>,
-    state: Mutex<NodeLinkState>,
+    state: Mutex<WorkerLinkState>,
 }
 
 #[derive(Debug, Default)]
-struct NodeLinkState {
+struct WorkerLinkState {
     connection: Option<Arc<WorkerConnection>>,
     /// Why the last attempt to connect has failed, and until when no other is made.
     failure: Option<(String, Instant)>,
@@ -46,8 +46,8 @@ struct NodeLinkState {
     has_failed: bool,
 }
 
-impl NodeLink {
-    fn state(&self) -> MutexGuard<'_, NodeLinkState> {
+impl WorkerLink {
+    fn state(&self) -> MutexGuard<'_, WorkerLinkState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -69,7 +69,7 @@ impl ZoneLinks {
             let address = peer.primary_address.parse().ok();
             links.insert(
                 NodeId(peer.node),
-                NodeLink { address, turn: Default::default(), state: Mutex::default() },
+                WorkerLink { address, turn: Default::default(), state: Mutex::default() },
             );
             let known = access
                 .stores
@@ -100,18 +100,21 @@ impl ZoneLinks {
         self.links.keys().filter_map(|node| self.open(*node)).collect()
     }
 
-    pub(super) async fn connect(&self, node: NodeId) -> Result<Arc<WorkerConnection>, CallError> {
-        let link = self.links.get(&node).ok_or(CallError::Closed)?;
+    pub(super) async fn connect(
+        &self,
+        node: NodeId,
+    ) -> Result<Arc<WorkerConnection>, NodeCallError> {
+        let link = self.links.get(&node).ok_or(NodeCallError::Closed)?;
         let _turn = link.turn.lock().await;
         if let Some(connection) = self.open(node) {
             return Ok(connection);
         }
         let begun = Instant::now();
         if let Some((why, _)) = link.state().failure.clone().filter(|(_, until)| begun < *until) {
-            return Err(CallError::Unreachable(why));
+            return Err(NodeCallError::Unreachable(why));
         }
         let opened = match self.dial(node, node).await {
-            Err(direct @ (CallError::Io(_) | CallError::Silent)) => {
+            Err(direct @ (NodeCallError::Io(_) | NodeCallError::Silent)) => {
                 self.relay(node).await.ok_or(direct)
             }
             answered => answered,
@@ -124,11 +127,11 @@ impl ZoneLinks {
         opened
     }
 
-    async fn dial(&self, dialled: NodeId, node: NodeId) -> Result<WorkerConnection, CallError> {
+    async fn dial(&self, dialled: NodeId, node: NodeId) -> Result<WorkerConnection, NodeCallError> {
         let address =
-            self.links.get(&dialled).and_then(|link| link.address).ok_or(CallError::Silent)?;
+            self.links.get(&dialled).and_then(|link| link.address).ok_or(NodeCallError::Silent)?;
         let opened = WorkerConnection::open((dialled, address), &self.hello, node);
-        timeout(CONNECT_WITHIN, opened).await.unwrap_or(Err(CallError::Silent))
+        timeout(CONNECT_WITHIN, opened).await.unwrap_or(Err(NodeCallError::Silent))
     }
 
     async fn relay(&self, node: NodeId) -> Option<WorkerConnection> {
@@ -156,14 +159,16 @@ impl ZoneLinks {
         within: Duration,
         cut: CutId,
         body: CutBody,
-    ) -> Result<CutBody, CallError> {
+    ) -> Result<CutBody, NodeCallError> {
         let connection = self.connect(node).await?;
         let mut answer = connection.call_within(within, cut, body.clone()).await;
-        if let Err(CallError::Refused(CutRefusal::Unreachable)) = answer {
+        if let Err(NodeCallError::Refused(CutRefusal::Unreachable)) = answer {
             self.links.get(&node).into_iter().for_each(|link| link.state().connection = None);
         }
         if let Err(
-            CallError::Closed | CallError::Silent | CallError::Refused(CutRefusal::Unreachable),
+            NodeCallError::Closed
+            | NodeCallError::Silent
+            | NodeCallError::Refused(CutRefusal::Unreachable),
         ) = answer
         {
             self.links.get(&node).into_iter().for_each(|link| link.state().has_failed = true);
@@ -176,13 +181,13 @@ impl ZoneLinks {
     pub(super) fn has_failed(&self, node: NodeId) -> bool {
         self.links
             .get(&node)
-            .map(NodeLink::state)
+            .map(WorkerLink::state)
             .is_none_or(|state| state.has_failed || state.failure.is_some())
     }
 
     /// Why some nodes cannot be reached, to end a sentence with.
     pub(super) fn failures(&self) -> String {
-        let failure = |(node, link): (&NodeId, &NodeLink)| {
+        let failure = |(node, link): (&NodeId, &WorkerLink)| {
             Some(format!("; {node}: {}", link.state().failure.as_ref()?.0))
         };
         self.links.iter().filter_map(failure).take(FAILURES_NAMED).collect()

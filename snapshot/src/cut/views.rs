@@ -1,11 +1,11 @@
 //! Reads a cut from its views, and keeps them alive meanwhile.
 
 use super::ANSWER_WITHIN;
-use super::connection::CallError;
+use super::connection::NodeCallError;
 use super::links::ZoneLinks;
 use crate::SnapshotError;
 use crate::source::{Candidate, Source};
-use ashlar_client_core::cut::{ChunkGrade, ChunkPlan, CutBasis};
+use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis};
 use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
@@ -69,11 +69,11 @@ impl OpenViews {
         }
     }
 
-    async fn read(&self, node: NodeId, body: CutBody) -> Result<CutBody, CallError> {
+    async fn read(&self, node: NodeId, body: CutBody) -> Result<CutBody, NodeCallError> {
         let (deadline, mut backoff) = (Instant::now() + READ_WITHIN, Backoff::new(BUSY));
         loop {
             match self.links.call(node, READ_WITHIN, self.cut, body.clone()).await {
-                Err(CallError::Refused(CutRefusal::Busy)) if Instant::now() < deadline => {}
+                Err(NodeCallError::Refused(CutRefusal::Busy)) if Instant::now() < deadline => {}
                 answer => return answer,
             }
             sleep(backoff.next_wait(SecureRng.next_u64())).await;
@@ -93,7 +93,7 @@ pub(super) struct VolumeViews {
     volume: VolumeId,
     geometry: Geometry,
     has_parent: bool,
-    chunks: Vec<ChunkPlan>,
+    chunks: Vec<ChunkReadPlan>,
     opened: Mutex<BTreeMap<ChunkIndex, OpenedChunk>>,
 }
 
@@ -115,7 +115,7 @@ impl VolumeViews {
         views: Arc<OpenViews>,
         (volume, geometry): (VolumeId, Geometry),
         has_parent: bool,
-        chunks: Vec<ChunkPlan>,
+        chunks: Vec<ChunkReadPlan>,
     ) -> Self {
         Self { views, volume, geometry, has_parent, chunks, opened: Mutex::default() }
     }
@@ -138,7 +138,7 @@ impl VolumeViews {
         self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn plan(&self, chunk: u64) -> Result<(ChunkIndex, &ChunkPlan), SnapshotError> {
+    fn plan(&self, chunk: u64) -> Result<(ChunkIndex, &ChunkReadPlan), SnapshotError> {
         let plan = u32::try_from(chunk)
             .ok()
             .and_then(|at| Some((ChunkIndex(at), self.chunks.get(at as usize)?)));
@@ -146,7 +146,7 @@ impl VolumeViews {
     }
 
     /// Notes why a view is given up, and returns the error with the reasons of all views of its chunk.
-    fn lost(&self, index: ChunkIndex, failure: Option<(NodeId, CallError)>) -> SnapshotError {
+    fn lost(&self, index: ChunkIndex, failure: Option<(NodeId, NodeCallError)>) -> SnapshotError {
         let mut opened = self.opened();
         let errors = &mut opened.entry(index).or_default().errors;
         errors.extend(failure.map(|(node, error)| (node, error.to_string())));
@@ -159,7 +159,7 @@ impl VolumeViews {
     }
 
     /// Moves on to the next view of a chunk.
-    fn next_view(&self, index: ChunkIndex, plan: &ChunkPlan) -> Option<NodeId> {
+    fn next_view(&self, index: ChunkIndex, plan: &ChunkReadPlan) -> Option<NodeId> {
         let mut opened = self.opened();
         let tried = &mut opened.entry(index).or_default().tried;
         let left =
@@ -201,18 +201,18 @@ impl VolumeViews {
         &self,
         node: NodeId,
         chunk: ChunkId,
-    ) -> Result<Vec<(BlockRange, bool)>, CallError> {
+    ) -> Result<Vec<(BlockRange, bool)>, NodeCallError> {
         let (mut all, mut next) = (Vec::<(BlockRange, bool)>::new(), Some(0));
         while let Some(from) = next {
             let CutBody::Listed { runs, next: rest } =
                 self.views.read(node, CutBody::List { chunk, from }).await?
             else {
-                return Err(CallError::Unexpected);
+                return Err(NodeCallError::Unexpected);
             };
             for (run, is_hole) in runs {
                 let end = all.last().map_or(0, |(last, _)| last.end());
                 if run.count == 0 || run.first < end || run.end() > self.geometry.chunk_blocks() {
-                    return Err(CallError::Unexpected);
+                    return Err(NodeCallError::Unexpected);
                 }
                 match all.last_mut() {
                     Some((last, was_hole)) if end == run.first && *was_hole == is_hole => {
@@ -223,7 +223,7 @@ impl VolumeViews {
             }
             next = rest;
             if next.is_some_and(|next| next <= from) {
-                return Err(CallError::Unexpected);
+                return Err(NodeCallError::Unexpected);
             }
         }
         Ok(all)
@@ -260,7 +260,7 @@ impl VolumeViews {
         node: NodeId,
         chunk: ChunkId,
         range: BlockRange,
-    ) -> Result<Vec<BlockData>, CallError> {
+    ) -> Result<Vec<BlockData>, NodeCallError> {
         let (_permit, blocks_max) = if self.views.links.connect(node).await?.is_relayed {
             (self.views.relayed_reads.acquire().await.ok(), RELAYED_BLOCKS_MAX)
         } else {
@@ -270,7 +270,7 @@ impl VolumeViews {
         for range in range.pieces(blocks_max) {
             match self.views.read(node, CutBody::Read { chunk, range }).await? {
                 CutBody::Content { data } if data.range == range => parts.push(data),
-                _other => return Err(CallError::Unexpected),
+                _other => return Err(NodeCallError::Unexpected),
             }
         }
         Ok(parts)

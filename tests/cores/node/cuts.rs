@@ -3,7 +3,7 @@
 use crate::zone::node::{TestNode, block, chunk, config, lsn, mirror, order, replica, term};
 use crate::zone::store_of;
 use crate::zone::worker::ViewedNode;
-use ashlar_client_core::cut::{ChunkGrade, ChunkPlan, CutBasis, CutEvidence, CutReport};
+use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis, CutEvidence, CutReport};
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::cut::{CutId, ViewNeed};
 use ashlar_types::message::data::DataMessage;
@@ -70,7 +70,7 @@ impl Judged {
         }
     }
 
-    fn plan(&self) -> ChunkPlan {
+    fn plan(&self) -> ChunkReadPlan {
         self.evidence().plan(chunk().index)
     }
 

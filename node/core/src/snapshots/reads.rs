@@ -3,7 +3,7 @@
 //! These reads yield. Only a few are in a store at a time, so that clients' reads wait little. Under a network ceiling
 //! they get what writes and copies leave. While the node takes part in a rebuild, their rate is limited.
 
-use super::view::{View, ViewPatch};
+use super::view::{ReplicaView, ViewPatch};
 use super::{OrderedRead, ScratchJob, SnapshotEffect, Snapshots, view_of};
 use crate::context::Tickets;
 use crate::networks::NetworkLimiter;
@@ -94,7 +94,7 @@ impl ViewRead {
         if self.listed.is_some() { 0 } else { self.range.count.max(BLOCKS_CHARGED_MIN) }
     }
 
-    fn begin(&self, view: &View, tickets: &mut Tickets, out: &mut NodeOutbox) -> ReadStep {
+    fn begin(&self, view: &ReplicaView, tickets: &mut Tickets, out: &mut NodeOutbox) -> ReadStep {
         let (ticket, status_only) = (tickets.issue(), self.listed.is_some());
         let read = OrderedRead { ticket, chunk: self.chunk, range: self.range, status_only };
         out.push(NodeEffect::Snapshot(SnapshotEffect::Read(view.store, read)));
@@ -104,7 +104,7 @@ impl ViewRead {
     /// Adds the runs of a block status to a `List`, and queries the next needed blocks or answers.
     fn continue_list(
         &mut self,
-        view: &View,
+        view: &ReplicaView,
         status: Option<&BlockData>,
         tickets: &mut Tickets,
         out: &mut NodeOutbox,
@@ -128,7 +128,7 @@ impl ViewRead {
     /// Continues with the replica's content, once all of it that was overwritten is saved.
     fn patch(
         &mut self,
-        view: &View,
+        view: &ReplicaView,
         data: BlockData,
         tickets: &mut Tickets,
         out: &mut NodeOutbox,

@@ -17,7 +17,7 @@ use core::mem::take;
 const RUNS_MAX: usize = 1 << 17;
 
 #[derive(Debug)]
-pub(super) struct View {
+pub(super) struct ReplicaView {
     pub(super) cut: CutId,
     pub(super) store: StoreId,
     pub(super) state: ViewState,
@@ -35,7 +35,7 @@ pub(super) struct View {
     pub(super) lost: Option<CutRefusal>,
 }
 
-impl View {
+impl ReplicaView {
     pub(super) fn new(cut: CutId, durable: &ReplicaDurable, has_changed: Option<bool>) -> Self {
         let state = ViewState {
             epoch: durable.config.epoch,
