@@ -9,12 +9,14 @@ mod source;
 pub use ashlar_types::restore::{Bitmap, PART_BYTES};
 
 use crate::control::{Attached, ControlError, ControlPlane, per_member_timeout};
+use crate::device::{Content, Piece};
 use crate::volume::{ATTACH_WITHIN, client_token};
 use crate::{Attachment, ClientError, Volume, VolumeOptions};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use ashlar_types::{Generation, SessionId};
 use bytes::Bytes;
+use std::ops::Range;
 use std::time::Duration;
 
 /// Why a step of a restore failed.
@@ -43,12 +45,27 @@ pub async fn prepare(mut control: ControlPlane, volume: &str) -> Result<(), Rest
     }
     let size_bytes = attachment.map.geometry.size_bytes();
     let stored = Volume::open_with_bitmap(control.clone(), attachment, &VolumeOptions::default());
-    stored
-        .write(size_bytes, Bytes::copy_from_slice(Bitmap::all_absent(size_bytes).bytes()))
-        .await?;
+    let all = Bytes::copy_from_slice(Bitmap::all_absent(size_bytes).bytes());
+    let found =
+        stored.read_content(size_bytes, u32::try_from(all.len()).unwrap_or(u32::MAX)).await?;
+    for range in unwritten(&found) {
+        stored.write(size_bytes + range.start as u64, all.slice(range)).await?;
+    }
     report.prepared = true;
     self::report(&mut control, &report).await?;
     Ok(())
+}
+
+/// The holes in a bitmap. Blocks that exist stay as they are: a rescued control plane may have forgotten that the volume
+/// was prepared and used.
+fn unwritten(bitmap: &Content) -> Vec<Range<usize>> {
+    let mut end = 0;
+    let hole = |piece: &Piece| {
+        let start = end;
+        end += piece.len as usize;
+        piece.data.is_none().then_some(start..end)
+    };
+    bitmap.pieces.iter().filter_map(hole).collect()
 }
 
 /// Returns when the restore has finished or the volume is deleted. Fills the volume whenever no client has it. Calls
@@ -108,4 +125,19 @@ async fn report(
     request: &v1::ReportRestoreRequest,
 ) -> Result<Option<v1::VolumeRestore>, ControlError> {
     Ok(control.call(CALL_WITHIN, per_member_timeout(CALL_WITHIN), request).await?.restore)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preparing_again_leaves_written_blocks_alone_even_if_their_bits_are_clear() {
+        let (hole, cleared) =
+            (Piece { len: 8, data: None }, Piece { len: 4, data: Some(vec![0; 4].into()) });
+        assert_eq!(
+            unwritten(&Content { pieces: vec![hole.clone(), cleared, hole] }),
+            [0..8, 12..20]
+        );
+    }
 }

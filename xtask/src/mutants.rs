@@ -23,6 +23,7 @@ mod protocol;
 mod recovery;
 mod region;
 mod snapshots;
+mod restore;
 mod storage;
 mod switched;
 
@@ -47,6 +48,7 @@ fn rows() -> Vec<&'static Mutant> {
         control::MUTANTS,
         storage::MUTANTS,
         snapshots::MUTANTS,
+        restore::MUTANTS,
     ];
     tables.into_iter().flatten().collect()
 }

@@ -156,7 +156,9 @@ impl RestoreGate {
         } else {
             end / PART_BYTES
         };
-        for parts in data.into_iter().map(|range| parts_of(&range)).chain([end..end]) {
+        for parts in
+            data.into_iter().map(|range| parts_of(&range)).chain(core::iter::once(end..end))
+        {
             self.empty
                 .extend(Some(self.listed..parts.start.min(end)).filter(|gap| !gap.is_empty()));
             self.listed = self.listed.max(parts.end);
@@ -350,6 +352,11 @@ impl RestoreGate {
     }
 
     fn fill_background(&mut self, out: &mut Vec<GateEffect>) {
+        // A long write needs all its parts unclaimed at once, which they would never be.
+        let is_long = |parts: Range<u64>| parts.end - parts.start > 2;
+        if self.held.iter().any(|(_, held)| held.io.writes() && is_long(held.parts())) {
+            return;
+        }
         // What was skipped, or failed, is fetched in the next pass.
         if self.cursor >= self.listed && self.fetching.is_empty() {
             self.cursor = 0;

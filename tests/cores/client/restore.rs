@@ -276,7 +276,7 @@ fn whole_parts_and_parts_without_data_are_never_fetched_and_bits_are_cleared_in_
         (RestoreGate::new(size), Bitmap::all_absent(size).bytes().to_vec());
     gate.on_bitmap(stored.clone());
     gate.submit(OpId(1), Io::Zero { offset: 30_000 * PART_BYTES, len: 40_000 * PART_BYTES });
-    gate.on_listed([31_000 * PART_BYTES..32_000 * PART_BYTES], 50_000 * PART_BYTES);
+    gate.on_listed(std::iter::once(31_000 * PART_BYTES..32_000 * PART_BYTES), 50_000 * PART_BYTES);
     gate.on_listed([], u64::MAX);
     let mut out = Vec::new();
     gate.advance(&mut out);
@@ -295,4 +295,29 @@ fn whole_parts_and_parts_without_data_are_never_fetched_and_bits_are_cleared_in_
         gate.advance(&mut out);
     }
     assert_eq!((gate.absent_bytes(), stored.iter().any(|byte| *byte != 0)), (Some(0), false));
+}
+
+#[test]
+fn the_background_makes_way_for_a_long_trim() {
+    let size = 1_000 * PART_BYTES;
+    let (mut gate, mut out) = (RestoreGate::new(size), Vec::new());
+    gate.on_bitmap(Bitmap::all_absent(size).bytes().to_vec());
+    gate.on_listed(std::iter::once(0..size), u64::MAX);
+    gate.advance(&mut out);
+    let mut fetched = 0;
+    loop {
+        match out.remove(0) {
+            GateEffect::Fetch(range) => {
+                gate.on_fetched(range.start, Some(Bytes::new()), &mut out);
+                fetched += 1;
+                if fetched == 4 {
+                    gate.submit(OpId(1), Io::Zero { offset: 0, len: size });
+                }
+            }
+            GateEffect::Store(write, _) => gate.on_stored(write, &mut out),
+            GateEffect::Pass(..) | GateEffect::Complete(..) => break,
+        }
+        gate.advance(&mut out);
+    }
+    assert!(fetched <= 8, "{fetched} parts were fetched only to be trimmed");
 }
