@@ -34,6 +34,7 @@ mod members;
 mod memory;
 mod network_table;
 mod networks;
+mod operations;
 mod outages;
 mod pauses;
 mod readers;

@@ -22,8 +22,8 @@ pub(crate) mod generated;
 mod protocol;
 mod recovery;
 mod region;
-mod snapshots;
 mod restore;
+mod snapshots;
 mod storage;
 mod switched;
 

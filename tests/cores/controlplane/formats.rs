@@ -208,6 +208,71 @@ fn a_throttle_is_written_as_version_16_has_it() {
     );
 }
 
+#[test]
+fn operations_restores_schedules_and_the_recycle_bin_are_written_as_version_18_has_them() {
+    use ashlar_controlplane_core::state::{operation, recycle_bin, restore, schedule};
+    fn hex(record: &impl ashlar_types::codec::Wire) -> String {
+        ashlar_types::codec::encode(record)
+            .iter()
+            .skip(4)
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
+    }
+    let text = || String::from("t");
+    let change = operation::OperationChange {
+        event: 2,
+        number: 3,
+        attempt: 4,
+        text: text(),
+        bytes: vec![5],
+        kind: text(),
+    };
+    let fixture = "120009000000000000001b000f0000000802100318042201742a0105320174";
+    holds(fixture, 18, ZoneAction::Operate { token: None, change });
+    let ended = operation::AttemptRecord {
+        step: text(),
+        attempt: 2,
+        worker: text(),
+        ended_millis: 4,
+        error: text(),
+    };
+    let record = operation::OperationRecord {
+        number: 1,
+        kind: text(),
+        subject: text(),
+        parameters: vec![4],
+        stage: 5,
+        outputs: vec![vec![6]],
+        ending: Some(4),
+        attempt: 8,
+        failures: 9,
+        worker: text(),
+        due_millis: 11,
+        result: text(),
+        error: text(),
+        history: vec![ended],
+        created_millis: 15,
+        updated_millis: 16,
+    };
+    let fixture = "08011201741a01742201042805320106380440084809520174580b6201746a0174\
+                   720d0a017410021a017420042a0174780f800110";
+    assert_eq!(hex(&record), fixture);
+    let record =
+        restore::RestoreRecord { source: text(), size_bytes: 2, prepared: true, finished: true };
+    assert_eq!(hex(&record), "0a0174100218012001");
+    let record = schedule::ScheduleRecord {
+        name: text(),
+        volumes: vec![text()],
+        interval_millis: 3,
+        keep: 4,
+        parameters: vec![5],
+        last_millis: 6,
+        last_operation: 7,
+    };
+    assert_eq!(hex(&record), "0a0174120174180320042a010530063807");
+    assert_eq!(hex(&recycle_bin::RecycledRecord { name: text(), purge_millis: 2 }), "0a01741002");
+}
+
 /// Checks that the bytes decode to this command and, if their version is the newest, that it encodes to them.
 fn holds(fixture: &str, version: u16, action: ZoneAction) {
     let command = ZoneCommand { at_millis: 9, action };

@@ -35,8 +35,7 @@ fn place(replica: ReplicaId) -> StoreLocation {
 
 fn remove_secondary(zone: &mut Zone, index: u32) -> ReplicaId {
     let config = zone.config(index);
-    let (replica, evidence) =
-        (config.secondaries().next().unwrap(), RemovalEvidence::Unreachable {});
+    let (replica, evidence) = (config.secondaries().next().unwrap(), RemovalEvidence::NodeDead {});
     zone.change(index, ChangeKind::RemoveSecondary { proposer: config.primary, replica, evidence })
         .unwrap();
     replica
