@@ -22,7 +22,7 @@ fn a_drain_is_an_operation_and_a_deleted_volume_comes_back_from_the_recycle_bin(
     assert!(must("volume undelete db --name back").contains("256 MiB"));
 
     // A node that stands still erases nothing, so its drain lasts.
-    cluster.signal("a-node-1", nix::sys::signal::Signal::SIGSTOP);
+    cluster.signal("node-1", nix::sys::signal::Signal::SIGSTOP);
     let id = wait::until("the drain to be listed", Duration::from_secs(60), || {
         code("node drain 1");
         let list: Value = serde_json::from_str(&must("operation list -o json")).unwrap();
@@ -32,7 +32,7 @@ fn a_drain_is_an_operation_and_a_deleted_volume_comes_back_from_the_recycle_bin(
     assert!(cluster.must(&["operation", "graph", &id, "--dot"]).contains("\"move\" -> \"erase\""));
     assert_eq!(cluster.answer(&["operation", "redrive", &id]).0, 4);
     assert_eq!(code("operation cancel op-a-1"), 3);
-    cluster.signal("a-node-1", nix::sys::signal::Signal::SIGCONT);
+    cluster.signal("node-1", nix::sys::signal::Signal::SIGCONT);
 
     must("volume delete back");
     must("volume purge back");
