@@ -88,6 +88,8 @@ const TESTS: &[LongTest] = &[
     test("fio", 5, LIVE, "speed::fio_through_nbd"),
     test("neighbours", 6, LIVE, "volume_limits::"),
     test("remirror", 4, LIVE, "remirror::"),
+    test("snapshots", 6, LIVE, "snapshots::speed"),
+    test("repository", 10, units("snapshot"), ""),
     test("log-cases", 3, units("log"), ""),
     test("env-cases", 3, units("env"), ""),
     test("fault-injection", 5, LIVE, "chaos::"),
