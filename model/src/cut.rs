@@ -65,8 +65,13 @@ enum CutAction {
     Mirror(usize),
     Confirm(usize),
     Acknowledge(usize),
-    Reconfigure { chunk: usize, keeps_replica: bool },
+    Reconfigure {
+        chunk: usize,
+        keeps_replica: bool,
+    },
+    /// The replica adopts an election, or else a change of other replicas.
     Adopt(usize),
+    Follow(usize),
     Hold(usize),
     TimeOut(usize),
     Answer(usize),
@@ -105,6 +110,10 @@ impl CutModel {
                 _ = chunk.next_epoch.get_or_insert(keeps_replica)
             }
             CutAction::Adopt(_) => chunk.has_adopted = chunk.next_epoch == Some(true),
+            CutAction::Follow(_) if chunk.next_epoch == Some(true) && !chunk.has_adopted => {
+                chunk.has_adopted = true;
+                chunk.view = chunk.view.map(|(position, _)| (position, true));
+            }
             CutAction::Hold(_) if chunk.view.is_none() => {
                 (chunk.view, chunk.is_held) = (Some((chunk.last, chunk.has_adopted)), true);
             }
@@ -148,14 +157,14 @@ impl Model for CutModel {
 
     fn actions(&self, state: &CutState, actions: &mut Vec<CutAction>) {
         use CutAction::{
-            Acknowledge, Adopt, Answer, Confirm, Hold, Mirror, Release, Submit, TimeOut,
+            Acknowledge, Adopt, Answer, Confirm, Follow, Hold, Mirror, Release, Submit, TimeOut,
         };
         if state.is_proven {
             return;
         }
         for chunk in 0..2 {
             actions.extend(
-                [Mirror, Confirm, Acknowledge, Adopt, Hold, TimeOut, Answer, Release]
+                [Mirror, Confirm, Acknowledge, Adopt, Follow, Hold, TimeOut, Answer, Release]
                     .map(|act| act(chunk)),
             );
             actions.extend(
@@ -189,6 +198,7 @@ impl Model for CutModel {
             | CutAction::Acknowledge(chunk)
             | CutAction::Reconfigure { chunk, .. }
             | CutAction::Adopt(chunk)
+            | CutAction::Follow(chunk)
             | CutAction::Hold(chunk)
             | CutAction::TimeOut(chunk)
             | CutAction::Answer(chunk)

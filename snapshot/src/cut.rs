@@ -19,7 +19,7 @@ use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cut::{CUT_VOLUMES_MAX, CutBody, CutId};
 use ashlar_types::{BLOCK_SIZE, ChunkIndex, Geometry, NodeId, VolumeId};
 use connection::{NodeCallError, WorkerConnection};
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use links::ZoneLinks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -256,9 +256,10 @@ impl CutAttempt {
         let reports = self.nodes.iter().map(async |(connection, was_in_time)| {
             Some((connection.node, self.describe(connection, volume, *was_in_time).await?))
         });
-        let (reports, map) = join(join_all(reports), read_map(control, volume)).await;
-        let (reports, map): (BTreeMap<NodeId, CutReport>, _) =
-            (reports.into_iter().flatten().collect(), map?);
+        // The map first, so that the nodes have had time to adopt it.
+        let map = read_map(control, volume).await?;
+        let reports: BTreeMap<NodeId, CutReport> =
+            join_all(reports).await.into_iter().flatten().collect();
         let evidence = CutEvidence {
             zone: &links.stores,
             reports: &reports,

@@ -249,6 +249,7 @@ impl Context<'_> {
         let (epoch, generation) = (config.epoch, config.generation);
         self.shared.leave(self.me.node, &durable.config);
         self.shared.enter(self.me.node, &config);
+        self.snapshots.before_adoption(durable, &config);
         self.persist(durable, Record::Adopt { replica, config });
         self.gate.note_adopted(chunk, epoch, generation);
     }

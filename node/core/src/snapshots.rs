@@ -21,7 +21,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::message::cut::{CutId, CutMessage, CutRefusal, ViewNeed, ViewState};
-use ashlar_types::{BlockData, BlockRange, ChunkId, Lsn, StoreId, Time, VolumeId};
+use ashlar_types::{BlockData, BlockRange, ChunkConfig, ChunkId, Lsn, StoreId, Time, VolumeId};
 use bytes::Bytes;
 use marks::ChangeMarks;
 use scratch::ScratchSpace;
@@ -124,6 +124,21 @@ impl Snapshots {
         let views = self.replicas.get(&durable.config.chunk).into_iter().flat_map(|r| &r.views);
         let held = views.filter(|view| self.holds.contains_key(&view.cut) && view.binds(durable));
         held.map(|view| view.state.last).fold(durable.last, Lsn::min)
+    }
+
+    /// Carries a replica's views over to the next epoch if it only changes other replicas, so that a rebuild breaks no
+    /// cut. The replica was in sync in all epochs between: to return, it must adopt one in which it is a learner.
+    pub(crate) fn before_adoption(&mut self, durable: &ReplicaDurable, next: &ChunkConfig) {
+        let Some(replica) = self.replicas.get_mut(&next.chunk) else { return };
+        let config = &durable.config;
+        let is_same_role = (config.elected, config.generation) == (next.elected, next.generation)
+            && config.is_in_sync(durable.replica)
+            && next.is_in_sync(durable.replica);
+        for view in
+            replica.views.iter_mut().filter(|view| is_same_role && view.state.epoch == config.epoch)
+        {
+            view.state.epoch = next.epoch;
+        }
     }
 
     /// Marks blocks that the next record changes, and reads those that a view still needs.

@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use thiserror::Error;
 use tokio::net::TcpStream;
@@ -58,6 +59,8 @@ pub(super) struct WorkerConnection {
     pub(super) is_relayed: bool,
     calls: mpsc::Sender<QueuedCutCall>,
     broken: CancellationToken,
+    /// Reads that were answered.
+    contents: AtomicU64,
 }
 
 impl WorkerConnection {
@@ -87,7 +90,8 @@ impl WorkerConnection {
                 tracing::debug!(%node, %error, "a snapshot's connection has ended");
             }
         }));
-        let connection = Self { node, is_relayed: node != dialled, calls, broken };
+        let connection =
+            Self { node, is_relayed: node != dialled, calls, broken, contents: 0.into() };
         if connection.is_relayed {
             connection.call(CutId::default(), CutBody::Renew).await?;
         }
@@ -112,17 +116,28 @@ impl WorkerConnection {
         }
     }
 
-    /// Closes the connection if the answer is late: a relay may have lost it.
+    /// Closes the connection if the answer is late: a relay may have lost it. Under a low ceiling many reads wait for
+    /// each other, so none is late while content arrives.
     pub(super) async fn call_within(
         &self,
         within: Duration,
         cut: CutId,
         body: CutBody,
     ) -> Result<CutBody, NodeCallError> {
-        timeout(within, self.call(cut, body)).await.unwrap_or_else(|_| {
-            self.broken.cancel();
-            Err(NodeCallError::Silent)
-        })
+        let mut call = std::pin::pin!(self.call(cut, body));
+        loop {
+            let before = self.contents.load(Ordering::Relaxed);
+            if let Ok(answer) = timeout(within, &mut call).await {
+                if matches!(answer, Ok(CutBody::Content { .. })) {
+                    self.contents.fetch_add(1, Ordering::Relaxed);
+                }
+                return answer;
+            }
+            if self.contents.load(Ordering::Relaxed) == before {
+                self.broken.cancel();
+                return Err(NodeCallError::Silent);
+            }
+        }
     }
 }
 

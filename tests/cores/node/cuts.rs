@@ -136,6 +136,22 @@ fn a_replica_that_may_have_been_removed_unawares_is_not_proven() {
 }
 
 #[test]
+fn a_change_of_other_replicas_breaks_no_cut_but_leaving_and_returning_does() {
+    let learning = ChunkConfig { stale: vec![], learners: vec![replica(2)], ..without_2() };
+    let elected = ChunkConfig { primary: replica(3), elected: Epoch(3), ..config(3) };
+    for (number, configs, grade) in [
+        (3, vec![without_2(), config(3)], ChunkGrade::Proven),
+        (2, vec![learning, config(3)], ChunkGrade::Unproven),
+        (2, vec![elected], ChunkGrade::Unproven),
+    ] {
+        let (mut viewed, map) = (secondary(number), configs.last().cloned());
+        viewed.hold(1, None);
+        viewed.feed(order(ControlDown::Configs(configs)));
+        assert_eq!(Judged::new(9, [(number, viewed.release(1))], map).verdict().0, grade);
+    }
+}
+
+#[test]
 fn without_a_control_plane_too_few_nodes_to_acknowledge_may_be_unheard() {
     let both =
         |nodes| Judged::new(nodes, [2, 3].map(|node| (node, secondary(node).cut(1, None))), None);
