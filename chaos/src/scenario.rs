@@ -231,6 +231,7 @@ impl Scenario {
     pub fn needs_second_zone(&self) -> bool {
         self.at_least.contains_key(&Observed::ShedCalls)
             || self.side_loads.contains(&SideLoad::Names)
+            || self.side_loads.contains(&SideLoad::Escape)
             || self.noisy_neighbour.is_some()
     }
 

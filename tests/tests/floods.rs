@@ -72,6 +72,14 @@ fn a_flood_is_shed_while_attaches_and_a_failover_go_on() {
 }
 
 #[test]
+fn a_stuck_volume_escapes_to_another_zone() {
+    let cluster =
+        Cluster::start_region(&["--zones", "2", "--nodes", "3", "--members", "1", "--no-mount"]);
+    let text = include_str!("../../chaos/scenarios/escape-from-a-stuck-volume.toml");
+    passes(&cluster, &text.replace("region =", "# region ="), |_| true);
+}
+
+#[test]
 fn names_work_beside_a_frozen_zone() {
     let mut cluster =
         Cluster::start_region(&["--zones", "2", "--members", "1", "--nodes", "3", "--no-mount"]);

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use ashlar_client::Volume;
 use ashlar_env::rng::SeededRng;
 use ashlar_env::task::{Task, spawn_named};
 use tokio::time::{Instant, timeout_at};
 
 use crate::load::context::ScenarioRun;
 use crate::load::workload::CHUNK_BYTES;
-use crate::region::api::ZoneApi;
+use crate::region::api::{ZoneApi, client};
 use crate::region::backends::client::MountClient;
 use crate::region::faults::blocking;
 use crate::scenario::{ObservedCounts, SideLoad};
@@ -21,6 +22,7 @@ use crate::verdict::{CheckResult, check, seconds};
 
 mod batches;
 mod creates;
+mod escape;
 mod files;
 mod members;
 mod names;
@@ -103,6 +105,13 @@ async fn start(
             let other = place.other_zone()?;
             place.faults.record(|undo| undo.crowd(&other.zone, &name))?;
             return Ok(spawn_named(TASK, names::run(other, name, progress)));
+        }
+        SideLoad::Escape => {
+            let (other, id) = (place.other_zone()?, run.create(api, &name, CHUNK_BYTES).await?);
+            place.faults.record(|undo| undo.crowd(&other.zone, &name))?;
+            let volume = Volume::attach(api.endpoints(), &id, client(false)).await?;
+            let other = (ZoneApi::new(&other.zone, other.endpoints)?, other.zone);
+            return Ok(spawn_named(TASK, escape::run((volume, id), other, name, progress)));
         }
         SideLoad::FileSystem => {
             let (client, id) =

@@ -106,6 +106,14 @@ impl ZoneApi {
         self.call_with(CallLimits { within, each }, request).await
     }
 
+    /// Makes any call.
+    ///
+    /// # Errors
+    /// If it is refused, or no member answers.
+    pub(crate) async fn ask<R: Rpc>(&mut self, request: &R) -> anyhow::Result<R::Reply> {
+        self.call(CALL_WITHIN, request).await.map_err(|error| anyhow::anyhow!("{error:?}"))
+    }
+
     async fn call_with<R: Rpc>(
         &mut self,
         limits: CallLimits,

@@ -30,6 +30,7 @@ pub(super) const FILES: &[(&str, &str)] = files![
     "disk-of-another-node",
     "distant-primary",
     "empty-node-while-throttled",
+    "escape-from-a-stuck-volume",
     "failover-in-a-flood",
     "fast-flapping-link",
     "firewall-before-primary",

@@ -39,6 +39,8 @@ pub enum Observed {
     CallsWithZone,
     /// Mean changes of configuration in a sample of the idle volumes, until the zone is whole again.
     ChangesPerIdleChunk,
+    /// Restores in another zone that ended while the volume was still stuck (side load `escape`).
+    Escapes,
 }
 
 impl fmt::Display for Observed {
@@ -57,6 +59,7 @@ impl fmt::Display for Observed {
             Self::MemberChangesInACut => "member-changes-in-a-cut",
             Self::CutSnapshots => "cut-snapshots",
             Self::ShedFloodCalls => "shed-flood-calls",
+            Self::Escapes => "escapes",
             Self::CallsWithZone => "calls-with-zone",
             Self::ChangesPerIdleChunk => "changes-per-idle-chunk",
         })

@@ -27,6 +27,8 @@ pub enum SideLoad {
     Names,
     /// Files on a volume that is mounted on this host.
     FileSystem,
+    /// A writer that moves to another zone by a snapshot whenever it is stuck.
+    Escape,
 }
 
 impl SideLoad {
@@ -46,6 +48,7 @@ impl fmt::Display for SideLoad {
             Self::Creates => "creates",
             Self::Members => "members",
             Self::Names => "names",
+            Self::Escape => "escape",
             Self::FileSystem => "file-system",
         })
     }
