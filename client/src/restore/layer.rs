@@ -18,9 +18,9 @@ use ashlar_types::restore::Bitmap;
 use ashlar_types::{Generation, Time, VolumeId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// How often progress is reported, and timeouts are checked.
 const TICK: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub(crate) fn insert(
     device.queue = queue_out;
     let (asks_out, asks_in) = mpsc::channel(16);
     let (progress_out, progress_in) = watch::channel(*progress.borrow());
-    let (done, completions) = mpsc::unbounded_channel();
+    let sink = Arc::new(LayerSink::default());
     let layer = RestoreLayer {
         gate: RestoreGate::new(stored.size_bytes()),
         bitmap: Bitmap::location(stored.size_bytes()),
@@ -56,7 +56,7 @@ pub(crate) fn insert(
         stored,
         stored_asks: std::mem::replace(asks, asks_out),
         stored_progress: std::mem::replace(progress, progress_in),
-        sink: Arc::new(LayerSink(done)),
+        sink: sink.clone(),
         outgoing: Vec::new(),
         last_tag: 0,
         requests: BTreeMap::new(),
@@ -66,16 +66,28 @@ pub(crate) fn insert(
         failed: None,
         closing: None,
     };
-    spawn_named("client-restore", layer.run(asks_in, completions)).abort_on_drop()
+    spawn_named("client-restore", layer.run(asks_in, sink)).abort_on_drop()
 }
 
-/// Its channel holds at most one completion for each open request.
-#[derive(Debug)]
-struct LayerSink(mpsc::UnboundedSender<Vec<Completion>>);
+/// Holds at most one completion for each open request.
+#[derive(Debug, Default)]
+struct LayerSink(Mutex<Vec<Completion>>, Notify);
+
+impl LayerSink {
+    fn lock(&self) -> MutexGuard<'_, Vec<Completion>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn next_batch(&self) -> Vec<Completion> {
+        self.1.notified().await;
+        std::mem::take(&mut self.lock())
+    }
+}
 
 impl Sink for LayerSink {
     fn complete(&self, completions: &mut Vec<Completion>) {
-        self.0.send(std::mem::take(completions)).ok();
+        self.lock().append(completions);
+        self.1.notify_one();
     }
 
     fn takes_space(&self, tag: u64) -> bool {
@@ -126,11 +138,7 @@ struct RestoreLayer {
 }
 
 impl RestoreLayer {
-    async fn run(
-        mut self,
-        mut asks: mpsc::Receiver<TaskRequest>,
-        mut completions: mpsc::UnboundedReceiver<Vec<Completion>>,
-    ) {
+    async fn run(mut self, mut asks: mpsc::Receiver<TaskRequest>, completions: Arc<LayerSink>) {
         let (mut tick, stored) = (tokio::time::interval(TICK), self.stored.queue.clone());
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while self.closing.is_none() || !self.requests.is_empty() || !self.queue.is_empty() {
@@ -142,7 +150,7 @@ impl RestoreLayer {
                     let commands = std::mem::take(&mut self.outgoing);
                     place.send(Submission { commands, sink: self.sink.clone() });
                 }
-                Some(batch) = completions.recv() => batch.into_iter().for_each(|one| self.on_completion(one)),
+                batch = completions.next_batch() => batch.into_iter().for_each(|one| self.on_completion(one)),
                 Some(batch) = self.queue.recv(), if has_room => self.on_submission(batch),
                 answer = self.source.next() => self.on_answer(answer),
                 changed = self.stored_progress.changed() => if changed.is_err() { return },

@@ -145,8 +145,7 @@ impl RestoreSource {
         self.control = control;
         match reply {
             SourceReply::Read(range, result) => {
-                let data =
-                    result.map(|reply| Bytes::from(reply.data)).map_err(|error| error.to_string());
+                let data = result.map(|reply| reply.data).map_err(|error| error.to_string());
                 let is_whole =
                     |data: &Bytes| [0, range.end - range.start].contains(&(data.len() as u64));
                 let data = data.and_then(|data| {
