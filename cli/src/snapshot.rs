@@ -201,7 +201,7 @@ async fn call(
                 calls
                     .follow(
                         &what,
-                        v1::VerifySnapshotRequest { snapshot, client_token },
+                        v1::VerifySnapshotRequest { snapshot, client_token, dry_run: false },
                         format,
                         |_| false,
                     )
@@ -214,7 +214,7 @@ async fn call(
                 calls
                     .follow(
                         &what,
-                        v1::CopySnapshotRequest { snapshot, to, client_token },
+                        v1::CopySnapshotRequest { snapshot, to, client_token, dry_run: false },
                         format,
                         |_| false,
                     )

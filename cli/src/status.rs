@@ -518,7 +518,7 @@ mod tests {
 
     #[test]
     fn discarded_writes_are_a_warning_for_a_day() {
-        let now = unix_millis();
+        let now = connect::unix_millis();
         for (at_unix_millis, health) in [(now, "warning"), (now - 25 * 3_600_000, "ok")] {
             let mut status = answer();
             status.nodes[0].discarded_writes =

@@ -137,7 +137,7 @@ pub(crate) struct CreateVolumeArgs {
     #[arg(long, value_parser = size::of_volume, required_unless_present = "from_snapshot")]
     size: Option<u64>,
     /// Fill it from this snapshot, which sets its size: an id, VOLUME@NAME or VOLUME@latest. It is usable at once.
-    #[arg(long, value_name = "SNAPSHOT", conflicts_with_all = ["size", "chunk_size", "error_after", "iops", "bandwidth", "dry_run"])]
+    #[arg(long, value_name = "SNAPSHOT", conflicts_with_all = ["size", "chunk_size", "error_after", "iops", "bandwidth"])]
     from_snapshot: Option<String>,
     /// Restore a snapshot that is not proven consistent.
     #[arg(long, requires = "from_snapshot", conflicts_with = "size")]
@@ -250,6 +250,7 @@ fn create(
             accept_doubts,
             wait,
             client_token,
+            dry_run: arguments.dry_run,
         };
         return snapshot::restore::restore(zone, request, output);
     }

@@ -27,8 +27,17 @@ const TIME_LEFT_MIN: Duration = Duration::from_millis(1);
 /// # Errors
 /// A mutating call without token or deadline; no time left.
 pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duration, ApiError> {
+    admit_call(metadata, request.client_token(), call_class_of(request))
+}
+
+/// The same for a call of this class; only a mutating one has a `token`.
+pub(crate) fn admit_call(
+    metadata: &MetadataMap,
+    token: Option<&str>,
+    class: CallClass,
+) -> Result<Duration, ApiError> {
     let requested = requested_timeout(metadata);
-    if let Some(token) = request.client_token() {
+    if let Some(token) = token {
         if !(1..=CLIENT_TOKEN_BYTES_MAX).contains(&token.len()) {
             let problem = format!(
                 "mutating calls need one so that they can be retried safely: 1 to \
@@ -38,7 +47,7 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
             return Err(api_error::invalid("client_token", problem));
         }
         if requested.is_none() {
-            let most = call_class_of(request).timeout_max().as_secs();
+            let most = class.timeout_max().as_secs();
             let problem = format!(
                 "mutating calls need a deadline: set one in your gRPC client; it is capped at \
                  {most} s"
@@ -49,7 +58,7 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
     if requested.is_some_and(|requested| requested < TIME_LEFT_MIN) {
         return Err(api_error::deadline_passed_before_start());
     }
-    Ok(within(requested, request))
+    Ok(cut(requested, class))
 }
 
 /// Which fields the caller wants; empty: all.
@@ -105,10 +114,6 @@ pub(crate) fn admit_read<M>(metadata: &MetadataMap, _request: &M) -> Result<Dura
 /// The timeout of a call whose body is not known yet.
 pub(crate) fn timeout_of(metadata: &MetadataMap, class: CallClass) -> Duration {
     cut(requested_timeout(metadata), class)
-}
-
-fn within(requested: Option<Duration>, request: &Request) -> Duration {
-    cut(requested, call_class_of(request))
 }
 
 fn cut(requested: Option<Duration>, api: CallClass) -> Duration {

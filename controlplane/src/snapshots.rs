@@ -2,10 +2,11 @@
 //!
 //! The calls need neither leader nor log, so they have their own limits: a slow repository takes no place from others.
 
-use crate::conventions::admit_read;
+use crate::conventions::{admit_call, admit_read};
 use crate::errors::api_error;
 use crate::methods::Permission;
 use crate::pipeline::{self, CallContext};
+use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::client::is_broken;
 use ashlar_proto::deadline::DefaultDeadline;
 use ashlar_proto::reason::ErrorReason;
@@ -124,7 +125,8 @@ macro_rules! pass {
                     });
                     Ok(Box::pin(stream) as Self::$stream)
                 };
-                pipeline::run(stringify!($long), Permission::$long_needs, request, admit_read, route).await
+                let admit = |metadata: &_, request: &v1::$long_in| admit_call(metadata, Some(&request.client_token), CallClass::Change);
+                pipeline::run(stringify!($long), Permission::$long_needs, request, admit, route).await
             })*
         }
     };

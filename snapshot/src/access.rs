@@ -18,6 +18,21 @@ pub(crate) fn path(access: &ZoneAccess) -> Path {
     Path::from_iter(["zones", &format!("{}-{}", access.zone, access.installation)])
 }
 
+/// From the zone, or as saved if the request allows that. Also tells whether the zone has answered.
+pub(crate) async fn find(
+    control: Option<&ControlCalls>,
+    repository: &Repository,
+    request: &v1::CreateSnapshotRequest,
+) -> Result<(ZoneAccess, bool), SnapshotError> {
+    if let Some(control) = control {
+        match fetch(&control.impatient(request.from_any_committed), &request.volumes).await {
+            Err(error) if request.from_any_committed && error.is_transient() => {}
+            other => return Ok((other?, true)),
+        }
+    }
+    Ok((saved(repository, &request.volumes).await?, false))
+}
+
 /// Asks the zone of these volumes, given by id or name. The answer has them in the same order.
 pub(crate) async fn fetch(
     control: &ControlCalls,
@@ -45,10 +60,7 @@ pub(crate) async fn fetch(
 }
 
 /// The same from what the zone's workers last saved.
-pub(crate) async fn saved(
-    repository: &Repository,
-    volumes: &[String],
-) -> Result<ZoneAccess, SnapshotError> {
+async fn saved(repository: &Repository, volumes: &[String]) -> Result<ZoneAccess, SnapshotError> {
     check_count(volumes)?;
     let mut zones: Vec<ZoneAccess> = Vec::new();
     for name in repository.children(&"zones".into()).await? {

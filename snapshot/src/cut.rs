@@ -56,7 +56,6 @@ pub(crate) struct CutRequest {
 
 /// Some volumes at one moment. Their views last until all sources are dropped.
 pub(crate) struct Cut {
-    pub(crate) id: u128,
     pub(crate) time: SystemTime,
     /// How long writes were held.
     pub(crate) pause: Duration,
@@ -300,7 +299,7 @@ impl CutAttempt {
                 source: Box::new(source),
             });
         }
-        Cut { id: self.views.cut.0, time: self.time, pause: self.pause, volumes }
+        Cut { time: self.time, pause: self.pause, volumes }
     }
 }
 

@@ -33,6 +33,23 @@ pub(crate) struct NewOperation {
     pub(crate) client_token: String,
 }
 
+impl NewOperation {
+    pub(crate) fn new(
+        kind: &'static str,
+        subject: String,
+        request: &impl Message,
+        token: &str,
+    ) -> Self {
+        Self {
+            kind,
+            zone: String::new(),
+            subject,
+            parameters: request.encode_to_vec(),
+            client_token: token.to_owned(),
+        }
+    }
+}
+
 fn pause(began: Instant) -> Duration {
     (began.elapsed() / 20).clamp(LOOK_EVERY[0], LOOK_EVERY[1])
 }
@@ -279,11 +296,12 @@ impl SnapshotWorker {
             }
             (COPY, _) => {
                 let request: v1::CopySnapshotRequest = parameters(operation)?;
-                let to = &self.copy_target(&request.to).await?;
+                let to = &Arc::new(self.copy_target(&request.to)?);
+                to.initialise().await?;
                 if let Some(volume) = crate::repository::find::volume_of(&request.snapshot)
                     .filter(|_| operation.compensating)
                 {
-                    to.update(volume, |catalog| Ok(catalog.abort(owner))).await?;
+                    to.change(volume, |catalog| catalog.abort(owner)).await?;
                     return to.collect(volume, crate::unix_millis()).await.map(|()| String::new());
                 }
                 let (volume, entry) = repository.find(&request.snapshot).await?;

@@ -3,7 +3,6 @@
 use crate::SnapshotError;
 use crate::progress::Progress;
 use crate::repository::Repository;
-use crate::repository::catalog::Catalog;
 use crate::worker::ControlCalls;
 use ashlar_client::restore;
 use ashlar_proto::reason::ErrorReason;
@@ -25,7 +24,7 @@ pub(crate) async fn step(
     let source = crate::repository::find::volume_of(&request.snapshot);
     let source = source.ok_or_else(|| SnapshotError::invalid("the snapshot needs its id"))?;
     let (holder, volume) = (&operation.id, volume_of(operation));
-    let unpin = || repository.update(source, |catalog: &mut Catalog| Ok(catalog.unpin(holder)));
+    let unpin = || repository.change(source, |catalog| catalog.unpin(holder));
     let failed = |error: restore::RestoreError| SnapshotError::Cut(error.to_string());
     match operation.step.as_str() {
         "pin" => {

@@ -5,13 +5,12 @@ use crate::repository::catalog::AT_ONCE;
 use crate::repository::find::volume_of;
 use crate::repository::reader::SnapshotReader;
 use crate::repository::{BLOCK_BYTES, READ_BYTES_MAX};
-use crate::{SnapshotError, SnapshotWorker, access, take, unix_millis};
+use crate::{SnapshotError, SnapshotWorker, access, restore, take, unix_millis};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -65,34 +64,33 @@ impl LongCall for v1::CreateSnapshotRequest {
         worker: &Arc<SnapshotWorker>,
     ) -> Result<ProgressStream, SnapshotError> {
         take::check(&self)?;
-        worker.repository().await?.id().await?;
-        let client_token = std::mem::take(&mut self.client_token);
-        let mut new = NewOperation {
-            kind: operations::CREATE,
-            zone: String::new(),
-            subject: String::new(),
-            parameters: self.encode_to_vec(),
-            client_token,
-        };
+        let repository = worker.repository().await?;
+        repository.id().await?;
         if self.from_any_committed {
-            return Ok(worker.run_here(new));
+            if self.dry_run {
+                return access::find(worker.control.as_ref(), &repository, &self)
+                    .await
+                    .map(|_| validated());
+            }
+            return Ok(worker.run_here(NewOperation::new(
+                operations::CREATE,
+                String::new(),
+                &self,
+                "",
+            )));
         }
-        let access = access::fetch(
-            worker.control("without --from-any-committed, a snapshot")?,
-            &self.volumes,
-        )
-        .await?;
+        let control = worker.control("without --from-any-committed, a snapshot")?;
+        let access = access::fetch(control, &self.volumes).await?;
+        if self.dry_run {
+            return Ok(validated());
+        }
         self.volumes = access.volumes.iter().map(|volume| volume.id.clone()).collect();
         let name = |volume: v1::SnapshotVolume| {
             if volume.name.is_empty() { volume.id } else { volume.name }
         };
-        new.subject = access.volumes.into_iter().take(8).map(name).collect::<Vec<_>>().join(" ");
-        worker
-            .follow(
-                NewOperation { zone: access.zone, parameters: self.encode_to_vec(), ..new },
-                None,
-            )
-            .await
+        let subject = access.volumes.into_iter().take(8).map(name).collect::<Vec<_>>().join(" ");
+        let new = NewOperation::new(operations::CREATE, subject, &self, &self.client_token);
+        worker.follow(NewOperation { zone: access.zone, ..new }, None).await
     }
 }
 
@@ -102,19 +100,9 @@ impl LongCall for v1::VerifySnapshotRequest {
         worker: &Arc<SnapshotWorker>,
     ) -> Result<ProgressStream, SnapshotError> {
         self.snapshot = worker.repository().await?.find(&self.snapshot).await?.1.snapshot.id;
-        let (parameters, Self { snapshot: subject, client_token }) = (self.encode_to_vec(), self);
-        worker
-            .follow(
-                NewOperation {
-                    kind: operations::VERIFY,
-                    zone: String::new(),
-                    subject,
-                    parameters,
-                    client_token,
-                },
-                None,
-            )
-            .await
+        let new =
+            NewOperation::new(operations::VERIFY, self.snapshot.clone(), &self, &self.client_token);
+        if self.dry_run { Ok(validated()) } else { worker.follow(new, None).await }
     }
 }
 
@@ -124,21 +112,15 @@ impl LongCall for v1::CopySnapshotRequest {
         worker: &Arc<SnapshotWorker>,
     ) -> Result<ProgressStream, SnapshotError> {
         let (volume, entry) = worker.repository().await?.find(&self.snapshot).await?;
-        worker.copy_target(&self.to).await?;
+        worker.copy_target(&self.to)?;
         self.snapshot = entry.snapshot.id;
-        let (subject, parameters) = (format!("{volume} to {}", self.to), self.encode_to_vec());
-        worker
-            .follow(
-                NewOperation {
-                    kind: operations::COPY,
-                    zone: String::new(),
-                    subject,
-                    parameters,
-                    client_token: self.client_token,
-                },
-                None,
-            )
-            .await
+        let new = NewOperation::new(
+            operations::COPY,
+            format!("{volume} to {}", self.to),
+            &self,
+            &self.client_token,
+        );
+        if self.dry_run { Ok(validated()) } else { worker.follow(new, None).await }
     }
 }
 
@@ -147,7 +129,7 @@ impl LongCall for v1::RestoreSnapshotRequest {
         mut self,
         worker: &Arc<SnapshotWorker>,
     ) -> Result<ProgressStream, SnapshotError> {
-        worker.control("a restore")?;
+        let control = worker.control("a restore")?;
         let (_, entry) = worker.repository().await?.find(&self.snapshot).await?;
         let id = &entry.snapshot.id;
         let refuse = |why| Err(SnapshotError::Refused(ErrorReason::IncorrectState, why));
@@ -161,21 +143,26 @@ impl LongCall for v1::RestoreSnapshotRequest {
                 "{id} is not proven consistent: see `ashlar snapshot show {id}`, then add --accept-doubts"
             ));
         }
+        if self.dry_run {
+            let creation = restore::creation(&self, &entry.snapshot, &self.client_token);
+            return control
+                .call(&v1::CreateVolumeRequest { dry_run: true, ..creation })
+                .await
+                .map(|_| validated());
+        }
         self.snapshot.clone_from(id);
         let until = (!std::mem::take(&mut self.wait)).then_some("fill");
-        // Restores of one snapshot do not wait for each other.
-        let subject = format!(
-            "{} from {id}",
-            if self.name.is_empty() { &self.client_token } else { &self.name }
-        );
-        let (parameters, Self { zone, client_token, .. }) = (self.encode_to_vec(), self);
-        worker
-            .follow(
-                NewOperation { kind: operations::RESTORE, zone, subject, parameters, client_token },
-                until,
-            )
-            .await
+        // With the token, no restore waits for another.
+        let subject = format!("{} from {id} ({})", self.name, self.client_token);
+        let new = NewOperation::new(operations::RESTORE, subject, &self, &self.client_token);
+        worker.follow(NewOperation { zone: self.zone, ..new }, until).await
     }
+}
+
+/// The answer to a dry run.
+fn validated() -> ProgressStream {
+    let done = v1::SnapshotProgress { phase: "done".to_owned(), ..Default::default() };
+    futures::stream::iter([Ok(done)]).boxed()
 }
 
 impl UnaryCall for v1::ListSnapshotsRequest {

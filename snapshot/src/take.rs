@@ -4,7 +4,7 @@ use crate::access::{self, ZoneAccess};
 use crate::cut::{self, Cut, CutRequest, VolumeCut};
 use crate::overlay::OverlaidSource;
 use crate::progress::Progress;
-use crate::repository::catalog::{AT_ONCE, Catalog, CatalogEntry};
+use crate::repository::catalog::{AT_ONCE, CatalogEntry};
 use crate::repository::find::{LATEST, snapshot_id};
 use crate::repository::manifest::Manifest;
 use crate::repository::reader::SnapshotReader;
@@ -98,7 +98,7 @@ pub(crate) async fn abort(
     owner: &str,
 ) -> Result<(), SnapshotError> {
     for &volume in volumes {
-        repository.update(volume, |catalog| Ok(catalog.abort(owner))).await?;
+        repository.change(volume, |catalog| catalog.abort(owner)).await?;
     }
     published(repository, volumes, owner).await.map(drop)
 }
@@ -129,7 +129,8 @@ impl SnapshotRun<'_> {
         check(self.request)?;
         self.progress.begin("cut", 0);
         self.repository.id().await?;
-        let access = self.access().await?;
+        let (access, is_fresh) = access::find(self.control, self.repository, self.request).await?;
+        self.control = self.control.filter(|_| is_fresh);
         let volumes = access.volumes.iter().map(|volume| volume_id(&volume.id));
         let volumes = volumes.collect::<Result<Vec<_>, _>>()?;
         let attempt = rand::random();
@@ -137,27 +138,15 @@ impl SnapshotRun<'_> {
         for (&volume, described) in volumes.iter().zip(&access.volumes) {
             self.repository.close(volume, attempt).await;
             if let Some(origin) = crate::repository::find::volume_of(&described.restore_source) {
-                let unpin = |catalog: &mut Catalog| Ok(catalog.unpin(self.owner));
-                drop(self.repository.update(origin, unpin).await);
+                drop(self.repository.change(origin, |catalog| catalog.unpin(self.owner)).await);
             }
         }
         let ids = outcome?;
         let v1::CreateSnapshotRequest { schedule, keep, .. } = self.request;
         for &volume in volumes.iter().filter(|_| *keep > 0) {
-            self.repository.update(volume, |catalog| Ok(catalog.retain(schedule, *keep))).await?;
+            self.repository.change(volume, |catalog| catalog.retain(schedule, *keep)).await?;
         }
         Ok(ids)
-    }
-
-    async fn access(&mut self) -> Result<ZoneAccess, SnapshotError> {
-        let (volumes, may_do_without) = (&self.request.volumes, self.request.from_any_committed);
-        if let Some(control) = self.control {
-            match access::fetch(&control.impatient(may_do_without), volumes).await {
-                Err(error) if may_do_without && error.is_transient() => self.control = None,
-                other => return other,
-            }
-        }
-        access::saved(self.repository, volumes).await
     }
 
     async fn attempt(

@@ -109,7 +109,7 @@ impl SnapshotWorker {
     }
 
     /// A caller of a zone chooses among the operator's repositories, and cannot make a worker write elsewhere.
-    pub(crate) async fn copy_target(&self, name: &str) -> Result<Arc<Repository>, SnapshotError> {
+    pub(crate) fn copy_target(&self, name: &str) -> Result<Repository, SnapshotError> {
         let location = match self.settings.copy_to.get(name) {
             Some(location) => location,
             None if self.control.is_none() => name,
@@ -121,9 +121,7 @@ impl SnapshotWorker {
                 return Err(SnapshotError::invalid(why));
             }
         };
-        let repository = Repository::at(location)?;
-        repository.initialise().await?;
-        Ok(Arc::new(repository))
+        Repository::at(location)
     }
 
     pub(crate) fn collect_soon(&self, volumes: impl IntoIterator<Item = VolumeId>) {

@@ -131,6 +131,7 @@ fn snapshots_are_incremental_and_outlive_their_volume_and_its_zone() {
     json(&cluster, "snapshot undelete db@first");
     json(&cluster, "snapshot delete db@first --purge");
     assert_eq!(versions(&cluster, "snapshot export db@latest"), wanted);
+    json(&cluster, "volume create again --zone b --from-snapshot db@latest --dry-run");
     json(&cluster, "volume create again --zone b --from-snapshot db@latest --wait");
     assert_eq!(versions(&cluster, "volume export b/again"), wanted);
 
@@ -194,4 +195,32 @@ fn a_schedule_takes_snapshots_and_keeps_the_newest() {
     });
     json(&cluster, "snapshot schedule delete often");
     assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..1, 1));
+}
+
+#[test]
+fn a_volume_that_is_still_being_restored_has_snapshots_too() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    volume(&cluster, "db", "128MiB").write(whole(0..2).chain(whole(100..102)), 2, 1);
+    take(&cluster, "db");
+    // Without its packs, the fill cannot begin.
+    let files = data_files(&cluster.folder().join("snapshots"));
+    let hidden: Vec<_> = files
+        .iter()
+        .filter(|file| file.metadata().unwrap().len() > 4096)
+        .map(|file| (file, fs::read(file).unwrap()))
+        .collect();
+    hidden.iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
+    json(&cluster, "volume create copy --from-snapshot db@latest");
+    let copy = VolumeLoad::attach(&cluster, "copy");
+    copy.write(whole(1..2), 1, 2);
+    copy.discard(101..102);
+    bad_days::await_health(&cluster, "is missing", true);
+    // It stays attached to a client that is gone, so nobody fills it.
+    drop(copy);
+    hidden.iter().for_each(|(file, bytes)| fs::write(file, bytes).unwrap());
+    let snapshot = take(&cluster, "copy");
+    assert!(json(&cluster, "volume show copy")["restore"].is_object());
+    assert_eq!(snapshot["size_bytes"], 128 * MIB);
+    let wanted = [blocks(0..1, 1), blocks(1..2, 2), blocks(100..101, 1)].into_iter().flatten();
+    assert_eq!(versions(&cluster, "snapshot export copy@latest"), wanted.collect());
 }

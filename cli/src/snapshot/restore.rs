@@ -48,12 +48,29 @@ impl Show for RestoreView {
     }
 }
 
+#[derive(Debug, Serialize)]
+struct RestorePlanView {
+    dry_run: bool,
+}
+
+impl Show for RestorePlanView {
+    fn table(&self) -> String {
+        "dry run: the volume would be created".to_owned()
+    }
+}
+
 pub(crate) fn restore(
     zone: &ZoneClient,
     request: v1::RestoreSnapshotRequest,
     output: &Renderer,
 ) -> Result<(), Failure> {
     let calls = SnapshotCalls::Zone(zone.clone());
+    if request.dry_run {
+        let (what, plan) =
+            (format!("restore {}", request.snapshot), RestorePlanView { dry_run: true });
+        runtime()?.block_on(calls.follow(&what, request, output.format(), |_| false))?;
+        return output.show(&plan);
+    }
     output.show(&runtime()?.block_on(restored(&calls, request, output))?)
 }
 

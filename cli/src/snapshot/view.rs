@@ -105,6 +105,7 @@ impl SnapshotView {
             let content = match (doubt.kind, doubt.as_of_unix_millis) {
                 ("missing", Some(time)) => format!("went back to {}", date(time)),
                 ("missing", None) => "zeros".to_owned(),
+                _ if doubt.length == 0 => "the volume may have grown beyond this".to_owned(),
                 _ => "may lack acknowledged writes".to_owned(),
             };
             [doubt.offset.to_string(), size::show(doubt.length), doubt.kind.to_owned(), content]

@@ -50,7 +50,7 @@ pub(crate) fn supervise(config: &Path) -> anyhow::Result<()> {
 /// Runs the worker. Its standard input is the socket that its member calls.
 pub(super) fn run(config: &Path) -> Result<(), Failure> {
     process::die_with_parent();
-    crate::logging::start("info");
+    crate::logging::start("info,object_store=warn");
     let serve = || {
         let member = MemberSettings::load(config)?;
         let settings = settings(config)?.ok_or("the member names no repository")?;

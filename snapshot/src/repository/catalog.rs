@@ -86,7 +86,7 @@ impl Catalog {
         }
         // One in the recycle bin serves as well, unless its space is to be freed.
         let is_kept = |entry: &&CatalogEntry| entry.snapshot.purge_unix_millis != AT_ONCE;
-        let parent = self.entries.iter().filter(is_kept).next_back().cloned();
+        let parent = self.entries.iter().rfind(is_kept).cloned();
         self.attempts.push(OpenAttempt {
             id,
             owner: owner.to_owned(),

@@ -24,9 +24,11 @@ const PAGE_SEGMENTS: usize = 16;
 /// Requests in flight of a verification.
 const READS_AT_ONCE: usize = 8;
 
+type SharedLoad<V> = Arc<OnceCell<Arc<V>>>;
+
 /// The last few values that were loaded. Callers that want the same one share its load.
 #[derive(Debug)]
-pub(crate) struct RecentValues<K, V>(Mutex<VecDeque<(K, Arc<OnceCell<Arc<V>>>)>>, usize);
+pub(crate) struct RecentValues<K, V>(Mutex<VecDeque<(K, SharedLoad<V>)>>, usize);
 
 impl<K: PartialEq, V> RecentValues<K, V> {
     pub(crate) fn new(kept: usize) -> Self {

@@ -219,7 +219,7 @@ async fn an_aborted_upload_cannot_publish_and_an_open_one_keeps_its_parent() {
     repository.update(id, |catalog| catalog.begin(7, "slow", crate::unix_millis())).await.unwrap();
     world.purge(&first).await;
     assert!(world.content(repository, &first.id).await.is_ok());
-    repository.update(id, |catalog| Ok(catalog.abort("slow"))).await.unwrap();
+    repository.change(id, |catalog| catalog.abort("slow")).await.unwrap();
     let name = ObjectName { attempt: 7, digest: Digest::default() };
     let late =
         repository.update(id, |catalog| catalog.publish(&v1::Snapshot::default(), name)).await;

@@ -62,9 +62,22 @@ impl Repository {
         Err(self.busy(volume))
     }
 
+    /// The same for a change that no state refuses.
+    pub(crate) async fn change(
+        &self,
+        volume: VolumeId,
+        change: impl Fn(&mut Catalog),
+    ) -> Result<(), SnapshotError> {
+        let accepted = |catalog: &mut Catalog| {
+            change(catalog);
+            Ok(())
+        };
+        self.update(volume, accepted).await
+    }
+
     /// Closes an attempt if it is still open. If that fails, the attempt expires.
     pub(crate) async fn close(&self, volume: VolumeId, attempt: u64) {
-        drop(self.update(volume, |catalog| Ok(catalog.close(attempt))).await);
+        drop(self.change(volume, |catalog| catalog.close(attempt)).await);
     }
 
     async fn newest(&self, volume: VolumeId) -> Result<(u64, Catalog), SnapshotError> {

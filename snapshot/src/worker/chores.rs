@@ -8,7 +8,6 @@ use crate::repository::lock;
 use crate::{SnapshotError, take, unix_millis};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
-use prost::Message;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -147,13 +146,7 @@ impl SnapshotWorker {
         };
         // The zone takes each token once, so its workers share the budget.
         let client_token = format!("protective-{}", now * per_hour / 3_600_000);
-        let new = NewOperation {
-            kind,
-            zone: String::new(),
-            subject,
-            parameters: request.encode_to_vec(),
-            client_token,
-        };
+        let new = NewOperation::new(kind, subject, &request, &client_token);
         match self.start(control, new).await {
             Err(error) if error.reason() != ErrorReason::IdempotentParameterMismatch => Err(error),
             _ => Ok(()),

@@ -4,7 +4,7 @@ use super::*;
 use crate::snapshots::json;
 use std::time::Instant;
 
-const VOLUMES: [&str; 2] = ["data", "wal"];
+const VOLUMES: [&str; 2] = ["tables", "wal"];
 
 fn mount(cluster: &Cluster, zone: &str, options: &str) {
     for name in VOLUMES {
@@ -12,6 +12,13 @@ fn mount(cluster: &Cluster, zone: &str, options: &str) {
             cluster,
             &format!("mount {zone}/{name} {}{options}", cluster.folder().join(name).display()),
         );
+    }
+}
+
+fn detach(cluster: &Cluster, zone: &str) {
+    for name in VOLUMES {
+        json(cluster, &format!("umount {}", cluster.folder().join(name).display()));
+        json(cluster, &format!("detach {zone}/{name}"));
     }
 }
 
@@ -51,7 +58,7 @@ fn every_group_snapshot_restores_in_another_zone_with_all_earlier_commits() {
             std::thread::sleep(Duration::from_millis(round * 40));
             kill(node, Signal::SIGKILL).unwrap();
         });
-        json(&cluster, &format!("snapshot create --group data wal --zone a --name {round}"));
+        json(&cluster, &format!("snapshot create --group tables wal --zone a --name {round}"));
         killer.join().unwrap();
         cluster.wait_whole(WITHIN);
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
@@ -61,13 +68,7 @@ fn every_group_snapshot_restores_in_another_zone_with_all_earlier_commits() {
     bench.wait().unwrap();
     postgres.cut();
     ledger.end();
-    let detach = |zone| {
-        for name in VOLUMES {
-            json(&cluster, &format!("umount {}", cluster.folder().join(name).display()));
-            json(&cluster, &format!("detach {zone}/{name}"));
-        }
-    };
-    detach("a");
+    detach(&cluster, "a");
     let zone_a = ["a-member-1", "a-node-1", "a-node-2", "a-node-3", "a-node-4"];
     cluster.must(&[&["dev", "kill"][..], &zone_a].concat());
     for process in zone_a {
@@ -86,7 +87,7 @@ fn every_group_snapshot_restores_in_another_zone_with_all_earlier_commits() {
         let sums = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) - sum(bbalance) FROM pgbench_branches";
         assert_eq!(postgres.sql(sums).trim(), "0");
         postgres.cut();
-        detach("b");
+        detach(&cluster, "b");
         for name in VOLUMES {
             json(&cluster, &format!("volume delete b/{name}"));
         }

@@ -122,7 +122,7 @@ fn a_new_installation_restores_from_a_bucket_and_its_bad_days_are_named() {
     let cluster = start(&second);
     json(&cluster, "volume create db --from-snapshot db@latest --wait");
     assert_eq!(versions(&cluster, "volume export db"), blocks(63..65, 2));
-    drop(minio);
+    minio.signal(Signal::SIGKILL);
     assert!(refused(&cluster, "snapshot create db", 4).contains("Connection refused"));
     await_health(&cluster, "Connection refused", true);
 }

@@ -35,12 +35,9 @@ fn the_last_replica_is_protected_unasked_and_read_without_a_control_plane() {
         refused(&cluster, &format!("snapshot create db {direct}"), 2)
             .contains("--from-any-committed")
     );
-    // The two silent nodes may have gone on without the third.
+    // For all that the third knows, the two silent nodes hold a later part of the volume.
     let last = take(&cluster, &format!("db --from-any-committed --name last {direct}"));
-    assert_eq!(
-        (&last["grade"], &last["doubts"][0]["length"]),
-        (&"unproven".into(), &(128 * MIB).into())
-    );
+    assert!(last["grade"] == "unproven" && last["doubts"][0]["kind"] == "unproven", "{last}");
     assert!(
         refused(&cluster, &format!("snapshot export {direct} db@last -"), 4)
             .contains("--accept-doubts")

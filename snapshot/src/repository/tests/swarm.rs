@@ -85,7 +85,7 @@ async fn restore(world: &World, mut rng: SmallRng) {
                 Err(error) => assert!(matches!(error, SnapshotError::Repository(_)), "{error}"),
             }
         }
-        drop(repository.update(volume(number), |catalog| Ok(catalog.unpin("restore"))).await);
+        drop(repository.change(volume(number), |catalog| catalog.unpin("restore")).await);
     }
 }
 
@@ -111,12 +111,12 @@ async fn everything_listed_stays_whole_and_nothing_else_stays() {
         for number in 0..2 {
             let purge = |catalog: &mut Catalog| {
                 catalog.unpin("restore");
-                Ok(catalog
+                catalog
                     .entries
                     .iter_mut()
-                    .for_each(|entry| entry.snapshot.purge_unix_millis = AT_ONCE))
+                    .for_each(|entry| entry.snapshot.purge_unix_millis = AT_ONCE);
             };
-            world.repository.update(volume(number), purge).await.unwrap();
+            world.repository.change(volume(number), purge).await.unwrap();
             world.repository.collect(volume(number), u64::MAX).await.unwrap();
         }
         assert_eq!(world.data_objects().await, []);

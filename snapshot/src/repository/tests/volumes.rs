@@ -138,12 +138,7 @@ impl Cutter for Volumes {
             }
         };
         let time = UNIX_EPOCH + Duration::from_millis(state.epoch_millis + cut as u64);
-        let cut = Cut {
-            id: cut as u128,
-            time,
-            pause: Duration::ZERO,
-            volumes: requests.iter().map(one).collect(),
-        };
+        let cut = Cut { time, pause: Duration::ZERO, volumes: requests.iter().map(one).collect() };
         Box::pin(async { Ok(cut) })
     }
 }
