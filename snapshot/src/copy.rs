@@ -1,12 +1,12 @@
 //! Copies a snapshot to another repository. It keeps its id, and only blocks that the other one lacks are read.
 
-use crate::progress::Progress;
+use crate::progress::WorkProgress;
 use crate::repository::catalog::CatalogEntry;
 use crate::repository::manifest::Manifest;
 use crate::repository::reader::SnapshotReader;
 use crate::repository::upload::{Upload, Uploaded};
 use crate::repository::{Repository, SEGMENT_BYTES};
-use crate::source::{Candidate, Source};
+use crate::source::{CandidateRange, UploadSource};
 use crate::{SnapshotError, unix_millis};
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
@@ -21,8 +21,8 @@ struct SnapshotSource {
     parent: Option<SnapshotReader>,
 }
 
-impl Source for SnapshotSource {
-    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<Candidate>, SnapshotError>> {
+impl UploadSource for SnapshotSource {
+    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<CandidateRange>, SnapshotError>> {
         Box::pin(self.snapshot.candidates(self.parent.as_ref(), chunk))
     }
 
@@ -42,7 +42,7 @@ pub(crate) async fn copy(
     [from, to]: [&Arc<Repository>; 2],
     (volume, entry): (VolumeId, &CatalogEntry),
     owner: &str,
-    progress: &Progress,
+    progress: &WorkProgress,
 ) -> Result<(), SnapshotError> {
     let id = &entry.snapshot.id;
     if to.catalog(volume).await?.entry(id).is_ok() {

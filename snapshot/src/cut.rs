@@ -8,7 +8,7 @@ mod links;
 mod views;
 
 use crate::SnapshotError;
-use crate::source::Source;
+use crate::source::UploadSource;
 use ashlar_client::control::{ControlError, ControlPlane, VolumeMap};
 use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis, CutEvidence, CutReport};
 use ashlar_env::rng::{Rng, SecureRng};
@@ -50,12 +50,12 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(crate) struct CutRequest {
     pub(crate) volume: VolumeId,
-    /// [`Source::basis`] of the parent snapshot, if there is one. If it is empty, everything is compared.
+    /// [`UploadSource::basis`] of the parent snapshot, if there is one. If it is empty, everything is compared.
     pub(crate) parent_basis: Option<Vec<u8>>,
 }
 
 /// Some volumes at one moment. Their views last until all sources are dropped.
-pub(crate) struct Cut {
+pub(crate) struct GroupCut {
     pub(crate) time: SystemTime,
     /// How long writes were held.
     pub(crate) pause: Duration,
@@ -72,7 +72,7 @@ pub(crate) struct VolumeCut {
     pub(crate) grade: v1::SnapshotGrade,
     /// In order. An empty one at the end says that the volume may have been longer.
     pub(crate) doubts: Vec<v1::DoubtfulRange>,
-    pub(crate) source: Box<dyn Source>,
+    pub(crate) source: Box<dyn UploadSource>,
 }
 
 /// A volume to cut, with what is known of it beforehand.
@@ -112,7 +112,7 @@ pub(crate) async fn take(
     access: &v1::GetSnapshotAccessResponse,
     control: Option<&ControlPlane>,
     volumes: &[CutRequest],
-) -> Result<Cut, SnapshotError> {
+) -> Result<GroupCut, SnapshotError> {
     if !FeatureLevel(access.feature_level).allows(Feature::Snapshots) {
         let why = "snapshots need feature level 3; run `ashlar upgrade finalize`";
         return Err(SnapshotError::Cut(why.to_owned()));
@@ -278,7 +278,7 @@ impl CutAttempt {
     }
 
     /// Narrows the views to what will be read, and closes the others.
-    async fn keep(self, wanted: &[WantedVolume], plans: Vec<VolumePlan>) -> Cut {
+    async fn keep(self, wanted: &[WantedVolume], plans: Vec<VolumePlan>) -> GroupCut {
         let mut volumes = Vec::new();
         for (wanted, plan) in wanted.iter().zip(plans) {
             let VolumePlan { geometry, chunks, grade, doubts, viewed } = plan;
@@ -299,7 +299,7 @@ impl CutAttempt {
                 source: Box::new(source),
             });
         }
-        Cut { time: self.time, pause: self.pause, volumes }
+        GroupCut { time: self.time, pause: self.pause, volumes }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Long work as operations of a zone: starts one, follows it, and runs its steps.
 
-use crate::progress::Progress;
+use crate::progress::WorkProgress;
 use crate::service::ProgressStream;
 use crate::take::{self, SnapshotRun};
 use crate::worker::ControlCalls;
@@ -207,7 +207,7 @@ impl SnapshotWorker {
             ..Default::default()
         };
         let (worker, progress, began) =
-            (Arc::clone(self), Arc::new(Progress::default()), Instant::now());
+            (Arc::clone(self), Arc::new(WorkProgress::default()), Instant::now());
         let shared = Arc::clone(&progress);
         // A task of its own, because a caller that reads slowly must not hold up the work.
         let work = ashlar_env::task::spawn_named("snapshot", async move {
@@ -258,7 +258,7 @@ impl SnapshotWorker {
     pub(crate) async fn step(
         &self,
         operation: &v1::Operation,
-        progress: &Progress,
+        progress: &WorkProgress,
     ) -> Result<String, SnapshotError> {
         let (repository, owner) = (&self.repository().await?, operation.id.as_str());
         match (operation.kind.as_str(), &self.control) {

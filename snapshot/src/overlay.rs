@@ -4,7 +4,7 @@
 use crate::SnapshotError;
 use crate::repository::reader::{SnapshotReader, pieces};
 use crate::repository::{READ_BYTES_MAX, SEGMENT_BYTES, lock};
-use crate::source::{Candidate, Source};
+use crate::source::{CandidateRange, UploadSource};
 use ashlar_client::restore::{Bitmap, PART_BYTES};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,18 +13,18 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 pub(crate) struct OverlaidSource {
-    cut: Box<dyn Source>,
+    cut: Box<dyn UploadSource>,
     chunk_bytes: u64,
     snapshot: Arc<SnapshotReader>,
     /// In order; whole MiB or whole chunks, so that no read spans a boundary.
     ranges: Vec<Range<u64>>,
     /// The chunks of the bitmap, which were opened early. They cannot go on to another view.
-    opened: Mutex<BTreeMap<u64, Option<Vec<Candidate>>>>,
+    opened: Mutex<BTreeMap<u64, Option<Vec<CandidateRange>>>>,
 }
 
 impl OverlaidSource {
     pub(crate) fn new(
-        cut: Box<dyn Source>,
+        cut: Box<dyn UploadSource>,
         chunk_bytes: u64,
         snapshot: Arc<SnapshotReader>,
         ranges: Vec<Range<u64>>,
@@ -34,7 +34,7 @@ impl OverlaidSource {
 
     /// For a volume that is being restored from `snapshot`: its absent parts, by the bitmap in the same cut.
     pub(crate) async fn restoring(
-        cut: Box<dyn Source>,
+        cut: Box<dyn UploadSource>,
         chunk_bytes: u64,
         snapshot: Arc<SnapshotReader>,
     ) -> Result<Self, SnapshotError> {
@@ -70,7 +70,7 @@ impl OverlaidSource {
         self.ranges.split_at(self.ranges.partition_point(|range| range.end <= offset)).1
     }
 
-    async fn candidates(&self, chunk: u64) -> Result<Vec<Candidate>, SnapshotError> {
+    async fn candidates(&self, chunk: u64) -> Result<Vec<CandidateRange>, SnapshotError> {
         let early = lock(&self.opened).get_mut(&chunk).map(Option::take);
         let own = match early {
             Some(own) => {
@@ -86,11 +86,12 @@ impl OverlaidSource {
                 let data = self.snapshot.candidates(None, piece.start / SEGMENT_BYTES).await?;
                 let mut covered = piece.start;
                 for data in within(&data, &piece) {
-                    candidates.push(Candidate { range: covered..data.range.start, hole: true });
+                    candidates
+                        .push(CandidateRange { range: covered..data.range.start, hole: true });
                     covered = data.range.end;
                     candidates.push(data);
                 }
-                candidates.push(Candidate { range: covered..piece.end, hole: true });
+                candidates.push(CandidateRange { range: covered..piece.end, hole: true });
             }
             at = range.end;
         }
@@ -99,8 +100,8 @@ impl OverlaidSource {
     }
 }
 
-impl Source for OverlaidSource {
-    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<Candidate>, SnapshotError>> {
+impl UploadSource for OverlaidSource {
+    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<CandidateRange>, SnapshotError>> {
         Box::pin(self.candidates(chunk))
     }
 
@@ -123,13 +124,13 @@ impl Source for OverlaidSource {
 }
 
 fn within<'a>(
-    candidates: &'a [Candidate],
+    candidates: &'a [CandidateRange],
     range: &'a Range<u64>,
-) -> impl Iterator<Item = Candidate> + 'a {
+) -> impl Iterator<Item = CandidateRange> + 'a {
     let rest =
         candidates.split_at(candidates.partition_point(|one| one.range.end <= range.start)).1;
     let overlapping = rest.iter().take_while(|one| one.range.start < range.end);
-    let clip = |one: &Candidate| Candidate {
+    let clip = |one: &CandidateRange| CandidateRange {
         range: one.range.start.max(range.start)..one.range.end.min(range.end),
         hole: one.hole,
     };

@@ -5,9 +5,9 @@ use ashlar_proto::v1;
 use std::sync::Mutex;
 
 #[derive(Debug, Default)]
-pub(crate) struct Progress(Mutex<v1::OperationProgress>);
+pub(crate) struct WorkProgress(Mutex<v1::OperationProgress>);
 
-impl Progress {
+impl WorkProgress {
     pub(crate) fn begin(&self, phase: &str, total: u64) {
         self.set(phase, 0, total);
     }

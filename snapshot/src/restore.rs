@@ -1,7 +1,7 @@
 //! The steps of the operation `volume-restore`. Each may run again, also beside an earlier run.
 
 use crate::SnapshotError;
-use crate::progress::Progress;
+use crate::progress::WorkProgress;
 use crate::repository::Repository;
 use crate::worker::ControlCalls;
 use ashlar_client::restore;
@@ -19,7 +19,7 @@ pub(crate) async fn step(
     (repository, control): (&Repository, &ControlCalls),
     operation: &v1::Operation,
     request: &v1::RestoreSnapshotRequest,
-    progress: &Progress,
+    progress: &WorkProgress,
 ) -> Result<String, SnapshotError> {
     let source = crate::repository::find::volume_of(&request.snapshot);
     let source = source.ok_or_else(|| SnapshotError::invalid("the snapshot needs its id"))?;

@@ -6,12 +6,12 @@ use futures::future::BoxFuture;
 use std::ops::Range;
 
 /// A volume at one moment. Offsets are bytes of the volume, and multiples of 4 KiB.
-pub(crate) trait Source: Send + Sync {
+pub(crate) trait UploadSource: Send + Sync {
     /// Starts to read a chunk, from its next view if it was opened before. Returns, in order, the ranges that may
     /// differ from the parent snapshot; everything else equals the parent, or zeros if there is none.
     ///
     /// Fails with [`SnapshotError::ViewLost`] if no view of the chunk is left.
-    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<Candidate>, SnapshotError>>;
+    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<CandidateRange>, SnapshotError>>;
 
     /// Reads at most 1 MiB of an open chunk; holes read as zeros. Several reads may be in flight.
     ///
@@ -27,7 +27,7 @@ pub(crate) trait Source: Send + Sync {
 
 /// A range that may have changed since the parent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Candidate {
+pub(crate) struct CandidateRange {
     pub(crate) range: Range<u64>,
     /// It is known to read as zeros, so it need not be read.
     pub(crate) hole: bool,

@@ -1,9 +1,9 @@
 //! Takes the snapshots of a group: opens an attempt for each volume, cuts, uploads, publishes.
 
 use crate::access::{self, ZoneAccess};
-use crate::cut::{self, Cut, CutRequest, VolumeCut};
+use crate::cut::{self, CutRequest, GroupCut, VolumeCut};
 use crate::overlay::OverlaidSource;
-use crate::progress::Progress;
+use crate::progress::WorkProgress;
 use crate::repository::catalog::{AT_ONCE, CatalogEntry};
 use crate::repository::find::{LATEST, snapshot_id};
 use crate::repository::manifest::Manifest;
@@ -27,13 +27,13 @@ const COMPARE_EVERY_MILLIS: u64 = 7 * 24 * 3_600_000;
 const NAME_BYTES_MAX: usize = 64;
 
 /// Cuts volumes. Tests have their own.
-pub(crate) trait Cutter: Sync {
+pub(crate) trait VolumeCutter: Sync {
     fn cut<'a>(
         &'a self,
         access: &'a ZoneAccess,
         control: Option<&'a ControlPlane>,
         volumes: &'a [CutRequest],
-    ) -> BoxFuture<'a, Result<Cut, SnapshotError>> {
+    ) -> BoxFuture<'a, Result<GroupCut, SnapshotError>> {
         Box::pin(cut::take(access, control, volumes))
     }
 }
@@ -41,18 +41,18 @@ pub(crate) trait Cutter: Sync {
 /// The nodes of the zone.
 pub(crate) struct NodeCutter;
 
-impl Cutter for NodeCutter {}
+impl VolumeCutter for NodeCutter {}
 
 /// One run of a request. `owner` is the same for all runs of an operation.
 pub(crate) struct SnapshotRun<'a> {
     pub(crate) repository: &'a Arc<Repository>,
     pub(crate) control: Option<&'a ControlCalls>,
-    pub(crate) cutter: &'a dyn Cutter,
+    pub(crate) cutter: &'a dyn VolumeCutter,
     pub(crate) request: &'a v1::CreateSnapshotRequest,
     pub(crate) owner: &'a str,
     /// An earlier run may have made a cut.
     pub(crate) is_repeated: bool,
-    pub(crate) progress: &'a Progress,
+    pub(crate) progress: &'a WorkProgress,
 }
 
 /// A volume of the group.

@@ -26,7 +26,7 @@ pub(crate) struct CloneArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct RestoreView {
+struct RestoredView {
     id: String,
     name: String,
     operation: String,
@@ -34,7 +34,7 @@ struct RestoreView {
     snapshot: SnapshotView,
 }
 
-impl Show for RestoreView {
+impl Show for RestoredView {
     fn table(&self) -> String {
         let rest = match self.filled {
             true => String::new(),
@@ -78,14 +78,14 @@ async fn restored(
     calls: &SnapshotCalls,
     mut request: v1::RestoreSnapshotRequest,
     output: &Renderer,
-) -> Result<RestoreView, Failure> {
+) -> Result<RestoredView, Failure> {
     let what = format!("restore {}", request.snapshot);
     // A repeated call must mean the same snapshot.
     let snapshot = calls.snapshot(&what, &request.snapshot).await?;
     request.snapshot.clone_from(&snapshot.id);
     let (name, filled) = (request.name.clone(), request.wait);
     let done = calls.follow(&what, request, output.format(), |_| false).await?;
-    Ok(RestoreView {
+    Ok(RestoredView {
         id: done.volume_id,
         name,
         operation: done.operation,

@@ -4,7 +4,7 @@ use super::ANSWER_WITHIN;
 use super::connection::NodeCallError;
 use super::links::ZoneLinks;
 use crate::SnapshotError;
-use crate::source::{Candidate, Source};
+use crate::source::{CandidateRange, UploadSource};
 use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis};
 use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_env::task::{Task, spawn_named};
@@ -169,7 +169,7 @@ impl VolumeViews {
         Some(node)
     }
 
-    async fn candidates(&self, chunk: u64) -> Result<Vec<Candidate>, SnapshotError> {
+    async fn candidates(&self, chunk: u64) -> Result<Vec<CandidateRange>, SnapshotError> {
         let (index, plan) = self.plan(chunk)?;
         let runs = loop {
             if plan.grade == ChunkGrade::Missing {
@@ -191,7 +191,7 @@ impl VolumeViews {
         let candidates =
             runs.into_iter().filter(|(_, hole)| self.has_parent || !hole).map(|(run, hole)| {
                 let range = bytes_of(start, run);
-                Candidate { range: range.start..range.end.min(size), hole }
+                CandidateRange { range: range.start..range.end.min(size), hole }
             });
         Ok(candidates.filter(|candidate| !candidate.range.is_empty()).collect())
     }
@@ -295,8 +295,8 @@ fn flatten(parts: &[BlockData]) -> Bytes {
     all.into()
 }
 
-impl Source for VolumeViews {
-    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<Candidate>, SnapshotError>> {
+impl UploadSource for VolumeViews {
+    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<CandidateRange>, SnapshotError>> {
         self.candidates(chunk).boxed()
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Manifest {
     /// By segment; within one, oldest first.
     pub(super) packs: Vec<PackRef>,
     pub(crate) doubts: Vec<v1::DoubtfulRange>,
-    /// See `Source::basis`.
+    /// See `UploadSource::basis`.
     pub(crate) basis: Vec<u8>,
     /// When the whole volume was last compared with the repository.
     pub(crate) compared_unix_millis: u64,

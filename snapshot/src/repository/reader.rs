@@ -5,8 +5,8 @@ use super::manifest::Manifest;
 use super::table::SegmentTable;
 use super::{BLOCK_BYTES, READ_BYTES_MAX, Repository, SEGMENT_BLOCKS, SEGMENT_BYTES, lock};
 use crate::SnapshotError;
-use crate::progress::Progress;
-use crate::source::Candidate;
+use crate::progress::WorkProgress;
+use crate::source::CandidateRange;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
 use bytes::Bytes;
@@ -166,8 +166,8 @@ impl SnapshotReader {
         &self,
         base: Option<&Self>,
         segment: u64,
-    ) -> Result<Vec<Candidate>, SnapshotError> {
-        let candidate = |one: v1::ChangedRange| Candidate {
+    ) -> Result<Vec<CandidateRange>, SnapshotError> {
+        let candidate = |one: v1::ChangedRange| CandidateRange {
             range: one.offset..one.offset + one.length,
             hole: one.hole,
         };
@@ -209,7 +209,7 @@ impl SnapshotReader {
     }
 
     /// Reads and checks every block.
-    pub(crate) async fn verify(&self, progress: &Progress) -> Result<(), SnapshotError> {
+    pub(crate) async fn verify(&self, progress: &WorkProgress) -> Result<(), SnapshotError> {
         self.repository.check_versions(self.volume).await?;
         let segments: Vec<u64> = self.segments(None, 0).collect();
         let range = |n: u64| n * SEGMENT_BYTES..self.manifest.size.min((n + 1) * SEGMENT_BYTES);

@@ -9,7 +9,7 @@ use super::catalog::{AT_ONCE, Catalog};
 use super::manifest::PACKS_MAX;
 use super::reader::SnapshotReader;
 use super::*;
-use crate::progress::Progress;
+use crate::progress::WorkProgress;
 use crate::take::SnapshotRun;
 use ashlar_proto::v1::{self, DoubtKind};
 use faults::{Fault, FaultyStore};
@@ -49,7 +49,7 @@ impl World {
         owner: &str,
         is_repeated: bool,
     ) -> Result<Vec<String>, SnapshotError> {
-        let (repository, progress) = (&self.other(), &Progress::default());
+        let (repository, progress) = (&self.other(), &WorkProgress::default());
         SnapshotRun {
             repository,
             control: None,
@@ -330,7 +330,9 @@ async fn a_copy_sends_what_the_other_repository_lacks() {
         let (volume, entry) = world.repository.find(&id).await.unwrap();
         for _ in 0..2 {
             let both = [&world.repository, &other.repository];
-            crate::copy::copy(both, (volume, &entry), "copy", &Progress::default()).await.unwrap();
+            crate::copy::copy(both, (volume, &entry), "copy", &WorkProgress::default())
+                .await
+                .unwrap();
         }
         assert_eq!(
             other.repository.find("v0@latest").await.unwrap().1.snapshot.changed_bytes,

@@ -9,8 +9,8 @@ use super::table::{BlockPlace, SegmentTable};
 use super::{BLOCK, BLOCK_BYTES, READ_BYTES_MAX, Repository, SEGMENT_BLOCKS, SEGMENT_BYTES};
 use super::{compute, digest, lock};
 use crate::SnapshotError;
-use crate::progress::Progress;
-use crate::source::{Candidate, Source};
+use crate::progress::WorkProgress;
+use crate::source::{CandidateRange, UploadSource};
 use ashlar_types::VolumeId;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -35,11 +35,11 @@ pub(crate) struct Upload<'a> {
     pub(crate) repository: &'a Repository,
     pub(crate) volume: VolumeId,
     pub(crate) attempt: u64,
-    pub(crate) source: &'a dyn Source,
+    pub(crate) source: &'a dyn UploadSource,
     pub(crate) size: u64,
     pub(crate) chunk_bytes: u64,
     pub(crate) parent: &'a Manifest,
-    pub(crate) progress: &'a Progress,
+    pub(crate) progress: &'a WorkProgress,
 }
 
 /// The segments that are uploaded so far.
@@ -106,12 +106,12 @@ impl Upload<'_> {
             chunks.insert(chunk, self.source.open(chunk).await?);
         }
         let finished = loop {
-            let mut segments: BTreeMap<u64, Vec<Candidate>> = BTreeMap::new();
-            for &Candidate { ref range, hole } in chunks.values().flatten() {
+            let mut segments: BTreeMap<u64, Vec<CandidateRange>> = BTreeMap::new();
+            for &CandidateRange { ref range, hole } in chunks.values().flatten() {
                 for range in pieces(range.start..range.end.min(self.size), SEGMENT_BYTES) {
                     let segment = range.start / SEGMENT_BYTES;
                     if !hole || !self.parent.packs_of(segment).is_empty() {
-                        segments.entry(segment).or_default().push(Candidate { range, hole });
+                        segments.entry(segment).or_default().push(CandidateRange { range, hole });
                     }
                 }
             }
@@ -141,7 +141,7 @@ impl Upload<'_> {
     async fn segment(
         &self,
         number: u64,
-        candidates: Vec<Candidate>,
+        candidates: Vec<CandidateRange>,
     ) -> Result<Option<(u32, NewSegment)>, UploadError> {
         let parent =
             Arc::new(self.repository.table(self.volume, self.parent.packs_of(number)).await?);
@@ -277,7 +277,7 @@ impl Upload<'_> {
 }
 
 /// Reads of at most 1 MiB together.
-fn batches(data: &[Candidate]) -> Vec<Vec<Range<u64>>> {
+fn batches(data: &[CandidateRange]) -> Vec<Vec<Range<u64>>> {
     let (mut batches, mut room): (Vec<Vec<Range<u64>>>, u64) = (Vec::new(), 0);
     for piece in data.iter().flat_map(|data| pieces(data.range.clone(), READ_BYTES_MAX)) {
         let length = piece.end - piece.start;

@@ -2,7 +2,7 @@
 
 use super::{CALL_WITHIN, ControlCalls, SnapshotWorker};
 use crate::operations::failure_text;
-use crate::progress::Progress;
+use crate::progress::WorkProgress;
 use crate::repository::lock;
 use crate::service::WorkerService;
 use crate::{SnapshotError, WorkerSettings};
@@ -128,7 +128,7 @@ async fn attempt_step(
             },
         )
     };
-    let progress = Progress::default();
+    let progress = WorkProgress::default();
     let keep_claim = async {
         let (mut phase, mut sent) = (String::new(), Instant::now());
         loop {

@@ -2,10 +2,10 @@
 
 use crate::SnapshotError;
 use crate::access::ZoneAccess;
-use crate::cut::{Cut, CutRequest, VolumeCut};
+use crate::cut::{CutRequest, GroupCut, VolumeCut};
 use crate::repository::{BLOCK, BLOCK_BYTES, lock};
-use crate::source::{Candidate, Source};
-use crate::take::Cutter;
+use crate::source::{CandidateRange, UploadSource};
+use crate::take::VolumeCutter;
 use ashlar_client::control::ControlPlane;
 use ashlar_proto::v1::{self, DoubtKind, SnapshotGrade};
 use ashlar_types::VolumeId;
@@ -102,13 +102,13 @@ impl Volumes {
     }
 }
 
-impl Cutter for Volumes {
+impl VolumeCutter for Volumes {
     fn cut<'a>(
         &'a self,
         _: &'a ZoneAccess,
         _: Option<&'a ControlPlane>,
         requests: &'a [CutRequest],
-    ) -> BoxFuture<'a, Result<Cut, SnapshotError>> {
+    ) -> BoxFuture<'a, Result<GroupCut, SnapshotError>> {
         let state = &mut *lock(&self.0);
         let (cut, chunk_bytes) = (state.cuts.len(), state.chunk_bytes);
         state.cuts.push(state.now.clone());
@@ -138,7 +138,8 @@ impl Cutter for Volumes {
             }
         };
         let time = UNIX_EPOCH + Duration::from_millis(state.epoch_millis + cut as u64);
-        let cut = Cut { time, pause: Duration::ZERO, volumes: requests.iter().map(one).collect() };
+        let cut =
+            GroupCut { time, pause: Duration::ZERO, volumes: requests.iter().map(one).collect() };
         Box::pin(async { Ok(cut) })
     }
 }
@@ -152,14 +153,14 @@ struct View {
     opened: Mutex<Vec<u64>>,
 }
 
-impl Source for View {
-    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<Candidate>, SnapshotError>> {
+impl UploadSource for View {
+    fn open(&self, chunk: u64) -> BoxFuture<'_, Result<Vec<CandidateRange>, SnapshotError>> {
         let mut opened = lock(&self.opened);
         opened.push(chunk);
         let has_view = opened.iter().filter(|other| **other == chunk).count() <= 2;
         let blocks = lock(&self.state).chunk_bytes / BLOCK_BYTES;
         let blocks = chunk * blocks..((chunk + 1) * blocks).min(SIZE / BLOCK_BYTES);
-        let span = |blocks: Range<u64>, hole| Candidate {
+        let span = |blocks: Range<u64>, hole| CandidateRange {
             range: blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES,
             hole,
         };
