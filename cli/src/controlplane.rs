@@ -137,9 +137,14 @@ fn ask(
             let member = member.map_or_else(|| successor(&zone, &in_zone), Ok)?;
             zone.ask(
                 TRANSFER,
-                &v1::TransferLeaderRequest { zone: in_zone, member, client_token: token, dry_run },
+                &v1::TransferLeaderRequest {
+                    zone: in_zone.clone(),
+                    member,
+                    client_token: token,
+                    dry_run,
+                },
             )?;
-            output.show(&NewLeaderView { leader: member, dry_run })
+            output.show(&NewLeaderView { zone: in_zone, leader: member, dry_run })
         }
         ControlPlaneCommand::Add { address, zone: named, dry_run } => {
             let in_zone = zone.meant(named)?;
@@ -180,17 +185,18 @@ fn successor(control: &connect::ZoneClient, zone: &str) -> Result<u64, Failure> 
 
 #[derive(Debug, Serialize)]
 struct NewLeaderView {
+    zone: String,
     leader: u64,
     dry_run: bool,
 }
 
 impl Show for NewLeaderView {
     fn table(&self) -> String {
-        let Self { leader, dry_run } = self;
+        let Self { zone, leader, dry_run } = self;
         if *dry_run {
-            format!("dry run: member-{leader} would lead")
+            format!("dry run: member-{leader} would lead zone {zone}")
         } else {
-            format!("member-{leader} is the leader")
+            format!("member-{leader} is the leader of zone {zone}")
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::global::GlobalArgs;
 use crate::render::Renderer;
 use crate::{completion, process};
 use calls::SnapshotCalls;
-use view::{ChangeView, DiffView, SnapshotList, SnapshotView};
+use view::{ChangeView, DiffView, SnapshotList, SnapshotView, VerifiedView};
 
 mod calls;
 mod export;
@@ -197,16 +197,9 @@ async fn call(
         SnapshotCommand::Diff { snapshots } => output.show(&diff(calls, &snapshots).await?),
         SnapshotCommand::Verify(OneSnapshot { snapshot }) => {
             let what = format!("verify {snapshot}");
-            list(
-                calls
-                    .follow(
-                        &what,
-                        v1::VerifySnapshotRequest { snapshot, client_token, dry_run: false },
-                        format,
-                        |_| false,
-                    )
-                    .await?,
-            )
+            let request = v1::VerifySnapshotRequest { snapshot, client_token, dry_run: false };
+            let done = calls.follow(&what, request, format, |_| false).await?;
+            output.show(&VerifiedView(done.snapshots.into_iter().collect()))
         }
         SnapshotCommand::Copy { which: OneSnapshot { snapshot }, to } => {
             let what = format!("copy {snapshot}");

@@ -240,7 +240,8 @@ pub(crate) mod api_error {
     ) -> ApiError {
         let zones = zone_names(missing);
         let text = format!(
-            "no reachable zone has a volume {name:?}; zone {zones} does not answer and may have it"
+            "no reachable zone has a volume {name:?}; zone {zones} does not answer and may have it{}",
+            missing.first().map(|zone| format!(" ({})", zone.cause)).unwrap_or_default()
         );
         missing_zones(text, zones)
     }

@@ -82,6 +82,7 @@ pub(crate) async fn copy(
             changed_bytes,
             uploaded_bytes,
             purge_unix_millis: 0,
+            damage: String::new(),
             ..entry.snapshot.clone()
         };
         to.update(volume, |catalog| catalog.publish(&snapshot, name)).await

@@ -1,12 +1,15 @@
 //! Long work as operations of a zone: starts one, follows it, and runs its steps.
 
 use crate::progress::WorkProgress;
+use crate::repository::Repository;
+use crate::repository::find::volume_of;
 use crate::service::ProgressStream;
 use crate::take::{self, SnapshotRun};
 use crate::worker::ControlCalls;
 use crate::{SnapshotError, SnapshotWorker, copy, restore};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1::{self, OperationState};
+use ashlar_types::VolumeId;
 use futures::{StreamExt, stream};
 use prost::Message;
 use std::sync::Arc;
@@ -183,6 +186,7 @@ impl SnapshotWorker {
                 return Err(failure_of(&operation));
             }
             let phase = match (operation.state(), operation.error.as_str()) {
+                _ if operation.compensating => "undo".to_owned(),
                 (OperationState::Pending, "") => operation.waits_for.clone(),
                 (OperationState::Pending, error) => format!("to be tried again after {error}"),
                 _ => operation.progress.as_ref().map(|now| now.phase.clone()).unwrap_or_default(),
@@ -262,71 +266,105 @@ impl SnapshotWorker {
     ) -> Result<String, SnapshotError> {
         let (repository, owner) = (&self.repository().await?, operation.id.as_str());
         match (operation.kind.as_str(), &self.control) {
-            (CREATE, control) => {
-                let request = &parameters::<v1::CreateSnapshotRequest>(operation)?;
-                let volumes: Vec<_> =
-                    request.volumes.iter().filter_map(|id| id.parse().ok()).collect();
-                if operation.compensating {
-                    take::abort(repository, &volumes, owner).await?;
-                    self.collect_soon(volumes);
-                    return Ok(String::new());
-                }
-                let (control, is_repeated) = (control.as_ref(), !operation.history.is_empty());
-                let ids = SnapshotRun {
-                    repository,
-                    control,
-                    cutter: &take::NodeCutter,
-                    request,
-                    owner,
-                    is_repeated,
-                    progress,
-                }
-                .take()
-                .await;
-                // Another attempt would cut at a later moment.
-                let ids = ids.map_err(|error| {
-                    if request.recut {
-                        error
-                    } else {
-                        SnapshotError::Refused(error.reason(), error.to_string())
-                    }
-                })?;
-                self.collect_soon(volumes.into_iter().filter(|_| request.keep > 0));
-                Ok(ids.join(" "))
-            }
+            (CREATE, _) => self.create(repository, operation, progress).await,
             (COPY, _) => {
                 let request: v1::CopySnapshotRequest = parameters(operation)?;
                 let to = &Arc::new(self.copy_target(&request.to)?);
                 to.initialise().await?;
-                if let Some(volume) = crate::repository::find::volume_of(&request.snapshot)
-                    .filter(|_| operation.compensating)
+                if let Some(volume) =
+                    volume_of(&request.snapshot).filter(|_| operation.compensating)
                 {
                     to.change(volume, |catalog| catalog.abort(owner)).await?;
                     return to.collect(volume, crate::unix_millis()).await.map(|()| String::new());
                 }
                 let (volume, entry) = repository.find(&request.snapshot).await?;
-                Box::pin(copy::copy([repository, to], (volume, &entry), owner, progress)).await?;
-                Ok(request.snapshot)
+                let copied =
+                    Box::pin(copy::copy([repository, to], (volume, &entry), owner, progress)).await;
+                self.unless_purged(&request.snapshot, copied).await.map(|()| request.snapshot)
             }
             (VERIFY, _) => {
-                let request: v1::VerifySnapshotRequest = parameters(operation)?;
-                self.open(&request.snapshot).await?.verify(progress).await?;
-                Ok(request.snapshot)
+                let id = parameters::<v1::VerifySnapshotRequest>(operation)?.snapshot;
+                let verified = async { self.open(&id).await?.verify(progress).await }.await;
+                let verified = self.unless_purged(&id, verified).await;
+                let damage = match &verified {
+                    Ok(()) => Some(""),
+                    Err(SnapshotError::Damaged(damage)) => Some(damage.as_str()),
+                    Err(_) => None,
+                };
+                if let Some((volume, damage)) = volume_of(&id).zip(damage) {
+                    // The verdict holds even if it cannot be recorded.
+                    drop(
+                        repository.change(volume, |catalog| catalog.set_damage(&id, damage)).await,
+                    );
+                }
+                verified.map(|()| id)
             }
             (RESTORE, Some(control)) => {
                 progress.begin(&operation.step, 0);
-                Box::pin(restore::step(
-                    (repository, control),
-                    operation,
-                    &parameters(operation)?,
-                    progress,
-                ))
-                .await
+                let request: v1::RestoreSnapshotRequest = parameters(operation)?;
+                let output =
+                    Box::pin(restore::step((repository, control), operation, &request, progress))
+                        .await?;
+                if operation.compensating || operation.step == "unpin" {
+                    self.collect_purged(repository, volume_of(&request.snapshot).as_slice()).await;
+                }
+                Ok(output)
             }
             (kind, _) => Err(SnapshotError::Refused(
                 ErrorReason::NotBuilt,
                 format!("this worker cannot run {kind}"),
             )),
+        }
+    }
+
+    async fn create(
+        &self,
+        repository: &Arc<Repository>,
+        operation: &v1::Operation,
+        progress: &WorkProgress,
+    ) -> Result<String, SnapshotError> {
+        let (request, owner) =
+            (&parameters::<v1::CreateSnapshotRequest>(operation)?, operation.id.as_str());
+        let volumes: Vec<_> = request.volumes.iter().filter_map(|id| id.parse().ok()).collect();
+        if operation.compensating {
+            take::abort(repository, &volumes, owner).await?;
+            self.collect_soon(volumes);
+            return Ok(String::new());
+        }
+        let (control, is_repeated, cutter) =
+            (self.control.as_ref(), !operation.history.is_empty(), &take::NodeCutter);
+        let taken =
+            SnapshotRun { repository, control, cutter, request, owner, is_repeated, progress }
+                .take()
+                .await;
+        // Nobody waits for a schedule, and perhaps nobody after the cut: only a dead letter tells of their failure.
+        let is_unattended = !request.schedule.is_empty()
+            || (!request.recut && (is_repeated || progress.get().phase == "upload"));
+        let ids = taken.map_err(|error| match error {
+            _ if error.reason() == ErrorReason::VolumeNotFound => error,
+            // The first failure is the cause.
+            _ if is_repeated && !request.recut => {
+                let first = operation.history.first().map(|attempt| attempt.error.as_str());
+                SnapshotError::Cut(format!("{error}: {}", first.unwrap_or_default()))
+            }
+            _ if is_unattended && error.is_permanent() => SnapshotError::Cut(error.to_string()),
+            // Another attempt would cut at a later moment.
+            _ if !is_unattended && !request.recut => {
+                SnapshotError::Refused(error.reason(), error.to_string())
+            }
+            _ => error,
+        })?;
+        self.collect_purged(repository, &volumes).await;
+        Ok(ids.join(" "))
+    }
+
+    /// Frees the snapshots that were purged by retention, or while this work needed them.
+    async fn collect_purged(&self, repository: &Repository, volumes: &[VolumeId]) {
+        for &volume in volumes {
+            let mut catalog = repository.catalog(volume).await.unwrap_or_default();
+            let before = catalog.entries.len();
+            catalog.expire(crate::unix_millis());
+            self.collect_soon((catalog.entries.len() < before).then_some(volume));
         }
     }
 }

@@ -22,11 +22,12 @@ use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::OnceCell;
 
 pub use location::check as check_location;
 
@@ -85,6 +86,9 @@ pub(crate) struct Repository {
     folder: Option<PathBuf>,
     /// The newest catalog version seen of each volume, where the next search starts.
     newest: Mutex<BTreeMap<VolumeId, u64>>,
+    /// Volumes whose catalog had no gap. Listing all versions at each collection would take ever longer.
+    has_no_gap: Mutex<BTreeSet<VolumeId>>,
+    is_probed: OnceCell<()>,
 }
 
 impl Repository {
@@ -96,33 +100,49 @@ impl Repository {
 
     fn over(store: Arc<dyn ObjectStore>, location: &str) -> Self {
         let location = location.split('?').next().unwrap_or_default().to_owned();
-        Self { store, location, folder: None, newest: Mutex::default() }
+        Self {
+            store,
+            location,
+            folder: None,
+            newest: Mutex::default(),
+            has_no_gap: Mutex::default(),
+            is_probed: OnceCell::new(),
+        }
     }
 
     /// Its id. Fails if there is no repository, as when a mount is missing.
     pub(crate) async fn id(&self) -> Result<String, SnapshotError> {
         let marker: Option<MarkerRecord> = self.get(&MARKER.into()).await?;
         marker.map(|marker| marker.id).ok_or_else(|| {
-            let why = format!("{} holds no repository; is a mount missing?", self.location);
+            let lacking = if self.folder.is_some() { "a mount" } else { "the bucket" };
+            let why = format!("{} holds no repository; is {lacking} missing?", self.location);
             SnapshotError::Refused(ErrorReason::NoRepository, why)
         })
     }
 
-    /// Makes it a repository if it is none, and proves that it refuses to create an object twice. Returns its id.
+    /// Makes it a repository if it is none. Returns its id.
     pub(crate) async fn initialise(&self) -> Result<String, SnapshotError> {
-        let marker = match self.get(&MARKER.into()).await? {
-            Some(marker) => marker,
-            None => {
-                let new = MarkerRecord { id: uuid::Uuid::new_v4().simple().to_string() };
-                self.create(&MARKER.into(), seal(&new)).await?;
-                MarkerRecord { id: self.id().await? }
-            }
-        };
-        if self.create(&MARKER.into(), seal(&marker)).await? {
-            let why = format!("{} ignores If-None-Match, which snapshots need", self.location);
-            return Err(SnapshotError::Refused(ErrorReason::NoRepository, why));
+        if self.get_bytes(&MARKER.into()).await?.is_none() {
+            let new = MarkerRecord { id: uuid::Uuid::new_v4().simple().to_string() };
+            self.create(&MARKER.into(), seal(&new)).await?;
         }
-        Ok(marker.id)
+        match self.probe().await {
+            // One that is full can still be read.
+            Ok(()) | Err(SnapshotError::Repository(_)) => self.id().await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Proves, once, that it refuses to create an object twice.
+    async fn probe(&self) -> Result<(), SnapshotError> {
+        let probe = || async {
+            if self.create(&MARKER.into(), seal(&MarkerRecord { id: self.id().await? })).await? {
+                let why = format!("{} ignores If-None-Match, which snapshots need", self.location);
+                return Err(SnapshotError::Refused(ErrorReason::NoRepository, why));
+            }
+            Ok(())
+        };
+        self.is_probed.get_or_try_init(probe).await.copied()
     }
 
     /// A record; `None` if it does not exist.

@@ -7,6 +7,10 @@ use crate::worker::ControlCalls;
 use ashlar_client::restore;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
+use std::time::Duration;
+
+/// Interval between tries to pin a snapshot in a repository that takes no writes.
+const PIN_EVERY: Duration = Duration::from_millis(500);
 
 /// The id of the new volume; empty until it exists.
 pub(crate) fn volume_of(operation: &v1::Operation) -> String {
@@ -24,20 +28,33 @@ pub(crate) async fn step(
     let source = crate::repository::find::volume_of(&request.snapshot);
     let source = source.ok_or_else(|| SnapshotError::invalid("the snapshot needs its id"))?;
     let (holder, volume) = (&operation.id, volume_of(operation));
+    let pin = || repository.update(source, |catalog| catalog.pin(&request.snapshot, holder));
     let unpin = || repository.change(source, |catalog| catalog.unpin(holder));
     let failed = |error: restore::RestoreError| SnapshotError::Cut(error.to_string());
-    match operation.step.as_str() {
-        "pin" => {
-            repository.update(source, |catalog| catalog.pin(&request.snapshot, holder)).await?
+    let fill = |volume: String| async move {
+        let report = |done, total, waits_for: &str| {
+            progress.set(if waits_for.is_empty() { "fill" } else { waits_for }, done, total);
+        };
+        let pin_at_last = async {
+            while matches!(pin().await, Err(SnapshotError::Repository(_))) {
+                tokio::time::sleep(PIN_EVERY).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            filled = restore::fill(control.client().clone(), &volume, report) => filled.map_err(failed),
+            never = pin_at_last => never,
         }
+    };
+    match operation.step.as_str() {
+        "pin" => match pin().await {
+            // A full repository must not block a restore. Nothing can be purged in it either.
+            Err(SnapshotError::Repository(_)) => drop(repository.find(&request.snapshot).await?),
+            other => other?,
+        },
         "create" => return create((repository, control), holder, request).await,
         "prepare" => restore::prepare(control.client().clone(), &volume).await.map_err(failed)?,
-        "fill" => {
-            let report = |done, total, waits_for: &str| {
-                progress.set(if waits_for.is_empty() { "fill" } else { waits_for }, done, total);
-            };
-            restore::fill(control.client().clone(), &volume, report).await.map_err(failed)?;
-        }
+        "fill" => fill(volume).await?,
         "unpin" => unpin().await?,
         _ => {
             let may_exist = operation.steps.first().is_some_and(|pin| pin.done);
@@ -47,7 +64,9 @@ pub(crate) async fn step(
                 false => Ok(volume),
             };
             match volume {
-                Ok(volume) if !volume.is_empty() => remove(control, volume, holder).await?,
+                Ok(volume) if !volume.is_empty() && !remove(control, &volume, holder).await? => {
+                    fill(volume).await?
+                }
                 Err(error) if !error.is_permanent() => return Err(error),
                 _ => {}
             }
@@ -84,22 +103,21 @@ async fn create(
     Ok(created.volume.unwrap_or_default().id)
 }
 
-/// Deletes the volume if nobody can have written to it.
-async fn remove(control: &ControlCalls, volume: String, token: &str) -> Result<(), SnapshotError> {
+/// Deletes the volume if nobody can have written to it. Returns false if it still needs its snapshot.
+async fn remove(control: &ControlCalls, volume: &str, token: &str) -> Result<bool, SnapshotError> {
+    let volume = volume.to_owned();
     let found =
         control.call(&v1::GetVolumeRequest { volume: volume.clone(), ..Default::default() }).await;
     match found.map(|found| found.volume.unwrap_or_default().restore) {
-        Ok(Some(restore)) if restore.prepared => Err(SnapshotError::Cut(format!(
-            "{volume} may hold new writes, and still needs its snapshot: delete it, or let it finish"
-        ))),
+        Ok(Some(restore)) if restore.prepared => Ok(false),
         Ok(Some(_)) => {
             let client_token = format!("{token}-undo");
             control
                 .call(&v1::DeleteVolumeRequest { volume, client_token, ..Default::default() })
                 .await
-                .map(drop)
+                .map(|_| true)
         }
         Err(error) if error.reason() != ErrorReason::VolumeNotFound => Err(error),
-        _ => Ok(()),
+        _ => Ok(true),
     }
 }

@@ -50,6 +50,24 @@ impl SnapshotWorker {
         }
     }
 
+    /// Readers hold no pin. Objects that are missing after a purge are no damage.
+    pub(crate) async fn unless_purged<T>(
+        &self,
+        reference: &str,
+        read: Result<T, SnapshotError>,
+    ) -> Result<T, SnapshotError> {
+        if matches!(read, Err(SnapshotError::Damaged(_)))
+            && let Err(gone @ SnapshotError::Refused(ErrorReason::SnapshotNotFound, _)) =
+                self.repository().await?.find(reference).await
+        {
+            return Err(SnapshotError::Refused(
+                gone.reason(),
+                format!("{reference} was purged while it was read"),
+            ));
+        }
+        read
+    }
+
     pub(crate) async fn describe(&self, reference: &str) -> Result<v1::Snapshot, SnapshotError> {
         let repository = self.repository().await?;
         let (volume, entry) = repository.find(reference).await?;
@@ -140,7 +158,7 @@ impl LongCall for v1::RestoreSnapshotRequest {
         }
         if !entry.is_consistent() && !self.accept_doubts {
             return refuse(format!(
-                "{id} is not proven consistent: see `ashlar snapshot show {id}`, then add --accept-doubts"
+                "{id} is damaged or not proven consistent: see `ashlar snapshot show {id}`, then add --accept-doubts"
             ));
         }
         if self.dry_run {
@@ -191,9 +209,10 @@ impl UnaryCall for v1::DeleteSnapshotRequest {
         let when =
             if self.purge || keep_millis == 0 { AT_ONCE } else { unix_millis() + keep_millis };
         let deleted = repository.update(volume, |catalog| {
-            let snapshot = catalog.delete(&entry.snapshot.id, when)?;
-            snapshot.used_by.retain(|_| !self.force);
-            let snapshot = snapshot.clone();
+            if self.force {
+                catalog.release(&entry.snapshot.id);
+            }
+            let snapshot = catalog.delete(&entry.snapshot.id, when)?.clone();
             catalog.expire(unix_millis());
             Ok(snapshot)
         });
@@ -223,14 +242,19 @@ impl UnaryCall for v1::DiffSnapshotsRequest {
             "" => None,
             base => Some(worker.reader(base).await?),
         };
-        worker.reader(&self.snapshot).await?.diff(base.as_deref(), self.offset, self.coarse).await
+        let page = worker
+            .reader(&self.snapshot)
+            .await?
+            .diff(base.as_deref(), self.offset, self.coarse)
+            .await;
+        worker.unless_purged(&self.snapshot, page).await
     }
 }
 
 impl UnaryCall for v1::ReadSnapshotRequest {
     async fn serve(self, worker: &Arc<SnapshotWorker>) -> Result<Self::Reply, SnapshotError> {
         let reader = worker.reader(&self.snapshot).await?;
-        let (Self { offset, length, .. }, size) = (self, reader.manifest.size);
+        let (offset, length, size) = (self.offset, self.length, reader.manifest.size);
         if !(offset | length).is_multiple_of(BLOCK_BYTES)
             || length > READ_BYTES_MAX
             || offset.saturating_add(length) > size
@@ -239,9 +263,10 @@ impl UnaryCall for v1::ReadSnapshotRequest {
                 "read whole blocks of 4096 bytes, at most 1 MiB, within the snapshot's {size} bytes"
             )));
         }
-        Ok(v1::ReadSnapshotResponse {
-            data: reader.read(offset..offset + length).await?.unwrap_or_default(),
-        })
+        let data = worker
+            .unless_purged(&self.snapshot, reader.read(offset..offset + length).await)
+            .await?;
+        Ok(v1::ReadSnapshotResponse { data: data.unwrap_or_default() })
     }
 }
 

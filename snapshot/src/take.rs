@@ -13,6 +13,7 @@ use crate::repository::{ObjectName, Repository};
 use crate::worker::ControlCalls;
 use crate::{SnapshotError, unix_millis};
 use ashlar_client::control::ControlPlane;
+use ashlar_env::task::spawn_named;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1::{self, DoubtKind, SnapshotGrade};
 use ashlar_types::VolumeId;
@@ -53,6 +54,31 @@ pub(crate) struct SnapshotRun<'a> {
     /// An earlier run may have made a cut.
     pub(crate) is_repeated: bool,
     pub(crate) progress: &'a WorkProgress,
+}
+
+/// The attempt of a run in each volume's catalog. A run that is dropped closes them too.
+struct OpenAttempts(Arc<Repository>, Vec<VolumeId>, u64);
+
+impl OpenAttempts {
+    async fn close(&mut self) {
+        while let Some(&volume) = self.1.last() {
+            self.0.close(volume, self.2).await;
+            self.1.pop();
+        }
+    }
+}
+
+impl Drop for OpenAttempts {
+    fn drop(&mut self) {
+        let (repository, attempt) = (&self.0, self.2);
+        for volume in self.1.drain(..).filter(|_| tokio::runtime::Handle::try_current().is_ok()) {
+            let repository = Arc::clone(repository);
+            drop(spawn_named(
+                "close-attempt",
+                async move { repository.close(volume, attempt).await },
+            ));
+        }
+    }
 }
 
 /// A volume of the group.
@@ -134,14 +160,17 @@ impl SnapshotRun<'_> {
         let volumes = access.volumes.iter().map(|volume| volume_id(&volume.id));
         let volumes = volumes.collect::<Result<Vec<_>, _>>()?;
         let attempt = rand::random();
+        let mut open = OpenAttempts(Arc::clone(self.repository), volumes.clone(), attempt);
         let outcome = Box::pin(self.attempt(&access, &volumes, attempt)).await;
-        for (&volume, described) in volumes.iter().zip(&access.volumes) {
-            self.repository.close(volume, attempt).await;
-            if let Some(origin) = crate::repository::find::volume_of(&described.restore_source) {
-                drop(self.repository.change(origin, |catalog| catalog.unpin(self.owner)).await);
+        open.close().await;
+        let is_restoring = access.volumes.iter().any(|volume| !volume.restore_source.is_empty());
+        let ids = outcome.map_err(|error| match error.reason() {
+            // Its restore may have ended, and the source be purged. Another run will know.
+            ErrorReason::RepositoryDamaged | ErrorReason::SnapshotNotFound if is_restoring => {
+                SnapshotError::Cut(error.to_string())
             }
-        }
-        let ids = outcome?;
+            _ => error,
+        })?;
         let v1::CreateSnapshotRequest { schedule, keep, .. } = self.request;
         for &volume in volumes.iter().filter(|_| *keep > 0) {
             self.repository.change(volume, |catalog| catalog.retain(schedule, *keep)).await?;
@@ -166,7 +195,7 @@ impl SnapshotRun<'_> {
             }
             if !self.request.recut {
                 let why = "the upload was interrupted, and a later moment was not allowed";
-                return Err(SnapshotError::Refused(ErrorReason::SnapshotFailed, why.to_owned()));
+                return Err(SnapshotError::Cut(why.to_owned()));
             }
         }
         let mut members = Vec::new();
@@ -226,9 +255,6 @@ impl SnapshotRun<'_> {
         let mut origin = None;
         if !volume.restore_source.is_empty() {
             let (source, entry) = self.repository.find(&volume.restore_source).await?;
-            self.repository
-                .update(source, |catalog| catalog.pin(&entry.snapshot.id, self.owner))
-                .await?;
             origin = Some(Arc::new(SnapshotReader::open(self.repository, source, &entry).await?));
         }
         let parent =
@@ -261,12 +287,13 @@ impl SnapshotRun<'_> {
             parent_basis: member.basis.clone(),
         };
         let requests: Vec<CutRequest> = members.iter().map(request).collect();
-        let cut =
+        let mut cut =
             self.cutter.cut(access, self.control.map(ControlCalls::client), &requests).await?;
+        members.iter().zip(&mut cut.volumes).for_each(|(member, cut)| member.add_risks(cut));
         let doubtful = cut.volumes.iter().find(|volume| volume.grade != SnapshotGrade::Consistent);
         if let Some(volume) = doubtful.filter(|_| !self.request.from_any_committed) {
             let why = format!(
-                "no replicas of {} are proven to hold all acknowledged writes; --from-any-committed takes what is left",
+                "{} may lack acknowledged writes (see `ashlar volume show`); --from-any-committed takes what is left",
                 volume.volume
             );
             return Err(SnapshotError::Refused(ErrorReason::SnapshotFailed, why));
@@ -332,6 +359,18 @@ impl GroupMember {
     /// Whether every block is a candidate.
     fn is_compared(&self) -> bool {
         self.basis.as_ref().is_none_or(Vec::is_empty)
+    }
+
+    /// Replicas that agree prove nothing about a chunk that a salvage has set back.
+    fn add_risks(&self, cut: &mut VolumeCut) {
+        for &chunk in &self.volume.chunks_at_risk {
+            let offset = u64::from(chunk) * cut.chunk_bytes;
+            let (length, kind) =
+                (cut.chunk_bytes.min(cut.size.saturating_sub(offset)), DoubtKind::Stale.into());
+            cut.doubts.push(v1::DoubtfulRange { offset, length, kind, ..Default::default() });
+            cut.grade = SnapshotGrade::Partial;
+        }
+        cut.doubts.sort_by_key(|doubt| doubt.offset);
     }
 
     fn forget_parent(&mut self) {

@@ -118,7 +118,10 @@ fn snapshots_are_incremental_and_outlive_their_volume_and_its_zone() {
     let mut wanted = blocks(62..66, 1);
     wanted.extend([(64 * 256 - 1, 2), (65 * 256 - 1, 2)]);
 
-    json(&cluster, "volume clone db twin --wait");
+    json(&cluster, "volume clone db twin");
+    wait::until("the clone's snapshot to be gone", WITHIN, || {
+        listed(&cluster, "--deleted").is_empty().then_some(())
+    });
     assert_eq!(versions(&cluster, "volume export twin"), wanted);
     json(&cluster, "volume delete db --force");
     cluster.must(&["dev", "kill", "a-member-1", "a-node-1", "a-node-2", "a-node-3"]);
@@ -185,7 +188,8 @@ fn a_schedule_takes_snapshots_and_keeps_the_newest() {
     let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
     volume(&cluster, "db", "64MiB").write(whole(0..1), 1, 1);
     take(&cluster, "db --name by-hand");
-    json(&cluster, "snapshot schedule set often db --every 1s --keep 2");
+    json(&cluster, "snapshot schedule set often db demo --every 1s --keep 2");
+    json(&cluster, "volume delete demo --force");
     let mut seen = std::collections::BTreeSet::new();
     wait::until("four scheduled snapshots, of which two are left", WITHIN, || {
         let all = listed(&cluster, "db");

@@ -1,7 +1,6 @@
 //! Makes the calls of `SnapshotService`: to a member, or on a repository within this process.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use ashlar_host::internal::from_status;
 use ashlar_proto::client::is_broken;
@@ -21,8 +20,6 @@ use crate::transfer;
 
 /// Streams that may break, as when a member restarts, before a command gives up. The work goes on.
 const BREAKS_MAX: usize = 5;
-/// A phase that lasts this long is named even without a terminal, if it is none of the usual ones.
-const NAME_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) enum SnapshotCalls {
@@ -68,8 +65,7 @@ impl SnapshotCalls {
         format: Format,
         is_enough: impl Fn(&v1::SnapshotProgress) -> bool,
     ) -> Result<v1::SnapshotProgress, Failure> {
-        let mut shown =
-            PhaseBar { format, bar: ProgressBar::hidden(), phase: String::new(), since: None };
+        let mut shown = PhaseBar { format, bar: ProgressBar::hidden(), phase: String::new() };
         for _ in 0..BREAKS_MAX {
             let mut stream = self.start(what, request.clone()).await?;
             loop {
@@ -112,7 +108,6 @@ struct PhaseBar {
     format: Format,
     bar: ProgressBar,
     phase: String,
-    since: Option<Instant>,
 }
 
 impl PhaseBar {
@@ -120,16 +115,14 @@ impl PhaseBar {
         if now.phase != self.phase {
             self.bar.finish_and_clear();
             self.bar = transfer::bar(now.total, now.phase.clone(), self.format);
-            (self.phase, self.since) = (now.phase.clone(), Some(Instant::now()));
+            self.phase.clone_from(&now.phase);
+            // Such a phase has the cause of a wait, which a log should show too.
+            if self.bar.is_hidden() && now.phase.contains(": ") {
+                failure::warn(&format!("{}: {}", now.operation, now.phase));
+            }
         }
         self.bar.set_length(now.total);
         self.bar.set_position(now.done);
-        let is_due = |since: &mut Instant| {
-            now.phase.starts_with("to be tried") || since.elapsed() >= NAME_AFTER
-        };
-        if self.bar.is_hidden() && now.phase.contains(' ') && self.since.take_if(is_due).is_some() {
-            failure::warn(&format!("{}: {}", now.operation, now.phase));
-        }
     }
 }
 

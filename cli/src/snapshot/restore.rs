@@ -43,7 +43,7 @@ impl Show for RestoredView {
                 self.operation
             ),
         };
-        format!("created {} {}{rest}{}", self.id, self.name, self.snapshot.damage())
+        format!("created {} {}{rest}{}", self.id, self.name, self.snapshot.doubtful_ranges())
             .replace(" ;", ";")
     }
 }
@@ -145,13 +145,27 @@ pub(crate) fn clone(
             ..Default::default()
         };
         let clone = restored(&calls, request, output).await;
-        if let Err(failure) = calls
-            .ask(
-                &format!("purge {snapshot}"),
-                v1::DeleteSnapshotRequest { snapshot, purge: true, force: false },
-            )
-            .await
-        {
+        // A repository that takes no writes leaves the restore without its pin.
+        let is_pinned = !calls.snapshot(what, &snapshot).await?.used_by.is_empty();
+        if let Some(clone) = clone.as_ref().ok().filter(|_| !is_pinned) {
+            let now = v1::GetVolumeRequest { volume: clone.id.clone(), ..Default::default() };
+            if zone
+                .call(what, zone.within(), &now)
+                .await?
+                .volume
+                .unwrap_or_default()
+                .restore
+                .is_some()
+            {
+                failure::warn(&format!("delete {snapshot} once the clone is filled"));
+                return output.show(clone);
+            }
+        }
+        let (what, purge) = (
+            format!("purge {snapshot}"),
+            v1::DeleteSnapshotRequest { snapshot, purge: true, force: false },
+        );
+        if let Err(failure) = calls.ask(&what, purge).await {
             failure::warn(&failure.to_string());
         }
         output.show(&clone?)

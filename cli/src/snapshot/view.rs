@@ -25,6 +25,9 @@ pub(super) struct SnapshotView {
     #[serde(skip_serializing_if = "Option::is_none")]
     purge_unix_millis: Option<u64>,
     used_by: Vec<String>,
+    /// What its last verification found.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    damage: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     doubts: Vec<DoubtView>,
 }
@@ -73,6 +76,7 @@ impl From<v1::Snapshot> for SnapshotView {
             pause_micros: snapshot.pause_micros,
             purge_unix_millis: Some(snapshot.purge_unix_millis).filter(|time| *time > 0),
             used_by: snapshot.used_by,
+            damage: snapshot.damage,
         }
     }
 }
@@ -90,6 +94,7 @@ impl SnapshotView {
 
     fn state(&self) -> String {
         match self.purge_unix_millis {
+            None if !self.damage.is_empty() => "damaged".to_owned(),
             None => self.grade.to_owned(),
             Some(purge) if purge > unix_millis() => {
                 format!("in the recycle bin until {}", date(purge))
@@ -100,7 +105,7 @@ impl SnapshotView {
     }
 
     /// The ranges that are in real doubt; empty if there are none.
-    pub(super) fn damage(&self) -> String {
+    pub(super) fn doubtful_ranges(&self) -> String {
         let row = |doubt: &DoubtView| {
             let content = match (doubt.kind, doubt.as_of_unix_millis) {
                 ("missing", Some(time)) => format!("went back to {}", date(time)),
@@ -135,6 +140,7 @@ impl Show for SnapshotView {
             ("changed", size::show(self.changed_bytes)),
             ("uploaded", size::show(self.uploaded_bytes)),
             ("pause", format!("{:.1} ms", self.pause_micros as f64 / 1e3)),
+            ("damage", self.damage.clone()),
             ("schedule", self.schedule.clone()),
             ("group", self.group.join(" ")),
             ("used by", self.used_by.join(" ")),
@@ -143,7 +149,7 @@ impl Show for SnapshotView {
             .iter()
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| format!("{name:<10}{}", value.trim_end()));
-        lines.collect::<Vec<_>>().join("\n") + &self.damage()
+        lines.collect::<Vec<_>>().join("\n") + &self.doubtful_ranges()
     }
 }
 
@@ -183,7 +189,7 @@ impl Show for SnapshotList {
             ["SNAPSHOT", "TAKEN", "SIZE", "CHANGED", "STATE", "ID"],
             self.snapshots.iter().map(row),
         );
-        self.snapshots.iter().fold(table, |text, one| text + &one.damage())
+        self.snapshots.iter().fold(table, |text, one| text + &one.doubtful_ranges())
     }
 }
 
@@ -209,5 +215,18 @@ impl Show for DiffView {
             ]
         };
         columns(["OFFSET", "LENGTH", "NOW"], self.ranges.iter().map(row))
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct VerifiedView(pub(super) SnapshotList);
+
+impl Show for VerifiedView {
+    fn table(&self) -> String {
+        self.0
+            .snapshots
+            .iter()
+            .map(|one| format!("verified {}: every block matches its checksum", one.id))
+            .collect()
     }
 }

@@ -62,6 +62,7 @@ pub(crate) fn insert(
         requests: BTreeMap::new(),
         bytes: 0,
         own: BTreeMap::new(),
+        to_repeat: Vec::new(),
         effects: Vec::new(),
         failed: None,
         closing: None,
@@ -131,6 +132,8 @@ struct RestoreLayer {
     bytes: usize,
     /// The gate's writes, and the read of the bitmap, by tag.
     own: BTreeMap<u64, (Option<GateWrite>, Io)>,
+    /// Those that have failed, until the next tick.
+    to_repeat: Vec<(Option<GateWrite>, Io)>,
     effects: Vec<GateEffect>,
     /// Every request fails with this.
     failed: Option<IoError>,
@@ -243,7 +246,7 @@ impl RestoreLayer {
             (Some((None, _)), Ok(content)) => self.gate.on_bitmap(content.into_bytes().into()),
             (Some((Some(write), _)), Ok(_)) => self.gate.on_stored(write, &mut self.effects),
             (Some((write, io)), Err(IoError::TimedOut | IoError::Damaged)) => {
-                self.submit_own(write, io)
+                self.to_repeat.push((write, io))
             }
             (Some(_), Err(error)) => self.fail(error),
         }
@@ -272,6 +275,9 @@ impl RestoreLayer {
     }
 
     fn on_tick(&mut self) {
+        for (write, io) in std::mem::take(&mut self.to_repeat) {
+            self.submit_own(write, io);
+        }
         if self.phase != RestorePhase::Finished && self.failed.is_none() {
             self.source.report(self.gate.absent_bytes());
         }

@@ -88,7 +88,11 @@ impl Member {
                 "interval_millis",
                 "a second to a year",
             ),
-            (wire.keep > 0, "keep", "at least 1"),
+            (
+                (1..=900).contains(&wire.keep),
+                "keep",
+                "1 to 900: a volume has at most 1,000 snapshots",
+            ),
         ] {
             if !is_good {
                 return Err(api_error::invalid(field, problem));
@@ -99,7 +103,6 @@ impl Member {
         let volumes: Vec<String> = ids.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
         let (name, keep) = (wire.name.clone(), wire.keep);
         let create = v1::CreateSnapshotRequest {
-            volumes: volumes.clone(),
             schedule: name.clone(),
             keep,
             recut: true,

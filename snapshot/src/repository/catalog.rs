@@ -26,6 +26,9 @@ pub(crate) struct Catalog {
     /// Random ids of the last changes, by which a writer whose reply was lost finds its own.
     #[prost(fixed64, repeated, tag = "3")]
     pub(super) changes: Vec<u64>,
+    /// Damage was found, which any snapshot may share, so the next one builds on none.
+    #[prost(bool, tag = "4")]
+    needs_full: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -66,8 +69,9 @@ impl CatalogEntry {
         self.snapshot.purge_unix_millis == 0
     }
 
+    /// Whether it is proven consistent, and not known to be damaged.
     pub(crate) fn is_consistent(&self) -> bool {
-        self.snapshot.grade() == v1::SnapshotGrade::Consistent
+        self.snapshot.damage.is_empty() && self.snapshot.grade() == v1::SnapshotGrade::Consistent
     }
 }
 
@@ -86,7 +90,7 @@ impl Catalog {
         }
         // One in the recycle bin serves as well, unless its space is to be freed.
         let is_kept = |entry: &&CatalogEntry| entry.snapshot.purge_unix_millis != AT_ONCE;
-        let parent = self.entries.iter().rfind(is_kept).cloned();
+        let parent = self.entries.iter().rfind(is_kept).filter(|_| !self.needs_full).cloned();
         self.attempts.push(OpenAttempt {
             id,
             owner: owner.to_owned(),
@@ -109,16 +113,32 @@ impl Catalog {
             let why = format!("snapshot {} exists", snapshot.id);
             return Err(SnapshotError::Refused(ErrorReason::SnapshotExists, why));
         }
+        let attempt = self.attempts.remove(open);
+        self.needs_full &= !attempt.parent.is_empty();
         let entry = CatalogEntry {
             snapshot: v1::Snapshot { doubts: Vec::new(), used_by: Vec::new(), ..snapshot.clone() },
             attempt: manifest.attempt,
             manifest: manifest.digest.to_vec(),
-            owner: self.attempts.remove(open).owner,
+            owner: attempt.owner,
         };
         let taken = snapshot.taken_unix_millis;
         let place = self.entries.partition_point(|e| e.snapshot.taken_unix_millis <= taken);
         self.entries.insert(place, entry);
         Ok(())
+    }
+
+    /// Records what a verification has found; empty: nothing wrong.
+    pub(crate) fn set_damage(&mut self, id: &str, damage: &str) {
+        if let Ok(entry) = self.entry(id) {
+            damage.clone_into(&mut entry.snapshot.damage);
+            self.needs_full |= !damage.is_empty();
+        }
+    }
+
+    /// Lets nothing keep a snapshot: neither restores nor uploads.
+    pub(crate) fn release(&mut self, id: &str) {
+        self.attempts.retain(|attempt| attempt.parent != id);
+        self.entry(id).iter_mut().for_each(|entry| entry.snapshot.used_by.clear());
     }
 
     pub(crate) fn check_name(&self, name: &str) -> Result<(), SnapshotError> {

@@ -32,7 +32,10 @@ impl Repository {
         if seen == Catalog::default() {
             return Err(super::damaged(&data, "has objects, but no catalog"));
         }
-        self.check_versions(volume).await?;
+        if !super::lock(&self.has_no_gap).contains(&volume) {
+            self.check_versions(volume).await?;
+            super::lock(&self.has_no_gap).insert(volume);
+        }
         // A read may come from a cache, as on NFS. Only a successful write proves that the catalog is the present one.
         let prove = |catalog: &mut Catalog| {
             catalog.changes.insert(0, 0);

@@ -248,7 +248,7 @@ async fn a_writer_that_paused_after_reading_overwrites_nothing() {
 async fn a_store_that_ignores_conditions_is_refused() {
     let world = World::new(6).await;
     world.store.ignore_conditions();
-    assert!(world.repository.initialise().await.unwrap_err().to_string().contains("If-None-Match"));
+    assert!(world.other().initialise().await.unwrap_err().to_string().contains("If-None-Match"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -341,4 +341,63 @@ async fn a_copy_sends_what_the_other_repository_lacks() {
         let copied = world.content(&other.repository, &id).await.unwrap();
         assert_eq!(copied, world.volumes.at(0, entry.snapshot.taken_unix_millis));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_salvaged_chunk_is_in_doubt_although_its_replicas_agree() {
+    let world = World::new(2).await;
+    world.save_access(|volumes| volumes[0].chunks_at_risk = vec![1]).await;
+    assert!(world.run(&request(&[0]), "strict", false).await.is_err());
+    let any = v1::CreateSnapshotRequest { from_any_committed: true, ..request(&[0]) };
+    let id = world.run(&any, "any", false).await.unwrap().remove(0);
+    let (_, entry) = world.repository.find(&id).await.unwrap();
+    let doubts = world.repository.manifest(volume(0), &entry).await.unwrap().doubts;
+    assert_eq!(
+        (entry.snapshot.grade(), doubts[0].offset),
+        (v1::SnapshotGrade::Partial, SEGMENT_BYTES)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_is_dropped_closes_its_attempt() {
+    let world = World::new(2).await;
+    world.volumes.write(0, [1]);
+    world.volumes.lose_views(1, 2);
+    let attempts = async || world.repository.catalog(volume(0)).await.unwrap().attempts.len();
+    let request = request(&[0]);
+    tokio::select! {
+        _ = world.run(&request, "dropped", false) => unreachable!("its reads take seconds"),
+        () = async { while attempts().await == 0 {} } => {}
+    }
+    let closed = async { while attempts().await > 0 {} };
+    tokio::time::timeout(Duration::from_secs(10), closed).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shorter_snapshot_keeps_nothing_beyond_its_end() {
+    let world = World::new(2).await;
+    world.volumes.write(0, [1, 300]);
+    let (_, entry) = world.repository.find(&world.take().await.id).await.unwrap();
+    let parent = &world.repository.manifest(volume(0), &entry).await.unwrap();
+    let unchanged =
+        [crate::cut::CutRequest { volume: volume(0), parent_basis: Some(parent.basis.clone()) }];
+    let cut = crate::take::VolumeCutter::cut(&world.volumes, &volumes::access(), None, &unchanged)
+        .await
+        .unwrap();
+    let (repository, source, progress) =
+        (&*world.repository, &*cut.volumes[0].source, &WorkProgress::default());
+    let (size, chunk_bytes, uploaded) = (1 << 20, SEGMENT_BYTES, upload::Uploaded::default());
+    let upload = upload::Upload {
+        repository,
+        volume: volume(0),
+        attempt: 9,
+        source,
+        size,
+        chunk_bytes,
+        parent,
+        progress,
+    };
+    upload.run(&uploaded).await.unwrap();
+    let table = repository.table(volume(0), &uploaded.manifest(parent, size).packs).await.unwrap();
+    assert!(table.place(1).is_some() && table.place(300).is_none());
 }

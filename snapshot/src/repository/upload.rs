@@ -115,6 +115,14 @@ impl Upload<'_> {
                     }
                 }
             }
+            // A longer parent has blocks beyond the end.
+            let beyond = self.size..self.size.next_multiple_of(SEGMENT_BYTES).min(self.parent.size);
+            if unit.end == self.size && !beyond.is_empty() {
+                segments
+                    .entry(self.size / SEGMENT_BYTES)
+                    .or_default()
+                    .push(CandidateRange { range: beyond, hole: true });
+            }
             let rest = unit.end - unit.start;
             let share = rest / (segments.len() as u64 + 1);
             let rest = rest - share * segments.len() as u64;

@@ -46,6 +46,7 @@ impl Repository {
             if catalog == before {
                 return Ok(result);
             }
+            self.probe().await?;
             catalog.changes.insert(0, id);
             catalog.changes.truncate(CHANGES_KEPT);
             if self.create(&path(volume, version + 1), seal(&catalog)).await? {

@@ -40,7 +40,8 @@ fn each_failure_of_a_folder_is_named_and_fails_no_write() {
         assert!(said.contains(pack.file_name().unwrap().to_str().unwrap()), "{said}");
     }
     assert!(!image.exists());
-    take(&cluster, "db --full");
+    assert!(json(&cluster, "snapshot show db@first")["damage"].is_string());
+    assert_eq!(take(&cluster, "db")["changed_bytes"], 2 * MIB, "nothing builds on known damage");
     assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..2, 1));
     fs::write(&image, "mine").unwrap();
     refused(&cluster, &format!("snapshot export db@latest {}", image.display()), 4);
@@ -59,4 +60,36 @@ fn each_failure_of_a_folder_is_named_and_fails_no_write() {
     assert_eq!(take(&cluster, "db")["changed_bytes"], MIB);
     await_health(&cluster, "is a mount missing", false);
     db.assert_content();
+}
+
+#[test]
+fn a_full_repository_is_still_restored_from_and_a_lost_upload_is_a_dead_letter() {
+    use ashlar_tests::needs::{self, Need};
+    if !needs::has_all("full repository", &[Need::Root, Need::Tool("mount")]) {
+        return;
+    }
+    let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    let (db, repository) = (volume(&cluster, "db", "64MiB"), cluster.folder().join("snapshots"));
+    db.write(whole(0..2), 1, 1);
+    take(&cluster, "db");
+    let script = "cp -a $0 $0.copy && mount -t tmpfs -o size=2m tmpfs $0 && cp -a $0.copy/. $0 && ! cp /dev/zero $0/full";
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-c", script])
+            .arg(&repository)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    kill(worker(&cluster, "member-1"), Signal::SIGKILL).unwrap();
+    json(&cluster, "volume create again --from-snapshot db@latest --wait");
+    assert_eq!(versions(&cluster, "volume export again"), blocks(0..2, 1));
+
+    // Room for the catalog, but not for a pack.
+    let full = fs::OpenOptions::new().write(true).open(repository.join("full")).unwrap();
+    full.set_len(full.metadata().unwrap().len() - 32 * 1024).unwrap();
+    db.write(whole(0..32), 4, 2);
+    assert!(refused(&cluster, "snapshot create db --no-recut", 4).contains("No space left"));
+    await_health(&cluster, "ZONE_DEAD_LETTERS", true);
 }

@@ -90,7 +90,6 @@ impl ZoneState {
         self.names.remove(&name);
         let purge_millis = self.clock_millis + self.recycle_millis();
         self.put_record(&codec::encode(&id), RecycledRecord { name, purge_millis }, changed);
-        self.forget_schedules_of(id, changed);
         changed.insert(Key::Volume(id));
         Ok(CommandResult::Deleted { volume: id })
     }

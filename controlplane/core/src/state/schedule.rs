@@ -33,7 +33,7 @@ pub struct ScheduleRecord {
     /// Number of snapshots to keep.
     #[prost(uint32, tag = "4")]
     pub keep: u32,
-    /// Those of its operations.
+    /// Those of its operations, without the volumes.
     #[prost(bytes = "vec", tag = "5")]
     pub parameters: Vec<u8>,
     /// When its last snapshot was due, milliseconds since 1970; 0: it has taken none.
@@ -70,7 +70,19 @@ impl ZoneState {
             schedule.next_millis() <= at_millis
                 && !self.operation(schedule.last_operation).is_some_and(OperationRecord::is_active)
                 && self.has_room_for_operation()
+                && self.scheduled_volumes(schedule).next().is_some()
         })
+    }
+
+    /// Those that are not in the recycle bin.
+    fn scheduled_volumes<'a>(
+        &'a self,
+        schedule: &'a ScheduleRecord,
+    ) -> impl Iterator<Item = &'a String> {
+        schedule
+            .volumes
+            .iter()
+            .filter(|id| id.parse().is_ok_and(|id| self.listed_volume(id).is_some()))
     }
 
     /// Whether a schedule can be set or deleted.
@@ -124,7 +136,11 @@ impl ZoneState {
             for number in older.collect::<Vec<_>>() {
                 self.operate(&OperationChange::of(OperationEvent::Discard, number), changed)?;
             }
-            let (kind, bytes) = (SNAPSHOT_CREATE.into(), schedule.parameters.clone());
+            // They are field 1 of the request.
+            let (kind, mut bytes) = (SNAPSHOT_CREATE.into(), Vec::new());
+            self.scheduled_volumes(&schedule)
+                .for_each(|id| prost::encoding::string::encode(1, id, &mut bytes));
+            bytes.extend(&schedule.parameters);
             let start = OperationChange { kind, text: subject, bytes, ..Default::default() };
             if let CommandResult::Operation { number } = self.operate(&start, changed)? {
                 schedule.last_operation = number;
@@ -138,11 +154,17 @@ impl ZoneState {
         Ok(CommandResult::Done {})
     }
 
+    /// Takes a deleted volume out of its schedules. The other volumes keep theirs.
     pub(super) fn forget_schedules_of(&mut self, volume: VolumeId, changed: &mut BTreeSet<Key>) {
         let id = volume.to_string();
-        let ended = self.schedules().filter(|schedule| schedule.volumes.contains(&id));
-        for name in ended.map(|schedule| schedule.name.clone()).collect::<Vec<_>>() {
-            self.remove_record::<ScheduleRecord>(name.as_bytes(), changed);
+        let own = self.schedules().filter(|schedule| schedule.volumes.contains(&id));
+        for mut schedule in own.cloned().collect::<Vec<_>>() {
+            schedule.volumes.retain(|other| *other != id);
+            if schedule.volumes.is_empty() {
+                self.remove_record::<ScheduleRecord>(schedule.name.as_bytes(), changed);
+            } else {
+                self.put_record(schedule.name.clone().as_bytes(), schedule, changed);
+            }
         }
     }
 }
