@@ -47,7 +47,9 @@ pub(crate) fn failed(report: &Value) -> Vec<&str> {
 /// Writes a test-specific scenario.
 pub(crate) fn scenario(cluster: &Cluster, steps: &str) -> String {
     let path = cluster.folder().join("mine.toml");
-    fs::write(&path, format!("about = \"mine\"\nstall-max = \"5s\"\n{steps}")).unwrap();
+    let head =
+        if steps.starts_with("about") { "" } else { "about = \"mine\"\nstall-max = \"5s\"\n" };
+    fs::write(&path, format!("{head}{steps}")).unwrap();
     path.display().to_string()
 }
 

@@ -197,6 +197,7 @@ fn a_schedule_takes_snapshots_and_keeps_the_newest() {
         seen.extend(all.iter().map(|one| one["id"].to_string()));
         (seen.len() >= 5 && all.len() == 3).then_some(())
     });
+    assert!(cluster.must(&["snapshot", "schedule", "list"]).contains("often"));
     json(&cluster, "snapshot schedule delete often");
     assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..1, 1));
 }

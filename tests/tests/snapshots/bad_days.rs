@@ -92,4 +92,7 @@ fn a_full_repository_is_still_restored_from_and_a_lost_upload_is_a_dead_letter()
     db.write(whole(0..32), 4, 2);
     assert!(refused(&cluster, "snapshot create db --no-recut", 4).contains("No space left"));
     await_health(&cluster, "ZONE_DEAD_LETTERS", true);
+    let dead = json(&cluster, "operation list --dead-letters")["operations"][0]["id"].clone();
+    json(&cluster, &format!("operation discard {}", dead.as_str().unwrap()));
+    await_health(&cluster, "ZONE_DEAD_LETTERS", false);
 }
