@@ -21,11 +21,23 @@ pub fn run(arguments: &[&str]) -> Output {
     Command::new(ashlar()).args(arguments).env("NO_COLOR", "1").output().expect("run the binary")
 }
 
+/// Cargo, without the variables that it has set for this test. ring watches them, and would be built again.
+fn cargo() -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|own| text.starts_with(own)) {
+            cargo.env_remove(&name);
+        }
+    }
+    cargo
+}
+
 fn build() -> PathBuf {
     let root = repository();
     // Build a test as well: without one, libraries have other features, and everything would be
     // compiled again.
-    let output = Command::new(env!("CARGO"))
+    let output = cargo()
         .current_dir(&root)
         .args(["build", "--quiet", "--workspace", "--bin", "ashlar", "--test", "live"])
         .output()

@@ -71,7 +71,7 @@ fn document(sources: &Path, flags: &str) -> anyhow::Result<PublicApi> {
     let target = crate::target_folder().join("api/build");
     let packages = || PROMISED.into_iter().chain([CORE]);
     let cargo = |arguments: &[&str]| {
-        run(Command::new(env!("CARGO"))
+        run(crate::programs::cargo()
             .current_dir(sources)
             .args(arguments)
             .args(["--quiet", "--locked", "--config", "profile.dev.package.'*'.opt-level=0"])

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 
@@ -140,7 +140,7 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
 
 /// Builds a program of `bench/` together with the binary's package, so that they share compiled dependencies.
 fn build_bench(target: [&str; 2], path: &str) -> anyhow::Result<PathBuf> {
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = programs::cargo();
     cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);
     cargo.args(["-p", "ashlar-cli", "-p", "ashlar-bench"]).args(target);
     ensure!(cargo.status().context("run cargo build")?.success(), "cargo build failed");

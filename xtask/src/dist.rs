@@ -132,7 +132,7 @@ impl Compiler {
             variable("CARGO_ENCODED_RUSTFLAGS"),
             variable("RUSTFLAGS"),
         );
-        let mut cargo = Command::new(env!("CARGO"));
+        let mut cargo = programs::cargo();
         cargo.current_dir(crate::repository()).env("CARGO_ENCODED_RUSTFLAGS", flags);
         // With a target, the flags do not apply to macros and build scripts.
         cargo.args(["build", "--locked", "--profile", "dist", "--target", &self.host]);

@@ -9,7 +9,7 @@
 )]
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -164,7 +164,7 @@ fn exit_code(is_good: bool) -> ExitCode {
 
 /// Builds the release binary of these sources.
 fn build_release() -> anyhow::Result<PathBuf> {
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = programs::cargo();
     cargo.current_dir(repository()).args(["build", "--release", "--locked"]);
     ensure!(cargo.status().context("run cargo build")?.success(), "cargo build failed");
     Ok(nightly::release_binary())

@@ -213,7 +213,7 @@ impl Night {
         match stage.work {
             StageWork::Build => {
                 let build = |arguments: &[&str]| {
-                    self.passes(Command::new(env!("CARGO")).args(arguments).arg("--locked"))
+                    self.passes(crate::programs::cargo().args(arguments).arg("--locked"))
                 };
                 Ok(build(&["build", "--release"])? && build(&["test", "--workspace", "--no-run"])?)
             }
@@ -222,7 +222,7 @@ impl Night {
                 self.passes(ci.arg("deny").env("ASHLAR_CI_DENY", "advisories"))
             }
             StageWork::SlowTests => {
-                let mut cargo = Command::new(env!("CARGO"));
+                let mut cargo = crate::programs::cargo();
                 cargo.args([
                     "test",
                     "--locked",
@@ -278,7 +278,7 @@ impl Night {
 
     /// Builds a test program if it is outdated; `None` if it does not compile.
     fn build_test(&self, program: TestProgram) -> anyhow::Result<Option<Artifact>> {
-        let mut cargo = Command::new(env!("CARGO"));
+        let mut cargo = crate::programs::cargo();
         cargo.current_dir(crate::repository()).stderr(self.log.try_clone()?);
         cargo.args(["test", "--no-run"]);
         match program {

@@ -15,6 +15,18 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 
+/// Cargo, without the variables that it has set for this program. ring watches them, and would be built again.
+pub(crate) fn cargo() -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|own| text.starts_with(own)) {
+            cargo.env_remove(&name);
+        }
+    }
+    cargo
+}
+
 /// Polling interval.
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 

@@ -35,7 +35,7 @@ pub(crate) fn program() -> anyhow::Result<Option<PathBuf>> {
     let archive = sources.join("sources.tar");
     run(git().args(["archive", COMMIT, "--output"]).arg(&archive))?;
     run(Command::new("tar").current_dir(&sources).arg("-xf").arg(&archive))?;
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = crate::programs::cargo();
     cargo.current_dir(&sources).args(["build", "--locked", "--target-dir", "target"]);
     run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))?;
     fs::rename(sources.join("target/debug/ashlar"), &program).context("move the binary")?;

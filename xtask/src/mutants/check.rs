@@ -270,7 +270,7 @@ fn build(sources: &Path, target: &Path, arguments: &[&str]) -> anyhow::Result<Ve
     std::fs::create_dir_all(target)?;
     // Not shown, because the switches cause many warnings.
     let log = target.join("build.log");
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = crate::programs::cargo();
     cargo.current_dir(sources).args(arguments).env("CARGO_TARGET_DIR", target);
     let Some(built) = artifacts::build(cargo.stderr(File::create(&log)?))? else {
         let said = std::fs::read_to_string(&log)?;

@@ -34,7 +34,7 @@ pub(crate) fn run(repository: &Path, target: &Path, time: Duration) -> anyhow::R
     let (turn, core) = (days()? / 3, usize::try_from(days()? % 3)?);
     let (package, _) = CORES.get(core).context("there are three cores")?;
     let mutants = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO"));
+        let mut command = crate::programs::cargo();
         command.current_dir(repository).args(["mutants", "--package", package]).args(arguments);
         command
     };

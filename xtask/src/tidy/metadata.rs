@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, bail};
 use serde_json::Value;
@@ -46,7 +45,7 @@ impl Metadata {
 /// # Errors
 /// When cargo fails, or its output is not in format 1.
 pub(crate) fn load(root: &Path) -> anyhow::Result<Metadata> {
-    let output = Command::new(env!("CARGO"))
+    let output = crate::programs::cargo()
         .current_dir(root)
         .args(["metadata", "--format-version", "1", "--no-deps"])
         .output()

@@ -60,7 +60,7 @@ pub(crate) fn text(root: &Path, name: &str) -> anyhow::Result<String> {
 
 /// The binary, built with the features of the whole workspace so that nothing is compiled twice.
 fn binary(root: &Path) -> anyhow::Result<PathBuf> {
-    let built = Command::new(env!("CARGO"))
+    let built = crate::programs::cargo()
         .current_dir(root)
         // Also build a test: without one, libraries get other features and everything is recompiled.
         .args(["build", "--quiet", "--locked", "--workspace", "--bin", "ashlar", "--test", "live"])
