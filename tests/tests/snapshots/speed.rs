@@ -90,7 +90,7 @@ fn snapshots_cost_little() {
     if !needs::has_all("snapshot speed", &[Need::Tool("minio"), Need::Tool("restic")]) {
         return;
     }
-    let (minio, mibs) = (Minio::start(), sized(128, 1_024));
+    let (minio, mibs) = (Minio::start(), sized(512, 1_024));
     let cluster = Cluster::start_measured(&[
         "--no-mount",
         "--members",
@@ -105,7 +105,6 @@ fn snapshots_cost_little() {
         ["image", "out"].map(|name| cluster.folder().join(name).display().to_string());
     write_image(image.as_ref(), mibs);
     json(&cluster, &format!("volume import {image} --name small --raw"));
-    json(&cluster, &format!("volume import {image} --name large --raw --size 1TiB"));
 
     restic(&minio, &["init"]);
     let before = requests(&minio);
@@ -126,10 +125,12 @@ fn snapshots_cost_little() {
         ..0.55,
     );
 
+    json(&cluster, "volume create large --size 1TiB --wait");
+    let loads = ["small", "large"].map(|name| (name, VolumeLoad::attach(&cluster, name)));
+    loads[1].1.write(whole(0..mibs), 4, 7);
     take(&cluster, "large");
     judge("seconds to the first read", first_read(&cluster, "small@latest"), ..1.0);
     judge("the same at 1 TiB", first_read(&cluster, "large@latest"), ..1.0);
-    let loads = ["small", "large"].map(|name| (name, VolumeLoad::attach(&cluster, name)));
     let [small, large] = loads.each_ref().map(|(name, load)| {
         let increment = |version| {
             load.write(last_blocks(0..mibs), 8, version);
