@@ -61,8 +61,11 @@ config_of_member() {
   # Once all members were up, one with an empty folder has lost something and must not vote.
   if [ ! -e "$ASHLAR_DATA/$zone-formed" ]; then echo "bootstrap = true"; fi
   if [ -n "${ASHLAR_SMALL:-}" ]; then echo "small_chunks = true"; fi
-  # Another release may refuse the key.
-  if [ -z "${ASHLAR_RELEASE_MARK:-}" ]; then echo "snapshots.repository = \"$ASHLAR_DATA/snapshots\""; fi
+  # Another release may refuse these keys.
+  if [ -z "${ASHLAR_RELEASE_MARK:-}" ]; then
+    echo "snapshots.repository = \"$ASHLAR_DATA/snapshots\""
+    echo "http_listen = \"$ASHLAR_PRIMARY.$z.$((100 + number)):7180\""
+  fi
   echo "[peers]"
   for member in $ASHLAR_MEMBERS; do
     echo "$member = \"$ASHLAR_PRIMARY.$z.$((100 + member)):$PORT\""
@@ -80,6 +83,7 @@ config_of_node() {
   echo "primary_address = \"$ASHLAR_PRIMARY.$z.$number:$NODE_PORT\""
   echo "replication_address = \"$ASHLAR_REPLICATION.$z.$number:$NODE_PORT\""
   echo "control = [$(members_of "$zone" '"http://' '", ')]"
+  if [ -z "${ASHLAR_RELEASE_MARK:-}" ]; then echo "http_listen = \"$ASHLAR_PRIMARY.$z.$number:7080\""; fi
   # As in `ashlar dev --small` (`ashlar dev compose --small`).
   if [ -n "${ASHLAR_SMALL:-}" ]; then
     echo "capacity_bytes = 134217728"

@@ -105,9 +105,12 @@ fn run_member(path: &Path) -> Result<(), Failure> {
     let what = || format!("run the member configured in {}", path.display());
     let config = ashlar_controlplane::MemberSettings::load(path)
         .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
+    let http = config
+        .http_listen(path)
+        .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
     crate::snapshot::worker::supervise(path)
         .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
-    ashlar_controlplane::run_blocking(config)
+    ashlar_controlplane::run_blocking_with_http(config, http)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))
 }
 

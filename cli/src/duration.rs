@@ -2,6 +2,7 @@
 //!
 //! The limits are the same for volumes and attachments (`types/src/limit.rs`).
 
+pub(crate) use ashlar_controlplane::health::words::age;
 use ashlar_types::limit::{ERROR_AFTER_MILLIS_MAX, ERROR_AFTER_MILLIS_MIN};
 
 /// Units and their milliseconds.
@@ -61,26 +62,9 @@ pub(crate) fn show(error_after_millis: u64) -> String {
     }
 }
 
-/// Formats an age in the largest suitable unit.
-pub(crate) fn age(millis: u64) -> String {
-    let seconds = millis / 1_000;
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_age_is_shown_in_its_largest_unit() {
-        let shown = [119, 120, 7_199, 7_200, 172_799, 172_800].map(|seconds| age(seconds * 1_000));
-        assert_eq!(shown, ["119 s", "2 min", "119 min", "2 h", "47 h", "2 days"]);
-    }
 
     #[test]
     fn times_are_read_as_people_write_them_within_bounds() {

@@ -1,6 +1,6 @@
-//! `ashlar events`: each zone's events, as observed by its control-plane leaders.
+//! `ashlar events`: each zone's events.
 //!
-//! A leader keeps only the events it observed while leading. A reopened stream replays recent events; those already
+//! It reads them from the watch, which earlier releases have too. A reopened stream replays recent events; those already
 //! printed are skipped.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,8 +19,8 @@ use crate::unreachable_zones::{self, MissingZone};
 use crate::watch::{self, StreamEvent, WatchUpdate};
 use crate::{completion, process};
 
-/// Printed events kept per zone for deduplication: as many as a leader keeps.
-const PRINTED_MAX: usize = 1_024;
+/// Printed events kept per zone for deduplication: as many as a zone keeps.
+const PRINTED_MAX: usize = 3 * 1_024;
 
 /// Options of `ashlar events`.
 #[derive(Debug, clap::Args)]
@@ -127,7 +127,7 @@ fn line([time, zone, event, what]: &[String; 4]) -> String {
 struct EventView {
     zone: String,
     at_unix_millis: u64,
-    kind: &'static str,
+    kind: String,
     /// The node that it is about, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
@@ -145,25 +145,12 @@ impl EventView {
             zone: zone.to_owned(),
             at_unix_millis: event.at_unix_millis,
             kind: match event.kind() {
-                v1::EventKind::Unspecified => "other",
-                v1::EventKind::Leader => "leader",
-                v1::EventKind::NodeDead => "node-dead",
-                v1::EventKind::NodeCutOff => "node-cut-off",
-                v1::EventKind::NodeUp => "node-up",
-                v1::EventKind::WritesWait => "writes-wait",
-                v1::EventKind::WritesGoOn => "writes-go-on",
-                v1::EventKind::ReplicasMissing => "replicas-missing",
-                v1::EventKind::ReplicasWhole => "replicas-whole",
-                v1::EventKind::Interruption => "interruption",
-                v1::EventKind::InterruptionOver => "interruption-over",
-                v1::EventKind::StoreFailed => "store-failed",
-                v1::EventKind::StoreRestored => "store-restored",
-                v1::EventKind::NodeRefused => "node-refused",
-                v1::EventKind::UpgradeFinalized => "upgrade-finalized",
-                v1::EventKind::ThrottleSet => "throttle-set",
-                v1::EventKind::ThrottleEnded => "throttle-ended",
-                v1::EventKind::CallerSlowed => "caller-slowed",
-                v1::EventKind::WritesDiscarded => "writes-discarded",
+                v1::EventKind::Unspecified => "other".to_owned(),
+                kind => kind
+                    .as_str_name()
+                    .trim_start_matches("EVENT_KIND_")
+                    .to_lowercase()
+                    .replace('_', "-"),
             },
             node: (event.node > 0).then(|| format!("node-{}", event.node)),
             volume_id: Some(event.volume.clone()).filter(|id| !id.is_empty()),
@@ -173,7 +160,7 @@ impl EventView {
 
     fn row(&self) -> [String; 4] {
         let Self { zone, at_unix_millis, kind, text, .. } = self;
-        [date(*at_unix_millis), zone.clone(), (*kind).to_owned(), text.clone()]
+        [date(*at_unix_millis), zone.clone(), kind.clone(), text.clone()]
     }
 }
 

@@ -29,6 +29,7 @@ mod failure;
 mod global;
 mod hold;
 mod logging;
+mod metrics;
 mod mount;
 mod nbd;
 mod node;
@@ -44,7 +45,6 @@ mod sim;
 mod size;
 mod snapshot;
 mod status;
-mod stuck;
 mod throttle;
 mod transfer;
 mod unreachable_zones;
@@ -83,9 +83,12 @@ enum TopCommand {
     Health(doctor::health::HealthArgs),
     /// Show recent events, such as node failures and recoveries, blocked writes and missing replicas.
     ///
-    /// Each zone's leader keeps the last 1,024 events since its election. A new leader starts with the current
-    /// problems.
+    /// Each zone keeps its last 1,024 events about attachments and limits of volumes, and 1,024 others.
     Events(events::EventsArgs),
+    /// Print or serve Prometheus metrics of the volumes that are attached to this host.
+    ///
+    /// Members and nodes serve their own, at their `http_listen`.
+    Metrics(metrics::MetricsArgs),
     /// Manage volumes.
     #[command(subcommand, aliases = ["vol", "volumes"])]
     Volume(volume::VolumeCommand),
@@ -239,8 +242,9 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Dev(arguments) => dev::run(&arguments),
         TopCommand::Status(arguments) => status::run(arguments, global, output),
         TopCommand::Doctor(arguments) => doctor::run(&arguments, global, output),
-        TopCommand::Health(arguments) => doctor::health::run(&arguments, global, output),
+        TopCommand::Health(arguments) => doctor::health::run(arguments, global, output),
         TopCommand::Events(arguments) => events::run(arguments, global, output),
+        TopCommand::Metrics(arguments) => metrics::run(&arguments, global),
         TopCommand::Volume(command) => volume::run(command, global, output),
         TopCommand::Snapshot(arguments) => snapshot::run(arguments, global, output),
         TopCommand::Attach(arguments) => attach::attach(&arguments, global, output),

@@ -25,14 +25,12 @@ mod balance;
 mod drain;
 mod failed_stores;
 pub(crate) mod network_use;
-pub(crate) mod networks;
-pub(crate) mod partitions;
 mod remove;
 mod reuse;
-pub(crate) mod space;
-pub(crate) mod unavailable;
 mod wait;
 mod watch;
+
+pub(crate) use ashlar_controlplane::health::{networks, partitions, space, unavailable};
 
 /// Arguments that select a node.
 #[derive(Debug, clap::Args)]
@@ -274,6 +272,8 @@ pub(crate) struct NodeView {
     cause: String,
     stores: Vec<StoreView>,
     failed_stores: Vec<failed_stores::FailedStoreView>,
+    #[serde(skip)]
+    pub(crate) store_problems: Vec<String>,
     primary_address: String,
     replication_address: String,
     capacity_bytes: u64,
@@ -318,6 +318,7 @@ impl From<&v1::Node> for NodeView {
             },
             cause: node.cause.clone(),
             stores: node.stores.iter().map(StoreView::from).collect(),
+            store_problems: ashlar_controlplane::health::failed_store_sentences(node).collect(),
             failed_stores: node.failed_stores.iter().map(Into::into).collect(),
             primary_address: node.primary_address.clone(),
             replication_address: node.replication_address.clone(),
@@ -422,7 +423,7 @@ impl Show for NodeView {
         let node = columns(Self::HEADER, [self.row()]);
         let stores = columns(StoreView::HEADER, self.stores.iter().map(StoreView::row));
         let mut parts = vec![node, stores];
-        parts.extend(self.failed_store_sentences());
+        parts.extend(self.store_problems.iter().cloned());
         parts.extend(self.network_use.as_ref().map(NetworkUses::table));
         parts.extend(self.move_sentences());
         parts.extend(self.quarantine.as_ref().map(|quarantine| quarantine.sentence(&self.id)));
@@ -442,7 +443,7 @@ impl Show for NodeList {
     fn table(&self) -> String {
         let rows = self.nodes.iter().map(NodeView::row_of_all);
         let mut parts = vec![columns(NodeView::HEADER_OF_ALL, rows)];
-        parts.extend(self.nodes.iter().flat_map(NodeView::failed_store_sentences));
+        parts.extend(self.nodes.iter().flat_map(|node| node.store_problems.clone()));
         parts.extend(self.nodes.iter().flat_map(NodeView::move_sentences));
         unreachable_zones::below(parts.join("\n"), &self.unreachable_zones)
     }

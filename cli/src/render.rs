@@ -3,9 +3,9 @@
 //! Each command has one serialisable result, and the table is another view of it, so the formats
 //! always agree.
 
-use std::fmt::Display;
 use std::io::{self, Write};
 
+pub(crate) use ashlar_controlplane::health::words::{counted, date};
 pub(crate) use ashlar_host::internal::quoted;
 use comfy_table::{Table, presets};
 use serde::Serialize;
@@ -112,22 +112,6 @@ pub(crate) fn bar(done: u64, all: u64) -> String {
     format!("[{:-<WIDTH$}]", "#".repeat(usize::try_from(full).unwrap_or(WIDTH)))
 }
 
-/// A number with its singular or plural words: `1 node is`, `2 nodes are`.
-pub(crate) fn counted<N: Display + PartialEq + From<u8>>(
-    number: N,
-    one: &str,
-    many: &str,
-) -> String {
-    let words = if number == N::from(1_u8) { one } else { many };
-    format!("{number} {words}")
-}
-
-/// Formats a time for tables, in UTC: `2026-12-24 08:47:56 UTC`.
-pub(crate) fn date(unix_millis: u64) -> String {
-    chrono::DateTime::from_timestamp((unix_millis / 1_000).cast_signed(), 0)
-        .map_or_else(|| format!("{unix_millis} ms after 1970"), |time| time.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,24 +137,5 @@ mod tests {
             "{\n  \"name\": \"demo\",\n  \"size_bytes\": 4096\n}"
         );
         assert_eq!(text_of(Format::Yaml, &sample).unwrap(), "name: demo\nsize_bytes: 4096");
-    }
-
-    #[test]
-    fn words_agree_with_their_number() {
-        let lost = |nodes: u32| counted(nodes, "node is lost", "nodes are lost");
-        assert_eq!([0, 1, 2].map(lost), ["0 nodes are lost", "1 node is lost", "2 nodes are lost"]);
-    }
-
-    #[test]
-    fn times_are_dates_in_utc() {
-        for (seconds, wanted) in [
-            (0, "1970-01-01 00:00:00 UTC"),
-            (951_782_399, "2000-02-28 23:59:59 UTC"),
-            (951_782_400, "2000-02-29 00:00:00 UTC"),
-            (1_798_102_076, "2026-12-24 08:47:56 UTC"),
-            (4_107_542_400, "2100-03-01 00:00:00 UTC"),
-        ] {
-            assert_eq!(date(seconds * 1_000 + 999), wanted);
-        }
     }
 }

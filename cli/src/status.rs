@@ -1,8 +1,8 @@
 //! `ashlar status`: an overview of all zones.
 //!
 //! Shows members, nodes, volumes and stuck chunks, each with the cause and what happens next. Everything comes from one
-//! call to the leader of each zone. A zone that does not respond is listed as missing. A zone's one-word health comes
-//! from the checks of `ashlar health`.
+//! call to the leader of each zone. A zone that does not respond is listed as missing. A zone's one-word health is
+//! that of `ashlar health`, except that a failure which blocks writes is called `impaired`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::connect::{self, ZoneClient};
 use crate::consistency::{self, ReadOptions};
 use crate::controlplane::MemberView;
-use crate::doctor::health;
+use crate::doctor::CheckOutcome;
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::node::NodeView;
@@ -26,10 +26,11 @@ use crate::node::unavailable::AwayNode;
 use crate::remirror::limit::LimitView;
 use crate::remirror::summary::RemainingWork;
 use crate::render::{Renderer, Show, columns, counted};
-use crate::stuck::StuckChunks;
 use crate::unreachable_zones::MissingZone;
 use crate::volume::{ChunksView, VolumeView};
 use crate::{attach, completion, process, size};
+use ashlar_controlplane::health;
+use ashlar_controlplane::health::stuck::StuckChunks;
 
 /// Options of `ashlar status`.
 #[derive(Debug, clap::Args)]
@@ -150,10 +151,13 @@ struct StatusView {
     zone: String,
     health: &'static str,
     /// Checks that warn of a risk, although nothing is wrong now.
-    risks: Vec<&'static str>,
+    risks: Vec<String>,
     /// Checks that fail `ashlar health`, although no write is blocked.
     #[serde(skip)]
-    failures: Vec<&'static str>,
+    failures: Vec<String>,
+    /// Checks that an operator has muted, and that would count otherwise.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    muted: Vec<String>,
     leader: u64,
     term: u64,
     applied_index: u64,
@@ -239,7 +243,18 @@ struct StuckView {
 
 impl From<&v1::GetStatusResponse> for StatusView {
     fn from(answer: &v1::GetStatusResponse) -> Self {
-        let (health, risks) = health::of_zone(answer);
+        let checked = health::of_status(answer, connect::unix_millis());
+        let codes = |is_meant: fn(&v1::HealthCheck) -> bool| -> Vec<String> {
+            checked
+                .checks
+                .iter()
+                .filter(|check| is_meant(check))
+                .map(|check| check.code.clone())
+                .collect()
+        };
+        let failures =
+            codes(|check| health::counts(check) && check.outcome() == v1::HealthOutcome::Failure);
+        let is_blocked = failures.iter().any(|code| code == "ZONE_CHUNKS_STUCK");
         let blocked = StuckChunks::of(answer, connect::unix_millis());
         // A follower sees no heartbeats or free space for any node.
         let told: &[v1::Node] =
@@ -247,9 +262,14 @@ impl From<&v1::GetStatusResponse> for StatusView {
         let room = || space::largest_volume(told, COPIES_USUAL);
         Self {
             zone: answer.zone.clone(),
-            health,
-            risks,
-            failures: if health == "impaired" { Vec::new() } else { health::failures(answer) },
+            health: if is_blocked {
+                "impaired"
+            } else {
+                CheckOutcome::from(checked.outcome()).word()
+            },
+            risks: codes(|check| check.risk && !check.muted),
+            muted: codes(|check| check.muted),
+            failures: if is_blocked { Vec::new() } else { failures },
             leader: answer.leader,
             term: answer.term,
             applied_index: answer.applied_index,
@@ -273,7 +293,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             erasing_replicas: answer.erasing_replicas,
             remirror: RemainingWork::of(answer),
             remirror_limit: LimitView::of(answer),
-            load: answer.load.iter().flat_map(crate::zone::load::problems).collect(),
+            load: answer.load.iter().flat_map(health::load::problems).collect(),
             interruption: answer.interruption.as_ref().map(|i| InterruptionView {
                 on: i.on,
                 since_millis: i.since_millis,
@@ -340,6 +360,7 @@ impl Show for StatusView {
         if !self.risks.is_empty() {
             parts.push(format!("risks: {}; next: `ashlar doctor`", self.risks.join(", ")));
         }
+        parts.extend((!self.muted.is_empty()).then(|| format!("muted: {}", self.muted.join(", "))));
         parts.join("\n")
     }
 }
@@ -360,7 +381,7 @@ impl StatusView {
         lines.extend(self.volumes.iter().filter_map(VolumeView::risk_sentence));
         lines.extend(self.full.as_ref().map(FullStores::sentence));
         lines.extend(self.members.iter().filter_map(MemberView::problem_sentence));
-        lines.extend(self.nodes.iter().flat_map(NodeView::failed_store_sentences));
+        lines.extend(self.nodes.iter().flat_map(|node| node.store_problems.clone()));
         lines.extend(AwayNode::sentences(&self.away));
         lines.extend(PoorNetworkView::sentences(&self.poor_networks));
         lines.extend(self.partitioned_pairs.sentence());
@@ -470,7 +491,7 @@ mod tests {
         let mut full = answer();
         let store = v1::Store { capacity_bytes: 100, used_bytes: 96, ..Default::default() };
         full.nodes[0].stores.push(store);
-        assert_eq!(StatusView::from(&full).health, "warning");
+        assert_eq!(StatusView::from(&full).health, "failure", "as `ashlar health` says");
     }
 
     #[test]
@@ -496,7 +517,7 @@ mod tests {
         let view = StatusView::from(&stale);
         assert_eq!((view.health, view.away.len()), ("ok", 0));
         assert!(!view.table().contains("largest new volume"), "{}", view.table());
-        assert!(!view.risks.contains(&"ZONE_SPARE_NODE"), "{:?}", view.risks);
+        assert!(!view.risks.contains(&"ZONE_SPARE_NODE".into()), "{:?}", view.risks);
         assert!(!view.table().contains("0 chunks"), "{}", view.table());
     }
 
@@ -530,7 +551,7 @@ mod tests {
     #[test]
     fn a_risk_is_named_by_the_check_that_warns_of_it() {
         let view = StatusView::from(&answer());
-        assert_eq!((view.health, view.risks[0]), ("ok", "ZONE_QUORUM"));
+        assert_eq!((view.health, &*view.risks[0]), ("ok", "ZONE_QUORUM"));
         assert!(view.table().contains("\nrisks: ZONE_QUORUM, "), "{}", view.table());
     }
 

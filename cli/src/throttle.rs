@@ -50,7 +50,7 @@ pub(crate) enum ThrottleCommand {
 pub(crate) struct SetThrottleArgs {
     /// Calls or searches per second; for class copy, a size such as 200MiB. 0 stops them.
     #[arg(long, value_parser = rate)]
-    rate: u64,
+    rate: (u64, bool),
     /// A class of calls (detach, attach, lookup, change, describe) or of rebuild work (search, copy, placement).
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     class: Option<String>,
@@ -96,12 +96,13 @@ impl ThrottleTerms {
     }
 }
 
-fn rate(text: &str) -> Result<u64, String> {
+/// The rate, and whether it was given as a size.
+fn rate(text: &str) -> Result<(u64, bool), String> {
     let text = text.trim().trim_end_matches("/s");
     if text.ends_with(char::is_alphabetic) {
-        size::parse(text)
+        size::parse(text).map(|bytes| (bytes, true))
     } else {
-        text.parse().map_err(|_| "use a whole number".to_owned())
+        text.parse().map(|rate| (rate, false)).map_err(|_| "use a whole number".to_owned())
     }
 }
 
@@ -134,7 +135,7 @@ pub(crate) fn run(
     };
     let (done, throttles, dry_run) = match command {
         ThrottleCommand::Set(SetThrottleArgs {
-            rate,
+            rate: (rate, is_size),
             class,
             api,
             caller,
@@ -145,6 +146,10 @@ pub(crate) fn run(
         }) => {
             let [class, api, caller, volume] =
                 [class, api, caller, volume].map(Option::unwrap_or_default);
+            if is_size && class != "copy" {
+                return Err(Failure::new(FailureKind::Usage, "set a throttle")
+                    .because("only class copy takes a size; other rates count calls or searches"));
+            }
             let node = node.unwrap_or(0);
             let throttle = v1::Throttle {
                 class,

@@ -19,15 +19,16 @@ use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::node::space::COPIES_USUAL;
 use crate::render::{Renderer, Show, columns, counted, date};
-use crate::stuck::StuckChunks;
 use crate::transfer;
 use crate::unreachable_zones::{self, MissingZone};
 use crate::{completion, duration, process, size, snapshot};
+use ashlar_controlplane::health::stuck::StuckChunks;
 use salvage::RiskView;
 pub(crate) use salvage::node_number;
 
 mod client;
 mod grow;
+mod health;
 mod limits;
 mod recycle_bin;
 mod restore;
@@ -81,6 +82,14 @@ pub(crate) enum VolumeCommand {
         /// Watch for changes until Ctrl-C or until the volume is deleted.
         #[arg(long, conflicts_with = "stale")]
         watch: bool,
+    },
+    /// Say whether a volume is impaired, why, since when and for how much longer, and what its client sees.
+    ///
+    /// Exits with 1 if it is impaired.
+    Health {
+        /// Volume, by id or name.
+        #[arg(add = completion::volumes())]
+        volume: String,
     },
     /// Show which nodes hold each chunk of a volume.
     Status {
@@ -220,6 +229,7 @@ pub(crate) fn run(
         VolumeCommand::Status { volume, options } => {
             output.show(&status::read(&zone, &volume, options)?)
         }
+        VolumeCommand::Health { volume } => health::run(&zone, &volume, output),
         VolumeCommand::Export(arguments) => transfer::export(&arguments, &zone, global, output),
         VolumeCommand::Import(arguments) => transfer::import(&arguments, &zone, global, output),
         VolumeCommand::Grow(arguments) => grow::run(&zone, arguments, global, output),

@@ -331,17 +331,20 @@ impl ControlPlane {
     /// # Errors
     /// The control plane rejected the call, or no member answered within `within`.
     pub async fn size(&mut self, volume: VolumeId, within: Duration) -> Result<u64, ControlError> {
-        self.size_of_attached(volume, Generation::READER, within).await
+        self.size_of_attached(volume, (Generation::READER, None), within).await
     }
 
     /// The same, and also reports to the control plane that this attachment's client is alive.
     pub(crate) async fn size_of_attached(
         &mut self,
         volume: VolumeId,
-        generation: Generation,
+        (generation, attached_report): (Generation, Option<v1::ClientReport>),
         within: Duration,
     ) -> Result<u64, ControlError> {
-        let geometry = self.volume(&volume.to_string(), generation, within).await?.geometry;
+        let request =
+            v1::GetVolumeRequest { attached_report, ..lookup(&volume.to_string(), generation) };
+        let answer = self.call(within, per_member_timeout(within), &request).await?;
+        let geometry = answer.volume.and_then(|volume| volume.geometry);
         Ok(geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes)
     }
 
@@ -375,12 +378,7 @@ impl ControlPlane {
         generation: Generation,
         within: Duration,
     ) -> Result<v1::Volume, ControlError> {
-        let request = v1::GetVolumeRequest {
-            volume: volume.to_owned(),
-            attached_generation: generation.0,
-            attached_build: Some(v1::Build::current()),
-            ..Default::default()
-        };
+        let request = lookup(volume, generation);
         let answer = self.call(within, per_member_timeout(within), &request).await?;
         Ok(answer.volume.ok_or(ConvertError::Missing("volume"))?)
     }
@@ -445,6 +443,15 @@ impl ControlPlane {
                 Err(ControlError::Unreachable { within, endpoints: addresses.join(", "), last })
             }
         }
+    }
+}
+
+fn lookup(volume: &str, generation: Generation) -> v1::GetVolumeRequest {
+    v1::GetVolumeRequest {
+        volume: volume.to_owned(),
+        attached_generation: generation.0,
+        attached_build: Some(v1::Build::current()),
+        ..Default::default()
     }
 }
 

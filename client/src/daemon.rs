@@ -49,6 +49,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+#[doc(hidden)]
+pub use commands::figures;
 pub(crate) use commands::report_when_unused;
 pub use commands::{
     detach_kept, detach_kept_by_force, find, is_copy, is_locked, list, report, status, stop,
@@ -445,6 +447,7 @@ impl Daemon {
                 let report = self.report().await;
                 request.reply(ControlReply::Status(Box::new(report)));
             }
+            ControlRequest::Counts => request.reply(self.counts()),
             ControlRequest::Content { from } => self.spawn_content_search(from, request),
             ControlRequest::Stop { detach, force } => {
                 let reply = self.stop(detach, force).await;
@@ -537,6 +540,12 @@ impl Daemon {
             nbd_clients: self.nbd_clients.names_of_writers(),
             oldest_request: oldest.map(|(request, _)| request.0),
         }
+    }
+
+    fn counts(&self) -> ControlReply {
+        ControlReply::Counts(
+            self.volume.iter().flat_map(|volume| volume.activity.counts()).collect(),
+        )
     }
 
     fn fuse_file(&self) -> Option<PathBuf> {

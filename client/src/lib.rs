@@ -5,6 +5,8 @@
 //! writes, alignment, routing, resending, fencing, the NBD protocol) are in `ashlar-client-core`; this crate
 //! has the sockets, files and threads.
 
+#[doc(hidden)]
+pub mod activity;
 mod client;
 mod compat;
 mod connection;

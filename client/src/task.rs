@@ -10,6 +10,7 @@ mod rare;
 mod requests;
 mod wake_list;
 
+use crate::activity::Activity;
 use crate::connection::ClientIdentity;
 use crate::control::{Attached, ControlError, ControlPlane};
 use crate::device::{Command, Completion, Io, IoError, Sink, Submission};
@@ -94,6 +95,7 @@ pub(crate) struct VolumeTask {
     pub(crate) cached_map: watch::Sender<Arc<CachedMap>>,
     /// For callers that wait for requests to complete.
     pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) activity: Arc<Activity>,
 }
 
 struct Running {
@@ -122,6 +124,8 @@ struct Running {
     closing: Option<oneshot::Sender<()>>,
     /// The error for all requests that are unanswered at the end.
     last_error: IoError,
+    /// The oldest request was slow at the last look.
+    is_slow: bool,
 }
 
 impl VolumeTask {
@@ -132,8 +136,12 @@ impl VolumeTask {
         let renew_at = Time::from_nanos(clock.now_nanos()) + RENEW_EVERY;
         let (news, news_in) = mpsc::channel(1);
         let attached = (self.identity.volume, self.identity.generation);
-        let _around =
-            poll_control_plane(self.control.clone(), attached, self.size.subscribe(), news);
+        let _around = poll_control_plane(
+            self.control.clone(),
+            attached,
+            (self.size.subscribe(), Arc::clone(&self.activity)),
+            news,
+        );
         let mut running = Running {
             task: self,
             clock,
@@ -153,6 +161,7 @@ impl VolumeTask {
             map_version: 0,
             closing: None,
             last_error: IoError::Closed,
+            is_slow: false,
         };
         running.publish();
         running.run(RareInputs::new(maps_in, news_in, asks)).await;
@@ -305,7 +314,12 @@ impl Running {
             self.tick_at = NEVER;
             self.renew_if_due(now);
             self.handle(now, ClientInput::Tick);
+            self.note_oldest(now);
         }
+    }
+
+    fn note_oldest(&mut self, now: Time) {
+        self.is_slow = self.task.activity.on_oldest(now, self.task.core.oldest_wait());
     }
 
     /// Nodes that have not admitted this attachment yet accept only a token that has not expired.
@@ -339,6 +353,7 @@ impl Running {
 
     /// Submits accepted requests to the core while it has capacity: one batch may exceed it.
     fn begin_waiting(&mut self, now: Time) {
+        self.requests.now = now;
         while self.has_room()
             && let Some((op, request)) = self.requests.begin_next()
         {
@@ -409,6 +424,7 @@ impl Running {
 
     /// Passes an input to the core, and executes the effects.
     fn handle(&mut self, now: Time, input: ClientInput) {
+        self.requests.now = now;
         let mut effects = std::mem::take(&mut self.effects);
         self.task.core.handle(now, input, &mut effects);
         for effect in effects.drain(..) {
@@ -441,8 +457,10 @@ impl Running {
                 }
             }
             ClientEffect::Complete { op, result } => {
-                let (sink, tag) = self.requests.end(op);
-                self.complete(sink, Completion { tag, result: result.map_err(IoError::from) });
+                let result = result.map_err(IoError::from);
+                let (sink, tag) =
+                    self.requests.end(op, result.as_ref().err().copied(), &self.task.activity);
+                self.complete(sink, Completion { tag, result });
             }
             ClientEffect::RefreshMap => self.refresh_map(),
         }
@@ -496,6 +514,9 @@ impl Running {
         // A connection lost while writing may have given others something to send.
         if self.touched.is_empty() {
             self.touched = touched;
+        }
+        if self.is_slow && !self.completions.is_empty() {
+            self.note_oldest(self.requests.now);
         }
         // Publish progress before completions: a caller may read it right after its request completes.
         let progress = self.task.core.progress();

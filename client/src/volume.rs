@@ -1,5 +1,6 @@
 //! The library: an attached volume with async calls, and its [`BlockDevice`] for exports.
 
+use crate::activity::Activity;
 use crate::connection::ClientIdentity;
 use crate::control::{Attached, ControlError, ControlPlane, VolumeMap};
 use crate::device::{
@@ -70,6 +71,7 @@ pub struct Volume {
     asks: mpsc::Sender<TaskRequest>,
     cached_map: watch::Receiver<Arc<CachedMap>>,
     progress: watch::Receiver<Progress>,
+    pub(crate) activity: Arc<Activity>,
     control: ControlPlane,
     id: VolumeId,
     /// The geometry when the volume was opened.
@@ -169,7 +171,9 @@ impl Volume {
         let (cached_map_out, cached_map) = watch::channel(Arc::new(CachedMap::default()));
         let (size_out, size) = watch::channel(map.geometry.size_bytes());
         let (progress_out, progress) = watch::channel(core.progress());
+        let activity = Arc::<Activity>::default();
         let task = VolumeTask {
+            activity: Arc::clone(&activity),
             core,
             size: size_out,
             identity: ClientIdentity {
@@ -193,6 +197,7 @@ impl Volume {
             asks,
             cached_map,
             progress,
+            activity,
             control,
             id: map.volume,
             geometry: map.geometry,

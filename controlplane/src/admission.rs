@@ -54,14 +54,15 @@ impl From<Overload> for ApiError {
     }
 }
 
-fn shed(class: CallClass, retry_after: Duration) -> ApiError {
-    let text = format!("the zone is overloaded and sheds calls of class {}", class.name());
-    api_error::throttled(&text).with("class", class.name()).retry_after(retry_after)
-}
+/// The two queues of snapshot calls: for what attached volumes read, and for all others.
+pub(crate) const SNAPSHOT_READS: CallClass = CallClass::Attach;
+pub(crate) const SNAPSHOT_CALLS: CallClass = CallClass::Lookup;
 
 /// The places of calls and watches for this zone. [`CallQueues`] decides; this makes tasks wait for it.
 #[derive(Debug)]
 pub(crate) struct CallAdmission {
+    /// The classes in use, with the names that users see.
+    classes: Vec<(CallClass, &'static str)>,
     calls: [Semaphore; CallClass::ALL.len()],
     watchers: Arc<Semaphore>,
     numbers: AtomicU64,
@@ -90,8 +91,28 @@ impl Drop for CallTurn {
 }
 
 impl CallAdmission {
+    pub(crate) fn of_snapshots() -> Self {
+        let queues = Mutex::new(QueuedTasks {
+            queues: CallQueues::keeping_places(),
+            tasks: BTreeMap::new(),
+        });
+        Self {
+            classes: vec![(SNAPSHOT_READS, "snapshot-read"), (SNAPSHOT_CALLS, "snapshot")],
+            queues,
+            ..Self::new()
+        }
+    }
+
+    fn shed(&self, class: CallClass, retry_after: Duration) -> ApiError {
+        let name =
+            self.classes.iter().find(|(known, _)| *known == class).map_or("", |(_, name)| name);
+        let text = format!("the zone is overloaded and sheds calls of class {name}");
+        api_error::throttled(&text).with("class", name).retry_after(retry_after)
+    }
+
     pub(crate) fn new() -> Self {
         Self {
+            classes: CallClass::ALL.map(|class| (class, class.name())).into(),
             calls: CallClass::ALL.map(|_| Semaphore::new(CALLS_MAX)),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             numbers: AtomicU64::new(0),
@@ -116,7 +137,7 @@ impl CallAdmission {
     /// Refuses a call that would not get a turn.
     pub(crate) fn check(&self, ticket: &CallTicket) -> Result<(), ApiError> {
         let checked = self.lock().queues.check(now().time, ticket);
-        checked.map_err(|retry_after| shed(ticket.class, retry_after))
+        checked.map_err(|retry_after| self.shed(ticket.class, retry_after))
     }
 
     /// Waits until a call may run.
@@ -130,7 +151,7 @@ impl CallAdmission {
         loop {
             match timeout(until.since(now().time).min(PLACE_HELD_MAX), &mut decision).await {
                 Ok(Ok(decision)) => {
-                    return decision.map(|()| turn).map_err(|wait| shed(class, wait));
+                    return decision.map(|()| turn).map_err(|wait| self.shed(class, wait));
                 }
                 Ok(Err(_)) => unreachable!("a sender is kept until its decision"),
                 Err(_elapsed) => self.step(CallQueues::advance),
@@ -140,10 +161,13 @@ impl CallAdmission {
 
     /// The counters of all classes.
     pub(crate) fn load(&self) -> Vec<v1::ClassLoad> {
-        let load = |class: CallClass| {
+        let load = |&(class, name): &(CallClass, &str)| {
             let report = self.lock().queues.report(class);
             v1::ClassLoad {
-                class: class.name().to_owned(),
+                class: name.to_owned(),
+                oldest_millis: report.oldest.map_or(0, |at| {
+                    now().time.since(at).as_millis().try_into().unwrap_or(u64::MAX)
+                }),
                 limit: report.limit,
                 waiting: u32::try_from(report.waiting).unwrap_or(u32::MAX),
                 admitted: report.admitted,
@@ -152,7 +176,7 @@ impl CallAdmission {
                 busiest_caller: report.busiest,
             }
         };
-        CallClass::ALL.map(load).into()
+        self.classes.iter().map(load).collect()
     }
 
     /// Counts a call until the permit is dropped.

@@ -6,18 +6,23 @@
 use crate::admission::CallAdmission;
 use crate::conventions::DEADLINE_DEFAULT;
 use crate::errors::api_error;
+use crate::health;
 use crate::hop::Hop;
 use crate::machine::{MemberHandle, now};
+use crate::member::trouble_of;
 use crate::methods::{Reply, Request, send};
+use crate::nodes::ZoneIo;
 use crate::pipeline::CallContext;
 use crate::region::is_unanswered;
 use crate::server::endpoint;
 use crate::watch::{self, WatchMessage, WatchRequest};
+use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::client::{explain_unknown_call, is_broken};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -31,6 +36,8 @@ pub const LEADER_POLL: Duration = Duration::from_millis(100);
 const CACHED_CHANNELS_MAX: usize = 16 * CallClass::ALL.len();
 /// Opening a watch sends about as much as a status.
 const WATCH_COST: u32 = 16;
+/// Most volumes in the answer of `GetHealth`.
+const TROUBLED_VOLUMES_MAX: usize = 100;
 
 /// Answers calls for the local zone.
 #[derive(Clone, Debug)]
@@ -40,11 +47,22 @@ pub(crate) struct LocalCalls {
     /// Connections to members by address. Each class has its own, so that an attach does not wait behind lists.
     others: Arc<Mutex<BTreeMap<(String, CallClass), Channel>>>,
     pub(crate) admission: Arc<CallAdmission>,
+    /// That of snapshot calls, so that a slow repository takes no place from others.
+    pub(crate) snapshot_admission: Arc<CallAdmission>,
+    /// What nodes have reported of their clients.
+    pub(crate) io: Arc<ZoneIo>,
 }
 
 impl LocalCalls {
     pub(crate) fn new(member: MemberHandle, reach: Arc<dyn Connector>) -> Self {
-        Self { member, reach, others: Arc::default(), admission: Arc::new(CallAdmission::new()) }
+        Self {
+            member,
+            reach,
+            others: Arc::default(),
+            admission: Arc::new(CallAdmission::new()),
+            snapshot_admission: Arc::new(CallAdmission::of_snapshots()),
+            io: Arc::default(),
+        }
     }
 
     /// The own member.
@@ -62,20 +80,62 @@ impl LocalCalls {
         let caller = || context.caller.clone();
         let _turn =
             self.admission.turn(request.ticket(caller(), now().time + context.left())).await?;
-        let mut reply = self.member.call(request.clone(), caller(), context.left()).await?;
-        if let Reply::GetStatus(status) = &mut reply {
-            status.load.get_or_insert_default().classes = self.admission.load();
+        let mut reply = self.ask_at_once(request, caller(), context.left()).await?;
+        if let (Reply::GetHealth(reply), Request::GetHealth(request)) = (&mut reply, request) {
+            reply.status.take_if(|_| !request.with_status);
         }
         Ok(reply)
+    }
+
+    /// Asks the own member without waiting for a turn, and adds what it leaves to other threads.
+    pub(crate) async fn ask_at_once(
+        &self,
+        request: &Request,
+        caller: CallerId,
+        within: Duration,
+    ) -> Result<Reply, ApiError> {
+        let mut reply = self.member.call(request.clone(), caller, within).await?;
+        let judge = |status: &mut v1::GetStatusResponse| {
+            status.load.get_or_insert_default().classes = self.load();
+            health::evaluate(status, now().wall_millis)
+        };
+        match &mut reply {
+            Reply::GetStatus(status) => status.health = Some(judge(status)),
+            Reply::GetHealth(reply) => {
+                (reply.health, reply.io) =
+                    (reply.status.as_mut().map(judge), Some(self.io.totals()));
+                if let Some(status) = &mut reply.status {
+                    status.health = None;
+                    status.volumes.retain(|volume| trouble_of(volume) > 0);
+                    status.volumes.truncate(TROUBLED_VOLUMES_MAX);
+                }
+            }
+            _complete => {}
+        }
+        Ok(reply)
+    }
+
+    /// The counters of all classes.
+    pub(crate) fn load(&self) -> Vec<v1::ClassLoad> {
+        [self.admission.load(), self.snapshot_admission.load()].concat()
     }
 
     /// Gets a reply in time, from this member or from the leader. A call that a follower has forwarded is answered here
     /// or refused.
     pub(crate) async fn answer(
         &self,
-        request: Request,
+        mut request: Request,
         context: &CallContext,
     ) -> Result<Reply, Status> {
+        // Each member sheds snapshot calls by itself. The claims of its worker tell the leader.
+        if let Request::ClaimOperation(v1::ClaimOperationRequest { worker: Some(worker), .. }) =
+            &mut request
+            && context.hop.is_none()
+            && !self.member.leadership().borrow().serving
+        {
+            let shedding = self.snapshot_admission.load().into_iter().find(|class| class.shedding);
+            worker.shedding_for = shedding.map(|class| class.busiest_caller).unwrap_or_default();
+        }
         let _place =
             self.admission.call(request.properties().class).map_err(api_error::jittered)?;
         let (until, had) = (context.until, context.left());
@@ -118,7 +178,8 @@ impl LocalCalls {
         watch: W,
         context: &CallContext,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
-        let (CallContext { caller, hop, until }, class) = (context.clone(), CallClass::Describe);
+        let (CallContext { caller, hop, until, .. }, class) =
+            (context.clone(), CallClass::Describe);
         let mut leadership = self.member.leadership();
         loop {
             let known = *leadership.borrow_and_update();
@@ -142,7 +203,7 @@ impl LocalCalls {
             if let Some(channel) = way {
                 match timeout(
                     left,
-                    Hop::Leader.send(watch.clone(), &caller, channel, DEADLINE_DEFAULT),
+                    Hop::Leader.send(watch.clone(), context, channel, DEADLINE_DEFAULT),
                 )
                 .await
                 {
@@ -186,8 +247,7 @@ impl LocalCalls {
     ) -> Option<Result<Reply, Status>> {
         let address = error.metadata.get("leader_address")?;
         let channel = self.channel_to(address, request.properties().class)?;
-        let answer =
-            send(channel, request.clone(), context.left(), (Hop::Leader, &context.caller)).await;
+        let answer = send(channel, request.clone(), context.left(), (Hop::Leader, context)).await;
         Some(
             answer.map_err(|status| {
                 explain_unknown_call(status, &format!("the leader at {address}"))
@@ -249,7 +309,6 @@ mod tests {
     use super::*;
     use crate::machine::tests::lone_member;
     use ashlar_proto::connector::TcpConnector;
-    use ashlar_proto::v1;
     use ashlar_types::NodeId;
     use futures::FutureExt;
 
@@ -260,8 +319,7 @@ mod tests {
     #[tokio::test]
     async fn a_member_has_4096_calls_of_a_class_and_throttles_others_at_once() {
         let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
-        let until = Instant::now() + Duration::from_secs(60);
-        let context = CallContext { caller: Default::default(), hop: None, until };
+        let context = CallContext::of(&tonic::Request::new(()), Duration::from_secs(60));
         let list = || calls.answer(Request::ListNodes(Default::default()), &context);
         let mut places: Vec<_> =
             (0..4_096).map(|_| calls.admission.call(CallClass::Describe).unwrap()).collect();

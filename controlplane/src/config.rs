@@ -17,6 +17,8 @@ mod settings;
 
 pub use settings::SETTINGS;
 
+/// The default of `http_listen`.
+const HTTP_LISTEN: &str = "127.0.0.1:7180";
 /// Upper limit for the configured peers per node, which bounds beat traffic.
 const PEERS_CONFIGURED_MAX: usize = 1_024;
 /// Maximum zones in a region. Each costs connections to its members and three bulkheads.
@@ -221,10 +223,25 @@ impl MemberSettings {
         let mut table: toml::Table = toml::from_str(text)?;
         match wrong_keys(&keys(&table), SETTINGS) {
             Some(wrong) => Err(MemberConfigError::Keys(wrong)),
-            // The member's snapshot worker reads that table.
-            None if table.remove("snapshots").is_some() => Ok(table.try_into()?),
+            // Released programs build this struct, so newer keys have readers of their own.
+            None if table.remove("snapshots").is_some() | table.remove("http_listen").is_some() => {
+                Ok(table.try_into()?)
+            }
             None => Ok(toml::from_str(text)?),
         }
+    }
+
+    /// The key `http_listen` of the file that these settings are from.
+    ///
+    /// # Errors
+    /// The file or the address cannot be used.
+    pub fn http_listen(&self, path: &Path) -> anyhow::Result<Option<SocketAddr>> {
+        let table: toml::Table = toml::from_str(&ashlar_env::text::read(path)?)?;
+        let text = table
+            .get("http_listen")
+            .map_or(Ok(HTTP_LISTEN.to_owned()), |value| value.clone().try_into())?;
+        ashlar_monitor::http::listen_address(&text, self.insecure)
+            .map_err(|why| anyhow::anyhow!("http_listen: {why}"))
     }
 
     /// Checks that a member can start with this configuration.

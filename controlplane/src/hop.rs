@@ -1,13 +1,12 @@
 //! The header that marks a call which one member forwards to another.
 
-use ashlar_controlplane_core::admission::caller::CallerId;
-use ashlar_proto::caller::CALLER_HEADER;
+use crate::pipeline::CallContext;
 use ashlar_proto::deadline::DefaultDeadline;
 use ashlar_proto::rpc::Rpc;
 use std::time::Duration;
+use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Request, Status};
 
 /// The kind of forwarding between members. A call makes at most one hop of each kind, so that no misconfiguration can
 /// cause a loop.
@@ -38,15 +37,12 @@ impl Hop {
     pub(crate) async fn send<R: Rpc>(
         self,
         message: R,
-        caller: &CallerId,
+        context: &CallContext,
         channel: Channel,
         left: Duration,
     ) -> Result<R::Reply, Status> {
-        let mut request = Request::new(message);
+        let mut request = context.pass_on(message);
         request.metadata_mut().insert(self.header(), MetadataValue::from_static("1"));
-        if let Ok(caller) = caller.0.parse() {
-            request.metadata_mut().insert(CALLER_HEADER, caller);
-        }
         Ok(R::send_with(request, DefaultDeadline(left).on(channel)).await?.into_inner())
     }
 }

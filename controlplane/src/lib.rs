@@ -20,21 +20,27 @@
 //! | `probe.rs` | connection probes to silent nodes |
 //! | `rescue.rs` | recovers a zone that lost its quorum |
 //! | `snapshots.rs` | passes calls to the snapshot worker |
+//! | `health.rs` | the checks of a zone |
+//! | `metrics.rs`, `console.rs` | what the member serves over HTTP |
 //! | `routes.rs` | several services behind one listener |
 //! | `errors.rs` | maps the core's rejections to API errors |
 
 mod admission;
 mod calls;
 pub mod config;
+mod console;
 mod conventions;
 mod errors;
 mod folder;
+#[doc(hidden)]
+pub mod health;
 mod hop;
 mod join;
 mod keep_alive;
 mod machine;
 pub mod member;
 mod methods;
+mod metrics;
 mod nodes;
 mod notice;
 mod peers;
@@ -54,7 +60,8 @@ pub use config::{MemberConfigError, MemberSettings, MemberTiming, PlacementRules
 pub use machine::MemberExecutor;
 pub use rescue::rescue;
 pub use server::{
-    INITIAL_LEVEL_VARIABLE, MemberEnvironment, ServerError, run, run_blocking, serve,
+    INITIAL_LEVEL_VARIABLE, MemberEnvironment, ServerError, run, run_blocking,
+    run_blocking_with_http, serve,
 };
 #[doc(hidden)]
 pub use snapshots::set_snapshot_worker;

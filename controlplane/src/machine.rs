@@ -11,7 +11,7 @@ use crate::admission::{INPUTS_MAX, Overload};
 use crate::member::{
     CallId, Member, MemberAddresses, MemberError, MemberInput, MemberOutput, MemberReply,
     NODE_QUEUE, NodeDetails, Now, PublishedZone, RaftInput, Reply, Request, SessionKey,
-    TICK_MILLIS,
+    TICK_MILLIS, ThrottledCall,
 };
 use crate::notice::RaftWakeup;
 use crate::probe::Probe;
@@ -73,6 +73,7 @@ type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
 enum MemberEvent {
     Input(MemberInput),
     Call(Request, CallerId, Time, ReplySender),
+    Throttle(ThrottledCall, CallerId, oneshot::Sender<ApiError>),
     NodeOpened(SessionKey, Registration, NodeDetails, NodeSender),
     /// The Raft thread has output for the member.
     Raft,
@@ -190,6 +191,21 @@ impl MemberHandle {
         self.send(MemberEvent::Call(request, caller, deadline, sender))?;
         let answer = answer.await.unwrap_or_else(|_| Err(shutting_down()));
         answer.map(MemberReply::finish)
+    }
+
+    /// The refusal of a throttle, if any, for a call that the member does not answer. A member that hangs stops none.
+    pub(crate) async fn throttle(&self, call: ThrottledCall, caller: CallerId) -> Option<ApiError> {
+        let (sender, refusal) = oneshot::channel();
+        self.send(MemberEvent::Throttle(call, caller, sender)).ok()?;
+        timeout(CHECK_EVERY, refusal).await.ok()?.ok()
+    }
+
+    /// Inputs and messages of nodes that wait for the member.
+    pub(crate) fn queued(&self) -> usize {
+        [&self.events, &self.of_nodes]
+            .iter()
+            .map(|queue| queue.max_capacity() - queue.capacity())
+            .sum()
     }
 
     fn send(&self, event: MemberEvent) -> Result<(), ApiError> {
@@ -436,6 +452,12 @@ impl MemberLoop {
                 self.nodes.insert(session, sender);
                 inputs.push(MemberInput::NodeIntroduced { session, registration, details });
                 inputs.push(MemberInput::NodeRoom { session, messages: NODE_QUEUE });
+            }
+            MemberEvent::Throttle(call, caller, refusal) => {
+                self.member
+                    .check_throttles_of(now(), &caller, &call)
+                    .err()
+                    .map(|error| refusal.send(error));
             }
             MemberEvent::Raft => self.notice.taken(),
             MemberEvent::Stop => return false,

@@ -20,7 +20,9 @@ mod catalogue;
 mod drain;
 mod due;
 mod erasing;
+mod events;
 mod grow;
+mod health;
 mod identity;
 mod key;
 mod leader;
@@ -51,18 +53,17 @@ mod tests;
 mod throttles;
 mod upgrade;
 mod view;
+mod volume_health;
 mod volume_limits;
 mod volumes;
 
 use crate::errors::api_error;
 use ashlar_controlplane_core::admission::caller::CallerId;
-use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
 use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::observe::ProbeResult;
 use ashlar_controlplane_core::state::apply::{ChangeOutcome, CommandEffects};
 use ashlar_controlplane_core::state::clock::CommandClock;
 use ashlar_controlplane_core::state::command::{CommandError, ZoneCommand};
-use ashlar_controlplane_core::state::level::LevelRecord;
 use ashlar_controlplane_core::state::raft_snapshot::SnapshotDraft;
 use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
 use ashlar_env::meta::{MetaError, MetaStore};
@@ -84,6 +85,8 @@ use thiserror::Error;
 
 pub use crate::methods::{Reply, Request};
 pub(crate) use calls::CallStep;
+pub(crate) use health::trouble_of;
+pub(crate) use load::ThrottledCall;
 pub use maps::MemberReply;
 pub use members::MemberAddresses;
 pub(crate) use operations::zone_of_operation;
@@ -93,6 +96,7 @@ pub(crate) use raft::{RaftInput, RaftOutput, SharedRaft};
 pub use rescue::{RescueError, RescueRequest, RescueResult, rescue};
 pub(crate) use sessions::NODE_QUEUE;
 pub use storage::MemberDisks;
+pub(crate) use view::NO_REPLICATION;
 
 /// How often [`MemberInput::Tick`] is due: Raft's and the planner's step.
 pub const TICK_MILLIS: u64 = 50;
@@ -566,7 +570,7 @@ impl Member {
                 self.draft.iter_mut().for_each(|draft| draft.on_changed(&applied.changed));
                 self.note_for_watchers(index, &applied.changed);
                 self.note_for_catalogue(&applied.changed);
-                self.note_changed_throttles(now, &applied.changed);
+                self.note_changed_throttles(&applied.changed);
                 let is_member = |key: &Key| matches!(key, Key::Member(_) | Key::ZoneKey);
                 self.members_due |= applied.changed.iter().any(is_member);
                 changed = union(changed, self.on_applied(now, (index, term), applied, out));
@@ -583,7 +587,7 @@ impl Member {
         let index = entry.index;
         let command = ZoneCommand::decode(&entry.data)
             .map_err(|cause| MemberError::Command { index, cause })?;
-        Ok(Some(self.state.apply(&command)))
+        Ok(Some(self.apply_with_events(index, &command)))
     }
 
     /// Reports the outcome of an entry to the waiting call and to nodes. Returns what it changed.
@@ -621,19 +625,8 @@ impl Member {
         lead.seen.on_applied(&self.state, &chunks);
         lead.note_changed(&self.state, &changed);
         log_changes(&outcomes);
-        // A zone gets its first level before its key.
-        if changed.contains(&LevelRecord::KEY) && self.state.zone_key().is_some() {
-            let text = format!("the feature level is now {}", self.state.level());
-            let kind = EventKind::UpgradeFinalized;
-            self.note_events(now, vec![ZoneEvent { kind, node: None, volume: None, text }]);
-        }
         self.answer_applied(now, position, answer, out);
         changed
-    }
-
-    fn note_events(&mut self, now: Now, events: Vec<ZoneEvent>) {
-        let at = (self.command_millis(now), self.applied.0);
-        self.watched.note_events(at, events);
     }
 
     /// Tracks Raft when this member gains or loses leadership.

@@ -12,7 +12,7 @@
 use crate::conventions::admit_read;
 use crate::hop::Hop;
 use crate::member::{CallStep, Member, Now, zone_of_operation};
-use crate::pipeline;
+use crate::pipeline::CallContext;
 use crate::region::Gateway;
 use crate::watch::WatchMessage;
 use ashlar_controlplane_core::admission::caller::CallerId;
@@ -136,6 +136,11 @@ impl Request {
     }
 }
 
+/// The name of the call that takes this request.
+pub(crate) fn call_name<M>() -> &'static str {
+    std::any::type_name::<M>().rsplit("::").next().unwrap_or_default().trim_end_matches("Request")
+}
+
 /// The bulkhead of a call.
 #[must_use]
 pub fn call_class_of(request: &Request) -> CallClass {
@@ -173,7 +178,7 @@ impl v1::region_service_server::RegionService for Gateway {
         request: tonic::Request<v1::ListZonesRequest>,
     ) -> Result<Response<v1::ListZonesResponse>, Status> {
         let route = |_context, _request| async { Ok(self.zones()) };
-        pipeline::run("list_zones", Permission::View, request, admit_read, route).await
+        self.pipeline().run("ListZones", Permission::View, request, admit_read, route).await
     }
 }
 
@@ -254,11 +259,11 @@ macro_rules! calls {
             channel: Channel,
             request: Request,
             left: Duration,
-            (hop, caller): (Hop, &CallerId),
+            (hop, context): (Hop, &CallContext),
         ) -> Result<Reply, Status> {
             match request {
                 $($(Request::$call(message) => {
-                    hop.send(message, caller, channel, left).await.map(Reply::$call)
+                    hop.send(message, context, channel, left).await.map(Reply::$call)
                 })*)*
             }
         }
@@ -282,7 +287,7 @@ macro_rules! calls {
                 request: tonic::Request<v1::$watch_in>,
             ) -> Result<Response<Self::$stream>, Status> {
                 let route = |context, watch| self.watch(context, watch);
-                pipeline::run(stringify!($watch), Permission::View, request, admit_read, route).await
+                self.pipeline().run(call_name::<v1::$watch_in>(), Permission::View, request, admit_read, route).await
             })*
         })*
     };
@@ -331,6 +336,12 @@ calls! {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },
             class: Lookup, cost: 1, permission: View,
+            revision_field: revision,
+        }
+        get_volume_health: GetVolumeHealth(request: GetVolumeHealthRequest) -> GetVolumeHealthResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Describe, cost: 4, permission: View,
             revision_field: revision,
         }
         attach_volume: AttachVolume(request: AttachVolumeRequest) -> AttachVolumeResponse {
@@ -411,6 +422,25 @@ calls! {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),
             class: Describe, cost: 16, permission: View,
+            revision_field: revision,
+        }
+        get_health: GetHealth(request: GetHealthRequest) -> GetHealthResponse {
+            kind: CallKind::Read(request.consistency()),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Lookup, cost: 8, permission: View,
+            revision_field: revision,
+        }
+        mute_health_check: MuteHealthCheck(request: MuteHealthCheckRequest) -> MuteHealthCheckResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 24,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        list_events: ListEvents(request: ListEventsRequest) -> ListEventsResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 4, permission: View,
             revision_field: revision,
         }
         list_nodes: ListNodes(request: ListNodesRequest) -> ListNodesResponse {

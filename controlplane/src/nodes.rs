@@ -9,6 +9,8 @@ use ashlar_proto::v1;
 use ashlar_types::message::cluster::Registration;
 use futures::StreamExt;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -24,6 +26,26 @@ const REGISTER_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct NodeReceiver {
     pub(crate) member: MemberHandle,
     pub(crate) stop: CancellationToken,
+    pub(crate) io: Arc<ZoneIo>,
+}
+
+/// The sum of the I/O that nodes have reported to this member. Nothing is decided by it, so the member never sees it.
+#[derive(Debug, Default)]
+pub(crate) struct ZoneIo([AtomicU64; 4]);
+
+impl ZoneIo {
+    fn add(&self, before: v1::IoTotals, after: v1::IoTotals) {
+        let parts = |io: v1::IoTotals| [io.reads, io.writes, io.read_bytes, io.written_bytes];
+        for ((sum, before), after) in self.0.iter().zip(parts(before)).zip(parts(after)) {
+            sum.fetch_add(after.saturating_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn totals(&self) -> v1::IoTotals {
+        let [reads, writes, read_bytes, written_bytes] =
+            self.0.each_ref().map(|sum| sum.load(Ordering::Relaxed));
+        v1::IoTotals { reads, writes, read_bytes, written_bytes }
+    }
 }
 
 #[tonic::async_trait]
@@ -43,14 +65,14 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         };
         let (sender, messages) = mpsc::channel(NODE_QUEUE);
         let session = self.member.node_opened(registration, details, sender).await?;
-        let (member, stop) = (self.member.clone(), self.stop.clone());
+        let (member, stop, io) = (self.member.clone(), self.stop.clone(), Arc::clone(&self.io));
         // A member that is stalled, or is writing its state before exit, does not close the stream itself, but the node
         // must find the next leader.
         let left = self.stop.child_token();
         let (told_left, stopped) = (left.clone().cancelled_owned(), self.stop.clone());
         let task = spawn_named("node-stream", async move {
             tokio::select! {
-                () = listen(&mut stream, session, &member) => {}
+                () = listen(&mut stream, session, &member, &io) => {}
                 () = stop.cancelled() => {}
                 () = member.wait_until_stalled() => {
                     tracing::warn!("node stream closed: this member is stalled");
@@ -84,7 +106,13 @@ async fn introduction(
 }
 
 /// Passes on the messages of a node until the stream ends or a message is malformed.
-async fn listen(stream: &mut Streaming<v1::NodeUp>, session: SessionKey, member: &MemberHandle) {
+async fn listen(
+    stream: &mut Streaming<v1::NodeUp>,
+    session: SessionKey,
+    member: &MemberHandle,
+    io: &ZoneIo,
+) {
+    let mut reported = None;
     loop {
         let wire = match stream.message().await {
             Ok(Some(wire)) => wire,
@@ -94,6 +122,11 @@ async fn listen(stream: &mut Streaming<v1::NodeUp>, session: SessionKey, member:
                 return;
             }
         };
+        if let Some(v1::node_up::Message::Heartbeat(v1::Heartbeat { io: Some(totals), .. })) =
+            &wire.message
+        {
+            io.add(reported.replace(*totals).unwrap_or(*totals), *totals);
+        }
         let message = match NodeMessage::try_from(&wire) {
             Ok(NodeMessage::Up(message)) => message,
             Ok(NodeMessage::Registration(_)) => {

@@ -4,14 +4,24 @@
 //! the zone does. Any caller can set them, so they skip no step. Streams of nodes and of Raft do not pass here.
 
 use crate::hop::Hop;
+use crate::machine::now;
 use crate::methods::Permission;
+use crate::metrics::calls::CallMeter;
 use ashlar_controlplane_core::admission::caller::CallerId;
-use ashlar_proto::caller::{CALLER_BYTES_MAX, CALLER_HEADER};
-use ashlar_proto::reason::ApiError;
+use ashlar_controlplane_core::admission::held_refusals::HeldRefusals;
+use ashlar_proto::caller::{CALLER_BYTES_MAX, CALLER_HEADER, REQUEST_ID_HEADER, REQUEST_ID_KEY};
+use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_types::ZoneId;
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
+use tracing::Instrument;
+
+/// Most refusals that are held back at a time.
+const HELD_MAX: usize = 8_192;
 
 /// Who calls.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +42,8 @@ impl Principal {
 #[derive(Clone, Debug)]
 pub(crate) struct CallContext {
     pub(crate) caller: CallerId,
+    /// The same on every hop.
+    pub(crate) id: Arc<str>,
     /// The forwarding that it has been through.
     pub(crate) hop: Option<Hop>,
     /// When it must be answered, or a watch be open.
@@ -39,13 +51,44 @@ pub(crate) struct CallContext {
 }
 
 impl CallContext {
+    /// Of a call that has this long.
+    pub(crate) fn of<M>(request: &Request<M>, within: Duration) -> Self {
+        let metadata = request.metadata();
+        let is_id = |id: &&str| {
+            (1..=64).contains(&id.len())
+                && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        };
+        let given = metadata.get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok()).filter(is_id);
+        Self {
+            caller: identify(metadata, request.remote_addr()),
+            id: given
+                .map_or_else(|| format!("req-{:016x}", rand::random::<u64>()).into(), Arc::from),
+            hop: Hop::made(metadata),
+            until: Instant::now() + within,
+        }
+    }
+
+    /// Of a call that a member makes itself.
+    pub(crate) fn own(within: Duration) -> Self {
+        Self { caller: CallerId::default(), ..Self::of(&Request::new(()), within) }
+    }
+
+    /// The request for the next hop.
+    pub(crate) fn pass_on<M>(&self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        for (header, value) in [(CALLER_HEADER, &*self.caller.0), (REQUEST_ID_HEADER, &self.id)] {
+            value.parse().ok().map(|value| request.metadata_mut().insert(header, value));
+        }
+        request
+    }
+
     pub(crate) fn left(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
 }
 
 /// A member that forwards a call passes on the whole id. Until connections are authenticated, that is believed.
-pub(crate) fn identify(metadata: &MetadataMap, from: Option<SocketAddr>) -> CallerId {
+fn identify(metadata: &MetadataMap, from: Option<SocketAddr>) -> CallerId {
     const HOST_BYTES_MAX: usize = 46;
     let name = metadata.get(CALLER_HEADER).and_then(|name| name.to_str().ok());
     let cut = |name: &str, bytes| name.get(..bytes).unwrap_or(name).replace([' ', '\t', ','], "-");
@@ -59,32 +102,92 @@ pub(crate) fn identify(metadata: &MetadataMap, from: Option<SocketAddr>) -> Call
     CallerId(id.into())
 }
 
-/// Takes a request through all steps. `admit` checks it and returns its timeout; `route` gets it answered, within the
-/// limits of the zone that it is for (`admission.rs`).
-pub(crate) async fn run<M, R, F: Future<Output = Result<R, Status>>>(
-    name: &'static str,
-    permission: Permission,
-    request: Request<M>,
-    admit: impl FnOnce(&MetadataMap, &M) -> Result<Duration, ApiError>,
-    route: impl FnOnce(CallContext, M) -> F,
-) -> Result<Response<R>, Status> {
-    let began = Instant::now();
-    let (principal, caller) =
-        (Principal::Anonymous, identify(request.metadata(), request.remote_addr()));
-    let hop = Hop::made(request.metadata());
-    let admitted =
-        principal.authorise(permission).and_then(|()| admit(request.metadata(), request.get_ref()));
-    let outcome = match admitted {
-        Ok(within) => {
-            route(
-                CallContext { caller: caller.clone(), hop, until: began + within },
-                request.into_inner(),
-            )
-            .await
+/// What the steps keep between calls.
+#[derive(Debug)]
+pub(crate) struct CallPipeline {
+    zone: ZoneId,
+    refusals: Mutex<HeldRefusals>,
+    held: Semaphore,
+    pub(crate) meter: CallMeter,
+}
+
+impl CallPipeline {
+    pub(crate) fn new(zone: ZoneId) -> Self {
+        Self {
+            zone,
+            refusals: Mutex::default(),
+            held: Semaphore::new(HELD_MAX),
+            meter: CallMeter::default(),
         }
-        Err(refusal) => Err(refusal.into()),
-    };
-    let code = outcome.as_ref().map_or_else(Status::code, |_| Code::Ok);
-    tracing::debug!(name, ?principal, caller = &*caller.0, ?hop, ?code, took = ?began.elapsed(), "call ended");
-    outcome.map(Response::new)
+    }
+
+    /// Takes a request through all steps. `admit` checks it and returns its timeout; `route` gets it answered, within
+    /// the limits of the zone that it is for (`admission.rs`), and tells the meter which zone that was.
+    pub(crate) async fn run<M, R, F: Future<Output = Result<R, Status>>>(
+        &self,
+        name: &'static str,
+        permission: Permission,
+        request: Request<M>,
+        admit: impl FnOnce(&MetadataMap, &M) -> Result<Duration, ApiError>,
+        route: impl FnOnce(CallContext, M) -> F,
+    ) -> Result<Response<R>, Status> {
+        let began = Instant::now();
+        let admitted = Principal::Anonymous
+            .authorise(permission)
+            .and_then(|()| admit(request.metadata(), request.get_ref()));
+        let context = CallContext::of(&request, admitted.as_ref().copied().unwrap_or_default());
+        let span =
+            tracing::info_span!("call", name, id = &*context.id, caller = &*context.caller.0);
+        let answer = async {
+            if let Err(refusal) = admitted {
+                return Err(self.refuse_unrouted(name, &context, refusal).await);
+            }
+            match route(context.clone(), request.into_inner()).await {
+                Ok(reply) => {
+                    tracing::debug!(hop = ?context.hop, took = ?began.elapsed(), "call answered");
+                    Ok(Response::new(reply))
+                }
+                Err(status) => match ApiError::from_status(&status) {
+                    Some(refusal) => Err(self.refuse(&context, refusal).await),
+                    None => Err(status),
+                },
+            }
+        };
+        answer.instrument(span).await
+    }
+
+    /// Refuses a call before its zone is known.
+    pub(crate) async fn refuse_unrouted(
+        &self,
+        name: &'static str,
+        context: &CallContext,
+        refusal: ApiError,
+    ) -> Status {
+        self.meter.count(context, (self.zone, name), Some(&refusal), Duration::ZERO);
+        self.refuse(context, refusal).await
+    }
+
+    async fn refuse(&self, context: &CallContext, refusal: ApiError) -> Status {
+        let is_shed = matches!(refusal.reason, Reason::Throttled | Reason::ZoneShedding);
+        if is_shed {
+            tracing::debug!(hop = ?context.hop, %refusal, "call shed");
+        } else {
+            tracing::info!(hop = ?context.hop, reason = refusal.reason_name(), %refusal, "call refused");
+        }
+        // Only where the caller is connected: a held call would take a stream between members.
+        if let Some(retry_after) = refusal.retry_after.filter(|_| is_shed && context.hop.is_none())
+        {
+            let hold = self.refusals.lock().unwrap_or_else(PoisonError::into_inner).hold(
+                now().time,
+                context.caller.clone(),
+                retry_after,
+            );
+            if !hold.is_zero()
+                && let Ok(_place) = self.held.try_acquire()
+            {
+                tokio::time::sleep(hold.min(context.left())).await;
+            }
+        }
+        refusal.with(REQUEST_ID_KEY, &*context.id).to_status()
+    }
 }

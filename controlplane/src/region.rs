@@ -19,8 +19,8 @@ use crate::conventions::{self, ReadMask};
 use crate::errors::api_error;
 use crate::hop::Hop;
 use crate::machine::{MemberHandle, now};
-use crate::methods::{CALLS, CallProperties, Reply, Request};
-use crate::pipeline::{self, CallContext};
+use crate::methods::{CALLS, CallProperties, Reply, Request, call_name, wrong_reply};
+use crate::pipeline::{CallContext, CallPipeline};
 use crate::server::ServerError;
 use crate::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::admission::queues::CallTicket;
@@ -29,12 +29,12 @@ use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_types::ZoneId;
+use ashlar_types::{VolumeId, ZoneId};
 use futures::future::join_all;
 use remote_zone::ZoneRoute;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -54,6 +54,7 @@ pub use route::{CallRoute, RouteError, route};
 pub(crate) struct Gateway {
     zone: ZoneId,
     own: LocalCalls,
+    pipeline: Arc<CallPipeline>,
     others: Arc<BTreeMap<ZoneId, ZoneRoute>>,
     stop: CancellationToken,
 }
@@ -82,6 +83,7 @@ impl Gateway {
             zone,
             own: LocalCalls::new(member, Arc::clone(reach)),
             others: Arc::new(others),
+            pipeline: Arc::new(CallPipeline::new(zone)),
             stop: stop.clone(),
         })
     }
@@ -92,16 +94,37 @@ impl Gateway {
         &self,
         method: &str,
         request: &tonic::Request<B>,
-    ) -> Result<(), ApiError> {
-        let (metadata, row) = (request.metadata(), CALLS.iter().find(|(name, ..)| *name == method));
-        let is_local = self.others.is_empty() || Hop::made(metadata).is_some();
-        let Some(&(_, class, cost)) = row.filter(|_| is_local) else { return Ok(()) };
-        let caller = pipeline::identify(metadata, request.remote_addr());
-        let deadline = now().time + conventions::timeout_of(metadata, class);
-        self.own
-            .admission
-            .check(&CallTicket { caller, class, cost, deadline })
-            .map_err(api_error::jittered)
+    ) -> Option<impl Future<Output = Status> + use<B>> {
+        let is_local = self.others.is_empty() || Hop::made(request.metadata()).is_some();
+        let &(name, class, cost) =
+            CALLS.iter().find(|(name, ..)| *name == method).filter(|_| is_local)?;
+        let context = CallContext::of(request, conventions::timeout_of(request.metadata(), class));
+        let ticket = CallTicket {
+            caller: context.caller.clone(),
+            class,
+            cost,
+            deadline: now().time + context.left(),
+        };
+        let refusal = api_error::jittered(self.own.admission.check(&ticket).err()?);
+        let pipeline = Arc::clone(&self.pipeline);
+        Some(async move { pipeline.refuse_unrouted(name, &context, refusal).await })
+    }
+
+    pub(crate) const fn zone(&self) -> ZoneId {
+        self.zone
+    }
+
+    pub(crate) const fn own(&self) -> &LocalCalls {
+        &self.own
+    }
+
+    pub(crate) fn pipeline(&self) -> &CallPipeline {
+        &self.pipeline
+    }
+
+    /// For each other zone, the calls that wait for its bulkheads, and how long the oldest has.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = (ZoneId, (usize, Duration))> {
+        self.others.iter().map(|(zone, way)| (*zone, way.waiting()))
     }
 
     /// Refuses to forward a call to an isolated zone. Operators' calls pass, so that any member can end the isolation.
@@ -122,7 +145,11 @@ impl Gateway {
             mask.apply(&mut reply);
             Ok(reply)
         };
-        Ok(pipeline::run(name, permission, request, conventions::admit, route).await?.into_inner())
+        Ok(self
+            .pipeline
+            .run(name, permission, request, conventions::admit, route)
+            .await?
+            .into_inner())
     }
 
     async fn route_call(&self, context: CallContext, request: Request) -> Result<Reply, Status> {
@@ -132,7 +159,7 @@ impl Gateway {
             let known = self.names();
             wrong.to_error(self.zone, &known).to_status()
         })? {
-            CallRoute::Here => self.own.answer(request, &context).await,
+            CallRoute::Here => self.call_zone(self.zone, request, &context).await,
             CallRoute::Zone(zone) => self.call_zone(zone, request, &context).await,
             CallRoute::Named(name) => {
                 self.go(FanOut::by_name(name, request, self.all()), &context).await
@@ -145,25 +172,54 @@ impl Gateway {
     pub(crate) async fn watch<W: WatchRequest>(
         &self,
         context: CallContext,
-        watch: W,
+        mut watch: W,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
-        let named = watch
-            .zone_of_filter()?
-            .map_or_else(|| watch.zone().to_owned(), |zone| zone.to_string());
+        let mut named = watch.zone().to_owned();
+        if let Some(volume) = watch.volume() {
+            let id = self.volume_id(&context, &named, volume).await?;
+            (*volume, named) = (id.to_string(), id.zone.to_string());
+        }
         let other = named.parse().ok().and_then(|zone: ZoneId| self.others.get_key_value(&zone));
-        let news = match other.filter(|_| context.hop.is_none()) {
-            Some((zone, way)) => {
-                self.check_isolation(*zone, CallClass::Describe)?;
-                way.watch(watch, context).await?
-            }
-            None if named.is_empty() || named == self.zone.to_string() => {
-                self.own.watch(watch, &context).await?
-            }
-            None => {
-                return Err(RouteError::Unknown(named).to_error(self.zone, &self.names()).into());
-            }
+        let other = other.filter(|_| context.hop.is_none());
+        if other.is_none() && !named.is_empty() && named != self.zone.to_string() {
+            return Err(RouteError::Unknown(named).to_error(self.zone, &self.names()).into());
+        }
+        let open = async {
+            let Some((zone, way)) = other else { return self.own.watch(watch, &context).await };
+            self.check_isolation(*zone, CallClass::Describe)?;
+            way.watch(watch, &context).await
         };
-        Ok(watch::until_stopped(news, self.stop.clone()))
+        let call = (other.map_or(self.zone, |(zone, _)| *zone), call_name::<W>());
+        Ok(watch::until_stopped(
+            self.pipeline.meter.time(&context, call, open).await?,
+            self.stop.clone(),
+        ))
+    }
+
+    /// Looks a name up, in `zone` if there is one. An id need not exist: its watcher may resume to learn that.
+    async fn volume_id(
+        &self,
+        context: &CallContext,
+        zone: &str,
+        volume: &str,
+    ) -> Result<VolumeId, Status> {
+        if let Ok(id) = volume.parse() {
+            return Ok(id);
+        }
+        let volume = if zone.is_empty() || volume.contains('/') {
+            volume.to_owned()
+        } else {
+            format!("{zone}/{volume}")
+        };
+        let get = Request::GetVolume(v1::GetVolumeRequest { volume, ..Default::default() });
+        match self.route_call(context.clone(), get).await? {
+            Reply::GetVolume(v1::GetVolumeResponse { volume: Some(found), .. })
+                if let Ok(id) = found.id.parse() =>
+            {
+                Ok(id)
+            }
+            other => Err(wrong_reply(&other)),
+        }
     }
 
     /// Carries out a call to several zones, step by step.
@@ -229,13 +285,15 @@ impl Gateway {
         request: Request,
         context: &CallContext,
     ) -> Result<Reply, Status> {
-        match self.others.get(&zone) {
-            Some(way) => {
-                self.check_isolation(zone, request.properties().class)?;
-                way.call(request, context).await
-            }
-            None => self.own.answer(request, context).await,
-        }
+        let CallProperties { name, class, .. } = request.properties();
+        let call = async {
+            let Some(way) = self.others.get(&zone) else {
+                return self.own.answer(request, context).await;
+            };
+            self.check_isolation(zone, class)?;
+            way.call(request, context).await
+        };
+        self.pipeline.meter.time(context, (zone, name), call).await
     }
 
     /// Calls several zones at once, each with a request of its own, and waits a bounded time for

@@ -59,10 +59,10 @@ impl Service<http::Request<Body>> for Routes {
         let (head, body) = request.into_parts();
         let method = head.uri.path().split('/').nth(2).unwrap_or_default();
         let bodiless = tonic::Request::from_http(http::Request::from_parts(head.clone(), ()));
-        if let Err(refusal) = self.gateway.shed_early(method, &bodiless) {
+        if let Some(refusal) = self.gateway.shed_early(method, &bodiless) {
             return Box::pin(async move {
                 discard(body).await;
-                Ok(with_plain_blanks(refusal.to_status().into_http()))
+                Ok(with_plain_blanks(refusal.await.into_http()))
             });
         }
         let request = http::Request::from_parts(head, body);

@@ -4,6 +4,7 @@
 //! the member's state.
 
 use crate::config::{CheckedConfig, MemberConfigError, MemberSettings};
+use crate::console::Console;
 use crate::join;
 use crate::machine::{self, Dial, Leadership, MemberExecutor, MemberHandle, OutputChannels};
 use crate::member::{Member, MemberDisks, MemberError, RescueError};
@@ -143,6 +144,17 @@ pub struct MemberEnvironment {
 /// # Errors
 /// See [`ServerError`].
 pub fn run_blocking(config: MemberSettings) -> Result<(), ServerError> {
+    run_blocking_with_http(config, None)
+}
+
+/// The same, with metrics and the console at an address.
+///
+/// # Errors
+/// See [`ServerError`].
+pub fn run_blocking_with_http(
+    config: MemberSettings,
+    http: Option<SocketAddr>,
+) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
@@ -165,7 +177,7 @@ pub fn run_blocking(config: MemberSettings) -> Result<(), ServerError> {
             }
             told.cancel();
         });
-        let result = run(config, shutdown).await;
+        let result = run_with_http(config, http, shutdown).await;
         signals.abort();
         result
     })
@@ -176,6 +188,14 @@ pub fn run_blocking(config: MemberSettings) -> Result<(), ServerError> {
 /// # Errors
 /// Why it did not start, or had to stop.
 pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<(), ServerError> {
+    run_with_http(config, None, shutdown).await
+}
+
+async fn run_with_http(
+    config: MemberSettings,
+    http: Option<SocketAddr>,
+    shutdown: CancellationToken,
+) -> Result<(), ServerError> {
     let mut checked = config.checked()?;
     crate::folder::check(&checked)?;
     let address = checked.listen;
@@ -202,7 +222,7 @@ pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<
         executor: MemberExecutor::Thread,
         zones: checked.zones,
     };
-    serve(member, environment, accepted(listener), shutdown).await
+    serve_with_http(member, (environment, http), accepted(listener), shutdown).await
 }
 
 /// Incoming connections, with Nagle's algorithm disabled: otherwise a reply written in several parts would wait about
@@ -231,6 +251,18 @@ pub async fn serve<C>(
 where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
+    serve_with_http(member, (environment, None), incoming, shutdown).await
+}
+
+async fn serve_with_http<C>(
+    member: Member,
+    (environment, http): (MemberEnvironment, Option<SocketAddr>),
+    incoming: impl Stream<Item = io::Result<C>> + Send + 'static,
+    shutdown: CancellationToken,
+) -> Result<(), ServerError>
+where
+    C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
     let (zone, me) = (member.zone(), member.id());
     tracing::info!(%zone, member = me, "member starting");
     let (probes, to_probe) = mpsc::channel(PROBE_QUEUE);
@@ -244,7 +276,12 @@ where
     drop(spawn_named("probes", probe::run(to_probe, reach, handle.clone())));
 
     let stop = CancellationToken::new();
-    let server = services((zone, me), &environment, &handle, &stop, incoming)?;
+    let gateway =
+        Gateway::new(zone, handle.clone(), &environment.zones, &environment.reach, &stop)?;
+    let snapshots = SnapshotProxy::new(gateway.clone())?;
+    let console = Console::new(me, gateway.clone(), snapshots.clone());
+    let _http = http.map(|address| spawn_named("http", console.serve(address)).abort_on_drop());
+    let server = services(me, (gateway, snapshots), &stop, incoming)?;
     let server = spawn_named("grpc", server);
     let mut ended = ended;
     let failed = tokio::select! {
@@ -329,9 +366,8 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ServerError> {
 
 /// All services on one listener, until `stop`.
 fn services<C, I>(
-    (zone, me): (ZoneId, u64),
-    environment: &MemberEnvironment,
-    handle: &MemberHandle,
+    me: u64,
+    (gateway, snapshots): (Gateway, SnapshotProxy),
     stop: &CancellationToken,
     incoming: I,
 ) -> Result<impl Future<Output = Result<(), tonic::transport::Error>> + use<C, I>, ServerError>
@@ -339,14 +375,20 @@ where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     I: Stream<Item = io::Result<C>> + Send + 'static,
 {
-    let gateway = Gateway::new(zone, handle.clone(), &environment.zones, &environment.reach, stop)?;
-    let nodes = NodeReceiver { member: handle.clone(), stop: stop.clone() };
+    let (zone, handle) = (gateway.zone(), gateway.own().member().clone());
+    let nodes = NodeReceiver {
+        member: handle.clone(),
+        stop: stop.clone(),
+        io: Arc::clone(&gateway.own().io),
+    };
     let raft = RaftReceiver { zone, me, member: handle.clone(), stop: stop.clone() };
     let (reporter, health) = health_reporter();
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            // With these, grpcurl shows the details of errors.
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
     };
     const MAX: usize = GRPC_MESSAGE_BYTES_MAX;
     let routes = Routes::new(gateway.clone())
@@ -356,7 +398,7 @@ where
         .with(VolumeServiceServer::new(gateway.clone()).max_encoding_message_size(MAX))
         .with(ClusterServiceServer::new(gateway.clone()).max_encoding_message_size(MAX))
         .with(RegionServiceServer::new(gateway))
-        .with(SnapshotServiceServer::new(SnapshotProxy::new()?))
+        .with(SnapshotServiceServer::new(snapshots))
         .with(
             NodeServiceServer::new(nodes)
                 .max_decoding_message_size(MAX)

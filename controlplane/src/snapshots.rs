@@ -1,11 +1,17 @@
 //! `SnapshotService` at a member: passes each call to the member's worker, which is a process of its own.
 //!
-//! The calls need neither leader nor log, so they have their own limits: a slow repository takes no place from others.
+//! The calls need neither leader nor log, so each member admits and throttles them by itself.
 
+use crate::admission::{SNAPSHOT_CALLS, SNAPSHOT_READS};
 use crate::conventions::{admit_call, admit_read};
 use crate::errors::api_error;
-use crate::methods::Permission;
-use crate::pipeline::{self, CallContext};
+use crate::machine::now;
+use crate::member::ThrottledCall;
+use crate::methods::{Permission, call_name};
+use crate::pipeline::CallContext;
+use crate::region::Gateway;
+use ashlar_controlplane_core::admission::caller::CallerId;
+use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::client::is_broken;
 use ashlar_proto::deadline::DefaultDeadline;
@@ -13,20 +19,26 @@ use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
-use tokio::sync::Semaphore;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Response, Status};
 
-/// Most calls at the worker, of reads and of all others. Further ones wait for half of their time.
-const CALLS_MAX: usize = 16;
-/// Most streams of progress.
+/// Most streams of progress. One caller gets at most half of those that the others leave.
 const STREAMS_MAX: usize = 128;
-/// Most calls that wait.
-const WAITING_MAX: usize = 1_024;
+
+/// The calls that throttles apply to. What attached volumes read is not among them.
+pub(crate) const THROTTLED_CALLS: &[(&str, CallClass, u32)] = &[
+    ("ListSnapshots", CallClass::Describe, 1),
+    ("GetSnapshot", CallClass::Lookup, 1),
+    ("CreateSnapshot", CallClass::Change, 1),
+    ("DeleteSnapshot", CallClass::Change, 1),
+    ("UndeleteSnapshot", CallClass::Change, 1),
+    ("VerifySnapshot", CallClass::Change, 1),
+    ("CopySnapshot", CallClass::Change, 1),
+    ("RestoreSnapshot", CallClass::Change, 1),
+];
 
 static WORKER: OnceLock<String> = OnceLock::new();
 
@@ -36,44 +48,82 @@ pub fn set_snapshot_worker(socket: &str) {
     WORKER.get_or_init(|| format!("unix:\0{socket}"));
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct SnapshotProxy {
+    gateway: Gateway,
     worker: Option<Channel>,
-    waiting: Semaphore,
-    /// Attached volumes wait for these.
-    reads: Semaphore,
-    others: Semaphore,
-    streams: Arc<Semaphore>,
+    /// The caller of each open stream.
+    streams: Arc<Mutex<Vec<Weak<CallerId>>>>,
 }
 
 impl SnapshotProxy {
-    pub(crate) fn new() -> Result<Self, Error> {
+    pub(crate) fn new(gateway: Gateway) -> Result<Self, Error> {
         let endpoint =
             WORKER.get().map(|socket| Endpoint::from_shared(socket.clone())).transpose()?;
         Ok(Self {
+            gateway,
             worker: endpoint.map(|endpoint| endpoint.connect_lazy()),
-            waiting: Semaphore::new(WAITING_MAX),
-            reads: Semaphore::new(CALLS_MAX),
-            others: Semaphore::new(CALLS_MAX),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            streams: Arc::default(),
         })
     }
 
+    /// A place for a stream, until it is dropped.
+    fn stream_place(&self, caller: &CallerId) -> Result<Arc<CallerId>, Status> {
+        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        streams.retain(|stream| stream.strong_count() > 0);
+        let own =
+            streams.iter().filter_map(Weak::upgrade).filter(|other| **other == *caller).count();
+        if streams.len() + own >= STREAMS_MAX {
+            return Err(api_error::jittered(api_error::throttled(
+                "too many snapshot commands are in progress",
+            ))
+            .into());
+        }
+        let place = Arc::new(caller.clone());
+        streams.push(Arc::downgrade(&place));
+        Ok(place)
+    }
+
+    /// Throttles and admits a call that names these volumes, and passes it on.
     async fn pass<R: Rpc>(
         &self,
-        places: &Semaphore,
         context: CallContext,
+        volumes: Vec<String>,
+        request: R,
+    ) -> Result<R::Reply, Status> {
+        let (name, own) = (call_name::<R>(), self.gateway.own());
+        let throttled = THROTTLED_CALLS.iter().find(|(known, ..)| *known == name);
+        let call = async {
+            let caller = context.caller.clone();
+            if let Some(&(name, class, _)) = throttled
+                && let Some(refusal) = own
+                    .member()
+                    .throttle(ThrottledCall { name, class, volumes }, caller.clone())
+                    .await
+            {
+                return Err(api_error::jittered(refusal).into());
+            }
+            let (class, cost) =
+                throttled.map_or((SNAPSHOT_READS, 1), |&(.., cost)| (SNAPSHOT_CALLS, cost));
+            let ticket =
+                CallTicket { caller, class, cost, deadline: now().time + context.left() / 2 };
+            let _turn = own.snapshot_admission.turn(ticket).await.map_err(api_error::jittered)?;
+            self.call_worker(&context, request).await
+        };
+        self.gateway.pipeline().meter.time(&context, (self.gateway.zone(), name), call).await
+    }
+
+    async fn call_worker<R: Rpc>(
+        &self,
+        context: &CallContext,
         request: R,
     ) -> Result<R::Reply, Status> {
         let Some(worker) = self.worker.clone() else {
             let why = "this member has no repository: set `snapshots.repository` on all members, and restart them";
             return Err(ErrorReason::NoRepository.error(why).into());
         };
-        let waiting = self.waiting.try_acquire().map_err(|_| busy())?;
-        let _place = timeout(context.left() / 2, places.acquire()).await.map_err(|_| busy())?;
-        drop(waiting);
         let left = context.left();
-        let call = R::send_with(Request::new(request), DefaultDeadline(left * 2).on(worker));
+        let call = R::send_with(context.pass_on(request), DefaultDeadline(left * 2).on(worker));
         match timeout(left, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) => Err(of_worker(status)),
@@ -87,15 +137,6 @@ impl SnapshotProxy {
     }
 }
 
-fn busy() -> Status {
-    let jitter = Duration::from_millis(
-        ashlar_env::rng::Rng::next_u64(&mut ashlar_env::rng::SeededRng::system()) % 500,
-    );
-    api_error::throttled("the snapshot worker is busy")
-        .retry_after(Duration::from_millis(250) + jitter)
-        .into()
-}
-
 /// Another member's worker may serve the call.
 fn of_worker(status: Status) -> Status {
     match is_broken(&status) {
@@ -106,42 +147,56 @@ fn of_worker(status: Status) -> Status {
     }
 }
 
+/// Each row ends with the volumes that its request names.
 macro_rules! pass {
-    ($($unary:ident($unary_in:ident): $unary_needs:ident, $places:ident;)*
-     -- $($long:ident($long_in:ident) -> $stream:ident: $long_needs:ident;)*) => {
+    (|$request:ident| $($unary:ident($unary_in:ident): $unary_needs:ident, $unary_names:expr;)*
+     -- $($long:ident($long_in:ident) -> $stream:ident: $long_needs:ident, $long_names:expr;)*) => {
         #[tonic::async_trait]
         impl v1::snapshot_service_server::SnapshotService for SnapshotProxy {
             $(async fn $unary(&self, request: Request<v1::$unary_in>) -> Result<Response<<v1::$unary_in as Rpc>::Reply>, Status> {
-                let route = |context, request| self.pass(&self.$places, context, request);
-                pipeline::run(stringify!($unary), Permission::$unary_needs, request, admit_read, route).await
+                let route = |context, $request: v1::$unary_in| self.pass(context, $unary_names, $request);
+                let name = call_name::<v1::$unary_in>();
+                self.gateway.pipeline().run(name, Permission::$unary_needs, request, admit_read, route).await
             })*
             $(type $stream = Pin<Box<dyn Stream<Item = Result<v1::SnapshotProgress, Status>> + Send>>;
             async fn $long(&self, request: Request<v1::$long_in>) -> Result<Response<Self::$stream>, Status> {
-                let route = |context, request: v1::$long_in| async move {
-                    let place = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| busy())?;
-                    let stream = self.pass(&self.others, context, request).await?.map(move |message| {
+                let route = |context: CallContext, $request: v1::$long_in| async move {
+                    let place = self.stream_place(&context.caller)?;
+                    let stream = self.pass(context, $long_names, $request).await?.map(move |message| {
                         let _held = &place;
                         message.map_err(of_worker)
                     });
                     Ok(Box::pin(stream) as Self::$stream)
                 };
                 let admit = |metadata: &_, request: &v1::$long_in| admit_call(metadata, Some(&request.client_token), CallClass::Change);
-                pipeline::run(stringify!($long), Permission::$long_needs, request, admit, route).await
+                let name = call_name::<v1::$long_in>();
+                self.gateway.pipeline().run(name, Permission::$long_needs, request, admit, route).await
             })*
         }
     };
 }
 
-pass! {
-    list_snapshots(ListSnapshotsRequest): View, others;
-    get_snapshot(GetSnapshotRequest): View, others;
-    delete_snapshot(DeleteSnapshotRequest): Provision, others;
-    undelete_snapshot(UndeleteSnapshotRequest): Provision, others;
-    diff_snapshots(DiffSnapshotsRequest): Attach, reads;
-    read_snapshot(ReadSnapshotRequest): Attach, reads;
+/// The volume of a snapshot that is named `VOLUME@NAME`, or by its id.
+fn volume_of(snapshot: &str) -> Vec<String> {
+    let of_id = || Some(format!("vol-{}", snapshot.strip_prefix("snap-")?.rsplit_once('-')?.0));
+    snapshot
+        .split_once('@')
+        .map(|(volume, _)| volume.to_owned())
+        .or_else(of_id)
+        .into_iter()
+        .collect()
+}
+
+pass! { |request|
+    list_snapshots(ListSnapshotsRequest): View, vec![request.volume.clone()];
+    get_snapshot(GetSnapshotRequest): View, volume_of(&request.snapshot);
+    delete_snapshot(DeleteSnapshotRequest): Provision, volume_of(&request.snapshot);
+    undelete_snapshot(UndeleteSnapshotRequest): Provision, volume_of(&request.snapshot);
+    diff_snapshots(DiffSnapshotsRequest): Attach, Vec::new();
+    read_snapshot(ReadSnapshotRequest): Attach, Vec::new();
     --
-    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotStream: Provision;
-    verify_snapshot(VerifySnapshotRequest) -> VerifySnapshotStream: Provision;
-    copy_snapshot(CopySnapshotRequest) -> CopySnapshotStream: Provision;
-    restore_snapshot(RestoreSnapshotRequest) -> RestoreSnapshotStream: Provision;
+    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotStream: Provision, request.volumes.clone();
+    verify_snapshot(VerifySnapshotRequest) -> VerifySnapshotStream: Provision, volume_of(&request.snapshot);
+    copy_snapshot(CopySnapshotRequest) -> CopySnapshotStream: Provision, volume_of(&request.snapshot);
+    restore_snapshot(RestoreSnapshotRequest) -> RestoreSnapshotStream: Provision, volume_of(&request.snapshot);
 }

@@ -57,9 +57,9 @@ pub(crate) trait WatchRequest: Rpc<Reply = Streaming<Self::WatchMessage>> {
     /// The zone; empty: that of the member asked.
     fn zone(&self) -> &str;
 
-    /// The zone that its filter implies.
-    fn zone_of_filter(&self) -> Result<Option<ZoneId>, ApiError> {
-        Ok(None)
+    /// The id or name of the only volume to watch, if there is one.
+    fn volume(&mut self) -> Option<&mut String> {
+        None
     }
 
     /// The revision to resume from; 0 starts with the whole state.
@@ -99,15 +99,8 @@ fn changed<'a, T: Clone + 'a>(
 impl WatchRequest for v1::WatchVolumesRequest {
     type WatchMessage = v1::WatchVolumesResponse;
 
-    fn zone_of_filter(&self) -> Result<Option<ZoneId>, ApiError> {
-        match self.volume.parse::<VolumeId>() {
-            Ok(id) => Ok(Some(id.zone)),
-            Err(_) if self.volume.is_empty() => Ok(None),
-            Err(_) => Err(api_error::invalid(
-                "volume",
-                "a watch needs the id; GetVolume finds it by the name",
-            )),
-        }
+    fn volume(&mut self) -> Option<&mut String> {
+        Some(&mut self.volume).filter(|volume| !volume.is_empty())
     }
 
     fn zone(&self) -> &str {
@@ -204,8 +197,12 @@ impl WatchRequest for v1::WatchEventsRequest {
         position: WatchPosition,
         due: bool,
     ) -> Vec<Self::WatchMessage> {
-        let mut events = changed(published.events.iter(), position);
-        events.retain(|event| event.revision >= self.from_revision);
+        let is_new = |event: &&Arc<Revisioned<v1::Event>>| {
+            (event.since > position.published || event.value.revision > position.revision)
+                && event.value.revision >= self.from_revision
+        };
+        let events: Vec<_> =
+            published.events.iter().filter(is_new).map(|event| event.value.clone()).collect();
         if events.is_empty() && !due {
             return Vec::new();
         }
@@ -423,7 +420,7 @@ mod tests {
         now.events = [(2, 101), (5, 104), (7, 104), (7, 106)].map(event).into();
         let revisions = |from_revision, published| {
             let watch = v1::WatchEventsRequest { from_revision, ..Default::default() };
-            let news = watch.news(&now, WatchPosition { published, revision: 0 }, false);
+            let news = watch.news(&now, WatchPosition { published, revision: 106 }, false);
             let events = news.into_iter().flat_map(|message| message.events);
             events.map(|event| event.revision).collect::<Vec<u64>>()
         };
@@ -431,6 +428,12 @@ mod tests {
         assert_eq!(revisions(0, 5), [104, 106]);
         assert_eq!(revisions(104, 0), [104, 104, 106]);
         assert!(revisions(0, 7).is_empty());
+        let behind = WatchPosition { published: 7, revision: 104 };
+        assert_eq!(
+            v1::WatchEventsRequest::default().news(&now, behind, false)[0].events.len(),
+            1,
+            "a recorded one"
+        );
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ashlar_client::control::ControlError;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::address::Address;
+use ashlar_proto::caller::REQUEST_ID_KEY;
 use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
@@ -147,7 +148,7 @@ impl ZoneClient {
             .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
         let limits = CallLimits { within, each: PerMemberTimeout::HalfOfRest };
         // The last transient error. On timeout it is more informative than "no member answered".
-        let mut passing = None;
+        let (mut passing, mut who) = (None, "member");
         let may_ask_next = |failed: &FailedTry<'_>| {
             let awaits_zone = within.saturating_sub(failed.left) < zone_back_within;
             let Some(status) = failed.status else { return true };
@@ -161,6 +162,7 @@ impl ZoneClient {
                         | Reason::ShuttingDown
                         | Reason::DeadlineExceeded
                 );
+                who = "leader";
                 passing = (!is_undecided).then(|| status.clone());
             }
             is_passing || is_worth_retrying(status, failed.left)
@@ -176,21 +178,21 @@ impl ZoneClient {
                 None => {
                     let kind =
                         if timed_out { FailureKind::Timeout } else { FailureKind::Unavailable };
-                    self.no_member_answered(what, kind, within, last)
+                    self.nobody_answered((what, who), kind, within, last)
                 }
             },
         })
     }
 
-    fn no_member_answered(
+    fn nobody_answered(
         &self,
-        what: &str,
+        (what, who): (&str, &str),
         kind: FailureKind,
         within: Duration,
         last: String,
     ) -> Failure {
         let failure = Failure::new(kind, what.to_owned()).because(format!(
-            "no member of the control plane answered within {} s at {}",
+            "no {who} of the control plane answered within {} s at {}",
             within.as_secs(),
             self.endpoints.join(", ")
         ));
@@ -366,7 +368,8 @@ pub fn from_control(what: &str, error: &ControlError) -> Failure {
 /// Adds all details of the control plane's error.
 fn explain(failure: Failure, error: &ApiError) -> Failure {
     let mut failure = failure.with_reason(error.reason_name());
-    for (key, value) in error.details() {
+    failure.request_id = error.metadata.get(REQUEST_ID_KEY).map(|id| id.as_str().into());
+    for (key, value) in error.details().filter(|(key, _)| *key != REQUEST_ID_KEY) {
         // Most messages already include the value; list items may each be followed by a remedy.
         if !value.split("; ").all(|item| names(&error.message, item)) {
             failure = failure.because(format!("{key}: {value}"));
@@ -424,8 +427,13 @@ mod tests {
         }
         let said = |text| {
             let zone = read(text).unwrap();
-            zone.no_member_answered("ask", FailureKind::Unavailable, Duration::ZERO, String::new())
-                .to_string()
+            zone.nobody_answered(
+                ("ask", "member"),
+                FailureKind::Unavailable,
+                Duration::ZERO,
+                String::new(),
+            )
+            .to_string()
         };
         assert!(said("a:1,b").contains("http://b has no port"));
         assert!(!said("a:1,[::1]:2").contains("no port"));

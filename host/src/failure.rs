@@ -96,12 +96,22 @@ pub struct Failure {
     why: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
+    /// Finds the refused call in the logs of members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) request_id: Option<Box<str>>,
 }
 
 impl Failure {
     /// A failure without a cause.
     pub fn new(kind: FailureKind, what: impl Into<String>) -> Self {
-        Self { kind, reason: None, what: what.into(), why: Vec::new(), next: None }
+        Self {
+            kind,
+            reason: None,
+            what: what.into(),
+            why: Vec::new(),
+            next: None,
+            request_id: None,
+        }
     }
 
     /// A failure with all causes of `error`.
@@ -177,6 +187,9 @@ impl std::fmt::Display for Failure {
         }
         if let Some(next) = &self.next {
             write!(f, "\n  try: {next}")?;
+        }
+        if let Some(id) = &self.request_id {
+            write!(f, "\n  request: {id}")?;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@
 
 use ashlar_env::address::is_private;
 use ashlar_env::disk::EngineChoice;
+use ashlar_monitor::http::listen_address;
 use ashlar_proto::address::Address;
 use ashlar_types::limit::{STORES_PER_NODE_MAX, is_rack_label};
 use ashlar_types::setting::wrong_keys;
@@ -93,6 +94,8 @@ pub struct NodeSettings {
     /// How long a restarted node that holds replicas delays clients while it waits for the first message from the
     /// control plane.
     pub hears_first: Duration,
+    /// Listener for metrics.
+    pub http_listen: Option<SocketAddr>,
 }
 
 /// Why a configuration is rejected.
@@ -213,6 +216,8 @@ impl FromStr for NodeSettings {
             scrub_cycle: Duration::from_secs(raw.scrub_cycle_seconds),
             disk_timeout: Duration::from_secs(raw.disk_timeout_seconds),
             hears_first: Duration::from_secs(raw.hears_first_seconds),
+            http_listen: listen_address(&raw.http_listen, raw.insecure)
+                .map_err(|why| wrong("http_listen", why, "leave it empty for no metrics"))?,
         })
     }
 }

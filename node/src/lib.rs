@@ -19,6 +19,7 @@ mod known_members;
 mod known_peers;
 mod limits_file;
 mod log_line;
+mod metrics;
 mod net;
 mod resume_file;
 mod revoked;

@@ -213,6 +213,10 @@ fn serve(
     let started = start(config, shared, opened, poller, (store_events, store_doorbell));
     let StartedNode { machine, sources, beats, background } = runtime.block_on(started)?;
     let handle = runtime.handle().clone();
+    let _metrics = config.http_listen.map(|address| {
+        let (_context, figures) = (handle.enter(), Arc::clone(&machine.figures));
+        spawn_named("http", crate::metrics::serve(address, (config.zone, config.node), figures))
+    });
     let thread = spawn_thread("connections", move || runtime.block_on(background.run(shutdown)))?;
     let outcome = {
         let _context = handle.enter();

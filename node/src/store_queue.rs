@@ -15,8 +15,9 @@ use crate::log_line::log_line;
 use crate::scratch::Scratch;
 use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreUsage};
 use crate::task::Storage;
+use ashlar_node_core::stats::IoCounts;
 use ashlar_node_core::{DataCore, JournalSeq, LogLine, NodeInput, ReadTicket, Record};
-use ashlar_types::{BlockData, ChunkId, StoreId};
+use ashlar_types::{BLOCK_SIZE, BlockData, ChunkId, StoreId};
 use ordered::OrderedReads;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -52,6 +53,7 @@ pub(crate) struct StoreQueue<S> {
     pub(crate) ordered: OrderedReads,
     /// A store without a folder has none.
     pub(crate) scratch: Option<Scratch>,
+    pub(crate) io: IoCounts,
 }
 
 #[derive(Debug, Default)]
@@ -133,6 +135,7 @@ impl<S: Storage> StoreQueue<S> {
             full: StoreBacklog::default(),
             ordered: OrderedReads::default(),
             scratch: None,
+            io: IoCounts::default(),
         }
     }
 
@@ -238,6 +241,9 @@ impl<S: Storage> StoreQueue<S> {
             let chunks = &self.full.chunks;
             let waits = |read: &mut ReadRequest| chunks.contains(&read.chunk);
             self.full.reads.extend(reads.extract_if(.., waits));
+        }
+        for read in reads.iter().filter(|read| !read.status_only) {
+            self.io.count(false, u64::from(read.range.count) * BLOCK_SIZE as u64);
         }
         let done = self.store.read(reads);
         take_reads(done, inputs);

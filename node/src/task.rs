@@ -18,6 +18,7 @@ use crate::huge_pages::HugePages;
 use crate::identity::ZoneIdentity;
 use crate::limits_file::LimitsFile;
 use crate::log_line::log_line;
+use crate::metrics::{NodeSample, SharedFigures};
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
 use crate::resume_file::ResumeFile;
@@ -56,6 +57,8 @@ mod to_control;
 
 /// Interval between ticks of the core, whose shortest timer is 200 ms.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
+/// Interval between samples for metrics: shorter than that of heartbeats, which carry the I/O.
+const SAMPLE_EVERY: Duration = Duration::from_millis(200);
 /// Passes over the core before the loop checks its event sources again. Answers from memory return
 /// within the same round, and a long chain of them must not delay frames and heartbeats.
 const PASSES_MAX: usize = 8;
@@ -185,6 +188,9 @@ pub(crate) struct NodeLoop<S> {
     idle_memory: IdleMemory,
     pub(crate) resume_file: Option<ResumeFile>,
     pub(crate) limits_file: Option<LimitsFile>,
+    pub(crate) figures: SharedFigures,
+    last_sample: Time,
+    damaged_ranges: u64,
     /// The turn has a single message, so its output is flushed before a journal is written inline.
     is_alone: bool,
 }
@@ -233,6 +239,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
             idle_memory: IdleMemory::default(),
             resume_file: None,
             limits_file: None,
+            figures: SharedFigures::default(),
+            last_sample: Time::ZERO,
+            damaged_ranges: 0,
             is_alone: false,
         }
     }
@@ -323,6 +332,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
     fn tick(&mut self, now: Time) {
         self.last_tick = now;
         self.table.on_tick(now);
+        if now.since(self.last_sample) >= SAMPLE_EVERY {
+            self.sample(now);
+        }
         if let Some(file) = &mut self.resume_file {
             file.on_tick(now, &mut self.core);
         }
@@ -348,6 +360,24 @@ impl<S: Storage + 'static> NodeLoop<S> {
         self.inputs.extend([NodeInput::Level(self.zone.level()), NodeInput::Tick]);
         self.beats.flush();
         self.stores.iter_mut().for_each(|queue| queue.on_tick(&mut self.inputs));
+    }
+
+    /// Updates the metrics, unless a scrape is copying them.
+    fn sample(&mut self, now: Time) {
+        let Ok(mut figures) = self.figures.try_lock() else { return };
+        self.last_sample = now;
+        let io = self.core.take_io();
+        io.values().for_each(|more| self.control.io += *more);
+        let sample = NodeSample {
+            now,
+            core: self.core.stats(now),
+            disks: self.stores.iter().map(|queue| (queue.id, queue.io)).collect(),
+            networks: self.table.sample(now),
+            failed_stores: self.failed_stores.list().len(),
+            has_control_plane: self.control.is_open(),
+        };
+        figures.damaged_ranges = self.damaged_ranges;
+        figures.add(sample, io);
     }
 
     /// Passes everything collected through the core, and applies the effects.
@@ -386,10 +416,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     self.table.send_load(node, network, &report)
                 }
                 NodeEffect::Persist { store, seq, record } => {
-                    if let Some(content) = record.content() {
-                        self.idle_memory.note_content(content.data.len());
-                    }
+                    let bytes = record.content().map(|content| content.data.len());
+                    bytes.inspect(|bytes| self.idle_memory.note_content(*bytes));
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
+                        queue.io.count(true, bytes.unwrap_or(0) as u64);
                         queue.records.push((seq, record));
                     }
                 }
@@ -426,6 +456,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 NodeEffect::VolumeLeft(volume) => self.attach_tokens.forget(volume),
                 NodeEffect::Alarm(alarm) => {
                     log_alarm(&alarm);
+                    self.damaged_ranges += u64::from(matches!(alarm, Alarm::Unreadable { .. }));
                     if let Alarm::TailDiscarded { chunk, .. } = alarm {
                         // The node then registers again.
                         let is_due = self.last_discard.note(chunk.volume);

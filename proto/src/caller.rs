@@ -5,6 +5,10 @@ use tonic::metadata::AsciiMetadataValue;
 
 /// The gRPC header that carries the name.
 pub const CALLER_HEADER: &str = "ashlar-caller";
+/// The gRPC header that carries the id of a call.
+pub const REQUEST_ID_HEADER: &str = "ashlar-request-id";
+/// The key of that id in an error's metadata.
+pub const REQUEST_ID_KEY: &str = "request_id";
 /// A longer name is cut.
 pub const CALLER_BYTES_MAX: usize = 64;
 

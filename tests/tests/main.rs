@@ -32,6 +32,7 @@ mod kernel_nbd;
 mod many_chunks;
 mod members;
 mod memory;
+mod monitoring;
 mod network_table;
 mod networks;
 mod operations;

@@ -49,6 +49,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("upgrade status", "tests/tests/upgrade.rs: it shows the commit"),
     ("upgrade finalize", "tests/tests/upgrade.rs: it needs a zone of an earlier release"),
     ("events", "tests/tests/watch.rs: it depends on what has happened"),
+    ("health mute", "tests/tests/monitoring.rs"),
+    ("health unmute", "tests/tests/monitoring.rs"),
+    ("volume health", "tests/tests/monitoring.rs"),
+    ("metrics", "tests/tests/monitoring/prometheus.rs"),
     ("remirror budget", "tests/tests/remirror.rs: it depends on what was lost before"),
     ("remirror limit", "tests/tests/remirror.rs: it changes what the zone does"),
     ("throttle set", "tests/tests/throttles.rs"),
@@ -164,7 +168,8 @@ fn all_commands() -> BTreeSet<String> {
     let heads = text.lines().filter_map(|line| line.strip_prefix("## ashlar "));
     let all: BTreeSet<String> = heads.map(str::to_owned).collect();
     let is_group = |name: &String| {
-        name != "dev" && all.iter().any(|other| other.starts_with(&format!("{name} ")))
+        !["dev", "health"].contains(&name.as_str())
+            && all.iter().any(|other| other.starts_with(&format!("{name} ")))
     };
     all.iter().filter(|name| !is_group(name)).cloned().collect()
 }
@@ -177,7 +182,7 @@ fn fixed_word(word: &str, keeps_numbers: bool) -> String {
         let run = |is: fn(&char) -> bool| rest.chars().take_while(is).count();
         let (hex, digits) = (run(char::is_ascii_hexdigit), run(char::is_ascii_digit));
         let in_word = out.chars().last().is_some_and(|before| before.is_ascii_alphanumeric());
-        let taken = if !in_word && hex >= 8 && digits < hex {
+        let taken = if !in_word && hex >= 8 && (digits < hex || out.ends_with("req-")) {
             out.push_str("HEX");
             hex
         } else if !in_word && digits > 0 && !keeps_numbers {

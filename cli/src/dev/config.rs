@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Context;
@@ -12,6 +13,7 @@ use serde::Serialize;
 
 use super::disks::disk_of;
 use super::layout::{ClusterSpec, Layout, MemberEntry, NodeEntry, ZoneEntry};
+use super::monitoring::http_address;
 
 /// Size of a node's journal in bytes: small, so that nodes start quickly and wrap around often.
 const JOURNAL_BYTES: u64 = 32 << 20;
@@ -43,6 +45,8 @@ struct MemberConfig<'a> {
     bootstrap: bool,
     /// A small store fits only a few chunks of the default size.
     small_chunks: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    http_listen: Option<SocketAddr>,
     peers: BTreeMap<String, String>,
     /// All zones with the addresses of their members.
     zones: BTreeMap<String, Vec<String>>,
@@ -65,10 +69,12 @@ struct NodeConfig<'a> {
     readopt_window_seconds: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     scrub_cycle_seconds: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    http_listen: Option<SocketAddr>,
 }
 
 /// Writes all configuration files. `stores` is the minimum number of stores per node; `small` selects the small
-/// capacity; `repository` is where snapshots go.
+/// capacity; `repository` is where snapshots go. Without one, only keys that earlier releases know are written.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -92,11 +98,13 @@ pub(crate) fn write_all(
             let mut config = member_config(layout, zone, member);
             config.zones.clone_from(&zones);
             config.small_chunks = small;
+            config.http_listen = repository.map(|_| http_address(member.address));
             config.snapshots.extend(repository.map(|place| ("repository", place.to_owned())));
             write(layout, &zone.member_name(member), &config)?;
         }
         for node in &zone.nodes {
             let mut config = node_config(layout, zone, node, stores);
+            config.http_listen = repository.map(|_| http_address(node.primary));
             if small {
                 config.capacity_bytes = SMALL_CAPACITY_BYTES;
             }
@@ -124,6 +132,7 @@ fn member_config<'a>(
         listen: member.address.to_string(),
         bootstrap: !layout.formed().exists(),
         small_chunks: false,
+        http_listen: None,
         peers: zone
             .members
             .iter()
@@ -163,6 +172,7 @@ fn node_config<'a>(
         journal_bytes: JOURNAL_BYTES,
         capacity_bytes: CAPACITY_BYTES,
         readopt_window_seconds: READOPT_WINDOW_SECONDS,
+        http_listen: None,
         scrub_cycle_seconds: disk_of(layout, &zone.node_name(node)).map(|_| SCRUB_CYCLE_SECONDS),
     }
 }

@@ -28,6 +28,7 @@ mod demo;
 mod disks;
 mod equipment;
 mod layout;
+mod monitoring;
 mod networks;
 mod readiness;
 mod region;
@@ -234,6 +235,16 @@ async fn serve(
         Failure::new(FailureKind::Error, "record that the cluster is up").because(error)
     })?;
     print_line(&welcome(layout, cluster, began));
+    let mut _metrics = None;
+    if arguments.other_release.is_none() {
+        let lines = monitoring::prepare(layout, cluster);
+        print_line(&lines.map_err(|error| {
+            Failure::new(FailureKind::Error, "write the files for Prometheus").because(error)
+        })?);
+        let serve = |address| crate::metrics::serve(address, layout.attachments());
+        _metrics = monitoring::of_clients(cluster)
+            .map(|address| ashlar_env::task::spawn_named("http", serve(address)).abort_on_drop());
+    }
     let volume = demo::ensure_volume(layout, cluster, arguments.small);
     match supervised(supervisor, &mut stop, true, volume).await? {
         Some(outcome) => outcome?,

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use ashlar_client::daemon::{self, DaemonError, DaemonStatus};
 
 use super::DoctorCheck;
+use crate::attach;
 use crate::global::GlobalArgs;
 use crate::render::counted;
-use crate::{attach, stuck};
+use ashlar_controlplane::health::stuck;
 
 /// Response timeout for a daemon that is starting or restarting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);

@@ -1,154 +1,192 @@
-//! `ashlar health`: runs only the doctor's checks of the region and its zones, and shows only
-//! problems.
+//! `ashlar health`: the checks of each zone's leader, and the doctor's of the region. Shows only problems.
 //!
-//! Intended for a quick look and for scripts: one word, then one line per problem with its stable
-//! code. `ashlar doctor` also checks this host.
+//! Intended for a quick look and for scripts: one word, then one line per problem with its stable code. `ashlar doctor`
+//! also checks this host.
 
 use ashlar_proto::v1;
 use serde::Serialize;
 
-use super::files::Configs;
 use super::{CheckOutcome, DoctorCheck, region, zone};
-use crate::connect;
+use crate::connect::{self, client_token};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, columns};
-use crate::{completion, process};
-
-/// This check is about the host, not the zone.
-const OF_THIS_HOST: &str = "ZONE_REACHED_FROM_HERE";
-
-/// Checks whose warning means only that the zone is busy or at risk from the next fault, not that something is wrong
-/// now.
-const OF_RISKS: &[&str] = &[
-    "ZONE_QUORUM",
-    "ZONE_HEARTBEATS",
-    "ZONE_SPARE_NODE",
-    "ZONE_HEADROOM",
-    "ZONE_NETWORKS_DIFFER",
-    "ZONE_SCRUB",
-];
-
-/// Checks based on data that nodes report only to the leader.
-const OF_NODES: &[&str] = &[
-    "ZONE_NODES_UP",
-    "ZONE_NETWORKS",
-    "ZONE_HEARTBEATS",
-    "ZONE_SPARE_NODE",
-    "ZONE_STORES",
-    "ZONE_ROOM",
-    "ZONE_HEADROOM",
-    "ZONE_SCRUB",
-    "ZONE_ERASED",
-];
-
-/// Whether the response includes the data that nodes report to the leader. A follower's response (`--stale`) does not.
-pub(crate) const fn knows_nodes(answer: &v1::GetStatusResponse) -> bool {
-    answer.chunks.is_some()
-}
-
-/// The checks that can be run on this status response.
-fn checks_of(answer: &v1::GetStatusResponse) -> Vec<DoctorCheck> {
-    let mut checks = zone::of_answer(answer);
-    checks.retain(|check| knows_nodes(answer) || !OF_NODES.contains(&check.code));
-    checks
-}
-
-/// The checks of a zone that fail.
-pub(crate) fn failures(answer: &v1::GetStatusResponse) -> Vec<&'static str> {
-    let failed =
-        checks_of(answer).into_iter().filter(|check| check.outcome == CheckOutcome::Failure);
-    failed.map(|check| check.code).collect()
-}
-
-/// A zone's one-word health for `ashlar status`, and the checks that warn of a risk. Both come from the checks of
-/// `ashlar health` and `ashlar doctor`. `impaired` means that writes are currently blocked.
-pub(crate) fn of_zone(answer: &v1::GetStatusResponse) -> (&'static str, Vec<&'static str>) {
-    let checks = checks_of(answer);
-    let is_risk = |check: &DoctorCheck| {
-        check.outcome == CheckOutcome::Warning && OF_RISKS.contains(&check.code)
-    };
-    let bad = checks
-        .iter()
-        .filter(|c| matches!(c.outcome, CheckOutcome::Warning | CheckOutcome::Failure));
-    let (risks, faults): (Vec<&DoctorCheck>, Vec<&DoctorCheck>) =
-        bad.partition(|check| is_risk(check));
-    let is_blocked = faults
-        .iter()
-        .any(|check| check.code == "ZONE_CHUNKS_STUCK" && check.outcome == CheckOutcome::Failure);
-    let word = match (is_blocked, faults.is_empty()) {
-        (true, _) => "impaired",
-        (false, true) => "ok",
-        (false, false) => "warning",
-    };
-    (word, risks.iter().map(|check| check.code).collect())
-}
+use crate::{completion, duration, process};
 
 /// Options of `ashlar health`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct HealthArgs {
-    /// Check only this zone.
-    #[arg(long, add = completion::zones())]
+    /// Only this zone.
+    #[arg(long, global = true, add = completion::zones())]
     zone: Option<String>,
+    #[command(subcommand)]
+    command: Option<MuteCommand>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum MuteCommand {
+    /// Keep a check of a zone from counting in health, status, metrics and alerts for a time.
+    Mute {
+        /// The check, for example ZONE_NODES_UP.
+        code: String,
+        /// Time until it counts again, for example 30m or 7d; at most a year.
+        #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = lifetime)]
+        lifetime: u64,
+        /// Why; shown in `health` and events.
+        #[arg(long)]
+        reason: Option<String>,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Let a muted check count again.
+    Unmute {
+        /// The check.
+        code: String,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+fn lifetime(text: &str) -> Result<u64, String> {
+    duration::parse_any(text)?
+        .filter(|millis| *millis > 0)
+        .ok_or_else(|| "a mute needs an end, such as 30m or 7d".to_owned())
 }
 
 #[derive(Debug, Serialize)]
 struct HealthView {
-    /// The worst outcome of all checks.
+    /// The worst outcome of `checks`.
     health: CheckOutcome,
     /// Checks with a warning or failure.
     checks: Vec<DoctorCheck>,
+    /// Those that do not count, because they are muted or only a risk.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    uncounted: Vec<DoctorCheck>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    mutes: Vec<MuteView>,
+}
+
+#[derive(Debug, Serialize)]
+struct MuteView {
+    zone: String,
+    code: String,
+    /// 0: it is not muted.
+    left_millis: u64,
+    reason: String,
+    set_by: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
+}
+
+impl MuteView {
+    fn of(zone: &str, mute: v1::HealthMute) -> Self {
+        let v1::HealthMute { code, left_millis, reason, set_by } = mute;
+        Self { zone: zone.to_owned(), code, left_millis, reason, set_by, dry_run: false }
+    }
+}
+
+impl Show for MuteView {
+    fn table(&self) -> String {
+        let Self { zone, code, left_millis, reason, set_by, dry_run } = self;
+        let is = if *dry_run { "would be" } else { "is" };
+        let why = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+        match left_millis {
+            0 => format!("{code} of zone {zone} {is} not muted"),
+            left => format!(
+                "{code} of zone {zone} {is} muted for {} by {set_by}{why}",
+                duration::age(*left)
+            ),
+        }
+    }
 }
 
 impl HealthView {
-    fn of(checks: Vec<DoctorCheck>) -> Self {
-        let is_bad = |check: &DoctorCheck| {
-            matches!(check.outcome, CheckOutcome::Warning | CheckOutcome::Failure)
-        };
-        let checks = checks.into_iter().filter(|check| check.code != OF_THIS_HOST);
-        let checks: Vec<DoctorCheck> = checks.filter(is_bad).collect();
-        let health = if checks.iter().any(|check| check.outcome == CheckOutcome::Failure) {
-            CheckOutcome::Failure
-        } else if checks.is_empty() {
-            CheckOutcome::Ok
-        } else {
-            CheckOutcome::Warning
-        };
-        Self { health, checks }
+    fn of(checks: Vec<DoctorCheck>, mutes: Vec<MuteView>) -> Self {
+        let bad = checks
+            .into_iter()
+            .filter(|check| matches!(check.outcome, CheckOutcome::Warning | CheckOutcome::Failure));
+        let (uncounted, checks): (Vec<_>, Vec<_>) =
+            bad.partition(|check| check.risk || check.muted);
+        let has = |outcome: &CheckOutcome| checks.iter().any(|check| check.outcome == *outcome);
+        let health = [CheckOutcome::Failure, CheckOutcome::Warning]
+            .into_iter()
+            .find(has)
+            .unwrap_or(CheckOutcome::Ok);
+        Self { health, checks, uncounted, mutes }
     }
 }
 
 impl Show for HealthView {
     fn table(&self) -> String {
-        if self.checks.is_empty() {
-            return self.health.word().to_owned();
-        }
         let mut checks: Vec<&DoctorCheck> = self.checks.iter().collect();
         checks.sort_by_key(|check| check.outcome != CheckOutcome::Failure);
-        let rows = checks.into_iter().map(|check| {
-            let outcome = check.outcome.word().to_owned();
-            [outcome, check.code.to_owned(), check.about.clone(), check.found.clone()]
-        });
-        let table = columns(["OUTCOME", "CHECK", "OF", "FOUND"], rows);
-        format!("{}\n{table}", self.health.word())
+        checks.extend(&self.uncounted);
+        let mut parts = vec![self.health.word().to_owned()];
+        if !checks.is_empty() {
+            parts.push(columns(
+                ["OUTCOME", "CHECK", "OF", "FOUND"],
+                checks.into_iter().map(DoctorCheck::row),
+            ));
+        }
+        let remedy = |check: &DoctorCheck| {
+            Some(format!("next, for {} of {}: {}", check.code, check.about, check.remedy.as_ref()?))
+        };
+        parts.extend(self.checks.iter().filter_map(remedy));
+        parts.extend(self.mutes.iter().map(MuteView::table));
+        parts.join("\n")
     }
 }
 
-/// Prints all problems.
+/// Prints all problems, or mutes a check.
 ///
 /// # Errors
 /// If a check failed, or the control plane cannot be reached.
 pub(crate) fn run(
-    arguments: &HealthArgs,
+    arguments: HealthArgs,
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let control = connect::find(global)?;
-    let answers = region::ask(&control, arguments.zone.as_deref(), global);
+    if let Some(command) = arguments.command {
+        let (what, code, left_millis, reason, dry_run) = match command {
+            MuteCommand::Mute { code, lifetime, reason, dry_run } => {
+                ("mute", code, lifetime, reason.unwrap_or_default(), dry_run)
+            }
+            MuteCommand::Unmute { code, dry_run } => ("unmute", code, 0, String::new(), dry_run),
+        };
+        let mute = v1::HealthMute {
+            code: code.trim().to_uppercase(),
+            left_millis,
+            reason,
+            set_by: process::operator(),
+        };
+        let zone =
+            arguments.zone.unwrap_or_else(|| control.default_zone().unwrap_or_default().to_owned());
+        let request = v1::MuteHealthCheckRequest {
+            zone,
+            mute: Some(mute.clone()),
+            client_token: client_token(),
+            dry_run,
+        };
+        let revision =
+            control.ask(&format!("{what} {code}"), &request)?.revision.unwrap_or_default();
+        return output.show(&MuteView { dry_run, ..MuteView::of(&revision.zone, mute) });
+    }
+    let answers = region::ask_health(&control, arguments.zone.as_deref(), global);
+    if let Some(zone) = arguments.zone.filter(|zone| answers.lacks_zone(zone)) {
+        let failure = Failure::new(FailureKind::NotFound, format!("check zone {zone}"));
+        return Err(failure.because("the region has no such zone").try_next("`ashlar zone list`"));
+    }
     let mut checks = region::checks(&answers);
-    checks.extend(zone::checks(&answers, &Configs::default()));
-    let health = HealthView::of(checks);
+    checks.extend(zone::checks(&answers, None));
+    let mutes = answers.zones.into_iter().flat_map(|(zone, status)| {
+        let mutes = status.ok().and_then(|status| status.health).unwrap_or_default().mutes;
+        mutes.into_iter().map(move |mute| MuteView::of(&zone, mute))
+    });
+    let health = HealthView::of(checks, mutes.collect());
     output.show(&health)?;
     if health.health == CheckOutcome::Failure {
         return Err(Failure::new(FailureKind::Error, "the region has problems")
@@ -162,16 +200,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_is_that_of_the_worst_check_and_shows_only_what_is_not_ok() {
+    fn health_is_that_of_the_worst_check_that_counts_and_shows_only_what_is_not_ok() {
         let fine = DoctorCheck::ok("A", "zone a", "fine");
         let odd = DoctorCheck::warning("B", "zone a", "odd", "straighten it");
         let gone = DoctorCheck::failure("C", "zone a", "gone", "bring it back");
-        let here = DoctorCheck::failure(OF_THIS_HOST, "zone a", "refused", "open the way");
-        let of =
-            |checks: &[&DoctorCheck]| HealthView::of(checks.iter().map(|c| (*c).clone()).collect());
-        assert_eq!(of(&[&fine, &here]).table(), "ok");
-        let warning = of(&[&fine, &odd]);
+        let of = |checks: &[&DoctorCheck]| {
+            HealthView::of(checks.iter().map(|c| (*c).clone()).collect(), Vec::new())
+        };
+        assert_eq!(of(&[&fine]).table(), "ok");
+        let warning = of(&[&fine, &odd, &DoctorCheck { muted: true, ..gone.clone() }]);
         assert_eq!((warning.health, warning.checks.len()), (CheckOutcome::Warning, 1));
+        assert!(warning.table().contains("\nmuted "));
         assert!(of(&[&odd, &gone]).table().starts_with("failure\nOUTCOME"));
     }
 }

@@ -7,6 +7,8 @@
 
 use std::path::PathBuf;
 
+use ashlar_controlplane::health::effect_of;
+use ashlar_proto::v1;
 use serde::Serialize;
 
 use crate::connect;
@@ -21,7 +23,6 @@ mod files;
 pub(crate) mod health;
 mod host;
 mod networks;
-mod operations;
 pub(crate) mod region;
 mod zone;
 
@@ -51,8 +52,19 @@ pub(crate) enum CheckOutcome {
     Skipped,
 }
 
+impl From<v1::HealthOutcome> for CheckOutcome {
+    fn from(outcome: v1::HealthOutcome) -> Self {
+        match outcome {
+            v1::HealthOutcome::Ok => Self::Ok,
+            v1::HealthOutcome::Warning => Self::Warning,
+            // Also one of a later release.
+            v1::HealthOutcome::Failure | v1::HealthOutcome::Unspecified => Self::Failure,
+        }
+    }
+}
+
 impl CheckOutcome {
-    fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             CheckOutcome::Ok => "ok",
             CheckOutcome::Warning => "warning",
@@ -66,7 +78,7 @@ impl CheckOutcome {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct DoctorCheck {
     /// Stable name of the check.
-    code: &'static str,
+    code: String,
     /// What was checked: the host, the configuration, a zone, a volume.
     about: String,
     outcome: CheckOutcome,
@@ -75,6 +87,14 @@ pub(crate) struct DoctorCheck {
     /// What to do; absent if nothing needs to be done.
     #[serde(skip_serializing_if = "Option::is_none")]
     remedy: Option<String>,
+    /// What it means for users, if it is not ok.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    effect: String,
+    /// It is about the zone's setup or a busy moment, and does not change its health.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    risk: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    muted: bool,
 }
 
 impl DoctorCheck {
@@ -84,7 +104,36 @@ impl DoctorCheck {
         outcome: CheckOutcome,
         found: impl Into<String>,
     ) -> Self {
-        Self { code, about: about.to_owned(), outcome, found: found.into(), remedy: None }
+        let is_bad = matches!(outcome, CheckOutcome::Warning | CheckOutcome::Failure);
+        let effect = if is_bad { effect_of(code) } else { "" }.to_owned();
+        Self {
+            code: code.to_owned(),
+            about: about.to_owned(),
+            outcome,
+            found: found.into(),
+            remedy: None,
+            effect,
+            risk: false,
+            muted: false,
+        }
+    }
+
+    fn of_zone(about: &str, check: v1::HealthCheck) -> Self {
+        let outcome = check.outcome().into();
+        let v1::HealthCheck { code, cause, effect, remedy, risk, muted, .. } = check;
+        let remedy = Some(remedy).filter(|remedy| !remedy.is_empty());
+        Self { code, about: about.to_owned(), outcome, found: cause, remedy, effect, risk, muted }
+    }
+
+    fn row(&self) -> [String; 4] {
+        let word = if self.muted {
+            "muted"
+        } else if self.risk {
+            "risk"
+        } else {
+            self.outcome.word()
+        };
+        [word, &self.code, &self.about, &self.found].map(str::to_owned)
     }
 
     pub(crate) fn ok(code: &'static str, about: &str, found: impl Into<String>) -> Self {
@@ -140,7 +189,10 @@ impl DoctorReport {
         Self {
             ok: count(CheckOutcome::Ok),
             warnings: count(CheckOutcome::Warning),
-            failures: count(CheckOutcome::Failure),
+            failures: checks
+                .iter()
+                .filter(|check| check.outcome == CheckOutcome::Failure && !check.muted)
+                .count(),
             skipped: count(CheckOutcome::Skipped),
             checks,
             all,
@@ -157,14 +209,7 @@ impl Show for DoctorReport {
         let shown: Vec<&DoctorCheck> = order
             .flat_map(|outcome| self.checks.iter().filter(move |check| check.outcome == outcome))
             .collect();
-        let rows = shown.iter().map(|check| {
-            [
-                check.outcome.word().to_owned(),
-                check.code.to_owned(),
-                check.about.clone(),
-                check.found.clone(),
-            ]
-        });
+        let rows = shown.iter().map(|check| check.row());
         let mut parts = Vec::new();
         if !shown.is_empty() {
             parts.extend([columns(["OUTCOME", "CHECK", "OF", "FOUND"], rows), String::new()]);
@@ -212,9 +257,9 @@ pub(crate) fn run(
     checks.extend(disks::checks(&configs));
     match connect::find(global) {
         Ok(control) => {
-            let answers = region::ask(&control, arguments.zone.as_deref(), global);
+            let answers = region::ask_health(&control, arguments.zone.as_deref(), global);
             checks.extend(region::checks(&answers));
-            checks.extend(zone::checks(&answers, &configs));
+            checks.extend(zone::checks(&answers, Some(&configs)));
         }
         Err(failure) => {
             checks.push(DoctorCheck::skipped(
@@ -230,7 +275,8 @@ pub(crate) fn run(
     if report.failures == 0 {
         return Ok(());
     }
-    let failed = report.checks.iter().filter(|check| check.outcome == CheckOutcome::Failure);
+    let failed =
+        report.checks.iter().filter(|check| check.outcome == CheckOutcome::Failure && !check.muted);
     let failed = failed.map(|check| format!("{} of {}", check.code, check.about));
     Err(Failure::new(FailureKind::Error, counted(report.failures, "check failed", "checks failed"))
         .because(failed.collect::<Vec<_>>().join(", "))

@@ -35,9 +35,18 @@ pub(crate) struct ZoneReplies {
     members: BTreeMap<String, Result<MemberReport, String>>,
     /// The status of each zone, by name.
     pub(crate) zones: BTreeMap<String, Result<v1::GetStatusResponse, String>>,
+    /// Those without a status that have refused the call because of their load.
+    pub(super) shedding: BTreeSet<String>,
 }
 
 impl ZoneReplies {
+    /// Whether members have answered, and none has this zone.
+    pub(super) fn lacks_zone(&self, name: &str) -> bool {
+        let mut zones =
+            self.members.values().flatten().flat_map(|report| &report.answer.zones).peekable();
+        zones.peek().is_some() && zones.all(|zone| zone.name != name)
+    }
+
     /// What the member at this `ip:port` runs, if it has answered.
     pub(crate) fn build_at(&self, address: &str) -> Option<v1::Build> {
         let report = self.members.get(&Address::url(address))?.as_ref().ok()?;
@@ -57,6 +66,24 @@ struct MemberReport {
 
 /// Calls all members, and all zones, or only `only` if it is given.
 pub(crate) fn ask(control: &ZoneClient, only: Option<&str>, global: &GlobalArgs) -> ZoneReplies {
+    ask_with(control, only, global, status_of)
+}
+
+/// The same for their health, so that a status may lack volumes.
+pub(super) fn ask_health(
+    control: &ZoneClient,
+    only: Option<&str>,
+    global: &GlobalArgs,
+) -> ZoneReplies {
+    ask_with(control, only, global, health_of)
+}
+
+fn ask_with(
+    control: &ZoneClient,
+    only: Option<&str>,
+    global: &GlobalArgs,
+    status_of: impl AsyncFn(&ZoneClient, &str, Duration) -> Result<v1::GetStatusResponse, Failure>,
+) -> ZoneReplies {
     let within = Duration::from_secs(global.timeout).min(ZONE_WITHIN);
     let Ok(runtime) = connect::runtime() else { return ZoneReplies::default() };
     runtime.block_on(async {
@@ -76,11 +103,15 @@ pub(crate) fn ask(control: &ZoneClient, only: Option<&str>, global: &GlobalArgs)
             names = BTreeSet::from([only.to_owned()]);
         }
         let asks = names.iter().map(|zone| status_of(control, zone, within));
+        let mut shedding = BTreeSet::new();
         let answers = names.iter().zip(join_all(asks).await).map(|(zone, answer)| {
+            if answer.as_ref().is_err_and(|failure| failure.kind() == FailureKind::Throttled) {
+                shedding.insert(zone.clone());
+            }
             (zone.clone(), answer.map_err(|failure| why_unanswered(zone, &failure, &members)))
         });
         let zones = answers.collect();
-        ZoneReplies { members, zones }
+        ZoneReplies { members, zones, shedding }
     })
 }
 
@@ -127,6 +158,34 @@ async fn status_of(
     control.call(&format!("show the status of zone {zone}"), within, &request).await
 }
 
+async fn health_of(
+    control: &ZoneClient,
+    zone: &str,
+    within: Duration,
+) -> Result<v1::GetStatusResponse, Failure> {
+    let (what, began) = (format!("check zone {zone}"), Instant::now());
+    let request = |with_status| v1::GetHealthRequest {
+        zone: zone.to_owned(),
+        with_status,
+        ..Default::default()
+    };
+    // Only the releases of nodes need the status, which may be throttled.
+    let (bare, whole) = (request(false), request(true));
+    let (health, status) =
+        futures::join!(control.call(&what, within, &bare), control.call(&what, within / 4, &whole));
+    match health {
+        Ok(answer) => {
+            let status = status.ok().and_then(|answer| answer.status).unwrap_or_default();
+            Ok(v1::GetStatusResponse { health: answer.health, ..status })
+        }
+        // The leader runs an earlier release.
+        Err(failure) if failure.kind() == FailureKind::Error => {
+            status_of(control, zone, within.saturating_sub(began.elapsed())).await
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
 /// Runs all checks that compare members.
 pub(super) fn checks(answers: &ZoneReplies) -> Vec<DoctorCheck> {
     let reports: BTreeMap<&str, &MemberReport> = answers
@@ -137,6 +196,20 @@ pub(super) fn checks(answers: &ZoneReplies) -> Vec<DoctorCheck> {
     let mut checks = vec![members_answer(answers)];
     if !reports.is_empty() {
         checks.extend([reach(&reports), zone_map(&reports), clocks(&reports), releases(answers)]);
+    }
+    let mutes = || {
+        answers
+            .zones
+            .values()
+            .flatten()
+            .flat_map(|status| &status.health)
+            .flat_map(|health| &health.mutes)
+    };
+    for check in checks.iter_mut().filter(|check| check.remedy.is_some()) {
+        // Who has muted a lost member has muted its symptom too.
+        let is_symptom = check.code == "REGION_MEMBERS_ANSWER";
+        check.muted = mutes()
+            .any(|mute| mute.code == check.code || (is_symptom && mute.code == "ZONE_MEMBERS"));
     }
     checks
 }
@@ -171,9 +244,14 @@ fn reach(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     let mut faults = Vec::new();
     for (address, report) in reports {
         for zone in report.answer.zones.iter().filter(|zone| !zone.reachable) {
+            let what = if zone.name == report.answer.zone {
+                "serve its zone".to_owned()
+            } else {
+                format!("reach zone {}", zone.name)
+            };
             faults.push(format!(
-                "{address} in zone {} cannot reach zone {}: {}",
-                report.answer.zone, zone.name, zone.cause
+                "{address} in zone {} cannot {what}: {}",
+                report.answer.zone, zone.cause
             ));
         }
     }

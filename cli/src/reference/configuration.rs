@@ -129,6 +129,7 @@ mod tests {
         }
         let of_worker = keys::<ashlar_snapshot::WorkerSettings>("");
         member.extend(of_worker.iter().map(|key| format!("snapshots.{key}")));
+        member.insert("http_listen".to_owned());
         assert_eq!(listed(ashlar_controlplane::config::SETTINGS), member);
         assert_eq!(listed(settings::SETTINGS), keys::<Settings>(""));
         let page = page();
@@ -150,6 +151,9 @@ mod tests {
         let worker: ashlar_snapshot::WorkerSettings =
             explicit.remove("snapshots").unwrap().try_into().unwrap();
         assert_eq!(worker, Default::default());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let http = member.http_listen(file.path()).unwrap().unwrap();
+        assert_eq!(explicit.remove("http_listen"), Some(http.to_string().into()));
         let explicit: ashlar_controlplane::MemberSettings = explicit.try_into().unwrap();
         assert_eq!(explicit, member);
     }

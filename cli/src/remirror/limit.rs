@@ -1,15 +1,13 @@
 //! `ashlar remirror limit`: throttles the rebuilding of missing replicas in a zone.
 
+pub(crate) use ashlar_controlplane::health::limit::LimitView;
 use ashlar_proto::v1;
 use serde::Serialize;
 
 use crate::connect::{ZoneClient, client_token};
 use crate::failure::Failure;
-use crate::render::{Renderer, Show, counted};
+use crate::render::{Renderer, Show};
 use crate::{completion, size};
-
-/// Maximum closed nodes listed by name.
-const NAMED_MAX: usize = 5;
 
 /// Options of `ashlar remirror limit`.
 #[derive(Debug, clap::Args)]
@@ -102,62 +100,6 @@ fn all_nodes(control: &ZoneClient, zone: &str) -> Result<Vec<u32>, Failure> {
     let request = v1::ListNodesRequest { zone: zone.to_owned(), ..Default::default() };
     let answer = control.ask("list nodes", &request)?;
     Ok(answer.nodes.iter().map(|node| node.id).collect())
-}
-
-/// Printable view of a limit.
-#[derive(Debug, Serialize)]
-pub(crate) struct LimitView {
-    /// Per node; null if the zone decides.
-    searches_per_second: Option<u32>,
-    /// Across all nodes; null if unlimited.
-    copy_bytes_per_second: Option<u64>,
-    closed_nodes: Vec<String>,
-}
-
-impl From<&v1::RemirrorLimit> for LimitView {
-    fn from(limit: &v1::RemirrorLimit) -> Self {
-        Self {
-            searches_per_second: limit.searches_per_second,
-            copy_bytes_per_second: Some(limit.copy_bytes_per_second).filter(|rate| *rate > 0),
-            closed_nodes: limit.closed_nodes.iter().map(|node| format!("node-{node}")).collect(),
-        }
-    }
-}
-
-impl LimitView {
-    /// How to clear a limit.
-    pub(crate) const REMEDY: &str = "clear it with `ashlar remirror limit --clear`";
-
-    /// The zone's limit, if any.
-    pub(crate) fn of(status: &v1::GetStatusResponse) -> Option<Self> {
-        status.remirror_budget.as_ref()?.limit.as_ref().map(Self::from)
-    }
-
-    /// Describes the limit.
-    pub(crate) fn words(&self) -> String {
-        let searches = self.searches_per_second.map(|searches| match searches {
-            0 => "searches for space are paused".to_owned(),
-            _ => format!(
-                "each node starts at most {} per second",
-                counted(searches, "search", "searches")
-            ),
-        });
-        let rate = self.copy_bytes_per_second;
-        let rate = rate.map(|rate| format!("the zone copies at most {}/s", size::show(rate)));
-        let closed = match self.closed_nodes.len() {
-            0 => None,
-            1..=NAMED_MAX => Some(self.closed_nodes.join(", ")),
-            many => Some(format!("{many} nodes")),
-        };
-        let closed = closed.map(|nodes| format!("no new replicas go to {nodes}"));
-        let parts: Vec<String> = [searches, rate, closed].into_iter().flatten().collect();
-        format!("limited by an operator: {}", parts.join("; "))
-    }
-
-    /// Describes the limit and how to clear it.
-    pub(crate) fn sentence(&self) -> String {
-        format!("{}; {}", self.words(), Self::REMEDY)
-    }
 }
 
 /// Printable view of the result.

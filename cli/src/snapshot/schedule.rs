@@ -132,6 +132,7 @@ struct ScheduleView {
     interval_millis: u64,
     keep: u32,
     next_unix_millis: u64,
+    succeeded_unix_millis: u64,
     last_operation: String,
 }
 
@@ -146,6 +147,7 @@ fn views(
                     interval_millis,
                     keep,
                     next_unix_millis,
+                    succeeded_unix_millis,
                     last_operation,
                 }| {
         ScheduleView {
@@ -155,6 +157,7 @@ fn views(
             interval_millis,
             keep,
             next_unix_millis,
+            succeeded_unix_millis,
             last_operation,
         }
     };

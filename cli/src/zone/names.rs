@@ -9,6 +9,8 @@ use crate::global::CommandSubject;
 /// Commands get the option if they have an argument of this id.
 const VOLUME: &str = "volume";
 const VOLUME_ZONE: &str = "volume_zone";
+/// Any worker serves these, but that of their own zone does not depend on the health of another.
+const SNAPSHOT_ARGUMENTS: [&str; 3] = ["snapshot", "volumes", "of"];
 
 /// Adds the option to all commands that need it and have none.
 pub(crate) fn with_option(command: Command) -> Command {
@@ -39,6 +41,18 @@ pub(crate) fn with_volume(command: Command, volume: &str) -> Command {
     })
 }
 
+/// The zone in the id or the qualified name of a volume or snapshot.
+fn zone_in(name: &str) -> Option<String> {
+    let of_volume = name.split('@').next()?.parse().ok().map(|id: VolumeId| id.zone.to_string());
+    let of_snapshot = || Some(name.strip_prefix("snap-")?.split_once('-')?.0);
+    of_volume.or_else(|| {
+        name.split_once('/')
+            .map(|(zone, _)| zone)
+            .or_else(|| of_snapshot().filter(|_| name.len() > 40))
+            .map(str::to_owned)
+    })
+}
+
 /// What a command line is about, and its volume if a zone has to be put before it.
 pub(crate) fn subject(
     matches: &ArgMatches,
@@ -49,10 +63,11 @@ pub(crate) fn subject(
     }
     let text = |id| matches.try_get_one::<String>(id).ok().flatten().cloned();
     let (Some(volume), None) = (text(VOLUME), text("zone")) else {
-        return (text("zone").map_or(CommandSubject::Region, CommandSubject::Zone), None);
+        let zone = text("zone")
+            .or_else(|| SNAPSHOT_ARGUMENTS.into_iter().find_map(|id| zone_in(&text(id)?)));
+        return (zone.map_or(CommandSubject::Region, CommandSubject::Zone), None);
     };
-    let in_id = volume.parse().ok().map(|id: VolumeId| id.zone.to_string());
-    let own = in_id.or_else(|| Some(volume.split_once('/')?.0.to_owned()));
+    let own = zone_in(&volume);
     match text(VOLUME_ZONE).or_else(|| own.clone()).or_else(default_zone) {
         // If the option contradicts the id, no volume is found.
         Some(zone) => {

@@ -294,6 +294,25 @@ impl VolumeCore {
         }
     }
 
+    /// Since when the oldest request waits, the stage that it is in, and the node that it waits for.
+    #[must_use]
+    pub fn oldest_wait(&self) -> Option<(Time, &'static str, Option<NodeId>)> {
+        let (id, op) = self.ops.iter().find(|(_, op)| !op.reported)?;
+        let (_, part) = self.parts.iter().find(|(_, part)| part.op == *id)?;
+        let is_up =
+            |node| self.nodes.get(&node).is_some_and(|node| matches!(node.link, LinkState::Up(_)));
+        let (stage, node) = match part.state {
+            _ if part.refused_by.is_some() => ("free space", self.primary_of(part.chunk)),
+            PartState::Ordered => ("an earlier write", None),
+            PartState::Unrouted => ("the chunk's configuration", None),
+            PartState::Ready { node, .. } if is_up(node) => ("room on the connection", Some(node)),
+            PartState::Ready { node, .. } => ("a connection", Some(node)),
+            PartState::Waiting { .. } => ("the primary to serve", self.primary_of(part.chunk)),
+            PartState::InFlight { node, .. } => ("an answer", Some(node)),
+        };
+        Some((op.submitted, stage, node))
+    }
+
     /// A chunk of the volume; none beyond its end.
     pub(crate) fn find_chunk(&self, index: ChunkIndex) -> Option<&ChunkRoute> {
         self.chunks.get(index.0 as usize)

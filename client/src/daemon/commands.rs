@@ -52,7 +52,23 @@ pub fn report(state_dir: &Path) -> Result<DaemonReport, DaemonError> {
     request_report(state_dir, 0, STATUS_WITHIN)
 }
 
-/// The same, after waiting briefly for NBD clients with write access to disconnect. Waits for a busy daemon, because
+/// The status and the completed requests, for metrics; daemons of earlier releases count none. A daemon that hangs
+/// must not outlast the scrape.
+///
+/// # Errors
+/// If the daemon does not answer within a second.
+pub fn figures(
+    state_dir: &Path,
+) -> Result<(DaemonStatus, Vec<crate::activity::RequestCounts>), DaemonError> {
+    let within = Duration::from_secs(1);
+    let status = request_report(state_dir, 0, within)?.status;
+    match control_socket::ask(&state_dir.join(CONTROL_SOCKET), ControlRequest::Counts, within) {
+        Ok(ControlReply::Counts(counts)) => Ok((status, counts)),
+        _other => Ok((status, Vec::new())),
+    }
+}
+
+/// As [`report`], after waiting briefly for NBD clients with write access to disconnect. Waits for a busy daemon, because
 /// the command cannot continue without the answer.
 pub(crate) fn report_when_unused(state_dir: &Path) -> Result<DaemonReport, DaemonError> {
     let unused_within = end::CLIENTS_LEAVE_WITHIN.as_millis();
@@ -69,6 +85,7 @@ fn request_report(
         ControlReply::Status(report) => Ok(*report),
         ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
         ControlReply::Content(_)
+        | ControlReply::Counts(_)
         | ControlReply::Ended(_)
         | ControlReply::Stuck(_)
         | ControlReply::NotFenced(_) => {
@@ -124,7 +141,7 @@ fn request_stop(
         ControlReply::Stuck(waits) => Err(DaemonError::Stuck(waits)),
         ControlReply::NotFenced(why) => Err(DaemonError::NotFenced(why)),
         ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
-        ControlReply::Status(_) | ControlReply::Content(_) => {
+        ControlReply::Status(_) | ControlReply::Counts(_) | ControlReply::Content(_) => {
             Err(DaemonError::Refused("unexpected reply type".to_owned()))
         }
     }

@@ -78,6 +78,7 @@ pub(crate) fn first_content(state_dir: &Path, mut from: u64) -> Result<Option<u6
             ControlReply::Content(SearchResult { zero_until, .. }) => from = zero_until,
             ControlReply::Failed(reason) => return Err(DaemonError::Refused(reason)),
             ControlReply::Status(_)
+            | ControlReply::Counts(_)
             | ControlReply::Ended(_)
             | ControlReply::Stuck(_)
             | ControlReply::NotFenced(_) => {

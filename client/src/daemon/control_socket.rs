@@ -47,6 +47,8 @@ pub(super) enum ControlRequest {
         #[serde(default)]
         unused_within_millis: u64,
     },
+    /// Report the completed requests.
+    Counts,
     /// Find the first byte that is not zero.
     Content {
         /// Where to start.
@@ -68,6 +70,8 @@ pub(super) enum ControlRequest {
 pub(super) enum ControlReply {
     /// The status.
     Status(Box<DaemonReport>),
+    /// The completed requests of each kind.
+    Counts(Vec<crate::activity::RequestCounts>),
     /// Progress of the search for content.
     Content(SearchResult),
     /// The daemon has stopped and exits.

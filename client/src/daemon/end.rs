@@ -365,6 +365,7 @@ impl Daemon {
                 ControlRequest::Status { .. } => {
                     ControlReply::Status(Box::new(self.report().await))
                 }
+                ControlRequest::Counts => self.counts(),
                 ControlRequest::Stop { .. } | ControlRequest::Content { .. } => {
                     ControlReply::Failed(IS_ENDING.to_owned())
                 }

@@ -1,16 +1,21 @@
 //! Polls the control plane for the volume's size and the member addresses, in a separate task so that I/O never waits
-//! for it. These calls also show the control plane that the client is alive.
+//! for it. These calls also show the control plane that the client is alive, and what it sees.
 
 use super::MAP_WITHIN;
+use crate::activity::Activity;
 use crate::control::ControlPlane;
+use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{Task, spawn_named};
-use ashlar_types::{Generation, VolumeId};
+use ashlar_types::{Generation, Time, VolumeId};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 /// Interval between polls of the volume's size. A user who grows a volume expects the new size soon; halving it would
 /// double the control-plane load of idle volumes.
 const SIZE_EVERY: Duration = Duration::from_secs(5);
+/// A problem that begins or ends is reported at once, but no more often than this.
+const REPORT_EVERY_MIN: Duration = Duration::from_secs(1);
 /// Member addresses are polled every second turn: faster than an operator can replace all members one by one.
 const MEMBERS_EVERY_TURNS: u32 = 2;
 
@@ -27,13 +32,20 @@ pub(super) enum PollUpdate {
 pub(super) fn poll_control_plane(
     mut control: ControlPlane,
     (volume, generation): (VolumeId, Generation),
-    size: watch::Receiver<u64>,
+    (size, activity): (watch::Receiver<u64>, Arc<Activity>),
     news: mpsc::Sender<PollUpdate>,
 ) -> Task<()> {
     let ask = async move {
         for turn in 1_u32.. {
-            tokio::time::sleep(SIZE_EVERY).await;
-            let heard = match control.size_of_attached(volume, generation, MAP_WITHIN).await {
+            tokio::time::sleep(REPORT_EVERY_MIN).await;
+            tokio::time::timeout(SIZE_EVERY - REPORT_EVERY_MIN, activity.changed.notified())
+                .await
+                .ok();
+            let report = activity.report(Time::from_nanos(SystemClock.now_nanos()));
+            let heard = match control
+                .size_of_attached(volume, (generation, Some(report)), MAP_WITHIN)
+                .await
+            {
                 Ok(now) if now > *size.borrow() => news.send(PollUpdate::Larger).await,
                 Ok(_) => Ok(()),
                 Err(error) => {

@@ -2,8 +2,10 @@
 //!
 //! Requests arrive in batches, and one batch may exceed the core's capacity. The excess waits here.
 
-use crate::device::{Command, Sink, Submission};
+use crate::activity::Activity;
+use crate::device::{Command, IoError, Sink, Submission};
 use ashlar_client_core::{ClientInput, Io, OpId};
+use ashlar_types::Time;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -16,11 +18,16 @@ struct Submitter {
     bytes: usize,
     /// It is an [`Io::Zero`] that stores zeroes.
     takes_space: bool,
+    began: Time,
+    /// Its index in `REQUEST_KINDS`.
+    kind: usize,
 }
 
 /// All requests that the core has not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct OpenRequests {
+    /// The time of the task's turn.
+    pub(super) now: Time,
     last: u64,
     open: BTreeMap<OpId, Submitter>,
     bytes: usize,
@@ -49,16 +56,16 @@ impl OpenRequests {
     /// Starts a request, bypassing those that wait.
     pub(super) fn begin(&mut self, command: Command, sink: Arc<dyn Sink>) -> (OpId, Io) {
         let Command { tag, io } = command;
-        let bytes = match &io {
-            Io::Read { len, .. } => *len as usize,
-            Io::Write { data, .. } => data.len(),
-            Io::Survey { .. } | Io::Zero { .. } | Io::Flush => 0,
+        let (kind, bytes) = match &io {
+            Io::Read { len, .. } => (0, *len as usize),
+            Io::Write { data, .. } => (1, data.len()),
+            Io::Survey { .. } | Io::Zero { .. } | Io::Flush => (2, 0),
         };
         let takes_space = matches!(io, Io::Zero { .. }) && sink.takes_space(tag);
         self.last += 1;
         self.bytes += bytes;
         let op = OpId(self.last);
-        self.open.insert(op, Submitter { sink, tag, bytes, takes_space });
+        self.open.insert(op, Submitter { sink, tag, bytes, takes_space, began: self.now, kind });
         (op, io)
     }
 
@@ -71,12 +78,22 @@ impl OpenRequests {
         }
     }
 
-    /// Removes a request that the core has completed. Returns its sink and the submitter's tag.
-    pub(super) fn end(&mut self, op: OpId) -> (Arc<dyn Sink>, u64) {
+    /// Removes and counts a request that the core has completed. Returns its sink and the submitter's tag.
+    pub(super) fn end(
+        &mut self,
+        op: OpId,
+        error: Option<IoError>,
+        activity: &Activity,
+    ) -> (Arc<dyn Sink>, u64) {
         let Some(submitter) = self.open.remove(&op) else {
             unreachable!("{op:?} was answered twice, or never submitted")
         };
         self.bytes -= submitter.bytes;
+        activity.on_completed(
+            (submitter.began, self.now),
+            submitter.kind,
+            error.map_or(Ok(submitter.bytes), Err),
+        );
         (submitter.sink, submitter.tag)
     }
 

@@ -52,6 +52,13 @@ pub const SETTINGS: &[Setting] = &[
          table.",
     ),
     Setting::optional(
+        "http_listen",
+        "\"127.0.0.1:7180\"",
+        "ip:port",
+        "empty: none",
+        "Listener for [metrics and the console](monitoring.md).",
+    ),
+    Setting::optional(
         "insecure",
         "false",
         "",

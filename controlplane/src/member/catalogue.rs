@@ -107,6 +107,11 @@ pub(super) struct VolumeSelection {
 }
 
 impl VolumeSelection {
+    /// All volumes, whatever was selected.
+    pub(super) fn all(&self) -> impl Iterator<Item = &v1::Volume> {
+        self.volumes.values().map(|volume| &**volume)
+    }
+
     /// The volumes, and the token of the next page.
     pub(super) fn page(&self) -> (Vec<v1::Volume>, String) {
         let from = self.after.map_or(Bound::Unbounded, Bound::Excluded);

@@ -5,6 +5,7 @@
 use super::calls::AfterCommit;
 use super::due::DueOrders;
 use super::erasing::ErasureWatch;
+use super::events::LeaderEvents;
 use super::load::LeaderLoad;
 use super::operations::KnownWorkers;
 use super::processes::KnownProcesses;
@@ -12,10 +13,10 @@ use super::reads::UnconfirmedCalls;
 use super::relay::Relay;
 use super::restore::RestoreProgress;
 use super::sessions::NodeSession;
+use super::volume_health::ClientReports;
 use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, MemberOutput, Now, SessionKey};
 use crate::admission::{Overload, PENDING_MAX};
 use ashlar_controlplane_core::describe;
-use ashlar_controlplane_core::describe::events::{self, LeaderView};
 use ashlar_controlplane_core::liveness::interruption::{Interruption, lost_nodes};
 use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
@@ -161,8 +162,8 @@ pub(super) struct LeaderState {
     erase_repeated: Time,
     /// Tracks the progress of erasures.
     pub(super) erasing: ErasureWatch,
-    /// Tracks which events were already reported.
-    event_detector: events::EventDetector,
+    pub(super) events: LeaderEvents,
+    pub(super) clients: ClientReports,
 }
 
 impl LeaderState {
@@ -200,7 +201,8 @@ impl LeaderState {
             stuck_looked: now,
             erase_repeated: now,
             erasing: ErasureWatch::new(now),
-            event_detector: events::EventDetector::default(),
+            events: LeaderEvents::default(),
+            clients: ClientReports::default(),
         }
     }
 
@@ -460,7 +462,7 @@ impl Member {
         self.run_periodic_checks(now);
         let settled = self.continue_settling(now, out);
         let expired = self.propose_throttle_expiry(now) | self.supervise_operations(now);
-        self.execute(now, plan) || found || settled || expired
+        (self.execute(now, plan) | self.propose_events(now)) || found || settled || expired
     }
 
     /// Proposes elections first, in an entry of their own, and asks live primaries to become secondaries.
@@ -563,20 +565,14 @@ impl Member {
             let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
-            let events = lead.event_detector.detect(LeaderView {
-                now: now.time,
-                member: self.options.raft.id,
-                state: &self.state,
-                seen: &lead.seen,
-                verdicts: &verdicts,
-                is_interrupted: lead.interruption.is_on().is_some(),
-            });
-            self.watched.note_events((clock_millis, self.applied.0), events);
+            lead.clients.forget_silent(now.time);
             let is_awaited = |(chunk, replica): &(ChunkId, ReplicaId)| {
                 self.state.has_erase_order(*chunk, *replica) && !self.state.is_store_gone(*replica)
             };
             lead.erasing.update(now.time, is_awaited, self.state.awaited_erasures());
+            self.detect_events(now, &verdicts);
         }
+        let lead = leading(&mut self.lead);
         if now.time.since(lead.erase_repeated) >= REPEAT_ERASE_EVERY {
             lead.erase_repeated = now.time;
             // Retry any proposal that Raft dropped.

@@ -1,8 +1,10 @@
 //! Holds calls to the operator's throttles and to the budget of client tokens.
 //!
-//! This happens at the leader, so a rate holds for the whole zone. Only stale reads are counted by each member.
+//! This happens at the leader, so a rate holds for the whole zone. Only stale reads and snapshot calls are counted by
+//! each member.
 
-use super::leader::leading;
+use super::leader::{PendingAttach, leading};
+use super::remirror::millis;
 use super::{Member, Now, Request};
 use crate::admission::REPORTED_FOR;
 use crate::errors::api_error;
@@ -12,16 +14,22 @@ use ashlar_controlplane_core::admission::token_budget::{CHANGES_PER_SECOND, Toke
 use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_controlplane_core::state::command::ZoneAction;
+use ashlar_controlplane_core::state::operation::OperationStage;
 use ashlar_controlplane_core::state::throttle::ThrottleRecord;
+use ashlar_monitor::QueueAge;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::{Time, ZoneId};
+use std::ops::Bound;
 use std::time::Duration;
 
 /// The burst of a throttle, and the retry-after of a caller that is too fast.
 const SECOND: Duration = Duration::from_secs(1);
 /// The longest retry-after of a call that is stopped. The throttle may be cleared before it expires.
 const STOPPED_RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Chunks among which the oldest rebuild is looked for.
+const REBUILDS_SAMPLED: usize = 256;
 
 /// What a throttle has seen at this member.
 #[derive(Debug, Default)]
@@ -38,6 +46,7 @@ pub(super) struct LeaderLoad {
     tokens: Option<TokenBudget>,
     last_slowed: Option<(Time, CallerId)>,
     next_expiry: Time,
+    commits: QueueAge,
 }
 
 impl LeaderLoad {
@@ -49,11 +58,22 @@ impl LeaderLoad {
     }
 }
 
-/// Whether an attached client needs the call to follow a failover, or to show that it runs.
-fn keeps_client_running(request: &Request) -> bool {
+/// What throttles know of a call.
+#[derive(Debug)]
+pub(crate) struct ThrottledCall {
+    pub(crate) name: &'static str,
+    pub(crate) class: CallClass,
+    /// Ids or names.
+    pub(crate) volumes: Vec<String>,
+}
+
+/// Whether an attached client needs the call to follow a failover or to show that it runs, or an operator to learn of
+/// throttles.
+fn is_vital(request: &Request) -> bool {
     match request {
         Request::GetVolumeMap(map) => !map.token.is_empty(),
         Request::GetVolume(get) => get.attached_generation != 0,
+        Request::GetHealth(health) => !health.with_status,
         other => matches!(other, Request::ListMembers(_) | Request::ReportRestore(_)),
     }
 }
@@ -71,25 +91,38 @@ impl Member {
         request: &Request,
     ) -> Result<(), ApiError> {
         let CallProperties { name, class, target, .. } = request.properties();
-        let is_exempt = class == CallClass::Operate || keeps_client_running(request);
-        if is_exempt || self.state.throttle_records().next().is_none() {
+        if class == CallClass::Operate
+            || is_vital(request)
+            || self.state.throttle_records().next().is_none()
+        {
             return Ok(());
         }
         if class == CallClass::Change && self.isolated_zones().any(|zone| zone == self.zone()) {
             return Err(api_error::zone_isolated(self.zone()));
         }
-        let volume = match target {
-            TargetZone::Volume { name, .. } => {
-                self.find(name).ok().map(|volume| volume.id.to_string())
-            }
-            _zone => None,
+        let volumes = match target {
+            TargetZone::Volume { name, .. } => vec![name.to_owned()],
+            _zone => Vec::new(),
         };
+        self.check_throttles_of(now, caller, &ThrottledCall { name, class, volumes })
+    }
+
+    /// The same for a call that this member does not answer itself.
+    pub(crate) fn check_throttles_of(
+        &mut self,
+        now: Now,
+        caller: &CallerId,
+        call: &ThrottledCall,
+    ) -> Result<(), ApiError> {
+        let ThrottledCall { name, class, volumes } = call;
+        let volumes: Vec<_> =
+            volumes.iter().filter_map(|name| Some(self.find(name).ok()?.id.to_string())).collect();
         let at_millis = self.command_millis(now);
         let is = |key: &str, value: &str| key.is_empty() || key == value;
         let matches = |throttle: &&ThrottleRecord| {
             is(&throttle.class, class.name())
                 && is(&throttle.api, name)
-                && is(&throttle.volume, volume.as_deref().unwrap_or_default())
+                && (throttle.volume.is_empty() || volumes.contains(&throttle.volume))
                 && (throttle.caller.is_empty() || caller.is(&throttle.caller))
                 && !throttle.has_expired(at_millis)
         };
@@ -164,7 +197,52 @@ impl Member {
             client_tokens_max: self.state.tokens_for_volumes_max() as u64,
             slowed_caller: slowed.map(|caller| caller.0.to_string()).unwrap_or_default(),
             throttles: self.throttle_views(now),
+            queues: self.queues(now),
         }
+    }
+
+    /// The work that waits at the leader.
+    fn queues(&mut self, now: Now) -> Vec<v1::QueueLoad> {
+        let (at_millis, last, state) =
+            (self.command_millis(now), self.raft.status().last, &self.state);
+        let Some(lead) = &mut self.lead else { return Vec::new() };
+        let commits = millis(lead.load.commits.sample(now.time, last, self.applied.0));
+        let attached = |waiting: &PendingAttach| {
+            Some(state.volume(waiting.volume)?.attachment.as_ref()?.since_millis)
+        };
+        let since =
+            |oldest: Option<u64>| oldest.map_or(0, |oldest| at_millis.saturating_sub(oldest));
+        let pending = || state.operations().filter(|one| one.stage() == OperationStage::Pending);
+        let rebuilt = state.configs_unrestored(Bound::Unbounded).take(REBUILDS_SAMPLED);
+        let rebuilds = rebuilt
+            .map(|config| millis(now.time.since(lead.seen.unrestored_since(config.chunk))))
+            .max();
+        let queues = [
+            ("commits", last.saturating_sub(self.applied.0), commits),
+            (
+                "attaches",
+                lead.attachments.len() as u64,
+                since(lead.attachments.iter().filter_map(attached).min()),
+            ),
+            ("rebuilds", state.count_unrestored().0 as u64, rebuilds.unwrap_or(0)),
+            (
+                "erasures",
+                state.awaited_erasure_count() as u64,
+                lead.erasing.stalled_millis(now.time),
+            ),
+            (
+                "operations",
+                pending().count() as u64,
+                since(pending().map(|one| one.updated_millis).min()),
+            ),
+        ];
+        queues
+            .map(|(queue, depth, oldest_millis)| v1::QueueLoad {
+                queue: queue.into(),
+                depth,
+                oldest_millis,
+            })
+            .into()
     }
 }
 

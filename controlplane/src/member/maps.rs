@@ -48,7 +48,14 @@ impl MemberReply {
             }
             (Reply::GetStatus(status), ReplyRest::Volumes(selection)) => {
                 status.volumes = selection.page().0;
-                status.chunks = status.chunks.map(|_| super::view::sum_of(&status.volumes));
+                status.chunks = status.chunks.map(|_| super::view::sum_of(status.volumes.iter()));
+            }
+            (
+                Reply::GetHealth(v1::GetHealthResponse { status: Some(status), volumes, .. }),
+                ReplyRest::Volumes(selection),
+            ) => {
+                status.chunks = status.chunks.map(|_| super::view::sum_of(selection.all()));
+                (status.volumes, *volumes) = super::health::notable(selection.all());
             }
             (reply, _) => unreachable!("this reply has no such part: {reply:?}"),
         }

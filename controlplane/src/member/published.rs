@@ -8,12 +8,12 @@
 //! A published state contains neither deleted volumes nor removed nodes. Every member therefore keeps the most recent
 //! ones, with the log indexes of their deletion, for watchers that resume from another leader.
 //!
-//! The states also carry the events from this member's terms as leader (`controlplane/core/src/describe/events.rs`).
+//! The states also carry the zone's events (`events.rs`).
 
 use super::view::View;
 use super::{Member, MemberOutput, Now};
-use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
 use ashlar_controlplane_core::state::Key;
+use ashlar_controlplane_core::state::events::EVENTS_KEPT;
 use ashlar_proto::v1;
 use ashlar_types::{NodeId, Time, VolumeId, ZoneId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,8 +29,6 @@ const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Deleted volumes, and removed nodes, that are remembered.
 const DELETED_MAX: usize = 1_024;
-/// Events that are remembered.
-const EVENTS_MAX: usize = 1_024;
 
 /// An object of a published state.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +58,7 @@ pub struct PublishedZone {
     pub deleted: VecDeque<(u64, VolumeId)>,
     /// Entries that removed a node, and which, in order.
     pub removed: VecDeque<(u64, NodeId)>,
-    /// Events that this member detected as leader, in order.
+    /// All events, in order. Recorded ones count as of the first state: their revisions tell which are new.
     pub events: VecDeque<Arc<Revisioned<v1::Event>>>,
 }
 
@@ -82,28 +80,16 @@ pub(super) struct PublishedStates {
 }
 
 impl PublishedStates {
-    /// Records events that the leader detected, with their time and the preceding log entry.
-    pub(super) fn note_events(
-        &mut self,
-        (at_unix_millis, revision): (u64, u64),
-        events: Vec<ZoneEvent>,
-    ) {
+    /// Keeps events that the zone's level does not let it record.
+    pub(super) fn note_events(&mut self, events: impl Iterator<Item = v1::Event>) {
         // The next published state is the first that has them.
         let since = self.number + 1;
-        for ZoneEvent { kind, node, volume, text } in events {
-            let value = v1::Event {
-                at_unix_millis,
-                kind: wire_kind(kind).into(),
-                node: node.map_or(0, |node| node.0),
-                volume: volume.map(|id| id.to_string()).unwrap_or_default(),
-                text,
-                revision,
-            };
-            self.events.push_back(Arc::new(Revisioned { since, value }));
-            if self.events.len() > EVENTS_MAX {
-                self.events.pop_front();
-            }
-        }
+        self.events.extend(events.map(|value| Arc::new(Revisioned { since, value })));
+        self.events.drain(..self.events.len().saturating_sub(EVENTS_KEPT));
+    }
+
+    pub(super) fn unrecorded_events(&self) -> impl Iterator<Item = &v1::Event> {
+        self.events.iter().map(|event| &event.value)
     }
 
     /// Deletions up to this entry are not remembered.
@@ -112,29 +98,6 @@ impl PublishedStates {
         self.changed = None;
         self.deleted.clear();
         self.removed.clear();
-    }
-}
-
-const fn wire_kind(kind: EventKind) -> v1::EventKind {
-    match kind {
-        EventKind::Leader => v1::EventKind::Leader,
-        EventKind::NodeDead => v1::EventKind::NodeDead,
-        EventKind::NodeCutOff => v1::EventKind::NodeCutOff,
-        EventKind::NodeUp => v1::EventKind::NodeUp,
-        EventKind::WritesWait => v1::EventKind::WritesWait,
-        EventKind::WritesResumed => v1::EventKind::WritesGoOn,
-        EventKind::ReplicasMissing => v1::EventKind::ReplicasMissing,
-        EventKind::ReplicasWhole => v1::EventKind::ReplicasWhole,
-        EventKind::Interruption => v1::EventKind::Interruption,
-        EventKind::InterruptionOver => v1::EventKind::InterruptionOver,
-        EventKind::StoreFailed => v1::EventKind::StoreFailed,
-        EventKind::StoreRestored => v1::EventKind::StoreRestored,
-        EventKind::NodeRefused => v1::EventKind::NodeRefused,
-        EventKind::UpgradeFinalized => v1::EventKind::UpgradeFinalized,
-        EventKind::ThrottleSet => v1::EventKind::ThrottleSet,
-        EventKind::ThrottleEnded => v1::EventKind::ThrottleEnded,
-        EventKind::CallerSlowed => v1::EventKind::CallerSlowed,
-        EventKind::WritesDiscarded => v1::EventKind::WritesDiscarded,
     }
 }
 
@@ -231,6 +194,8 @@ impl Member {
             let known = before.and_then(|published| published.nodes.get(&node.id));
             (node.id, shown(number, known, node, still))
         });
+        let recorded =
+            self.recorded_events(usize::MAX).map(|value| Arc::new(Revisioned { since: 1, value }));
         PublishedZone {
             zone: self.options.zone,
             number,
@@ -240,7 +205,7 @@ impl Member {
             deleted_after: self.watched.deleted_after,
             deleted: self.watched.deleted.clone(),
             removed: self.watched.removed.clone(),
-            events: self.watched.events.clone(),
+            events: self.watched.events.iter().cloned().chain(recorded).collect(),
         }
     }
 }

@@ -23,6 +23,7 @@ impl Member {
         let is_attached = known.attachment.is_some() && generation.0 == request.attached_generation;
         if let Some(lead) = self.lead.as_mut().filter(|_| is_attached) {
             lead.seen.on_client(now.time, id, generation);
+            lead.clients.on_report(now.time, (id, generation), request.attached_report.as_ref());
             lead.processes.on_client(id, v1::Build::reported(request.attached_build.as_ref()));
         }
         let volume = Some(self.view(now).whole_volume(self.find(&request.volume)?));

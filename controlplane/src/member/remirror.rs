@@ -25,6 +25,14 @@ impl Member {
         now: Now,
         request: &v1::ListRemirrorsRequest,
     ) -> Result<CallStep, ApiError> {
+        Ok(CallStep::Done(Reply::ListRemirrors(self.remirrors(now, request)?)))
+    }
+
+    pub(super) fn remirrors(
+        &self,
+        now: Now,
+        request: &v1::ListRemirrorsRequest,
+    ) -> Result<v1::ListRemirrorsResponse, ApiError> {
         let size = match request.page_size {
             0 => PAGE_MAX as usize,
             size if size <= PAGE_MAX => size as usize,
@@ -75,9 +83,7 @@ impl Member {
         remirrors.sort_by(|one, other| {
             (&one.volume, one.first_chunk).cmp(&(&other.volume, other.first_chunk))
         });
-        let reply =
-            v1::ListRemirrorsResponse { remirrors, next_page_token, revision: None, budget };
-        Ok(CallStep::Done(Reply::ListRemirrors(reply)))
+        Ok(v1::ListRemirrorsResponse { remirrors, next_page_token, revision: None, budget })
     }
 
     /// How fast missing replicas are rebuilt. Only the leader knows.
@@ -139,7 +145,7 @@ const fn wire_state(state: RemirrorState) -> v1::RemirrorState {
     }
 }
 
-fn millis(time: Duration) -> u64 {
+pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

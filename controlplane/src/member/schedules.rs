@@ -120,10 +120,15 @@ impl Member {
     }
 
     fn shown_schedule(&self, schedule: &ScheduleRecord) -> v1::SnapshotSchedule {
+        v1::SnapshotSchedule { volumes: schedule.volumes.clone(), ..self.brief_schedule(schedule) }
+    }
+
+    pub(super) fn brief_schedule(&self, schedule: &ScheduleRecord) -> v1::SnapshotSchedule {
         let last = Some(schedule.last_operation).filter(|number| *number > 0);
         v1::SnapshotSchedule {
             name: schedule.name.clone(),
-            volumes: schedule.volumes.clone(),
+            volumes: Vec::new(),
+            succeeded_unix_millis: schedule.succeeded_millis,
             interval_millis: schedule.interval_millis,
             keep: schedule.keep,
             next_unix_millis: schedule.next_millis().max(self.state.clock_millis()),

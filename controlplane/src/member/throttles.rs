@@ -4,7 +4,7 @@ use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};
 use crate::errors::api_error;
 use crate::methods::{CALLS, TokenNumber};
-use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
+use crate::snapshots::THROTTLED_CALLS;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_controlplane_core::state::Key;
 use ashlar_controlplane_core::state::command::ZoneAction;
@@ -58,7 +58,7 @@ impl Member {
         let shown = Some(view(throttle.clone(), at_millis, 0));
         let reply = Reply::SetThrottle(v1::SetThrottleResponse { throttle: shown, revision: None });
         let action = ZoneAction::Throttle { token, clear: Vec::new(), set: Some(throttle) };
-        self.commit_throttle(now, action, reply, request.dry_run || is_repeated)
+        self.commit_unless_done(now, action, reply, request.dry_run || is_repeated)
     }
 
     pub(crate) fn clear_throttles(
@@ -79,7 +79,7 @@ impl Member {
             .filter(|id| request.ids.contains(id))
             .collect();
         let action = ZoneAction::Throttle { token, clear, set: None };
-        self.commit_throttle(
+        self.commit_unless_done(
             now,
             action,
             Reply::ClearThrottles(Default::default()),
@@ -87,7 +87,7 @@ impl Member {
         )
     }
 
-    fn commit_throttle(
+    pub(super) fn commit_unless_done(
         &self,
         now: Now,
         action: ZoneAction,
@@ -123,20 +123,11 @@ impl Member {
         self.state.throttles().map(shown).collect()
     }
 
-    pub(super) fn note_changed_throttles(&mut self, now: Now, changed: &BTreeSet<Key>) {
+    pub(super) fn note_changed_throttles(&mut self, changed: &BTreeSet<Key>) {
         for id in changed.range(Key::Limit..).filter_map(ThrottleRecord::id_in) {
             self.throttle_meters.remove(id);
             // The gateway learns of isolated zones along with the members.
             self.members_due = true;
-            if self.is_serving() {
-                let (kind, text) = match self.state.throttles().find(|throttle| throttle.id() == id)
-                {
-                    Some(throttle) => (EventKind::ThrottleSet, sentence(&throttle)),
-                    None => (EventKind::ThrottleEnded, format!("throttle {id} has ended")),
-                };
-                tracing::info!("{text}");
-                self.note_events(now, vec![ZoneEvent { kind, node: None, volume: None, text }]);
-            }
         }
     }
 }
@@ -179,17 +170,21 @@ fn view(throttle: ThrottleRecord, at_millis: u64, refused: u64) -> v1::Throttle 
     }
 }
 
-fn read(wire: &v1::Throttle, operator: &str, at_millis: u64) -> Result<ThrottleRecord, ApiError> {
-    for (field, text) in
-        [("caller", &*wire.caller), ("reason", &wire.reason), ("operator", operator)]
+/// Checks an operator's texts, each with the name of its field.
+pub(super) fn check_lines<const N: usize>(fields: [(&str, &str); N]) -> Result<(), ApiError> {
+    match fields
+        .iter()
+        .find(|(_, text)| text.len() > TEXT_BYTES_MAX || text.contains(char::is_control))
     {
-        if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
-            return Err(api_error::invalid(
-                field,
-                format!("one line of at most {TEXT_BYTES_MAX} bytes"),
-            ));
+        Some((field, _)) => {
+            Err(api_error::invalid(field, format!("one line of at most {TEXT_BYTES_MAX} bytes")))
         }
+        None => Ok(()),
     }
+}
+
+fn read(wire: &v1::Throttle, operator: &str, at_millis: u64) -> Result<ThrottleRecord, ApiError> {
+    check_lines([("caller", &*wire.caller), ("reason", &wire.reason), ("operator", operator)])?;
     if !wire.caller.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
         return Err(api_error::invalid(
             "caller",
@@ -257,7 +252,8 @@ fn api_name(wire: &v1::Throttle) -> Result<&'static str, ApiError> {
             && *name != "ListMembers"
             && [class.name(), ""].contains(&&*wire.class)
     };
-    let names: Vec<&str> = CALLS.iter().filter(fits).map(|(name, ..)| *name).collect();
+    let names: Vec<&str> =
+        CALLS.iter().chain(THROTTLED_CALLS).filter(fits).map(|(name, ..)| *name).collect();
     let typed = wire.api.replace(['-', '_'], "");
     let found = names.iter().copied().find(|name| name.eq_ignore_ascii_case(&typed));
     found.ok_or_else(|| api_error::invalid("api", format!("one of {}", names.join(", "))))

@@ -1,6 +1,7 @@
 //! The state as operators see it: volumes, maps, nodes, status.
 
 use super::leader::LeaderState;
+use super::maps::ReplyRest;
 use super::processes::KnownProcesses;
 use super::restore::{self, RestoreProgress};
 use super::{CallStep, Member, MemberOptions, MemberReply, Now, Reply, salvage, sessions};
@@ -33,7 +34,8 @@ const PAIRS_LISTED_MAX: usize = 100;
 const STUCK_LISTED_MAX: usize = 100;
 
 /// The cause of a node that is up and has lost the network that carries mirroring when the primary one fails.
-const NO_REPLICATION: &str = "most of its peers cannot reach it over the replication network";
+pub(crate) const NO_REPLICATION: &str =
+    "most of its peers cannot reach it over the replication network";
 
 /// Without this hint, an operator would restart the node unchanged, and it would be rejected.
 const FENCED: &str = "it is fenced, and can start only after its revoked disks are wiped";
@@ -410,9 +412,9 @@ const fn wire_share(share: NodeBalance) -> v1::Balance {
 }
 
 /// The combined chunk health of these volumes.
-pub(super) fn sum_of(volumes: &[v1::Volume]) -> v1::ChunkCounts {
+pub(super) fn sum_of<'a>(volumes: impl Iterator<Item = &'a v1::Volume>) -> v1::ChunkCounts {
     let mut sum = v1::ChunkCounts::default();
-    for counts in volumes.iter().filter_map(|volume| volume.chunks.as_ref()) {
+    for counts in volumes.filter_map(|volume| volume.chunks.as_ref()) {
         sum.total += counts.total;
         sum.whole += counts.whole;
         sum.degraded += counts.degraded;
@@ -437,14 +439,23 @@ impl Member {
         now: Now,
         _request: &v1::GetStatusRequest,
     ) -> Result<CallStep, ApiError> {
+        let (status, rest) = self.status(now);
+        Ok(CallStep::DoneInPart(MemberReply { reply: Reply::GetStatus(status), rest }))
+    }
+
+    /// The status without its volumes and checks, which another thread adds.
+    pub(super) fn status(&mut self, now: Now) -> (v1::GetStatusResponse, ReplyRest) {
+        let health = Some(v1::ZoneHealth { mutes: self.mutes(now), ..Default::default() });
         let catalogue = self.catalogue(now);
         let rest = catalogue.select(Filter::default(), None, usize::MAX);
         let (stuck, missed_growths) =
             (catalogue.longest_stuck.clone(), catalogue.missed_growths.clone());
         let load = Some(self.load(now));
-        let operations = Some(self.operation_summary());
+        let operations = Some(self.operation_summary(now));
         let (view, raft) = (self.view(now), self.raft.status());
-        let reply = Reply::GetStatus(v1::GetStatusResponse {
+        let status = v1::GetStatusResponse {
+            health,
+            troubled_clients: self.troubled_clients(now),
             zone: self.options.zone.to_string(),
             leader: raft.leader.unwrap_or(0),
             term: raft.term,
@@ -470,7 +481,7 @@ impl Member {
             operations,
             rolled_back: self.rolled_back().unwrap_or_default(),
             revision: None,
-        });
-        Ok(CallStep::DoneInPart(MemberReply { reply, rest }))
+        };
+        (status, rest)
     }
 }

@@ -13,6 +13,7 @@ use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::Time;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 /// Calls of one API to one zone.
@@ -23,7 +24,7 @@ pub(super) struct ZoneGate(Arc<Mutex<Inner>>);
 struct Inner {
     bulkhead: Bulkhead,
     rng: SeededRng,
-    asking: BTreeMap<BulkheadCallId, oneshot::Sender<Result<(), BulkheadRefusal>>>,
+    asking: BTreeMap<BulkheadCallId, (oneshot::Sender<Result<(), BulkheadRefusal>>, Time)>,
     probe_at: watch::Sender<Option<Time>>,
     next: u64,
 }
@@ -53,7 +54,7 @@ impl ZoneGate {
             let mut inner = self.lock();
             let call = BulkheadCallId(inner.next);
             inner.next += 1;
-            inner.asking.insert(call, sender);
+            inner.asking.insert(call, (sender, now()));
             inner.handle(BulkheadInput::Acquire { call, deadline });
             call
         };
@@ -73,6 +74,15 @@ impl ZoneGate {
     /// Takes the result of a probe.
     pub(super) fn probed(&self, outcome: CallOutcome) {
         self.lock().handle(BulkheadInput::Probed { outcome });
+    }
+
+    /// The calls that wait, and how long the oldest has.
+    pub(super) fn waiting(&self) -> (usize, Duration) {
+        let inner = self.lock();
+        (
+            inner.asking.len(),
+            inner.asking.values().next().map(|(_, since)| now().since(*since)).unwrap_or_default(),
+        )
     }
 
     /// Since when the breaker is open and no call is made.
@@ -100,7 +110,7 @@ impl Inner {
                     continue;
                 }
             };
-            if let Some(asking) = self.asking.remove(&call) {
+            if let Some((asking, _)) = self.asking.remove(&call) {
                 // If the caller is gone, the permit is dropped, which frees its slot.
                 asking.send(answer).ok();
             }

@@ -70,6 +70,8 @@ impl NameLookup {
         };
         let name = &self.name;
         match found.volumes.as_slice() {
+            // That zone does answer, and says when to come back.
+            [] if let Some(shed) = found.shed => GatewayStep::Done(Err(shed)),
             [] if !found.missing.is_empty() => GatewayStep::Done(Err(
                 api_error::name_not_found_everywhere(name, &found.missing).into(),
             )),
@@ -126,6 +128,8 @@ impl NameLookup {
 struct FoundVolumes {
     volumes: Vec<(ZoneId, v1::Volume, Option<v1::Revision>)>,
     missing: Vec<v1::UnreachableZone>,
+    /// The refusal of one of these, if it was throttled.
+    shed: Option<Status>,
 }
 
 fn sort(parts: Vec<ZoneCall>) -> Result<FoundVolumes, Status> {
@@ -140,7 +144,14 @@ fn sort(parts: Vec<ZoneCall>) -> Result<FoundVolumes, Status> {
             Ok(other) => return Err(wrong_reply(&other)),
             Err(status) if is_not_found(&status) => {}
             Err(status) => match unreachable(zone, &status) {
-                Some(missing) => found.missing.push(missing),
+                Some(missing) => {
+                    found.missing.push(missing);
+                    if ApiError::from_status(&status)
+                        .is_some_and(|error| error.reason == Reason::Throttled)
+                    {
+                        found.shed = Some(status);
+                    }
+                }
                 None => return Err(status),
             },
         }

@@ -10,7 +10,6 @@ use crate::methods::{Reply, Request, call_class_of, send};
 use crate::pipeline::CallContext;
 use crate::server::{ServerError, endpoint};
 use crate::watch::{self, WatchMessage, WatchRequest};
-use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::region::bulkhead::CallOutcome;
 use ashlar_controlplane_core::region::remote_calls::{
     Attempt, Attempts, CallClass, OPEN, PROBE_WITHIN,
@@ -101,13 +100,19 @@ impl ZoneRoute {
         let api = call_class_of(&request);
         let until = context.until.min(Instant::now() + api.timeout_max());
         let pass = self.enter(api, until).await?;
-        let result = self.try_members(&request, &context.caller, until, &pass).await;
+        let result = self.try_members(&request, context, until, &pass).await;
         let outcome = match &result {
             Err(status) if is_unanswered(status) => CallOutcome::Failed,
             Ok(_) | Err(_) => CallOutcome::Answered,
         };
         pass.end(outcome);
         result.map_err(|status| self.explain(status, &request))
+    }
+
+    /// The calls that wait for a slot, and how long the oldest has.
+    pub(super) fn waiting(&self) -> (usize, Duration) {
+        let sum = |(all, oldest): (usize, Duration), (calls, age)| (all + calls, oldest.max(age));
+        self.gates.iter().map(ZoneGate::waiting).fold((0, Duration::ZERO), sum)
     }
 
     /// Waits for a slot in the bulkhead.
@@ -126,8 +131,9 @@ impl ZoneRoute {
     pub(super) async fn watch<W: WatchRequest>(
         &self,
         watch: W,
-        CallContext { caller, until, .. }: CallContext,
+        context: &CallContext,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
+        let until = context.until;
         let pass = self.enter(CallClass::Describe, until).await?;
         let count = self.members.channels.len();
         let first = self.members.preferred.load(Ordering::Relaxed);
@@ -143,7 +149,7 @@ impl ZoneRoute {
             let silence = || Status::unavailable("no answer in time");
             let opened = match channel {
                 Some(channel) => {
-                    let open = Hop::Zone.send(watch.clone(), &caller, channel, DEADLINE_DEFAULT);
+                    let open = Hop::Zone.send(watch.clone(), context, channel, DEADLINE_DEFAULT);
                     timeout(until.since(now()), open).await.unwrap_or_else(|_| Err(silence()))
                 }
                 None => Err(silence()),
@@ -164,7 +170,7 @@ impl ZoneRoute {
     async fn try_members(
         &self,
         request: &Request,
-        caller: &CallerId,
+        context: &CallContext,
         until: Instant,
         pass: &Permit,
     ) -> Result<Reply, Status> {
@@ -175,7 +181,7 @@ impl ZoneRoute {
         loop {
             let Attempt { member, until } = tries.next(now());
             let result =
-                self.call_member(member, request.clone(), caller, until.since(now())).await;
+                self.call_member(member, request.clone(), context, until.since(now())).await;
             let silent = result.as_ref().is_err_and(is_unanswered);
             self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
             if !silent || !tries.may_try_next(now()) || !pass.may_retry() {
@@ -188,13 +194,13 @@ impl ZoneRoute {
         &self,
         index: usize,
         request: Request,
-        caller: &CallerId,
+        context: &CallContext,
         limit: Duration,
     ) -> Result<Reply, Status> {
         let Some(channel) = self.members.channels.get(index) else {
             return Err(Status::unavailable("no member of the zone is configured"));
         };
-        match timeout(limit, send(channel.clone(), request, limit, (Hop::Zone, caller))).await {
+        match timeout(limit, send(channel.clone(), request, limit, (Hop::Zone, context))).await {
             Ok(result) => result,
             Err(_elapsed) => Err(Status::deadline_exceeded("no answer in time")),
         }
@@ -243,16 +249,16 @@ async fn probe(way: ZoneRoute, gate: ZoneGate) {
         tokio::time::sleep(at.since(now())).await;
         let index = way.members.preferred.load(Ordering::Relaxed);
         let request = Request::ListMembers(v1::ListMembersRequest::default());
-        let outcome =
-            match way.call_member(index, request, &CallerId::default(), PROBE_WITHIN).await {
-                Err(status) if is_unanswered(&status) => {
-                    // The next probe goes to another member.
-                    let next = (index + 1) % way.members.channels.len().max(1);
-                    way.members.preferred.store(next, Ordering::Relaxed);
-                    CallOutcome::Failed
-                }
-                Ok(_) | Err(_) => CallOutcome::Answered,
-            };
+        let context = CallContext::own(PROBE_WITHIN);
+        let outcome = match way.call_member(index, request, &context, PROBE_WITHIN).await {
+            Err(status) if is_unanswered(&status) => {
+                // The next probe goes to another member.
+                let next = (index + 1) % way.members.channels.len().max(1);
+                way.members.preferred.store(next, Ordering::Relaxed);
+                CallOutcome::Failed
+            }
+            Ok(_) | Err(_) => CallOutcome::Answered,
+        };
         tracing::info!(zone = %way.zone, ?outcome, "probed an unreachable zone");
         gate.probed(outcome);
     }

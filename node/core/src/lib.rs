@@ -17,6 +17,7 @@ pub mod node;
 pub mod outbox;
 pub mod peers;
 pub mod record;
+pub mod stats;
 pub mod timing;
 
 mod allocations;

@@ -24,6 +24,7 @@ use crate::replica::{Replica, ReplicaRole, Replicas};
 use crate::search_limiter::SearchLimiter;
 use crate::shared_chunks::{SharedChunks, peers_of};
 use crate::snapshots::Snapshots;
+use crate::stats::IoCounts;
 use crate::stores::Stores;
 use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
@@ -55,6 +56,7 @@ mod inspect;
 mod queues;
 mod reads;
 mod replica_lifecycle;
+mod stats;
 mod ticks;
 mod validate;
 
@@ -94,6 +96,7 @@ pub struct DataCore {
     /// Newest session of each volume's attachment.
     sessions: BTreeMap<VolumeId, (Generation, SessionId)>,
     queues: VolumeQueues,
+    io: BTreeMap<VolumeId, IoCounts>,
     /// Chunks that had reads or writes since the last end of a batch, once for each.
     touched: Vec<ChunkId>,
     last_tick: Time,
@@ -144,6 +147,7 @@ impl DataCore {
             quiet_changes: Pace::new(IDLE_CHANGES_PER_SECOND, IDLE_CHANGES_BURST),
             sessions: BTreeMap::new(),
             queues: VolumeQueues::default(),
+            io: BTreeMap::new(),
             touched: Vec::new(),
             last_tick: now,
             last_heartbeat: now,

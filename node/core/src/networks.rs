@@ -61,6 +61,12 @@ impl NetworkLimiter {
         self.primary.iter_mut().chain(&mut self.replication)
     }
 
+    /// Messages that wait for a ceiling.
+    pub(crate) fn queued(&self) -> usize {
+        let networks = self.primary.iter().chain(&self.replication);
+        networks.flat_map(|network| network.waiting.values()).map(VecDeque::len).sum()
+    }
+
     fn paced_network_to(&mut self, receiver: Endpoint) -> Option<&mut PacedNetwork> {
         match receiver {
             Endpoint::Client(_) | Endpoint::Peer(_, Network::Primary) => self.primary.as_mut(),

@@ -15,7 +15,7 @@
 //! In debug builds each tick checks that all other replicas are idle.
 
 use crate::replica::{Replica, Replicas};
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Time};
 use core::time::Duration;
@@ -128,6 +128,11 @@ impl TickSchedule {
         if !is_idle {
             self.wake(replica);
         }
+    }
+
+    /// The chunks that are waited for, and the first of those that are queued.
+    pub(crate) fn in_use(&self) -> BTreeSet<ChunkId> {
+        self.next.iter().chain(self.turns.iter().take(TURNS_MAX)).copied().collect()
     }
 
     /// Counts one visit for an event that affects several primaries.

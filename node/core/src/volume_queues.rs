@@ -8,6 +8,7 @@
 //! connection bounds the queues.
 
 use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
+use crate::stats::QueueState;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::limit::IO_BLOCKS_MAX;
@@ -38,7 +39,9 @@ pub(crate) struct QueuedIo {
     pub(crate) stamp: RequestFence,
     pub(crate) message: DataMessage,
     /// Of its content, or of its answer's.
-    bytes: u64,
+    pub(crate) bytes: u64,
+    /// When it entered its queue.
+    queued: Time,
 }
 
 impl QueuedIo {
@@ -52,7 +55,7 @@ impl QueuedIo {
             DataMessage::Read { range, .. } => range.count.min(IO_BLOCKS_MAX) as usize * BLOCK_SIZE,
             other => other.content_bytes(),
         };
-        Self { connection, id, stamp, message, bytes: bytes as u64 }
+        Self { connection, id, stamp, message, bytes: bytes as u64, queued: Time::ZERO }
     }
 
     pub(crate) const fn is_write(&self) -> bool {
@@ -95,13 +98,12 @@ impl VolumeQueue {
         if is_write { &mut self.writes } else { &mut self.reads }
     }
 
+    fn queued(&self) -> impl Iterator<Item = &QueuedIo> {
+        self.limiter.queued().chain(&self.reads.waiting).chain(&self.writes.waiting)
+    }
+
     fn is_empty(&self) -> bool {
-        self.limiter
-            .queued()
-            .chain(&self.reads.waiting)
-            .chain(&self.writes.waiting)
-            .next()
-            .is_none()
+        self.queued().next().is_none()
     }
 
     /// The next request that may begin, and what it occupies of its window.
@@ -177,7 +179,17 @@ impl VolumeQueues {
 
     pub(crate) fn push(&mut self, now: Time, io: QueuedIo) {
         self.ready.push(io.stamp.chunk.volume);
-        self.queue(now, io.stamp.chunk.volume).limiter.push(io);
+        self.queue(now, io.stamp.chunk.volume).limiter.push(QueuedIo { queued: now, ..io });
+    }
+
+    /// All requests that wait for a limit or a window.
+    pub(crate) fn state(&self) -> QueueState {
+        let mut state = QueueState::default();
+        self.queues
+            .values()
+            .flat_map(VolumeQueue::queued)
+            .for_each(|io| state.add(1, Some(io.queued)));
+        state
     }
 
     /// Notes a mirrored write. Returns whether to tell its primary that this node is contended.

@@ -88,6 +88,12 @@ keys! {
         "Failure domain of the node (power, switch). Replicas of a chunk are placed under \
          different labels where that is possible.",
     ),
+    http_listen: String = optional(
+        "\"127.0.0.1:7080\"",
+        "ip:port",
+        "empty: none",
+        "Listener for [metrics](monitoring.md).",
+    ),
     insecure: bool = optional(
         "false",
         "",

@@ -3,13 +3,16 @@
 //! The thread that owns the connection table reads and writes the socket itself, when its poller reports it ready. It
 //! fills an [`Outbound`] while it handles a batch, and flushes it once with vectored writes.
 
+use crate::metrics::SendSample;
 use ashlar_env::disk::RecycledBuf;
 use ashlar_env::poller::PolledSource;
 use ashlar_env::tcp;
+use ashlar_monitor::QueueAge;
 use ashlar_proto::frame::{
     AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_load_report,
     push_message,
 };
+use ashlar_types::Time;
 use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::load::LoadReport;
@@ -160,16 +163,34 @@ pub(crate) struct Outbound {
     touched: bool,
     /// Whether the socket is full; the poller then reports when it is writable.
     full: bool,
+    /// Bytes written, and how many of them at the last sample.
+    sent_bytes: (u64, u64),
+    age: QueueAge,
 }
 
 impl Outbound {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { queue: FrameQueue::default(), bytes_max, touched: false, full: false }
+        Self {
+            queue: FrameQueue::default(),
+            bytes_max,
+            touched: false,
+            full: false,
+            sent_bytes: (0, 0),
+            age: QueueAge::default(),
+        }
     }
 
     /// Number of bytes waiting.
     pub(crate) const fn waiting_bytes(&self) -> usize {
         self.queue.waiting_bytes()
+    }
+
+    /// Adds what has happened since the last sample to that of its network.
+    pub(crate) fn sample(&mut self, now: Time, network: &mut SendSample) {
+        let (sent, waiting) = (self.sent_bytes.0, self.queue.waiting_bytes());
+        network.sent_bytes += sent - std::mem::replace(&mut self.sent_bytes.1, sent);
+        network.waiting_bytes += waiting;
+        network.oldest = network.oldest.max(self.age.sample(now, sent + waiting as u64, sent));
     }
 
     /// Queues a frame for the next flush. Returns `true` if it is the first since the last flush.
@@ -218,7 +239,9 @@ impl Outbound {
     pub(crate) fn flush(&mut self, socket: &mut DataSocket) -> Result<(), CloseReason> {
         self.touched = false;
         if !self.full {
+            let before = self.queue.waiting_bytes();
             self.full = !self.queue.write(|slices| tcp::send(socket.0.get(), slices))?;
+            self.sent_bytes.0 += (before - self.queue.waiting_bytes()) as u64;
         }
         Ok(socket.0.report_writable(self.full)?)
     }

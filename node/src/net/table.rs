@@ -13,6 +13,7 @@ use super::dial::Diallers;
 use super::padding::padding;
 use super::worker::ConnectedWorker;
 use super::{AcceptedConnection, AcceptedOrigin, ConnectionNumber, NetEvent, Remote, name};
+use crate::metrics::SendSample;
 use ashlar_env::poller::{ReadySource, Registry};
 use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess, SnapshotInput};
@@ -380,6 +381,20 @@ impl ConnectionTable {
         }
         // Reuse the allocation for the next batch.
         self.touched = touched;
+    }
+
+    /// The traffic of the primary and of the replication network since the last sample.
+    pub(crate) fn sample(&mut self, now: Time) -> [SendSample; 2] {
+        let [mut primary, mut replication] = [SendSample::default(); 2];
+        self.clients.values_mut().for_each(|client| client.outbound.sample(now, &mut primary));
+        self.workers.values_mut().for_each(|worker| worker.outbound.sample(now, &mut primary));
+        for ((_, network), link) in &mut self.links {
+            link.outbound.sample(
+                now,
+                if *network == Network::Primary { &mut primary } else { &mut replication },
+            );
+        }
+        [primary, replication]
     }
 
     /// The packet counters of each connection to a peer, if the kernel provides them.

@@ -5,6 +5,7 @@
 //! chunk (plus one to follow). The queue is bounded by what the node holds, not by its rate of change, and nothing is
 //! sent twice. No entry is starved, however often the others change.
 
+use ashlar_node_core::stats::IoCounts;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{
     Change, ControlUp, Heartbeat, HeldConfig, Proposal, Relayed, ReplicaReport,
@@ -26,11 +27,17 @@ pub(super) struct ToControl {
     waiting: PendingReports,
     /// Woken when a pending message can be sent: call [`Self::flush`] then.
     waker: Waker,
+    /// The requests of clients so far, for heartbeats.
+    pub(super) io: IoCounts,
 }
 
 impl ToControl {
     pub(super) fn new(waker: Waker) -> Self {
-        Self { stream: None, waiting: PendingReports::default(), waker }
+        Self { stream: None, waiting: PendingReports::default(), waker, io: IoCounts::default() }
+    }
+
+    pub(super) const fn is_open(&self) -> bool {
+        self.stream.is_some()
     }
 
     /// Switches to a new stream. What was pending for the previous one is reported afresh.
@@ -65,8 +72,15 @@ impl ToControl {
                 return self.close();
             }
             match self.waiting.take() {
-                // There is room, so this cannot fail.
-                Some(up) => drop(stream.send_item(v1::NodeUp::from(&up))),
+                Some(up) => {
+                    let mut wire = v1::NodeUp::from(&up);
+                    if let Some(v1::node_up::Message::Heartbeat(beat)) = &mut wire.message {
+                        let IoCounts { reads, writes, read_bytes, written_bytes } = self.io;
+                        beat.io = Some(v1::IoTotals { reads, writes, read_bytes, written_bytes });
+                    }
+                    // There is room, so this cannot fail.
+                    drop(stream.send_item(wire));
+                }
                 None => _ = stream.abort_send(),
             }
         }

@@ -315,6 +315,7 @@ impl From<&Heartbeat> for v1::Heartbeat {
             copied_bytes: beat.copied_bytes,
             primary_use: beat.primary_use.map(Into::into),
             replication_use: beat.replication_use.map(Into::into),
+            io: None,
         }
     }
 }

@@ -53,6 +53,14 @@ impl Repository {
             return Ok(vec![id]);
         }
         let (zone, name) = reference.split_once('/').unwrap_or(("", reference));
+        let is_plain = |text: &str| {
+            text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        };
+        if !is_plain(zone) || !is_plain(name) {
+            return Err(SnapshotError::invalid(format!(
+                "{reference:?} is no name or id of a volume"
+            )));
+        }
         let folder = if name.is_empty() { "volumes".into() } else { name_folder(name) };
         let names = self.children(&folder).await?;
         let ids = names.iter().filter_map(|id| id.parse::<VolumeId>().ok());
@@ -99,6 +107,9 @@ impl Repository {
         &self,
         request: &v1::ListSnapshotsRequest,
     ) -> Result<v1::ListSnapshotsResponse, SnapshotError> {
+        if !request.page_token.is_empty() && request.page_token.parse::<VolumeId>().is_err() {
+            return Err(SnapshotError::invalid("page_token is not from an earlier answer"));
+        }
         self.id().await?;
         let mut volumes = self.volumes(&request.volume).await?;
         volumes.retain(|volume| volume.to_string() > request.page_token);

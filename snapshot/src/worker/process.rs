@@ -7,6 +7,7 @@ use crate::repository::lock;
 use crate::service::WorkerService;
 use crate::{SnapshotError, WorkerSettings};
 use ashlar_client::control::ControlPlane;
+use ashlar_proto::caller::REQUEST_ID_HEADER;
 use ashlar_proto::v1::report_operation_request::Report;
 use ashlar_proto::v1::{self, snapshot_service_server::SnapshotServiceServer};
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt};
@@ -59,7 +60,12 @@ pub async fn run(
         UnixListenerStream::new(UnixListener::from_std(listener)?).try_filter(move |peer| {
             std::future::ready(peer.peer_cred().is_ok_and(|peer| peer.pid() == parent))
         });
-    let server = tonic::transport::Server::builder().serve_with_incoming(service, incoming);
+    let span = |call: &tonic::codegen::http::Request<()>| {
+        let id = call.headers().get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok());
+        tracing::info_span!("call", path = call.uri().path(), id)
+    };
+    let server =
+        tonic::transport::Server::builder().trace_fn(span).serve_with_incoming(service, incoming);
     let status = Mutex::new(v1::WorkerStatus { name, ..Default::default() });
     tokio::select! {
         served = server => served?,

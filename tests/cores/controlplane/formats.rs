@@ -268,9 +268,31 @@ fn operations_restores_schedules_and_the_recycle_bin_are_written_as_version_18_h
         parameters: vec![5],
         last_millis: 6,
         last_operation: 7,
+        succeeded_millis: 0,
     };
     assert_eq!(hex(&record), "0a0174120174180320042a010530063807");
     assert_eq!(hex(&recycle_bin::RecycledRecord { name: text(), purge_millis: 2 }), "0a01741002");
+}
+
+#[test]
+fn events_and_mutes_are_written_as_version_19_has_them() {
+    use ashlar_controlplane_core::state::{events::EventRecord, mutes::MuteRecord};
+    let text = || String::from("t");
+    let event = EventRecord {
+        at_millis: 1,
+        kind: 2,
+        node: 3,
+        volume: text(),
+        text: text(),
+        revision: 6,
+        condition: text(),
+        is_routine: true,
+    };
+    let fixture = "130009000000000000002401000000130000000801100218032201742a017430063a01744001";
+    holds(fixture, 19, ZoneAction::Observe { events: vec![event] });
+    let mute = MuteRecord { code: text(), expires_millis: 2, reason: text(), set_by: text() };
+    let fixture = "1300090000000000000025000b0000000a017410021a0174220174";
+    holds(fixture, 19, ZoneAction::Mute { token: None, mute });
 }
 
 /// Checks that the bytes decode to this command and, if their version is the newest, that it encodes to them.

@@ -96,3 +96,17 @@ fn a_full_repository_is_still_restored_from_and_a_lost_upload_is_a_dead_letter()
     json(&cluster, &format!("operation discard {}", dead.as_str().unwrap()));
     await_health(&cluster, "ZONE_DEAD_LETTERS", false);
 }
+
+#[test]
+fn a_throttle_stops_snapshot_calls_of_one_caller() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    json(&cluster, "throttle set --api ListSnapshots --caller batch --rate 0 --reason runaway");
+    wait::until("the caller to be refused", WITHIN, || {
+        let mut list = std::process::Command::new(ashlar_tests::binary::ashlar());
+        list.args(["snapshot", "list"]).env("ASHLAR_DEV_DIR", cluster.folder());
+        let done = list.env("ASHLAR_CALLER", "batch").output().unwrap();
+        (done.status.code() == Some(5) && String::from_utf8_lossy(&done.stderr).contains("runaway"))
+            .then_some(())
+    });
+    take(&cluster, "demo");
+}

@@ -12,11 +12,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ashlar-proto", &["ashlar-types"]),
     ("ashlar-env", &["ashlar-types"]),
     ("ashlar-log", &["ashlar-types", "ashlar-env"]),
+    ("ashlar-monitor", &["ashlar-types", "ashlar-proto", "ashlar-env"]),
     ("ashlar-node-core", &["ashlar-types"]),
     ("ashlar-controlplane-core", &["ashlar-types"]),
     ("ashlar-client-core", &["ashlar-types"]),
     ("ashlar-zone-raft", &["ashlar-types", "ashlar-env", "ashlar-log"]),
-    ("ashlar-node", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-node-core"]),
+    (
+        "ashlar-node",
+        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-monitor", "ashlar-node-core"],
+    ),
     (
         "ashlar-controlplane",
         &[
@@ -24,11 +28,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-proto",
             "ashlar-env",
             "ashlar-log",
+            "ashlar-monitor",
             "ashlar-controlplane-core",
             "ashlar-zone-raft",
         ],
     ),
-    ("ashlar-client", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client-core"]),
+    (
+        "ashlar-client",
+        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-monitor", "ashlar-client-core"],
+    ),
     ("ashlar-host", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client"]),
     // The client's core judges cuts, so that the simulation can too.
     (
@@ -79,6 +87,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-types",
             "ashlar-proto",
             "ashlar-env",
+            "ashlar-monitor",
             "ashlar-node",
             "ashlar-controlplane",
             "ashlar-client",

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 
 /// `host/name`, or `host:port` of the connection if the caller gives no name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallerId(pub Arc<str>);
 
 impl CallerId {

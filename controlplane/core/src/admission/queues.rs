@@ -78,8 +78,10 @@ pub struct QueueReport {
     pub shed: u64,
     /// When the last one was.
     pub shed_at: Option<Time>,
-    /// Who has used most lately.
+    /// Who has been refused most in the last seconds, or else who has used most lately.
     pub busiest: String,
+    /// When the oldest call in the queue arrived.
+    pub oldest: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -88,6 +90,7 @@ struct QueuedCall {
     ticket: CallTicket,
     /// Its caller's usage when it arrived.
     rank: u64,
+    arrived: Time,
     until: Time,
 }
 
@@ -101,6 +104,10 @@ struct ClassQueue {
     /// In order of rank.
     waiting: VecDeque<QueuedCall>,
     usage: RecentUsage<16>,
+    /// Forgets faster than `usage`, so that a flood is not blamed on the one before.
+    refusals: RecentUsage<2>,
+    /// Calls keep their places however long they run.
+    keeps_places: bool,
     /// Moving average of the time that calls run.
     latency: Duration,
     /// When all refused calls could have been served.
@@ -115,6 +122,12 @@ struct ClassQueue {
 pub struct CallQueues([ClassQueue; CallClass::ALL.len()]);
 
 impl CallQueues {
+    /// Queues for a server that must not get more calls because its calls are slow.
+    #[must_use]
+    pub fn keeping_places() -> Self {
+        Self(CallClass::ALL.map(|_| ClassQueue { keeps_places: true, ..ClassQueue::default() }))
+    }
+
     /// Refuses a call that [`Self::enter`] would refuse at once.
     ///
     /// # Errors
@@ -136,7 +149,9 @@ impl CallQueues {
             Ok((position, rank)) => {
                 queue.usage.add(&ticket.caller.0, ticket.usage());
                 let until = ticket.waits_until(now);
-                queue.waiting.insert(position, QueuedCall { number, ticket, rank, until });
+                queue
+                    .waiting
+                    .insert(position, QueuedCall { number, ticket, rank, arrived: now, until });
                 self.advance(now, out);
             }
             Err(retry_after) => out.push((number, Err(retry_after))),
@@ -161,7 +176,9 @@ impl CallQueues {
     pub fn advance(&mut self, now: Time, out: &mut AdmissionDecisions) {
         let mut higher_class_waits = false;
         for (class, queue) in CallClass::ALL.into_iter().zip(&mut self.0) {
-            queue.end_calls(now, class, |_number, since| now.since(since) >= PLACE_HELD_MAX);
+            if !queue.keeps_places {
+                queue.end_calls(now, class, |_number, since| now.since(since) >= PLACE_HELD_MAX);
+            }
             if higher_class_waits {
                 queue.extra = 0;
             }
@@ -176,7 +193,8 @@ impl CallQueues {
     pub fn report(&self, class: CallClass) -> QueueReport {
         let queue = class.of(&self.0);
         let ClassQueue { admitted, shed, shed_at, .. } = *queue;
-        let busiest = queue.usage.heaviest().unwrap_or_default().into();
+        let busiest =
+            queue.refusals.heaviest().or_else(|| queue.usage.heaviest()).unwrap_or_default().into();
         QueueReport {
             limit: queue.limit(),
             waiting: queue.waiting.len(),
@@ -184,6 +202,7 @@ impl CallQueues {
             shed,
             shed_at,
             busiest,
+            oldest: queue.waiting.iter().map(|call| call.arrived).min(),
         }
     }
 }
@@ -199,6 +218,7 @@ impl ClassQueue {
 
     /// The position and rank of a new call, or its retry-after.
     fn position(&mut self, now: Time, ticket: &CallTicket) -> Result<(usize, u64), Duration> {
+        self.refusals.decay(now);
         let rank = self.usage.of(now, &ticket.caller.0);
         let position = self.waiting.partition_point(|call| call.rank <= rank);
         let ahead = self.waiting.iter().take(position).map(|call| call.ticket.cost).sum();
@@ -214,6 +234,7 @@ impl ClassQueue {
     fn refuse(&mut self, now: Time, ticket: &CallTicket) -> Duration {
         // A refusal counts a little, so that a crowd that is never served does not stand before a newcomer.
         self.usage.add(&ticket.caller.0, ticket.usage() / 4);
+        self.refusals.add(&ticket.caller.0, UNIT);
         (self.shed, self.shed_at) = (self.shed + 1, Some(now));
         let wait = (self.retries_until.since(now) + self.time_to_serve(ticket.cost)).min(RETRY_MAX);
         self.retries_until = now + wait;

@@ -20,6 +20,11 @@ pub(super) struct RecentUsage<const SECONDS: u64> {
 
 impl<const SECONDS: u64> RecentUsage<SECONDS> {
     pub(super) fn of(&mut self, now: Time, caller: &str) -> u64 {
+        self.decay(now);
+        self.used.get(caller).copied().unwrap_or(0)
+    }
+
+    pub(super) fn decay(&mut self, now: Time) {
         let passed = now.since(self.decayed_at).as_secs();
         if passed > 0 {
             self.decayed_at = self.decayed_at + Duration::from_secs(passed);
@@ -28,7 +33,6 @@ impl<const SECONDS: u64> RecentUsage<SECONDS> {
                 *used > 0
             });
         }
-        self.used.get(caller).copied().unwrap_or(0)
     }
 
     pub(super) fn add(&mut self, caller: &str, amount: u64) {

@@ -2,12 +2,13 @@
 //! interruptions. No decision depends on them.
 //!
 //! The leader samples once a second and reports what changed. A condition shorter than that, or than two seconds for
-//! writes, produces no event: a failover takes no longer. A new leader immediately reports all current problems.
+//! writes, produces no event: a failover takes no longer. A new leader continues from the recorded events.
 
 use crate::describe::{ChunkHealth, health};
 use crate::liveness::observe::Observations;
 use crate::liveness::{Verdict, Verdicts};
 use crate::state::ZoneState;
+use crate::state::events::EventRecord;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -20,45 +21,45 @@ const WAITS_AFTER: Duration = Duration::from_secs(2);
 /// Most volumes that are named at a time: others are counted.
 const VOLUMES_NAMED_MAX: usize = 16;
 
-/// What has happened.
+/// What has happened. The numbers are those of cluster.proto, which has more kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     /// A member became leader.
-    Leader,
+    Leader = 1,
     /// A node is declared dead: others take over.
-    NodeDead,
+    NodeDead = 2,
     /// A node lives, but its peers or clients do not reach it.
-    NodeCutOff,
+    NodeCutOff = 3,
     /// A node is healthy again.
-    NodeUp,
+    NodeUp = 4,
     /// Writes to a volume have waited for two seconds.
-    WritesWait,
+    WritesWait = 5,
     /// Writes have resumed.
-    WritesResumed,
+    WritesResumed = 6,
     /// Chunks lack replicas; before, none did.
-    ReplicasMissing,
+    ReplicasMissing = 7,
     /// No chunk lacks replicas any more.
-    ReplicasWhole,
+    ReplicasWhole = 8,
     /// Many nodes are lost at once.
-    Interruption,
+    Interruption = 9,
     /// That is over.
-    InterruptionOver,
+    InterruptionOver = 10,
     /// A node cannot use one of its stores.
-    StoreFailed,
+    StoreFailed = 11,
     /// That store works again, or was replaced or removed.
-    StoreRestored,
+    StoreRestored = 12,
     /// A node's registration was refused for a reason that needs an operator.
-    NodeRefused,
+    NodeRefused = 13,
     /// The feature level was raised.
-    UpgradeFinalized,
+    UpgradeFinalized = 14,
     /// A throttle was set.
-    ThrottleSet,
+    ThrottleSet = 15,
     /// A throttle was cleared, or has expired.
-    ThrottleEnded,
+    ThrottleEnded = 16,
     /// A caller makes more changes than the zone can remember.
-    CallerSlowed,
+    CallerSlowed = 17,
     /// A node has discarded writes that a restore may have lost.
-    WritesDiscarded,
+    WritesDiscarded = 18,
 }
 
 /// One of them.
@@ -113,6 +114,27 @@ pub struct EventDetector {
 }
 
 impl EventDetector {
+    /// Takes over what an earlier leader has recorded at this time, so that it is ended and not repeated.
+    pub fn resume(&mut self, event: &EventRecord, since: Time) {
+        let is = |kind: EventKind| event.kind == kind as i32;
+        let (node, volume) = (NodeId(event.node), event.volume.parse().ok());
+        if let Some(kind) =
+            [EventKind::NodeDead, EventKind::NodeCutOff].into_iter().find(|kind| is(*kind))
+        {
+            self.nodes.insert(node, kind);
+        } else if is(EventKind::NodeUp) {
+            self.nodes.remove(&node);
+        } else if is(EventKind::WritesWait) {
+            self.waiting.extend(volume.map(|volume| (volume, since)));
+        } else if let Some(volume) = volume.filter(|_| is(EventKind::WritesResumed)) {
+            self.waiting.remove(&volume);
+        } else if is(EventKind::ReplicasMissing) || is(EventKind::ReplicasWhole) {
+            self.missing_since = is(EventKind::ReplicasMissing).then_some(since);
+        } else if is(EventKind::Interruption) || is(EventKind::InterruptionOver) {
+            self.is_interrupted = is(EventKind::Interruption);
+        }
+    }
+
     /// The events since the last sample.
     pub fn detect(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
         let mut events = Vec::new();
@@ -174,9 +196,12 @@ impl EventDetector {
         let mut waiting: BTreeMap<VolumeId, (Time, ChunkId)> = BTreeMap::new();
         let mut last = None;
         for (chunk, since) in look.seen.stuck() {
-            if last != Some(chunk.volume) && look.now.since(since) >= WAITS_AFTER {
+            let known = self.waiting.get(&chunk.volume).copied();
+            if last != Some(chunk.volume)
+                && (known.is_some() || look.now.since(since) >= WAITS_AFTER)
+            {
                 last = Some(chunk.volume);
-                waiting.insert(chunk.volume, (since, chunk));
+                waiting.insert(chunk.volume, (known.unwrap_or(since), chunk));
             }
         }
         // New volumes need some time before they serve.

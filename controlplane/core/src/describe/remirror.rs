@@ -154,7 +154,8 @@ impl RemirrorContext<'_> {
             return "a replica is moving to another node; none is missing".into();
         }
         let (in_sync, wanted) = (config.in_sync.len(), config.copies_wanted);
-        let lost: Vec<String> = config.stale.iter().map(|(lost, _)| self.lost(*lost)).collect();
+        let mut lost: Vec<String> = config.stale.iter().map(|(lost, _)| self.lost(*lost)).collect();
+        lost.sort();
         let lost = if lost.is_empty() { "the others are lost".into() } else { lost.join(", ") };
         format!("{in_sync} of {wanted} replicas are in sync: {lost}")
     }

@@ -719,7 +719,7 @@ impl Observations {
     }
 
     /// Chunks that were stuck at the last look, and since when, in order.
-    pub(crate) fn stuck(&self) -> impl Iterator<Item = (ChunkId, Time)> {
+    pub fn stuck(&self) -> impl Iterator<Item = (ChunkId, Time)> {
         self.stuck_since.iter().map(|(chunk, since)| (*chunk, *since))
     }
 

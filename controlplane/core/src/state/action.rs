@@ -17,8 +17,10 @@ use crate::state::apply::{ChangeOutcome, CommandRefusal, CommandResult};
 use crate::state::command::{
     ChunkChange, ChunkSalvage, ErrorAfter, NodeRecord, Placement, StoreLocation, TokenUse,
 };
+use crate::state::events::EventRecord;
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
+use crate::state::mutes::MuteRecord;
 use crate::state::operation::OperationChange;
 use crate::state::recycle_bin::RecycleBinRecord;
 use crate::state::rescue::SettledChunk;
@@ -561,6 +563,24 @@ commands! { |action, state, changed, outcomes|
     }
     version: 18, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
     apply: state.purge(*volume, changed);
+
+    /// Carries what the leader has observed. Members record it with the entry's index: see [`crate::state::events`].
+    36 => Observe {
+        /// In order.
+        events: Vec<EventRecord>,
+    }
+    version: 19, level: 3, token: Untracked, reserves: Nothing, in_rescue: Dropped,
+    apply: DONE;
+
+    /// Mutes a health check, or ends that.
+    37 => Mute {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// It replaces the one with the same code.
+        mute: MuteRecord,
+    }
+    version: 19, level: 3, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
+    apply: Ok(state.mute(mute, changed));
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

@@ -427,6 +427,9 @@ impl ZoneState {
             OperationEvent::Discard => operation.on_discard(),
         }
         let number = operation.number;
+        if operation.stage() == OperationStage::Succeeded {
+            self.note_succeeded(number, changed);
+        }
         self.put_record(&number.to_be_bytes(), operation, changed);
         self.prune_operations(changed);
         Ok(CommandResult::Operation { number })

@@ -3,7 +3,9 @@
 //! A record is a protobuf message, so it can gain fields. Its key is 15, the number of its row, and an id of its own
 //! choice. Storing, loading and snapshots follow from the row.
 
+use crate::state::events::EventRecord;
 use crate::state::level::LevelRecord;
+use crate::state::mutes::MuteRecord;
 use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::pauses::PauseRecord;
 use crate::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
@@ -116,4 +118,6 @@ records! {
     8 => schedules: ScheduleRecord,
     9 => recycle_bin: RecycleBinRecord,
     10 => recycled: RecycledRecord,
+    11 => events: EventRecord,
+    12 => mutes: MuteRecord,
 }

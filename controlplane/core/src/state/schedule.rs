@@ -42,6 +42,9 @@ pub struct ScheduleRecord {
     /// The number of its last operation.
     #[prost(uint64, tag = "7")]
     pub last_operation: u64,
+    /// When its last successful snapshot was due, or else when it was created.
+    #[prost(uint64, tag = "8")]
+    pub succeeded_millis: u64,
 }
 
 impl ScheduleRecord {
@@ -115,6 +118,8 @@ impl ZoneState {
         if let Some(gone) = volumes.find(|id| self.listed_volume(*id).is_none()) {
             return Err(CommandRefusal::VolumeNotFound(gone));
         }
+        schedule.succeeded_millis =
+            self.schedule(name).map_or(self.clock_millis, |old| old.succeeded_millis);
         if let Some(old) = self.schedule(name) {
             (schedule.last_millis, schedule.last_operation) = (old.last_millis, old.last_operation);
         }
@@ -152,6 +157,15 @@ impl ZoneState {
             self.put_record(schedule.name.clone().as_bytes(), schedule, changed);
         }
         Ok(CommandResult::Done {})
+    }
+
+    /// Tells its schedule, if any, that an operation has succeeded.
+    pub(super) fn note_succeeded(&mut self, operation: u64, changed: &mut BTreeSet<Key>) {
+        let own = self.schedules().find(|schedule| schedule.last_operation == operation).cloned();
+        if let Some(mut schedule) = own {
+            schedule.succeeded_millis = schedule.last_millis;
+            self.put_record(schedule.name.clone().as_bytes(), schedule, changed);
+        }
     }
 
     /// Takes a deleted volume out of its schedules. The other volumes keep theirs.

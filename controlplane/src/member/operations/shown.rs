@@ -1,11 +1,16 @@
 //! Operations as users see them, together with the long work that the zone does without workers.
 
+use crate::errors::api_error;
 use crate::member::{CallStep, Member, Now, Reply};
+use ashlar_controlplane_core::state::operation::kinds::KINDS;
 use ashlar_controlplane_core::state::operation::kinds::{OperationKind, StepRule};
 use ashlar_controlplane_core::state::operation::{OperationRecord, OperationStage, OperationWait};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use std::collections::BTreeMap;
+
+/// The kinds that the control plane does itself.
+const OWN_KINDS: [&str; 3] = ["node-drain", "volume-grow", "member-replace"];
 
 impl Member {
     pub(crate) fn get_operation(
@@ -29,6 +34,25 @@ impl Member {
         now: Now,
         request: &v1::ListOperationsRequest,
     ) -> Result<CallStep, ApiError> {
+        let kinds: Vec<&str> = KINDS.iter().map(|kind| kind.name).chain(OWN_KINDS).collect();
+        if !request.kind.is_empty() && !kinds.contains(&request.kind.as_str()) {
+            return Err(api_error::invalid("kind", format!("one of {}", kinds.join(", "))));
+        }
+        if request
+            .states
+            .iter()
+            .any(|state| *state == 0 || v1::OperationState::try_from(*state).is_err())
+        {
+            return Err(api_error::invalid("states", "one is unknown"));
+        }
+        // Subjects hold the names or the ids of their volumes.
+        let volume =
+            self.find(&request.subject).map(|volume| [volume.id.to_string(), volume.name.clone()]);
+        let names: Vec<String> =
+            volume.into_iter().flatten().chain([request.subject.clone()]).collect();
+        let is_about = |subject: &str| {
+            subject.split(' ').any(|word| !word.is_empty() && names.iter().any(|name| name == word))
+        };
         let waits = self.operation_waits(now);
         let own = self
             .own_operations(now)
@@ -38,7 +62,7 @@ impl Member {
         let is = |wanted: &str, value: &str| wanted.is_empty() || wanted == value;
         let is_wanted = |one: &v1::Operation| {
             is(&request.kind, &one.kind)
-                && is(&request.subject, &one.subject)
+                && (is(&request.subject, &one.subject) || is_about(&one.subject))
                 && (request.states.is_empty() || request.states.contains(&one.state))
         };
         let mut operations: Vec<_> = all.filter(is_wanted).collect();
@@ -49,14 +73,19 @@ impl Member {
         })))
     }
 
-    pub(in crate::member) fn operation_summary(&self) -> v1::OperationSummary {
+    pub(in crate::member) fn operation_summary(&self, now: Now) -> v1::OperationSummary {
         let count =
             |stage| self.state.operations().filter(|one| one.stage() == stage).map(|_| 1).sum();
         v1::OperationSummary {
             pending: count(OperationStage::Pending),
             running: count(OperationStage::Running),
             dead_letters: count(OperationStage::DeadLetter),
-            workers: self.lead.as_ref().map(|lead| lead.workers.statuses()).unwrap_or_default(),
+            workers: self
+                .lead
+                .as_ref()
+                .map(|lead| lead.workers.statuses(now.time))
+                .unwrap_or_default(),
+            schedules: self.state.schedules().map(|one| self.brief_schedule(one)).collect(),
         }
     }
 

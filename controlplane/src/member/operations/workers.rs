@@ -5,6 +5,7 @@
 use super::{check_opaque, cut};
 use crate::errors::api_error;
 use crate::member::leader::leading;
+use crate::member::remirror::millis;
 use crate::member::{CallStep, Member, Now, Reply};
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::operation::{
@@ -21,7 +22,7 @@ const NAME_BYTES_MAX: usize = 128;
 /// Most workers that the status lists. A zone has one per member.
 const WORKERS_MAX: usize = 32;
 /// How long the status lists a worker that no longer calls.
-const LISTED_FOR: Duration = Duration::from_secs(10);
+const LISTED_FOR: Duration = Duration::from_secs(600);
 /// How often claims and schedules are looked at.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Most volumes that are purged at a time.
@@ -53,8 +54,12 @@ impl KnownWorkers {
         self.claims.get(&(operation.number, operation.attempt))?.progress.clone()
     }
 
-    pub(super) fn statuses(&self) -> Vec<v1::WorkerStatus> {
-        self.by_name.values().map(|(_, status)| status.clone()).collect()
+    pub(super) fn statuses(&self, now: Time) -> Vec<v1::WorkerStatus> {
+        let shown = |(heard, status): &(Time, v1::WorkerStatus)| v1::WorkerStatus {
+            heard_millis_ago: millis(now.since(*heard)),
+            ..status.clone()
+        };
+        self.by_name.values().map(shown).collect()
     }
 
     /// The failure of a running step whose worker is silent or stands still.
@@ -81,13 +86,20 @@ impl Member {
     ) -> Result<CallStep, ApiError> {
         let worker = request.worker.as_ref();
         let worker = worker.filter(|worker| (1..=NAME_BYTES_MAX).contains(&worker.name.len()));
-        let v1::WorkerStatus { name, repository, error } = worker.ok_or_else(|| {
-            api_error::invalid("worker.name", format!("1 to {NAME_BYTES_MAX} bytes"))
-        })?;
+        let v1::WorkerStatus { name, repository, error, shedding_for, .. } =
+            worker.ok_or_else(|| {
+                api_error::invalid("worker.name", format!("1 to {NAME_BYTES_MAX} bytes"))
+            })?;
         let known = &mut leading(&mut self.lead).workers.by_name;
         if known.len() < WORKERS_MAX || known.contains_key(name) {
             let (repository, error) = (cut(repository), cut(error));
-            let status = v1::WorkerStatus { name: name.clone(), repository, error };
+            let status = v1::WorkerStatus {
+                name: name.clone(),
+                repository,
+                error,
+                shedding_for: cut(shedding_for),
+                heard_millis_ago: 0,
+            };
             known.insert(name.clone(), (now.time, status));
         }
         let is_wanted = |operation: &OperationRecord| {

@@ -133,6 +133,8 @@ fn polls_and_progress_write_no_entry_and_only_a_silent_or_stalled_worker_loses_i
     let mut world = World::settled(302);
     let id = world.begin("volume-restore", "s");
     let first = world.claim();
+    // Until the leader has recorded its own election.
+    world.pass(2);
     let entries = |world: &World| world.status(world.serving().unwrap()).last;
     let before = entries(&world);
     for second in 0..130 {
@@ -319,5 +321,27 @@ fn a_schedule_starts_one_operation_at_a_time_and_ends_with_its_volume() {
     assert_eq!(
         ask!(world, DeleteSnapshotSchedule { name: "often" }).unwrap_err().reason_name(),
         "SCHEDULE_NOT_FOUND"
+    );
+}
+
+#[test]
+fn a_filter_takes_any_name_of_a_volume_and_no_unknown_word() {
+    let mut world = World::settled(307);
+    world.create("v").unwrap();
+    let id = ask!(world, GetVolume { volume: "v" }).unwrap().volume.unwrap().id;
+    world.begin("snapshot-create", "u v");
+    for (subject, found) in [("v", 1), ("a/v", 1), (&id, 1), ("w", 0)] {
+        assert_eq!(
+            ask!(world, ListOperations { subject: subject }).unwrap().operations.len(),
+            found
+        );
+    }
+    assert_eq!(
+        ask!(world, ListOperations { kind: "bogus" }).unwrap_err().reason,
+        Reason::InvalidParameter
+    );
+    assert_eq!(
+        ask!(world, ListOperations { states: [77] }).unwrap_err().reason,
+        Reason::InvalidParameter
     );
 }

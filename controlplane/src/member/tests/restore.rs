@@ -106,7 +106,7 @@ fn snapshot_access_has_a_token_for_the_zone_from_feature_level_3_on() {
     assert_eq!((access.nodes.len(), access.stores.len(), access.volumes.len()), (4, 4, 1));
     assert_eq!(ask!(world, GetSnapshotAccess { only_last_replica: true }).unwrap().volumes, []);
     let mut old = World::at_lowest_level(313);
-    assert_eq!(ask!(old, GetSnapshotAccess {}).unwrap().token, []);
+    assert_eq!(ask!(old, GetSnapshotAccess {}).unwrap().token, b"");
     let refused = ask!(old, CreateVolume { size_bytes: SIZE, restore_source: "snap" }).unwrap_err();
     assert_eq!(refused.reason, Reason::UnsupportedVersion);
 }

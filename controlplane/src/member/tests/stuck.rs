@@ -27,3 +27,20 @@ fn chunks_that_are_stuck_for_longest_are_listed_first() {
     seen.note_stuck(Time::from_millis(1), &chunks);
     assert_eq!(stuck(&mut world)[0].chunk, Some(oldest.into()));
 }
+
+#[test]
+fn a_volume_without_nodes_is_never_ok_under_a_new_leader() {
+    let mut world = World::settled(64);
+    world.create("v").unwrap();
+    let condition =
+        |world: &mut World| ask!(world, GetVolumeHealth { volume: "v" }).unwrap().condition();
+    world.until("it is ok", |world| condition(world) == v1::VolumeCondition::Ok);
+    let leader = world.serving().unwrap();
+    world.crash(leader);
+    (1..=4).for_each(|node| world.dies(NodeId(node)));
+    world.until("it is impaired", |world| {
+        let condition = condition(world);
+        assert_ne!(condition, v1::VolumeCondition::Ok);
+        condition == v1::VolumeCondition::Impaired
+    });
+}

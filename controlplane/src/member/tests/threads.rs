@@ -49,7 +49,10 @@ impl World {
 }
 
 fn apart(seed: u64) -> World {
-    let mut world = World::new(seed);
+    set_apart(World::new(seed))
+}
+
+fn set_apart(mut world: World) -> World {
     world.apart = true;
     (1..=3).for_each(|id| world.crash(id));
     (1..=3).for_each(|id| world.start(id));
@@ -118,7 +121,8 @@ fn a_follower_whose_member_stands_still_helps_to_elect_another_leader() {
 
 #[test]
 fn a_replaced_leader_that_has_not_heard_of_it_does_not_call_its_state_new() {
-    let mut world = apart(53);
+    // At this level the next leader records no event, whose time would show that the state is new.
+    let mut world = set_apart(World::at_lowest_level(53));
     world.create("v").unwrap();
     world.settle();
     let old = world.serving().unwrap();

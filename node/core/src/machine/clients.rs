@@ -70,10 +70,12 @@ impl DataCore {
     }
 
     pub(super) fn pass_to_replica(&mut self, now: Time, io: QueuedIo, out: &mut NodeOutbox) {
+        let (is_write, bytes, mut is_taken) = (io.is_write(), io.bytes, false);
         let QueuedIo { connection, id, stamp, message, .. } = io;
         self.touched.push(stamp.chunk);
         self.with_replica(now, stamp.chunk, out, |replica, context| match &mut replica.role {
             ReplicaRole::Primary(primary) => {
+                is_taken = true;
                 primary.on_client(connection, message, &mut replica.durable, context);
             }
             // If this replica was the primary, the chunk is unavailable until another one is elected.
@@ -87,6 +89,9 @@ impl DataCore {
                 context.reply(connection, DataMessage::Refused { id, refusal });
             }
         });
+        if is_taken {
+            self.io.entry(stamp.chunk.volume).or_default().count(is_write, bytes);
+        }
     }
 
     /// Ends older sessions before the first request of a newer one is handled. Otherwise a waiting write of an older

@@ -7,6 +7,7 @@ use super::Primary;
 use super::follower::Follower;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
+use crate::stats::WaitingIo;
 use crate::urgency::Urgency;
 use ashlar_types::{ChunkConfig, Time};
 
@@ -73,6 +74,31 @@ impl Primary {
 
     pub(crate) const fn stuck_since(&self) -> Option<Time> {
         self.stuck_since
+    }
+
+    /// What the oldest request of a client waits for, if there is one.
+    pub(crate) fn oldest_request(&self, durable: &ReplicaDurable) -> Option<WaitingIo> {
+        let write = self.after(self.committed).find(|write| write.reply.is_some());
+        let (since, stage, peer) = if let Some(write) = write {
+            let lacks = |follower: &&Follower| {
+                self.is_required(follower.replica, durable) && follower.acked < write.lsn
+            };
+            match self.followers.iter().find(lacks).filter(|_| self.own_durable >= write.lsn) {
+                Some(follower) => (write.since, "mirror", Some(follower.replica.node)),
+                None => (write.since, "journal", None),
+            }
+        } else if let Some(since) = self.stuck_since {
+            (since, "too-few-replicas", None)
+        } else if !self.is_serving() && !self.waiting.is_empty() {
+            let silent = self
+                .followers
+                .iter()
+                .find(|follower| follower.in_sync && follower.history.is_none());
+            (self.opening_since, "opening", silent.map(|follower| follower.replica.node))
+        } else {
+            self.reads.oldest()?
+        };
+        Some(WaitingIo { chunk: durable.config.chunk, since, stage, peer })
     }
 
     pub(crate) fn backlog(&self) -> Backlog {

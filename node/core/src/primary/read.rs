@@ -69,6 +69,17 @@ pub(super) struct Reads {
 }
 
 impl Reads {
+    /// Since when the oldest read waits, its stage, and a peer that has not confirmed it.
+    pub(super) fn oldest(&self) -> Option<(Time, &'static str, Option<NodeId>)> {
+        let read = self.ops.values().next()?;
+        let silent = self.open.as_ref().and_then(|round| round.unanswered.first().copied());
+        Some(match (read.failed, &read.content) {
+            (ReadRepair::Now, _) => (read.since, "repair", None),
+            (_, None) => (read.since, "disk-read", None),
+            (_, Some(_)) => (read.since, "confirm-read", silent),
+        })
+    }
+
     /// Adds a read; returns the number that identifies its store read.
     pub(super) fn add(
         &mut self,

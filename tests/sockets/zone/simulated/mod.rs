@@ -271,7 +271,7 @@ fn add_member(sim: &mut turmoil::Sim<'_>, name: String, host: &Rc<MemberHost>) {
     let host = Rc::clone(host);
     sim.host(name, move || {
         let host = Rc::clone(&host);
-        async move { host.run().await }
+        async move { Box::pin(host.run()).await }
     });
 }
 

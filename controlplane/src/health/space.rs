@@ -7,21 +7,21 @@ use ashlar_types::limit::{CHUNK_BYTES_MIN, VOLUME_BYTES_MAX, is_short_of_space};
 use serde::Serialize;
 
 /// Default number of replicas of a volume.
-pub(crate) const COPIES_USUAL: u32 = 3;
+pub const COPIES_USUAL: u32 = 3;
 
 /// Warn above this usage of a store, while there is still time to act.
-pub(crate) const WARNING_PERCENT: u64 = 85;
+pub const WARNING_PERCENT: u64 = 85;
 
 /// Urgent above this usage of a store.
-pub(crate) const URGENT_PERCENT: u64 = 95;
+pub const URGENT_PERCENT: u64 = 95;
 
 /// What to do about full stores.
-pub(crate) const REMEDY: &str = "add nodes or stores, delete volumes, or free unused blocks of \
+pub const REMEDY: &str = "add nodes or stores, delete volumes, or free unused blocks of \
                                  file systems on them with fstrim";
 
 /// Bytes available to new volumes on a node. Each replica counts at its full size, however little is written. Excludes
 /// headroom. A node that is down, cut off or drained accepts no replicas.
-pub(crate) fn free_bytes(node: &v1::Node) -> u64 {
+pub fn free_bytes(node: &v1::Node) -> u64 {
     let takes_copies =
         node.state() == v1::NodeState::Up && node.cause.is_empty() && node.drain.is_none();
     let taken = node.used_bytes.max(node.promised_bytes).saturating_add(node.headroom_bytes);
@@ -29,12 +29,12 @@ pub(crate) fn free_bytes(node: &v1::Node) -> u64 {
 }
 
 /// Free bytes on these nodes that are reserved for rebuilding lost replicas.
-pub(crate) fn headroom_bytes(nodes: &[v1::Node]) -> u64 {
+pub fn headroom_bytes(nodes: &[v1::Node]) -> u64 {
     nodes.iter().map(|node| node.headroom_bytes).sum()
 }
 
 /// The largest new volume that fits on these nodes; each chunk needs one node per replica.
-pub(crate) fn largest_volume(nodes: &[v1::Node], copies: u32) -> u64 {
+pub fn largest_volume(nodes: &[v1::Node], copies: u32) -> u64 {
     let copies = u64::from(copies);
     let mut chunk_bytes = CHUNK_BYTES_MIN;
     loop {
@@ -58,15 +58,15 @@ pub(crate) fn largest_volume(nodes: &[v1::Node], copies: u32) -> u64 {
 
 /// Stores that are full or nearly full.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct FullStores {
+pub struct FullStores {
     /// Usage of all stores together.
-    pub(crate) zone_percent: u64,
+    pub zone_percent: u64,
     /// Usage of the fullest store.
-    pub(crate) store_percent: u64,
+    pub store_percent: u64,
     /// The nodes with full stores, each with its usage.
-    pub(crate) stores: Vec<String>,
+    pub stores: Vec<String>,
     /// Whether writes are blocked because a file system is full.
-    pub(crate) writes_wait: bool,
+    pub writes_wait: bool,
 }
 
 fn percent(used: u64, capacity: u64) -> u64 {
@@ -75,7 +75,7 @@ fn percent(used: u64, capacity: u64) -> u64 {
 
 impl FullStores {
     /// The full stores of these nodes; `None` if there are none.
-    pub(crate) fn of(nodes: &[v1::Node]) -> Option<Self> {
+    pub fn of(nodes: &[v1::Node]) -> Option<Self> {
         let (mut capacity, mut used) = (0_u64, 0_u64);
         let mut full =
             Self { zone_percent: 0, store_percent: 0, stores: Vec::new(), writes_wait: false };
@@ -99,18 +99,18 @@ impl FullStores {
     }
 
     /// Whether it must be dealt with now.
-    pub(crate) const fn is_urgent(&self) -> bool {
+    pub const fn is_urgent(&self) -> bool {
         self.writes_wait || self.store_percent >= URGENT_PERCENT
     }
 
     /// The full stores in one line.
-    pub(crate) fn found(&self) -> String {
+    pub fn found(&self) -> String {
         let waits = if self.writes_wait { "; writes that need new space are blocked" } else { "" };
         format!("{}; zone {} %{waits}", self.stores.join(", "), self.zone_percent)
     }
 
     /// The full stores and what to do, as a sentence.
-    pub(crate) fn sentence(&self) -> String {
+    pub fn sentence(&self) -> String {
         let how = if self.is_urgent() { "full" } else { "nearly full" };
         format!("{how}: {}; next: {REMEDY}", self.found())
     }

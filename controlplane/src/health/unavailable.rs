@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use ashlar_proto::v1;
 use serde::Serialize;
 
-use crate::duration;
+use super::words::age;
 
 /// A node that is down, or unreachable from other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct AwayNode {
+pub struct AwayNode {
     /// The node with its state, since when, and the cause.
-    pub(crate) found: String,
+    pub found: String,
     /// What happens next, and who acts.
-    pub(crate) next: String,
+    pub next: String,
     #[serde(skip)]
     node: u32,
     /// Grouping key for similar nodes: state, cause, and whether they hold replicas.
@@ -29,13 +29,13 @@ const DESCRIBED_MAX: usize = 3;
 const NAMED_MAX: usize = 10;
 
 /// Whether the node is drained and empty, and so may have been shut down permanently.
-pub(crate) fn is_retired(node: &v1::Node) -> bool {
+pub fn is_retired(node: &v1::Node) -> bool {
     node.drain.as_ref().is_some_and(|drain| drain.replicas == 0 && drain.erasing == 0)
 }
 
 impl AwayNode {
     /// All such nodes.
-    pub(crate) fn all(nodes: &[v1::Node]) -> Vec<Self> {
+    pub fn all(nodes: &[v1::Node]) -> Vec<Self> {
         let windows = nodes.iter().map(|node| node.readopt_window_millis);
         let window = windows.filter(|millis| *millis > 0).min();
         nodes.iter().filter_map(|node| Self::of(node, window)).collect()
@@ -80,7 +80,7 @@ impl AwayNode {
     }
 
     /// Collapses each large group of similar nodes into one entry.
-    pub(crate) fn collapse_similar(all: &[Self]) -> Vec<Self> {
+    pub fn collapse_similar(all: &[Self]) -> Vec<Self> {
         let mut short = Vec::new();
         for away in all {
             let alike: Vec<&Self> = all.iter().filter(|other| other.kind == away.kind).collect();
@@ -104,7 +104,7 @@ impl AwayNode {
     }
 
     /// One sentence per group of nodes with the same next step.
-    pub(crate) fn sentences(all: &[Self]) -> Vec<String> {
+    pub fn sentences(all: &[Self]) -> Vec<String> {
         let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         let all = Self::collapse_similar(all);
         for away in &all {
@@ -128,13 +128,13 @@ fn rebuild_time_text(silent_millis: u64, window: Option<u64>) -> String {
         None => UNKNOWN_WINDOW.to_owned(),
         // No heartbeat since this member became leader.
         Some(window) if silent_millis == 0 => {
-            let window = duration::age(window);
+            let window = age(window);
             format!(
                 "start it; if it is unavailable for {window}, its replicas are rebuilt on other nodes"
             )
         }
         Some(window) if silent_millis < window => {
-            let left = duration::age(window - silent_millis);
+            let left = age(window - silent_millis);
             format!(
                 "start it; if it remains unavailable, its replicas are rebuilt on other nodes, in {left} at the \
                  earliest"

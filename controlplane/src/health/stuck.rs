@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ashlar_proto::v1;
 
-use crate::render::counted;
+use super::words::counted;
 
 /// Writes blocked for longer than this indicate more than a normal failover.
-pub(crate) const AFTER_MILLIS: u64 = 2_000;
+pub const AFTER_MILLIS: u64 = 2_000;
 
 /// Creating a volume takes about a second if all nodes answer.
 const CREATING_MAX_MILLIS: u64 = 60_000;
 
 /// Whether the volume is being created and is not overdue.
-pub(crate) fn is_being_made(volume: &v1::Volume, now_unix_millis: u64) -> bool {
+pub fn is_being_made(volume: &v1::Volume, now_unix_millis: u64) -> bool {
     // The zone's clock may be years ahead, which would make the volume count as new until then.
     let age_millis = now_unix_millis.abs_diff(volume.created_unix_millis);
     volume.state() == v1::VolumeState::Creating && age_millis <= CREATING_MAX_MILLIS
@@ -24,27 +24,27 @@ pub(crate) fn is_being_made(volume: &v1::Volume, now_unix_millis: u64) -> bool {
 
 /// The stuck chunks of a zone.
 #[derive(Debug, Default)]
-pub(crate) struct StuckChunks {
+pub struct StuckChunks {
     /// The total; a zone lists details only for the first ones.
-    pub(crate) count: u32,
-    pub(crate) groups: Vec<StuckGroup>,
+    pub count: u32,
+    pub groups: Vec<StuckGroup>,
     unlisted: u32,
 }
 
 /// Chunks that are blocked for the same reason.
 #[derive(Debug)]
-pub(crate) struct StuckGroup {
+pub struct StuckGroup {
     /// Which chunks, the longest wait, and why.
-    pub(crate) found: String,
+    pub found: String,
     blocked_on: String,
     /// What happens next, and who acts.
-    pub(crate) next: String,
+    pub next: String,
     volumes: BTreeSet<String>,
 }
 
 impl StuckChunks {
     /// The stuck chunks in a zone's status.
-    pub(crate) fn of(status: &v1::GetStatusResponse, now_unix_millis: u64) -> Self {
+    pub fn of(status: &v1::GetStatusResponse, now_unix_millis: u64) -> Self {
         let made = status.volumes.iter().filter(|volume| is_being_made(volume, now_unix_millis));
         let made: BTreeMap<&str, u32> = made
             .map(|volume| (volume.id.as_str(), volume.chunks.unwrap_or_default().stuck))
@@ -74,12 +74,12 @@ impl StuckChunks {
     }
 
     /// Whether chunks of this volume are stuck, as far as that is known.
-    pub(crate) fn concerns(&self, volume: &str) -> bool {
+    pub fn concerns(&self, volume: &str) -> bool {
         self.unlisted > 0 || self.groups.iter().any(|group| group.volumes.contains(volume))
     }
 
     /// A line for each group.
-    pub(crate) fn sentences(&self) -> Vec<String> {
+    pub fn sentences(&self) -> Vec<String> {
         let mut lines: Vec<String> = self.groups.iter().map(StuckGroup::sentence).collect();
         if self.unlisted > 0 && !lines.is_empty() {
             lines.push(format!("stuck: {}", counted(self.unlisted, "more chunk", "more chunks")));
@@ -121,7 +121,7 @@ impl StuckGroup {
     }
 
     /// The finding, with the nodes that distinguish it from other groups with the same cause.
-    pub(crate) fn with_nodes(&self) -> String {
+    pub fn with_nodes(&self) -> String {
         match self.blocked_on.as_str() {
             "" => self.found.clone(),
             nodes => format!("{} (waiting for {nodes})", self.found),

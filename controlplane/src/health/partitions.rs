@@ -9,25 +9,25 @@ const NAMED_MAX: usize = 5;
 /// Nodes that are up, but cannot reach each other on either network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub(crate) struct PartitionedPairs(Vec<[String; 2]>);
+pub struct PartitionedPairs(Vec<[String; 2]>);
 
 impl PartitionedPairs {
     /// What an operator can do.
-    pub(crate) const NEXT_ACTION: &str = "check the firewalls and routes between them";
+    pub const NEXT_ACTION: &str = "check the firewalls and routes between them";
 
     /// Those in a zone's status.
-    pub(crate) fn of(status: &v1::GetStatusResponse) -> Self {
+    pub fn of(status: &v1::GetStatusResponse) -> Self {
         let names =
             |pair: &v1::PartitionedPair| [pair.node, pair.peer].map(|id| format!("node-{id}"));
         Self(status.partitioned_pairs.iter().map(names).collect())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The problem in one line, if there is one.
-    pub(crate) fn finding(&self) -> Option<String> {
+    pub fn finding(&self) -> Option<String> {
         let named: Vec<String> =
             self.0.iter().take(NAMED_MAX).map(|pair| pair.join(" and ")).collect();
         let more = if self.0.len() > NAMED_MAX { ", and more" } else { "" };
@@ -36,7 +36,7 @@ impl PartitionedPairs {
     }
 
     /// Like `finding`, with the suggested action.
-    pub(crate) fn sentence(&self) -> Option<String> {
+    pub fn sentence(&self) -> Option<String> {
         self.finding().map(|found| format!("{found}; next: {}", Self::NEXT_ACTION))
     }
 }

@@ -5,14 +5,14 @@ use ashlar_proto::v1;
 use ashlar_types::limit::{LOSSY_PERMILLE, SLOW_ROUND_TRIP_MILLIS};
 use serde::Serialize;
 
-use crate::duration;
+use super::words::age;
 
 /// Maximum networks listed; the rest are only counted.
 const NAMED_MAX: usize = 5;
 
 /// A network that is up, but slow or lossy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct PoorNetworkView {
+pub struct PoorNetworkView {
     /// `primary` or `replication`.
     network: &'static str,
     /// The affected node; `None` for all nodes.
@@ -59,12 +59,12 @@ impl From<&v1::PoorNetwork> for PoorNetworkView {
 
 impl PoorNetworkView {
     /// All slow or lossy networks in a zone's status.
-    pub(crate) fn all(status: &v1::GetStatusResponse) -> Vec<Self> {
+    pub fn all(status: &v1::GetStatusResponse) -> Vec<Self> {
         status.poor_networks.iter().map(Self::from).collect()
     }
 
     /// What an operator can do.
-    pub(crate) fn next_action(&self) -> &'static str {
+    pub fn next_action(&self) -> &'static str {
         self.next_action
     }
 
@@ -89,17 +89,17 @@ impl PoorNetworkView {
             self.network,
             self.node.as_deref().unwrap_or("all nodes"),
             how.join(", "),
-            duration::age(self.since_millis.into())
+            age(self.since_millis.into())
         )
     }
 
     /// One line per network, up to the limit.
-    pub(crate) fn findings(all: &[Self]) -> Vec<String> {
+    pub fn findings(all: &[Self]) -> Vec<String> {
         lines(all, Self::found)
     }
 
     /// Like `findings`, with the suggested action.
-    pub(crate) fn sentences(all: &[Self]) -> Vec<String> {
+    pub fn sentences(all: &[Self]) -> Vec<String> {
         lines(all, |one| format!("{}; next: {}", one.found(), one.next_action))
     }
 }

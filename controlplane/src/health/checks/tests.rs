@@ -1,11 +1,8 @@
 //! Each check of a zone, with a healthy zone and with a faulty one.
 
-use super::super::CheckOutcome::{self, Failure, Ok as Fine, Warning};
+use super::super::{CHECKS, evaluate};
 use super::*;
-
-fn zone() -> CheckedZone {
-    CheckedZone { about: "zone a".to_owned() }
-}
+use v1::HealthOutcome::{self as CheckOutcome, Failure, Ok as Fine, Warning};
 
 fn node(id: u32) -> v1::Node {
     v1::Node {
@@ -51,16 +48,33 @@ fn well() -> v1::GetStatusResponse {
 fn after(code: &str, change: impl FnOnce(&mut v1::GetStatusResponse)) -> CheckOutcome {
     let mut status = well();
     change(&mut status);
-    let checks = zone().all(&status, &Configs::default());
+    let checks = all(&status, 1 << 40);
     checks.iter().find(|check| check.code == code).unwrap().outcome()
 }
 
 #[test]
-fn a_zone_that_is_well_passes_every_check_that_asks_nobody_else() {
-    for check in zone().all(&well(), &Configs::default()) {
-        let asks_nodes = check.code == "ZONE_REACHED_FROM_HERE";
-        assert!(asks_nodes || check.outcome() == Fine, "{check:?}");
+fn a_zone_that_is_well_passes_every_check_with_three_full_nodes_too() {
+    let mut three = well();
+    three.nodes.truncate(3);
+    three.nodes.iter_mut().for_each(|node| node.promised_bytes = 900);
+    for check in [well(), three].iter().flat_map(|status| all(status, 0)) {
+        assert_eq!(check.outcome(), Fine, "{check:?}");
+        assert!(CHECKS.iter().any(|(code, ..)| *code == check.code), "{check:?}");
     }
+}
+
+#[test]
+fn risks_and_muted_checks_do_not_count_but_a_full_store_always_does() {
+    let outcome = |used_bytes, muted: &str| {
+        let mut status = well();
+        status.members.truncate(1);
+        status.nodes[0].stores[0].used_bytes = used_bytes;
+        let mutes = vec![v1::HealthMute { code: muted.into(), ..Default::default() }];
+        status.health = Some(v1::ZoneHealth { mutes, ..Default::default() });
+        evaluate(&status, 0).outcome()
+    };
+    let outcomes = [(100, ""), (900, ""), (900, "ZONE_ROOM"), (960, "ZONE_ROOM")];
+    assert_eq!(outcomes.map(|(used, muted)| outcome(used, muted)), [Fine, Warning, Fine, Failure]);
 }
 
 #[test]
@@ -80,14 +94,14 @@ fn nodes_that_are_away_late_or_too_few_are_found() {
     };
     assert_eq!(after("ZONE_NODES_UP", |s| dead(s, 0)), Warning);
     assert_eq!(after("ZONE_SPARE_NODE", |s| dead(s, 0)), Warning);
-    assert_eq!(after("ZONE_SPARE_NODE", |s| (0..2).for_each(|at| dead(s, at))), Failure);
+    assert_eq!(after("ZONE_SPARE_NODE", |s| (0..2).for_each(|at| dead(s, at))), Warning);
     let silent = |s: &mut v1::GetStatusResponse| {
         (0..2).for_each(|at| s.nodes[at].state = v1::NodeState::Unknown.into());
     };
     assert_eq!(after("ZONE_SPARE_NODE", silent), Warning);
     assert_eq!(after("ZONE_HEARTBEATS", |s| s.nodes[0].heartbeat_millis_ago = 9_000), Warning);
-    let short = v1::GetStatusResponse { missed_growths: vec!["v".into()], ..well() };
-    assert_eq!(crate::doctor::health::failures(&short), ["ZONE_MISSED_GROWTH"]);
+    assert_eq!(after("ZONE_MISSED_GROWTH", |s| s.missed_growths.push("v".into())), Failure);
+    assert_eq!(after("ZONE_CLIENTS", |s| s.troubled_clients.push(Default::default())), Warning);
     assert_eq!(after("ZONE_STORES", |s| s.nodes[0].stores.clear()), Warning);
     let same = |s: &mut v1::GetStatusResponse| {
         s.nodes[0].replication_address = "10.1.0.1:8".to_owned();
@@ -97,36 +111,6 @@ fn nodes_that_are_away_late_or_too_few_are_found() {
     assert_eq!(after("ZONE_NETWORKS", |s| s.poor_networks.push(slow)), Warning);
     let apart = v1::PartitionedPair { node: 1, peer: 2 };
     assert_eq!(after("ZONE_NETWORKS", |s| s.partitioned_pairs.push(apart)), Warning);
-}
-
-/// The configuration of node 1 with two stores and this address.
-fn configured(primary_address: &str) -> Configs {
-    let text = format!(
-        "zone = \"a\"\nnode = 1\ndata_dir = \"/d\"\nstores = [\"/1\", \"/2\"]\n\
-         capacity_bytes = 1073741824\nprimary_address = \"{primary_address}\"\n\
-         replication_address = \"10.2.0.1:7\"\ncontrol = [\"http://10.0.0.1:7\"]\n"
-    );
-    let named = NamedConfig { name: "node".to_owned(), config: text.parse().unwrap() };
-    Configs { nodes: vec![named], members: Vec::new() }
-}
-
-#[test]
-fn a_store_that_its_configuration_has_and_the_node_has_not_is_found() {
-    let check = zone().stores(&well(), &configured("10.1.0.1:7"));
-    assert_eq!(check.found, "node-1: 1 of 2 stores working");
-}
-
-#[test]
-fn a_node_whose_number_runs_elsewhere_is_found_on_the_host_of_the_copy() {
-    let check = |address| zone().check_local_nodes(&well(), &configured(address));
-    assert_eq!(check("10.1.0.1:7").outcome(), Fine);
-    assert_eq!(check("10.1.0.1:0").outcome(), Fine, "any port");
-    let copy = check("10.1.0.9:7");
-    assert_eq!(copy.outcome(), Warning);
-    assert_eq!(copy.found, "node-1 is running at 10.1.0.1:7, but node configures 10.1.0.9:7");
-    let mut away = well();
-    away.nodes[0].state = v1::NodeState::Dead.into();
-    assert_eq!(zone().check_local_nodes(&away, &configured("10.1.0.9:7")).outcome(), Fine);
 }
 
 #[test]
@@ -150,7 +134,7 @@ fn chunks_and_volumes_in_trouble_are_found() {
     let on = v1::Interruption { on: true, lost: 3, ..Default::default() };
     assert_eq!(after("ZONE_INTERRUPTION", |s| s.interruption = Some(on)), Warning);
     let interruption = Some(v1::Interruption { lost: 1, ..on });
-    let found = zone().interruption(&v1::GetStatusResponse { interruption, ..well() }).found;
+    let found = super::interruption(&v1::GetStatusResponse { interruption, ..well() }).cause;
     assert_eq!(found, "large interruption: 1 node is lost");
     let with_dead_node = |s: &mut v1::GetStatusResponse| {
         s.erasing_replicas = 2;
@@ -205,17 +189,10 @@ fn a_stuck_chunk_comes_with_its_cause_and_next_action() {
         blocked_on: vec![2],
         next_action: "node-2 comes back".to_owned(),
     });
-    let check = zone().stuck(&status, 0);
+    let check = stuck(&status, 0);
     assert_eq!(
-        check.found,
+        check.cause,
         "writes to 1 chunk are blocked: vol-a-1/3 for 2 s: one replica left (waiting for node-2)"
     );
-    assert_eq!(check.remedy.as_deref(), Some("node-2 comes back"));
-}
-
-#[test]
-fn a_node_that_this_host_does_not_reach_is_found() {
-    let refused = |_| Err(std::io::ErrorKind::ConnectionRefused.into());
-    assert_eq!(zone().reached(&well(), refused).outcome(), Failure);
-    assert_eq!(zone().reached(&well(), |_| Ok(())).outcome(), Fine);
+    assert_eq!(check.remedy, "node-2 comes back");
 }

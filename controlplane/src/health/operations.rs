@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 
 use ashlar_proto::v1;
 
-use super::DoctorCheck;
-use crate::render::counted;
+use super::warning;
+use super::words::{age, counted};
 
-pub(super) fn checks(about: &str, status: &v1::GetStatusResponse) -> Vec<DoctorCheck> {
+/// A worker calls twice a second.
+const SILENT_AFTER_MILLIS: u64 = 5_000;
+
+pub(super) fn checks(status: &v1::GetStatusResponse) -> Vec<v1::HealthCheck> {
     let Some(v1::OperationSummary { pending, dead_letters, workers, .. }) = &status.operations
     else {
         return Vec::new();
     };
     let mut checks = Vec::new();
     let mut warn = |code, faults: Vec<String>, remedy: &str| {
-        checks.extend(
-            (!faults.is_empty())
-                .then(|| DoctorCheck::warning(code, about, faults.join("; "), remedy)),
-        );
+        checks.extend((!faults.is_empty()).then(|| warning(code, faults.join("; "), remedy)));
     };
     let dead = counted(*dead_letters, "operation has used up its", "operations have used up their");
     let remedy = "see `ashlar operation list --dead-letters`; `redrive` or `discard` each";
@@ -27,9 +27,26 @@ pub(super) fn checks(about: &str, status: &v1::GetStatusResponse) -> Vec<DoctorC
         (*dead_letters > 0).then(|| format!("{dead} attempts")).into_iter().collect(),
         remedy,
     );
+    let (workers, silent): (Vec<_>, Vec<_>) =
+        workers.iter().partition(|worker| worker.heard_millis_ago < SILENT_AFTER_MILLIS);
     let broken = workers.iter().filter(|worker| !worker.error.is_empty());
     let mut faults: Vec<String> =
         broken.map(|worker| format!("{}: {}", worker.name, worker.error)).collect();
+    // A member that is down has its own check.
+    let has_member = |worker: &&v1::WorkerStatus| {
+        status
+            .members
+            .iter()
+            .any(|member| member.reachable && worker.name == format!("member-{}", member.id))
+    };
+    let words = |worker: &v1::WorkerStatus| {
+        format!(
+            "the worker of {} has been silent for {}",
+            worker.name,
+            age(worker.heard_millis_ago)
+        )
+    };
+    faults.extend(silent.into_iter().filter(has_member).map(words));
     let opened = || workers.iter().filter(|worker| !worker.repository.is_empty());
     if opened().map(|worker| &worker.repository).collect::<BTreeSet<_>>().len() > 1 {
         let each: Vec<String> =
@@ -37,7 +54,7 @@ pub(super) fn checks(about: &str, status: &v1::GetStatusResponse) -> Vec<DoctorC
         faults.push(format!("the workers use different repositories: {}", each.join(", ")));
     }
     // Only the leader hears from workers.
-    if *pending > 0 && workers.is_empty() && super::health::knows_nodes(status) {
+    if *pending > 0 && workers.is_empty() && super::knows_nodes(status) {
         faults.push(format!(
             "{} for a worker, but none calls",
             counted(*pending, "operation waits", "operations wait")
@@ -71,16 +88,17 @@ mod tests {
                 name: "w".into(),
                 repository: (*repository).into(),
                 error: (*error).into(),
+                ..Default::default()
             };
             let workers = workers.iter().map(worker).collect();
             let operations =
-                Some(v1::OperationSummary { pending, running: 0, dead_letters, workers });
+                Some(v1::OperationSummary { pending, dead_letters, workers, ..Default::default() });
             let status = v1::GetStatusResponse {
                 operations,
                 chunks: Some(Default::default()),
                 ..Default::default()
             };
-            checks("zone a", &status).iter().map(|check| check.code).collect::<Vec<_>>()
+            checks(&status).into_iter().map(|check| check.code).collect::<Vec<_>>()
         };
         assert!(
             codes(0, 0, &[]).is_empty()
@@ -89,6 +107,25 @@ mod tests {
         assert_eq!(codes(0, 1, &[]), ["ZONE_DEAD_LETTERS"]);
         for workers in [&[][..], &[("r", ""), ("s", "")], &[("", "denied")]] {
             assert_eq!(codes(1, 0, workers), ["ZONE_REPOSITORY"]);
+        }
+    }
+
+    #[test]
+    fn a_silent_worker_is_named_if_its_member_runs() {
+        let workers = vec![v1::WorkerStatus {
+            name: "member-1".into(),
+            heard_millis_ago: 6_000,
+            ..Default::default()
+        }];
+        let operations = Some(v1::OperationSummary { workers, ..Default::default() });
+        for reachable in [false, true] {
+            let members = vec![v1::Member { id: 1, reachable, ..Default::default() }];
+            let status = v1::GetStatusResponse {
+                members,
+                operations: operations.clone(),
+                ..Default::default()
+            };
+            assert_eq!(checks(&status).len(), usize::from(reachable));
         }
     }
 }

@@ -1,0 +1,188 @@
+//! The events of committed commands. They depend only on the command and the state, so all members find the same.
+
+use super::event;
+use crate::health::words::age;
+use crate::member::throttles;
+use ashlar_controlplane_core::state::apply::CommandEffects;
+use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction, ZoneCommand};
+use ashlar_controlplane_core::state::events::EventRecord;
+use ashlar_controlplane_core::state::level::LevelRecord;
+use ashlar_controlplane_core::state::throttle::ThrottleRecord;
+use ashlar_controlplane_core::state::{Key, VolumeRecord, ZoneState};
+use ashlar_proto::v1::EventKind as Kind;
+use ashlar_types::{ByteSize, NodeId};
+
+/// Applies a command, and returns its events too.
+pub(super) fn apply(
+    state: &mut ZoneState,
+    command: &ZoneCommand,
+) -> (CommandEffects, Vec<EventRecord>) {
+    let action = &command.action;
+    let (node, volume) = match action {
+        ZoneAction::RegisterNode { node } => (state.node(node.node).cloned(), None),
+        ZoneAction::Attach { volume, .. }
+        | ZoneAction::Detach { volume, .. }
+        | ZoneAction::DeleteVolume { volume, .. }
+        | ZoneAction::RecycleVolume { volume, .. }
+        | ZoneAction::ModifyVolume { volume, .. }
+        | ZoneAction::Salvage { volume, .. } => (None, state.volume(*volume).cloned()),
+        _ => (None, None),
+    };
+    let effects = state.apply(command);
+    let changed_throttles = effects.changed.range(Key::Limit..).filter_map(ThrottleRecord::id_in);
+    let mut events: Vec<EventRecord> = changed_throttles.map(|id| of_throttle(id, state)).collect();
+    // A zone gets its first level before its key.
+    if effects.changed.contains(&LevelRecord::KEY) && state.zone_key().is_some() {
+        events.push(event(
+            Kind::UpgradeFinalized,
+            format!("the feature level is now {}", state.level()),
+        ));
+    }
+    // A command that is repeated with its token changes only the clock, and what expires by it.
+    let is_of_clock = |key: &Key| {
+        matches!(key, Key::Clock | Key::Token(_)) || ThrottleRecord::id_in(key).is_some()
+    };
+    if let ZoneAction::Observe { events: observed } = action {
+        events.extend_from_slice(observed);
+    } else if effects.answer.is_ok() && !effects.changed.iter().all(is_of_clock) {
+        events.extend(match &volume {
+            Some(before) => of_volume(action, before, state),
+            None => of_zone(action, node.as_ref(), state),
+        });
+    }
+    (effects, events)
+}
+
+fn of_throttle(id: &str, state: &ZoneState) -> EventRecord {
+    match state.throttles().find(|throttle| throttle.id() == id) {
+        Some(throttle) => event(Kind::ThrottleSet, throttles::sentence(&throttle)),
+        None => event(Kind::ThrottleEnded, format!("throttle {id} has ended")),
+    }
+}
+
+fn of_volume(action: &ZoneAction, before: &VolumeRecord, state: &ZoneState) -> Option<EventRecord> {
+    let name = if before.name.is_empty() { before.id.to_string() } else { before.name.clone() };
+    let client = before.attachment.as_ref().map(|attachment| &attachment.client_name);
+    let (kind, text) = match action {
+        ZoneAction::Attach { client_name, .. } => {
+            let fenced = client
+                .map(|client| format!(" by force, which fences {client}"))
+                .unwrap_or_default();
+            (Kind::Attached, format!("{name} was attached to {client_name}{fenced}"))
+        }
+        ZoneAction::Detach { force, .. } => (
+            Kind::Detached,
+            format!(
+                "{name} was detached from {}{}",
+                client?,
+                if *force { " by force" } else { "" }
+            ),
+        ),
+        ZoneAction::ModifyVolume { .. } => {
+            let limits = state.volume_limits(before.id)?;
+            let shown =
+                |limit, words: String| if limit == 0 { "unlimited".to_owned() } else { words };
+            let iops = shown(limits.iops, limits.iops.to_string());
+            let bandwidth =
+                shown(limits.bytes_per_second, format!("{}/s", ByteSize(limits.bytes_per_second)));
+            (
+                Kind::VolumeLimits,
+                format!("{name} has new limits: IOPS {iops}, bandwidth {bandwidth}"),
+            )
+        }
+        ZoneAction::Salvage { by, chunks, .. } => (
+            Kind::Salvaged,
+            format!(
+                "{by} has salvaged {} of the chunks of {name}, which ends its attachment",
+                chunks.len()
+            ),
+        ),
+        _deleted => {
+            (Kind::Detached, format!("{name} was deleted by force, which fences {}", client?))
+        }
+    };
+    Some(EventRecord {
+        volume: before.id.to_string(),
+        is_routine: kind != Kind::Salvaged,
+        ..event(kind, text)
+    })
+}
+
+fn of_zone(
+    action: &ZoneAction,
+    node_before: Option<&NodeRecord>,
+    state: &ZoneState,
+) -> Option<EventRecord> {
+    let of_node = |node: &NodeId, kind, text| EventRecord {
+        node: node.0,
+        ..event(kind, format!("{node} {text}"))
+    };
+    Some(match action {
+        ZoneAction::RegisterNode { node } => match node_before {
+            None => of_node(
+                &node.node,
+                Kind::NodeAdded,
+                format!("has joined at {}", node.primary_address),
+            ),
+            Some(before) => of_node(&node.node, Kind::NodeChanged, changes(before, node)?),
+        },
+        ZoneAction::Drain { node, cancel: false, .. } => {
+            of_node(node, Kind::NodeDrain, "is being drained".into())
+        }
+        ZoneAction::Drain { node, .. } => {
+            of_node(node, Kind::NodeDrain, "is no longer drained".into())
+        }
+        ZoneAction::RemoveNode { node, .. } => {
+            of_node(node, Kind::NodeRemoved, "was removed".into())
+        }
+        ZoneAction::AddMember { member, address, .. } => {
+            event(Kind::MemberAdded, format!("member-{member} was added at {address}"))
+        }
+        ZoneAction::StartMember { member, .. } => {
+            event(Kind::MemberAdded, format!("member-{member} has started"))
+        }
+        ZoneAction::RemoveMember { member, .. } => {
+            event(Kind::MemberRemoved, format!("member-{member} was removed"))
+        }
+        ZoneAction::NoteLost { member, cause, .. } if !cause.is_empty() => event(
+            Kind::MemberDown,
+            format!("member-{member} cannot take part: {}", state.member(*member)?.lost),
+        ),
+        ZoneAction::NoteLost { member, .. } => {
+            event(Kind::MemberUp, format!("member-{member} has its store again"))
+        }
+        ZoneAction::Mute { mute, .. } => {
+            let who = if mute.set_by.is_empty() { "an operator" } else { &mute.set_by };
+            let why =
+                if mute.reason.is_empty() { String::new() } else { format!(" ({})", mute.reason) };
+            let text = match mute.expires_millis.saturating_sub(state.clock_millis()) {
+                0 => format!("{who} has unmuted {}", mute.code),
+                left => format!(
+                    "{who} has muted {} for {}{why}",
+                    mute.code,
+                    age(left.next_multiple_of(1_000))
+                ),
+            };
+            event(Kind::CheckMuted, text)
+        }
+        _ => return None,
+    })
+}
+
+/// What is new about a node that has registered again.
+fn changes(before: &NodeRecord, after: &NodeRecord) -> Option<String> {
+    let mut found: Vec<String> =
+        (before.start != after.start).then(|| "has restarted".into()).into_iter().collect();
+    for (one, other, verb) in [(after, before, "has the new"), (before, after, "no longer has")] {
+        let only = one.stores.iter().filter(|store| !other.stores.contains(store));
+        found.extend(only.map(|store| format!("{verb} store {store}")));
+    }
+    for (what, old, new) in [
+        ("primary address", &before.primary_address, &after.primary_address),
+        ("replication address", &before.replication_address, &after.replication_address),
+        ("rack", &before.rack, &after.rack),
+    ] {
+        found.extend((old != new).then(|| format!("has the {what} {new:?}")));
+    }
+    (!found.is_empty()).then(|| found.join(", "))
+}

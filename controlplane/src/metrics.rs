@@ -1,0 +1,222 @@
+//! The metrics of a member. Those of the zone come only from its leader, so that they can be summed.
+//!
+//! A scrape is neither queued nor throttled: it is needed most when calls are. None has a series for each volume.
+
+pub(crate) mod calls;
+
+use crate::health::{counts, knows_nodes};
+use crate::machine::now;
+use crate::methods::{Reply, Request};
+use crate::region::Gateway;
+use ashlar_monitor::Exposition;
+use ashlar_proto::v1;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// A member that takes longer is scraped without its state.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+pub(crate) async fn scrape(member: u64, gateway: &Gateway) -> Exposition {
+    let (zone, own) = (gateway.zone().to_string(), gateway.own());
+    let mut out =
+        Exposition::of_process(&[("zone", &zone), ("process", &format!("member-{member}"))]);
+    let request = Request::GetHealth(v1::GetHealthRequest {
+        zone,
+        consistency: v1::Consistency::Stale.into(),
+        with_status: false,
+    });
+    let (queued, began) = (own.member().queued(), Instant::now());
+    let answer =
+        timeout(ANSWER_WITHIN, own.ask_at_once(&request, Default::default(), ANSWER_WITHIN)).await;
+    out.queue("inputs", "", queued, began.elapsed());
+    let is_leader = own.member().leadership().borrow().serving;
+    out.gauge("raft_is_leader", "Whether this member leads its zone.", &[], is_leader);
+    if let Ok(Ok(Reply::GetHealth(v1::GetHealthResponse {
+        status: Some(status),
+        health,
+        volumes,
+        ..
+    }))) = answer
+    {
+        out.gauge("raft_term", "Raft's term, which rises with each election.", &[], status.term);
+        out.gauge("raft_applied_index", "The last applied log entry.", &[], status.applied_index);
+        if is_leader && knows_nodes(&status) {
+            of_health(&mut out, &health.unwrap_or_default());
+            of_volumes(&mut out, &status, volumes.unwrap_or_default());
+            of_nodes(&mut out, &status);
+            of_work(&mut out, &status);
+        }
+    }
+    gateway.pipeline().meter.expose(&mut out);
+    for class in own.load() {
+        let labels = [("class", class.class.as_str())];
+        out.queue("calls", &class.class, class.waiting, millis(class.oldest_millis));
+        out.gauge(
+            "admission_limit",
+            "The total cost of calls that may run at once.",
+            &labels,
+            class.limit,
+        );
+        out.counter(
+            "admission_shed_total",
+            "Calls that this member's queues have refused.",
+            &labels,
+            class.shed,
+        );
+    }
+    for (zone, (calls, oldest)) in gateway.waiting() {
+        out.queue("calls-to-zone", &zone.to_string(), calls, oldest);
+    }
+    for zone in gateway.zones().zones {
+        out.gauge(
+            "zone_reachable",
+            "Whether this member reaches a zone's leader.",
+            &[("to", &zone.name)],
+            zone.reachable,
+        );
+    }
+    out
+}
+
+fn of_health(out: &mut Exposition, health: &v1::ZoneHealth) {
+    let level = |outcome: i32| (outcome - i32::from(v1::HealthOutcome::Ok)).unsigned_abs();
+    out.gauge(
+        "health",
+        "The zone's health: 0 ok, 1 warning, 2 failure.",
+        &[],
+        level(health.outcome),
+    );
+    for check in &health.checks {
+        let value = if counts(check) { level(check.outcome) } else { 0 };
+        out.gauge(
+            "health_check",
+            "A check: 0 ok, muted or a risk; 1 warning; 2 failure.",
+            &[("code", &check.code)],
+            value,
+        );
+    }
+}
+
+fn of_volumes(out: &mut Exposition, status: &v1::GetStatusResponse, volumes: v1::VolumeCounts) {
+    out.gauge("volumes", "Volumes of the zone.", &[], volumes.total);
+    out.gauge("volumes_attached", "Volumes that a client has attached.", &[], volumes.attached);
+    out.gauge(
+        "volumes_degraded",
+        "Volumes that lack replicas, but take writes.",
+        &[],
+        volumes.degraded,
+    );
+    out.gauge("volumes_stuck", "Volumes with a chunk that takes no writes.", &[], volumes.stuck);
+    let chunks = status.chunks.unwrap_or_default();
+    for (state, count) in
+        [("whole", chunks.whole), ("degraded", chunks.degraded), ("stuck", chunks.stuck)]
+    {
+        out.gauge("chunks", "Chunks of the zone.", &[("state", state)], count);
+    }
+    let longest = status.stuck.iter().map(|stuck| stuck.since_millis).max().unwrap_or(0);
+    out.queue("stuck-chunks", "", chunks.stuck, millis(longest));
+}
+
+fn of_nodes(out: &mut Exposition, status: &v1::GetStatusResponse) {
+    let is_up = |node: &&v1::Node| node.state() == v1::NodeState::Up;
+    for node in &status.nodes {
+        out.gauge(
+            "node_up",
+            "Whether the leader counts a node as up.",
+            &[("node", &format!("node-{}", node.id))],
+            is_up(&node),
+        );
+    }
+    let sum = |bytes: fn(&v1::Node) -> u64| {
+        status.nodes.iter().filter(is_up).map(bytes).fold(0, u64::saturating_add)
+    };
+    out.gauge(
+        "zone_capacity_bytes",
+        "Capacity of the nodes that are up.",
+        &[],
+        sum(|node| node.capacity_bytes),
+    );
+    out.gauge(
+        "zone_used_bytes",
+        "What their replicas have written.",
+        &[],
+        sum(|node| node.used_bytes),
+    );
+    out.gauge(
+        "zone_allocated_bytes",
+        "Their replicas at full size.",
+        &[],
+        sum(|node| node.promised_bytes),
+    );
+    out.gauge(
+        "zone_headroom_bytes",
+        "Their space that is kept for rebuilds.",
+        &[],
+        sum(|node| node.headroom_bytes),
+    );
+}
+
+fn of_work(out: &mut Exposition, status: &v1::GetStatusResponse) {
+    for queue in status.load.iter().flat_map(|load| &load.queues) {
+        out.queue(&queue.queue, "", queue.depth, millis(queue.oldest_millis));
+    }
+    if let Some(budget) = &status.remirror_budget {
+        out.gauge(
+            "rebuild_filling_chunks",
+            "Chunks with a replica that is being filled.",
+            &[],
+            budget.filling,
+        );
+        out.gauge(
+            "rebuild_left_seconds",
+            "Estimated time until all are whole; 0: unknown.",
+            &[],
+            millis(budget.left_millis),
+        );
+    }
+    let Some(operations) = &status.operations else { return };
+    for (state, count) in [
+        ("pending", operations.pending),
+        ("running", operations.running),
+        ("dead-letter", operations.dead_letters),
+    ] {
+        out.gauge("operations", "Operations that have not finished.", &[("state", state)], count);
+    }
+    for worker in &operations.workers {
+        let labels = [("worker", worker.name.as_str())];
+        out.gauge(
+            "worker_silent_seconds",
+            "Time since a snapshot worker called.",
+            &labels,
+            millis(worker.heard_millis_ago),
+        );
+        out.gauge(
+            "worker_has_repository",
+            "Whether it can use its repository.",
+            &labels,
+            worker.error.is_empty(),
+        );
+    }
+    for schedule in &operations.schedules {
+        let (labels, age) = (
+            [("schedule", schedule.name.as_str())],
+            now().wall_millis.saturating_sub(schedule.succeeded_unix_millis),
+        );
+        out.gauge(
+            "snapshot_age_seconds",
+            "Age of a schedule's last snapshot, or else its own.",
+            &labels,
+            millis(age),
+        );
+        out.gauge(
+            "snapshot_interval_seconds",
+            "Time between a schedule's snapshots.",
+            &labels,
+            millis(schedule.interval_millis),
+        );
+    }
+}

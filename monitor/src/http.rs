@@ -1,0 +1,196 @@
+//! A read-only HTTP server for metrics and the console. It answers one request per connection.
+//!
+//! Watching a process must not harm it: an address that cannot be used is retried, and connections are bounded.
+
+use crate::Exposition;
+use ashlar_env::address::is_private;
+use ashlar_env::task::{Task, spawn_named};
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+/// Most open connections. One more closes the oldest, so that idle ones keep nobody out.
+const CONNECTIONS_MAX: usize = 64;
+/// Time for a request and its answer.
+const EXCHANGE_WITHIN: Duration = Duration::from_secs(15);
+/// Most bytes of a request's head.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// Pause after the host has refused the address or a connection.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Parses the key `http_listen`; empty means no listener.
+///
+/// # Errors
+/// The problem and its remedy.
+pub fn listen_address(text: &str, insecure: bool) -> Result<Option<SocketAddr>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    match text.parse::<SocketAddr>() {
+        Ok(address) if insecure || is_private(address.ip()) => Ok(Some(address)),
+        Ok(address) => {
+            Err(format!("{} is neither loopback nor private, which needs `insecure`", address.ip()))
+        }
+        Err(_) => Err(format!("{text:?} is not an address of the form ip:port")),
+    }
+}
+
+/// A GET request.
+#[derive(Debug)]
+pub struct HttpGet {
+    /// Without the query.
+    pub path: String,
+    /// Who asks.
+    pub peer: SocketAddr,
+}
+
+/// An answer.
+#[derive(Debug)]
+pub struct HttpPage(Response<String>);
+
+impl HttpPage {
+    /// Content of this media type.
+    #[must_use]
+    pub fn new(media_type: &'static str, body: impl Into<String>) -> Self {
+        let mut response = Response::new(body.into());
+        let policy = "default-src 'self'; img-src data:; frame-ancestors 'none'";
+        for (name, value) in [
+            (header::CONTENT_TYPE, media_type),
+            (header::CONTENT_SECURITY_POLICY, policy),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::CACHE_CONTROL, "no-store"),
+        ] {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        Self(response)
+    }
+
+    /// The answer to a scrape.
+    #[must_use]
+    pub fn metrics(metrics: Exposition) -> Self {
+        Self::new(prometheus_client::encoding::prometheus_text::CONTENT_TYPE, metrics.into_text())
+    }
+
+    /// The answer to an unknown path.
+    #[must_use]
+    pub fn not_found() -> Self {
+        Self::refusal(StatusCode::NOT_FOUND, "no such page; metrics are at /metrics\n")
+    }
+
+    fn refusal(status: StatusCode, why: &str) -> Self {
+        let mut page = Self::new("text/plain; charset=utf-8", why);
+        *page.0.status_mut() = status;
+        page
+    }
+}
+
+/// Serves until it is dropped.
+pub async fn serve<F: Future<Output = HttpPage> + Send + 'static>(
+    address: SocketAddr,
+    answer: impl Fn(HttpGet) -> F + Clone + Send + Sync + 'static,
+) -> Infallible {
+    let mut has_warned = false;
+    let listener = loop {
+        match ashlar_env::listener::listen(address).await {
+            Ok(listener) => break listener,
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                tracing::warn!(%address, %error, "cannot serve HTTP until this address is free");
+            }
+            Err(_) => {}
+        }
+        sleep(RETRY_AFTER * 5).await;
+    };
+    tracing::info!(%address, "serving HTTP");
+    let mut open = VecDeque::<Task<()>>::new();
+    loop {
+        let Ok((stream, peer)) = listener.accept().await else {
+            sleep(RETRY_AFTER).await;
+            continue;
+        };
+        open.retain(|task| !task.is_finished());
+        open.drain(..open.len().saturating_sub(CONNECTIONS_MAX - 1));
+        let exchange = exchange(stream, (address.ip(), peer), answer.clone());
+        open.push_back(spawn_named("http", exchange).abort_on_drop());
+    }
+}
+
+async fn exchange<F: Future<Output = HttpPage> + Send + 'static>(
+    stream: TcpStream,
+    (own, peer): (IpAddr, SocketAddr),
+    answer: impl Fn(HttpGet) -> F + Send + Sync + 'static,
+) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let page = if ![Method::GET, Method::HEAD].contains(request.method()) {
+            Err(HttpPage::refusal(StatusCode::METHOD_NOT_ALLOWED, "this server only reads\n"))
+        } else if own.is_loopback() && !host.is_none_or(is_local_name) {
+            Err(HttpPage::refusal(
+                StatusCode::FORBIDDEN,
+                "on loopback, use `localhost` or the address\n",
+            ))
+        } else {
+            Ok(answer(HttpGet { path: request.uri().path().to_owned(), peer }))
+        };
+        async move {
+            Ok::<_, Infallible>(match page {
+                Ok(page) => page.await.0,
+                Err(refusal) => refusal.0,
+            })
+        }
+    });
+    let mut server = http1::Builder::new();
+    server.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES_MAX);
+    if let Ok(Err(error)) =
+        timeout(EXCHANGE_WITHIN, server.serve_connection(TokioIo::new(stream), service)).await
+    {
+        tracing::debug!(%error, "an HTTP connection failed");
+    }
+}
+
+/// A web site whose own name resolves to loopback must not be able to read through its visitor's browser.
+fn is_local_name(host: &str) -> bool {
+    let name = host.rsplit_once(':').map_or(host, |(name, _port)| name);
+    name.eq_ignore_ascii_case("localhost")
+        || name.starts_with('[')
+        || name.parse::<IpAddr>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn idle_connections_keep_nobody_out_and_only_local_reads_are_answered() {
+        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let echo = |get: HttpGet| async { HttpPage::new("text/plain", get.path) };
+        let _server = spawn_named("test", serve(address, echo)).abort_on_drop();
+        let mut idle = Vec::new();
+        while idle.len() < 2 * CONNECTIONS_MAX {
+            idle.extend(TcpStream::connect(address).await);
+            tokio::task::yield_now().await;
+        }
+        for (request, wanted) in [
+            ("GET /a?b HTTP/1.1\r\nHost: localhost:1", "\r\n\r\n/a"),
+            ("GET /a HTTP/1.1\r\nHost: rebound.example:1", " 403 "),
+            ("POST /a HTTP/1.1\r\nHost: 127.0.0.1", " 405 "),
+        ] {
+            let (mut stream, mut answer) =
+                (TcpStream::connect(address).await.unwrap(), String::new());
+            stream.write_all(format!("{request}\r\n\r\n").as_bytes()).await.unwrap();
+            stream.read_to_string(&mut answer).await.unwrap();
+            assert!(answer.contains(wanted), "{answer}");
+        }
+        let closed = timeout(EXCHANGE_WITHIN / 2, idle.swap_remove(0).read(&mut [0])).await;
+        assert!(closed.is_ok(), "the oldest is still open");
+    }
+}
