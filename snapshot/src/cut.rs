@@ -5,6 +5,7 @@
 
 mod connection;
 mod links;
+mod unreadable;
 mod views;
 
 use crate::SnapshotError;
@@ -73,6 +74,8 @@ pub(crate) struct VolumeCut {
     /// In order. An empty one at the end says that the volume may have been longer.
     pub(crate) doubts: Vec<v1::DoubtfulRange>,
     pub(crate) source: Box<dyn UploadSource>,
+    /// What the source finds while it is read.
+    pub(crate) unreadable: Arc<unreadable::UnreadableBlocks>,
 }
 
 /// A volume to cut, with what is known of it beforehand.
@@ -296,6 +299,7 @@ impl CutAttempt {
                 chunk_bytes,
                 grade,
                 doubts,
+                unreadable: Arc::clone(&source.unreadable),
                 source: Box::new(source),
             });
         }

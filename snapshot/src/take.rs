@@ -326,13 +326,21 @@ impl SnapshotRun<'_> {
         uploaded: &Uploaded,
         snapshot: v1::Snapshot,
     ) -> Result<(v1::Snapshot, ObjectName), SnapshotError> {
-        let cut = member.complete(cut, self.control.is_some()).await?;
+        let mut cut = member.complete(cut, self.control.is_some()).await?;
+        if self.request.from_any_committed {
+            cut.unreadable.allow_below(cut.size);
+        }
         let (repository, parent, progress) = (&**self.repository, &member.parent, self.progress);
         let VolumeCut { volume, size, chunk_bytes, .. } = cut;
         let (attempt, source) = (member.attempt, &*cut.source);
         Upload { repository, volume, attempt, source, size, chunk_bytes, parent, progress }
             .run(uploaded)
             .await?;
+        for doubt in cut.unreadable.doubts() {
+            cut.doubts.push(doubt);
+            cut.grade = SnapshotGrade::Partial;
+        }
+        cut.doubts.sort_by_key(|doubt| doubt.offset);
         let mut manifest = uploaded.manifest(parent, size);
         (manifest.basis, manifest.doubts) = (source.basis(), cut.doubts);
         manifest.compared_unix_millis = if member.is_compared() {

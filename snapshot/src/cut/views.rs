@@ -3,6 +3,7 @@
 use super::ANSWER_WITHIN;
 use super::connection::NodeCallError;
 use super::links::ZoneLinks;
+use super::unreadable::UnreadableBlocks;
 use crate::SnapshotError;
 use crate::source::{CandidateRange, UploadSource};
 use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis};
@@ -95,6 +96,7 @@ pub(super) struct VolumeViews {
     has_parent: bool,
     chunks: Vec<ChunkReadPlan>,
     opened: Mutex<BTreeMap<ChunkIndex, OpenedChunk>>,
+    pub(super) unreadable: Arc<UnreadableBlocks>,
 }
 
 #[derive(Default)]
@@ -117,7 +119,8 @@ impl VolumeViews {
         has_parent: bool,
         chunks: Vec<ChunkReadPlan>,
     ) -> Self {
-        Self { views, volume, geometry, has_parent, chunks, opened: Mutex::default() }
+        let (opened, unreadable) = Default::default();
+        Self { views, volume, geometry, has_parent, chunks, opened, unreadable }
     }
 
     /// Tells a node what is needed of its views. If that fails, they only preserve and list more.
@@ -231,28 +234,57 @@ impl VolumeViews {
 
     async fn content(&self, range: Range<u64>) -> Result<Bytes, SnapshotError> {
         let chunk_bytes = self.geometry.chunk_bytes();
-        let (index, _) = self.plan(range.start / chunk_bytes)?;
+        let (index, plan) = self.plan(range.start / chunk_bytes)?;
         let blocks = |bytes: u64| {
             u32::try_from(bytes / BLOCK_BYTES).ok().filter(|_| bytes.is_multiple_of(BLOCK_BYTES))
         };
         let length =
             range.end.checked_sub(range.start).filter(|length| *length <= IO_BYTES_MAX as u64);
-        let node = self.opened().get(&index).and_then(|opened| opened.tried.last().copied());
-        let (Some(first), Some(count), Some(node)) =
-            (blocks(range.start % chunk_bytes), length.and_then(blocks), node)
+        let tried =
+            self.opened().get(&index).map(|opened| opened.tried.clone()).unwrap_or_default();
+        let (Some(first), Some(count), Some(&node)) =
+            (blocks(range.start % chunk_bytes), length.and_then(blocks), tried.last())
         else {
             return Err(SnapshotError::Cut(format!(
                 "bytes {range:?} are not blocks of an open chunk"
             )));
         };
-        let read = self.read_blocks(
-            node,
-            ChunkId { volume: self.volume, index },
-            BlockRange::new(first, count),
-        );
-        read.await
-            .map(|parts| flatten(&parts))
-            .map_err(|error| self.lost(index, Some((node, error))))
+        let (chunk, blocks) =
+            (ChunkId { volume: self.volume, index }, BlockRange::new(first, count));
+        let read = match self.read_blocks(node, chunk, blocks).await {
+            Err(NodeCallError::Refused(CutRefusal::Unreadable))
+                if tried.len() == plan.views.len() =>
+            {
+                self.read_around_damage(node, chunk, blocks).await
+            }
+            read => read.map(|parts| flatten(&parts)),
+        };
+        read.map_err(|error| self.lost(index, Some((node, error))))
+    }
+
+    /// Reads block by block, with zeros for those that may be given up.
+    async fn read_around_damage(
+        &self,
+        node: NodeId,
+        chunk: ChunkId,
+        blocks: BlockRange,
+    ) -> Result<Bytes, NodeCallError> {
+        let (mut all, start) = (Vec::new(), u64::from(chunk.index.0) * self.geometry.chunk_bytes());
+        for block in blocks.pieces(1) {
+            match self.read_blocks(node, chunk, block).await {
+                Ok(parts) => all.put(flatten(&parts)),
+                Err(error @ NodeCallError::Refused(CutRefusal::Unreadable)) => {
+                    // A view that is lost as a whole refuses with the same word, but a list too. A new cut mends that.
+                    self.views.read(node, CutBody::List { chunk, from: block.first }).await?;
+                    if !self.unreadable.give_up(bytes_of(start, block).start) {
+                        return Err(error);
+                    }
+                    all.put_bytes(0, BLOCK_SIZE);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(all.into())
     }
 
     async fn read_blocks(
@@ -317,6 +349,11 @@ impl UploadSource for VolumeViews {
 
     fn basis(&self) -> Vec<u8> {
         let read = |(index, opened): (&ChunkIndex, &OpenedChunk)| {
+            // The next snapshot must compare all of such a chunk, or it would inherit the zeros without the doubt.
+            let start = u64::from(index.0) * self.geometry.chunk_bytes();
+            if self.unreadable.has_any_in(start..start + self.geometry.chunk_bytes()) {
+                return None;
+            }
             let views = &self.chunks.get(index.0 as usize)?.views;
             let view = views.iter().find(|view| opened.tried.last() == Some(&view.basis.source))?;
             Some((*index, view.basis.clone()))

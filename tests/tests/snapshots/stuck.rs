@@ -117,3 +117,35 @@ fn a_replica_behind_the_replication_network_is_read_through_a_peer() {
     assert_eq!(take(&cluster, "db --from-any-committed")["grade"], "consistent");
     assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..1, 1));
 }
+
+#[test]
+fn a_block_that_the_last_replica_cannot_read_is_a_doubt_and_is_not_inherited() {
+    use std::os::unix::fs::FileExt;
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "1"]);
+    json(&cluster, "volume create db --size 64MiB --copies 1 --wait");
+    let db = VolumeLoad::attach(&cluster, "db");
+    let data = cluster.folder().join("data/node-1/store/data");
+    let data = fs::OpenOptions::new().read(true).write(true).open(data).unwrap();
+    let content = (300u64 << 8 | 1).to_le_bytes().repeat(512);
+    // This much at once is dropped from the node's memory, unless its store was just created.
+    let place = wait::until("a snapshot to meet the damage", WITHIN, || {
+        db.write(whole(0..4), 1, 1);
+        let mut block = vec![0; 4096];
+        let place = (0..32_768)
+            .map(|nth| nth * BLOCK)
+            .find(|at| data.read_exact_at(&mut block, *at).is_ok() && block == content)?;
+        data.write_all_at(b"damage", place).unwrap();
+        (cluster.answer(&["snapshot", "create", "db", "--full"]).0 != 0).then_some(place)
+    });
+    let taken = take(&cluster, "db --from-any-committed --full --name last");
+    let doubts = taken["doubts"].as_array().unwrap();
+    assert!(taken["grade"] == "partial" && doubts.len() == 1, "{taken}");
+    assert!(doubts[0]["offset"] == 300 * BLOCK && doubts[0]["length"] == BLOCK, "{taken}");
+    let mut rest = blocks(0..4, 1);
+    rest.remove(&300);
+    assert_eq!(versions(&cluster, "snapshot export db@last --accept-doubts"), rest);
+    // The block is readable again, although no write has marked it.
+    data.write_all_at(&content, place).unwrap();
+    assert_eq!(take(&cluster, "db")["grade"], "consistent");
+    assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..4, 1));
+}

@@ -130,6 +130,7 @@ impl VolumeCutter for Volumes {
                 volume: request.volume,
                 size: SIZE,
                 chunk_bytes,
+                unreadable: Default::default(),
                 grade: state
                     .lost_chunk
                     .map_or(SnapshotGrade::Consistent, |_| SnapshotGrade::Partial),
