@@ -2,10 +2,13 @@
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
-  - name: blocked writes page
+  - name: blocked writes page, and idle volumes that fail over slowly do not
     interval: 15s
     input_series:
       - {series: 'ashlar_volumes_stuck{zone="a"}', values: 0x7 2x79 0x40}
+      - {series: 'ashlar_volumes_stuck_attached{zone="a"}', values: 0x7 1x79 0x40}
+      - {series: 'ashlar_volumes_stuck{zone="idle"}', values: 0x7 900x11 0x108}
+      - {series: 'ashlar_health_check{zone="idle",code="ZONE_CHUNKS_STUCK"}', values: 0x7 2x11 0x108}
       - {series: 'ashlar_health_check{zone="a",code="ZONE_CHUNKS_STUCK"}', values: 0x7 2x79 0x40}
     promql_expr_test:
       - {eval_time: 2m, expr: 'ALERTS{alertstate="firing"}'}

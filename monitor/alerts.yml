@@ -3,8 +3,12 @@
 groups:
   - name: ashlar
     rules:
+      # Volumes that are not attached fail over last, which can take minutes in a large zone.
       - alert: AshlarVolumesStuck
-        expr: max by (zone) (ashlar_volumes_stuck) > 0 and on (zone) ashlar_health_check{code="ZONE_CHUNKS_STUCK"} > 0
+        expr: |
+          max by (zone) (ashlar_volumes_stuck) > 0
+          and on (zone) ashlar_health_check{code="ZONE_CHUNKS_STUCK"} > 0
+          and on (zone) (ashlar_volumes_stuck_attached > 0 or min by (zone) (min_over_time(ashlar_volumes_stuck[5m])) > 0)
         for: 30s
         # A new leader needs a few seconds to find them again.
         keep_firing_for: 30s

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ashlar_client::activity::{REQUEST_KINDS, RequestCounts};
@@ -12,7 +11,6 @@ use ashlar_client::daemon::{self, DaemonStatus};
 use ashlar_monitor::Exposition;
 use ashlar_monitor::http::{self, HttpGet, HttpPage};
 use ashlar_types::VolumeId;
-use tokio::sync::Semaphore;
 
 use crate::attach::AttachFolder;
 use crate::failure::{Failure, FailureKind};
@@ -53,19 +51,14 @@ pub(crate) fn run(arguments: &MetricsArgs, global: &GlobalArgs) -> Result<(), Fa
 
 /// Serves the metrics of the attachments in a folder until it is dropped.
 pub(crate) async fn serve(address: SocketAddr, root: PathBuf) -> Infallible {
-    // A scrape takes a thread for each daemon.
-    let one_at_a_time = Arc::new(Semaphore::new(1));
     let page = move |get: HttpGet| {
-        let (root, turn) = (root.clone(), Arc::clone(&one_at_a_time).acquire_owned());
+        let root = root.clone();
         async move {
             if get.path != "/metrics" {
                 return HttpPage::not_found();
             }
-            let turn = turn.await;
-            let scraped = tokio::task::spawn_blocking(move || (scrape(&root), drop(turn)));
-            scraped
-                .await
-                .map_or_else(|_| HttpPage::not_found(), |(metrics, ())| HttpPage::metrics(metrics))
+            let scraped = tokio::task::spawn_blocking(move || scrape(&root));
+            scraped.await.map_or_else(|_| HttpPage::not_found(), HttpPage::metrics)
         }
     };
     http::serve(address, page).await

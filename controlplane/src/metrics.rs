@@ -1,6 +1,6 @@
 //! The metrics of a member. Those of the zone come only from its leader, so that they can be summed.
 //!
-//! A scrape is neither queued nor throttled: it is needed most when calls are. None has a series for each volume.
+//! A scrape is neither shed nor throttled: it is needed most when calls are. None has a series for each volume.
 
 pub(crate) mod calls;
 
@@ -111,6 +111,15 @@ fn of_volumes(out: &mut Exposition, status: &v1::GetStatusResponse, volumes: v1:
         volumes.degraded,
     );
     out.gauge("volumes_stuck", "Volumes with a chunk that takes no writes.", &[], volumes.stuck);
+    let is_awaited = |volume: &&v1::Volume| {
+        volume.attachment.is_some() && volume.chunks.is_some_and(|chunks| chunks.stuck > 0)
+    };
+    out.gauge(
+        "volumes_stuck_attached",
+        "Those of them that are attached.",
+        &[],
+        status.volumes.iter().filter(is_awaited).count(),
+    );
     let chunks = status.chunks.unwrap_or_default();
     for (state, count) in
         [("whole", chunks.whole), ("degraded", chunks.degraded), ("stuck", chunks.stuck)]

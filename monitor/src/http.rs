@@ -14,12 +14,19 @@ use hyper_util::rt::TokioIo;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Most open connections. One more closes the oldest, so that idle ones keep nobody out.
-const CONNECTIONS_MAX: usize = 64;
+const CONNECTIONS_MAX: usize = 128;
+/// While all are open, the next is accepted only after this pause. So each has over a second, and a crowd waits in the
+/// kernel.
+const FULL_PAUSE: Duration = Duration::from_millis(10);
+/// Least time between two gatherings of the metrics.
+const GATHER_EVERY: Duration = Duration::from_millis(250);
 /// Time for a request and its answer.
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(15);
 /// Most bytes of a request's head.
@@ -54,7 +61,7 @@ pub struct HttpGet {
 }
 
 /// An answer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct HttpPage(Response<String>);
 
 impl HttpPage {
@@ -93,6 +100,24 @@ impl HttpPage {
     }
 }
 
+/// The last metrics, and when their gathering began. Scrapes that wait together share one, so their number costs little.
+#[derive(Debug, Default)]
+struct SharedScrapes(Mutex<Option<(Instant, HttpPage)>>);
+
+impl SharedScrapes {
+    /// Metrics that are not older than this call.
+    async fn next<F: Future<Output = HttpPage>>(&self, gather: impl FnOnce() -> F) -> HttpPage {
+        let asked = Instant::now();
+        let mut last = self.0.lock().await;
+        match &*last {
+            Some((began, page)) if *began >= asked => return page.clone(),
+            Some((began, _)) => sleep_until(*began + GATHER_EVERY).await,
+            None => {}
+        }
+        last.insert((Instant::now(), gather().await)).1.clone()
+    }
+}
+
 /// Serves until it is dropped.
 pub async fn serve<F: Future<Output = HttpPage> + Send + 'static>(
     address: SocketAddr,
@@ -110,8 +135,21 @@ pub async fn serve<F: Future<Output = HttpPage> + Send + 'static>(
         sleep(RETRY_AFTER * 5).await;
     };
     tracing::info!(%address, "serving HTTP");
-    let mut open = VecDeque::<Task<()>>::new();
+    let (mut open, scrapes) = (VecDeque::<Task<()>>::new(), Arc::new(SharedScrapes::default()));
+    let answer = move |get: HttpGet| {
+        let (scrapes, answer) = (Arc::clone(&scrapes), answer.clone());
+        async move {
+            if get.path == "/metrics" {
+                scrapes.next(|| answer(get)).await
+            } else {
+                answer(get).await
+            }
+        }
+    };
     loop {
+        if open.len() >= CONNECTIONS_MAX {
+            sleep(FULL_PAUSE).await;
+        }
         let Ok((stream, peer)) = listener.accept().await else {
             sleep(RETRY_AFTER).await;
             continue;
@@ -168,6 +206,24 @@ fn is_local_name(host: &str) -> bool {
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn a_crowd_of_scrapers_is_answered_from_few_gatherings() {
+        use std::sync::atomic::{AtomicUsize, Ordering};
+        static GATHERED: AtomicUsize = AtomicUsize::new(0);
+        let scrapes = Arc::new(SharedScrapes::default());
+        let gather = || async {
+            HttpPage::new("text/plain", GATHERED.fetch_add(1, Ordering::Relaxed).to_string())
+        };
+        let scrape = |_| {
+            let scrapes = Arc::clone(&scrapes);
+            spawn_named("test", async move { scrapes.next(gather).await.0.into_body() })
+        };
+        for scraper in (0..100).map(scrape).collect::<Vec<_>>() {
+            scraper.await.unwrap();
+        }
+        assert_eq!(scrapes.next(gather).await.0.into_body(), "2", "a later one gets new figures");
+    }
 
     #[tokio::test]
     async fn idle_connections_keep_nobody_out_and_only_local_reads_are_answered() {

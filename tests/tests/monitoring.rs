@@ -79,12 +79,11 @@ fn mutes_and_events_outlive_the_leader_and_an_error_is_found_in_the_logs_by_its_
             .filter(|events| events.matches("control plane leader").count() > 1)
     });
     assert!(events.contains("(repair)") && events.contains("node-dead"), "{events}");
-    must(&cluster, "health unmute ZONE_CHUNKS_WHOLE");
     must(&cluster, "health mute ZONE_NODES_UP --for 1s");
-    wait::until("the mute to expire", WITHIN, || {
-        let problems = cluster.status()?["problems"].to_string();
-        problems.contains("node-3").then_some(())
-    });
+    until_said(&cluster, "health", "next, for ZONE_NODES_UP");
+    must(&cluster, "health unmute ZONE_CHUNKS_WHOLE");
+    until_said(&cluster, "health", "next, for ZONE_CHUNKS_WHOLE");
+    assert_eq!(until_said(&cluster, "health --zone zz", "no such zone").0, 3);
     cluster.signal("node-3", Signal::SIGCONT);
 
     must(&cluster, "controlplane transfer 3");

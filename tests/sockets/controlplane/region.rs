@@ -72,8 +72,8 @@ async fn volumes_of_every_zone_are_reached_through_any_member() {
         |volume: &str| v1::WatchVolumesRequest { volume: volume.into(), ..Default::default() };
     let mut news = a.volumes(1).watch_volumes(watch(&in_b)).await.unwrap().into_inner();
     assert_eq!(news.message().await.unwrap().unwrap().revision.unwrap().zone, "b");
-    let by_name = a.volumes(1).watch_volumes(watch("vb")).await.unwrap_err();
-    assert_eq!(typed(&by_name).reason, Reason::InvalidParameter);
+    let mut by_name = a.volumes(1).watch_volumes(watch("vb")).await.unwrap().into_inner();
+    assert_eq!(by_name.message().await.unwrap().unwrap().volumes[0].id, in_b);
     assert!(in_b.starts_with("vol-b-") && in_a.starts_with("vol-a-"), "{in_a} {in_b}");
     b.available("vb").await;
     assert_eq!(b.status().await.volumes.len(), 1, "it is in its zone and in no other");

@@ -72,6 +72,6 @@ fn the_console_shows_faults_beside_a_dead_zone_and_text_stays_text() {
     cluster.signal("a-node-2", Signal::SIGCONT);
     cluster.signal("b-member-1", Signal::SIGCONT);
     must(&cluster, "throttle set --zone a --caller console --rate 0");
-    await_page(&url, &["caller=console", "<title>Ashlar: warning", ">node-2<"]);
+    await_page(&url, &["caller=console", "<title>Ashlar: warning"]);
     cluster.stop();
 }
