@@ -15,6 +15,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 mod attach;
 mod bench;
 mod chaos;
+mod cluster;
 mod colours;
 mod completion;
 mod connect;
@@ -75,6 +76,9 @@ enum TopCommand {
     ///
     /// A new region has three zones, each with three control-plane members and four storage nodes.
     Dev(dev::DevArgs),
+    /// Install this host: start a zone, or join one.
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
     /// Show an overview of all zones.
     Status(status::StatusArgs),
     /// Check this host, configuration files and all zones, and suggest fixes.
@@ -240,6 +244,7 @@ impl Show for VersionView {
 fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<(), Failure> {
     match command {
         TopCommand::Dev(arguments) => dev::run(&arguments),
+        TopCommand::Cluster(command) => cluster::run(&command, global, output),
         TopCommand::Status(arguments) => status::run(arguments, global, output),
         TopCommand::Doctor(arguments) => doctor::run(&arguments, global, output),
         TopCommand::Health(arguments) => doctor::health::run(arguments, global, output),

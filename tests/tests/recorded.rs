@@ -42,6 +42,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("dev start", "tests/tests/dev.rs"),
     ("dev compose", "tests/tests/whole_host/compose.rs"),
     ("dev unmount", "tests/tests/chaos.rs"),
+    ("cluster init", "tests/tests/whole_host/install.rs"),
+    ("cluster join", "tests/tests/whole_host/install.rs"),
     ("doctor", "tests/tests/doctor.rs: it depends on the host"),
     ("nbd", "tests/tests/exports.rs: it serves until it is ended"),
     ("node run", "a daemon"),

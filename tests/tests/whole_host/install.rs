@@ -1,4 +1,4 @@
-//! `docs/install.md`, followed command by command on three hosts, until a volume is mounted as at boot.
+//! `docs/install.md`, followed command by command on three hosts, from the package to a mount as at boot.
 //!
 //! The hosts are namespaces on this one (`install/host.sh`), with networks, folders and units of their own. There is
 //! no systemd in them: the programs are taken out of the units.
@@ -9,9 +9,8 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
-use std::fs::{self, OpenOptions, Permissions};
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -20,77 +19,9 @@ use ashlar_tests::needs::{self, Need};
 use ashlar_tests::permit::ClusterPermit;
 use ashlar_tests::{binary, wait};
 
-/// How long a command that asks the zone may fail, because the zone is still forming.
-const FORMED_WITHIN: Duration = Duration::from_secs(120);
-/// The placeholder that the reader replaces with the size of a disk.
-const CAPACITY: &str = "capacity_bytes = 17179869184";
 /// Commands time out after ten seconds, which suits people; a loaded machine may need more.
 const PATIENT: &str = "ashlar() { command ashlar --timeout 60 \"$@\"; }";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-/// A step that the page tells the reader to do.
-#[derive(Debug, PartialEq)]
-enum Step {
-    File { path: String, text: String },
-    Command(String),
-}
-
-/// All steps in their order, and whether each is for every host.
-fn steps(page: &str) -> Vec<(Step, bool)> {
-    let (mut steps, mut is_for_all) = (Vec::new(), true);
-    // The paragraph before a block names its file.
-    let (mut paragraph, mut has_ended) = (String::new(), false);
-    let mut lines = page.lines();
-    while let Some(line) = lines.next() {
-        let Some(language) = line.strip_prefix("```") else {
-            is_for_all &= line != "## The first volume";
-            if line.is_empty() {
-                has_ended = true;
-                continue;
-            }
-            if std::mem::take(&mut has_ended) {
-                paragraph.clear();
-            }
-            paragraph.push_str(line);
-            continue;
-        };
-        let block = lines.by_ref().take_while(|line| *line != "```");
-        let text: String = block.flat_map(|line| [line, "\n"]).collect();
-        if language == "sh" && !text.starts_with("#!") {
-            let commands = text.lines().map(|line| Step::Command(line.to_owned()));
-            steps.extend(commands.map(|command| (command, is_for_all)));
-        } else if let Some((_, rest)) = paragraph.split_once("`/") {
-            let path = format!("/{}", rest.split('`').next().unwrap());
-            steps.push((Step::File { path, text }, is_for_all));
-        }
-        paragraph.clear();
-    }
-    steps
-}
-
-/// The file of host 1, adapted to this host as its comments describe.
-fn adapted(text: &str, host: usize) -> String {
-    let adapt = |line: &str| match line {
-        line if line.contains("# 2, 3") => line.replacen("= 1", &format!("= {host}"), 1),
-        line if line.contains("# this host") => line.replacen(".11:", &format!(".1{host}:"), 1),
-        line if line.starts_with("capacity_bytes") => CAPACITY.to_owned(),
-        line => line.to_owned(),
-    };
-    text.lines().map(|line| adapt(line) + "\n").collect()
-}
-
-#[test]
-fn the_page_is_read_as_people_read_it() {
-    let page = "## A\n\nWrite `/etc/a` and `b`:\n\n```toml\nn = 1  # 2, 3\nat = \"10.1.0.11:7\"  # this host\n```\n\n\
-                No file:\n\n```toml\nx\n```\n\n```sh\none\n```\n## The first volume\n\n```sh\ntwo\n```\n";
-    let read = steps(page);
-    let Step::File { path, text } = &read[0].0 else { unreachable!("{read:?}") };
-    assert_eq!(path, "/etc/a");
-    assert_eq!(adapted(text, 3), "n = 3  # 2, 3\nat = \"10.1.0.13:7\"  # this host\n");
-    let commands = [("one", true), ("two", false)];
-    let commands = commands.map(|(line, for_all)| (Step::Command(line.to_owned()), for_all));
-    assert_eq!(read[1..], commands);
-}
 
 /// A host that ends when it is dropped.
 struct Host {
@@ -139,18 +70,6 @@ impl Host {
         assert!(output.status.success(), "{command}: {error}");
         String::from_utf8(output.stdout).unwrap()
     }
-
-    fn write(&self, path: &str, text: &str) {
-        let place = format!("/proc/{}/root{path}", self.first);
-        // Other lines of that file stay.
-        let is_list = path == "/etc/fstab";
-        let mut options = OpenOptions::new();
-        options.create(true).write(true).append(is_list).truncate(!is_list);
-        options.open(&place).unwrap().write_all(adapted(text, self.number).as_bytes()).unwrap();
-        if text.starts_with("#!") {
-            fs::set_permissions(place, Permissions::from_mode(0o755)).unwrap();
-        }
-    }
 }
 
 impl Drop for Host {
@@ -184,57 +103,77 @@ fn connect(hosts: &[Host]) {
     }
 }
 
+/// Runs a command that must fail with this exit code and these words.
+fn refused(host: &Host, command: &str, code: i32, words: &str) {
+    let done = host.run(command);
+    let error = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.code() == Some(code) && error.contains(words), "{command}: {error}");
+}
+
 #[test]
-#[ignore = "slow"]
 fn three_hosts_are_installed_as_the_page_says() {
-    let tools = ["ip", "unshare", "nsenter", "setpriv", "setsid", "useradd", "mkfs.ext4"];
-    let needed = [needs::MOUNT, &tools.map(Need::Tool)].concat();
-    if !needs::has_all("install", &needed) {
+    let tools = [
+        "ip",
+        "unshare",
+        "nsenter",
+        "setpriv",
+        "setsid",
+        "useradd",
+        "dpkg-shlibdeps",
+        "systemd-analyze",
+    ];
+    if !needs::has_all("install", &[needs::MOUNT, &tools.map(Need::Tool)].concat()) {
         return;
     }
     let _turn = ClusterPermit::alone();
     let folder = tempfile::tempdir().unwrap();
-    // Where the page's build would have put it.
-    fs::create_dir_all(folder.path().join("target/dist")).unwrap();
-    let binary = binary::ashlar().canonicalize().unwrap();
-    symlink(binary, folder.path().join("target/dist/ashlar")).unwrap();
-    let hosts = [1, 2, 3].map(|number| Host::start(number, folder.path()));
+    let mut build = Command::new(binary::repository().join("packaging/build-deb"));
+    build
+        .arg(binary::ashlar())
+        .arg(folder.path().join("ashlar.deb"))
+        .env("DPKG_DEB_COMPRESSOR_TYPE", "none");
+    assert!(build.status().unwrap().success());
+    let hosts = [1, 2, 3, 4].map(|number| Host::start(number, folder.path()));
     connect(&hosts);
+    let [one, two, three, client] = &hosts;
 
     let page = fs::read_to_string(binary::repository().join("docs/install.md")).unwrap();
-    let steps = steps(&page);
-    assert!(steps.len() > 20, "the page has {} steps", steps.len());
     let mut said = String::new();
-    for (step, is_for_all) in &steps {
-        match step {
-            Step::File { path, text } => {
-                let on = if *is_for_all { &hosts[..] } else { &hosts[..1] };
-                on.iter().for_each(|host| host.write(path, text));
-            }
-            Step::Command(command) if command.starts_with("cargo ") => {}
-            Step::Command(command) if command == "ashlar status" => {
-                // The page continues once everything is up.
-                wait::until("three members and three nodes", FORMED_WITHIN, || {
-                    let status = hosts[0].run(command).stdout;
-                    let status = String::from_utf8(status).unwrap();
-                    let up = |what: &str| {
-                        let is_up = |line: &&str| line.starts_with(what) && line.contains(" up");
-                        status.lines().filter(is_up).count()
-                    };
-                    (up("member-") == 3 && up("node-") == 3).then_some(())
-                });
-            }
-            Step::Command(command) if command.starts_with("ashlar doctor") => {
-                wait::until("no failure that doctor finds", FORMED_WITHIN, || {
-                    hosts[0].run(command).status.success().then_some(())
-                });
-            }
-            Step::Command(command) => {
-                let on = if *is_for_all { &hosts[..] } else { &hosts[..1] };
-                said = on.iter().map(|host| host.must(command)).collect();
-            }
+    for (prompt, command) in page.lines().filter_map(|line| line.split_once("# ")) {
+        let on: &[&Host] = match prompt {
+            "all" => &[one, two, three, client],
+            "one" => &[one],
+            "two" => &[two],
+            "three" => &[three],
+            _ => continue,
+        };
+        if command.contains("cluster init") {
+            refused(one, &command.replace("--no-tls", ""), 2, "TLS is not implemented");
+            refused(one, &command.replace("10.2.0.11", "10.2.0.99"), 1, "10.2.0.99");
+        } else if prompt == "three" {
+            // As if the command had been interrupted after this step.
+            one.must("ashlar controlplane add 10.1.0.13:7100");
+        }
+        said = on.iter().map(|host| host.must(command)).collect();
+        if command.contains("ashlar cluster") {
+            assert_eq!(on[0].must(command), said, "it can be repeated");
         }
     }
     assert_eq!(said, "hello\n", "the last command shows what was written at the beginning");
-    hosts[0].must("ashlar umount /srv/photos");
+    assert!(!one.must("cat /etc/ashlar/member.toml").contains("bootstrap"));
+    refused(two, "ashlar cluster init --no-tls --store /srv/disk-1", 4, "already runs");
+    assert!(client.must("ashlar cluster join 10.1.0.12 --no-tls").contains("a client"));
+    wait::until("a healthy zone of three members", Duration::from_secs(120), || {
+        (client.run("ashlar health").stdout == b"ok\n").then_some(())
+    });
+    let joined = client.must("ashlar cluster join 10.1.0.12 --no-tls --store /srv/disk-1");
+    assert!(
+        joined.starts_with("this host is node-14 "),
+        "one network card, and no fourth member: {joined}"
+    );
+    let verify = "systemd-analyze verify --man=no ashlar-member.service ashlar-node.service ashlar-attach@photos.service";
+    assert_eq!(one.must(&format!("{verify} 2>&1")), "");
+    one.must("ashlar umount /srv/photos");
+    three.must("apt purge ashlar && test ! -e /usr/bin/ashlar");
+    three.must("ls /etc/ashlar/node.toml /var/lib/ashlar/member/* /srv/disk-1/store/*");
 }

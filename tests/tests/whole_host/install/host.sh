@@ -6,19 +6,25 @@
 set -eu
 folder="$1"
 mount --make-rprivate /
-sbin="$(readlink -f /sbin)"
-mkdir -p "$folder/etc" "$folder/lib" "$folder/srv" "$folder/bin" "$folder/sbin" "$folder/sbin-of-host"
+mkdir -p "$folder/etc" "$folder/lib/dpkg" "$folder/srv/disk-1" "$folder/bin" "$folder/layers"
 cp -a /etc/. "$folder/etc"
-# New programs beside those that are there, which stay where they are.
-mount --bind "$sbin" "$folder/sbin-of-host"
-ln -s "$folder"/sbin-of-host/* "$folder/sbin"
+# What the package changes stays in memory.
+mount -t tmpfs layers "$folder/layers"
+layer() {
+  mkdir "$folder/layers/$1" "$folder/layers/$1-work"
+  mount -t overlay "$1" -o "lowerdir=$2,upperdir=$folder/layers/$1,workdir=$folder/layers/$1-work" "$3"
+}
+layer dpkg /var/lib/dpkg "$folder/lib/dpkg"
+layer usr /usr /usr
+printf '#!/bin/sh\nexec dpkg --log=/dev/null --no-triggers "--$1" "$2"\n' >"$folder/bin/apt"
 cat >"$folder/bin/systemctl" <<'END'
 #!/bin/sh
 # enable --now UNIT...: runs the program of each unit as its user, and again when it has ended.
 set -eu
 start() {
   case "$1" in *@*) file="${1%%@*}@.service" ;; *) file="$1.service" ;; esac
-  file="/etc/systemd/system/$file"
+  file="/usr/lib/systemd/system/$file"
+  mkdir "/var/lib/$1.started" 2>/dev/null || return 0
   program="$(sed -n 's/^ExecStart=//p' "$file" | sed "s/%i/${1#*@}/g")"
   user="$(sed -n 's/^User=//p' "$file")"
   # Without the rights of root, as systemd does it.
@@ -30,13 +36,14 @@ start() {
 shift 2
 for unit; do start "$unit"; done
 END
-chmod 755 "$folder/bin/systemctl"
+chmod 755 "$folder"/bin/*
 mkdir -p "$folder/etc/systemd/system"
 mount --bind "$folder/srv" /srv
-mount --bind "$folder/lib" /var/lib
+mount --rbind "$folder/lib" /var/lib
 mount --bind "$folder/bin" /usr/local/bin
 mount --bind "$folder/etc" /etc
-mount --bind "$folder/sbin" "$sbin"
+# The scripts of the package must not find a systemd of the real host.
+[ ! -d /run/systemd ] || mount -t tmpfs none /run/systemd
 ip link set lo up
 echo up
 # Its end is the end of this host.

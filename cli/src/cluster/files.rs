@@ -1,0 +1,221 @@
+//! The files and services of an installed host. A member's or node's file that exists is the operator's.
+
+use std::fs;
+use std::io::{self, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ashlar_controlplane::MemberSettings;
+use ashlar_node::NodeSettings;
+use nix::unistd::User;
+use toml::{Table, Value, toml};
+
+use super::{HostOptions, refusal};
+use crate::failure::{Failure, FailureKind};
+
+const MEMBER: &str = "/etc/ashlar/member.toml";
+const NODE: &str = "/etc/ashlar/node.toml";
+const CLIENT: &str = "/etc/ashlar/config.toml";
+const MOUNTS: &str = "/etc/systemd/system/ashlar-node.service.d/stores.conf";
+/// Only until the zone has formed: later it would let a member whose folder is lost start a second zone.
+const BOOTSTRAP: &str = "bootstrap = true\n";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum HostService {
+    Member,
+    Node,
+}
+
+impl HostService {
+    pub(super) const fn unit(self) -> &'static str {
+        match self {
+            Self::Member => "ashlar-member",
+            Self::Node => "ashlar-node",
+        }
+    }
+
+    pub(super) fn start(self) -> Result<(), Failure> {
+        for arguments in [&["daemon-reload"][..], &["enable", "--now", self.unit()]] {
+            let done =
+                Command::new("systemctl").args(arguments).output().map_err(at("systemctl"))?;
+            if !done.status.success() {
+                return Err(refusal(
+                    FailureKind::Error,
+                    String::from_utf8_lossy(&done.stderr).trim(),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn at<E: std::fmt::Display>(path: impl AsRef<Path>) -> impl FnOnce(E) -> Failure {
+    move |error| refusal(FailureKind::Error, format!("{}: {error}", path.as_ref().display()))
+}
+
+/// What this host is configured to run.
+#[derive(Debug)]
+pub(super) struct HostFiles {
+    pub(super) member: Option<MemberSettings>,
+    pub(super) node: Option<NodeSettings>,
+}
+
+impl HostFiles {
+    pub(super) fn read() -> Result<Self, Failure> {
+        if !nix::unistd::geteuid().is_root() {
+            return Err(refusal(FailureKind::Usage, "that needs root"));
+        }
+        let present = |path| Some(Path::new(path)).filter(|path| path.exists());
+        Ok(Self {
+            member: present(MEMBER).map(MemberSettings::load).transpose().map_err(at(MEMBER))?,
+            node: present(NODE).map(NodeSettings::load).transpose().map_err(at(NODE))?,
+        })
+    }
+
+    /// Refuses if the files are for another zone than the one with this name and these members.
+    pub(super) fn check_zone(&self, zone: &str, members: &[String]) -> Result<(), Failure> {
+        let knows = |control: &String| {
+            members.iter().any(|member| control.strip_prefix("http://") == Some(member))
+        };
+        let has_other_node = self
+            .node
+            .as_ref()
+            .is_some_and(|node| node.zone.to_string() != zone || !node.control.iter().any(knows));
+        let has_other_member = self
+            .member
+            .as_ref()
+            .is_some_and(|own| own.zone != zone || !members.contains(&own.listen));
+        if has_other_node || has_other_member {
+            let file = if has_other_node { NODE } else { MEMBER };
+            return Err(refusal(
+                FailureKind::Conflict,
+                format!("{file} does not belong to this zone"),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Replaces a file whole or not at all.
+fn write(path: &str, text: &str) -> Result<(), Failure> {
+    let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
+    let written = || -> io::Result<()> {
+        fs::create_dir_all(folder)?;
+        let mut file = tempfile::NamedTempFile::new_in(folder)?;
+        let old = fs::metadata(path).ok();
+        chown(file.path(), old.as_ref().map(MetadataExt::uid), old.as_ref().map(MetadataExt::gid))?;
+        file.as_file().set_permissions(
+            old.map_or_else(|| fs::Permissions::from_mode(0o644), |old| old.permissions()),
+        )?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        fs::File::open(folder)?.sync_all()
+    };
+    written().map_err(at(path))
+}
+
+/// The configuration of a member that joins `others`, or founds the zone if there are none.
+pub(super) fn write_member(
+    zone: &str,
+    (id, listen): (u64, SocketAddr),
+    others: &[String],
+    host: &HostOptions,
+) -> Result<(), Failure> {
+    let (id, listen) = (i64::try_from(id).unwrap_or(0), listen.to_string());
+    let mut table = toml! { zone = zone  member = id  data_dir = "/var/lib/ashlar/member"  listen = (listen.clone()) };
+    if others.is_empty() {
+        table.extend(toml! { bootstrap = true  [peers] "1" = listen });
+    } else {
+        table.insert("join".into(), others.to_vec().into());
+    }
+    if let Some(repository) = host.repository.clone() {
+        table.extend(toml! { [snapshots] repository = repository });
+    }
+    write(MEMBER, &table.to_string())
+}
+
+pub(super) fn end_bootstrap() -> Result<(), Failure> {
+    let text = fs::read_to_string(MEMBER).map_err(at(MEMBER))?;
+    if text.contains(BOOTSTRAP) { write(MEMBER, &text.replace(BOOTSTRAP, "")) } else { Ok(()) }
+}
+
+/// A checked configuration for a node. Changes nothing.
+pub(super) fn node_text(
+    zone: &str,
+    number: u32,
+    own: IpAddr,
+    members: &[String],
+    host: &HostOptions,
+) -> Result<String, Failure> {
+    let (mut stores, mut devices, mut free) = (Vec::new(), Vec::new(), u64::MAX);
+    for disk in &host.stores {
+        let disk = disk.canonicalize().map_err(at(disk))?;
+        let space = nix::sys::statvfs::statvfs(&disk).map_err(at(&disk))?;
+        let (device, store) = (fs::metadata(&disk).map_err(at(&disk))?.dev(), disk.join("store"));
+        if !disk.is_dir()
+            || devices.contains(&device)
+            || store.read_dir().is_ok_and(|mut files| files.next().is_some())
+        {
+            let why = format!(
+                "{} must be a folder on a file system of its own, without a `store`",
+                disk.display()
+            );
+            return Err(refusal(FailureKind::Usage, why));
+        }
+        free = free.min(space.blocks_available() * space.fragment_size());
+        devices.push(device);
+        stores.push(store.display().to_string());
+    }
+    let replication =
+        host.replication_address.filter(|ip| *ip != own).map_or((own, 7001), |ip| (ip, 7000));
+    let [primary, replication] = [(own, 7000), replication].map(SocketAddr::from);
+    for address in [primary, replication] {
+        TcpListener::bind(address).map_err(at(address.to_string()))?;
+    }
+    // The journal takes a quarter of a GiB.
+    let capacity = i64::try_from(free.saturating_sub(1 << 28) / 10 * 9).unwrap_or(i64::MAX);
+    let mut table = toml! {
+        zone = zone
+        node = number
+        data_dir = "/var/lib/ashlar/node"
+        stores = stores
+        capacity_bytes = capacity
+        primary_address = (primary.to_string())
+        replication_address = (replication.to_string())
+        control = (members.to_vec())
+    };
+    table.extend(host.rack.clone().map(|rack| ("rack".to_owned(), Value::from(rack))));
+    let text = table.to_string();
+    text.parse::<NodeSettings>().map_err(|error| refusal(FailureKind::Usage, error))?;
+    Ok(text)
+}
+
+/// Creates the folders of the stores, makes the node wait for their disks, and writes its configuration last.
+pub(super) fn write_node(text: &str) -> Result<(), Failure> {
+    let stores: Vec<PathBuf> = text.parse::<NodeSettings>().map_err(at(NODE))?.stores;
+    let user = User::from_name("ashlar").ok().flatten();
+    let user = user.ok_or_else(|| {
+        refusal(FailureKind::Usage, "there is no user `ashlar`").try_next("install the package")
+    })?;
+    let mut unit = "[Unit]\n".to_owned();
+    for store in &stores {
+        let made = fs::create_dir_all(store)
+            .and_then(|()| chown(store, Some(user.uid.as_raw()), Some(user.gid.as_raw())));
+        made.map_err(at(store))?;
+        unit +=
+            &format!("RequiresMountsFor={:?}\n", store.display().to_string().replace('%', "%%"));
+    }
+    write(MOUNTS, &unit)?;
+    write(NODE, text)
+}
+
+/// Points this host's commands and clients at these members. Other keys stay.
+pub(super) fn write_endpoints(members: &[String]) -> Result<(), Failure> {
+    let mut table: Table =
+        fs::read_to_string(CLIENT).unwrap_or_default().parse().map_err(at(CLIENT))?;
+    table.insert("endpoint".into(), members.join(",").into());
+    write(CLIENT, &table.to_string())
+}
