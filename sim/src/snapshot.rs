@@ -182,13 +182,17 @@ impl World {
             .filter(|config| config.chunk.volume == volume)
             .cloned()
             .collect();
+        // A real worker's read is linearizable: it gets no map from members that are behind.
+        let is_current = map.iter().all(|config| {
+            self.watch.config(config.chunk).is_none_or(|newest| newest.epoch <= config.epoch)
+        });
         let nodes = self.control.state().into_iter().flat_map(|state| state.nodes());
         let zone = nodes.map(|record| (record.node, record.stores.to_vec())).collect();
         let SimWorker { rng, parent, cut, .. } = &mut self.worker;
         let evidence = CutEvidence {
             zone: &zone,
             reports: &cut.reports,
-            map: rng.chance(1, 2).then_some(&map[..]),
+            map: (rng.chance(1, 2) && is_current).then_some(&map[..]),
             parent: parent.as_ref().map(|(basis, _)| basis),
         };
         cut.plans = map

@@ -187,3 +187,11 @@ fn a_restored_primary_of_a_deleted_volume_holds_no_requests() {
         passes(SimOptions::of_many(seed), "requests held for ever");
     }
 }
+
+#[test]
+fn a_cut_is_not_proven_by_a_replica_that_was_removed_unawares() {
+    passes(
+        SimOptions::of_many(101_362),
+        "a shorter history taken for proven, and a stale map in the simulator",
+    );
+}

@@ -14,7 +14,7 @@ mod basis;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cut::{NodeAtCut, ReplicaAtCut, ViewNeed, ViewState};
-use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, ReplicaId, StoreId};
+use ashlar_types::{ChunkConfig, ChunkIndex, Lsn, NodeId, ReplicaId, StoreId};
 use core::cmp::Reverse;
 
 pub use basis::{ChunkBasis, CutBasis};
@@ -144,7 +144,27 @@ impl CutEvidence<'_> {
         };
         mapped.is_some_and(|mapped| mapped.epoch == config.epoch)
             || config.in_sync.iter().chain(&config.learners).all(has_answered)
-            || self.are_few_unheard(config)
+    }
+
+    /// The position that covers every write acknowledged before T, if the silent nodes cannot have gone on alone.
+    ///
+    /// A later epoch then includes a replica that has answered. But a secondary takes its writes without knowing of
+    /// that epoch, so it may be any of them: each must have held its commits, and only the longest history is complete.
+    fn end_despite_silence(&self, config: &ChunkConfig) -> Option<Lsn> {
+        let may_serve = |found: &ReplicaAtCut| {
+            config.is_in_sync(found.replica) || config.learners.contains(&found.replica)
+        };
+        let held_at = |(report, found): (&CutReport, &ReplicaAtCut)| {
+            found
+                .view
+                .as_ref()
+                .filter(|view| report.was_in_time && view.is_intact)
+                .map(|view| view.last)
+        };
+        let mut heard = self.replicas(config.chunk.index).filter(|(_, found)| may_serve(found));
+        heard
+            .try_fold(Lsn::ZERO, |end, one| Some(end.max(held_at(one)?)))
+            .filter(|_| self.are_few_unheard(config))
     }
 
     /// The readable views of a chunk, each with its grade.
@@ -157,7 +177,11 @@ impl CutEvidence<'_> {
         let Some(newest) = reported.chain(mapped).max_by_key(|config| config.epoch) else {
             return Vec::new();
         };
-        let is_newest = self.is_newest(newest, mapped);
+        let needed = if self.is_newest(newest, mapped) {
+            Some(Lsn::ZERO)
+        } else {
+            self.end_despite_silence(newest)
+        };
         let views = || {
             self.replicas(index)
                 .filter_map(|(report, found)| Some((report, found, found.view.as_ref()?)))
@@ -171,8 +195,10 @@ impl CutEvidence<'_> {
                     && newest.is_in_sync(found.replica)
                     && found.is_sound
                     && view.last >= committed;
-                let is_proven =
-                    report.was_in_time && view.is_intact && view.epoch == newest.epoch && is_newest;
+                let is_proven = report.was_in_time
+                    && view.is_intact
+                    && view.epoch == newest.epoch
+                    && needed.is_some_and(|end| view.last >= end);
                 let grade = match (is_current, is_proven) {
                     (true, true) => ChunkGrade::Proven,
                     (true, false) => ChunkGrade::Unproven,

@@ -243,3 +243,19 @@ fn an_unchanged_chunk_needs_no_view_and_a_restarted_replica_all_of_it() {
     let bytes = parent.encode();
     assert!((0..bytes.len()).all(|end| CutBasis::decode(&bytes[..end]).is_none()));
 }
+
+#[test]
+fn without_a_map_and_the_primary_only_the_longest_history_is_proven() {
+    // The primary may have removed node 2, and acknowledged the write without telling node 3 of either.
+    let mut ahead = secondary(3);
+    mirror_write(&mut ahead, 1);
+    let mut judged =
+        Judged::new(3, [(2, secondary(2).cut(1, None)), (3, ahead.cut(1, None))], None);
+    assert_eq!(judged.verdict(), (ChunkGrade::Proven, vec![3]));
+    judged.report(2).was_in_time = false;
+    assert_eq!(
+        judged.verdict().0,
+        ChunkGrade::Unproven,
+        "or it has removed node 3, and node 2 has held nothing"
+    );
+}
