@@ -33,6 +33,20 @@ fn restart_with(cluster: &Cluster, nodes: &[&str], key: &str, value: u64) {
     cluster.wait_whole(WITHIN);
 }
 
+/// The folder of a store of node-2 that holds replicas: placement may leave one of them empty.
+fn folder_with_replicas(cluster: &Cluster) -> PathBuf {
+    let id = wait::until("node-2 to report replicas", WITHIN, || {
+        let shown = cluster.must(&["node", "show", "node-2", "-o", "json"]);
+        let node: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        let mut stores = node.get("stores")?.as_array()?.iter();
+        let used = stores.rfind(|store| store.get("replicas").is_some_and(|count| count != 0))?;
+        Some(used.get("id")?.as_str()?.to_owned())
+    });
+    let log = fs::read_to_string(cluster.folder().join("log/node-2.log")).unwrap();
+    let opened = log.lines().find(|line| line.contains("store opened") && line.contains(&id));
+    opened.unwrap().split('"').nth(1).unwrap().into()
+}
+
 fn rebuild_after_a_failed_disk(nodes: &[&str]) {
     let count = nodes.len().to_string();
     let cluster =
@@ -45,7 +59,7 @@ fn rebuild_after_a_failed_disk(nodes: &[&str]) {
     load.write(load::last_blocks((0..512).step_by(64)), 8, 1);
     cluster.wait_whole(WITHIN);
     let (before, pid) = (cluster.chunks("v"), cluster.pid("node-2"));
-    fs::remove_dir_all(cluster.folder().join("data/node-2/store-2")).unwrap();
+    fs::remove_dir_all(folder_with_replicas(&cluster)).unwrap();
     wait::until_ok("all rebuilds to have begun", Duration::from_secs(5), || {
         let has_changed =
             cluster.chunks("v").iter().zip(&before).any(|(a, b)| a["epoch"] != b["epoch"]);
