@@ -235,6 +235,7 @@ impl MemberSettings {
     ///
     /// # Errors
     /// The file or the address cannot be used.
+    #[doc(hidden)]
     pub fn http_listen(&self, path: &Path) -> anyhow::Result<Option<SocketAddr>> {
         let table: toml::Table = toml::from_str(&ashlar_env::text::read(path)?)?;
         let text = table

@@ -151,6 +151,7 @@ pub fn run_blocking(config: MemberSettings) -> Result<(), ServerError> {
 ///
 /// # Errors
 /// See [`ServerError`].
+#[doc(hidden)]
 pub fn run_blocking_with_http(
     config: MemberSettings,
     http: Option<SocketAddr>,

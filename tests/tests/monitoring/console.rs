@@ -72,6 +72,7 @@ fn the_console_shows_faults_beside_a_dead_zone_and_text_stays_text() {
     cluster.signal("a-node-2", Signal::SIGCONT);
     cluster.signal("b-member-1", Signal::SIGCONT);
     must(&cluster, "throttle set --zone a --caller console --rate 0");
-    await_page(&url, &["caller=console", "<title>Ashlar: warning"]);
+    let page = await_page(&url, &["caller=console", "<title>Ashlar: warning", ">Volumes<"]);
+    assert!(!page.contains(">demo<"), "its calls are refused: {page}");
     cluster.stop();
 }
