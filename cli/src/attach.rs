@@ -38,11 +38,14 @@ pub(crate) struct AttachArgs {
     /// Path of the NBD socket (default: in the attachment's folder).
     #[arg(long, value_name = "SOCKET")]
     nbd: Option<PathBuf>,
-    /// Also serve NBD on this loopback or private address, without authentication. To serve all of this host's volumes
-    /// on one address, use `ashlar nbd`.
+    /// Give that socket to this user, or share it with this group, for example libvirt-qemu:kvm.
+    #[arg(long, value_name = "USER[:GROUP]", requires = "nbd", value_parser = crate::nbd::SocketOwner::parse)]
+    nbd_owner: Option<crate::nbd::SocketOwner>,
+    /// Also serve NBD on this address: with TLS if this host has a certificate, otherwise only on a loopback or private
+    /// one. To serve all of this host's volumes on one address, use `ashlar nbd`.
     #[arg(long, value_name = "ADDRESS:PORT")]
     nbd_listen: Option<SocketAddr>,
-    /// Allow a public address for --nbd-listen. Connections are neither encrypted nor authenticated.
+    /// Allow a public address for --nbd-listen without TLS. Connections are then neither encrypted nor authenticated.
     #[arg(long, requires = "nbd_listen")]
     insecure: bool,
     /// Do not export the volume as a FUSE file.
@@ -79,6 +82,7 @@ impl AttachArgs {
     fn options(&self) -> AttachOptions {
         let mut options = AttachOptions::new(&self.volume);
         options.nbd = self.nbd.clone();
+        options.nbd_owner = self.nbd_owner.as_ref().map(ToString::to_string);
         options.nbd_listen = self.nbd_listen;
         options.insecure = self.insecure;
         options.no_fuse = self.no_fuse;
@@ -154,6 +158,7 @@ fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAt
         operator: process::operator(),
         read_only: arguments.read_only,
         restore_role: v1::RestoreRole::Client.into(),
+        encryption_key: String::new(),
     };
     let what = format!("attach volume {}", arguments.volume);
     let answer = connect::find(global)?.ask(&what, &request)?;
@@ -189,7 +194,10 @@ fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Fail
     config.resume = arguments.resume;
     // If the holder started this daemon, no command is reading its startup output.
     let log_from_now = arguments.unattended.then_some(arguments.resume);
-    let serve = || serve(config.clone(), log_from_now, &what());
+    let serve = || {
+        crate::secrets::keep(config.endpoints.clone())?;
+        serve(config.clone(), (log_from_now, arguments.nbd_owner.as_ref()), &what())
+    };
     daemon::isolate(&config, serve)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?
 }
@@ -197,7 +205,11 @@ fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Fail
 /// Runs the daemon until it exits. The first signal stops it gracefully; a second one skips the final writes of mounted
 /// file systems. For a daemon with its own log file, `log_from_now` selects whether the first size check runs now or
 /// later.
-fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result<(), Failure> {
+fn serve(
+    config: DaemonConfig,
+    (log_from_now, owner): (Option<bool>, Option<&crate::nbd::SocketOwner>),
+    what: &str,
+) -> Result<(), Failure> {
     connect::runtime()?.block_on(async {
         let folder = config.state_dir.clone();
         let keep_log = async {
@@ -216,6 +228,9 @@ fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result
             std::future::pending::<std::convert::Infallible>().await
         };
         let ready = |status: &DaemonStatus| {
+            if let Some(Err(error)) = owner.map(|owner| owner.take(&status.nbd_socket)) {
+                tracing::error!(%error, "cannot give the NBD socket to its owner");
+            }
             tracing::info!(volume = %status.volume, nbd = %status.nbd_socket.display(), "serving");
         };
         tokio::select! {
@@ -274,7 +289,8 @@ impl Show for AttachView {
         let row = |name: &str, value: String| [name.to_owned(), value];
         let file = status.fuse_file.as_ref();
         let export = if status.name.is_empty() { &status.volume } else { &status.name };
-        let listen = status.nbd_listen.map(|address| format!("nbd://{address}/{export}"));
+        let scheme = if ashlar_proto::connector::credentials().is_plain() { "nbd" } else { "nbds" };
+        let listen = status.nbd_listen.map(|address| format!("{scheme}://{address}/{export}"));
         columns(
             ["FIELD", "VALUE"],
             [

@@ -3,32 +3,34 @@
 //! Each step looks at what is already there, so a command can be repeated after an interruption.
 
 mod addresses;
+mod certificates;
 mod files;
+mod secure;
+mod setup;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use ashlar_proto::v1;
+use ashlar_tls::{JoinToken, TrustPolicy};
 use ashlar_types::ZoneId;
 use serde::Serialize;
 
-use crate::connect::{ZoneClient, client_token};
 use crate::failure::{Failure, FailureKind};
 use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show};
-use files::{HostFiles, HostService};
+use crate::{access, connect, duration, watch};
+use certificates::Enrolment;
+use files::HostFiles;
+use setup::HostSetup;
 
 const MEMBER_PORT: u16 = 7100;
-/// Hosts with disks also run a member until the zone has this many.
-const MEMBERS_WANTED: usize = 3;
-/// A node allocates its journals before it registers.
-const STARTED_WITHIN: Duration = Duration::from_secs(120);
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// Commands that set up a host. They need root and the package.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Start a new zone on this host: configure and start a member and a node.
+    /// Start a new installation on this host: an authority, a member and a node. Prints the command for other hosts.
     Init {
         /// Name of the zone.
         #[arg(long, default_value = "a")]
@@ -39,34 +41,62 @@ pub(crate) enum ClusterCommand {
     /// Add this host to a zone: as a node with --store, otherwise as a client.
     ///
     /// A host with stores also runs a member, until the zone has three. Repeat the command to refresh the host's list of
-    /// members.
+    /// members; with a token, also its certificates.
     Join {
-        /// Name or address of a host that runs a member of the zone.
+        /// From `cluster init` or `cluster token`. A host that has a certificate, or uses --no-tls, may give the name or
+        /// address of a member instead.
+        #[arg(value_name = "TOKEN")]
         member: String,
+        /// Join this zone of the region; it is started here if it does not exist (default: the token's).
+        #[arg(long)]
+        zone: Option<ZoneId>,
         #[command(flatten)]
         host: HostOptions,
     },
+    /// Print a token for `cluster join`. Without --client or --project its holder can become an admin.
+    Token {
+        /// Only for hosts that use volumes.
+        #[arg(long)]
+        client: bool,
+        /// Only for hosts that use this project's volumes.
+        #[arg(long, value_name = "NAME")]
+        project: Option<String>,
+        /// How long it is valid, up to 30 days.
+        #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration::parse_span)]
+        life: u64,
+    },
+    /// Move a running region to TLS, without unmounting.
+    ///
+    /// Run it on one host with a member, then the `cluster join` that it prints on every other host, then --finish.
+    Secure {
+        /// Require TLS from now on. Refuses while a node, member or client would be cut off.
+        #[arg(long)]
+        finish: bool,
+        /// Finish although some would.
+        #[arg(long, requires = "finish")]
+        force: bool,
+    },
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct HostOptions {
-    /// Where a disk is mounted; repeat for each. The store is its folder `store`, with 90 % of the free space of the
-    /// smallest.
+    /// Where a disk is mounted; repeat for each. The store is its folder `store`, with 90 % of the disk's free space.
     #[arg(long = "store", value_name = "DIR")]
     stores: Vec<PathBuf>,
-    /// This host's address on the primary network (default: the one that reaches the member, or its only private one).
-    #[arg(long, value_name = "IP")]
-    address: Option<IpAddr>,
-    /// Its address on the replication network (default: it has only the primary one).
-    #[arg(long, value_name = "IP")]
-    replication_address: Option<IpAddr>,
+    /// This host's name or address on the primary network (default: the address that reaches the member, or its only
+    /// private one).
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// Its name or address on the replication network (default: it has only the primary one).
+    #[arg(long, value_name = "HOST")]
+    replication_address: Option<String>,
     /// Rack label. Replicas of a chunk are placed in different racks if possible.
     #[arg(long, value_name = "LABEL")]
     rack: Option<String>,
     /// The repository for snapshots, if this host runs a member; the same on all.
     #[arg(long, value_name = "LOCATION")]
     repository: Option<String>,
-    /// Accept that nothing is encrypted or authenticated. Required: TLS is not implemented yet.
+    /// Encrypt and authenticate nothing: whoever reaches a member can delete every volume.
     #[arg(long)]
     no_tls: bool,
 }
@@ -78,6 +108,9 @@ struct JoinedView {
     node: Option<u32>,
     /// The addresses of the zone's members.
     members: Vec<String>,
+    /// What other hosts pass to `cluster join`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
 }
 
 impl Show for JoinedView {
@@ -87,12 +120,15 @@ impl Show for JoinedView {
             self.node.map(|id| format!("node-{id}")),
         ];
         let runs = runs.into_iter().flatten().collect::<Vec<_>>().join(" and ");
-        let first =
-            self.members.first().map_or("HOST", |address| address.trim_end_matches(":7100"));
+        let next = self
+            .token
+            .as_ref()
+            .map(|token| format!("\nadd a host with: ashlar cluster join {token} --store DIR"));
         format!(
-            "this host is {} of zone {}\nadd a host with: ashlar cluster join {first} --no-tls --store DIR",
+            "this host is {} of zone {}{}",
             if runs.is_empty() { "a client" } else { &runs },
-            self.zone
+            self.zone,
+            next.unwrap_or_default()
         )
     }
 }
@@ -106,158 +142,95 @@ pub(crate) fn run(
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
-    let (ClusterCommand::Init { host, .. } | ClusterCommand::Join { host, .. }) = command;
-    if !host.no_tls {
-        return Err(refusal(
-            FailureKind::Usage,
-            "TLS is not implemented yet: whoever reaches a member can delete every volume",
-        )
-        .try_next("keep both networks private, and add --no-tls"));
-    }
-    let files = HostFiles::read()?;
     let within = Duration::from_secs(global.timeout);
-    let view = match command {
-        ClusterCommand::Init { zone, .. } => init(*zone, host, files, within)?,
-        ClusterCommand::Join { member, .. } => {
-            let member = addresses::of_member(member)?;
-            let own = host.address.map_or_else(|| addresses::towards(member), Ok)?;
-            join(&ZoneClient::from_addresses(&member.to_string(), within)?, own, host, &files)?
+    match command {
+        ClusterCommand::Init { zone, host } => output.show(&init(*zone, host, within)?),
+        ClusterCommand::Join { member, zone, host } => {
+            output.show(&join(member, *zone, host, within)?)
         }
-    };
-    output.show(&view)
+        ClusterCommand::Secure { finish: false, .. } => output.show(&secure::begin(within)?),
+        ClusterCommand::Secure { force, .. } => {
+            output.show(&secure::finish(&connect::find(global)?, *force)?)
+        }
+        ClusterCommand::Token { client, project, life } => {
+            let of_project = project.as_ref().map(|project| format!("client/{project}/"));
+            let scope = of_project.as_deref().unwrap_or(if *client { "client/" } else { "" });
+            output.show(&access::token(&connect::find(global)?, scope, *life)?)
+        }
+    }
 }
 
-fn init(
-    zone: ZoneId,
-    host: &HostOptions,
-    files: HostFiles,
-    within: Duration,
-) -> Result<JoinedView, Failure> {
-    let listen = if let Some(member) = &files.member {
-        if member.zone != zone.to_string() || !member.join.is_empty() {
-            return Err(refusal(
-                FailureKind::Conflict,
-                format!("it already runs a member of zone {}", member.zone),
-            ));
+fn init(zone: ZoneId, host: &HostOptions, within: Duration) -> Result<JoinedView, Failure> {
+    let files = HostFiles::read()?;
+    let known = files.member.as_ref().map(|member| addresses::host_of(&member.listen).to_owned());
+    let own = known
+        .or(host.address.clone())
+        .map_or_else(|| addresses::only_private().map(|ip: IpAddr| ip.to_string()), Ok)?;
+    let listen = addresses::with_port(&own, MEMBER_PORT);
+    let before = Enrolment::as_before(&listen, within)?;
+    // Before an authority is created, so that a mistake leaves nothing behind.
+    setup::check_founder(zone, &own, host, &files, !host.no_tls)?;
+    let enrolment = match (&files.member, before.has_tls()) {
+        (None, true) if !certificates::has_authority() => {
+            return Err(refusal(FailureKind::Conflict, "it is a client of another installation"));
         }
-        addresses::of_member(&member.listen)?
-    } else if files.node.is_some() || host.stores.is_empty() {
-        return Err(refusal(
-            FailureKind::Usage,
-            "a new zone needs --store, and a host without a node",
-        ));
-    } else {
-        let listen =
-            SocketAddr::new(host.address.map_or_else(addresses::only_private, Ok)?, MEMBER_PORT);
-        // Before anything is started, so that a mistake leaves nothing behind.
-        files::node_text(&zone.to_string(), 1, listen.ip(), &[listen.to_string()], host)?;
-        files::write_member(&zone.to_string(), (1, listen), &[], host)?;
-        listen
+        (None, _) if !host.no_tls => Enrolment::founding(TrustPolicy::default(), within)?,
+        (Some(_), false) if !host.no_tls => {
+            return Err(refusal(FailureKind::Conflict, "it already runs a zone without TLS")
+                .try_next("`ashlar cluster secure`, or add --no-tls"));
+        }
+        _ => before,
     };
-    HostService::Member.start()?;
-    let control = ZoneClient::from_addresses(&listen.to_string(), within)?;
-    await_that("its member leads", HostService::Member, || {
-        control.ask("ask the member", &v1::ListMembersRequest::default()).is_ok()
-    })?;
-    files::end_bootstrap()?;
-    join(&control, listen.ip(), host, &HostFiles::read()?)
+    let setup = HostSetup { enrolment, host, own };
+    setup.invite(setup.found(zone)?)
 }
 
 fn join(
-    control: &ZoneClient,
-    own: IpAddr,
+    given: &str,
+    zone: Option<ZoneId>,
     host: &HostOptions,
-    files: &HostFiles,
+    within: Duration,
 ) -> Result<JoinedView, Failure> {
-    let members = || control.ask("list the members", &v1::ListMembersRequest::default());
-    let list = members()?;
-    let zone = list.zone.clone();
-    let nodes = || {
-        control.ask(
-            "list the nodes",
-            &v1::ListNodesRequest { zone: zone.clone(), ..Default::default() },
-        )
+    let files = HostFiles::read()?;
+    let (enrolment, members) = if JoinToken::is_meant(given) {
+        Enrolment::by_token(given, within)?
+    } else {
+        let member = addresses::of_member(given)?.to_string();
+        (Enrolment::as_before(&member, within)?, member)
     };
-    let addresses = |list: v1::ListMembersResponse| -> Vec<String> {
-        list.members.into_iter().map(|member| member.address).collect()
+    if !enrolment.has_tls() && !host.no_tls {
+        return Err(refusal(FailureKind::Usage, "it has no certificate").try_next(
+            "pass the output of `ashlar cluster token`, or --no-tls for a zone without TLS",
+        ));
+    }
+    if enrolment.is_for_clients()
+        && (!host.stores.is_empty() || files.node.is_some() || files.member.is_some())
+    {
+        return Err(refusal(
+            FailureKind::Usage,
+            "the token is only for hosts without a node or member",
+        ));
+    }
+    let first = members.split(',').next().unwrap_or_default();
+    let towards = || Ok(addresses::towards(addresses::of_member(first)?)?.to_string());
+    let (region, own) = (
+        enrolment.control(&members)?,
+        host.address.clone().map_or_else(towards, Ok::<_, Failure>)?,
+    );
+    let zone = zone.or(files.node.as_ref().map(|node| node.zone));
+    let (setup, zones) = (HostSetup { enrolment, host, own }, watch::zones(&region, None)?);
+    let joined = match zone {
+        Some(zone) if !zones.contains(&zone.to_string()) => {
+            setup::check_founder(zone, &setup.own, host, &files, setup.enrolment.has_tls())?;
+            setup.found(zone)?
+        }
+        zone => setup.join(
+            &setup::members_of(&region, &zone.map(|zone| zone.to_string()).unwrap_or_default())?
+                .join(","),
+        )?,
     };
-    files.check_zone(&zone, &addresses(list.clone()))?;
-    let mut node = files.node.as_ref().map(|node| node.node.0);
-    if node.is_none() && !host.stores.is_empty() {
-        let number = addresses::node_number(own, &nodes()?.nodes)?;
-        files::write_node(&files::node_text(&zone, number, own, &addresses(list.clone()), host)?)?;
-        node = Some(number);
+    if joined.member.is_some() {
+        setup.introduce(&joined, &region, &zones)?;
     }
-    let mut member = files.member.as_ref().map(|member| member.member);
-    if member.is_none() && node.is_some() {
-        let listen = SocketAddr::new(own, MEMBER_PORT);
-        member = add_member(control, &zone, listen)?;
-        let others: Vec<_> =
-            addresses(list).into_iter().filter(|other| *other != listen.to_string()).collect();
-        member.map(|id| files::write_member(&zone, (id, listen), &others, host)).transpose()?;
-    }
-    if let Some(id) = member {
-        HostService::Member.start()?;
-        let votes = |one: &v1::Member| one.id == id && one.role() != v1::MemberRole::Learner;
-        await_that("its member votes", HostService::Member, || {
-            members().is_ok_and(|list| list.members.iter().any(votes))
-        })?;
-    }
-    if let Some(id) = node {
-        HostService::Node.start()?;
-        let is_up = |one: &v1::Node| one.id == id && one.state() == v1::NodeState::Up;
-        await_that("its node is up", HostService::Node, || {
-            nodes().is_ok_and(|list| list.nodes.iter().any(is_up))
-        })?;
-    }
-    let members = addresses(members()?);
-    files::write_endpoints(&members)?;
-    Ok(JoinedView { zone, member, node, members })
-}
-
-/// The number of this host's member; `None` if the zone has enough.
-fn add_member(
-    control: &ZoneClient,
-    zone: &str,
-    listen: SocketAddr,
-) -> Result<Option<u64>, Failure> {
-    let members = control.ask("list the members", &v1::ListMembersRequest::default())?.members;
-    match members.iter().find(|member| member.address == listen.to_string()) {
-        // An interrupted command has added it.
-        Some(own) if own.role() == v1::MemberRole::Learner => return Ok(Some(own.id)),
-        Some(own) => {
-            let why = format!("member-{} had this address, and its files are gone", own.id);
-            return Err(refusal(FailureKind::Conflict, why)
-                .try_next(format!("`ashlar controlplane remove {}` first", own.id)));
-        }
-        None if members.len() >= MEMBERS_WANTED => return Ok(None),
-        None => {}
-    }
-    let request = v1::AddMemberRequest {
-        address: listen.to_string(),
-        client_token: client_token(),
-        zone: zone.to_owned(),
-        dry_run: false,
-    };
-    Ok(Some(control.ask("add a member", &request)?.member))
-}
-
-fn await_that(
-    what: &str,
-    service: HostService,
-    mut is_so: impl FnMut() -> bool,
-) -> Result<(), Failure> {
-    let (began, mut has_told) = (Instant::now(), false);
-    while !is_so() {
-        if began.elapsed() > STARTED_WITHIN {
-            let next = format!("see `journalctl -u {}`, then repeat this command", service.unit());
-            return Err(refusal(FailureKind::Timeout, format!("waited in vain until {what}"))
-                .try_next(next));
-        }
-        if began.elapsed() > Duration::from_secs(3) && !std::mem::replace(&mut has_told, true) {
-            crate::failure::warn(&format!("waiting until {what}"));
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    Ok(())
+    Ok(joined)
 }

@@ -203,8 +203,13 @@ fn ask<T>(question: impl FnOnce(&ZoneClient) -> Result<T, Failure>) -> Option<T>
         output: Format::Table,
         endpoint,
         timeout: ANSWER_WITHIN_SECONDS,
+        secrets: crate::secrets::SecretArgs::with_tls_dir(option_of(
+            &command_line_words(),
+            "--tls-dir",
+        )),
         subject: Default::default(),
     };
+    crate::secrets::choose(&global);
     connect::find(&global).and_then(|zone| question(&zone)).ok()
 }
 

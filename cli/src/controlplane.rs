@@ -3,6 +3,8 @@
 //! The member itself is implemented in `controlplane/`. This file loads its configuration and
 //! starts it, or calls the zone's control plane.
 
+mod backup;
+mod relocate;
 mod rescue;
 
 use std::path::{Path, PathBuf};
@@ -40,7 +42,7 @@ pub(crate) enum ControlPlaneCommand {
     /// Add a member and print the configuration to start it with.
     Add {
         /// gRPC address of the new member.
-        #[arg(value_name = "IP:PORT")]
+        #[arg(value_name = "HOST:PORT")]
         address: String,
         /// Zone (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
@@ -79,6 +81,30 @@ pub(crate) enum ControlPlaneCommand {
     },
     /// Recover the control plane from one member after all others are permanently lost; see docs/recovery.md.
     Rescue(rescue::RescueArgs),
+    /// Write the zone's state and keys to a file. Keep it secret: its holder can become an admin.
+    Backup {
+        /// A file that does not exist yet.
+        file: PathBuf,
+        /// Zone (default: that of the first member to respond).
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+    },
+    /// Recover the control plane from a backup after all members are permanently lost; see docs/recovery.md.
+    Restore {
+        /// From `ashlar controlplane backup`.
+        file: PathBuf,
+        #[command(flatten)]
+        rescue: rescue::RescueArgs,
+    },
+    /// Tell the zone that members run at new addresses. Start them there first.
+    Move {
+        /// Each member that has moved.
+        #[arg(required = true, value_name = "MEMBER=HOST:PORT", value_parser = relocate::parse)]
+        addresses: Vec<v1::MemberAddress>,
+        /// Zone (default: that of these members).
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+    },
 }
 
 /// Runs the command.
@@ -92,7 +118,10 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let path = match command {
         ControlPlaneCommand::Run { config } => config,
-        ControlPlaneCommand::Rescue(arguments) => return rescue::run(arguments, output),
+        ControlPlaneCommand::Rescue(arguments) => return rescue::run(arguments, None, output),
+        ControlPlaneCommand::Restore { file, rescue } => {
+            return rescue::run(rescue, Some(&file), output);
+        }
         other => return ask(other, global, output),
     };
     process::die_with_parent();
@@ -108,6 +137,8 @@ fn run_member(path: &Path) -> Result<(), Failure> {
     let http = config
         .http_listen(path)
         .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
+    crate::secrets::choose_for("member", path, crate::secrets::required_by_member(path));
+    crate::secrets::keep(vec![config.listen.clone()])?;
     crate::snapshot::worker::supervise(path)
         .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
     ashlar_controlplane::run_blocking_with_http(config, http)
@@ -123,17 +154,18 @@ fn ask(
     let zone = connect::find(global)?;
     let token = client_token();
     match command {
-        ControlPlaneCommand::Run { .. } | ControlPlaneCommand::Rescue(_) => Ok(()),
+        ControlPlaneCommand::Run { .. }
+        | ControlPlaneCommand::Rescue(_)
+        | ControlPlaneCommand::Restore { .. } => Ok(()),
+        ControlPlaneCommand::Backup { file, zone: named } => {
+            output.show(&backup::run(&zone, zone.meant(named)?, &file)?)
+        }
+        ControlPlaneCommand::Move { addresses, zone: named } => {
+            let (control, zone) = relocate::run(&zone, named, addresses)?;
+            output.show(&members(&control, zone, ReadOptions::default())?)
+        }
         ControlPlaneCommand::Members { zone: named, options } => {
-            let request = v1::ListMembersRequest {
-                zone: named.unwrap_or_default(),
-                consistency: options.consistency(),
-            };
-            let answer = zone.ask("list members", &request)?;
-            consistency::views(&answer.revision);
-            let members = answer.members.iter().map(MemberView::from).collect();
-            let (zone, last_index) = (answer.zone, answer.last_index);
-            output.show(&MemberList { zone, last_index, members })
+            output.show(&members(&zone, named.unwrap_or_default(), options)?)
         }
         ControlPlaneCommand::Transfer { member, zone: named, dry_run } => {
             let in_zone = zone.meant(named)?;
@@ -171,6 +203,20 @@ fn ask(
             output.show(&RemovedView { member, address, dry_run })
         }
     }
+}
+
+fn members(
+    control: &connect::ZoneClient,
+    zone: String,
+    options: ReadOptions,
+) -> Result<MemberList, Failure> {
+    let answer = control.ask(
+        "list members",
+        &v1::ListMembersRequest { zone, consistency: options.consistency() },
+    )?;
+    consistency::views(&answer.revision);
+    let members = answer.members.iter().map(MemberView::from).collect();
+    Ok(MemberList { zone: answer.zone, last_index: answer.last_index, members })
 }
 
 const TRANSFER: &str = "transfer the leadership";

@@ -37,6 +37,13 @@ pub(crate) fn parse_any(text: &str) -> Result<Option<u64>, String> {
     Ok(Some(count.saturating_mul(*each)))
 }
 
+/// Parses a time that ends, into milliseconds.
+pub(crate) fn parse_span(text: &str) -> Result<u64, String> {
+    parse_any(text)?
+        .filter(|millis| *millis > 0)
+        .ok_or_else(|| "use a time such as 30m or 2h".to_owned())
+}
+
 /// Parses the time after which requests fail into milliseconds; 0 for `never`.
 ///
 /// # Errors

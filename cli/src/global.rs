@@ -16,6 +16,8 @@ pub(crate) struct GlobalArgs {
     /// Command timeout, in seconds.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 10)]
     pub(crate) timeout: u64,
+    #[command(flatten)]
+    pub(crate) secrets: crate::secrets::SecretArgs,
     /// What the command is about; `zone/names.rs` sets it.
     #[arg(skip)]
     pub(crate) subject: CommandSubject,

@@ -12,6 +12,7 @@ use ashlar_proto::v1::Build;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+mod access;
 mod attach;
 mod bench;
 mod chaos;
@@ -41,11 +42,13 @@ mod process;
 mod reference;
 mod remirror;
 mod render;
+mod secrets;
 mod settings;
 mod sim;
 mod size;
 mod snapshot;
 mod status;
+mod support;
 mod throttle;
 mod transfer;
 mod unreachable_zones;
@@ -134,6 +137,20 @@ enum TopCommand {
     /// Show what each process runs, and finish an upgrade.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
+    /// Issue, list, revoke and renew certificates.
+    #[command(subcommand, alias = "certs")]
+    Cert(access::cert::CertCommand),
+    /// Show who changed what, and who was refused.
+    Audit(access::audit::AuditArgs),
+    /// Print a link that logs a browser in to the console of a zone with TLS.
+    Console {
+        /// How long the login lasts, up to a day.
+        #[arg(long = "for", value_name = "TIME", default_value = "8h", value_parser = duration::parse_span)]
+        life: u64,
+    },
+    /// Collect what somebody needs to help.
+    #[command(subcommand)]
+    Support(support::SupportCommand),
     /// Run the deterministic simulation.
     #[command(subcommand)]
     Sim(sim::SimCommand),
@@ -198,6 +215,17 @@ fn commands() -> clap::Command {
 fn parse() -> Result<Cli, clap::Error> {
     let matches = commands().try_get_matches()?;
     let mut cli = Cli::from_arg_matches(&matches)?;
+    // Servers have certificates of their own, and clusters for tests must not get that of the host.
+    match (
+        matches.subcommand_name(),
+        matches.subcommand().and_then(|(_, rest)| rest.subcommand_name()),
+    ) {
+        (Some("dev" | "sim" | "hold"), _)
+        | (Some("node" | "controlplane"), Some("run" | "restore"))
+        | (Some("snapshot"), Some("worker")) => {}
+        (Some("chaos"), _) if cli.global.secrets.tls_dir.is_none() => {}
+        _ => secrets::choose(&cli.global),
+    }
     let default_zone = || Some(connect::configured(&cli.global).ok()?.default_zone()?.to_owned());
     let (subject, qualified) = zone::names::subject(&matches, default_zone);
     if let Some(volume) = qualified {
@@ -265,6 +293,14 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Throttle(command) => throttle::run(command, global, output),
         TopCommand::Zone(command) => zone::run(command, global, output),
         TopCommand::Upgrade(command) => upgrade::run(command, global, output),
+        TopCommand::Cert(command) => access::cert::run(command, global, output),
+        TopCommand::Audit(arguments) => access::audit::run(arguments, global, output),
+        TopCommand::Console { life } => output.show(&access::token(
+            &connect::find(global)?,
+            ashlar_tls::JoinToken::CONSOLE,
+            life,
+        )?),
+        TopCommand::Support(command) => support::run(&command, global, output),
         TopCommand::Sim(command) => sim::run(&command, output),
         TopCommand::Bench(arguments) => bench::run(&arguments, global, output),
         TopCommand::Chaos(command) => chaos::run(&command, output),

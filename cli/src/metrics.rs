@@ -20,7 +20,7 @@ use crate::{connect, logging, process};
 /// Options of `ashlar metrics`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MetricsArgs {
-    /// Serve them at http://IP:PORT/metrics until stopped.
+    /// Serve them at http://IP:PORT/metrics until stopped; by https if this host has a certificate.
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
     /// Allow an address that is neither loopback nor private.
@@ -39,13 +39,17 @@ pub(crate) fn run(arguments: &MetricsArgs, global: &GlobalArgs) -> Result<(), Fa
             .map_err(|error| Failure::new(FailureKind::Error, "print the metrics").because(error));
     };
     let failed = |kind| Failure::new(kind, format!("serve metrics at {address}"));
-    http::listen_address(&address.to_string(), arguments.insecure)
-        .map_err(|why| failed(FailureKind::Usage).because(why))?;
+    http::listen_address(
+        &address.to_string(),
+        arguments.insecure || !ashlar_proto::connector::credentials().allows_plain(),
+    )
+    .map_err(|why| failed(FailureKind::Usage).because(why))?;
     // The server would keep trying, which suits only a process that has other work.
     std::net::TcpListener::bind(address)
         .map_err(|error| failed(FailureKind::Error).because(error))?;
     process::die_with_parent();
     logging::start("info");
+    crate::secrets::keep_for(global)?;
     connect::runtime().map(|runtime| runtime.block_on(serve(address, root))).map(drop)
 }
 

@@ -1,14 +1,18 @@
 //! `ashlar nbd`: serves all attached volumes of this host at one NBD address, by name.
 //!
-//! Client sockets are passed to the daemons of the volumes (`client/src/export/nbd/front.rs`). No
-//! I/O goes through this process, so it can be restarted without affecting clients.
+//! Client sockets are passed to the daemons of the volumes (`client/src/export/nbd/front.rs`). Only
+//! I/O with TLS goes through this process, so other clients do not notice its restart.
 
+use std::fs::{File, Permissions};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use ashlar_client::daemon;
 use ashlar_client::export::nbd::{self, Listener};
+use nix::unistd::{Group, User, geteuid};
 use tokio_util::sync::CancellationToken;
 
 use crate::attach::AttachFolder;
@@ -21,7 +25,7 @@ use crate::{connect, logging, process};
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("address").required(true).args(["listen", "socket"])))]
 pub(crate) struct NbdArgs {
-    /// Listen on this address, which must be loopback or private.
+    /// Listen on this address: with TLS if this host has a certificate, otherwise only on a loopback or private one.
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
     /// Listen on this Unix socket, for local clients of the same user.
@@ -29,9 +33,66 @@ pub(crate) struct NbdArgs {
     socket: Option<PathBuf>,
     #[command(flatten)]
     place: AttachFolder,
-    /// Allow public addresses with --listen. Connections are neither encrypted nor authenticated.
+    /// Allow public addresses with --listen without TLS. Connections are then neither encrypted nor authenticated.
     #[arg(long, requires = "listen")]
     insecure: bool,
+}
+
+/// Who may use a socket file.
+#[derive(Clone, Debug)]
+pub(crate) struct SocketOwner {
+    user: u32,
+    group: Option<u32>,
+}
+
+impl SocketOwner {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let (user, group) =
+            text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
+        let user_id = user.parse().ok().or_else(|| Some(User::from_name(user).ok()??.uid.as_raw()));
+        let group_id = |name: &str| {
+            let id = name.parse().ok().or_else(|| Some(Group::from_name(name).ok()??.gid.as_raw()));
+            id.ok_or(format!("there is no group {name:?}"))
+        };
+        let owner = Self {
+            user: user_id.ok_or(format!("there is no user {user:?}"))?,
+            group: group.map(group_id).transpose()?,
+        };
+        if [0, owner.user].contains(&geteuid().as_raw()) {
+            Ok(owner)
+        } else {
+            Err("only root can give a socket away".to_owned())
+        }
+    }
+
+    /// Follows no link: the socket's folder may be that user's.
+    pub(crate) fn take(&self, socket: &Path) -> std::io::Result<()> {
+        let held = File::options()
+            .read(true)
+            .custom_flags(libc::O_PATH | libc::O_NOFOLLOW)
+            .open(socket)?;
+        if !held.metadata()?.file_type().is_socket() {
+            return Err(std::io::Error::other("it has been replaced"));
+        }
+        // The threads of a daemon have descriptors of their own.
+        let socket = format!("/proc/thread-self/fd/{}", held.as_raw_fd());
+        std::os::unix::fs::chown(&socket, Some(self.user), self.group)?;
+        std::fs::set_permissions(
+            socket,
+            Permissions::from_mode(if self.group.is_some() { 0o660 } else { 0o600 }),
+        )
+    }
+}
+
+impl std::fmt::Display for SocketOwner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "{}{}",
+            self.user,
+            self.group.map(|group| format!(":{group}")).unwrap_or_default()
+        )
+    }
 }
 
 /// The URI of an export. With the name in it, it never leads to another volume that gets the same socket later.
@@ -51,6 +112,7 @@ pub(crate) fn uri(export: &str, socket: &Path) -> String {
 pub(crate) fn run(arguments: &NbdArgs, global: &GlobalArgs) -> Result<(), Failure> {
     process::die_with_parent();
     logging::start("info");
+    crate::secrets::keep_for(global)?;
     let at = match (&arguments.listen, &arguments.socket) {
         (Some(address), _) => address.to_string(),
         (None, socket) => socket.clone().unwrap_or_default().display().to_string(),

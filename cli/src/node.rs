@@ -24,6 +24,7 @@ use reuse::QuarantineView;
 mod balance;
 mod drain;
 mod failed_stores;
+mod maintenance;
 pub(crate) mod network_use;
 mod remove;
 mod reuse;
@@ -90,6 +91,12 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         options: ReadOptions,
     },
+    /// Check that every volume stays writable, and the zone keeps its quorum, if the hosts of these nodes stop.
+    OkToStop(maintenance::OkToStopArgs),
+    /// Prepare a node for a planned stop: hand its primaries over, and postpone rebuilds that are not urgent.
+    ///
+    /// Refuses if `ok-to-stop` would. The maintenance ends by itself.
+    Maintenance(maintenance::MaintenanceArgs),
     /// Move all replicas off a node so that it can be shut down.
     ///
     /// Volumes stay available: each new replica is in sync before the old one is removed. The node accepts no new
@@ -138,6 +145,8 @@ pub(crate) fn run(
             process::end_on_broken_pipe();
             output.show(&which.find("show", options, global)?)
         }
+        NodeCommand::OkToStop(arguments) => maintenance::ok_to_stop(arguments, global, output),
+        NodeCommand::Maintenance(arguments) => maintenance::run(arguments, global, output),
         NodeCommand::Drain(arguments) => {
             process::end_on_broken_pipe();
             drain::run(arguments, global, output)
@@ -206,6 +215,8 @@ fn run_node(path: &Path, stores: Vec<PathBuf>, rack: Option<String>) -> Result<(
     if let Some(label) = rack {
         config = config.with_rack(label).map_err(usage)?;
     }
+    crate::secrets::choose_for("node", path, config.tls_dir.clone());
+    crate::secrets::keep(config.control.clone())?;
     ashlar_node::run_blocking(&config).map_err(|error| {
         // The systemd unit in docs/install.md does not restart the node after this exit code.
         let kind = if error.is_copy() { FailureKind::Conflict } else { FailureKind::Error };
@@ -302,6 +313,8 @@ pub(crate) struct NodeView {
     /// Present while chunks that it held when it failed lack replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     quarantine: Option<QuarantineView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    maintenance: Option<maintenance::MaintenanceView>,
     #[serde(skip)]
     number: u32,
 }
@@ -337,6 +350,7 @@ impl From<&v1::Node> for NodeView {
             balance: node.balance.as_ref().map(BalanceView::from),
             network_use: NetworkUses::of(node),
             quarantine: node.quarantine.as_ref().map(QuarantineView::from),
+            maintenance: maintenance::MaintenanceView::of(node),
             number: node.id,
         }
     }
@@ -361,7 +375,9 @@ impl NodeView {
     /// Progress of its drain and of rebalancing, as sentences; empty if nothing moves.
     pub(crate) fn move_sentences(&self) -> Vec<String> {
         let balance = self.balance.as_ref().map(|balance| balance.sentence(&self.id));
-        self.drain_sentences().into_iter().chain(balance).collect()
+        let maintenance =
+            self.maintenance.as_ref().map(|maintenance| maintenance.sentence(&self.id));
+        self.drain_sentences().into_iter().chain(balance).chain(maintenance).collect()
     }
 
     /// Progress of its drain, as sentences; empty if it is not drained.
@@ -400,6 +416,7 @@ impl NodeView {
         [
             self.id.clone(),
             match &self.drain {
+                _ if self.maintenance.is_some() => format!("{}, maintenance", self.state),
                 None if self.balance.is_some() => format!("{}, balancing", self.state),
                 None => self.state.to_owned(),
                 Some(drain) if drain.is_done() => format!("{}, drained", self.state),

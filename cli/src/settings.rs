@@ -1,7 +1,7 @@
 //! The settings file of a host: the address of the control plane for all commands.
 //!
-//! It is read only by commands that call a control plane and were given no address. A mistake in it
-//! must not prevent storage nodes from starting.
+//! A mistake in it fails only commands that call a control plane and were given no address. It must not prevent storage
+//! nodes from starting.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ const OF_HOST: &str = "/etc/ashlar/config.toml";
 pub(crate) const SETTINGS: &[Setting] = &[
     Setting::required(
         "endpoint",
-        "ip:port,...",
+        "host:port,...",
         "",
         "Members of the control plane, of any zone. `--endpoint` and `ASHLAR_ENDPOINT` override it.",
     ),
@@ -29,6 +29,20 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "name",
         "",
         "The zone of new volumes and of volume names, used along with this `endpoint`. `--zone` and `ASHLAR_ZONE` override it.",
+    ),
+    Setting::optional(
+        "key_file",
+        "`volume.key` beside this file",
+        "file",
+        "",
+        "The [master key](security.md#encrypted-volumes). `--key-file` and `ASHLAR_KEY_FILE` override it.",
+    ),
+    Setting::optional(
+        "key_command",
+        "none",
+        "shell command",
+        "",
+        "Prints that key instead. `--key-command` and `ASHLAR_KEY_COMMAND` override it.",
     ),
 ];
 
@@ -40,6 +54,8 @@ pub(crate) struct Settings {
     pub(crate) endpoint: String,
     /// The default zone.
     pub(crate) zone: Option<String>,
+    pub(crate) key_file: Option<String>,
+    pub(crate) key_command: Option<String>,
 }
 
 impl Settings {
@@ -48,11 +64,15 @@ impl Settings {
     /// # Errors
     /// If the file is invalid, or is set explicitly and does not exist.
     pub(crate) fn find() -> Result<Option<Self>, Failure> {
-        let place = match std::env::var_os(VARIABLE) {
+        Self::place().map(|place| Self::read(&place)).transpose()
+    }
+
+    /// The file that commands use.
+    pub(crate) fn place() -> Option<PathBuf> {
+        match std::env::var_os(VARIABLE) {
             Some(named) => Some(PathBuf::from(named)).filter(|named| !named.as_os_str().is_empty()),
             None => places().find(|place| place.exists()),
-        };
-        place.map(|place| Self::read(&place)).transpose()
+        }
     }
 
     fn read(file: &Path) -> Result<Self, Failure> {

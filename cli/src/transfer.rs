@@ -117,6 +117,9 @@ pub(crate) struct ImportArgs {
     /// Import the bytes unchanged, even if they are compressed or in another image format. Same as --form raw.
     #[arg(long, conflicts_with = "form")]
     raw: bool,
+    /// Encrypt the volume; see --key-file.
+    #[arg(long)]
+    encrypted: bool,
 }
 
 /// Imports a volume.
@@ -135,6 +138,8 @@ pub(crate) fn import(
     options.zone = arguments.zone.clone();
     options.size = arguments.size;
     options.copies = arguments.copies;
+    options.encrypted = arguments.encrypted;
+    arguments.encrypted.then(|| crate::secrets::provide_master_key(global)).transpose()?;
     options.form = arguments.raw.then_some(FormArg::Raw).or(arguments.form).map(FileFormat::from);
     output.show(&connect::host(global, Some(zone)).import(&options, TransferBars::new(output))?)
 }

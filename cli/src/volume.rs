@@ -118,7 +118,7 @@ pub(crate) enum VolumeCommand {
     /// resize2fs or xfs_growfs. NBD clients see the new size when they reconnect.
     #[command(aliases = ["resize", "extend"])]
     Grow(grow::GrowArgs),
-    /// Change the IOPS and bandwidth limits of a volume, even while it is in use.
+    /// Change the limits or the number of replicas of a volume, even while it is in use.
     Modify(limits::ModifyArgs),
     /// Delete a volume and all of its replicas.
     #[command(aliases = ["rm", "remove"])]
@@ -160,6 +160,9 @@ pub(crate) struct CreateVolumeArgs {
     /// Fail blocked requests after this time, from 5s to 24h, for example 30s (default: never).
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     error_after: Option<u64>,
+    /// Encrypt its content in the clients; see --key-file. Snapshots and clones of it are encrypted too.
+    #[arg(long, conflicts_with = "from_snapshot")]
+    encrypted: bool,
     #[command(flatten)]
     limits: limits::VolumeLimitArgs,
     /// Idempotency token, for safely retrying the command (default: a new token).
@@ -208,7 +211,10 @@ pub(crate) fn run(
     }
     let zone = connect::find(global)?;
     match command {
-        VolumeCommand::Create(arguments) => create(&zone, arguments, output),
+        VolumeCommand::Create(arguments) => {
+            arguments.encrypted.then(|| crate::secrets::provide_master_key(global)).transpose()?;
+            create(&zone, arguments, output)
+        }
         VolumeCommand::Clone(arguments) => snapshot::restore::clone(&zone, arguments, output),
         VolumeCommand::List { zone: named, watch: true, .. } => watch::list(&zone, named, output),
         VolumeCommand::List { zone: named, deleted: true, .. } => {
@@ -274,9 +280,14 @@ fn create(
         zone: target,
         error_after_millis: arguments.error_after.unwrap_or(0),
         limits: arguments.limits.of_new_volume(),
-        restore_source: String::new(),
+        ..Default::default()
     };
     let what = format!("create volume {}", request.name).trim_end().to_owned();
+    let request = if arguments.encrypted {
+        connect::runtime()?.block_on(zone.encrypted(&what, request))?
+    } else {
+        request
+    };
     let answer = zone.ask(&what, &request);
     let answer =
         answer.map_err(|failure| advise(failure, request.size_bytes, request.chunk_bytes))?;
@@ -414,6 +425,9 @@ pub(crate) struct VolumeView {
     state: &'static str,
     copies_wanted: u32,
     copies_min: u32,
+    /// The number of replicas that it is changing to; 0: none.
+    copies_target: u32,
+    encrypted: bool,
     generation: u64,
     attachment: Option<AttachmentView>,
     chunks: ChunksView,
@@ -541,6 +555,8 @@ impl From<&v1::Volume> for VolumeView {
             },
             copies_wanted: volume.copies_wanted,
             copies_min: volume.copies_min,
+            copies_target: volume.copies_target,
+            encrypted: !volume.encryption_key.is_empty(),
             generation: volume.generation,
             attachment: volume.attachment.as_ref().map(AttachmentView::from),
             chunks: volume.chunks.as_ref().map(ChunksView::from).unwrap_or_default(),
@@ -665,10 +681,7 @@ impl Show for VolumeView {
                 pair("size", self.size()),
                 pair("chunk size", size::show(self.chunk_bytes)),
                 pair("state", self.state.to_owned()),
-                pair(
-                    "copies",
-                    format!("{} wanted, {} needed to write", self.copies_wanted, self.copies_min),
-                ),
+                pair("copies", self.replicas()),
                 pair(
                     "chunks",
                     match self.copies() {
@@ -679,6 +692,7 @@ impl Show for VolumeView {
                 pair("attached", attached),
                 pair("on faults", duration::show(self.error_after_millis)),
                 pair("limits", self.limits()),
+                pair("encrypted", if self.encrypted { "yes" } else { "no" }.to_owned()),
             ],
         );
         let name = if self.name.is_empty() { &self.id } else { &self.name };

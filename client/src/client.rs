@@ -3,12 +3,18 @@
 //! Inputs are builders and outputs are non-exhaustive, so that each can grow without breaking a program.
 
 use crate::control::{ControlError, ControlPlane, per_member_timeout};
+use crate::encryption::{KeySource, Keyring, check_encrypts, refusal, trial};
 use crate::volume::{ATTACH_WITHIN, client_token};
 use crate::{ClientError, Volume, VolumeOptions, WaitPolicy};
 use ashlar_proto::address::Address;
+use ashlar_proto::connector::{transport, transport_with};
 use ashlar_proto::convert::ConvertError;
+use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
+use ashlar_tls::Credentials;
+use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// A client of a region. Clones share its connections. Use it within a tokio runtime.
@@ -36,7 +42,7 @@ impl Client {
     /// The same with options.
     pub fn builder(endpoints: impl IntoIterator<Item: Into<String>>) -> ClientBuilder {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
-        ClientBuilder { endpoints, timeout: ATTACH_WITHIN }
+        ClientBuilder { endpoints, timeout: ATTACH_WITHIN, tls_dir: None, key: None }
     }
 
     /// Creates a volume. Its size is rounded up to a multiple of 4096.
@@ -44,10 +50,10 @@ impl Client {
         let (name, zone, client_token) = (name.to_owned(), self.zone.clone(), client_token());
         let request =
             v1::CreateVolumeRequest { name, size_bytes, zone, client_token, ..Default::default() };
-        CreateVolumeBuilder { client: self, request }
+        CreateVolumeBuilder { client: self, request, is_encrypted: false }
     }
 
-    /// Changes the limits of a volume, by id or name, also while it is in use.
+    /// Changes the limits or replicas of a volume, by id or name, also while it is in use.
     pub fn modify_volume(&self, volume: &str) -> ModifyVolumeBuilder<'_> {
         let (volume, client_token) = (volume.to_owned(), client_token());
         let request = v1::ModifyVolumeRequest { volume, client_token, ..Default::default() };
@@ -89,6 +95,8 @@ impl Client {
 pub struct ClientBuilder {
     endpoints: Vec<String>,
     timeout: Duration,
+    tls_dir: Option<PathBuf>,
+    key: Option<KeySource>,
 }
 
 impl ClientBuilder {
@@ -98,14 +106,40 @@ impl ClientBuilder {
         self
     }
 
+    /// The folder with `ca.crt`, `tls.crt` and `tls.key`, which is read again for each connection; by default
+    /// `$ASHLAR_TLS_DIR`. Without one, nothing is encrypted or authenticated.
+    pub fn tls_dir(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.tls_dir = Some(folder.into());
+        self
+    }
+
+    /// The file with the master key of encrypted volumes; by default `$ASHLAR_KEY_FILE`.
+    pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.key = Some(KeySource::File(file.into()));
+        self
+    }
+
+    /// A shell command that prints that key instead; by default `$ASHLAR_KEY_COMMAND`.
+    pub fn key_command(mut self, command: impl Into<OsString>) -> Self {
+        self.key = Some(KeySource::Command(command.into()));
+        self
+    }
+
     /// Waits until a member answers.
     ///
     /// # Errors
     /// An address is malformed, or no member answered.
     pub async fn connect(self) -> Result<Client, ClientError> {
-        // `https` would promise an encryption that there is not.
+        let reach = self
+            .tls_dir
+            .map_or_else(transport, |folder| transport_with(Credentials::open(folder, true)));
+        let own = reach
+            .credentials()
+            .own()
+            .map_err(|error| refusal(ErrorReason::Unauthenticated, error.to_string()))?;
+        // Without a certificate, `https` would promise an encryption that there is not.
         let plain = |one: Address<'_>| {
-            if one.is_plain() {
+            if one.is_plain() || (one.asks_for_tls() && own.is_some()) {
                 Ok(one.to_string())
             } else {
                 Err(ControlError::Endpoint(one.to_string()))
@@ -113,7 +147,8 @@ impl ClientBuilder {
         };
         let endpoints: Vec<String> =
             Address::list(&self.endpoints.join(",")).map(plain).collect::<Result<_, _>>()?;
-        let (mut control, timeout) = (ControlPlane::new(&endpoints)?, self.timeout);
+        let (mut control, timeout) = (ControlPlane::over(reach, &endpoints)?, self.timeout);
+        control.keys = Keyring::with_source(self.key);
         let zones =
             control.call(timeout, per_member_timeout(timeout), &v1::ListZonesRequest {}).await?;
         Ok(Client { control, timeout, zone: zones.zone })
@@ -126,6 +161,7 @@ impl ClientBuilder {
 pub struct CreateVolumeBuilder<'a> {
     client: &'a Client,
     request: v1::CreateVolumeRequest,
+    is_encrypted: bool,
 }
 
 impl CreateVolumeBuilder<'_> {
@@ -153,11 +189,22 @@ impl CreateVolumeBuilder<'_> {
         self
     }
 
+    /// Encrypts its content in the clients, with a key that the master key wraps.
+    pub fn encrypted(mut self, encrypted: bool) -> Self {
+        self.is_encrypted = encrypted;
+        self
+    }
+
     /// Creates the volume, which can be attached at once.
     ///
     /// # Errors
     /// The control plane rejected the call, or no member answered.
-    pub async fn send(self) -> Result<VolumeInfo, ClientError> {
+    pub async fn send(mut self) -> Result<VolumeInfo, ClientError> {
+        if self.is_encrypted {
+            self.request.encryption_key =
+                self.client.control.keys.in_background(Keyring::new_key).await?;
+            check_encrypts(&self.client.call(&trial(&self.request)).await?)?;
+        }
         Ok(VolumeInfo::read(self.client.call(&self.request).await?.volume)?)
     }
 }
@@ -180,6 +227,12 @@ impl ModifyVolumeBuilder<'_> {
     /// Limits its bytes per second: at least 1 MiB. `None` removes the limit.
     pub fn bandwidth(mut self, bytes_per_second: impl Into<Option<u64>>) -> Self {
         self.request.bytes_per_second = Some(bytes_per_second.into().unwrap_or(0));
+        self
+    }
+
+    /// The number of replicas, 1 to 5. They are added or removed in the background.
+    pub fn replicas(mut self, replicas: u32) -> Self {
+        self.request.copies = Some(replicas);
         self
     }
 
@@ -254,12 +307,15 @@ pub struct VolumeInfo {
     pub iops: Option<u64>,
     /// Its limit on bytes per second.
     pub bandwidth: Option<u64>,
+    /// Whether its clients encrypt it.
+    pub encrypted: bool,
 }
 
 impl VolumeInfo {
     fn read(wire: Option<v1::Volume>) -> Result<Self, ControlError> {
         let wire = wire.ok_or(ConvertError::Missing("volume"))?;
         Ok(Self {
+            encrypted: !wire.encryption_key.is_empty(),
             id: wire.id,
             name: wire.name,
             size_bytes: wire.geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes,

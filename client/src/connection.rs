@@ -1,8 +1,8 @@
 //! Opens a connection to a node on the primary network: dials, and exchanges hellos. It knows nothing about requests.
 
-use ashlar_env::tcp::{self, read_ready};
 use ashlar_proto::connector::Transport;
 use ashlar_proto::frame::{Frame, FrameError, FrameQueue, next_frame, push_frame};
+use ashlar_proto::link::DataStream;
 use ashlar_types::message::data::{Hello, HelloRefusal, HelloReply, HelloRole};
 use ashlar_types::{Generation, NodeId, SessionId, VolumeId};
 use bytes::BytesMut;
@@ -11,7 +11,6 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 use thiserror::Error;
-use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 /// Timeout for dialling and hellos. A busy node may be slow; the core queries other nodes meanwhile.
@@ -59,12 +58,13 @@ pub(crate) async fn connect(
     session: SessionId,
     address: Option<SocketAddr>,
     identity: ClientIdentity,
-) -> Result<(TcpStream, BytesMut), ConnectError> {
+) -> Result<(DataStream, BytesMut), ConnectError> {
     let address = address.ok_or(ConnectError::NoAddress)?;
     let greeted = async {
-        let stream = identity.transport.dial(address, None).await?;
-        stream.set_nodelay(true)?;
-        set_dead_peer_timeout(&stream, SILENT_HOST_MILLIS)?;
+        let mut stream =
+            DataStream::dial(&*identity.transport, (identity.volume.zone, node), address, None)
+                .await?;
+        set_dead_peer_timeout(&stream.tcp, SILENT_HOST_MILLIS)?;
         let hello = Frame::Hello(Hello {
             version: identity.version,
             zone: identity.volume.zone,
@@ -77,17 +77,14 @@ pub(crate) async fn connect(
         });
         let mut queue = FrameQueue::default();
         push_frame(&hello, &mut queue);
-        while !queue.is_empty() {
-            stream.writable().await?;
-            write_some(&stream, &mut queue)?;
-        }
+        stream.write_all(&mut queue).await?;
         let mut input = BytesMut::with_capacity(READ_BYTES);
         loop {
             if let Some(frame) = next_frame(&mut input)? {
                 welcome(frame, node)?;
                 return Ok((stream, input));
             }
-            read_some(&stream, &mut input).await?;
+            read_some(&mut stream, &mut input).await?;
         }
     };
     tokio::time::timeout(DIAL_WITHIN, greeted).await.map_err(|_| ConnectError::TimedOut)?
@@ -104,26 +101,13 @@ fn welcome(frame: Frame, dialled: NodeId) -> Result<(), ConnectError> {
 
 /// Waits for bytes and reads what has arrived.
 pub(crate) async fn read_some(
-    stream: &TcpStream,
+    stream: &mut DataStream,
     input: &mut BytesMut,
 ) -> Result<(), ConnectError> {
     if input.capacity() - input.len() < READ_BYTES / 4 {
         input.reserve(READ_BYTES);
     }
-    loop {
-        stream.readable().await?;
-        match read_ready(stream, input) {
-            Ok(0) => return Err(ConnectError::Closed),
-            Ok(_) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-/// Writes as much as the socket accepts without waiting. Returns whether everything is written.
-pub(crate) fn write_some(stream: &TcpStream, queue: &mut FrameQueue) -> io::Result<bool> {
-    queue.write(|slices| stream.try_io(Interest::WRITABLE, || tcp::send(stream, slices)))
+    if stream.read_some(input).await? == 0 { Err(ConnectError::Closed) } else { Ok(()) }
 }
 
 /// Makes the kernel drop the connection when the peer acknowledges nothing for this long, even while it is idle.

@@ -1,6 +1,7 @@
 //! Calls to the zone's control plane: attach, detach, the map. Any member can answer, so endpoints are tried in turn,
 //! starting with the one that answered last.
 
+use crate::encryption::Keyring;
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::address::Address;
@@ -133,6 +134,9 @@ pub struct ControlPlane {
     client: ControlPlaneClient,
     /// The configured endpoints.
     named: Vec<MemberChannel>,
+    pub(crate) keys: Keyring,
+    /// Encrypted volumes are attached without their key.
+    is_for_ciphertext: bool,
 }
 
 impl ControlPlane {
@@ -158,7 +162,51 @@ impl ControlPlane {
         if named.is_empty() {
             return Err(ControlError::Endpoint("nothing".to_owned()));
         }
-        Ok(Self { reach, client: client(named.clone()), named })
+        Ok(Self {
+            reach,
+            client: client(named.clone()),
+            named,
+            keys: Keyring::default(),
+            is_for_ciphertext: false,
+        })
+    }
+
+    /// For a caller that opens no volume.
+    pub(crate) fn for_ciphertext(self) -> Self {
+        Self { is_for_ciphertext: true, ..self }
+    }
+
+    /// Checks the master key, if the token is of an encrypted volume.
+    pub(crate) async fn unlock(&mut self, token: &[u8]) -> Result<(), ControlError> {
+        let Some(key) = ashlar_proto::token::wrapped_key(token) else { return Ok(()) };
+        self.keys.unlock(key).await
+    }
+
+    /// An encrypted volume is attached only once its key is unwrapped, so that a wrong master key fences nobody.
+    async fn call_attach(
+        &mut self,
+        within: Duration,
+        each_within: Duration,
+        request: &v1::AttachVolumeRequest,
+    ) -> Result<v1::AttachVolumeResponse, ControlError> {
+        match self.call(within, each_within, request).await {
+            Err(ControlError::Refused(error))
+                if error.exact_reason() == Some(ErrorReason::KeyNeeded) =>
+            {
+                let encryption_key =
+                    error.metadata.get("encryption_key").cloned().unwrap_or_default();
+                if !self.is_for_ciphertext {
+                    self.keys.unlock(encryption_key.clone()).await?;
+                }
+                self.call(
+                    within,
+                    each_within,
+                    &v1::AttachVolumeRequest { encryption_key, ..request.clone() },
+                )
+                .await
+            }
+            answer => answer,
+        }
     }
 
     /// Connections to nodes are dialled the same way as those to members.
@@ -230,6 +278,7 @@ impl ControlPlane {
             operator: fenced_by.unwrap_or_default().to_owned(),
             read_only: false,
             restore_role: v1::RestoreRole::Client.into(),
+            encryption_key: String::new(),
         };
         self.attach_as(&request, within).await
     }
@@ -240,7 +289,7 @@ impl ControlPlane {
         within: Duration,
     ) -> Result<Attached, ControlError> {
         // The server uses its share of the timeout to wait for nodes to adopt the generation.
-        let answer = self.call(within, within, request).await?;
+        let answer = self.call_attach(within, within, request).await?;
         let map = answer.map.ok_or(ConvertError::Missing("map"))?;
         Ok(Attached { map: read_map(&map)?, token: answer.token })
     }
@@ -264,7 +313,7 @@ impl ControlPlane {
             read_only: true,
             ..Default::default()
         };
-        let answer = self.call(within, per_member_timeout(within), &request).await?;
+        let answer = self.call_attach(within, per_member_timeout(within), &request).await?;
         let map = read_map(&answer.map.ok_or(ConvertError::Missing("map"))?)?;
         if !answer.read_only {
             // The control plane does not support readers, and has attached the volume instead.

@@ -226,6 +226,8 @@ pub fn isolate<T: Send>(config: &DaemonConfig, serve: impl FnOnce() -> T + Send)
     // On the first thread, where tools look for a process's settings.
     prepare_for_writeback();
     let paths = std::iter::once(&config.state_dir).chain(&config.nbd_socket);
+    let paths =
+        paths.chain(ashlar_proto::connector::credentials().folder().map(|folder| &folder.0));
     let paths = paths.map(std::path::absolute).collect::<io::Result<Vec<_>>>()?;
     mount::isolate(&paths, serve)
 }
@@ -278,6 +280,7 @@ pub async fn run(
         obtained = attach::attach(&config, &state, &mut control) => obtained?,
         () = shutdown.orderly.cancelled() => return Ok(()),
     };
+    control.unlock(&attachment.token).await?;
     state.save_read_only(config.read_only)?;
     let map = attachment.map.clone();
     let options = VolumeOptions {

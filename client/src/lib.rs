@@ -13,6 +13,8 @@ mod connection;
 pub mod control;
 pub mod daemon;
 pub mod device;
+#[doc(hidden)]
+pub mod encryption;
 mod error;
 pub mod export;
 mod fd_passing;

@@ -6,9 +6,10 @@
 
 mod difference;
 
-use crate::connection::{ClientIdentity, ConnectError, connect, read_some, write_some};
+use crate::connection::{ClientIdentity, ConnectError, connect, read_some};
 use crate::control::{Attached, ControlError, ControlPlane};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
+use ashlar_proto::link::DataStream;
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::data::{
     DataMessage, HelloRefusal, INSPECT_PROTOCOL_VERSION, NotReady, Refusal, RequestFence,
@@ -21,7 +22,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use thiserror::Error;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 pub use difference::{Difference, Flaw};
@@ -85,7 +85,7 @@ pub async fn compare_all(
     within: Duration,
 ) -> Result<Comparison, CompareError> {
     let deadline = Instant::now() + within;
-    let mut control = ControlPlane::new(endpoints)?;
+    let mut control = ControlPlane::new(endpoints)?.for_ciphertext();
     let name = "comparison of replicas";
     let Attached { mut map, token } = control.attach_reader(volume, name, CALL_WITHIN).await?;
     let identity = ClientIdentity {
@@ -163,7 +163,7 @@ async fn compare_chunk(
 struct ReplicaReader {
     node: NodeId,
     stamp: RequestFence,
-    stream: TcpStream,
+    stream: DataStream,
     /// What has arrived and is not parsed yet.
     input: BytesMut,
     last: RequestId,
@@ -227,14 +227,12 @@ impl ReplicaReader {
         let request = DataMessage::Inspect { id: self.last, stamp: self.stamp, range };
         let mut queue = FrameQueue::default();
         push_message(&request, &mut queue);
-        while !write_some(&self.stream, &mut queue)? {
-            self.stream.writable().await?;
-        }
+        self.stream.write_all(&mut queue).await?;
         loop {
             match next_frame(&mut self.input)? {
                 Some(Frame::Message(message)) => return Ok(message),
                 Some(Frame::Hello(_) | Frame::HelloReply(_)) => return Err(ConnectError::NoHello),
-                None => read_some(&self.stream, &mut self.input).await?,
+                None => read_some(&mut self.stream, &mut self.input).await?,
             }
         }
     }

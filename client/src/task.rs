@@ -14,6 +14,7 @@ use crate::activity::Activity;
 use crate::connection::ClientIdentity;
 use crate::control::{Attached, ControlError, ControlPlane};
 use crate::device::{Command, Completion, Io, IoError, Sink, Submission};
+use crate::encryption::VolumeCipher;
 use ashlar_client_core::{
     ClientEffect, ClientInput, ClientOutbox, OpId, Progress, ReleasedRequests, VolumeCore,
     VolumeStatus,
@@ -23,7 +24,8 @@ use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::frame::push_message;
 use ashlar_proto::reason::Reason;
-use ashlar_types::{ChunkConfig, NodeId, SessionId, Time};
+use ashlar_types::message::data::DataMessage;
+use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, SessionId, Time};
 use node_connection::NodeConnection;
 use point_in_time::CopyInProgress;
 pub(crate) use point_in_time::{CopyError, CopyStarter, PointInTimeReader};
@@ -33,7 +35,7 @@ use requests::OpenRequests;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -96,6 +98,8 @@ pub(crate) struct VolumeTask {
     /// For callers that wait for requests to complete.
     pub(crate) progress: watch::Sender<Progress>,
     pub(crate) activity: Arc<Activity>,
+    /// Of an encrypted volume. The core sees only plaintext, and connections only ciphertext.
+    pub(crate) cipher: Option<Arc<VolumeCipher>>,
 }
 
 struct Running {
@@ -368,7 +372,14 @@ impl Running {
         let Some(link) = self.links.get_mut(&node) else { return };
         let (session, mut inputs) = (link.session, std::mem::take(&mut self.received));
         let outcome = link.receive(&mut inputs);
-        for input in inputs.drain(..) {
+        for mut input in inputs.drain(..) {
+            if let Some(cipher) = &self.task.cipher
+                && let ClientInput::Message { message: DataMessage::ReadDone { id, data }, .. } =
+                    &mut input
+                && let Some(chunk) = self.task.core.chunk_of(*id)
+            {
+                cipher.open(self.place_of(chunk), data);
+            }
             self.handle(now, input);
         }
         self.received = inputs;
@@ -442,7 +453,12 @@ impl Running {
 
     fn on_effect(&mut self, effect: ClientEffect) {
         match effect {
-            ClientEffect::Send { node, session, message } => {
+            ClientEffect::Send { node, session, mut message } => {
+                if let (Some(cipher), DataMessage::Write { stamp, data, .. }) =
+                    (&self.task.cipher, &mut message)
+                {
+                    cipher.seal(self.place_of(stamp.chunk.index), data);
+                }
                 if let Some(link) = self.links.get_mut(&node).filter(|l| l.session == session) {
                     push_message(&message, &mut link.queue);
                     if self.touched.last() != Some(&node) {
@@ -466,6 +482,11 @@ impl Running {
         }
     }
 
+    /// From the start of a chunk to the end of what users see.
+    fn place_of(&self, chunk: ChunkIndex) -> Range<u64> {
+        u64::from(chunk.0) * self.task.core.geometry().chunk_bytes()..*self.task.size.borrow()
+    }
+
     fn connect(&mut self, node: NodeId, session: SessionId) {
         let (address, identity) =
             (self.task.addresses.get(&node).copied(), self.task.identity.clone());
@@ -486,12 +507,21 @@ impl Running {
         });
     }
 
-    /// The control plane has other members, or the volume has grown.
     fn on_poll_update(&mut self, news: &PollUpdate) {
         match news {
             PollUpdate::Members(members) if self.task.control.learn(members) => self.publish(),
             PollUpdate::Members(_) => {}
             PollUpdate::Larger => self.refresh_map(),
+            PollUpdate::Credentials => {
+                let ended: Vec<_> = self
+                    .links
+                    .iter_mut()
+                    .filter_map(|(node, link)| (!link.holds()).then_some((*node, link.session)))
+                    .collect();
+                ended
+                    .into_iter()
+                    .for_each(|(node, session)| self.on_link_lost(self.now(), node, session));
+            }
         }
     }
 

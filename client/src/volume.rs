@@ -7,6 +7,7 @@ use crate::device::{
     BlockDevice, Command, Completion, Content, DeviceInfo, Io, IoError, SUBMISSIONS_MAX, Sink,
     Submission,
 };
+use crate::encryption::VolumeCipher;
 use crate::task::{CachedMap, CopyStarter, TaskRequest, VolumeTask};
 use ashlar_client_core::{Progress, VolumeCore, VolumeSettings, VolumeStatus, WaitPolicy};
 use ashlar_env::rng::{Rng, SeededRng};
@@ -77,6 +78,7 @@ pub struct Volume {
     /// The geometry when the volume was opened.
     geometry: Geometry,
     generation: Generation,
+    cipher: Option<Arc<VolumeCipher>>,
     _task: Task<()>,
     /// Stands before the task, if the volume was being restored when it was attached.
     _layer: Option<Task<()>>,
@@ -107,12 +109,14 @@ impl Volume {
         } else {
             control.attach(volume, name, &token, options.force, None, within).await?
         };
+        control.unlock(&token).await?;
         let attachment = Attachment { map, token, first_session: SessionId(1) };
         Ok(Self::open(control, attachment, &options))
     }
 
     /// Opens a volume that is already attached. Needs no control plane while the map is valid, unless the volume is
-    /// being restored. Call within a tokio runtime.
+    /// being restored. If it is encrypted and the master key is missing or wrong, every request fails. Call within a tokio
+    /// runtime.
     #[must_use]
     pub fn open(control: ControlPlane, attachment: Attachment, options: &VolumeOptions) -> Self {
         if !ashlar_proto::token::is_restoring(&attachment.token) {
@@ -124,7 +128,8 @@ impl Volume {
         Arc::make_mut(&mut volume.device.info).read_only = options.read_only;
         let attached = (volume.control.clone(), volume.id, volume.generation);
         let channels = (&mut volume.device, &mut volume.asks, &mut volume.progress);
-        volume._layer = Some(crate::restore::layer::insert(attached, policy, channels));
+        volume._layer =
+            Some(crate::restore::layer::insert(attached, volume.cipher.clone(), policy, channels));
         volume
     }
 
@@ -172,7 +177,16 @@ impl Volume {
         let (size_out, size) = watch::channel(map.geometry.size_bytes());
         let (progress_out, progress) = watch::channel(core.progress());
         let activity = Arc::<Activity>::default();
+        let cipher = ashlar_proto::token::wrapped_key(&attachment.token)
+            .map(|key| control.keys.cipher(&key))
+            .transpose();
+        let is_usable = cipher
+            .as_ref()
+            .inspect_err(|error| tracing::error!(%error, "cannot open the volume"))
+            .is_ok();
+        let cipher = cipher.unwrap_or_default();
         let task = VolumeTask {
+            cipher: cipher.clone(),
             activity: Arc::clone(&activity),
             core,
             size: size_out,
@@ -189,6 +203,7 @@ impl Volume {
             cached_map: cached_map_out,
             progress: progress_out,
         };
+        let run = futures::future::OptionFuture::from(is_usable.then(|| task.run(asks_in)));
         let name = if map.name.is_empty() { map.volume.to_string() } else { map.name };
         let info = DeviceInfo { name, id: map.volume.to_string(), read_only };
         Self {
@@ -202,7 +217,8 @@ impl Volume {
             id: map.volume,
             geometry: map.geometry,
             generation: map.generation,
-            _task: spawn_named("client-volume", task.run(asks_in)).abort_on_drop(),
+            cipher,
+            _task: spawn_named("client-volume", async { run.await.unwrap_or(()) }).abort_on_drop(),
             _layer: None,
         }
     }

@@ -3,7 +3,7 @@
 use crate::member::{MemberOptions, TICK_MILLIS};
 use ashlar_controlplane_core::place::headroom::{HEADROOM_PERCENT, HEADROOM_PERCENT_MAX};
 use ashlar_controlplane_core::state::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NODE_MIN};
-use ashlar_env::address::is_private;
+use ashlar_env::address::{is_host_and_port, is_private, resolve};
 use ashlar_types::setting::wrong_keys;
 use ashlar_types::{IdError, ZoneId};
 use ashlar_zone_raft::{RaftOptions, StartMode};
@@ -22,9 +22,9 @@ const HTTP_LISTEN: &str = "127.0.0.1:7180";
 /// Upper limit for the configured peers per node, which bounds beat traffic.
 const PEERS_CONFIGURED_MAX: usize = 1_024;
 /// Maximum zones in a region. Each costs connections to its members and three bulkheads.
-const ZONES_MAX: usize = 16;
+pub(crate) const ZONES_MAX: usize = 16;
 /// Maximum addresses per zone: twice the number of members it can have.
-const ZONE_MEMBERS_MAX: usize = 10;
+pub(crate) const ZONE_MEMBERS_MAX: usize = 10;
 
 /// A member's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -50,8 +50,8 @@ pub struct MemberSettings {
     /// to start: it may have voted before, and must not vote again.
     #[serde(default)]
     pub bootstrap: bool,
-    /// Listen on any address, not only on loopback and private ones, although nothing is
-    /// encrypted or authenticated yet.
+    /// Listen on any address, not only on loopback and private ones, as a file with
+    /// `tls_dir` does too.
     #[serde(default)]
     pub insecure: bool,
     /// For test zones: allows chunks below 64 MiB, down to 64 KiB. Each chunk costs memory and elections, so production
@@ -134,7 +134,7 @@ pub enum MemberConfigError {
     #[error("peers: {0:?} is not a member number: 1, 2, 3 ...")]
     Number(String),
     /// An address.
-    #[error("{field}: {text:?} is not an address of the form ip:port")]
+    #[error("{field}: {text:?} is not an address of the form ip:port, or a known name with a port")]
     Address {
         /// The field.
         field: String,
@@ -154,10 +154,7 @@ pub enum MemberConfigError {
     #[error("join: cannot be combined with peers or bootstrap = true")]
     Join,
     /// A public address.
-    #[error(
-        "listen: {0} is neither loopback nor private; nothing is encrypted yet, so set insecure = true \
-         to allow this"
-    )]
+    #[error("listen: {0} is neither loopback nor private: set tls_dir, or insecure = true")]
     Public(IpAddr),
     /// The name of another zone.
     #[error("zones: {name:?}: {cause}")]
@@ -221,13 +218,20 @@ impl MemberSettings {
     /// Parses a file's content. Reports all wrong keys, whereas the TOML parser reports only one.
     fn read(text: &str) -> Result<Self, MemberConfigError> {
         let mut table: toml::Table = toml::from_str(text)?;
-        match wrong_keys(&keys(&table), SETTINGS) {
-            Some(wrong) => Err(MemberConfigError::Keys(wrong)),
-            // Released programs build this struct, so newer keys have readers of their own.
-            None if table.remove("snapshots").is_some() | table.remove("http_listen").is_some() => {
-                Ok(table.try_into()?)
+        if let Some(wrong) = wrong_keys(&keys(&table), SETTINGS) {
+            return Err(MemberConfigError::Keys(wrong));
+        }
+        // Released programs build this struct, so newer keys have readers of their own.
+        match ["snapshots", "http_listen", "tls_dir"].map(|key| table.remove(key)) {
+            [None, None, None] => Ok(toml::from_str(text)?),
+            [.., tls_dir] => {
+                let (config, tls_dir): (Self, Option<String>) =
+                    (table.try_into()?, tls_dir.map(toml::Value::try_into).transpose()?);
+                Ok(Self {
+                    insecure: config.insecure || tls_dir.is_some_and(|folder| !folder.is_empty()),
+                    ..config
+                })
             }
-            None => Ok(toml::from_str(text)?),
         }
     }
 
@@ -265,11 +269,11 @@ impl MemberSettings {
             if id == 0 {
                 return Err(MemberConfigError::Number(number.clone()));
             }
-            address(&format!("peers.{number}"), text)?;
+            remote_address(&format!("peers.{number}"), text)?;
             addresses.insert(id, text.clone());
         }
         for text in &self.join {
-            address("join", text)?;
+            remote_address("join", text)?;
         }
         let joins = !self.join.is_empty();
         if joins && (self.bootstrap || !addresses.is_empty()) {
@@ -342,7 +346,7 @@ impl MemberSettings {
                 return Err(MemberConfigError::ZoneCount);
             }
             for member in members {
-                address(&format!("zones.{name}"), member)?;
+                remote_address(&format!("zones.{name}"), member)?;
             }
             zones.insert(zone, members.clone());
         }
@@ -362,11 +366,14 @@ fn keys(table: &toml::Table) -> Vec<String> {
     keys
 }
 
+/// Names of other hosts are looked up at each connection.
+fn remote_address(field: &str, text: &str) -> Result<(), MemberConfigError> {
+    if is_host_and_port(text) { Ok(()) } else { address(field, text).map(drop) }
+}
+
 fn address(field: &str, text: &str) -> Result<SocketAddr, MemberConfigError> {
-    text.parse().map_err(|cause| MemberConfigError::Address {
-        field: field.to_owned(),
-        text: text.to_owned(),
-        cause,
+    text.parse().or_else(|cause| resolve(text).map_err(|_| cause)).map_err(|cause| {
+        MemberConfigError::Address { field: field.to_owned(), text: text.to_owned(), cause }
     })
 }
 

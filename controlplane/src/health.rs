@@ -44,6 +44,9 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_DEAD_LETTERS", false, "these snapshots or restores have not happened"),
     ("ZONE_REPOSITORY", false, "snapshots and restores may wait or fail"),
     ("ZONE_RESTORES", false, "requests for data that is not restored yet wait"),
+    ("ZONE_MAINTENANCE", false, "their replicas are not rebuilt while they are away"),
+    ("ZONE_CERTIFICATES", true, "once they expire, their holders can open no connection"),
+    ("ZONE_TLS_REQUIRED", false, "whoever reaches a member has every right"),
     ("ZONE_MISSED_GROWTH", false, "the end of these volumes is not served"),
     (
         "ZONE_WRITES_DISCARDED",

@@ -25,7 +25,6 @@ use ashlar_proto::v1;
 use ashlar_zone_raft::{StartMode, StorageError};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -106,7 +105,7 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, Se
     let answer =
         client(&checked.join)?.call(limits, may_ask_next, |channel| request.send(channel)).await;
     let answer = answer.map_err(refused)?;
-    let port = |text: &str| text.parse().map(|at: SocketAddr| at.port()).ok();
+    let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if port(&answer.address) != Some(checked.listen.port()) {
         tracing::warn!(
             zone_dials = %answer.address, listen = %checked.listen,
@@ -127,6 +126,11 @@ pub(crate) fn started(checked: &CheckedConfig) -> Result<(), ServerError> {
         Some(JoinState::Pending(_)) => save(&checked.data_dir, "done\n").map_err(failed),
         Some(JoinState::Done) | None => Ok(()),
     }
+}
+
+/// Lets a restored member start without asking, whatever its configuration says.
+pub(crate) fn skip(folder: &Path) -> io::Result<()> {
+    save(folder, "done\n")
 }
 
 fn client(addresses: &[String]) -> Result<ControlPlaneClient, ServerError> {

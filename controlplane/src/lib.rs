@@ -8,6 +8,7 @@
 //! | [`mod@server`] | startup, listener, graceful shutdown |
 //! | `machine.rs` | the thread that owns the member and its disks |
 //! | `methods.rs` | the table of API calls |
+//! | `access.rs` | certificates, projects and the audit log |
 //! | `hop.rs` | marks calls that members forward |
 //! | `region.rs` | the region gateway: routes calls to zones |
 //! | `calls.rs` | calls for the local zone: forwards to the leader, honours deadlines |
@@ -25,6 +26,7 @@
 //! | `routes.rs` | several services behind one listener |
 //! | `errors.rs` | maps the core's rejections to API errors |
 
+mod access;
 mod admission;
 mod calls;
 pub mod config;
@@ -55,10 +57,12 @@ mod snapshots;
 mod sync;
 mod watch;
 
+#[doc(hidden)]
+pub use access::hosts_of;
 pub use ashlar_proto as proto;
 pub use config::{MemberConfigError, MemberSettings, MemberTiming, PlacementRules};
 pub use machine::MemberExecutor;
-pub use rescue::rescue;
+pub use rescue::{rescue, restore};
 pub use server::{
     INITIAL_LEVEL_VARIABLE, MemberEnvironment, ServerError, run, run_blocking,
     run_blocking_with_http, serve,

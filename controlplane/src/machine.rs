@@ -11,7 +11,7 @@ use crate::admission::{INPUTS_MAX, Overload};
 use crate::member::{
     CallId, Member, MemberAddresses, MemberError, MemberInput, MemberOutput, MemberReply,
     NODE_QUEUE, NodeDetails, Now, PublishedZone, RaftInput, Reply, Request, SessionKey,
-    TICK_MILLIS, ThrottledCall,
+    TICK_MILLIS, ThrottledCall, ZoneBackup,
 };
 use crate::notice::RaftWakeup;
 use crate::probe::Probe;
@@ -75,6 +75,7 @@ enum MemberEvent {
     Call(Request, CallerId, Time, ReplySender),
     Throttle(ThrottledCall, CallerId, oneshot::Sender<ApiError>),
     NodeOpened(SessionKey, Registration, NodeDetails, NodeSender),
+    Backup(oneshot::Sender<ZoneBackup>),
     /// The Raft thread has output for the member.
     Raft,
     Stop,
@@ -198,6 +199,18 @@ impl MemberHandle {
         let (sender, refusal) = oneshot::channel();
         self.send(MemberEvent::Throttle(call, caller, sender)).ok()?;
         timeout(CHECK_EVERY, refusal).await.ok()?.ok()
+    }
+
+    /// The member's state. It does nothing else meanwhile.
+    pub(crate) async fn backup(&self) -> Result<ZoneBackup, ApiError> {
+        let (sender, backup) = oneshot::channel();
+        self.send(MemberEvent::Backup(sender))?;
+        backup.await.map_err(|_| shutting_down())
+    }
+
+    /// Subscribes to what [`Self::members`] returns.
+    pub(crate) fn members_watch(&self) -> watch::Receiver<Arc<MemberAddresses>> {
+        self.members.clone()
     }
 
     /// Inputs and messages of nodes that wait for the member.
@@ -459,6 +472,7 @@ impl MemberLoop {
                     .err()
                     .map(|error| refusal.send(error));
             }
+            MemberEvent::Backup(answer) => drop(answer.send(self.member.backup())),
             MemberEvent::Raft => self.notice.taken(),
             MemberEvent::Stop => return false,
         }

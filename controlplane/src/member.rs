@@ -14,7 +14,9 @@
 //!
 //! Path: between `server.rs` (gRPC) and `controlplane/core`, `controlplane/raft`.
 
+mod addresses;
 mod attachments;
+mod backup;
 mod calls;
 mod catalogue;
 mod drain;
@@ -28,6 +30,7 @@ mod key;
 mod leader;
 mod limit;
 mod load;
+mod maintenance;
 mod maps;
 mod members;
 mod operations;
@@ -51,6 +54,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod throttles;
+mod trust;
 mod upgrade;
 mod view;
 mod volume_health;
@@ -65,6 +69,7 @@ use ashlar_controlplane_core::state::apply::{ChangeOutcome, CommandEffects};
 use ashlar_controlplane_core::state::clock::CommandClock;
 use ashlar_controlplane_core::state::command::{CommandError, ZoneCommand};
 use ashlar_controlplane_core::state::raft_snapshot::SnapshotDraft;
+use ashlar_controlplane_core::state::settings::SettingChange;
 use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
 use ashlar_env::meta::{MetaError, MetaStore};
 use ashlar_env::rng::Rng;
@@ -84,6 +89,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 pub use crate::methods::{Reply, Request};
+pub(crate) use backup::ZoneBackup;
 pub(crate) use calls::CallStep;
 pub(crate) use health::trouble_of;
 pub(crate) use load::ThrottledCall;
@@ -385,6 +391,8 @@ pub struct Member {
     lead: Option<LeaderState>,
     /// Addresses of members that are known only from their own messages.
     heard: BTreeMap<u64, String>,
+    /// Addresses that an operator has given while no leader was known, until they are committed.
+    moved: BTreeMap<u64, String>,
     /// What other members run, and whether they belong to another installation.
     peer_builds: BTreeMap<u64, (v1::Build, bool)>,
     /// The feature level of a new zone.
@@ -571,7 +579,10 @@ impl Member {
                 self.note_for_watchers(index, &applied.changed);
                 self.note_for_catalogue(&applied.changed);
                 self.note_changed_throttles(&applied.changed);
-                let is_member = |key: &Key| matches!(key, Key::Member(_) | Key::ZoneKey);
+                let is_member = |key: &Key| {
+                    matches!(key, Key::Member(_) | Key::ZoneKey)
+                        || SettingChange::is_for_gateways(key)
+                };
                 self.members_due |= applied.changed.iter().any(is_member);
                 changed = union(changed, self.on_applied(now, (index, term), applied, out));
             }

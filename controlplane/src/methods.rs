@@ -12,14 +12,15 @@
 use crate::conventions::admit_read;
 use crate::hop::Hop;
 use crate::member::{CallStep, Member, Now, zone_of_operation};
-use crate::pipeline::CallContext;
+use crate::pipeline::{CallContext, CallTerms};
 use crate::region::Gateway;
-use crate::watch::WatchMessage;
+use crate::watch::{WatchMessage, WatchRequest};
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_tls::Permission;
 use ashlar_types::Time;
 use std::time::Duration;
 use tonic::transport::Channel;
@@ -36,21 +37,6 @@ pub(crate) struct CallProperties<'a> {
     /// Its work, relative to the read of one volume.
     pub(crate) cost: u32,
     pub(crate) permission: Permission,
-}
-
-/// What a caller must be allowed to do.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Permission {
-    /// See the state of the zone.
-    View,
-    /// Read or write the content of volumes.
-    Attach,
-    /// Create, grow and delete volumes.
-    Provision,
-    /// Change nodes, members and limits, or give up data.
-    Operate,
-    /// Speak as a member.
-    Member,
 }
 
 /// What a call does, and what it must supply for that.
@@ -178,7 +164,14 @@ impl v1::region_service_server::RegionService for Gateway {
         request: tonic::Request<v1::ListZonesRequest>,
     ) -> Result<Response<v1::ListZonesResponse>, Status> {
         let route = |_context, _request| async { Ok(self.zones()) };
-        self.pipeline().run("ListZones", Permission::View, request, admit_read, route).await
+        self.pipeline()
+            .run(
+                CallTerms::of::<v1::ListZonesRequest>(Permission::Locate),
+                request,
+                admit_read,
+                route,
+            )
+            .await
     }
 }
 
@@ -287,7 +280,7 @@ macro_rules! calls {
                 request: tonic::Request<v1::$watch_in>,
             ) -> Result<Response<Self::$stream>, Status> {
                 let route = |context, watch| self.watch(context, watch);
-                self.pipeline().run(call_name::<v1::$watch_in>(), Permission::View, request, admit_read, route).await
+                self.pipeline().run(CallTerms::of::<v1::$watch_in>(v1::$watch_in::PERMISSION), request, admit_read, route).await
             })*
         })*
     };
@@ -329,19 +322,19 @@ calls! {
         list_volumes: ListVolumes(request: ListVolumesRequest) -> ListVolumesResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrAll(&request.zone),
-            class: Describe, cost: 4, permission: View,
+            class: Describe, cost: 4, permission: List,
             revision_field: revisions,
         }
         get_volume: GetVolume(request: GetVolumeRequest) -> GetVolumeResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },
-            class: Lookup, cost: 1, permission: View,
+            class: Lookup, cost: 1, permission: List,
             revision_field: revision,
         }
         get_volume_health: GetVolumeHealth(request: GetVolumeHealthRequest) -> GetVolumeHealthResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },
-            class: Describe, cost: 4, permission: View,
+            class: Describe, cost: 4, permission: List,
             revision_field: revision,
         }
         attach_volume: AttachVolume(request: AttachVolumeRequest) -> AttachVolumeResponse {
@@ -367,7 +360,7 @@ calls! {
         get_volume_map: GetVolumeMap(request: GetVolumeMapRequest) -> GetVolumeMapResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },
-            class: Attach, cost: 1, permission: Attach,
+            class: Attach, cost: 1, permission: List,
             revision_field: revision,
         }
         salvage_volume: SalvageVolume(request: SalvageVolumeRequest) -> SalvageVolumeResponse {
@@ -388,7 +381,7 @@ calls! {
             -> ListDeletedVolumesResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            class: Describe, cost: 4, permission: View,
+            class: Describe, cost: 4, permission: List,
             revision_field: revision,
         }
         undelete_volume: UndeleteVolume(request: UndeleteVolumeRequest) -> UndeleteVolumeResponse {
@@ -503,6 +496,52 @@ calls! {
             class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
+        check_stop: CheckStop(request: CheckStopRequest) -> CheckStopResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 16, permission: View,
+            revision_field: revision,
+        }
+        set_maintenance: SetMaintenance(request: SetMaintenanceRequest) -> SetMaintenanceResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 25,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        set_trust: SetTrust(request: SetTrustRequest) -> SetTrustResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 26,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Administer,
+            revision_field: revision,
+        }
+        get_trust: GetTrust(request: GetTrustRequest) -> GetTrustResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 4, permission: View,
+            revision_field: revision,
+        }
+        report_certificate: ReportCertificate(_request: ReportCertificateRequest) -> ReportCertificateResponse {
+            kind: CallKind::Report,
+            target: TargetZone::Own,
+            class: Lookup, cost: 1, permission: Locate,
+            revision_field: revision,
+        }
+        register_zone: RegisterZone(request: RegisterZoneRequest) -> RegisterZoneResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 27,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Administer,
+            revision_field: revision,
+        }
+        move_members: MoveMembers(request: MoveMembersRequest) -> MoveMembersResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 28,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Administer,
+            revision_field: revision,
+        }
         finalize_upgrade: FinalizeUpgrade(request: FinalizeUpgradeRequest) -> FinalizeUpgradeResponse {
             kind: CallKind::Change(&request.client_token),
             target: TargetZone::NamedZone(&request.zone),
@@ -512,21 +551,21 @@ calls! {
         list_members: ListMembers(request: ListMembersRequest) -> ListMembersResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            class: Lookup, cost: 1, permission: View,
+            class: Lookup, cost: 1, permission: Locate,
             revision_field: revision,
         }
         add_member: AddMember(request: AddMemberRequest) -> AddMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 5,
             target: TargetZone::NamedZone(&request.zone),
-            class: Operate, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Administer,
             revision_field: revision,
         }
         remove_member: RemoveMember(request: RemoveMemberRequest) -> RemoveMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 6,
             target: TargetZone::NamedZone(&request.zone),
-            class: Operate, cost: 1, permission: Operate,
+            class: Operate, cost: 1, permission: Administer,
             revision_field: revision,
         }
         transfer_leader: TransferLeader(request: TransferLeaderRequest) -> TransferLeaderResponse {
@@ -540,21 +579,21 @@ calls! {
             kind: CallKind::Change(&request.client_token),
             token_number: 16,
             target: TargetZone::NamedZone(&request.zone),
-            class: Change, cost: 1, permission: Provision,
+            class: Change, cost: 1, permission: Operate,
             revision_field: revision,
         }
         get_operation: GetOperation(request: GetOperationRequest)
             -> GetOperationResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::ZoneOrOwn(zone_of_operation(&request.operation)),
-            class: Lookup, cost: 1, permission: View,
+            class: Lookup, cost: 1, permission: List,
             revision_field: revision,
         }
         list_operations: ListOperations(request: ListOperationsRequest)
             -> ListOperationsResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            class: Describe, cost: 4, permission: View,
+            class: Describe, cost: 4, permission: List,
             revision_field: revision,
         }
         cancel_operation: CancelOperation(request: CancelOperationRequest)
@@ -599,7 +638,7 @@ calls! {
             -> GetSnapshotAccessResponse {
             kind: CallKind::Read(request.consistency()),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            class: Lookup, cost: 4, permission: Attach,
+            class: Lookup, cost: 4, permission: Operate,
             revision_field: revision,
         }
         set_snapshot_schedule: SetSnapshotSchedule(request: SetSnapshotScheduleRequest)
@@ -614,7 +653,7 @@ calls! {
             -> ListSnapshotSchedulesResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
             target: TargetZone::ZoneOrOwn(&request.zone),
-            class: Describe, cost: 2, permission: View,
+            class: Describe, cost: 2, permission: List,
             revision_field: revision,
         }
         delete_snapshot_schedule: DeleteSnapshotSchedule(request: DeleteSnapshotScheduleRequest)

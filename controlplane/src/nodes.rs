@@ -2,10 +2,13 @@
 
 use crate::machine::MemberHandle;
 use crate::member::{MemberInput, NODE_QUEUE, NodeDetails, SessionKey};
+use crate::pipeline::CallContext;
+use crate::region::Gateway;
 use ashlar_env::task::spawn_named;
 use ashlar_proto::convert::NodeMessage;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_tls::Subject;
 use ashlar_types::message::cluster::Registration;
 use futures::StreamExt;
 use std::pin::Pin;
@@ -26,7 +29,7 @@ const REGISTER_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct NodeReceiver {
     pub(crate) member: MemberHandle,
     pub(crate) stop: CancellationToken,
-    pub(crate) io: Arc<ZoneIo>,
+    pub(crate) gateway: Gateway,
 }
 
 /// The sum of the I/O that nodes have reported to this member. Nothing is decided by it, so the member never sees it.
@@ -56,16 +59,23 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         &self,
         request: Request<Streaming<v1::NodeUp>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let mut stream = request.into_inner();
+        let (context, mut stream) =
+            (CallContext::of(&request, Duration::ZERO), request.into_inner());
         let (registration, details) = tokio::select! {
             first = tokio::time::timeout(REGISTER_WITHIN, introduction(&mut stream)) => {
                 first.unwrap_or_else(|_| Err(silent()))?
             }
             () = self.stop.cancelled() => return Err(stopping()),
         };
+        self.gateway.pipeline().check_claim(
+            "Session",
+            &context,
+            &Subject::node(registration.zone, registration.node.0),
+        )?;
         let (sender, messages) = mpsc::channel(NODE_QUEUE);
         let session = self.member.node_opened(registration, details, sender).await?;
-        let (member, stop, io) = (self.member.clone(), self.stop.clone(), Arc::clone(&self.io));
+        let (member, stop, io) =
+            (self.member.clone(), self.stop.clone(), Arc::clone(&self.gateway.own().io));
         // A member that is stalled, or is writing its state before exit, does not close the stream itself, but the node
         // must find the next leader.
         let left = self.stop.child_token();

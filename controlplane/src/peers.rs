@@ -5,12 +5,15 @@
 
 use crate::machine::MemberHandle;
 use crate::member::MemberInput;
+use crate::pipeline::CallContext;
+use crate::region::Gateway;
 use ashlar_env::rng::Rng;
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1::raft_service_client::RaftServiceClient;
 use ashlar_proto::v1::{ExchangeSummary, MessagePart, RaftEnvelope};
 use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
+use ashlar_tls::Subject;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::{InstallationId, ZoneId};
 use ashlar_zone_raft::{EncodedMessage, PAYLOAD_VERSION};
@@ -252,6 +255,7 @@ pub(crate) struct RaftReceiver {
     pub(crate) me: u64,
     pub(crate) member: MemberHandle,
     pub(crate) stop: CancellationToken,
+    pub(crate) gateway: Gateway,
 }
 
 impl RaftReceiver {
@@ -305,15 +309,25 @@ impl RaftReceiver {
         Err(ApiError::new(Reason::InvalidParameter, text).into())
     }
 
-    async fn receive(&self, mut stream: Streaming<RaftEnvelope>) -> Result<u64, Status> {
+    async fn receive(&self, request: Request<Streaming<RaftEnvelope>>) -> Result<u64, Status> {
+        let (context, mut stream) =
+            (CallContext::of(&request, Duration::ZERO), request.into_inner());
+        let mut sender = None;
         let mut accepted = 0;
         let mut assembly = Reassembler::default();
         while let Some(envelope) = stream.message().await? {
+            if sender.replace(envelope.from) != Some(envelope.from) {
+                self.gateway.pipeline().check_claim(
+                    "Exchange",
+                    &context,
+                    &Subject::member(self.zone, envelope.from),
+                )?;
+            }
             self.check(&envelope)?;
             self.identify(&envelope)?;
             let peer = envelope.from;
             if !envelope.address.is_empty()
-                && envelope.address.parse::<std::net::SocketAddr>().is_ok()
+                && ashlar_env::address::is_host_and_port(&envelope.address)
                 && !self.member.members().addresses.contains_key(&peer)
             {
                 self.member.input(MemberInput::PeerAt { peer, address: envelope.address });
@@ -337,7 +351,7 @@ impl v1::raft_service_server::RaftService for RaftReceiver {
     ) -> Result<Response<ExchangeSummary>, Status> {
         let stopped = || ApiError::new(Reason::ShuttingDown, "this member is shutting down").into();
         tokio::select! {
-            received = self.receive(request.into_inner()) => {
+            received = self.receive(request) => {
                 received.map(|messages| Response::new(ExchangeSummary { messages }))
             }
             () = self.stop.cancelled() => Err(stopped()),

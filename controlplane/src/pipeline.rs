@@ -1,16 +1,20 @@
 //! The steps that every call and watch passes at each member: identify, authorise, admit, route, record.
 //!
 //! The forwarding headers only keep a call from being forwarded again, which confines it to this zone just as naming
-//! the zone does. Any caller can set them, so they skip no step. Streams of nodes and of Raft do not pass here.
+//! the zone does. With TLS only members are believed. Without, any caller can set them, so they skip no step but the
+//! audit log. Streams of nodes and of Raft are only checked for whom they claim to be.
 
+use crate::access::audit::AuditLog;
+use crate::access::denied;
 use crate::hop::Hop;
 use crate::machine::now;
-use crate::methods::Permission;
+use crate::methods::call_name;
 use crate::metrics::calls::CallMeter;
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::held_refusals::HeldRefusals;
 use ashlar_proto::caller::{CALLER_BYTES_MAX, CALLER_HEADER, REQUEST_ID_HEADER, REQUEST_ID_KEY};
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_tls::{Permission, Principal, Subject};
 use ashlar_types::ZoneId;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,18 +27,23 @@ use tracing::Instrument;
 /// Most refusals that are held back at a time.
 const HELD_MAX: usize = 8_192;
 
-/// Who calls.
+/// What the steps must know of a call.
 #[derive(Clone, Copy, Debug)]
-enum Principal {
-    /// Whoever reaches the port. Connections are not authenticated, so this is every caller.
-    Anonymous,
+pub(crate) struct CallTerms {
+    pub(crate) name: &'static str,
+    pub(crate) permission: Permission,
+    /// It is audited even if it is allowed.
+    pub(crate) is_change: bool,
 }
 
-impl Principal {
-    fn authorise(self, _needed: Permission) -> Result<(), ApiError> {
-        match self {
-            Self::Anonymous => Ok(()),
-        }
+impl CallTerms {
+    /// Of the call that takes this request, if only a permission to change things allows it.
+    pub(crate) fn of<M>(permission: Permission) -> Self {
+        let is_change = matches!(
+            permission,
+            Permission::Enrol | Permission::Provision | Permission::Administer
+        );
+        Self { name: call_name::<M>(), permission, is_change }
     }
 }
 
@@ -42,6 +51,8 @@ impl Principal {
 #[derive(Clone, Debug)]
 pub(crate) struct CallContext {
     pub(crate) caller: CallerId,
+    /// Who is at the other end of its connection.
+    pub(crate) principal: Principal,
     /// The same on every hop.
     pub(crate) id: Arc<str>,
     /// The forwarding that it has been through.
@@ -59,11 +70,14 @@ impl CallContext {
                 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
         };
         let given = metadata.get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok()).filter(is_id);
+        let principal = request.extensions().get().cloned().unwrap_or(Principal::Anybody);
+        let hop = Hop::made(metadata).filter(|_| principal.may(Permission::Member).is_ok());
         Self {
-            caller: identify(metadata, request.remote_addr()),
+            caller: identify(metadata, request.remote_addr(), hop),
+            principal,
             id: given
                 .map_or_else(|| format!("req-{:016x}", rand::random::<u64>()).into(), Arc::from),
-            hop: Hop::made(metadata),
+            hop,
             until: Instant::now() + within,
         }
     }
@@ -87,15 +101,15 @@ impl CallContext {
     }
 }
 
-/// A member that forwards a call passes on the whole id. Until connections are authenticated, that is believed.
-fn identify(metadata: &MetadataMap, from: Option<SocketAddr>) -> CallerId {
+/// A member that forwards a call passes on the whole id.
+fn identify(metadata: &MetadataMap, from: Option<SocketAddr>, hop: Option<Hop>) -> CallerId {
     const HOST_BYTES_MAX: usize = 46;
     let name = metadata.get(CALLER_HEADER).and_then(|name| name.to_str().ok());
     let cut = |name: &str, bytes| name.get(..bytes).unwrap_or(name).replace([' ', '\t', ','], "-");
     let (host, port) =
         from.map(|from| (from.ip().to_canonical().to_string(), from.port())).unwrap_or_default();
     let id = match name.filter(|name| !name.is_empty()) {
-        Some(id) if Hop::made(metadata).is_some() => cut(id, HOST_BYTES_MAX + CALLER_BYTES_MAX),
+        Some(id) if hop.is_some() => cut(id, HOST_BYTES_MAX + CALLER_BYTES_MAX),
         Some(name) => format!("{host}/{}", cut(name, CALLER_BYTES_MAX)),
         None => format!("{host}:{port}"),
     };
@@ -109,33 +123,43 @@ pub(crate) struct CallPipeline {
     refusals: Mutex<HeldRefusals>,
     held: Semaphore,
     pub(crate) meter: CallMeter,
+    pub(crate) audit: AuditLog,
 }
 
 impl CallPipeline {
-    pub(crate) fn new(zone: ZoneId) -> Self {
+    pub(crate) fn new(zone: ZoneId, audit: AuditLog) -> Self {
         Self {
             zone,
             refusals: Mutex::default(),
             held: Semaphore::new(HELD_MAX),
             meter: CallMeter::default(),
+            audit,
         }
     }
 
     /// Takes a request through all steps. `admit` checks it and returns its timeout; `route` gets it answered, within
     /// the limits of the zone that it is for (`admission.rs`), and tells the meter which zone that was.
-    pub(crate) async fn run<M, R, F: Future<Output = Result<R, Status>>>(
+    pub(crate) async fn run<M: std::fmt::Debug, R, F: Future<Output = Result<R, Status>>>(
         &self,
-        name: &'static str,
-        permission: Permission,
+        CallTerms { name, permission, is_change }: CallTerms,
         request: Request<M>,
         admit: impl FnOnce(&MetadataMap, &M) -> Result<Duration, ApiError>,
         route: impl FnOnce(CallContext, M) -> F,
     ) -> Result<Response<R>, Status> {
         let began = Instant::now();
-        let admitted = Principal::Anonymous
-            .authorise(permission)
-            .and_then(|()| admit(request.metadata(), request.get_ref()));
-        let context = CallContext::of(&request, admitted.as_ref().copied().unwrap_or_default());
+        let mut context = CallContext::of(&request, Duration::ZERO);
+        let allowed =
+            context.principal.may(permission).map_err(|why| denied(&context.principal, why));
+        let admitted = allowed.and_then(|()| admit(request.metadata(), request.get_ref()));
+        context.until += admitted.as_ref().copied().unwrap_or_default();
+        // A project may be refused later, when the request is gone.
+        let is_described = is_change || admitted.is_err() || context.principal.project().is_some();
+        let audited = self.audit.begin(
+            name,
+            &context,
+            is_change,
+            is_described.then(|| request.get_ref() as &dyn std::fmt::Debug),
+        );
         let span =
             tracing::info_span!("call", name, id = &*context.id, caller = &*context.caller.0);
         let answer = async {
@@ -153,7 +177,28 @@ impl CallPipeline {
                 },
             }
         };
-        answer.instrument(span).await
+        let answer = answer.instrument(span).await;
+        audited.end(answer.as_ref().err());
+        answer
+    }
+
+    /// Refuses and records a caller whom a check outside [`Self::run`] has failed.
+    pub(crate) fn deny(&self, name: &str, context: &CallContext, why: String) -> Status {
+        let status = denied(&context.principal, why).with(REQUEST_ID_KEY, &*context.id).to_status();
+        self.audit
+            .begin(name, &CallContext { hop: None, ..context.clone() }, false, None)
+            .end(Some(&status));
+        status
+    }
+
+    /// Checks that a node or member speaks as itself.
+    pub(crate) fn check_claim(
+        &self,
+        name: &str,
+        context: &CallContext,
+        claimed: &Subject,
+    ) -> Result<(), Status> {
+        context.principal.is(claimed).map_err(|why| self.deny(name, context, why))
     }
 
     /// Refuses a call before its zone is known.

@@ -8,19 +8,22 @@
 //! | file | does |
 //! |---|---|
 //! | `route.rs` | which zone a call belongs to |
+//! | `others.rs` | which other zones there are |
 //! | `remote_zone.rs` | calls to one other zone: bulkheads, members, retries, probes |
 //! | `gate.rs` | a bulkhead with its waiting calls |
 //! | `fan_out.rs` | a call to several zones, step by step |
 //! | `names.rs` | finds a volume by its name |
 //! | `lists.rs` | lists of all zones, merged |
 
+use crate::access::audit::AuditLog;
+use crate::access::{self, projects};
 use crate::calls::LocalCalls;
 use crate::conventions::{self, ReadMask};
 use crate::errors::api_error;
 use crate::hop::Hop;
 use crate::machine::{MemberHandle, now};
-use crate::methods::{CALLS, CallProperties, Reply, Request, call_name, wrong_reply};
-use crate::pipeline::{CallContext, CallPipeline};
+use crate::methods::{CALLS, CallKind, CallProperties, Reply, Request, call_name, wrong_reply};
+use crate::pipeline::{CallContext, CallPipeline, CallTerms};
 use crate::server::ServerError;
 use crate::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::admission::queues::CallTicket;
@@ -30,8 +33,9 @@ use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{VolumeId, ZoneId};
+use futures::TryStreamExt;
 use futures::future::join_all;
-use remote_zone::ZoneRoute;
+use others::KnownZones;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,6 +46,7 @@ mod fan_out;
 mod gate;
 mod lists;
 mod names;
+mod others;
 mod remote_zone;
 mod route;
 
@@ -55,7 +60,7 @@ pub(crate) struct Gateway {
     zone: ZoneId,
     own: LocalCalls,
     pipeline: Arc<CallPipeline>,
-    others: Arc<BTreeMap<ZoneId, ZoneRoute>>,
+    others: KnownZones,
     stop: CancellationToken,
 }
 
@@ -70,20 +75,14 @@ impl Gateway {
         member: MemberHandle,
         zones: &BTreeMap<ZoneId, Vec<String>>,
         reach: &Arc<dyn Connector>,
-        stop: &CancellationToken,
+        (audit, stop): (AuditLog, &CancellationToken),
     ) -> Result<Self, ServerError> {
-        let others = zones
-            .iter()
-            .filter(|(other, _)| **other != zone)
-            .map(|(other, members)| {
-                Ok((*other, ZoneRoute::new(*other, members, reach.as_ref(), stop)?))
-            })
-            .collect::<Result<_, ServerError>>()?;
+        let others = KnownZones::follow(zone, zones, &member, reach, stop)?;
         Ok(Self {
             zone,
             own: LocalCalls::new(member, Arc::clone(reach)),
-            others: Arc::new(others),
-            pipeline: Arc::new(CallPipeline::new(zone)),
+            others,
+            pipeline: Arc::new(CallPipeline::new(zone, audit)),
             stop: stop.clone(),
         })
     }
@@ -95,7 +94,7 @@ impl Gateway {
         method: &str,
         request: &tonic::Request<B>,
     ) -> Option<impl Future<Output = Status> + use<B>> {
-        let is_local = self.others.is_empty() || Hop::made(request.metadata()).is_some();
+        let is_local = self.others.now().is_empty() || Hop::made(request.metadata()).is_some();
         let &(name, class, cost) =
             CALLS.iter().find(|(name, ..)| *name == method).filter(|_| is_local)?;
         let context = CallContext::of(request, conventions::timeout_of(request.metadata(), class));
@@ -123,8 +122,8 @@ impl Gateway {
     }
 
     /// For each other zone, the calls that wait for its bulkheads, and how long the oldest has.
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = (ZoneId, (usize, Duration))> {
-        self.others.iter().map(|(zone, way)| (*zone, way.waiting()))
+    pub(crate) fn waiting(&self) -> Vec<(ZoneId, (usize, Duration))> {
+        self.others.now().iter().map(|(zone, way)| (*zone, way.waiting())).collect()
     }
 
     /// Refuses to forward a call to an isolated zone. Operators' calls pass, so that any member can end the isolation.
@@ -138,23 +137,30 @@ impl Gateway {
 
     /// Gets the reply of the zone that the call is for.
     pub(crate) async fn answer(&self, request: tonic::Request<Request>) -> Result<Reply, Status> {
-        let CallProperties { name, permission, .. } = request.get_ref().properties();
-        let route = |context, mut request| async move {
-            let mask = ReadMask::take(&mut request)?;
+        let CallProperties { name, permission, kind, .. } = request.get_ref().properties();
+        let terms = CallTerms { name, permission, is_change: matches!(kind, CallKind::Change(_)) };
+        let route = |context: CallContext, mut request| async move {
+            let (mask, caller) = (ReadMask::take(&mut request)?, context.principal.clone());
+            access::name_holder(&context, &mut request);
+            if caller.project().is_some() {
+                Box::pin(projects::confine(self, &context, &mut request)).await?;
+            }
             let mut reply = self.route_call(context, request).await?;
+            projects::filter(&caller, &mut reply);
             mask.apply(&mut reply);
             Ok(reply)
         };
-        Ok(self
-            .pipeline
-            .run(name, permission, request, conventions::admit, route)
-            .await?
-            .into_inner())
+        Ok(self.pipeline.run(terms, request, conventions::admit, route).await?.into_inner())
     }
 
-    async fn route_call(&self, context: CallContext, request: Request) -> Result<Reply, Status> {
-        let is_other = |zone: &ZoneId| self.others.contains_key(zone);
-        let is_alone = context.hop.is_some() || self.others.is_empty();
+    pub(crate) async fn route_call(
+        &self,
+        context: CallContext,
+        request: Request,
+    ) -> Result<Reply, Status> {
+        let others = self.others.now();
+        let is_other = |zone: &ZoneId| others.contains_key(zone);
+        let is_alone = context.hop.is_some() || others.is_empty();
         match route(&request, self.zone, is_alone, is_other).map_err(|wrong| {
             let known = self.names();
             wrong.to_error(self.zone, &known).to_status()
@@ -176,10 +182,12 @@ impl Gateway {
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
         let mut named = watch.zone().to_owned();
         if let Some(volume) = watch.volume() {
+            projects::check_volume(self, &context, volume, true).await?;
             let id = self.volume_id(&context, &named, volume).await?;
             (*volume, named) = (id.to_string(), id.zone.to_string());
         }
-        let other = named.parse().ok().and_then(|zone: ZoneId| self.others.get_key_value(&zone));
+        let others = self.others.now();
+        let other = named.parse().ok().and_then(|zone: ZoneId| others.get_key_value(&zone));
         let other = other.filter(|_| context.hop.is_none());
         if other.is_none() && !named.is_empty() && named != self.zone.to_string() {
             return Err(RouteError::Unknown(named).to_error(self.zone, &self.names()).into());
@@ -190,10 +198,13 @@ impl Gateway {
             way.watch(watch, &context).await
         };
         let call = (other.map_or(self.zone, |(zone, _)| *zone), call_name::<W>());
-        Ok(watch::until_stopped(
-            self.pipeline.meter.time(&context, call, open).await?,
-            self.stop.clone(),
-        ))
+        let (news, watcher) =
+            (self.pipeline.meter.time(&context, call, open).await?, context.principal);
+        let news = news.map_ok(move |mut message| {
+            W::confine(&mut message, &watcher);
+            message
+        });
+        Ok(watch::until_stopped(Box::pin(news), self.stop.clone()))
     }
 
     /// Looks a name up, in `zone` if there is one. An id need not exist: its watcher may resume to learn that.
@@ -247,7 +258,7 @@ impl Gateway {
             cause: if leader { String::new() } else { "no leader is known".to_owned() },
         };
         let mut zones: BTreeMap<ZoneId, v1::Zone> =
-            self.others.iter().map(|(zone, way)| (*zone, way.describe())).collect();
+            self.others.now().iter().map(|(zone, way)| (*zone, way.describe())).collect();
         zones.insert(self.zone, own);
         for isolated in &self.own.member().members().isolated_zones {
             if let Some(zone) = zones.get_mut(isolated) {
@@ -265,7 +276,7 @@ impl Gateway {
 
     /// All zones, in order of name.
     fn all(&self) -> Vec<ZoneId> {
-        let mut all: Vec<ZoneId> = self.others.keys().copied().chain([self.zone]).collect();
+        let mut all: Vec<ZoneId> = self.others.now().keys().copied().chain([self.zone]).collect();
         all.sort_unstable();
         all
     }
@@ -287,7 +298,8 @@ impl Gateway {
     ) -> Result<Reply, Status> {
         let CallProperties { name, class, .. } = request.properties();
         let call = async {
-            let Some(way) = self.others.get(&zone) else {
+            let others = self.others.now();
+            let Some(way) = others.get(&zone) else {
                 return self.own.answer(request, context).await;
             };
             self.check_isolation(zone, class)?;

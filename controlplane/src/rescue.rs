@@ -1,14 +1,16 @@
 //! `ashlar controlplane rescue`: opens the surviving member's data directory, checks that no other member is running,
-//! and makes this member the zone's only one (`member/rescue.rs`).
+//! and makes this member the zone's only one (`member/rescue.rs`). A restore does the same with a backup.
 
-use crate::config::MemberSettings;
-use crate::member::{self, RescueError, RescueRequest, RescueResult};
+use crate::config::{CheckedConfig, MemberSettings};
+use crate::member::{self, RescueError, RescueRequest, RescueResult, ZoneBackup};
 use crate::server::{ServerError, open_disks};
+use anyhow::{Context, ensure};
 use ashlar_env::listener;
 use ashlar_proto::connector::transport;
+use ashlar_tls::{CertificateAuthority, CertificateTerms, Subject, TlsFolder};
 use std::collections::BTreeMap;
-use std::io;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 use tokio::time::{sleep, timeout};
 
 /// How long a member that was named as lost has to answer, if it runs after all.
@@ -26,18 +28,82 @@ pub fn rescue(
     request: &RescueRequest,
     dry_run: bool,
 ) -> Result<RescueResult, ServerError> {
+    let checked = config.checked()?;
+    crate::folder::check(&checked)?;
+    rescue_checked(&checked, request, dry_run)
+}
+
+/// Makes a member without data its zone's only one, with the state and the keys in a backup. With `dry_run`, nothing
+/// changes.
+///
+/// # Errors
+/// As [`rescue`], or the backup is not of this member's zone.
+#[doc(hidden)]
+pub fn restore(
+    (config, tls): (&MemberSettings, &TlsFolder),
+    file: &[u8],
+    request: &RescueRequest,
+    dry_run: bool,
+) -> anyhow::Result<RescueResult> {
+    let (backup, mut checked) =
+        (ZoneBackup::from_file(file).map_err(anyhow::Error::msg)?, config.checked()?);
+    let (folder, id) = (checked.data_dir.clone(), config.member);
+    ensure!(backup.zone == config.zone, "the backup is of zone {}", backup.zone);
+    let address = backup
+        .members
+        .get(&id)
+        .with_context(|| format!("`member` must be one of {:?}", backup.members.keys()))?;
+    ensure!(
+        !folder.join("log").exists(),
+        "{} has a member's data: rescue that, or move it away",
+        folder.display()
+    );
+    crate::folder::check(&checked)?;
+    let hosts = crate::access::hosts_of(address);
+    let ZoneBackup { authorities, authority_key, policy, .. } = backup.clone();
+    // A member that starts must never find the state without its rescue, so `log` gets its name last.
+    let draft = folder.join("restoring");
+    fs::remove_dir_all(&draft).ok();
+    (checked.data_dir, checked.member.addresses) = (draft.clone(), backup.members.clone());
+    backup.unpack(&checked.member, open_disks(&checked)?)?;
+    let outcome =
+        rescue_checked(&checked, &RescueRequest { rolled_back: true, ..request.clone() }, dry_run);
+    if outcome.is_ok() && !dry_run {
+        if !authority_key.is_empty() {
+            let authority = CertificateAuthority::from_pem(authorities, authority_key)?;
+            authority.save(tls)?;
+            authority.equip(
+                tls,
+                CertificateTerms::new(Subject::member(&config.zone, id), hosts),
+                &policy.parse()?,
+            )?;
+        }
+        crate::join::skip(&folder)?;
+        for part in ["snapshots", "meta", "log"] {
+            fs::remove_dir_all(folder.join(part)).ok();
+            fs::rename(draft.join(part), folder.join(part))?;
+            fs::File::open(&folder)?.sync_all()?;
+        }
+    }
+    fs::remove_dir_all(&draft)?;
+    Ok(outcome?)
+}
+
+fn rescue_checked(
+    checked: &CheckedConfig,
+    request: &RescueRequest,
+    dry_run: bool,
+) -> Result<RescueResult, ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(ServerError::Thread)?;
-    let checked = config.checked()?;
-    crate::folder::check(&checked)?;
     let listen = checked.listen;
     let bound = runtime.block_on(listener::listen(listen));
     if bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
         return Err(RescueError::Runs(checked.member.raft.id).into());
     }
-    let disks = open_disks(&checked)?;
+    let disks = open_disks(checked)?;
     let planned = member::rescue(&checked.member, disks.clone(), request, true)?;
     if let Some((member, address)) = runtime.block_on(answering(&planned.removed)) {
         return Err(RescueError::Lives(member, address).into());

@@ -2,15 +2,23 @@
 //!
 //! tonic's own router pulls in axum; a map is enough.
 
+use crate::access::ConnectedPeer;
+use crate::pipeline::CallContext;
 use crate::region::Gateway;
+use ashlar_tls::Principal;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
+
+/// A host without a certificate gets one by its token, and a load balancer may ask whether the member serves.
+const OPEN_TO_STRANGERS: [&str; 2] =
+    ["/ashlar.v1.AccessService/IssueCertificate", "/grpc.health.v1.Health/Check"];
 
 type RouteFuture = BoxFuture<http::Response<Body>, Infallible>;
 type Route = Arc<dyn Fn(http::Request<Body>) -> RouteFuture + Send + Sync>;
@@ -56,9 +64,27 @@ impl Service<http::Request<Body>> for Routes {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> RouteFuture {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if let Some(ConnectedPeer(addresses, principal)) = head.extensions.remove() {
+            head.extensions.insert(addresses);
+            head.extensions.insert(principal);
+        }
         let method = head.uri.path().split('/').nth(2).unwrap_or_default();
         let bodiless = tonic::Request::from_http(http::Request::from_parts(head.clone(), ()));
+        if let Some(Principal::Stranger(why)) = head.extensions.get()
+            && !OPEN_TO_STRANGERS.contains(&head.uri.path())
+        {
+            let refusal = self.gateway.pipeline().deny(
+                method,
+                &CallContext::of(&bodiless, Duration::ZERO),
+                why.to_string(),
+            );
+            return Box::pin(async move {
+                // A stream of a node or member has no end before it is answered.
+                tokio::time::timeout(Duration::from_millis(100), discard(body)).await.ok();
+                Ok(with_plain_blanks(refusal.into_http()))
+            });
+        }
         if let Some(refusal) = self.gateway.shed_early(method, &bodiless) {
             return Box::pin(async move {
                 discard(body).await;

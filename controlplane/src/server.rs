@@ -3,6 +3,8 @@
 //! Shutdown order: stop accepting connections; end node and peer streams with an error; answer calls in flight; flush
 //! the member's state.
 
+use crate::access::audit::AuditLog;
+use crate::access::{self, AccessDesk};
 use crate::config::{CheckedConfig, MemberConfigError, MemberSettings};
 use crate::console::Console;
 use crate::join;
@@ -22,6 +24,7 @@ use ashlar_env::task::spawn_named;
 use ashlar_proto::address::Address;
 use ashlar_proto::connector::{Connector, transport};
 use ashlar_proto::reason::ApiError;
+use ashlar_proto::v1::access_service_server::{self, AccessServiceServer};
 use ashlar_proto::v1::cluster_service_server::{self, ClusterServiceServer};
 use ashlar_proto::v1::node_service_server::{self, NodeServiceServer};
 use ashlar_proto::v1::raft_service_server::{self, RaftServiceServer};
@@ -223,7 +226,9 @@ async fn run_with_http(
         executor: MemberExecutor::Thread,
         zones: checked.zones,
     };
-    serve_with_http(member, (environment, http), accepted(listener), shutdown).await
+    let incoming = access::authenticated(accepted(listener), environment.reach.credentials());
+    let audit = AuditLog::start(checked.data_dir.join("audit")).map_err(ServerError::Thread)?;
+    serve_with_http(member, (environment, http, audit), incoming, shutdown).await
 }
 
 /// Incoming connections, with Nagle's algorithm disabled: otherwise a reply written in several parts would wait about
@@ -252,12 +257,12 @@ pub async fn serve<C>(
 where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    serve_with_http(member, (environment, None), incoming, shutdown).await
+    serve_with_http(member, (environment, None, AuditLog::default()), incoming, shutdown).await
 }
 
 async fn serve_with_http<C>(
     member: Member,
-    (environment, http): (MemberEnvironment, Option<SocketAddr>),
+    (environment, http, audit): (MemberEnvironment, Option<SocketAddr>, AuditLog),
     incoming: impl Stream<Item = io::Result<C>> + Send + 'static,
     shutdown: CancellationToken,
 ) -> Result<(), ServerError>
@@ -278,11 +283,12 @@ where
 
     let stop = CancellationToken::new();
     let gateway =
-        Gateway::new(zone, handle.clone(), &environment.zones, &environment.reach, &stop)?;
+        Gateway::new(zone, handle.clone(), &environment.zones, &environment.reach, (audit, &stop))?;
     let snapshots = SnapshotProxy::new(gateway.clone())?;
     let console = Console::new(me, gateway.clone(), snapshots.clone());
     let _http = http.map(|address| spawn_named("http", console.serve(address)).abort_on_drop());
-    let server = services(me, (gateway, snapshots), &stop, incoming)?;
+    let access = AccessDesk::new(gateway.clone(), environment.reach.credentials(), http);
+    let server = services(me, (gateway, snapshots, access), &stop, incoming)?;
     let server = spawn_named("grpc", server);
     let mut ended = ended;
     let failed = tokio::select! {
@@ -368,7 +374,7 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ServerError> {
 /// All services on one listener, until `stop`.
 fn services<C, I>(
     me: u64,
-    (gateway, snapshots): (Gateway, SnapshotProxy),
+    (gateway, snapshots, access): (Gateway, SnapshotProxy, AccessDesk),
     stop: &CancellationToken,
     incoming: I,
 ) -> Result<impl Future<Output = Result<(), tonic::transport::Error>> + use<C, I>, ServerError>
@@ -377,12 +383,15 @@ where
     I: Stream<Item = io::Result<C>> + Send + 'static,
 {
     let (zone, handle) = (gateway.zone(), gateway.own().member().clone());
-    let nodes = NodeReceiver {
+    let nodes =
+        NodeReceiver { member: handle.clone(), stop: stop.clone(), gateway: gateway.clone() };
+    let raft = RaftReceiver {
+        zone,
+        me,
         member: handle.clone(),
         stop: stop.clone(),
-        io: Arc::clone(&gateway.own().io),
+        gateway: gateway.clone(),
     };
-    let raft = RaftReceiver { zone, me, member: handle.clone(), stop: stop.clone() };
     let (reporter, health) = health_reporter();
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -400,6 +409,11 @@ where
         .with(ClusterServiceServer::new(gateway.clone()).max_encoding_message_size(MAX))
         .with(RegionServiceServer::new(gateway))
         .with(SnapshotServiceServer::new(snapshots))
+        .with(
+            AccessServiceServer::new(access)
+                .max_decoding_message_size(64 << 10)
+                .max_encoding_message_size(MAX),
+        )
         .with(
             NodeServiceServer::new(nodes)
                 .max_decoding_message_size(MAX)
@@ -447,7 +461,8 @@ const NEED_A_LEADER: [&str; 4] = [
     node_service_server::SERVICE_NAME,
 ];
 /// Services that need no leader.
-const NEED_NO_LEADER: [&str; 3] = [
+const NEED_NO_LEADER: [&str; 4] = [
+    access_service_server::SERVICE_NAME,
     region_service_server::SERVICE_NAME,
     raft_service_server::SERVICE_NAME,
     snapshot_service_server::SERVICE_NAME,

@@ -2,13 +2,14 @@
 //!
 //! The calls need neither leader nor log, so each member admits and throttles them by itself.
 
+use crate::access::projects;
 use crate::admission::{SNAPSHOT_CALLS, SNAPSHOT_READS};
 use crate::conventions::{admit_call, admit_read};
 use crate::errors::api_error;
 use crate::machine::now;
 use crate::member::ThrottledCall;
-use crate::methods::{Permission, call_name};
-use crate::pipeline::CallContext;
+use crate::methods::call_name;
+use crate::pipeline::{CallContext, CallTerms};
 use crate::region::Gateway;
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::queues::CallTicket;
@@ -18,8 +19,11 @@ use ashlar_proto::deadline::DefaultDeadline;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
+use ashlar_tls::Permission;
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Channel, Endpoint, Error};
@@ -27,6 +31,11 @@ use tonic::{Request, Response, Status};
 
 /// Most streams of progress. One caller gets at most half of those that the others leave.
 const STREAMS_MAX: usize = 128;
+/// The worker refuses a larger group.
+const NAMED_MAX: usize = 32;
+
+/// How long a project may read a snapshot without another check.
+const READER_TRUSTED: Duration = Duration::from_secs(30);
 
 /// The calls that throttles apply to. What attached volumes read is not among them.
 pub(crate) const THROTTLED_CALLS: &[(&str, CallClass, u32)] = &[
@@ -54,6 +63,8 @@ pub(crate) struct SnapshotProxy {
     worker: Option<Channel>,
     /// The caller of each open stream.
     streams: Arc<Mutex<Vec<Weak<CallerId>>>>,
+    /// When a project was last found to be allowed to read a snapshot.
+    readers: Arc<Mutex<BTreeMap<(String, String), Instant>>>,
 }
 
 impl SnapshotProxy {
@@ -64,6 +75,7 @@ impl SnapshotProxy {
             gateway,
             worker: endpoint.map(|endpoint| endpoint.connect_lazy()),
             streams: Arc::default(),
+            readers: Arc::default(),
         })
     }
 
@@ -84,13 +96,51 @@ impl SnapshotProxy {
         Ok(place)
     }
 
-    /// Throttles and admits a call that names these volumes, and passes it on.
+    /// Checks that a snapshot is in the caller's project. A reader may also be restoring from it.
+    async fn check_project(
+        &self,
+        context: &CallContext,
+        snapshot: &str,
+        is_read: bool,
+    ) -> Result<(), Status> {
+        let caller = &context.principal;
+        let Some(project) = caller.project() else { return Ok(()) };
+        let (key, readers) = ((project.to_owned(), snapshot.to_owned()), || {
+            self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+        });
+        if is_read && readers().get(&key).is_some_and(|at| at.elapsed() < READER_TRUSTED) {
+            return Ok(());
+        }
+        if let Some((volume, _)) = snapshot.split_once('@') {
+            projects::check_volume(&self.gateway, context, volume, true).await?;
+        }
+        let found = self
+            .call_worker(context, v1::GetSnapshotRequest { snapshot: snapshot.to_owned() })
+            .await?
+            .snapshot
+            .unwrap_or_default();
+        projects::check(
+            caller,
+            caller.owns(&found.volume_name)
+                || (is_read && projects::restores_from(&self.gateway, context, snapshot).await?),
+        )?;
+        if found.id == snapshot {
+            let mut readers = readers();
+            readers.retain(|_, at| at.elapsed() < READER_TRUSTED);
+            readers.insert(key, Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Throttles and admits a call that names these volumes and snapshots, and passes it on.
     async fn pass<R: Rpc>(
         &self,
         context: CallContext,
-        volumes: Vec<String>,
+        (named, snapshots): (Vec<String>, Vec<String>),
         request: R,
     ) -> Result<R::Reply, Status> {
+        let volumes =
+            named.iter().cloned().chain(snapshots.iter().flat_map(|one| volume_of(one))).collect();
         let (name, own) = (call_name::<R>(), self.gateway.own());
         let throttled = THROTTLED_CALLS.iter().find(|(known, ..)| *known == name);
         let call = async {
@@ -108,6 +158,13 @@ impl SnapshotProxy {
             let ticket =
                 CallTicket { caller, class, cost, deadline: now().time + context.left() / 2 };
             let _turn = own.snapshot_admission.turn(ticket).await.map_err(api_error::jittered)?;
+            for volume in named.iter().take(NAMED_MAX) {
+                projects::check_volume(&self.gateway, &context, volume, name == "ListSnapshots")
+                    .await?;
+            }
+            for snapshot in &snapshots {
+                self.check_project(&context, snapshot, throttled.is_none()).await?;
+            }
             self.call_worker(&context, request).await
         };
         self.gateway.pipeline().meter.time(&context, (self.gateway.zone(), name), call).await
@@ -147,16 +204,17 @@ fn of_worker(status: Status) -> Status {
     }
 }
 
-/// Each row ends with the volumes that its request names.
+/// Each row has the volumes and the snapshots that its request names, and may hide parts of the reply from a project.
 macro_rules! pass {
-    (|$request:ident| $($unary:ident($unary_in:ident): $unary_needs:ident, $unary_names:expr;)*
+    (|$request:ident| $($unary:ident($unary_in:ident): $unary_needs:ident, $unary_names:expr $(, $confine:ident)?;)*
      -- $($long:ident($long_in:ident) -> $stream:ident: $long_needs:ident, $long_names:expr;)*) => {
         #[tonic::async_trait]
         impl v1::snapshot_service_server::SnapshotService for SnapshotProxy {
             $(async fn $unary(&self, request: Request<v1::$unary_in>) -> Result<Response<<v1::$unary_in as Rpc>::Reply>, Status> {
-                let route = |context, $request: v1::$unary_in| self.pass(context, $unary_names, $request);
-                let name = call_name::<v1::$unary_in>();
-                self.gateway.pipeline().run(name, Permission::$unary_needs, request, admit_read, route).await
+                let route = |context: CallContext, $request: v1::$unary_in| async move {
+                    self.pass(context.clone(), $unary_names, $request).await$(.map(|reply| $confine(&context, reply)))?
+                };
+                self.gateway.pipeline().run(CallTerms::of::<v1::$unary_in>(Permission::$unary_needs), request, admit_read, route).await
             })*
             $(type $stream = Pin<Box<dyn Stream<Item = Result<v1::SnapshotProgress, Status>> + Send>>;
             async fn $long(&self, request: Request<v1::$long_in>) -> Result<Response<Self::$stream>, Status> {
@@ -169,8 +227,7 @@ macro_rules! pass {
                     Ok(Box::pin(stream) as Self::$stream)
                 };
                 let admit = |metadata: &_, request: &v1::$long_in| admit_call(metadata, Some(&request.client_token), CallClass::Change);
-                let name = call_name::<v1::$long_in>();
-                self.gateway.pipeline().run(name, Permission::$long_needs, request, admit, route).await
+                self.gateway.pipeline().run(CallTerms::of::<v1::$long_in>(Permission::$long_needs), request, admit, route).await
             })*
         }
     };
@@ -187,16 +244,33 @@ fn volume_of(snapshot: &str) -> Vec<String> {
         .collect()
 }
 
+fn given(names: &[&String]) -> Vec<String> {
+    names.iter().filter(|name| !name.is_empty()).map(|name| (*name).clone()).collect()
+}
+
+fn only(snapshot: &str) -> (Vec<String>, Vec<String>) {
+    (Vec::new(), vec![snapshot.to_owned()])
+}
+
+fn of_project(
+    context: &CallContext,
+    mut list: v1::ListSnapshotsResponse,
+) -> v1::ListSnapshotsResponse {
+    list.snapshots.retain(|snapshot| context.principal.owns(&snapshot.volume_name));
+    list.damaged.retain(|_| context.principal.project().is_none());
+    list
+}
+
 pass! { |request|
-    list_snapshots(ListSnapshotsRequest): View, vec![request.volume.clone()];
-    get_snapshot(GetSnapshotRequest): View, volume_of(&request.snapshot);
-    delete_snapshot(DeleteSnapshotRequest): Provision, volume_of(&request.snapshot);
-    undelete_snapshot(UndeleteSnapshotRequest): Provision, volume_of(&request.snapshot);
-    diff_snapshots(DiffSnapshotsRequest): Attach, Vec::new();
-    read_snapshot(ReadSnapshotRequest): Attach, Vec::new();
+    list_snapshots(ListSnapshotsRequest): List, (given(&[&request.volume]), Vec::new()), of_project;
+    get_snapshot(GetSnapshotRequest): List, only(&request.snapshot);
+    delete_snapshot(DeleteSnapshotRequest): Provision, only(&request.snapshot);
+    undelete_snapshot(UndeleteSnapshotRequest): Provision, only(&request.snapshot);
+    diff_snapshots(DiffSnapshotsRequest): Attach, (Vec::new(), given(&[&request.snapshot, &request.base]));
+    read_snapshot(ReadSnapshotRequest): Attach, only(&request.snapshot);
     --
-    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotStream: Provision, request.volumes.clone();
-    verify_snapshot(VerifySnapshotRequest) -> VerifySnapshotStream: Provision, volume_of(&request.snapshot);
-    copy_snapshot(CopySnapshotRequest) -> CopySnapshotStream: Provision, volume_of(&request.snapshot);
-    restore_snapshot(RestoreSnapshotRequest) -> RestoreSnapshotStream: Provision, volume_of(&request.snapshot);
+    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotStream: Provision, (request.volumes.clone(), Vec::new());
+    verify_snapshot(VerifySnapshotRequest) -> VerifySnapshotStream: Provision, only(&request.snapshot);
+    copy_snapshot(CopySnapshotRequest) -> CopySnapshotStream: Provision, only(&request.snapshot);
+    restore_snapshot(RestoreSnapshotRequest) -> RestoreSnapshotStream: Provision, (vec![request.name.clone()], vec![request.snapshot.clone()]);
 }

@@ -14,6 +14,7 @@ use ashlar_env::task::spawn_named;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
+use ashlar_tls::{Permission, Principal};
 use ashlar_types::{NodeId, VolumeId, ZoneId};
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -50,9 +51,17 @@ pub(crate) struct WatchPosition {
 }
 
 /// The request message of a watch.
-pub(crate) trait WatchRequest: Rpc<Reply = Streaming<Self::WatchMessage>> {
+pub(crate) trait WatchRequest:
+    Rpc<Reply = Streaming<Self::WatchMessage>> + std::fmt::Debug
+{
     /// The response message.
     type WatchMessage: Send + 'static;
+
+    /// What a watcher must be allowed.
+    const PERMISSION: Permission = Permission::View;
+
+    /// Removes what is not in the watcher's project.
+    fn confine(_message: &mut Self::WatchMessage, _watcher: &Principal) {}
 
     /// The zone; empty: that of the member asked.
     fn zone(&self) -> &str;
@@ -98,6 +107,12 @@ fn changed<'a, T: Clone + 'a>(
 
 impl WatchRequest for v1::WatchVolumesRequest {
     type WatchMessage = v1::WatchVolumesResponse;
+
+    const PERMISSION: Permission = Permission::List;
+
+    fn confine(message: &mut Self::WatchMessage, watcher: &Principal) {
+        message.volumes.retain(|volume| watcher.owns(&volume.name));
+    }
 
     fn volume(&mut self) -> Option<&mut String> {
         Some(&mut self.volume).filter(|volume| !volume.is_empty())

@@ -4,6 +4,7 @@
 //! daemon in the background. All folders are below one folder of the host, where `mount` and `detach` find an
 //! attachment by the volume's id or name.
 
+use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -16,8 +17,10 @@ use std::time::{Duration, Instant};
 
 use ashlar_client::WaitPolicy;
 use ashlar_client::daemon::{self, DaemonConfig, DaemonError, DaemonReport, StateError};
+use ashlar_client::encryption::{KEY_COMMAND_VARIABLE, KEY_FILE_VARIABLE, KeySource, key_source};
 use ashlar_client::holder::{self, HolderCommand, HolderStatus};
 use ashlar_env::task::PARENT_VARIABLE;
+use ashlar_proto::connector::{TLS_DIR_VARIABLE, TLS_LATER_VARIABLE, credentials};
 use ashlar_proto::v1;
 use serde::Serialize;
 
@@ -45,7 +48,9 @@ pub struct AttachOptions {
     volume: String,
     /// Path of the NBD socket, if not in the attachment's folder.
     pub nbd: Option<PathBuf>,
-    /// Also serve NBD on this loopback or private address.
+    /// `USER` or `USER:GROUP` who may use that socket.
+    pub nbd_owner: Option<String>,
+    /// Also serve NBD on this address, which must be a private one unless TLS is required.
     pub nbd_listen: Option<SocketAddr>,
     /// Allow a public address for that.
     pub insecure: bool,
@@ -83,6 +88,7 @@ impl AttachOptions {
         option("--endpoint", Some(host.zone()?.endpoints().join(",")));
         option("--state", Some(absolute(&host.attachments)?));
         option("--nbd", self.nbd.as_deref().map(absolute).transpose()?);
+        option("--nbd-owner", self.nbd_owner.clone());
         option("--nbd-listen", self.nbd_listen.map(|address| address.to_string()));
         let within = |millis| if millis == 0 { "never".to_owned() } else { format!("{millis}ms") };
         option("--error-after", self.error_after.map(within));
@@ -381,6 +387,7 @@ fn in_background(
         .current_dir("/")
         .env_remove(PARENT_VARIABLE)
         .env("NO_COLOR", "1")
+        .envs(secrets_of_process())
         .stdin(Stdio::null())
         .stdout(log.try_clone().map_err(failed)?)
         .stderr(log)
@@ -391,6 +398,26 @@ fn in_background(
         .ok_or_else(|| ended(&what(), &mut child, &log_path, said_before));
     reap(child);
     served
+}
+
+/// The variables that give a daemon the certificate and the master key of this process.
+fn secrets_of_process() -> [(&'static str, OsString); 4] {
+    let (file, command) = match key_source() {
+        Some(KeySource::File(file)) => {
+            (std::path::absolute(file).unwrap_or_default().into(), OsString::new())
+        }
+        Some(KeySource::Command(command)) => (OsString::new(), command.clone()),
+        _ => Default::default(),
+    };
+    [
+        (
+            TLS_DIR_VARIABLE,
+            credentials().folder().map(|folder| folder.0.clone().into()).unwrap_or_default(),
+        ),
+        (TLS_LATER_VARIABLE, if credentials().is_plain() { "1" } else { "" }.into()),
+        (KEY_FILE_VARIABLE, file),
+        (KEY_COMMAND_VARIABLE, command),
+    ]
 }
 
 /// Checks that the volume exists before starting a daemon, so that a wrong name or endpoint is reported immediately.

@@ -8,6 +8,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use ashlar_client::control::ControlError;
+use ashlar_client::encryption::{Keyring, check_encrypts, trial};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::address::Address;
 use ashlar_proto::caller::REQUEST_ID_KEY;
@@ -15,7 +16,7 @@ use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
     is_broken,
 };
-use ashlar_proto::connector::transport;
+use ashlar_proto::connector::{Transport, credentials, transport};
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason, exit_code};
 use ashlar_proto::retry::RetryBudget;
@@ -51,6 +52,7 @@ pub struct ZoneClient {
     /// The zone of calls that name none.
     default_zone: Option<String>,
     budget: RetryBudget,
+    reach: Transport,
 }
 
 impl ZoneClient {
@@ -61,7 +63,13 @@ impl ZoneClient {
             within: Duration::ZERO,
             default_zone: None,
             budget: RetryBudget::default(),
+            reach: transport(),
         }
+    }
+
+    /// Uses other credentials than those of the process.
+    pub fn over(self, reach: Transport) -> Self {
+        Self { reach, ..self }
     }
 
     /// Overall timeout of a command, including retries.
@@ -92,8 +100,10 @@ impl ZoneClient {
                     .because(error)
                     .try_next(EXAMPLE)
             })?;
-            if address.asks_for_tls() {
-                failure::warn(&format!("calls to {endpoint} are not encrypted: Ashlar has no TLS"));
+            if address.asks_for_tls() && credentials().is_plain() {
+                failure::warn(&format!(
+                    "calls to {endpoint} are not encrypted: this command has no certificate (--tls-dir)"
+                ));
             }
         }
         if endpoints.is_empty() {
@@ -142,7 +152,11 @@ impl ZoneClient {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let member = |endpoint: &String| MemberChannel::at(endpoint, &*transport(), CONNECT_WITHIN);
+        self.reach
+            .credentials()
+            .own()
+            .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
+        let member = |endpoint: &String| MemberChannel::at(endpoint, &*self.reach, CONNECT_WITHIN);
         let members = self.endpoints.iter().map(member).collect::<Result<Vec<_>, _>>();
         let members = members
             .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
@@ -225,6 +239,24 @@ impl ZoneClient {
         named.or_else(|| self.default_zone.clone()).map_or_else(|| Ok(self.zones()?.zone), Ok)
     }
 
+    /// Gives a request a new key, and makes sure that the zone will keep it.
+    ///
+    /// # Errors
+    /// The master key cannot be read, or the zone would refuse the volume.
+    pub async fn encrypted(
+        &self,
+        what: &str,
+        request: v1::CreateVolumeRequest,
+    ) -> Result<v1::CreateVolumeRequest, Failure> {
+        let failed = |error| from_control(what, &error);
+        let request = v1::CreateVolumeRequest {
+            encryption_key: Keyring::default().new_key().map_err(failed)?,
+            ..request
+        };
+        check_encrypts(&self.call(what, self.within, &trial(&request)).await?).map_err(failed)?;
+        Ok(request)
+    }
+
     /// Sets the zone that [`Self::meant`] returns if none is named.
     pub fn with_default_zone(self, default_zone: Option<String>) -> Self {
         Self { default_zone, ..self }
@@ -242,7 +274,7 @@ impl ZoneClient {
     /// If no runtime can be started.
     pub fn nearest_first(mut self, zone: Option<&str>) -> Result<Self, Failure> {
         let ask = async |(index, endpoint): (usize, &String)| {
-            let member = MemberChannel::at(endpoint, &*transport(), PROBE_WITHIN).ok()?;
+            let member = MemberChannel::at(endpoint, &*self.reach, PROBE_WITHIN).ok()?;
             let mut client = ControlPlaneClient::new(vec![member], jitter);
             let zones =
                 client.call_once(PROBE_WITHIN, |_| false, |way| v1::ListZonesRequest {}.send(way));

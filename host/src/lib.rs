@@ -4,7 +4,7 @@
 //! to do. A transfer resumes or starts over if it was interrupted, and never replaces a finished one.
 //!
 //! The methods block: async code calls them through `spawn_blocking`. They print nothing and handle no signals;
-//! warnings go to `tracing`. `tests/tests/host_library.rs` uses each of them.
+//! warnings go to `tracing`. `tests/tests/whole_host/host_library.rs` uses each of them.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -84,6 +84,15 @@ impl Exposition {
             &[],
             Duration::from_millis(SystemClock.wall_millis()),
         );
+        if let Ok(Some(own)) = ashlar_proto::connector::credentials().own() {
+            let at = Duration::from_millis(own.expires_millis);
+            out.gauge(
+                "certificate_expiry_seconds",
+                "When the process's certificate expires, since 1970.",
+                &[],
+                at,
+            );
+        }
         if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
             let micros =
                 (usage.user_time() + usage.system_time()).num_microseconds().unsigned_abs();

@@ -1,10 +1,13 @@
 //! A read-only HTTP server for metrics and the console. It answers one request per connection.
 //!
-//! Watching a process must not harm it: an address that cannot be used is retried, and connections are bounded.
+//! Watching a process must not harm it: an address that cannot be used is retried, and connections are bounded. A
+//! process with a certificate answers only viewers, and browsers that have logged in.
 
 use crate::Exposition;
-use ashlar_env::address::is_private;
+use ashlar_env::address::{is_private, resolve};
 use ashlar_env::task::{Task, spawn_named};
+use ashlar_proto::connector::credentials;
+use ashlar_tls::{JoinToken, Permission, Principal};
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
@@ -34,6 +37,8 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Pause after the host has refused the address or a connection.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+const LOGIN_COOKIE: &str = "__Host-ashlar=";
+
 /// Parses the key `http_listen`; empty means no listener.
 ///
 /// # Errors
@@ -42,12 +47,13 @@ pub fn listen_address(text: &str, insecure: bool) -> Result<Option<SocketAddr>, 
     if text.is_empty() {
         return Ok(None);
     }
-    match text.parse::<SocketAddr>() {
+    match resolve(text) {
         Ok(address) if insecure || is_private(address.ip()) => Ok(Some(address)),
-        Ok(address) => {
-            Err(format!("{} is neither loopback nor private, which needs `insecure`", address.ip()))
-        }
-        Err(_) => Err(format!("{text:?} is not an address of the form ip:port")),
+        Ok(address) => Err(format!(
+            "{} is neither loopback nor private, which needs TLS or `insecure`",
+            address.ip()
+        )),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -166,6 +172,8 @@ async fn exchange<F: Future<Output = HttpPage> + Send + 'static>(
     (own, peer): (IpAddr, SocketAddr),
     answer: impl Fn(HttpGet) -> F + Send + Sync + 'static,
 ) {
+    let Ok(stream) = credentials().accept(stream, Some("http/1.1")).await else { return };
+    let visitor = (stream.peer().clone(), stream.is_encrypted());
     let service = service_fn(move |request: Request<Incoming>| {
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let page = if ![Method::GET, Method::HEAD].contains(request.method()) {
@@ -175,6 +183,8 @@ async fn exchange<F: Future<Output = HttpPage> + Send + 'static>(
                 StatusCode::FORBIDDEN,
                 "on loopback, use `localhost` or the address\n",
             ))
+        } else if let Some(page) = turn_away(&request, &visitor) {
+            Err(page)
         } else {
             Ok(answer(HttpGet { path: request.uri().path().to_owned(), peer }))
         };
@@ -192,6 +202,37 @@ async fn exchange<F: Future<Output = HttpPage> + Send + 'static>(
     {
         tracing::debug!(%error, "an HTTP connection failed");
     }
+}
+
+/// The answer to a login, or to somebody who may not see the page.
+fn turn_away(
+    request: &Request<Incoming>,
+    (visitor, is_encrypted): &(Principal, bool),
+) -> Option<HttpPage> {
+    let is_valid = |token: &&str| {
+        let checked = credentials()
+            .authority()
+            .map(|authority| authority.check_token(token, &credentials().policy()));
+        *is_encrypted && matches!(checked, Some(Ok(token)) if token.scope == JoinToken::CONSOLE)
+    };
+    let given = request.uri().query().and_then(|query| query.strip_prefix("token="));
+    if let Some(token) = given.filter(|_| request.uri().path() == "/login").filter(is_valid) {
+        let mut page = HttpPage::refusal(StatusCode::SEE_OTHER, "");
+        let cookie = format!("{LOGIN_COOKIE}{token}; Path=/; Secure; HttpOnly; SameSite=Lax");
+        page.0.headers_mut().extend(cookie.parse().map(|cookie| (header::SET_COOKIE, cookie)));
+        page.0.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/"));
+        return Some(page);
+    }
+    let why = visitor.may(Permission::View).err()?;
+    let cookies =
+        request.headers().get_all(header::COOKIE).into_iter().filter_map(|all| all.to_str().ok());
+    let mut tokens = cookies
+        .flat_map(|all| all.split("; "))
+        .filter_map(|cookie| cookie.strip_prefix(LOGIN_COOKIE));
+    let why = format!(
+        "{why}. Use https, with a viewer's certificate or the link from `ashlar console`\n"
+    );
+    (!tokens.any(|token| is_valid(&token))).then(|| HttpPage::refusal(StatusCode::FORBIDDEN, &why))
 }
 
 /// A web site whose own name resolves to loopback must not be able to read through its visitor's browser.

@@ -13,7 +13,7 @@
 //! `stores = ["/disks/1/ashlar", "/disks/2/ashlar"]`. `rack = "r7"` names the node's failure domain, so that other
 //! replicas are placed elsewhere. The other keys have defaults. Unknown keys are rejected, to catch typos.
 
-use ashlar_env::address::is_private;
+use ashlar_env::address::{is_private, resolve};
 use ashlar_env::disk::EngineChoice;
 use ashlar_monitor::http::listen_address;
 use ashlar_proto::address::Address;
@@ -44,7 +44,7 @@ const JOURNAL_BYTES_STEP: u64 = 64 << 10;
 /// With less, each of the largest records would cause a checkpoint.
 const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
 /// Smallest store that makes sense: one chunk of a volume.
-const CAPACITY_BYTES_MIN: u64 = 64 << 20;
+pub(crate) const CAPACITY_BYTES_MIN: u64 = 64 << 20;
 /// With a longer wait, a zone without a control plane would appear to be down entirely.
 const STARTUP_WAIT_SECONDS_MAX: u64 = 60;
 
@@ -64,6 +64,10 @@ pub struct NodeSettings {
     pub primary_address: SocketAddr,
     /// Listener on the replication network.
     pub replication_address: SocketAddr,
+    /// Where others reach the primary and the replication listener, if not at their own addresses.
+    pub advertised: [Option<SocketAddr>; 2],
+    /// The folder of a certificate that the node must have.
+    pub tls_dir: Option<PathBuf>,
     /// Bandwidth of the primary network in bytes per second, in each direction; 0 if unknown.
     pub primary_bytes_per_second: u64,
     /// The same for the replication network.
@@ -77,7 +81,7 @@ pub struct NodeSettings {
     pub journal_bytes: u64,
     /// Bytes of journalled content that cause a checkpoint of a store.
     pub checkpoint_bytes: u64,
-    /// Capacity of each store for replicas, in bytes.
+    /// Capacity of each store for replicas, in bytes; 0: by its file system.
     pub capacity_bytes: u64,
     /// How disk I/O is submitted to the kernel.
     pub io_engine: EngineChoice,
@@ -176,9 +180,17 @@ impl FromStr for NodeSettings {
         if raw.data_dir.as_os_str().is_empty() {
             return Err(wrong("data_dir", "is empty", "specify the folder that holds the store"));
         }
-        let primary_address = address("primary_address", &raw.primary_address, raw.insecure)?;
-        let replication_address =
-            address("replication_address", &raw.replication_address, raw.insecure)?;
+        let may_be_public = raw.insecure || !raw.tls_dir.is_empty();
+        let (primary_address, primary_advertised) = listener(
+            ("primary_address", &raw.primary_address),
+            ("primary_advertised", &raw.primary_advertised),
+            may_be_public,
+        )?;
+        let (replication_address, replication_advertised) = listener(
+            ("replication_address", &raw.replication_address),
+            ("replication_advertised", &raw.replication_advertised),
+            may_be_public,
+        )?;
         if primary_address == replication_address && primary_address.port() != 0 {
             return Err(wrong(
                 "replication_address",
@@ -202,6 +214,8 @@ impl FromStr for NodeSettings {
             stores,
             primary_address,
             replication_address,
+            advertised: [primary_advertised, replication_advertised],
+            tls_dir: Some(raw.tls_dir).filter(|folder| !folder.is_empty()).map(PathBuf::from),
             primary_bytes_per_second: raw.primary_bytes_per_second,
             replication_bytes_per_second: raw.replication_bytes_per_second,
             rack: rack(raw.rack)?,
@@ -216,7 +230,7 @@ impl FromStr for NodeSettings {
             scrub_cycle: Duration::from_secs(raw.scrub_cycle_seconds),
             disk_timeout: Duration::from_secs(raw.disk_timeout_seconds),
             hears_first: Duration::from_secs(raw.hears_first_seconds),
-            http_listen: listen_address(&raw.http_listen, raw.insecure)
+            http_listen: listen_address(&raw.http_listen, may_be_public)
                 .map_err(|why| wrong("http_listen", why, "leave it empty for no metrics"))?,
         })
     }
@@ -273,7 +287,7 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
             "use 1 MiB (1048576) or more",
         ));
     }
-    if raw.capacity_bytes < CAPACITY_BYTES_MIN {
+    if (1..CAPACITY_BYTES_MIN).contains(&raw.capacity_bytes) {
         return Err(wrong(
             "capacity_bytes",
             format!("{} is too small", raw.capacity_bytes),
@@ -317,25 +331,29 @@ fn check_network_capacity(
     Err(wrong(field, problem, "use bytes per second: 125000000 for 1 Gbit/s; 0 if it is not known"))
 }
 
-/// Parses a listen address, which must be a specific address of this host.
-fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr, NodeConfigError> {
-    let address: SocketAddr = text
-        .parse()
-        .map_err(|_| wrong(field, format!("{text:?} is malformed"), "write it as ip:port"))?;
-    if address.ip().is_unspecified() || address.ip().is_multicast() {
+/// A listener's address, and where others reach it if that is elsewhere. Each comes with its key.
+fn listener(
+    listen: (&'static str, &str),
+    advertised: (&'static str, &str),
+    may_be_public: bool,
+) -> Result<(SocketAddr, Option<SocketAddr>), NodeConfigError> {
+    let read =
+        |(field, text)| resolve(text).map_err(|error| wrong(field, error, "write it as host:port"));
+    let (own, other) =
+        (read(listen)?, (!advertised.1.is_empty()).then(|| read(advertised)).transpose()?);
+    let (field, reached) = other.map_or((listen.0, own), |other| (advertised.0, other));
+    if reached.ip().is_unspecified()
+        || reached.ip().is_multicast()
+        || other.is_some_and(|other| other.port() == 0)
+    {
         let remedy = "specify the address at which peers reach this host on this network";
-        return Err(wrong(
-            field,
-            format!("{} is a wildcard or multicast IP", address.ip()),
-            remedy,
-        ));
+        return Err(wrong(field, format!("{reached} is a wildcard or multicast address"), remedy));
     }
-    if !insecure && !is_private(address.ip()) {
-        let remedy = "traffic is not encrypted: listen on a loopback or private address, \
-                      or set insecure = true";
-        return Err(wrong(field, format!("{} is a public address", address.ip()), remedy));
+    if !may_be_public && !is_private(own.ip()) {
+        let remedy = "traffic is not encrypted: listen on a loopback or private address, or set tls_dir or insecure = true";
+        return Err(wrong(listen.0, format!("{} is a public address", own.ip()), remedy));
     }
-    Ok(address)
+    Ok((own, other))
 }
 
 /// Accepts both `ip:port`, which peers send, and `http://ip:port`, which operators write.
@@ -444,6 +462,15 @@ mod tests {
     }
 
     #[test]
+    fn a_wildcard_needs_an_advertised_address_and_names_are_resolved() {
+        let text = GOOD.replace("127.1.1.3:7000", "0.0.0.0:7000") + "\ntls_dir = \"x\"";
+        assert!(text.parse::<NodeSettings>().is_err());
+        let config: NodeSettings =
+            format!("{text}\nprimary_advertised = \"localhost:17000\"").parse().unwrap();
+        assert_eq!(config.advertised, [Some("127.0.0.1:17000".parse().unwrap()), None]);
+    }
+
+    #[test]
     fn a_public_address_is_taken_when_the_operator_insists() {
         let text = GOOD.replace("127.1.1.3:7000", "8.8.8.8:7000") + "\ninsecure = true";
         assert!(text.parse::<NodeSettings>().is_ok());
@@ -464,7 +491,7 @@ mod tests {
             refused.contains("`Zone` must be spelled `zone`; missing: `data_dir`, "),
             "{refused}"
         );
-        assert!(refused.contains("`capacity_bytes`"), "{refused}");
+        assert!(refused.contains("`control`"), "{refused}");
     }
 
     #[test]

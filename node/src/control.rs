@@ -452,7 +452,10 @@ impl Control {
 
     async fn channel(&self, member: &str) -> Result<Channel, StreamEnd> {
         let refused = |error: tonic::transport::Error| {
-            let cause = std::error::Error::source(&error).map(ToString::to_string);
+            let cause =
+                std::iter::successors(std::error::Error::source(&error), |&cause| cause.source())
+                    .last()
+                    .map(ToString::to_string);
             StreamEnd::Connect(cause.unwrap_or_else(|| error.to_string()))
         };
         let endpoint = Address::new(member)
@@ -462,9 +465,8 @@ impl Control {
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_WITHIN)
-            .keep_alive_while_idle(true)
-            .local_address(Some(self.source));
-        self.reach.connect(&endpoint).await.map_err(refused)
+            .keep_alive_while_idle(true);
+        self.reach.connect_from(endpoint, self.source).await.map_err(refused)
     }
 
     /// Marks the store named in a rejection as revoked, so that it is not opened again.

@@ -387,6 +387,9 @@ fn registration(
     stores: Vec<StoreId>,
     (primary, replication): (SocketAddr, SocketAddr),
 ) -> Registration {
+    let [primary_advertised, replication_advertised] = config.advertised;
+    let (primary, replication) =
+        (primary_advertised.unwrap_or(primary), replication_advertised.unwrap_or(replication));
     Registration {
         version: CLUSTER_PROTOCOL_VERSION,
         zone: me.zone,

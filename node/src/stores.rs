@@ -208,7 +208,10 @@ impl StoreOpener {
         let options = StoreOptions {
             journal_bytes: config.journal_bytes,
             checkpoint_bytes: config.checkpoint_bytes,
-            capacity_bytes: config.capacity_bytes,
+            capacity_bytes: match config.capacity_bytes {
+                0 => capacity_by_file_system(folder, config.journal_bytes),
+                configured => configured,
+            },
             engine: config.io_engine,
             disk_timeout: config.disk_timeout,
             start_above: floor,
@@ -218,6 +221,24 @@ impl StoreOpener {
         let events: Events = Arc::new(move |event| store_events.put(number, event));
         Store::open_folder(folder, options, owner, &mut SecureRng, events)
     }
+}
+
+/// 90 % of what a store has taken and could still take, without its journal. Opening it reports a folder that fails.
+fn capacity_by_file_system(folder: &Path, journal_bytes: u64) -> u64 {
+    let space = folder
+        .ancestors()
+        .chain([Path::new(".")])
+        .find_map(|folder| nix::sys::statvfs::statvfs(folder).ok());
+    let free = space.map_or(0, |space| space.blocks_available() * space.fragment_size());
+    let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let taken: u64 = files
+        .filter_map(|file| {
+            Some(std::os::unix::fs::MetadataExt::blocks(&file.metadata().ok()?) * 512)
+        })
+        .sum();
+    ((free + taken).saturating_sub(journal_bytes) / 10 * 9).max(crate::config::CAPACITY_BYTES_MIN)
+        >> 20
+        << 20
 }
 
 fn seconds_since_1970() -> u64 {

@@ -332,6 +332,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
     fn tick(&mut self, now: Time) {
         self.last_tick = now;
         self.table.on_tick(now);
+        self.table.close_untrusted(&mut self.inputs);
         if now.since(self.last_sample) >= SAMPLE_EVERY {
             self.sample(now);
         }

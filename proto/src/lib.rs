@@ -16,6 +16,10 @@ pub mod connector;
 pub mod convert;
 pub mod deadline;
 pub mod frame;
+#[doc(hidden)]
+pub mod keeper;
+#[doc(hidden)]
+pub mod link;
 pub mod mask;
 pub mod reason;
 #[doc(hidden)]

@@ -179,6 +179,14 @@ reasons! {
     ScheduleNotFound, "SCHEDULE_NOT_FOUND", NotFound, "";
     /// The volume is being restored from a snapshot, which does not allow the call yet.
     VolumeRestoring, "VOLUME_RESTORING", FailedPrecondition, "IncorrectState";
+    /// The caller has no valid certificate or token; the message says what is wrong with it.
+    Unauthenticated, "UNAUTHENTICATED", Unauthenticated, "AuthFailure";
+    /// The caller's role or project does not allow the call.
+    PermissionDenied, "PERMISSION_DENIED", PermissionDenied, "UnauthorizedOperation";
+    /// The volume is encrypted, and the client has no master key.
+    KeyNeeded, "KEY_NEEDED", FailedPrecondition, "";
+    /// The client's master key is not the one that the volume was created with.
+    WrongKey, "WRONG_KEY", FailedPrecondition, "";
 }
 
 impl ErrorReason {

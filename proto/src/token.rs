@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Rights 2 are those of a writer whose volume is being restored. A snapshot token has the version
-//! [`SNAPSHOT_TOKEN_VERSION`], then only the expiry and the signature. Both need feature level 3.
+//! [`SNAPSHOT_TOKEN_VERSION`], then only the expiry and the signature. A token of an encrypted volume has
+//! version 3, and the wrapped key after the expiry. All three need feature level 3.
 //!
 //! The control plane signs. Nodes know only the public key, so that a node cannot forge a token.
 //! The expiry limits the first use at a node: a token that a node has accepted stays valid until
@@ -27,6 +28,8 @@ pub use crate::compat::{Signs, Verifies};
 pub const TOKEN_VERSION: u16 = 1;
 /// Version of a token that allows cutting and reading every volume of the zone.
 pub const SNAPSHOT_TOKEN_VERSION: u16 = 2;
+/// Version of a token that carries the wrapped key of its volume.
+const KEYED_VERSION: u16 = 3;
 /// The rights byte of a writer whose volume is being restored.
 const RESTORING: u8 = 2;
 /// Size in bytes of a zone's secret key and of its public key.
@@ -57,9 +60,9 @@ pub struct Grant {
 }
 
 impl Grant {
-    fn signed_bytes(&self, is_restoring: bool) -> Vec<u8> {
+    fn signed_bytes(&self, is_restoring: bool, key: &str) -> Vec<u8> {
         let mut out = Vec::new();
-        out.put_u16_le(TOKEN_VERSION);
+        out.put_u16_le(if key.is_empty() { TOKEN_VERSION } else { KEYED_VERSION });
         self.volume.put(&mut out);
         self.generation.put(&mut out);
         out.put_u8(match self.rights {
@@ -68,14 +71,16 @@ impl Grant {
             Rights::ReadWrite => 1,
         });
         self.expires.put(&mut out);
+        out.extend(key.as_bytes());
         out
     }
 
-    /// The grant, and whether its volume is being restored.
-    fn read(bytes: &[u8]) -> Result<(Self, bool), TokenRefusal> {
+    /// The grant, whether its volume is being restored, and its wrapped key.
+    fn read(bytes: &[u8]) -> Result<(Self, bool, &[u8]), TokenRefusal> {
         let malformed = |_: CodecError| TokenRefusal::Malformed;
         let mut reader = Reader::new(bytes);
-        if u16::get(&mut reader).map_err(malformed)? != TOKEN_VERSION {
+        let version = u16::get(&mut reader).map_err(malformed)?;
+        if ![TOKEN_VERSION, KEYED_VERSION].contains(&version) {
             return Err(TokenRefusal::Version);
         }
         let volume = Wire::get(&mut reader).map_err(malformed)?;
@@ -87,8 +92,11 @@ impl Grant {
             _unknown => return Err(TokenRefusal::Malformed),
         };
         let expires = Wire::get(&mut reader).map_err(malformed)?;
+        let key = reader
+            .take(if version == KEYED_VERSION { reader.left() } else { 0 })
+            .map_err(malformed)?;
         reader.finish().map_err(malformed)?;
-        Ok((Self { volume, generation, rights, expires }, byte == RESTORING))
+        Ok((Self { volume, generation, rights, expires }, byte == RESTORING, key))
     }
 }
 
@@ -96,7 +104,15 @@ impl Grant {
 /// keeps it with the attachment. The signature is not checked.
 #[must_use]
 pub fn is_restoring(token: &[u8]) -> bool {
-    matches!(split(token).and_then(|(signed, _)| Grant::read(signed)), Ok((_, true)))
+    matches!(split(token).and_then(|(signed, _)| Grant::read(signed)), Ok((_, true, _)))
+}
+
+/// The wrapped key of the token's volume, if that is encrypted. The signature is not checked.
+#[doc(hidden)]
+#[must_use]
+pub fn wrapped_key(token: &[u8]) -> Option<String> {
+    let (_, _, key) = split(token).and_then(|(signed, _)| Grant::read(signed)).ok()?;
+    (!key.is_empty()).then(|| String::from_utf8_lossy(key).into_owned())
 }
 
 /// What is signed, and the signature.
@@ -128,13 +144,20 @@ impl TokenSigner {
     /// Signs a token.
     #[must_use]
     pub fn sign(&self, grant: &Grant) -> Vec<u8> {
-        self.with_signature(grant.signed_bytes(false))
+        self.sign_with(grant, false, "")
     }
 
     /// Signs a token for which [`is_restoring`] holds, if it allows writing.
     #[must_use]
     pub fn sign_restoring(&self, grant: &Grant) -> Vec<u8> {
-        self.with_signature(grant.signed_bytes(true))
+        self.sign_with(grant, true, "")
+    }
+
+    /// Signs a token that also tells its holder the wrapped key, unless that is empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sign_with(&self, grant: &Grant, is_restoring: bool, key: &str) -> Vec<u8> {
+        self.with_signature(grant.signed_bytes(is_restoring, key))
     }
 
     /// Signs a snapshot token that expires at this time, in seconds since 1970.
@@ -174,7 +197,7 @@ impl TokenVerifier {
     pub fn read(&self, token: &[u8]) -> Result<Grant, TokenRefusal> {
         let (signed, signature) = split(token)?;
         // Check the version first: a later one may be signed in another way.
-        let (grant, _) = Grant::read(signed)?;
+        let (grant, ..) = Grant::read(signed)?;
         self.verify(signed, signature).map(|()| grant)
     }
 
@@ -237,6 +260,18 @@ mod tests {
         assert_eq!(key.read(&signs.sign_restoring(&grant())), Ok(grant()));
         assert!(is_restoring(&signs.sign_restoring(&grant())));
         assert!(!is_restoring(&signs.sign(&grant())) && !is_restoring(&[]));
+    }
+
+    #[test]
+    fn a_token_tells_its_holder_the_wrapped_key_and_a_node_the_same_rights() {
+        let signs = TokenSigner::from_secret(&[7; KEY_BYTES]);
+        let token = signs.sign_with(&grant(), true, "wrapped");
+        assert_eq!(TokenVerifier::from_public(&signs.public()).unwrap().read(&token), Ok(grant()));
+        assert_eq!(
+            (wrapped_key(&token).unwrap().as_str(), is_restoring(&token)),
+            ("wrapped", true)
+        );
+        assert_eq!(wrapped_key(&signs.sign(&grant())), None);
     }
 
     #[test]

@@ -129,6 +129,8 @@ pub(crate) enum SimFault {
     Limit(crate::operator::limit::LimitRequest),
     /// An operator sets the limits of the first volume.
     LimitVolume { iops: u64, bytes_per_second: u64 },
+    /// The first volume gets this many replicas, and a node is in maintenance for a while.
+    PlannedWork { copies: u32, node: u32, length: Duration },
     /// An operator drains a node, or cancels that.
     Drain { node: NodeId, cancel: bool },
     /// An operator removes a node.
@@ -213,6 +215,7 @@ impl SimFault {
             Self::RestartClient { .. } => "restart client",
             Self::Salvage => "salvage",
             Self::Limit(_) | Self::LimitVolume { .. } => "limit",
+            Self::PlannedWork { .. } => "planned-work",
             Self::LookAtStatus => "look at status",
             Self::Drain { cancel: false, .. } => "drain",
             Self::RemoveNode { .. } => "remove node",
@@ -282,6 +285,7 @@ impl World {
             SimFault::Strand => self.strand(),
             SimFault::Salvage => self.begin_salvage(),
             SimFault::Limit(limit) => self.begin_limit(limit),
+            SimFault::PlannedWork { copies, node, length } => self.tend(copies, node, length),
             SimFault::LimitVolume { iops, bytes_per_second: bytes } => {
                 self.limit_volume(iops, bytes)
             }

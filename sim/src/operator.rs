@@ -5,6 +5,7 @@ pub(crate) mod drain;
 pub(crate) mod former;
 pub(crate) mod grow;
 pub(crate) mod limit;
+mod planned_work;
 pub(crate) mod renewal;
 pub(crate) mod salvage;
 mod status;

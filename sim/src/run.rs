@@ -273,6 +273,7 @@ impl SimOptions {
                 FaultKind::CloneClient,
                 FaultKind::Restore,
                 FaultKind::LimitVolume,
+                FaultKind::PlannedWork,
                 FaultKind::Snapshots,
             ];
             kinds = others.into_iter().fold(kinds, Kinds::without);
@@ -521,6 +522,7 @@ impl World {
                 self.expect_lines_of(self.swarm.kinds);
                 self.schedule_in(Duration::from_millis(300), SimEvent::Fault(SimFault::Draw));
                 self.schedule_volume_limits(options.seed, options.storm);
+                self.schedule_planned_work(options.seed, options.storm);
                 self.schedule_snapshots(options.storm);
                 if self.swarm.kinds.contains(FaultKind::CloneClient) {
                     let (at, length) = (self.draw_fault_time(options.storm / 2), options.storm);

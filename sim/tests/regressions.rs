@@ -167,6 +167,7 @@ fn no_seed_that_failed_once_fails_again() {
             .fold(Kinds::ALL, Kinds::without)
             .without(FaultKind::CloneClient)
             .without(FaultKind::LimitVolume)
+            .without(FaultKind::PlannedWork)
             .without(FaultKind::Snapshots)
             .without(FaultKind::Restore);
         passes(SimOptions { kinds, ..SimOptions::of_many(*seed) }, found);
@@ -184,14 +185,19 @@ fn no_seed_that_failed_once_fails_again() {
 #[test]
 fn a_restored_primary_of_a_deleted_volume_holds_no_requests() {
     for seed in [97_058, 97_209] {
-        passes(SimOptions::of_many(seed), "requests held for ever");
+        passes(without_planned_work(seed), "requests held for ever");
     }
 }
 
 #[test]
 fn a_cut_is_not_proven_by_a_replica_that_was_removed_unawares() {
     passes(
-        SimOptions::of_many(101_362),
+        without_planned_work(101_362),
         "a shorter history taken for proven, and a stale map in the simulator",
     );
+}
+
+/// For seeds that were recorded before that kind existed.
+fn without_planned_work(seed: u64) -> SimOptions {
+    SimOptions { kinds: Kinds::ALL.without(FaultKind::PlannedWork), ..SimOptions::of_many(seed) }
 }

@@ -88,6 +88,7 @@ pub(crate) fn creation(
         size_bytes: snapshot.size_bytes,
         copies: if request.copies == 0 { snapshot.copies } else { request.copies },
         restore_source: snapshot.id.clone(),
+        encryption_key: snapshot.encryption_key.clone(),
         client_token: token.to_owned(),
         ..Default::default()
     }

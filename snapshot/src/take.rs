@@ -353,6 +353,7 @@ impl SnapshotRun<'_> {
             volume_id: member.volume.id.clone(),
             volume_name: member.volume.name.clone(),
             copies: member.volume.copies,
+            encryption_key: member.volume.encryption_key.clone(),
             size_bytes: size,
             changed_bytes,
             uploaded_bytes,

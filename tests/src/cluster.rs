@@ -241,6 +241,36 @@ impl Cluster {
         output
     }
 
+    /// [`Self::must`] for arguments without blanks in them.
+    pub fn line(&self, line: &str) -> String {
+        self.must(&line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// The same as JSON.
+    #[must_use]
+    pub fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.line(&format!("{line} -o json"))).expect("it is JSON")
+    }
+
+    fn refusal(&self, line: &str, words: &str) -> Result<(), String> {
+        let (code, output, error) = self.answer(&line.split_whitespace().collect::<Vec<_>>());
+        if code != 0 && error.contains(words) {
+            Ok(())
+        } else {
+            Err(format!("ashlar {line}: {output}{error}"))
+        }
+    }
+
+    /// Runs a command that must fail with these words.
+    pub fn refuses(&self, line: &str, words: &str) {
+        self.refusal(line, words).expect(words);
+    }
+
+    /// Repeats a command until it does.
+    pub fn refuses_soon(&self, line: &str, words: &str) {
+        wait::until_ok(words, ANSWERS_WITHIN, || self.refusal(line, words));
+    }
+
     /// Output of `ashlar status -o json`; `None` while no control plane answers.
     #[must_use]
     pub fn region_status(&self) -> Option<Value> {

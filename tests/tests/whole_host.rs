@@ -4,5 +4,6 @@
 //! wait for the other clusters to end.
 
 mod compose;
+mod host_library;
 mod install;
 mod mounts;

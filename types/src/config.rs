@@ -122,6 +122,14 @@ impl ChunkConfig {
         self.in_sync.len() >= usize::from(self.copies_min)
     }
 
+    /// The fewest replicas that a later configuration may let acknowledge a write, while a replica still has this one.
+    /// The minimum is lowered only after all have adopted a configuration that wants two.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn copies_min_ahead(&self) -> u8 {
+        if self.copies_wanted <= 2 { 1 } else { self.copies_min }
+    }
+
     /// Checks every rule that can be judged from the configuration alone.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ use check::{BuildCache, MutantCheck};
 
 mod check;
 mod control;
+mod copies;
 pub(crate) mod generated;
 mod protocol;
 mod recovery;
@@ -48,6 +49,7 @@ fn rows() -> Vec<&'static Mutant> {
         control::MUTANTS,
         storage::MUTANTS,
         snapshots::MUTANTS,
+        copies::MUTANTS,
         restore::MUTANTS,
     ];
     tables.into_iter().flatten().collect()

@@ -1,8 +1,8 @@
 //! The addresses and the number that a new host gets.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use ashlar_env::address::is_private;
+use ashlar_env::address::{is_private, resolve};
 use ashlar_proto::v1;
 
 use super::{MEMBER_PORT, refusal};
@@ -10,10 +10,19 @@ use crate::failure::{Failure, FailureKind};
 
 /// Resolves `HOST` or `HOST:PORT`.
 pub(super) fn of_member(text: &str) -> Result<SocketAddr, Failure> {
-    let found = text.to_socket_addrs().or_else(|_| (text, MEMBER_PORT).to_socket_addrs());
-    let first = found.ok().and_then(|mut all| all.next());
-    first
-        .ok_or_else(|| refusal(FailureKind::Usage, format!("{text:?} is no address or known host")))
+    let found = resolve(text).or_else(|_| resolve(&with_port(text, MEMBER_PORT)));
+    found.map_err(|_| {
+        refusal(FailureKind::Usage, format!("{text:?} is no token, address or known host"))
+    })
+}
+
+pub(super) fn with_port(host: &str, port: u16) -> String {
+    host.parse::<IpAddr>()
+        .map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
+}
+
+pub(super) fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
 /// The address from which this host reaches another. No packet is sent.

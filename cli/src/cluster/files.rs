@@ -2,17 +2,18 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ashlar_controlplane::MemberSettings;
 use ashlar_node::NodeSettings;
+use ashlar_tls::Role;
 use nix::unistd::User;
 use toml::{Table, Value, toml};
 
-use super::{HostOptions, refusal};
+use super::{HostOptions, addresses, certificates, refusal};
 use crate::failure::{Failure, FailureKind};
 
 const MEMBER: &str = "/etc/ashlar/member.toml";
@@ -26,6 +27,8 @@ const BOOTSTRAP: &str = "bootstrap = true\n";
 pub(super) enum HostService {
     Member,
     Node,
+    /// Of the certificate that commands use.
+    Renewal,
 }
 
 impl HostService {
@@ -33,6 +36,7 @@ impl HostService {
         match self {
             Self::Member => "ashlar-member",
             Self::Node => "ashlar-node",
+            Self::Renewal => "ashlar-renew.timer",
         }
     }
 
@@ -51,7 +55,7 @@ impl HostService {
     }
 }
 
-fn at<E: std::fmt::Display>(path: impl AsRef<Path>) -> impl FnOnce(E) -> Failure {
+pub(super) fn at<E: std::fmt::Display>(path: impl AsRef<Path>) -> impl FnOnce(E) -> Failure {
     move |error| refusal(FailureKind::Error, format!("{}: {error}", path.as_ref().display()))
 }
 
@@ -120,11 +124,11 @@ fn write(path: &str, text: &str) -> Result<(), Failure> {
 /// The configuration of a member that joins `others`, or founds the zone if there are none.
 pub(super) fn write_member(
     zone: &str,
-    (id, listen): (u64, SocketAddr),
+    (id, listen): (u64, &str),
     others: &[String],
-    host: &HostOptions,
+    (host, has_tls): (&HostOptions, bool),
 ) -> Result<(), Failure> {
-    let (id, listen) = (i64::try_from(id).unwrap_or(0), listen.to_string());
+    let (id, listen) = (i64::try_from(id).unwrap_or(0), listen.to_owned());
     let mut table = toml! { zone = zone  member = id  data_dir = "/var/lib/ashlar/member"  listen = (listen.clone()) };
     if others.is_empty() {
         table.extend(toml! { bootstrap = true  [peers] "1" = listen });
@@ -134,7 +138,39 @@ pub(super) fn write_member(
     if let Some(repository) = host.repository.clone() {
         table.extend(toml! { [snapshots] repository = repository });
     }
+    table.extend(has_tls.then(|| tls_key(Role::Member)));
     write(MEMBER, &table.to_string())
+}
+
+fn tls_key(role: Role) -> (String, Value) {
+    ("tls_dir".to_owned(), certificates::folder(role).to_string().into())
+}
+
+/// Makes a member or node that was installed without TLS refuse to start without its certificate.
+pub(super) fn require_certificate(role: Role) -> Result<(), Failure> {
+    let (file, (key, value)) = (if role == Role::Member { MEMBER } else { NODE }, tls_key(role));
+    let text = fs::read_to_string(file).map_err(at(file))?;
+    if text.parse::<Table>().map_err(at(file))?.contains_key(&key) {
+        Ok(())
+    } else {
+        write(file, &format!("{key} = {value}\n{text}"))
+    }
+}
+
+/// Creates a folder for the user of the services.
+pub(super) fn give_to_user(folder: &Path) -> Result<(), Failure> {
+    let user = User::from_name("ashlar").ok().flatten();
+    let user = user.ok_or_else(|| {
+        refusal(FailureKind::Usage, "there is no user `ashlar`").try_next("install the package")
+    })?;
+    // Whatever the umask is, that user must get there.
+    let missing: Vec<_> = folder.ancestors().take_while(|above| !above.exists()).collect();
+    fs::create_dir_all(folder).map_err(at(folder))?;
+    missing
+        .into_iter()
+        .try_for_each(|made| fs::set_permissions(made, fs::Permissions::from_mode(0o755)))
+        .map_err(at(folder))?;
+    chown(folder, Some(user.uid.as_raw()), Some(user.gid.as_raw())).map_err(at(folder))
 }
 
 pub(super) fn end_bootstrap() -> Result<(), Failure> {
@@ -145,15 +181,13 @@ pub(super) fn end_bootstrap() -> Result<(), Failure> {
 /// A checked configuration for a node. Changes nothing.
 pub(super) fn node_text(
     zone: &str,
-    number: u32,
-    own: IpAddr,
+    (number, own): (u32, &str),
     members: &[String],
-    host: &HostOptions,
+    (host, has_tls): (&HostOptions, bool),
 ) -> Result<String, Failure> {
-    let (mut stores, mut devices, mut free) = (Vec::new(), Vec::new(), u64::MAX);
+    let (mut stores, mut devices) = (Vec::new(), Vec::new());
     for disk in &host.stores {
         let disk = disk.canonicalize().map_err(at(disk))?;
-        let space = nix::sys::statvfs::statvfs(&disk).map_err(at(&disk))?;
         let (device, store) = (fs::metadata(&disk).map_err(at(&disk))?.dev(), disk.join("store"));
         if !disk.is_dir()
             || devices.contains(&device)
@@ -165,29 +199,43 @@ pub(super) fn node_text(
             );
             return Err(refusal(FailureKind::Usage, why));
         }
-        free = free.min(space.blocks_available() * space.fragment_size());
         devices.push(device);
         stores.push(store.display().to_string());
     }
-    let replication =
-        host.replication_address.filter(|ip| *ip != own).map_or((own, 7001), |ip| (ip, 7000));
-    let [primary, replication] = [(own, 7000), replication].map(SocketAddr::from);
-    for address in [primary, replication] {
-        TcpListener::bind(address).map_err(at(address.to_string()))?;
+    let replication = host
+        .replication_address
+        .as_deref()
+        .filter(|other| *other != own)
+        .map_or((own, 7001), |other| (other, 7000));
+    let [primary, replication] =
+        [(own, 7000), replication].map(|(host, port)| addresses::with_port(host, port));
+    for address in [&primary, &replication] {
+        let listener = ashlar_env::address::resolve(address)
+            .and_then(TcpListener::bind)
+            .map_err(at(address))?;
+        // Debian maps a host's own name to 127.0.1.1.
+        if listener
+            .local_addr()
+            .is_ok_and(|found| found.ip().is_loopback() && found.to_string() != *address)
+        {
+            return Err(refusal(
+                FailureKind::Usage,
+                format!("{address} is a loopback address here"),
+            )
+            .try_next("correct /etc/hosts, or give the address"));
+        }
     }
-    // The journal takes a quarter of a GiB.
-    let capacity = i64::try_from(free.saturating_sub(1 << 28) / 10 * 9).unwrap_or(i64::MAX);
     let mut table = toml! {
         zone = zone
         node = number
         data_dir = "/var/lib/ashlar/node"
         stores = stores
-        capacity_bytes = capacity
-        primary_address = (primary.to_string())
-        replication_address = (replication.to_string())
+        primary_address = primary
+        replication_address = replication
         control = (members.to_vec())
     };
     table.extend(host.rack.clone().map(|rack| ("rack".to_owned(), Value::from(rack))));
+    table.extend(has_tls.then(|| tls_key(Role::Node)));
     let text = table.to_string();
     text.parse::<NodeSettings>().map_err(|error| refusal(FailureKind::Usage, error))?;
     Ok(text)
@@ -196,15 +244,9 @@ pub(super) fn node_text(
 /// Creates the folders of the stores, makes the node wait for their disks, and writes its configuration last.
 pub(super) fn write_node(text: &str) -> Result<(), Failure> {
     let stores: Vec<PathBuf> = text.parse::<NodeSettings>().map_err(at(NODE))?.stores;
-    let user = User::from_name("ashlar").ok().flatten();
-    let user = user.ok_or_else(|| {
-        refusal(FailureKind::Usage, "there is no user `ashlar`").try_next("install the package")
-    })?;
     let mut unit = "[Unit]\n".to_owned();
     for store in &stores {
-        let made = fs::create_dir_all(store)
-            .and_then(|()| chown(store, Some(user.uid.as_raw()), Some(user.gid.as_raw())));
-        made.map_err(at(store))?;
+        give_to_user(store)?;
         unit +=
             &format!("RequiresMountsFor={:?}\n", store.display().to_string().replace('%', "%%"));
     }

@@ -1,10 +1,12 @@
 //! `ashlar controlplane rescue`: shows one member's state, and restarts the zone's control plane from that member
-//! alone.
+//! alone. `restore` does the same with a backup.
 //!
 //! It works directly on the member's folder, because there is no control plane to call.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use ashlar_controlplane::member::{RescueRequest, RescueResult};
 use ashlar_types::{NodeId, StoreId};
@@ -19,7 +21,7 @@ use crate::volume::node_number;
 /// Options of `ashlar controlplane rescue`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RescueArgs {
-    /// Configuration file (TOML) of the surviving member, which must be stopped.
+    /// Configuration file (TOML) of the member that continues, which must be stopped.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
     /// Lost member that will never run again. Repeat for every other member.
@@ -46,7 +48,11 @@ pub(crate) struct RescueArgs {
 ///
 /// # Errors
 /// If the member's folder cannot be used, or not all other members are stated to be lost.
-pub(super) fn run(arguments: RescueArgs, output: &Renderer) -> Result<(), Failure> {
+pub(super) fn run(
+    arguments: RescueArgs,
+    backup: Option<&Path>,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let what = || format!("rescue the control plane with {}", arguments.config.display());
     let config = ashlar_controlplane::MemberSettings::load(&arguments.config)
         .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
@@ -58,9 +64,53 @@ pub(super) fn run(arguments: RescueArgs, output: &Renderer) -> Result<(), Failur
         by: arguments.operator.clone().unwrap_or_else(process::operator),
         at_millis: unix_millis(),
     };
-    let rescued = ashlar_controlplane::rescue(&config, &request, arguments.dry_run)
-        .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
+    let rescued = match backup {
+        Some(file) => restore((&arguments, &config), file, &request)
+            .map_err(|error| Failure::caused_by(format!("restore {}", file.display()), &error))?,
+        None => ashlar_controlplane::rescue(&config, &request, arguments.dry_run)
+            .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?,
+    };
     output.show(&RescueView::new(&rescued, arguments.dry_run, request.at_millis))
+}
+
+fn restore(
+    (arguments, config): (&RescueArgs, &ashlar_controlplane::MemberSettings),
+    file: &Path,
+    request: &RescueRequest,
+) -> anyhow::Result<RescueResult> {
+    anyhow::ensure!(file.metadata()?.is_file(), "it is not a regular file");
+    let credentials = crate::secrets::choose_for(
+        "member",
+        &arguments.config,
+        crate::secrets::required_by_member(&arguments.config),
+    );
+    let tls = credentials
+        .folder()
+        .ok_or_else(|| anyhow::anyhow!("the member has no folder for its certificate"))?;
+    let reference = config
+        .data_dir
+        .ancestors()
+        .find(|folder| folder.exists())
+        .and_then(|folder| folder.metadata().ok());
+    let rescued = ashlar_controlplane::restore(
+        (config, tls),
+        &std::fs::read(file)?,
+        request,
+        arguments.dry_run,
+    );
+    // Root restores for the user of the service.
+    let made = [&config.data_dir, &tls.0]
+        .into_iter()
+        .filter(|folder| folder.exists() && nix::unistd::geteuid().is_root());
+    for (folder, owner) in made.filter_map(|folder| Some((folder, reference.as_ref()?))) {
+        let owner = format!("{}:{}", owner.uid(), owner.gid());
+        anyhow::ensure!(
+            Command::new("chown").args(["-hR", "--", &owner]).arg(folder).status()?.success(),
+            "cannot give {} to its user",
+            folder.display()
+        );
+    }
+    rescued
 }
 
 /// Printable view of the result.

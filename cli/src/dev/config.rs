@@ -11,6 +11,7 @@ use std::path::Path;
 use anyhow::Context;
 use serde::Serialize;
 
+use super::certificates::folder_of;
 use super::disks::disk_of;
 use super::layout::{ClusterSpec, Layout, MemberEntry, NodeEntry, ZoneEntry};
 use super::monitoring::http_address;
@@ -47,6 +48,8 @@ struct MemberConfig<'a> {
     small_chunks: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     http_listen: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls_dir: Option<std::path::PathBuf>,
     peers: BTreeMap<String, String>,
     /// All zones with the addresses of their members.
     zones: BTreeMap<String, Vec<String>>,
@@ -71,6 +74,8 @@ struct NodeConfig<'a> {
     scrub_cycle_seconds: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     http_listen: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls_dir: Option<std::path::PathBuf>,
 }
 
 /// Writes all configuration files. `stores` is the minimum number of stores per node; `small` selects the small
@@ -133,6 +138,7 @@ fn member_config<'a>(
         bootstrap: !layout.formed().exists(),
         small_chunks: false,
         http_listen: None,
+        tls_dir: folder_of(layout, &zone.member_name(member)),
         peers: zone
             .members
             .iter()
@@ -173,6 +179,7 @@ fn node_config<'a>(
         capacity_bytes: CAPACITY_BYTES,
         readopt_window_seconds: READOPT_WINDOW_SECONDS,
         http_listen: None,
+        tls_dir: folder_of(layout, &zone.node_name(node)),
         scrub_cycle_seconds: disk_of(layout, &zone.node_name(node)).map(|_| SCRUB_CYCLE_SECONDS),
     }
 }

@@ -101,7 +101,7 @@ pub(crate) async fn ensure_volume(
         zone: first.clone(),
         error_after_millis: 0,
         limits: None,
-        restore_source: String::new(),
+        ..Default::default()
     };
     let created = zone.call("create the demo volume", CALL_WITHIN, &request);
     created.await.map(drop)
@@ -234,6 +234,7 @@ async fn run(layout: &Layout, cluster: &ClusterSpec, arguments: &[&str]) -> Resu
     let failed =
         |error: std::io::Error| Failure::new(FailureKind::Error, what.clone()).because(error);
     let output = Command::new(std::env::current_exe().map_err(failed)?)
+        .env(super::FOLDER_VARIABLE, layout.root())
         .args(arguments)
         .args(["--endpoint", &cluster.endpoints().join(",")])
         .stdin(Stdio::null())

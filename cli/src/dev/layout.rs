@@ -8,6 +8,7 @@
 //!       disks/<node>.img disk of a node's first store, mounted beside it (`disks.rs`)
 //!       clocks/<process> how far its clock is ahead, if it has one of its own (`clocks.rs`)
 //!       attach/<volume>/ state of each attach daemon
+//!       tls/<process>/  certificates, with `authority` and `admin`, if it has TLS (`certificates.rs`)
 //!       log/<process>.log
 //!       run/<process>.pid, run/demo.sock
 //!       run/releases/   another release, and marks of the processes that run it (`releases.rs`)

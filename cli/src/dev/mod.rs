@@ -9,6 +9,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use ashlar_proto::address::Address;
+use ashlar_proto::connector::use_credentials;
+use ashlar_tls::Credentials;
 use clap::Subcommand;
 use nix::sys::signal::Signal;
 
@@ -19,6 +22,7 @@ use crate::process::StopSignals;
 use crate::render::quoted;
 use crate::{completion, logging, process};
 
+mod certificates;
 mod clocks;
 mod compose;
 mod config;
@@ -35,6 +39,7 @@ mod region;
 mod releases;
 mod supervisor;
 
+pub(crate) use certificates::admin_certificate;
 use counts::NodeCounts;
 use layout::{ClusterSpec, Layout, Sizes};
 pub(crate) use region::{CHAOS_FILE, region};
@@ -92,6 +97,9 @@ pub(crate) struct DevArgs {
     /// the cluster folder; this run only).
     #[arg(long, value_name = "LOCATION", conflicts_with = "other_release")]
     repository: Option<String>,
+    /// Require mutual TLS, as an installed cluster does (persists for this folder).
+    #[arg(long, conflicts_with = "other_release")]
+    tls: bool,
     /// Attach the demo volume, but do not mount it.
     #[arg(long)]
     no_mount: bool,
@@ -163,6 +171,14 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
     let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns })?;
     clocks::prepare(&layout, &cluster, arguments.clocks)?;
     releases::prepare(&layout, arguments.other_release.as_deref())?;
+    certificates::issue_all(&layout, &cluster, arguments.tls).map_err(|error| {
+        Failure::new(FailureKind::Error, "issue the cluster's certificates").because(error)
+    })?;
+    use_credentials(|| {
+        certificates::folder_of(&layout, "admin")
+            .map(|folder| Credentials::open(folder, true))
+            .unwrap_or_default()
+    });
     let repository = repository(arguments, &layout)?;
     let runtime = connect::runtime()?;
     // From here on a signal must not kill this process immediately, which would leak disks and networks.
@@ -341,6 +357,13 @@ async fn supervised<T>(
 /// Control-plane addresses of the cluster in `folder`, if there is one.
 pub(crate) fn endpoints(folder: &Path) -> Option<Vec<String>> {
     Layout::new(folder).read_cluster().ok().flatten().map(|cluster| cluster.endpoints())
+}
+
+/// The folder of the `dev` cluster, if commands refer to it, by default or by the address of a member.
+pub(crate) fn folder_meant(global: &GlobalArgs) -> Option<PathBuf> {
+    let own = endpoints(&folder())?;
+    let is_own = |named: &String| Address::list(named).any(|one| own.contains(&Address::url(one)));
+    global.endpoint.as_ref().is_none_or(is_own).then(folder)
 }
 
 /// Folder with the attachments of the `dev` cluster, if commands refer to it.

@@ -36,16 +36,23 @@ pub(super) fn prepare(layout: &Layout, cluster: &ClusterSpec) -> std::io::Result
     let targets: String = targets.map(|target| format!("\n          - {target}")).collect();
     let file = layout.config("prometheus").with_extension("yml");
     fs::write(file.with_file_name("alerts.yml"), ashlar_monitor::ALERT_RULES)?;
+    let has_tls = super::certificates::folder_of(layout, "admin").is_some();
+    let tls = "    scheme: https\n    tls_config: {ca_file: ../tls/admin/ca.crt, cert_file: ../tls/admin/tls.crt, key_file: ../tls/admin/tls.key}\n";
+    let tls = if has_tls { tls } else { "" };
     fs::write(
         &file,
         format!(
             "global:\n  scrape_interval: 5s\n  evaluation_interval: 5s\nrule_files: [alerts.yml]\nscrape_configs:\n  \
-             - job_name: ashlar\n    static_configs:\n      - targets:{targets}\n"
+             - job_name: ashlar\n{tls}    static_configs:\n      - targets:{targets}\n"
         ),
     )?;
-    let console = members(cluster)
-        .take(1)
-        .map(|member| format!("  console: http://{}\n", http_address(member)));
+    let console = members(cluster).take(1).map(|member| {
+        if has_tls {
+            "  console: `ashlar console` prints a link\n".to_owned()
+        } else {
+            format!("  console: http://{}\n", http_address(member))
+        }
+    });
     Ok(format!(
         "{}  metrics: prometheus --config.file {}",
         console.collect::<String>(),

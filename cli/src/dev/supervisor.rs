@@ -186,6 +186,7 @@ impl SupervisedProcess {
             .args(&self.arguments)
             .env(PARENT_VARIABLE, std::process::id().to_string())
             .env("NO_COLOR", "1")
+            .env(super::FOLDER_VARIABLE, layout.root())
             .envs(environment.clone())
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("share the log")?)

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use ashlar_client::encryption::Keyring;
 use ashlar_proto::v1;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -122,6 +123,9 @@ async fn read(
     output: &Renderer,
     write: &mut impl FnMut(u64, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    let cipher = (!snapshot.encryption_key.is_empty())
+        .then(|| Keyring::default().cipher(&snapshot.encryption_key));
+    let cipher = cipher.transpose().map_err(|error| crate::connect::from_control(what, &error))?;
     let bar = transfer::bar(snapshot.size_bytes, "export", output.format());
     let mut request =
         v1::DiffSnapshotsRequest { snapshot: snapshot.id.clone(), ..Default::default() };
@@ -144,7 +148,10 @@ async fn read(
         };
         let mut reads = stream::iter(offsets).map(fetch).buffered(READS_AT_ONCE);
         while let Some((offset, data)) = reads.try_next().await? {
-            write(offset, &data)?;
+            write(
+                offset,
+                &cipher.as_ref().map(|cipher| cipher.decrypt(offset, &data)).unwrap_or(data),
+            )?;
             bar.set_position(offset);
         }
         if page.next_offset == 0 {

@@ -51,6 +51,7 @@ pub(crate) fn supervise(config: &Path) -> anyhow::Result<()> {
 pub(super) fn run(config: &Path) -> Result<(), Failure> {
     process::die_with_parent();
     crate::logging::start("info,object_store=warn");
+    crate::secrets::choose_for("member", config, crate::secrets::required_by_member(config));
     let serve = || {
         let member = MemberSettings::load(config)?;
         let settings = settings(config)?.ok_or("the member names no repository")?;

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::VolumeView;
 use crate::connect::{ZoneClient, client_token};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::render::{Renderer, Show};
 use crate::{completion, size};
 
@@ -40,13 +40,16 @@ fn bandwidth(text: &str) -> Result<u64, String> {
 
 /// Options of `ashlar volume modify`.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("change").args(["iops", "bandwidth"]).required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("change").args(["iops", "bandwidth", "copies"]).required(true).multiple(true))]
 pub(crate) struct ModifyArgs {
     /// Volume, by id or name.
     #[arg(add = completion::volumes())]
     volume: String,
     #[command(flatten)]
     limits: VolumeLimitArgs,
+    /// Number of replicas, 1 to 5. They are added or removed in the background: see `volume show`.
+    #[arg(long)]
+    copies: Option<u32>,
     /// Validate, but change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -66,23 +69,43 @@ pub(super) fn modify(
         bytes_per_second: arguments.limits.bandwidth,
         client_token: arguments.client_token.unwrap_or_else(client_token),
         dry_run: arguments.dry_run,
+        copies: arguments.copies,
     };
     let answer = zone.ask(&format!("modify volume {}", request.volume), &request)?;
     let volume = VolumeView::from(&answer.volume.unwrap_or_default());
-    output.show(&ModifyView { volume, dry_run: answer.dry_run })
+    if request
+        .copies
+        .is_some_and(|copies| ![volume.copies_wanted, volume.copies_target].contains(&copies))
+    {
+        return Err(Failure::new(FailureKind::Conflict, "change the number of replicas")
+            .because("members of an earlier release ignore it"));
+    }
+    output.show(&ModifyView {
+        volume,
+        dry_run: answer.dry_run,
+        has_copies: request.copies.is_some(),
+    })
 }
 
 #[derive(Debug, Serialize)]
 struct ModifyView {
     volume: VolumeView,
     dry_run: bool,
+    #[serde(skip)]
+    has_copies: bool,
 }
 
 impl Show for ModifyView {
     fn table(&self) -> String {
         let VolumeView { id, name, .. } = &self.volume;
         let (name, limits) = (if name.is_empty() { id } else { name }, self.volume.limits());
-        if self.dry_run {
+        if self.has_copies {
+            format!(
+                "{}copies of {name}: {}; limits: {limits}",
+                if self.dry_run { "dry run: " } else { "" },
+                self.volume.replicas()
+            )
+        } else if self.dry_run {
             format!("dry run: the limits of {name} would be: {limits}")
         } else {
             format!("limits of {name}: {limits}")
@@ -91,6 +114,15 @@ impl Show for ModifyView {
 }
 
 impl VolumeView {
+    pub(super) fn replicas(&self) -> String {
+        let target = if self.copies_target > 0 {
+            format!(", changing to {}", self.copies_target)
+        } else {
+            String::new()
+        };
+        format!("{} wanted, {} needed to write{target}", self.copies_wanted, self.copies_min)
+    }
+
     pub(super) fn limits(&self) -> String {
         match (self.iops_max, self.bytes_per_second_max) {
             (0, 0) => "none".to_owned(),

@@ -133,7 +133,7 @@ impl CutEvidence<'_> {
         let nodes: BTreeSet<&NodeId> =
             lists.into_iter().flatten().chain(self.zone.keys()).chain(named).collect();
         nodes.into_iter().filter(|node| !self.is_heard(**node, config)).count()
-            < config.copies_min.into()
+            < config.copies_min_ahead().into()
     }
 
     /// Whether no epoch after this one, the newest reported, can have acknowledged a write before T.

@@ -12,6 +12,7 @@
 
 mod context;
 mod handshake;
+mod starttls;
 #[cfg(test)]
 #[allow(clippy::cast_possible_truncation, reason = "test data is small")]
 mod tests;
@@ -21,6 +22,8 @@ use alloc::string::String;
 use thiserror::Error;
 
 pub use handshake::{Handshake, HandshakeResult, HandshakeStep, NegotiatedOptions};
+#[doc(hidden)]
+pub use starttls::{deny_options, starts_tls};
 pub use transmission::{
     DATA_HEAD_BYTES, HOLE_BYTES, NbdCommand, NbdRequest, ParsedRequest, SIMPLE_REPLY_BYTES,
     StatusExtent, data_head, error_chunk, error_reply, hole_chunk, next_request, simple_reply,

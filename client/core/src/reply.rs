@@ -204,6 +204,13 @@ impl VolumeCore {
         (node == from && session == on && id == request).then_some(slot)
     }
 
+    /// The chunk of the request that a reply with this id would answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunk_of(&self, request: RequestId) -> Option<ChunkIndex> {
+        Some(self.parts.find(u16::try_from(request.0 & 0xffff).ok()?)?.chunk)
+    }
+
     fn on_done(&mut self, now: Time, slot: u16, answer: PartReply, out: &mut ClientOutbox) {
         let part = self.parts.get(slot);
         let PartState::InFlight { node, session, .. } = part.state else {

@@ -4,7 +4,7 @@
 //! number of its range: if a node refuses it, a copy of the folder has got this far already, and is not disturbed.
 //! It then continues from a random number, so that all nodes agree on the order of two starts that both passed.
 
-use crate::connection::{ClientIdentity, ConnectError, connect, read_some, write_some};
+use crate::connection::{ClientIdentity, ConnectError, connect, read_some};
 use crate::control::VolumeMap;
 use crate::task::CachedMap;
 use ashlar_env::rng::{Rng, SeededRng};
@@ -128,21 +128,19 @@ impl AttachmentClaim {
     /// The hello begins the session, and the answer to any request shows whether it is served.
     async fn is_refused_by(&self, node: NodeId) -> Result<bool, ConnectError> {
         let address = self.addresses.get(&node).copied();
-        let (stream, mut input) =
+        let (mut stream, mut input) =
             connect(node, self.session, address, self.identity.clone()).await?;
         let chunk = ChunkId { volume: self.identity.volume, index: ChunkIndex(0) };
         let mut queue = FrameQueue::default();
         push_message(&DataMessage::FindConfig { id: RequestId(1), chunk }, &mut queue);
-        while !write_some(&stream, &mut queue)? {
-            stream.writable().await?;
-        }
+        stream.write_all(&mut queue).await?;
         loop {
             match next_frame(&mut input)? {
                 Some(Frame::Message(DataMessage::Refused { refusal, .. })) => {
                     return Ok(refusal == Refusal::SessionEnded);
                 }
                 Some(_) => return Ok(false),
-                None => read_some(&stream, &mut input).await?,
+                None => read_some(&mut stream, &mut input).await?,
             }
         }
     }

@@ -30,8 +30,8 @@ use thiserror::Error;
 
 /// Version of the files; others are refused.
 const VERSION: u32 = 1;
-/// Version of `attachment.json` for a volume that was being restored. Earlier releases would read its absent parts as
-/// zeros, so they must refuse it.
+/// Version of `attachment.json` for a volume that is encrypted or was being restored. Earlier releases would read
+/// ciphertext, or absent parts as zeros, so they must refuse it.
 const RESTORING_VERSION: u32 = 2;
 /// Session numbers reserved for one start of the daemon.
 const SESSIONS_PER_START: u64 = 1 << 32;
@@ -242,9 +242,12 @@ impl StateDir {
     }
 
     pub(super) fn save(&self, kept: &SavedAttach) -> Result<(), StateError> {
-        let is_restoring =
-            kept.attached.as_ref().is_some_and(|kept| token::is_restoring(&kept.token));
-        let version = if is_restoring { RESTORING_VERSION } else { VERSION };
+        let is_special = |token| token::is_restoring(token) || token::wrapped_key(token).is_some();
+        let version = if kept.attached.as_ref().is_some_and(|kept| is_special(&kept.token)) {
+            RESTORING_VERSION
+        } else {
+            VERSION
+        };
         self.write("attachment.json", &to_json(&SavedAttach { version, ..kept.clone() }))
     }
 

@@ -11,10 +11,12 @@ mod handover;
 mod replies;
 mod socket;
 pub(crate) mod socket_file;
+mod starttls;
 
 use crate::device::BlockDevice;
 use ashlar_client_core::nbd_wire::{Handshake, HandshakeResult, HandshakeStep, NbdError};
 use ashlar_env::task::spawn_named;
+use ashlar_proto::connector::credentials;
 use bytes::BytesMut;
 use std::future::Future;
 use std::io;
@@ -30,6 +32,7 @@ pub use clients::Clients;
 pub use front::{Offer, serve_front};
 pub use socket::Listener;
 use socket::Socket;
+use starttls::NbdArrival;
 
 #[doc(hidden)]
 pub use crate::compat::serve_given;
@@ -91,14 +94,13 @@ pub async fn serve_counted(
     clients: &Clients,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let each = |client, refusal| {
-        let (device, clients, stop) = (device.clone(), clients.clone(), stop.clone());
+    let (clients, stopped) = (clients.clone(), stop.clone());
+    let each = move |mut arrival: NbdArrival, refusal| {
+        let (device, clients, stop) = (device.clone(), clients.clone(), stopped.clone());
         async move {
-            let mut out = BytesMut::new();
-            let handshake = Handshake::new(exports_of(&device, &clients).await, &mut out);
-            let input = BytesMut::with_capacity(READ_BYTES);
-            let begun = (handshake.refusing(refusal), input, out);
-            serve_nbd_client(device, client, begun, &clients, stop).await
+            let exports = exports_of(&device, &clients).await;
+            let begun = arrival.begin(|out| Handshake::new(exports, out).refusing(refusal));
+            serve_nbd_client(device, arrival.client, begun, &clients, stop).await
         }
     };
     accept_all(&listener, &stop, each).await;
@@ -115,10 +117,11 @@ pub async fn serve_handed_over(
     clients: &Clients,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let each = |front, refusal| {
-        let (device, clients, stop) = (device.clone(), clients.clone(), stop.clone());
+    let (clients, stopped) = (clients.clone(), stop.clone());
+    let each = move |front: NbdArrival, refusal| {
+        let (device, clients, stop) = (device.clone(), clients.clone(), stopped.clone());
         async move {
-            let (client, greeted, input) = handover::take(front).await?;
+            let (client, greeted, input) = handover::take(front.client).await?;
             let handshake = Handshake::resume(exports_of(&device, &clients).await, greeted);
             let begun = (handshake.refusing(refusal), input, BytesMut::new());
             serve_nbd_client(device, client, begun, &clients, stop).await
@@ -158,7 +161,7 @@ async fn serve_nbd_client(
 async fn accept_all<R>(
     listener: &Listener,
     stop: &CancellationToken,
-    each: impl Fn(Socket, Option<&'static str>) -> R,
+    each: impl Fn(NbdArrival, Option<&'static str>) -> R + Clone + Send + 'static,
 ) where
     R: Future<Output = Result<(), ConnectionError>> + Send + 'static,
 {
@@ -185,7 +188,16 @@ async fn accept_all<R>(
                 (place, Some(TOO_MANY))
             }
         };
-        let connection = each(socket, refusal);
+        let each = each.clone();
+        let connection = async move {
+            let secured =
+                tokio::time::timeout(HANDSHAKE_WITHIN, starttls::secure(socket, credentials()))
+                    .await;
+            let Some(arrival) = secured.map_err(|_| ConnectionError::HandshakeTime)?? else {
+                return Ok(());
+            };
+            each(arrival, refusal).await
+        };
         spawn_named("client-nbd", async move {
             let _place = place;
             match connection.await {

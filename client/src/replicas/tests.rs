@@ -43,15 +43,13 @@ async fn serve(mut answer: impl FnMut(Frame) -> Frame + Send + 'static) -> Socke
     drop(spawn_named("test-node", async move {
         // A panic here would end all tests of this program, and the other side may hang up at any time.
         let Ok((stream, _)) = listener.accept().await else { return };
-        let mut input = BytesMut::new();
-        while read_some(&stream, &mut input).await.is_ok() {
+        let (mut stream, mut input) = (DataStream::from(stream), BytesMut::new());
+        while read_some(&mut stream, &mut input).await.is_ok() {
             let mut queue = FrameQueue::default();
             while let Ok(Some(frame)) = next_frame(&mut input) {
                 push_frame(&answer(frame), &mut queue);
             }
-            while matches!(write_some(&stream, &mut queue), Ok(false)) {
-                stream.writable().await.ok();
-            }
+            stream.write_all(&mut queue).await.ok();
         }
     }));
     address

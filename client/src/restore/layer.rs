@@ -9,6 +9,7 @@ use crate::control::ControlPlane;
 use crate::device::{
     BlockDevice, Command, Completion, Content, Io, IoError, SUBMISSIONS_MAX, Sink, Submission,
 };
+use crate::encryption::VolumeCipher;
 use crate::task::{BYTES_IN_PROGRESS_MAX, CopyError, TaskRequest, fail_queued};
 use ashlar_client_core::restore::{GateEffect, GateWrite, RestoreGate};
 use ashlar_client_core::{OpId, PARTS_MAX, Progress, WaitPolicy};
@@ -32,6 +33,7 @@ const TAKES_SPACE: u64 = 1 << 63;
 /// Puts the layer before a volume, whose channels it replaces.
 pub(crate) fn insert(
     attached: (ControlPlane, VolumeId, Generation),
+    cipher: Option<Arc<VolumeCipher>>,
     policy: WaitPolicy,
     (device, asks, progress): (
         &mut BlockDevice,
@@ -48,7 +50,7 @@ pub(crate) fn insert(
     let layer = RestoreLayer {
         gate: RestoreGate::new(stored.size_bytes()),
         bitmap: Bitmap::location(stored.size_bytes()),
-        source: RestoreSource::new(attached),
+        source: RestoreSource::new(attached, cipher),
         phase: RestorePhase::Asking,
         policy,
         queue,

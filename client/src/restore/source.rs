@@ -3,6 +3,7 @@
 use super::{CALL_WITHIN, report};
 use crate::control::{ControlError, ControlPlane};
 use crate::device::IoError;
+use crate::encryption::VolumeCipher;
 use ashlar_client_core::Fence;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::reason::Reason;
@@ -15,6 +16,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY: BackoffPolicy =
@@ -49,6 +51,8 @@ pub(super) struct RestoreSource {
     control: ControlPlane,
     volume: VolumeId,
     generation: Generation,
+    /// A snapshot of an encrypted volume holds ciphertext.
+    cipher: Option<Arc<VolumeCipher>>,
     /// Id of the snapshot; known from the first report on.
     snapshot: String,
     calls: FuturesUnordered<BoxFuture<'static, (ControlPlane, SourceReply)>>,
@@ -62,11 +66,15 @@ pub(super) struct RestoreSource {
 }
 
 impl RestoreSource {
-    pub(super) fn new((control, volume, generation): (ControlPlane, VolumeId, Generation)) -> Self {
+    pub(super) fn new(
+        (control, volume, generation): (ControlPlane, VolumeId, Generation),
+        cipher: Option<Arc<VolumeCipher>>,
+    ) -> Self {
         Self {
             control,
             volume,
             generation,
+            cipher,
             snapshot: String::new(),
             calls: FuturesUnordered::new(),
             backoff: Backoff::new(RETRY),
@@ -150,6 +158,12 @@ impl RestoreSource {
                     |data: &Bytes| [0, range.end - range.start].contains(&(data.len() as u64));
                 let data = data.and_then(|data| {
                     Some(data).filter(is_whole).ok_or("a reply has the wrong length".into())
+                });
+                let data = data.map(|data| {
+                    self.cipher
+                        .as_ref()
+                        .map(|cipher| cipher.decrypt(range.start, &data))
+                        .unwrap_or(data)
                 });
                 SourceAnswer::Fetched(range.start, self.note(data))
             }

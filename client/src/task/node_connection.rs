@@ -1,24 +1,23 @@
 //! The connection to one node, from dialling to its end. The volume's task reads and writes it itself.
 
-use crate::connection::{self, ClientIdentity, ConnectError, READ_BYTES, write_some};
+use crate::connection::{self, ClientIdentity, ConnectError, READ_BYTES};
 use ashlar_client_core::ClientInput;
 use ashlar_env::disk::RecycledBuf;
-use ashlar_env::tcp::{read_ready, read_ready_into};
 use ashlar_proto::frame::{Frame, FrameInput, FrameQueue};
+use ashlar_proto::link::DataStream;
 use ashlar_types::{NodeId, SessionId};
 use bytes::BytesMut;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
-use tokio::net::TcpStream;
 
 /// A connection is read no further in a turn once it has delivered this much, so that other inputs and tasks
 /// get theirs. Small in tests.
 const TURN_BYTES: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
 
 type PendingDial =
-    Pin<Box<dyn Future<Output = Result<(TcpStream, BytesMut), ConnectError>> + Send>>;
+    Pin<Box<dyn Future<Output = Result<(DataStream, BytesMut), ConnectError>> + Send>>;
 
 /// One connection, dialled or up. Dropping it ends the connection.
 pub(super) struct NodeConnection {
@@ -32,9 +31,10 @@ pub(super) struct NodeConnection {
     waker: Waker,
 }
 
+#[expect(clippy::large_enum_variant, reason = "it is the large one nearly all the time")]
 enum ConnectionStage {
     Dialling(PendingDial),
-    Up(TcpStream, FrameInput<RecycledBuf>),
+    Up(DataStream, FrameInput<RecycledBuf>),
 }
 
 impl NodeConnection {
@@ -79,20 +79,29 @@ impl NodeConnection {
                 let _pending = pin!(tokio::task::yield_now()).poll(context);
                 break;
             }
-            if stream.poll_read_ready(context)?.is_pending() {
+            if !stream.protection.has_unread() && stream.tcp.poll_read_ready(context)?.is_pending()
+            {
                 break;
             }
-            let append = |buffer: &mut BytesMut| read_ready(stream, buffer);
-            match input.read(append, |places| read_ready_into(stream, places)) {
+            match stream.try_read(input) {
                 Ok(0) => return Err(ConnectError::Closed),
                 Ok(count) => bytes += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        let is_writable = self.blocked && stream.poll_write_ready(context)?.is_ready();
+        let is_writable = self.blocked && stream.tcp.poll_write_ready(context)?.is_ready();
         self.blocked &= !is_writable;
         Ok(is_writable)
+    }
+
+    /// Whether it may stay open under the present credentials.
+    pub(super) fn holds(&mut self) -> bool {
+        if let ConnectionStage::Up(stream, _) = &mut self.stage {
+            stream.protection.holds()
+        } else {
+            true
+        }
     }
 
     /// Writes as much as the socket accepts.
@@ -100,9 +109,9 @@ impl NodeConnection {
     /// # Errors
     /// If the connection has ended.
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        if let ConnectionStage::Up(stream, _) = &self.stage
+        if let ConnectionStage::Up(stream, _) = &mut self.stage
             && !self.blocked
-            && !write_some(stream, &mut self.queue)?
+            && !stream.try_write(&mut self.queue)?
         {
             self.blocked = true;
             // `receive` has the socket announce when it is writable.
@@ -127,7 +136,7 @@ mod tests {
     async fn a_connection_with_much_to_read_lets_others_run_and_then_continues() {
         const MESSAGES: u64 = 1_000;
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let ((mut far, _), mut replies) = (listener.accept().unwrap(), FrameQueue::default());
         for id in (0..MESSAGES).map(RequestId) {
             push_message(&DataMessage::WriteDone { id }, &mut replies);
@@ -142,7 +151,7 @@ mod tests {
             session: SessionId(1),
             queue: FrameQueue::default(),
             stage: ConnectionStage::Up(
-                stream,
+                stream.into(),
                 FrameInput::new(BytesMut::new(), 1_024, RecycledBuf::new),
             ),
             blocked: false,

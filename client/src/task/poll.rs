@@ -26,6 +26,8 @@ pub(super) enum PollUpdate {
     Members(Vec<String>),
     /// The volume has grown. The map has its size and new chunks.
     Larger,
+    /// The process has credentials, which may have changed.
+    Credentials,
 }
 
 /// Polls until the volume is closed.
@@ -41,6 +43,11 @@ pub(super) fn poll_control_plane(
             tokio::time::timeout(SIZE_EVERY - REPORT_EVERY_MIN, activity.changed.notified())
                 .await
                 .ok();
+            if control.transport().credentials().version() > 0
+                && news.send(PollUpdate::Credentials).await.is_err()
+            {
+                return;
+            }
             let report = activity.report(Time::from_nanos(SystemClock.now_nanos()));
             let heard = match control
                 .size_of_attached(volume, (generation, Some(report)), MAP_WITHIN)

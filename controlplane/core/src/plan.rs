@@ -5,10 +5,12 @@
 //! already in flight are left out.
 
 pub mod balance;
+pub mod copies;
 pub mod drain;
 pub mod elect;
 mod flap_damping;
 pub mod idle_window;
+pub mod maintenance;
 pub mod moves;
 pub mod primary_balance;
 pub mod salvage_plan;

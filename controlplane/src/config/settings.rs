@@ -15,14 +15,15 @@ pub const SETTINGS: &[Setting] = &[
     Setting::required("data_dir", "folder", "", "Data folder, never shared."),
     Setting::required(
         "listen",
-        "ip:port",
+        "host:port",
         "",
-        "gRPC listen address for nodes, clients, operators and other members.",
+        "gRPC listen address for nodes, clients, operators and other members. They dial the one in `peers`, or that \
+         the member was added with, which may differ, as behind NAT.",
     ),
     Setting::optional(
         "peers",
         "{}",
-        "number = ip:port",
+        "number = host:port",
         "1, 3 or 5, including this one",
         "The zone's initial members. Required without `join`. After a membership change, the \
          zone's own list takes precedence.",
@@ -38,14 +39,14 @@ pub const SETTINGS: &[Setting] = &[
     Setting::optional(
         "join",
         "[]",
-        "list of ip:port",
+        "list of host:port",
         "without `peers` and `bootstrap`",
         "Existing members of the zone that this member joins.",
     ),
     Setting::optional(
         "zones",
         "{}",
-        "name = list of ip:port",
+        "name = list of host:port",
         "16 zones, 10 addresses each",
         "The zones of the region, with some members of each. Calls for another zone are \
          forwarded there. May include this zone, so that all members can use the same \
@@ -54,9 +55,17 @@ pub const SETTINGS: &[Setting] = &[
     Setting::optional(
         "http_listen",
         "\"127.0.0.1:7180\"",
-        "ip:port",
+        "host:port",
         "empty: none",
         "Listener for [metrics and the console](monitoring.md).",
+    ),
+    Setting::optional(
+        "tls_dir",
+        "\"\"",
+        "folder",
+        "",
+        "Its [certificate](security.md), without which it then does not start. Allows public addresses. Empty: \
+         `tls/member` beside this file, once that has one.",
     ),
     Setting::optional(
         "insecure",

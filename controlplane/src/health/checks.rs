@@ -92,7 +92,57 @@ pub(super) fn all(status: &v1::GetStatusResponse, now: u64) -> Vec<v1::HealthChe
         checks.push(failure("ZONE_MISSED_GROWTH", found, remedy));
     }
     checks.extend(discarded_writes(status, now));
+    checks.extend(maintenance(status));
+    checks.extend(status.trust.iter().flat_map(certificates));
     checks
+}
+
+fn maintenance(status: &v1::GetStatusResponse) -> Option<v1::HealthCheck> {
+    let shown = |node: &v1::Node| {
+        Some(format!(
+            "{} is in maintenance for {}",
+            node_name(node.id),
+            age(node.maintenance.as_ref()?.left_millis)
+        ))
+    };
+    let found = status.nodes.iter().filter_map(shown).collect::<Vec<_>>().join("; ");
+    (!found.is_empty()).then(|| {
+        risk(warning(
+            "ZONE_MAINTENANCE",
+            found,
+            "`ashlar node maintenance NODE --end` when it is back",
+        ))
+    })
+}
+
+fn certificates(trust: &v1::TrustSummary) -> [v1::HealthCheck; 2] {
+    let shown = |one: &v1::CertificateHolder| {
+        format!(
+            "the certificate of {} expires at {}",
+            one.name,
+            super::words::date(one.expires_unix_millis)
+        )
+    };
+    let expiring: Vec<String> = trust.expiring.iter().map(shown).collect();
+    let plain: Vec<String> = trust
+        .allows_plain
+        .then(|| "connections without TLS are still accepted".to_owned())
+        .into_iter()
+        .collect();
+    [
+        check(
+            "ZONE_CERTIFICATES",
+            &expiring,
+            "all certificates in use are current",
+            "`ashlar --tls-dir FOLDER cert renew` on its host says why it is not renewed",
+        ),
+        check(
+            "ZONE_TLS_REQUIRED",
+            &plain,
+            "every connection needs a certificate",
+            "ashlar cluster secure --finish",
+        ),
+    ]
 }
 
 fn discarded_writes(status: &v1::GetStatusResponse, now: u64) -> Option<v1::HealthCheck> {

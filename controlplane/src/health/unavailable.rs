@@ -63,6 +63,9 @@ impl AwayNode {
             {
                 ("dead", "mount or replace its disks; its replicas are rebuilt without delay")
             }
+            v1::NodeState::Dead if node.maintenance.is_some() => {
+                ("dead", "start it before its maintenance ends, when its replicas are rebuilt")
+            }
             v1::NodeState::Dead => ("dead", anew.as_str()),
             v1::NodeState::Unspecified | v1::NodeState::Unknown => {
                 ("silent", "within seconds it sends a heartbeat again or is declared dead")

@@ -12,7 +12,7 @@ use ashlar_controlplane_core::describe;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::ZoneAction;
-use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::token::{Grant, Rights, TOKEN_LIFE_SECONDS, TokenVerifier};
 use ashlar_proto::v1;
 use ashlar_types::{Generation, Time};
@@ -52,6 +52,7 @@ impl Member {
         }
         let volume = self.find(&request.volume)?;
         self.check_restore_role(volume, request.restore_role())?;
+        self.check_key(volume, request)?;
         if let Some(attachment) = volume.attachment.as_ref().filter(|_| !request.force) {
             return Err(attached(volume, &attachment.client_name));
         }
@@ -81,6 +82,7 @@ impl Member {
         }
         let volume = self.find(&request.volume)?;
         self.check_restore_role(volume, v1::RestoreRole::Unspecified)?;
+        self.check_key(volume, request)?;
         let right = (Generation::READER, Rights::Read);
         // Nodes admit no client before the zone has its key.
         let token = self.token_for(now, volume, right).ok_or_else(api_error::just_elected)?;
@@ -92,6 +94,23 @@ impl Member {
             ..Default::default()
         };
         Ok(self.with_map(now, volume, reply))
+    }
+
+    /// A client that does not know of the key would take ciphertext for data, and one with the wrong master key must
+    /// fence nobody. A filler only copies ciphertext.
+    fn check_key(
+        &self,
+        volume: &VolumeRecord,
+        request: &v1::AttachVolumeRequest,
+    ) -> Result<(), ApiError> {
+        let key = self.state.volume_key(volume.id);
+        let is_filler = request.restore_role() == v1::RestoreRole::Filler && !request.read_only;
+        if key == request.encryption_key || key.is_empty() || request.dry_run || is_filler {
+            return Ok(());
+        }
+        Err(ErrorReason::KeyNeeded
+            .error("the volume is encrypted, which this client does not support")
+            .with("encryption_key", key))
     }
 
     fn with_map(
@@ -244,7 +263,12 @@ impl Member {
         let grant =
             Grant { volume: volume.id, generation, rights, expires: self.token_expiry(now) };
         let is_restoring = self.state.restoring(volume.id).is_some();
-        Some(if is_restoring { signs.sign_restoring(&grant) } else { signs.sign(&grant) })
+        let is_filler = volume.attachment.is_none() && !generation.is_readers();
+        Some(signs.sign_with(
+            &grant,
+            is_restoring,
+            if is_filler { "" } else { self.state.volume_key(volume.id) },
+        ))
     }
 
     /// When a token that is signed now expires, in seconds since 1970.

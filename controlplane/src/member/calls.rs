@@ -89,6 +89,9 @@ impl Member {
         if deadline <= now.time {
             return refuse(call, api_error::deadline_passed_before_start(), out);
         }
+        if let Request::MoveMembers(request) = &request {
+            self.move_without_leader(request);
+        }
         if !self.is_serving() && !request.may_be_stale() {
             return refuse(call, self.not_leader(), out);
         }
@@ -312,9 +315,15 @@ pub(super) fn volume_of(answer: CommandResult) -> VolumeRecord {
     }
 }
 
-/// The node that an action begins to drain, or stops draining.
+/// The node whose drain or maintenance an action begins or ends.
 fn drained_node(action: &ZoneAction) -> Option<NodeId> {
-    if let ZoneAction::Drain { node, .. } = action { Some(*node) } else { None }
+    match action {
+        ZoneAction::Drain { node, .. } => Some(*node),
+        ZoneAction::Configure { change, .. } => {
+            change.maintenance.as_ref().map(|one| NodeId(one.node))
+        }
+        _ => None,
+    }
 }
 
 pub(super) fn refuse(call: CallId, error: ApiError, out: &mut Vec<MemberOutput>) {

@@ -4,7 +4,7 @@
 //! move the replicas. This file parses the request and builds the reply: the node with the progress of its drain.
 
 use super::calls::{self, CallStep};
-use super::leader::CommitWaiter;
+use super::leader::{CommitWaiter, LeaderState};
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
@@ -53,12 +53,17 @@ impl Member {
         }))
     }
 
-    fn check_drain(&self, now: Now, node: NodeId) -> Result<ExpectedMoves, ApiError> {
+    /// What the leader has observed, once that is enough to let a node go.
+    pub(super) fn lead_for_leaving(
+        &self,
+        now: Now,
+        node: NodeId,
+    ) -> Result<&LeaderState, ApiError> {
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
         }
-        // Two concurrent drains might count on the same free space.
+        // Two at once might count on the same free space, or on each other's replicas.
         if lead
             .pending
             .values()
@@ -66,8 +71,15 @@ impl Member {
             .filter_map(CommitWaiter::drains)
             .any(|other| other != node)
         {
-            return Err(api_error::throttled("a drain request for another node is pending"));
+            return Err(api_error::throttled(
+                "a drain or maintenance request for another node is pending",
+            ));
         }
+        Ok(lead)
+    }
+
+    fn check_drain(&self, now: Now, node: NodeId) -> Result<ExpectedMoves, ApiError> {
+        let lead = self.lead_for_leaving(now, node)?;
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = || lead.space(&self.state, &verdicts, self.options.peers_per_node_max);
         drain::check(node, &self.state, space()).map_err(|refusal| {

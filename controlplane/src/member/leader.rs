@@ -22,6 +22,7 @@ use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::place::search_gate::SearchGate;
 use ashlar_controlplane_core::place::{self, ZoneSpace};
+use ashlar_controlplane_core::plan::copies::second_step;
 use ashlar_controlplane_core::plan::elect::{Elections, elections};
 use ashlar_controlplane_core::plan::idle_window::IdleElectionWindow;
 use ashlar_controlplane_core::plan::primary_balance::PrimaryBalancer;
@@ -45,6 +46,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
+/// Long enough for a proposal to be applied.
+const FOLLOW_UP_EVERY: Duration = Duration::from_millis(500);
 /// How long a rejected process that reconnects counts as the same one. It retries every second.
 const SAME_PROCESS_WINDOW: Duration = Duration::from_secs(10);
 /// How often all chunks of the zone are checked for being stuck.
@@ -164,6 +167,9 @@ pub(super) struct LeaderState {
     pub(super) erasing: ErasureWatch,
     pub(super) events: LeaderEvents,
     pub(super) clients: ClientReports,
+    pub(super) holders: super::trust::KnownHolders,
+    /// When to look for expired maintenances and second steps.
+    next_follow_up: Time,
 }
 
 impl LeaderState {
@@ -203,6 +209,8 @@ impl LeaderState {
             erasing: ErasureWatch::new(now),
             events: LeaderEvents::default(),
             clients: ClientReports::default(),
+            holders: Default::default(),
+            next_follow_up: now,
         }
     }
 
@@ -461,8 +469,30 @@ impl Member {
         lead.refuse(std::mem::take(&mut plan.refused), out);
         self.run_periodic_checks(now);
         let settled = self.continue_settling(now, out);
-        let expired = self.propose_throttle_expiry(now) | self.supervise_operations(now);
+        let expired = self.propose_throttle_expiry(now)
+            | self.supervise_operations(now)
+            | self.propose_follow_ups(now);
         (self.execute(now, plan) | self.propose_events(now)) || found || settled || expired
+    }
+
+    /// Ends a maintenance that has expired, and continues a change of replicas. True if something was proposed.
+    fn propose_follow_ups(&mut self, now: Now) -> bool {
+        let lead = leading(&mut self.lead);
+        if now.time < lead.next_follow_up {
+            return false;
+        }
+        lead.next_follow_up = now.time + FOLLOW_UP_EVERY;
+        let step = second_step(&self.state, &lead.seen)
+            .map(|(volume, change)| ZoneAction::ModifyVolume { token: None, volume, change });
+        let has_maintenance = self.state.maintenances().next().is_some();
+        let end = has_maintenance
+            .then(|| self.command_millis(now))
+            .and_then(|at_millis| self.expired_maintenance(at_millis));
+        step.into_iter()
+            .chain(end)
+            .filter(|action| self.propose(now, action.clone()).is_ok())
+            .count()
+            > 0
     }
 
     /// Proposes elections first, in an entry of their own, and asks live primaries to become secondaries.

@@ -74,7 +74,10 @@ fn is_vital(request: &Request) -> bool {
         Request::GetVolumeMap(map) => !map.token.is_empty(),
         Request::GetVolume(get) => get.attached_generation != 0,
         Request::GetHealth(health) => !health.with_status,
-        other => matches!(other, Request::ListMembers(_) | Request::ReportRestore(_)),
+        other => matches!(
+            other,
+            Request::ListMembers(_) | Request::ReportRestore(_) | Request::ReportCertificate(_)
+        ),
     }
 }
 

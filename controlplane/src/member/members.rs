@@ -19,7 +19,6 @@ use ashlar_proto::v1;
 use ashlar_types::{InstallationId, Time, ZoneId};
 use ashlar_zone_raft::{ChangeError, Driver, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Maximum members, including learners: five voters, and one or two being replaced.
@@ -47,6 +46,8 @@ pub struct MemberAddresses {
     pub installation: Option<InstallationId>,
     /// Zones to which no calls are forwarded.
     pub isolated_zones: BTreeSet<ZoneId>,
+    /// The members of the zones that were registered here.
+    pub other_zones: BTreeMap<ZoneId, Vec<String>>,
 }
 
 impl MemberAddresses {
@@ -73,6 +74,11 @@ impl Member {
             joining: self.is_joining(),
             installation: self.installation(),
             isolated_zones: self.isolated_zones().collect(),
+            other_zones: self
+                .state
+                .other_zones()
+                .filter_map(|one| Some((one.zone.parse().ok()?, one.members.clone())))
+                .collect(),
             ..MemberAddresses::default()
         };
         for record in self.state.members() {
@@ -90,6 +96,7 @@ impl Member {
                 members.addresses.entry(*peer).or_insert_with(|| address.clone());
             }
         }
+        members.addresses.extend(self.moved.clone());
         members
     }
 
@@ -143,6 +150,10 @@ impl Member {
                 .into_iter()
                 .filter(|(peer, _)| !known(peer))
                 .collect();
+            let is_open = |id: &u64, at: &mut String| {
+                self.state.member(*id).is_none_or(|one| !one.removed && one.address != *at)
+            };
+            self.moved.retain(is_open);
             let members = self.members();
             self.raft.refuse(members.removed.clone());
             out.push(MemberOutput::Members(members));
@@ -237,13 +248,7 @@ impl Member {
         if let Some(answer) = self.replayed(token.as_ref())? {
             return Ok(CallStep::Done(self.added(&answer, false)));
         }
-        if !address
-            .parse::<SocketAddr>()
-            .is_ok_and(|at| at.port() != 0 && !at.ip().is_unspecified())
-        {
-            let problem = format!("{address:?} is not an address of the form ip:port");
-            return Err(api_error::invalid("address", problem));
-        }
+        super::addresses::check("address", address)?;
         let known = self.members().addresses;
         if let Some((id, _)) = known.iter().find(|(_, at)| *at == address) {
             let text = format!("member {id} has the address {address}; remove it first");

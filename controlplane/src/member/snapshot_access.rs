@@ -76,6 +76,7 @@ impl Member {
             restore_source: restore.map(|restore| restore.source.clone()).unwrap_or_default(),
             restore_preparing: restore.is_some_and(|restore| !restore.prepared),
             chunks_at_risk: self.state.at_risk(volume.id).map(|(chunk, _)| chunk.index.0).collect(),
+            encryption_key: self.state.volume_key(volume.id).to_owned(),
             last_replica: self.state.is_on_last_replica(volume),
         }
     }

@@ -95,6 +95,7 @@ impl Member {
             key: ZoneKey::default(),
             lead: None,
             heard: BTreeMap::new(),
+            moved: BTreeMap::new(),
             peer_builds: BTreeMap::new(),
             initial_level: FeatureLevel::HIGHEST,
             term_clock: TermClock::default(),

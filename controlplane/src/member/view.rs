@@ -137,6 +137,8 @@ impl<'a> View<'a> {
             growing_to_bytes: self.state.grows_to(volume.id).unwrap_or(0),
             limits: self.state.volume_limits(volume.id).and_then(super::volume_limits::shown),
             restore: restore::shown(volume, self.state, self.restores),
+            encryption_key: self.state.volume_key(volume.id).to_owned(),
+            copies_target: self.state.copies_target(volume.id).unwrap_or(0),
         }
     }
 
@@ -251,11 +253,22 @@ impl<'a> View<'a> {
                     primary_use: primary_use.map(Into::into),
                     replication_use: replication_use.map(Into::into),
                     quarantine: self.quarantine(record.node),
+                    maintenance: self.maintenance(record.node),
                     ..Default::default()
                 }
             })
             .map(|node| self.with_process(node))
             .collect()
+    }
+
+    fn maintenance(&self, node: NodeId) -> Option<v1::Maintenance> {
+        self.state.maintenance(node).map(|one| v1::Maintenance {
+            left_millis: one
+                .expires_millis
+                .saturating_sub(self.zone_millis)
+                .next_multiple_of(60_000),
+            reason: one.reason.clone(),
+        })
     }
 
     fn with_process(&self, mut node: v1::Node) -> v1::Node {
@@ -455,6 +468,7 @@ impl Member {
         let (view, raft) = (self.view(now), self.raft.status());
         let status = v1::GetStatusResponse {
             health,
+            trust: self.trust_summary(now),
             troubled_clients: self.troubled_clients(now),
             zone: self.options.zone.to_string(),
             leader: raft.leader.unwrap_or(0),

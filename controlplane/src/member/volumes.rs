@@ -11,7 +11,7 @@ use ashlar_controlplane_core::place::{self, NoPlacement};
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::{ErrorAfter, Placement, TokenUse, ZoneAction};
-use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
+use ashlar_controlplane_core::state::modify::VolumeChange;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::limit::{
@@ -32,8 +32,8 @@ impl Member {
         now: Now,
         request: &v1::CreateVolumeRequest,
     ) -> Result<CallStep, ApiError> {
-        let limits = volume_limits::requested(request)?;
-        let token = creation_token(request, limits)?;
+        let change = volume_limits::requested(request)?;
+        let token = creation_token(request, change.as_ref())?;
         if let Some(answer) = self.replayed(token.as_ref())? {
             return Ok(CallStep::Done(self.created(now, answer)));
         }
@@ -82,7 +82,7 @@ impl Member {
             placement,
             error_after,
         };
-        Ok(CallStep::commit(volume_limits::extended(action, limits, restore), Self::created))
+        Ok(CallStep::commit(volume_limits::extended(action, change, restore), Self::created))
     }
 
     /// Rejects early, and in dry runs, what the state machine would reject on apply.
@@ -146,6 +146,7 @@ impl Member {
         Reply::CreateVolume(v1::CreateVolumeResponse {
             volume: Some(v1::Volume {
                 error_after_millis: request.error_after_millis,
+                encryption_key: request.encryption_key.clone(),
                 limits: request.limits.and_then(|limits| volume_limits::shown(limits.into())),
                 ..self.view(now).volume(volume)
             }),
@@ -234,7 +235,7 @@ impl Member {
 /// upgrade is the same call.
 fn creation_token(
     request: &v1::CreateVolumeRequest,
-    limits: Option<VolumeLimitRecord>,
+    change: Option<&VolumeChange>,
 ) -> Result<Option<TokenUse>, ApiError> {
     let numbers = (request.size_bytes.to_le_bytes(), request.copies.to_le_bytes());
     let (chunk, error_after) =
@@ -243,8 +244,11 @@ fn creation_token(
     if request.error_after_millis != 0 {
         parameters.push(&error_after);
     }
-    let limits = limits.as_ref().map(codec::encode);
-    parameters.extend(limits.as_deref());
+    // A command that is run again has drawn another key, and gets the volume with the first.
+    let change = change.map(|change| {
+        codec::encode(&VolumeChange { key: change.key.chars().take(1).collect(), ..change.clone() })
+    });
+    parameters.extend(change.as_deref());
     parameters.extend(Some(request.restore_source.as_bytes()).filter(|source| !source.is_empty()));
     token(&request.client_token, TokenNumber::CreateVolume, &parameters)
 }

@@ -33,6 +33,8 @@ fn outcome_of(error: &ApiError) -> &'static str {
         | Code::NotFound
         | Code::AlreadyExists
         | Code::FailedPrecondition
+        | Code::Unauthenticated
+        | Code::PermissionDenied
         | Code::Aborted => "refused",
         _ => "failed",
     }

@@ -51,12 +51,22 @@ pub struct ImportOptions {
     pub copies: u32,
     /// Format of the file. `None`: detected, and images in other formats are refused.
     pub form: Option<FileFormat>,
+    /// Encrypt the volume, with a key that the master key of this process wraps.
+    pub encrypted: bool,
 }
 
 impl ImportOptions {
     /// The defaults for a new volume with this name and three replicas. The file `-` is standard input.
     pub fn new(file: impl Into<PathBuf>, name: impl Into<String>) -> Self {
-        Self { file: file.into(), name: name.into(), zone: None, size: None, copies: 3, form: None }
+        Self {
+            file: file.into(),
+            name: name.into(),
+            zone: None,
+            size: None,
+            copies: 3,
+            form: None,
+            encrypted: false,
+        }
     }
 }
 
@@ -273,7 +283,7 @@ impl ImportPlan<'_> {
             name.clone(),
             self.in_zone.clone(),
             self.total.to_string(),
-            copies.to_string(),
+            format!("{copies}{}", if self.arguments.encrypted { " encrypted" } else { "" }),
             self.form.name().to_owned(),
             format!("{} bytes of {}.{}", metadata.len(), metadata.mtime(), metadata.mtime_nsec()),
         ])
@@ -292,6 +302,12 @@ impl ImportPlan<'_> {
             error_after_millis: 0,
             limits: None,
             restore_source: String::new(),
+            encryption_key: String::new(),
+        };
+        let request = if self.arguments.encrypted {
+            zone.encrypted(&self.what, request).await?
+        } else {
+            request
         };
         let answer = zone.call(&self.what, zone.within(), &request);
         Ok(answer.await?.volume.unwrap_or_default().id)

@@ -45,24 +45,40 @@ keys! {
         "at most 64",
         "One folder for each disk. Empty: the folder `store` in `data_dir`.",
     ),
-    capacity_bytes: u64 = required(
+    capacity_bytes: u64 = optional(
+        "0",
         "bytes",
-        "from 67108864 (64 MiB)",
-        "Capacity of each store for replicas. Its file system needs [more](disk.md#space).",
+        "from 67108864 (64 MiB), or 0",
+        "Capacity of each store for replicas. Its file system needs [more](disk.md#space). 0: at each start, 90 % of \
+         what the store has taken and could still take of its file system.",
     ),
     primary_address: String = required(
-        "ip:port",
+        "host:port",
         "an address of this host",
         "Listener on the primary network: clients, other nodes, members. With port 0 the host \
          chooses a port at each start.",
     ),
     replication_address: String = required(
-        "ip:port",
+        "host:port",
         "an address of this host, not `primary_address`",
         "Listener on the replication network: other nodes, members.",
     ),
+    primary_advertised: String = optional(
+        "\"\"",
+        "host:port",
+        "empty: `primary_address`",
+        "Where others reach that listener, as behind NAT. The listener may then have a wildcard address.",
+    ),
+    replication_advertised: String = optional("\"\"", "host:port", "empty: `replication_address`", "The same for the replication network."),
+    tls_dir: String = optional(
+        "\"\"",
+        "folder",
+        "",
+        "Its [certificate](security.md), without which it then does not start. Allows public addresses. Empty: `tls/node` \
+         beside this file, once that has one.",
+    ),
     control: Vec<String> = required(
-        "list of ip:port",
+        "list of host:port",
         "at least one",
         "Members of the zone's control plane. Needed for the first start; afterwards the node saves the list \
          that the zone sends it.",
@@ -90,7 +106,7 @@ keys! {
     ),
     http_listen: String = optional(
         "\"127.0.0.1:7080\"",
-        "ip:port",
+        "host:port",
         "empty: none",
         "Listener for [metrics](monitoring.md).",
     ),

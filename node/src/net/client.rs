@@ -33,7 +33,7 @@ const _: () = assert!(CREDIT_BYTES > REQUESTS_PER_CONNECTION_MAX * REQUEST_BYTES
 /// An open connection of a client.
 #[derive(Debug)]
 pub(super) struct ConnectedClient {
-    socket: DataSocket,
+    pub(super) socket: DataSocket,
     inbound: Inbound,
     pub(super) outbound: Outbound,
     pub(super) origin: AcceptedOrigin,
@@ -112,7 +112,7 @@ impl ConnectedClient {
         let (mut is_touched, share) = (false, budget.share(self.charged));
         self.is_paused = !self.credit.allows_reading(&self.outbound, share);
         if !self.is_paused {
-            self.inbound.receive(&self.socket, |message| {
+            self.inbound.receive(&mut self.socket, |message| {
                 let (id, bytes) = check_request(&message, self.attachment)?;
                 let is_write = message.content_bytes() > 0;
                 if self.unanswered.insert(id, (bytes, is_write)).is_some() {

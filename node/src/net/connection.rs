@@ -12,6 +12,8 @@ use ashlar_proto::frame::{
     AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_load_report,
     push_message,
 };
+use ashlar_proto::link::{read_through, write_through};
+use ashlar_tls::LinkProtection;
 use ashlar_types::Time;
 use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::DataMessage;
@@ -46,6 +48,9 @@ pub(crate) enum CloseReason {
     /// A valid frame arrived that the other side must not send.
     #[error("{0}")]
     Violation(&'static str),
+    /// Its certificate was revoked, or it has none and the node's demands have changed.
+    #[error("the peer must be authenticated again")]
+    Untrusted,
     /// The other side reads too slowly, and the queue is full.
     #[error("the peer reads too slowly: {0} bytes queued")]
     TooSlow(usize),
@@ -60,15 +65,21 @@ impl CloseReason {
 
 /// A non-blocking socket that a poller watches. Dropping it closes the connection.
 #[derive(Debug)]
-pub(crate) struct DataSocket(pub(crate) PolledSource<TcpStream>);
+pub(crate) struct DataSocket(pub(crate) PolledSource<TcpStream>, pub(crate) LinkProtection);
 
 impl DataSocket {
     /// Checks a readable connection on which only this node sends.
     ///
     /// # Errors
     /// If it has ended, or anything has arrived.
-    pub(crate) fn expect_silence(&self) -> Result<(), CloseReason> {
-        match self.0.get().read(&mut [0; 64]) {
+    pub(crate) fn expect_silence(&mut self) -> Result<(), CloseReason> {
+        let read = match &mut self.1.session {
+            None => self.0.get().read(&mut [0; 64]),
+            Some(session) => session.append(&mut BytesMut::with_capacity(64), |buffer| {
+                tcp::receive(self.0.get(), buffer)
+            }),
+        };
+        match read {
             Ok(0) => Err(CloseReason::Closed),
             Ok(_) => Err(CloseReason::Violation("unexpected message on an outgoing connection")),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
@@ -97,7 +108,7 @@ impl Inbound {
     /// Like [`Self::receive_any`], where only data messages are allowed.
     pub(crate) fn receive(
         &mut self,
-        socket: &DataSocket,
+        socket: &mut DataSocket,
         mut take: impl FnMut(DataMessage) -> Result<ControlFlow<()>, CloseReason>,
     ) -> Result<(), CloseReason> {
         self.receive_any(socket, |frame| match frame {
@@ -116,7 +127,7 @@ impl Inbound {
     /// If the connection must be closed. The frames before the error were passed on.
     pub(crate) fn receive_any(
         &mut self,
-        socket: &DataSocket,
+        socket: &mut DataSocket,
         mut take: impl FnMut(AnyFrame) -> Result<ControlFlow<()>, CloseReason>,
     ) -> Result<(), CloseReason> {
         let mut bytes_left = TURN_BYTES;
@@ -126,10 +137,11 @@ impl Inbound {
                     return Ok(());
                 }
             }
-            if bytes_left == 0 {
+            // No poller announces what TLS has taken from the socket.
+            if bytes_left == 0 && !socket.1.has_unread() {
                 return Ok(());
             }
-            bytes_left = match self.read(socket.0.get()) {
+            bytes_left = match self.read(socket) {
                 Ok((0, _)) => return Err(CloseReason::Closed),
                 Ok((_, true)) => 0,
                 Ok((count, false)) => bytes_left.saturating_sub(count),
@@ -140,8 +152,20 @@ impl Inbound {
     }
 
     /// Reads once. Returns the bytes read, and whether the read was short, so that the socket is drained.
-    fn read(&mut self, mut stream: &TcpStream) -> io::Result<(usize, bool)> {
-        let space = &Cell::new(0);
+    fn read(
+        &mut self,
+        DataSocket(source, protection): &mut DataSocket,
+    ) -> io::Result<(usize, bool)> {
+        let (mut stream, space) = (source.get(), &Cell::new(0));
+        if let Some(session) = &mut protection.session {
+            let is_drained = Cell::new(false);
+            let receive = |buffer: &mut BytesMut| {
+                tcp::receive(stream, buffer)
+                    .inspect(|_| is_drained.set(buffer.len() < buffer.capacity()))
+            };
+            return read_through(session, &mut self.0, receive)
+                .map(|count| (count, is_drained.get()));
+        }
         let append = move |buffer: &mut BytesMut| {
             space.set(buffer.capacity() - buffer.len());
             tcp::receive(stream, buffer)
@@ -240,7 +264,9 @@ impl Outbound {
         self.touched = false;
         if !self.full {
             let before = self.queue.waiting_bytes();
-            self.full = !self.queue.write(|slices| tcp::send(socket.0.get(), slices))?;
+            self.full = !write_through(&mut socket.1, &mut self.queue, |slices| {
+                tcp::send(socket.0.get(), slices)
+            })?;
             self.sent_bytes.0 += (before - self.queue.waiting_bytes()) as u64;
         }
         Ok(socket.0.report_writable(self.full)?)

@@ -6,17 +6,18 @@
 //! connection from the peer proves that it is up, and ends the wait.
 
 use super::hello::{self, HelloError};
-use super::{DiallerNumber, NetContext, NetEvent, name, set_socket_options};
+use super::{DiallerNumber, NetContext, NetEvent, OpenSocket, name, set_socket_options};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_node_core::PeerProcess;
+use ashlar_proto::link::DataStream;
 use ashlar_types::NodeId;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::message::data::{HelloRefusal, Lane, Network};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -58,6 +59,10 @@ struct Dialler {
 impl Diallers {
     pub(crate) fn new(net: NetContext, lane: Lane, sources: Sources) -> Self {
         Self { net, lane, sources, last: 0, running: BTreeMap::new() }
+    }
+
+    pub(super) fn credentials(&self) -> ashlar_tls::Credentials {
+        self.net.reach.credentials()
     }
 
     /// Applies the zone's list of nodes: starts, replaces and stops diallers. Returns the
@@ -204,7 +209,7 @@ impl DialError {
 async fn connect(
     net: &NetContext,
     target: DialTarget,
-) -> Result<(TcpStream, PeerProcess), DialError> {
+) -> Result<(OpenSocket, PeerProcess), DialError> {
     let (oldest, newest) = hello::peer_versions(net.zone.level());
     match connect_as(net, target, newest).await {
         Err(DialError::Hello(HelloError::RefusedByPeer(HelloRefusal::Version { .. })))
@@ -220,17 +225,24 @@ async fn connect_as(
     net: &NetContext,
     target: DialTarget,
     version: u16,
-) -> Result<(TcpStream, PeerProcess), DialError> {
+) -> Result<(OpenSocket, PeerProcess), DialError> {
     // Bind to this node's address on that network, so that the host routes the connection there and
     // a failure of one network affects only its own connections.
-    let stream = timeout(CONNECT_WITHIN, net.reach.dial(target.address, Some(target.source)))
+    let dial = DataStream::dial(
+        &*net.reach,
+        (net.me.zone, target.peer),
+        target.address,
+        Some(target.source),
+    );
+    let mut stream = timeout(CONNECT_WITHIN, dial)
         .await
         .map_err(|_elapsed| DialError::Silent)?
         .map_err(DialError::Connect)?;
-    set_socket_options(&stream);
+    set_socket_options(&stream.tcp);
     let process =
-        hello::introduce(&stream, net, target.peer, (target.network, target.lane), version).await?;
-    Ok((stream.into_std().map_err(DialError::Connect)?, process))
+        hello::introduce(&mut stream, net, target.peer, (target.network, target.lane), version)
+            .await?;
+    Ok(((stream.tcp.into_std().map_err(DialError::Connect)?, stream.protection), process))
 }
 
 fn log_end(target: DialTarget, end: &str) {

@@ -5,9 +5,10 @@
 use super::connection::CloseReason;
 use super::{ClientAttachment, NetContext, Remote, name, ping};
 use ashlar_env::clock::{Clock, SystemClock};
-use ashlar_env::tcp;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame};
+use ashlar_proto::link::DataStream;
+use ashlar_tls::{Permission, Principal, Subject};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::limit::STORES_PER_NODE_MAX;
 use ashlar_types::message::cut::CUT_PROTOCOL_VERSION;
@@ -20,7 +21,6 @@ use bytes::{Buf, BytesMut};
 use std::io;
 use std::time::Duration;
 use thiserror::Error;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Timeout for either side's hello. Even a loaded host needs only milliseconds.
@@ -52,6 +52,9 @@ pub(crate) enum HelloError {
     /// This node refused the connection.
     #[error("rejected: {0}")]
     Refused(HelloRefusal),
+    /// Its certificate does not allow what the hello asks for.
+    #[error("denied: {0}")]
+    Denied(String),
     /// The peer refused the connection.
     #[error("rejected by the peer: {0}")]
     RefusedByPeer(HelloRefusal),
@@ -76,6 +79,7 @@ impl HelloError {
             | Self::Stalled
             | Self::NotAHello
             | Self::Refused(_)
+            | Self::Denied(_)
             | Self::RefusedByPeer(_)
             | Self::OtherNode(_)
             | Self::Foreign(_)
@@ -90,7 +94,7 @@ impl HelloError {
 /// # Errors
 /// If there is no valid hello, or the connection is refused; the other side has then been told.
 pub(crate) async fn receive(
-    stream: &TcpStream,
+    stream: &mut DataStream,
     net: &NetContext,
     network: Network,
     full: bool,
@@ -100,6 +104,7 @@ pub(crate) async fn receive(
     let Frame::Hello(hello) = first_frame(stream, input).await? else {
         return Err(HelloError::NotAHello);
     };
+    authorise(stream.protection.peer(), &hello).map_err(HelloError::Denied)?;
     if hello.version == INSTALLATION_PROTOCOL_VERSION
         && matches!(hello.role, HelloRole::Node { .. })
     {
@@ -141,6 +146,17 @@ pub(crate) async fn receive(
             send(stream, &Frame::HelloReply(welcome)).await?;
             Ok(remote)
         }
+    }
+}
+
+/// A node speaks only as itself. A client needs a token too, which names its volume.
+fn authorise(peer: &Principal, hello: &Hello) -> Result<(), String> {
+    match hello.role {
+        HelloRole::Node { node, .. } => peer.is(&Subject::node(hello.zone, node.0)),
+        HelloRole::Client { .. } if hello.version == CUT_PROTOCOL_VERSION => {
+            peer.may(Permission::Operate)
+        }
+        HelloRole::Client { .. } => peer.may(Permission::Attach),
     }
 }
 
@@ -213,7 +229,7 @@ fn check(
 /// # Errors
 /// If the peer does not answer, refuses, or is another node.
 pub(crate) async fn introduce(
-    stream: &TcpStream,
+    stream: &mut DataStream,
     net: &NetContext,
     peer: NodeId,
     (network, lane): (Network, Lane),
@@ -249,13 +265,13 @@ pub(crate) async fn introduce(
     }
 }
 
-async fn first_frame(stream: &TcpStream, input: &mut BytesMut) -> Result<Frame, HelloError> {
+async fn first_frame(stream: &mut DataStream, input: &mut BytesMut) -> Result<Frame, HelloError> {
     read_until(stream, input, |input| Ok(next_frame(input)?)).await
 }
 
 /// Reads until `take` finds what it needs in the input.
 async fn read_until<T>(
-    stream: &TcpStream,
+    stream: &mut DataStream,
     input: &mut BytesMut,
     take: impl Fn(&mut BytesMut) -> Result<Option<T>, CloseReason>,
 ) -> Result<T, HelloError> {
@@ -267,31 +283,24 @@ async fn read_until<T>(
             if input.len() >= HELLO_BYTES_MAX {
                 return Err(HelloError::NotAHello);
             }
-            stream.readable().await?;
-            match tcp::read_ready(stream, input) {
-                Ok(0) => return Err(CloseReason::Closed.into()),
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
-                Ok(_) | Err(_) => {}
+            if stream.read_some(input).await? == 0 {
+                return Err(CloseReason::Closed.into());
             }
         }
     };
     timeout(HELLO_WITHIN, read).await.unwrap_or(Err(HelloError::Late))
 }
 
-async fn send(stream: &TcpStream, frame: &Frame) -> Result<(), HelloError> {
+async fn send(stream: &mut DataStream, frame: &Frame) -> Result<(), HelloError> {
     let mut queue = FrameQueue::default();
     push_frame(frame, &mut queue);
     flush(stream, queue).await
 }
 
-async fn flush(stream: &TcpStream, mut queue: FrameQueue) -> Result<(), HelloError> {
-    let write = async {
-        while !queue.write(|slices| stream.try_write_vectored(slices))? {
-            stream.writable().await?;
-        }
-        Ok(())
-    };
-    timeout(HELLO_WITHIN, write).await.unwrap_or(Err(HelloError::Late))
+async fn flush(stream: &mut DataStream, mut queue: FrameQueue) -> Result<(), HelloError> {
+    Ok(timeout(HELLO_WITHIN, stream.write_all(&mut queue))
+        .await
+        .map_err(|_| HelloError::Late)??)
 }
 
 #[cfg(test)]
@@ -304,12 +313,16 @@ mod tests {
     async fn a_peer_is_welcomed_only_while_the_machines_thread_runs() {
         for is_running in [true, false] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let far = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let (near, (net, mut events)) =
-                (listener.accept().await.unwrap().0, NetContext::of_test());
+            let mut far = DataStream::from(
+                tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(),
+            );
+            let (mut near, (net, mut events)) =
+                (DataStream::from(listener.accept().await.unwrap().0), NetContext::of_test());
             let peer = NetContext { me: NodeIdentity { node: NodeId(2), ..net.me }, ..net.clone() };
             let node = async move {
-                receive(&near, &net, Network::Primary, false, &mut BytesMut::new()).await.is_ok()
+                receive(&mut near, &net, Network::Primary, false, &mut BytesMut::new())
+                    .await
+                    .is_ok()
             };
             let machine = async {
                 match events.recv().await {
@@ -319,7 +332,7 @@ mod tests {
                 None
             };
             let dialler = introduce(
-                &far,
+                &mut far,
                 &peer,
                 NodeId(1),
                 (Network::Primary, Lane::Data),
@@ -379,17 +392,19 @@ mod tests {
     #[tokio::test]
     async fn a_peer_of_another_installation_is_refused() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let far = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let near = listener.accept().await.unwrap().0;
+        let mut far = DataStream::from(
+            tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(),
+        );
+        let mut near = DataStream::from(listener.accept().await.unwrap().0);
         let (net, mut peer) = (NetContext::of_test().0, NetContext::of_test().0);
         peer.me.node = NodeId(2);
         net.zone.join(InstallationId(1)).unwrap();
         peer.zone.join(InstallationId(2)).unwrap();
         let mut input = BytesMut::new();
         let (accepted, dialled) = tokio::join!(
-            receive(&near, &net, Network::Primary, false, &mut input),
+            receive(&mut near, &net, Network::Primary, false, &mut input),
             introduce(
-                &far,
+                &mut far,
                 &peer,
                 NodeId(1),
                 (Network::Primary, Lane::Data),

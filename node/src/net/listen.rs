@@ -8,6 +8,7 @@ use super::{
     set_socket_options,
 };
 use ashlar_env::task::spawn_named;
+use ashlar_proto::link::DataStream;
 use ashlar_types::message::data::Network;
 use bytes::BytesMut;
 use std::net::SocketAddr;
@@ -64,8 +65,14 @@ async fn handle_connection(
     let mut input = BytesMut::with_capacity(1024);
     let mut stores = net.stores.clone();
     stores.mark_unchanged();
-    let remote = match hello::receive(&stream, &net, network, full, &mut input).await {
-        Ok(remote) => remote,
+    let greeted = async {
+        let mut stream = DataStream::from(net.reach.credentials().accept(stream, None).await?);
+        hello::receive(&mut stream, &net, network, full, &mut input)
+            .await
+            .map(|remote| (stream, remote))
+    };
+    let (DataStream { tcp, protection }, remote) = match greeted.await {
+        Ok(greeted) => greeted,
         Err(error) if error.is_alarming() => {
             tracing::warn!(
                 %from, network = name(network), %error,
@@ -87,7 +94,7 @@ async fn handle_connection(
         return;
     }
     let lane = remote.lane();
-    match stream.into_std() {
+    match tcp.into_std().map(|tcp| (tcp, protection)) {
         Ok(stream) => {
             let origin = AcceptedOrigin { address: from, network, _permit: permit };
             let accepted = AcceptedConnection { stream, arrived: input, remote, origin, stores };

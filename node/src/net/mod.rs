@@ -24,6 +24,7 @@ use crate::startup_gate::StartupGate;
 use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::connector::Transport;
 use ashlar_proto::token::Rights;
+use ashlar_tls::LinkProtection;
 use ashlar_types::message::data::{Lane, Network};
 use ashlar_types::{Generation, NodeId, SessionId, StoreId, VolumeId};
 use bytes::BytesMut;
@@ -49,6 +50,9 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ConnectionNumber(u64);
 
+/// A connection on its way from the runtime to the thread that polls it.
+type OpenSocket = (std::net::TcpStream, LinkProtection);
+
 /// Events of the networks.
 #[derive(Debug)]
 pub(crate) enum NetEvent {
@@ -58,7 +62,7 @@ pub(crate) enum NetEvent {
     /// dropped.
     Linked {
         dialler: DiallerNumber,
-        stream: std::net::TcpStream,
+        stream: OpenSocket,
         process: PeerProcess,
         ended: oneshot::Sender<CloseReason>,
     },
@@ -119,7 +123,7 @@ impl Remote {
 /// An accepted connection after its handshake. This node never sends on one that another node has opened.
 #[derive(Debug)]
 pub(crate) struct AcceptedConnection {
-    stream: std::net::TcpStream,
+    stream: OpenSocket,
     /// What arrived after the hello.
     arrived: BytesMut,
     remote: Remote,

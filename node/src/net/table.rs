@@ -12,12 +12,15 @@ use super::connection::{CloseReason, DataSocket, Inbound, Outbound, SECOND_HELLO
 use super::dial::Diallers;
 use super::padding::padding;
 use super::worker::ConnectedWorker;
-use super::{AcceptedConnection, AcceptedOrigin, ConnectionNumber, NetEvent, Remote, name};
+use super::{
+    AcceptedConnection, AcceptedOrigin, ConnectionNumber, NetEvent, OpenSocket, Remote, name,
+};
 use crate::metrics::SendSample;
 use ashlar_env::poller::{ReadySource, Registry};
 use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess, SnapshotInput};
 use ashlar_proto::frame::{AnyFrame, Frame};
+use ashlar_tls::Credentials;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::{DataMessage, Network};
@@ -25,7 +28,6 @@ use ashlar_types::message::load::LoadReport;
 use ashlar_types::{NodeId, Time};
 use socket2::SockRef;
 use std::collections::BTreeMap;
-use std::net::TcpStream;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -52,6 +54,9 @@ pub(crate) struct ConnectionTable {
     workers: BTreeMap<ConnectionNumber, ConnectedWorker>,
     budget: ClientBudget,
     paused_checked: Time,
+    credentials: Credentials,
+    /// Their version when all connections were last found to hold.
+    trust_checked: Option<u64>,
     /// Accepted from peers: this node only reads from them.
     accepted: BTreeMap<ConnectionNumber, InboundPeer>,
     /// Opened by this node: it only writes to them.
@@ -85,6 +90,8 @@ struct OutboundPeer {
 impl ConnectionTable {
     pub(crate) fn new(diallers: Diallers, registry: Registry) -> Self {
         Self {
+            credentials: diallers.credentials(),
+            trust_checked: None,
             diallers,
             registry,
             last: ConnectionNumber(0),
@@ -138,11 +145,16 @@ impl ConnectionTable {
     }
 
     /// Numbers a new connection, and has the poller watch it.
-    fn watch(&mut self, stream: TcpStream) -> Option<(ConnectionNumber, DataSocket)> {
+    fn watch(
+        &mut self,
+        (stream, protection): OpenSocket,
+    ) -> Option<(ConnectionNumber, DataSocket)> {
         self.last.0 += 1;
+        // Its handshake may be older than the last check.
+        self.trust_checked = None;
         let watched = self.registry.watch(stream, self.last.0);
         let watched = watched.inspect_err(|error| tracing::warn!(%error, "cannot poll a socket"));
-        Some((self.last, DataSocket(watched.ok()?)))
+        Some((self.last, DataSocket(watched.ok()?, protection)))
     }
 
     fn on_accepted(&mut self, accepted: AcceptedConnection) {
@@ -187,6 +199,31 @@ impl ConnectionTable {
         }
         self.diallers.reconnect(new.node, new.origin.network);
         self.accepted.insert(connection, new);
+    }
+
+    /// Closes the connections that a revocation, or the move to TLS, has ended.
+    pub(crate) fn close_untrusted(&mut self, inputs: &mut Vec<NodeInput>) {
+        let version = self.credentials.version();
+        if self.trust_checked.replace(version) == Some(version) {
+            return;
+        }
+        self.accepted.retain(|_, peer| peer.socket.1.holds());
+        let client = |number: &ConnectionNumber| Endpoint::Client(ConnectionId(number.0));
+        let clients =
+            self.clients.iter_mut().map(|(number, one)| (client(number), &mut one.socket));
+        let workers =
+            self.workers.iter_mut().map(|(number, one)| (client(number), &mut one.socket));
+        let links = self
+            .links
+            .iter_mut()
+            .map(|(&(node, network), one)| (Endpoint::Peer(node, network), &mut one.socket));
+        let ended = clients
+            .chain(workers)
+            .chain(links)
+            .filter_map(|(link, socket)| (!socket.1.holds()).then_some(link));
+        for link in ended.collect::<Vec<_>>() {
+            self.close(link, CloseReason::Untrusted, inputs);
+        }
     }
 
     /// Gives paused clients another turn: others may have freed memory, or their own writes may be stuck.
@@ -244,7 +281,7 @@ impl ConnectionTable {
                 });
                 Ok(ControlFlow::Continue(()))
             };
-            if let Err(end) = peer.inbound.receive_any(&peer.socket, take) {
+            if let Err(end) = peer.inbound.receive_any(&mut peer.socket, take) {
                 peer.origin.log_end(&end);
                 self.accepted.remove(&connection);
             }

@@ -14,7 +14,7 @@ const OUTBOUND_BYTES_MAX: usize = (CUT_REQUESTS_MAX + 1) * IO_BYTES_MAX;
 /// An open connection of a worker.
 #[derive(Debug)]
 pub(super) struct ConnectedWorker {
-    socket: DataSocket,
+    pub(super) socket: DataSocket,
     inbound: Inbound,
     pub(super) outbound: Outbound,
     pub(super) origin: AcceptedOrigin,
@@ -34,7 +34,7 @@ impl ConnectedWorker {
         &mut self,
         mut take: impl FnMut(Box<CutMessage>),
     ) -> Result<(), CloseReason> {
-        self.inbound.receive_any(&self.socket, |frame| match frame {
+        self.inbound.receive_any(&mut self.socket, |frame| match frame {
             _ if self.unanswered == CUT_REQUESTS_MAX => {
                 Err(CloseReason::Violation("a snapshot worker has too many requests in flight"))
             }

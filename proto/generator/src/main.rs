@@ -40,6 +40,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".ashlar.v1.RaftEnvelope")
         .bytes(".ashlar.v1.MessagePart")
         .bytes(".ashlar.v1.ReadSnapshotResponse")
+        .bytes(".ashlar.v1.BackUpResponse")
         .compile_fds(descriptors)?;
     let code = out.join(format!("{PACKAGE}.rs"));
     let text = fs::read_to_string(&code)? + &calls;

@@ -105,6 +105,8 @@ pub enum FaultKind {
     LimitVolume,
     /// A worker takes snapshots of the first volume, one after another.
     Snapshots,
+    /// An operator changes the number of the first volume's replicas, and puts nodes into maintenance.
+    PlannedWork,
 }
 
 /// The node's log line when it continues without a store.
@@ -120,7 +122,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 50] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -170,6 +172,7 @@ impl FaultKind {
         Self::Restore,
         Self::LimitVolume,
         Self::Snapshots,
+        Self::PlannedWork,
     ];
 
     /// Kinds that give a zone its size and age (`age.rs`).
@@ -239,6 +242,7 @@ impl FaultKind {
             Self::CloneClient => "clone-client",
             Self::Restore => "restore",
             Self::LimitVolume => "limit-volume",
+            Self::PlannedWork => "planned-work",
             Self::Snapshots => "snapshots",
         }
     }
@@ -334,6 +338,7 @@ impl FaultKind {
             | Self::Churn
             | Self::Restore
             | Self::LimitVolume
+            | Self::PlannedWork
             | Self::Snapshots
             | Self::YearsWrong => 0,
         }

@@ -32,6 +32,8 @@ const RESTORE_ONE_IN: u64 = 4;
 const LIMIT_ONE_IN: u64 = 5;
 /// One seed in this many takes snapshots.
 const SNAPSHOTS_ONE_IN: u64 = 2;
+/// One seed in this many changes replicas and has maintenance.
+const PLANNED_WORK_ONE_IN: u64 = 4;
 
 /// The enabled kinds of a seed, and their frequency.
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +85,9 @@ impl Swarm {
         }
         if rng.chance(1, SNAPSHOTS_ONE_IN) {
             kinds = kinds.with(FaultKind::Snapshots);
+        }
+        if rng.chance(1, PLANNED_WORK_ONE_IN) {
+            kinds = kinds.with(FaultKind::PlannedWork);
         }
         Self { kinds: kinds.and(allowed), calm_max, away_max }
     }

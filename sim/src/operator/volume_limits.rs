@@ -51,7 +51,7 @@ impl World {
             iops: Some(iops),
             bytes_per_second: Some(bytes_per_second),
             client_token: format!("modify-{}", self.limited.calls),
-            dry_run: false,
+            ..Default::default()
         }));
     }
 

@@ -6,6 +6,7 @@ use ashlar_proto::connector::transport;
 use ashlar_proto::frame::{
     AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_frame,
 };
+use ashlar_proto::link::DataStream;
 use ashlar_types::message::cut::{CUT_REQUESTS_MAX, CutBody, CutId, CutMessage, CutRefusal};
 use ashlar_types::message::data::{Hello, HelloRefusal, HelloReply};
 use ashlar_types::{NodeId, RequestId};
@@ -16,7 +17,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use thiserror::Error;
-use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -70,8 +70,7 @@ impl WorkerConnection {
         hello: &Hello,
         node: NodeId,
     ) -> Result<Self, NodeCallError> {
-        let stream = transport().dial(address, None).await?;
-        stream.set_nodelay(true)?;
+        let stream = DataStream::dial(&*transport(), (hello.zone, dialled), address, None).await?;
         let input = FrameInput::new(BytesMut::new(), READ_BYTES, |bytes| vec![0; bytes]);
         let mut socket = WorkerSocket { stream, input, output: FrameQueue::default() };
         push_frame(&Frame::Hello(hello.clone()), &mut socket.output);
@@ -142,7 +141,7 @@ impl WorkerConnection {
 }
 
 struct WorkerSocket {
-    stream: TcpStream,
+    stream: DataStream,
     input: FrameInput<Vec<u8>>,
     output: FrameQueue,
 }
@@ -150,21 +149,18 @@ struct WorkerSocket {
 impl WorkerSocket {
     /// Sends what is queued until a frame has arrived. May be cancelled.
     async fn next_frame(&mut self) -> Result<AnyFrame, NodeCallError> {
-        let stream = &self.stream;
+        let stream = &mut self.stream;
         loop {
-            let is_sent = self.output.write(|slices| stream.try_write_vectored(slices))?;
+            let is_sent = stream.try_write(&mut self.output)?;
             if let Some(frame) = self.input.next_any_frame()? {
                 return Ok(frame);
             }
-            match self.input.read(
-                |buffer| stream.try_read_buf(buffer),
-                |places| stream.try_read_vectored(places),
-            ) {
+            match stream.try_read(&mut self.input) {
                 Ok(0) => return Err(NodeCallError::Closed),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => tokio::select! {
-                    ready = stream.readable() => ready?,
-                    ready = stream.writable(), if !is_sent => ready?,
+                    ready = stream.tcp.readable() => ready?,
+                    ready = stream.tcp.writable(), if !is_sent => ready?,
                 },
                 Err(error) => return Err(error.into()),
             }

@@ -158,7 +158,11 @@ fn limits_of_a_volume_are_written_as_version_17_has_them() {
     };
     let fixture =
         "1100090000000000000019006100000000000000010000000000000000000000000000000400000008641000";
-    holds(fixture, 17, ZoneAction::ModifyVolume { token: None, volume: volume_id(1), limits });
+    holds(
+        fixture,
+        17,
+        ZoneAction::ModifyVolume { token: None, volume: volume_id(1), change: limits.into() },
+    );
 }
 
 #[test]
@@ -305,4 +309,27 @@ fn holds(fixture: &str, version: u16, action: ZoneAction) {
     if COMMAND_VERSION == version {
         assert_eq!(written, fixture);
     }
+}
+
+#[test]
+fn settings_keys_and_replicas_are_written_as_version_20_has_them() {
+    use ashlar_controlplane_core::state::{modify::VolumeChange, settings::*};
+    let change = SettingChange {
+        revoke: Some(RevocationRecord { name: "n".into(), at_millis: 1 }),
+        plain: Some(PlainRecord { is_allowed: true }),
+        other_zone: Some(OtherZoneRecord { zone: "z".into(), members: vec!["m".into()] }),
+        maintenance: Some(MaintenanceRecord { node: 2, expires_millis: 3, reason: "r".into() }),
+        addresses: [(4, "a".into())].into(),
+    };
+    let fixture = "140009000000000000002600230000000a050a016e1001120208011a060a017a12016d\
+                   2207080210031a01722a050804120161";
+    holds(fixture, 20, ZoneAction::Configure { token: None, change });
+    let change = VolumeChange {
+        key: "k".into(),
+        copies: Some(1),
+        second_step_at: Some(2),
+        ..Default::default()
+    };
+    let fixture = "140009000000000000001900610000000000000001000000000000000000000000000000070000001a016b20012802";
+    holds(fixture, 20, ZoneAction::ModifyVolume { token: None, volume: volume_id(1), change });
 }

@@ -3,6 +3,7 @@
 mod admission;
 mod balance;
 mod blame;
+mod copies;
 mod deleted_volumes;
 mod describe;
 mod drain;

@@ -22,7 +22,7 @@ fn restoring() -> Zone {
         copies_min: 2,
         placement: ashlar_controlplane_core::state::command::Placement(placement.collect()),
         error_after: ErrorAfter { millis: 0 },
-        limits: None,
+        change: None,
         restore: Some(restore),
     };
     zone.apply(create).answer.unwrap();

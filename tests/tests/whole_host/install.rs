@@ -17,10 +17,12 @@ use std::time::Duration;
 
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::permit::ClusterPermit;
+use ashlar_tests::writer::{self, Writer};
 use ashlar_tests::{binary, wait};
 
 /// Commands time out after ten seconds, which suits people; a loaded machine may need more.
 const PATIENT: &str = "ashlar() { command ashlar --timeout 60 \"$@\"; }";
+const WITHIN: Duration = Duration::from_secs(120);
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A host that ends when it is dropped.
@@ -38,7 +40,16 @@ impl Host {
         let own = folder.join(format!("host-{number}"));
         fs::create_dir(&own).unwrap();
         let mut process = Command::new("unshare")
-            .args(["--mount", "--pid", "--net", "--fork", "--kill-child", "--mount-proc", "sh"])
+            .args([
+                "--mount",
+                "--pid",
+                "--net",
+                "--uts",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+                "sh",
+            ])
             .arg(binary::repository().join("tests/tests/whole_host/install/host.sh"))
             .arg(own)
             .stdin(Stdio::piped())
@@ -55,7 +66,7 @@ impl Host {
 
     fn run(&self, command: &str) -> Output {
         Command::new("nsenter")
-            .args(["--target", &self.first, "--mount", "--pid", "--net", "sh", "-c"])
+            .args(["--target", &self.first, "--mount", "--pid", "--net", "--uts", "sh", "-c"])
             .arg(format!("{PATIENT}; cd {} && {command}", self.folder.display()))
             .env_clear()
             .envs([("PATH", PATH), ("HOME", "/"), ("NO_COLOR", "1")])
@@ -110,8 +121,8 @@ fn refused(host: &Host, command: &str, code: i32, words: &str) {
     assert!(done.status.code() == Some(code) && error.contains(words), "{command}: {error}");
 }
 
-#[test]
-fn three_hosts_are_installed_as_the_page_says() {
+/// Four connected hosts with the package in their working folder; `None` if this machine cannot have them.
+fn machines() -> Option<([Host; 4], tempfile::TempDir, ClusterPermit)> {
     let tools = [
         "ip",
         "unshare",
@@ -123,9 +134,9 @@ fn three_hosts_are_installed_as_the_page_says() {
         "systemd-analyze",
     ];
     if !needs::has_all("install", &[needs::MOUNT, &tools.map(Need::Tool)].concat()) {
-        return;
+        return None;
     }
-    let _turn = ClusterPermit::alone();
+    let turn = ClusterPermit::alone();
     let folder = tempfile::tempdir().unwrap();
     let mut build = Command::new(binary::repository().join("packaging/build-deb"));
     build
@@ -135,10 +146,25 @@ fn three_hosts_are_installed_as_the_page_says() {
     assert!(build.status().unwrap().success());
     let hosts = [1, 2, 3, 4].map(|number| Host::start(number, folder.path()));
     connect(&hosts);
-    let [one, two, three, client] = &hosts;
+    Some((hosts, folder, turn))
+}
 
+/// The token in the output of a command.
+fn token_in(said: &str) -> String {
+    said.split_whitespace().find(|word| word.starts_with("ashlar1.")).unwrap().to_owned()
+}
+
+fn await_health(host: &Host) {
+    wait::until_ok("a healthy zone", WITHIN, || {
+        let said = String::from_utf8(host.run("ashlar health").stdout).unwrap();
+        if said.starts_with("ok\n") { Ok(()) } else { Err(said) }
+    });
+}
+
+/// Runs the commands of the page, each `cluster` command twice. Returns the token.
+fn follow_page([one, two, three, client]: &[Host; 4]) -> String {
     let page = fs::read_to_string(binary::repository().join("docs/install.md")).unwrap();
-    let mut said = String::new();
+    let (mut said, mut token) = (String::new(), String::new());
     for (prompt, command) in page.lines().filter_map(|line| line.split_once("# ")) {
         let on: &[&Host] = match prompt {
             "all" => &[one, two, three, client],
@@ -147,33 +173,107 @@ fn three_hosts_are_installed_as_the_page_says() {
             "three" => &[three],
             _ => continue,
         };
+        let command = &command.replace("TOKEN", &token);
         if command.contains("cluster init") {
-            refused(one, &command.replace("--no-tls", ""), 2, "TLS is not implemented");
             refused(one, &command.replace("10.2.0.11", "10.2.0.99"), 1, "10.2.0.99");
+            one.must("test ! -e /etc/ashlar/tls");
         } else if prompt == "three" {
             // As if the command had been interrupted after this step.
             one.must("ashlar controlplane add 10.1.0.13:7100");
         }
         said = on.iter().map(|host| host.must(command)).collect();
         if command.contains("ashlar cluster") {
-            assert_eq!(on[0].must(command), said, "it can be repeated");
+            assert_eq!(
+                on[0].must(command).lines().next(),
+                said.lines().next(),
+                "it can be repeated"
+            );
+            token = if token.is_empty() { token_in(&said) } else { token };
         }
     }
     assert_eq!(said, "hello\n", "the last command shows what was written at the beginning");
+    token
+}
+
+#[test]
+fn three_hosts_are_installed_as_the_page_says() {
+    let Some(machines) = machines() else { return };
+    let (token, [one, two, three, client]) = (follow_page(&machines.0), &machines.0);
     assert!(!one.must("cat /etc/ashlar/member.toml").contains("bootstrap"));
-    refused(two, "ashlar cluster init --no-tls --store /srv/disk-1", 4, "already runs");
-    assert!(client.must("ashlar cluster join 10.1.0.12 --no-tls").contains("a client"));
-    wait::until("a healthy zone of three members", Duration::from_secs(120), || {
-        (client.run("ashlar health").stdout == b"ok\n").then_some(())
-    });
-    let joined = client.must("ashlar cluster join 10.1.0.12 --no-tls --store /srv/disk-1");
+    assert!(one.must("ashlar volume show photos -o json").contains("\"encrypted\": true"));
+    refused(two, "ashlar cluster init --store /srv/disk-1", 4, "already runs");
+    refused(client, "ashlar cluster join 10.1.0.12", 2, "no certificate");
+    refused(client, "ashlar --endpoint 10.1.0.12:7100 volume delete photos", 1, "TLS is required");
+    refused(
+        client,
+        &format!("ashlar cluster join {}", one.must("ashlar cluster token --for 1ms")),
+        1,
+        "expired",
+    );
+    let for_clients = token_in(&two.must("ashlar cluster token --client"));
+    refused(
+        client,
+        &format!("ashlar cluster join {for_clients} --store /srv/disk-1"),
+        2,
+        "only for hosts without",
+    );
+    assert!(client.must(&format!("ashlar cluster join {for_clients}")).contains("a client"));
+    await_health(client);
+    assert!(client.must("ashlar cluster join two && ashlar cert renew").contains("client/host-4"));
+    refused(client, "ashlar node drain node-11", 1, "PERMISSION_DENIED");
+    let joined = client.must(&format!("ashlar cluster join {token} --store /srv/disk-1"));
     assert!(
         joined.starts_with("this host is node-14 "),
         "one network card, and no fourth member: {joined}"
     );
-    let verify = "systemd-analyze verify --man=no ashlar-member.service ashlar-node.service ashlar-attach@photos.service";
+    assert!(one.must("ashlar cert list").contains("node/a/13"));
+    let verify = "systemd-analyze verify --man=no ashlar-member.service ashlar-node.service ashlar-attach@photos.service ashlar-renew.timer";
     assert_eq!(one.must(&format!("{verify} 2>&1")), "");
     one.must("ashlar umount /srv/photos");
     three.must("apt purge ashlar && test ! -e /usr/bin/ashlar");
-    three.must("ls /etc/ashlar/node.toml /var/lib/ashlar/member/* /srv/disk-1/store/*");
+    three.must("ls /etc/ashlar/node.toml /etc/ashlar/tls/member/ca.key /var/lib/ashlar/member/* /srv/disk-1/store/*");
+}
+
+#[test]
+fn one_host_without_tls_grows_to_three_with_it_and_gets_a_second_zone_under_a_writer() {
+    let Some(machines) = machines() else { return };
+    let [one, two, three, four] = &machines.0;
+    machines.0.iter().for_each(|host| drop(host.must("apt install ./ashlar.deb")));
+    one.must("ashlar cluster init --no-tls --store /srv/disk-1 --address 10.1.0.11");
+    one.must("ashlar volume create db --size 128MiB --copies 1 --wait && ashlar attach db");
+    let file = Path::new("/proc")
+        .join(&one.first)
+        .join("root")
+        .join("var/lib/ashlar/attach/db/fuse/volume");
+    let writer = Writer::start_apart(&file, 256, 128);
+    two.must("ashlar cluster join 10.1.0.11 --no-tls --store /srv/disk-1 --address two");
+    three.must("ashlar cluster join two --no-tls --store /srv/disk-1");
+    one.must("ashlar volume modify db --copies 3");
+    wait::until("three replicas", WITHIN, || {
+        one.must("ashlar volume show db").contains("3 wanted, 2 needed to write\n").then_some(())
+    });
+
+    let token = token_in(&one.must("ashlar cluster secure"));
+    refused(two, "ashlar cluster secure", 4, "another host");
+    two.must(&format!("ashlar cluster join {token}"));
+    refused(one, "command ashlar cluster secure --finish --timeout 3", 4, "node/a/13");
+    three.must(&format!("ashlar cluster join {token}"));
+    assert_eq!(one.must("ashlar cluster secure --finish"), "TLS is required in zone a\n");
+    for member in ["10.1.0.11", "two", "10.1.0.13"] {
+        let plain = format!("ashlar --endpoint {member}:7100 volume list");
+        wait::until("plain calls to fail", WITHIN, || {
+            (!four.run(&plain).status.success()).then_some(())
+        });
+    }
+    await_health(three);
+
+    let second = format!("ashlar cluster join {token} --zone b --store /srv/disk-1");
+    assert_eq!(four.must(&second), four.must(&second));
+    one.must("ashlar volume create far --zone b --size 1MiB --copies 1 --wait");
+    assert!(four.must("ashlar volume list").contains("vol-a-"));
+    let before = writer.count();
+    wait::until("more writes", WITHIN, || (writer.count() > before + 50).then_some(()));
+    let seen = writer.finish();
+    assert_eq!(seen.error, None);
+    writer::assert_there(&file, &seen);
 }

@@ -89,6 +89,7 @@ const TESTS: &[LongTest] = &[
     test("neighbours", 6, LIVE, "volume_limits::"),
     test("remirror", 4, LIVE, "remirror::"),
     test("snapshots", 6, LIVE, "snapshots::speed"),
+    test("security", 5, LIVE, "security::speed"),
     test("repository", 10, units("snapshot"), ""),
     test("log-cases", 3, units("log"), ""),
     test("env-cases", 3, units("env"), ""),

@@ -9,22 +9,31 @@ use super::metadata::{Metadata, Package};
 /// Each crate of the workspace and the crates of the workspace it may import.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("ashlar-types", &[]),
-    ("ashlar-proto", &["ashlar-types"]),
+    ("ashlar-tls", &["ashlar-types", "ashlar-env"]),
+    ("ashlar-proto", &["ashlar-types", "ashlar-env", "ashlar-tls"]),
     ("ashlar-env", &["ashlar-types"]),
     ("ashlar-log", &["ashlar-types", "ashlar-env"]),
-    ("ashlar-monitor", &["ashlar-types", "ashlar-proto", "ashlar-env"]),
+    ("ashlar-monitor", &["ashlar-types", "ashlar-tls", "ashlar-proto", "ashlar-env"]),
     ("ashlar-node-core", &["ashlar-types"]),
     ("ashlar-controlplane-core", &["ashlar-types"]),
     ("ashlar-client-core", &["ashlar-types"]),
     ("ashlar-zone-raft", &["ashlar-types", "ashlar-env", "ashlar-log"]),
     (
         "ashlar-node",
-        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-monitor", "ashlar-node-core"],
+        &[
+            "ashlar-types",
+            "ashlar-tls",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-monitor",
+            "ashlar-node-core",
+        ],
     ),
     (
         "ashlar-controlplane",
         &[
             "ashlar-types",
+            "ashlar-tls",
             "ashlar-proto",
             "ashlar-env",
             "ashlar-log",
@@ -35,9 +44,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "ashlar-client",
-        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-monitor", "ashlar-client-core"],
+        &[
+            "ashlar-types",
+            "ashlar-tls",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-monitor",
+            "ashlar-client-core",
+        ],
     ),
-    ("ashlar-host", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client"]),
+    ("ashlar-host", &["ashlar-types", "ashlar-tls", "ashlar-proto", "ashlar-env", "ashlar-client"]),
     // The client's core judges cuts, so that the simulation can too.
     (
         "ashlar-snapshot",
@@ -85,6 +101,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "ashlar-cli",
         &[
             "ashlar-types",
+            "ashlar-tls",
             "ashlar-proto",
             "ashlar-env",
             "ashlar-monitor",
@@ -105,6 +122,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "ashlar-tests",
         &[
             "ashlar-types",
+            "ashlar-tls",
             "ashlar-env",
             "ashlar-proto",
             "ashlar-log",

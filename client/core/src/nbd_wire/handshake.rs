@@ -14,22 +14,22 @@ const REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
 const FLAG_FIXED_NEWSTYLE: u16 = 1;
 const FLAG_NO_ZEROES: u16 = 1 << 1;
 
-const OPTION_EXPORT_NAME: u32 = 1;
+pub(super) const OPTION_EXPORT_NAME: u32 = 1;
 const OPTION_ABORT: u32 = 2;
 const OPTION_LIST: u32 = 3;
-const OPTION_STARTTLS: u32 = 5;
+pub(super) const OPTION_STARTTLS: u32 = 5;
 const OPTION_INFO: u32 = 6;
 const OPTION_GO: u32 = 7;
 const OPTION_STRUCTURED_REPLY: u32 = 8;
 pub(super) const OPTION_LIST_META_CONTEXT: u32 = 9;
 const OPTION_SET_META_CONTEXT: u32 = 10;
 
-const REPLY_ACK: u32 = 1;
+pub(super) const REPLY_ACK: u32 = 1;
 const REPLY_SERVER: u32 = 2;
 const REPLY_INFO: u32 = 3;
 const REPLY_META_CONTEXT: u32 = 4;
 const ERROR_UNSUPPORTED: u32 = (1 << 31) + 1;
-const ERROR_POLICY: u32 = (1 << 31) + 2;
+pub(super) const ERROR_POLICY: u32 = (1 << 31) + 2;
 const ERROR_INVALID: u32 = (1 << 31) + 3;
 const ERROR_UNKNOWN: u32 = (1 << 31) + 6;
 
@@ -241,7 +241,7 @@ impl Handshake {
                 self.on_meta_context(greeted, option, data, out);
             }
             OPTION_LIST | OPTION_STRUCTURED_REPLY => reply(out, option, ERROR_INVALID, &[]),
-            OPTION_STARTTLS => reply(out, option, ERROR_POLICY, b"TLS is not supported"),
+            OPTION_STARTTLS => reply(out, option, ERROR_POLICY, b"TLS is not offered here"),
             _ => reply(out, option, ERROR_UNSUPPORTED, &[]),
         }
         Ok(HandshakeStep::More)
@@ -362,7 +362,7 @@ fn put_back(option: u32, data: &[u8], input: &mut BytesMut) {
     input.unsplit(behind);
 }
 
-fn next_option(input: &mut BytesMut) -> Result<Option<(u32, Bytes)>, NbdError> {
+pub(super) fn next_option(input: &mut BytesMut) -> Result<Option<(u32, Bytes)>, NbdError> {
     let mut head: &[u8] = input;
     if head.len() < 16 {
         return Ok(None);
@@ -391,7 +391,7 @@ pub(super) fn take_name(data: &mut Bytes) -> Option<Bytes> {
     Some(data.split_to(len))
 }
 
-fn reply(out: &mut BytesMut, option: u32, kind: u32, data: &[u8]) {
+pub(super) fn reply(out: &mut BytesMut, option: u32, kind: u32, data: &[u8]) {
     out.put_u64(REPLY_MAGIC);
     out.put_u32(option);
     out.put_u32(kind);

@@ -1,15 +1,12 @@
 //! One address for many volumes: a client selects one by name.
 //!
 //! Each volume has its own daemon. The front answers the options that precede the selection (lists, sizes), then hands
-//! the client's socket to the daemon (`handover.rs`). It is stateless: connections survive its exit, and it may be
+//! the client's socket to the daemon (`handover.rs`). It is stateless: connections without TLS survive its exit, and it may be
 //! restarted at any time.
 
 use super::handover;
-use super::{
-    ConnectionError, HANDSHAKE_WITHIN, Listener, READ_BYTES, Socket, accept_all, next_step,
-};
+use super::{ConnectionError, HANDSHAKE_WITHIN, Listener, NbdArrival, accept_all, next_step};
 use ashlar_client_core::nbd_wire::{Export, Handshake, HandshakeStep};
-use bytes::BytesMut;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,12 +31,12 @@ pub async fn serve_front(
     stop: CancellationToken,
 ) -> io::Result<()> {
     let offers = Arc::new(offers);
-    let each = |client, refusal| {
+    let each = move |arrival, refusal| {
         let offers = offers.clone();
         async move {
             // Reads local files, so run it on another thread, where it cannot block other connections.
             let offers = tokio::task::spawn_blocking(move || offers()).await.unwrap_or_default();
-            let greeting = greet(&client, &offers, refusal);
+            let greeting = greet(arrival, &offers, refusal);
             let greeted = tokio::time::timeout(HANDSHAKE_WITHIN, greeting).await;
             greeted.map_err(|_| ConnectionError::HandshakeTime)?
         }
@@ -49,13 +46,14 @@ pub async fn serve_front(
 }
 
 async fn greet(
-    client: &Socket,
+    mut arrival: NbdArrival,
     offers: &[Offer],
     refusal: Option<&'static str>,
 ) -> Result<(), ConnectionError> {
-    let (mut input, mut out) = (BytesMut::with_capacity(READ_BYTES), BytesMut::new());
     let exports = offers.iter().map(|offer| offer.export.clone()).collect();
-    let mut handshake = Handshake::of_front(exports, &mut out).refusing(refusal);
+    let (mut handshake, mut input, mut out) =
+        arrival.begin(|out| Handshake::of_front(exports, out).refusing(refusal));
+    let client = &arrival.client;
     loop {
         match next_step(client, &mut handshake, (&mut input, &mut out)).await? {
             HandshakeStep::More | HandshakeStep::Again | HandshakeStep::Closed => return Ok(()),

@@ -38,13 +38,16 @@ impl Listener {
         Ok(Self::Unix(listener, path.to_owned()))
     }
 
-    /// Listens on an address. Anyone who can reach it may use the exports, so a public address requires `insecure`.
-    /// Call within a runtime.
+    /// Listens on an address. Unless this process requires TLS, anyone who can reach it may use the exports, so a
+    /// public address requires `insecure`. Call within a runtime.
     ///
     /// # Errors
     /// The address is public and `insecure` is not set, or it cannot be bound.
     pub fn tcp(address: SocketAddr, insecure: bool) -> io::Result<Self> {
-        if !insecure && !is_private(address.ip()) {
+        if !insecure
+            && !is_private(address.ip())
+            && ashlar_proto::connector::credentials().allows_plain()
+        {
             let why = "anyone who can connect could read and write, and nothing is encrypted: use a \
                        loopback or private address, or pass --insecure to allow this";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));

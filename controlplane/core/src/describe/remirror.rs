@@ -119,6 +119,7 @@ impl RemirrorContext<'_> {
     #[must_use]
     pub fn left(&self, config: &ChunkConfig, state: RemirrorState) -> Option<Duration> {
         match state {
+            RemirrorState::Waiting if self.state.awaits_maintenance(config) => None,
             RemirrorState::Waiting => self.window_left(config),
             RemirrorState::Filling => self.seen.remirrors.left(self.now, config),
             RemirrorState::Parked if !is_urgent(config) && !self.state.are_searches_stopped() => {
@@ -156,7 +157,12 @@ impl RemirrorContext<'_> {
         let (in_sync, wanted) = (config.in_sync.len(), config.copies_wanted);
         let mut lost: Vec<String> = config.stale.iter().map(|(lost, _)| self.lost(*lost)).collect();
         lost.sort();
-        let lost = if lost.is_empty() { "the others are lost".into() } else { lost.join(", ") };
+        let others = if self.state.copies_target(config.chunk.volume).is_some() {
+            "their number is changing"
+        } else {
+            "the others are lost"
+        };
+        let lost = if lost.is_empty() { others.into() } else { lost.join(", ") };
         format!("{in_sync} of {wanted} replicas are in sync: {lost}")
     }
 
@@ -209,6 +215,13 @@ impl RemirrorContext<'_> {
             let next =
                 "bring a node back online, or resume searches for space (`ashlar remirror limit`)";
             return (RemirrorState::Parked, away, next.into());
+        }
+        if self.state.awaits_maintenance(config) {
+            return (
+                RemirrorState::Waiting,
+                away,
+                "resync when the node returns; rebuilds start when its maintenance ends".into(),
+            );
         }
         let urgent = is_urgent(config);
         if self.search.only_urgent && !urgent {

@@ -222,7 +222,9 @@ impl RescueQueries {
             return Ok(());
         }
         let silent = self.silent_nodes(state);
-        let are_enough = silent.len() + state.fenced_nodes() >= usize::from(volume.copies_min);
+        let fewest =
+            state.volume_configs(volume.id).next().map_or(1, ChunkConfig::copies_min_ahead);
+        let are_enough = silent.len() + state.fenced_nodes() >= usize::from(fewest);
         match silent.first() {
             Some(node) if are_enough => Err(GrowthObstacle::Silent(*node)),
             _none_or_few => Ok(()),
@@ -304,7 +306,7 @@ impl RescueQueries {
         // Writes are acknowledged by `copies_min` nodes. While fewer are fenced, and all others know nothing
         // newer, none can be missing.
         let lost = state.fenced_nodes() + self.suspect.get(&chunk).map_or(0, BTreeSet::len);
-        let at_risk = !fenced.is_empty() && lost >= usize::from(newest.copies_min);
+        let at_risk = !fenced.is_empty() && lost >= usize::from(newest.copies_min_ahead());
         // A later configuration was lost with all its replicas and their acknowledged writes. A node also reports the
         // replicas of a failed store as erased; that store is then fenced.
         let mut unfenced = newest.in_sync.iter().filter(|replica| !fenced.contains(replica));

@@ -140,7 +140,7 @@ fn urgency(
 }
 
 /// The new primary: the live in-sync secondary on the node with the fewest primaries. Fallbacks, in order of
-/// preference: one that clients recently could not reach, one on a drained node, and one whose heartbeats are only
+/// preference: one that clients recently could not reach, one on a drained node or one in maintenance, and one whose heartbeats are only
 /// relayed by a peer.
 pub(crate) fn successor(
     now: Time,
@@ -160,7 +160,14 @@ pub(crate) fn successor(
     let secondaries = config.secondaries().filter(fit);
     secondaries.min_by_key(|r| {
         let (hidden, drained) = (seen.was_hidden(now, r.node), state.is_draining(r.node));
-        (last_resort(r.node), drained, hidden, load(r.node), r.node)
+        (
+            last_resort(r.node),
+            state.maintenance(r.node).is_some(),
+            drained,
+            hidden,
+            load(r.node),
+            r.node,
+        )
     })
 }
 
@@ -282,13 +289,14 @@ impl<'a> Primaries<'a> {
         urgent_chunks
     }
 
-    /// Chunks whose primary is on a faulty node or store, or reports a fault itself. Returns only ids, which are cheap
+    /// Chunks whose primary is on a faulty node or store or in maintenance, or reports a fault itself. Returns only ids, which are cheap
     /// even in large numbers.
     fn in_doubt(&self, awaited: &BTreeSet<NodeId>) -> Vec<ChunkId> {
         let mut chunks = Vec::new();
         for (node, store, held) in self.state.held() {
             if self.state.is_gone(node, store)
                 || (!awaited.contains(&node) && !self.is_healthy(node))
+                || self.state.maintenance(node).is_some()
             {
                 chunks.extend(&held.leads);
             } else if awaited.contains(&node) {
@@ -348,21 +356,24 @@ impl<'a> Primaries<'a> {
         Some(ElectionStep::RequestHandover)
     }
 
-    /// Replaces a healthy primary that has to leave its node (`moves.rs`), only once it agrees. This is not urgent, so
+    /// Replaces a healthy primary that has to leave its node (`moves.rs`) or is in maintenance, only once it agrees. This is not urgent, so
     /// it must not cost a replica.
     fn leave(&self, config: &ChunkConfig) -> Option<ElectionStep> {
-        if config.in_sync.len() <= usize::from(config.copies_wanted) {
+        let (state, primary) = (self.state, config.primary.node);
+        let is_resting = |node| state.maintenance(node).is_some();
+        if config.in_sync.len() <= usize::from(config.copies_wanted) && !is_resting(primary) {
             return None;
         }
-        let (state, primary) = (self.state, config.primary.node);
         let usable = |node: NodeId| self.verdicts.get(&node).is_some_and(Verdict::is_usable);
         let outweighs = || {
             let levels = self.levels.get_or_init(|| FillLevels::of(state, self.seen));
             balance::replica_to_release(config, None, state, levels) == Some(primary)
         };
-        let due = (state.is_draining(primary) || outweighs())
+        let due = (is_resting(primary) || state.is_draining(primary) || outweighs())
             && usable(primary)
-            && config.secondaries().any(|r| usable(r.node) && !state.is_draining(r.node));
+            && config
+                .secondaries()
+                .any(|r| usable(r.node) && !state.is_draining(r.node) && !is_resting(r.node));
         if !due {
             return None;
         }

@@ -276,6 +276,7 @@ fn is_healthy(
     verdicts.get(&node).is_some_and(Verdict::is_usable)
         && seen.slow_replicas(now, node) == 0
         && !state.is_draining(node)
+        && state.maintenance(node).is_none()
         && !is_short
 }
 

@@ -34,6 +34,9 @@ impl ProposalValidator<'_> {
         if self.search.only_urgent && !is_urgent(config) && reached >= needed {
             return Err("large interruption: waiting for the unavailable replicas to return".into());
         }
+        if reached >= needed && self.state.awaits_maintenance(config) {
+            return Err("waiting for a node in maintenance".into());
+        }
         let wanted = targets::wanted(config, self.state, self.seen);
         let can_wait = reached + config.learners.len() >= needed && urgently_missing(config) == 0;
         let space = self.space();

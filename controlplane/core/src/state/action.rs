@@ -20,14 +20,15 @@ use crate::state::command::{
 use crate::state::events::EventRecord;
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
+use crate::state::modify::VolumeChange;
 use crate::state::mutes::MuteRecord;
 use crate::state::operation::OperationChange;
 use crate::state::recycle_bin::RecycleBinRecord;
 use crate::state::rescue::SettledChunk;
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
+use crate::state::settings::SettingChange;
 use crate::state::throttle::ThrottleRecord;
-use crate::state::volume_limits::VolumeLimitRecord;
 use crate::state::wire::wire_enum;
 use crate::state::{Key, ZoneState};
 use Reserved::{Growth, Learners, Nothing, Volume};
@@ -428,19 +429,19 @@ commands! { |action, state, changed, outcomes|
     version: 15, level: 1, token: Untracked, reserves: Nothing, in_rescue: Kept,
     apply: Ok(state.raise_level(*to, changed));
 
-    /// Changes the limits of a volume.
+    /// Changes the limits or the replicas of a volume.
     25 => ModifyVolume {
         /// Protection against repetition.
         token: Option<TokenUse>,
         /// The volume.
         volume: VolumeId,
         /// The change.
-        limits: VolumeLimitRecord,
+        change: VolumeChange,
     }
     version: 17, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped,
-    apply: state.limit_volume(*volume, *limits, changed);
+    apply: state.modify(*volume, change, changed);
 
-    /// [`ZoneAction::CreateVolume`] with limits, or from a snapshot.
+    /// [`ZoneAction::CreateVolume`] with limits or a key, or from a snapshot.
     26 => CreateLimitedVolume {
         /// Protection against repetition.
         token: Option<TokenUse>,
@@ -458,8 +459,8 @@ commands! { |action, state, changed, outcomes|
         placement: Placement,
         /// Its request timeout.
         error_after: ErrorAfter,
-        /// Its limits.
-        limits: Option<VolumeLimitRecord>,
+        /// Its limits and its key.
+        change: Option<VolumeChange>,
         /// Its restore. `geometry` then includes the bitmap.
         restore: Option<RestoreRecord>,
     }
@@ -467,7 +468,7 @@ commands! { |action, state, changed, outcomes|
     apply: {
         let created = state.create(action, changed)?;
         restore.iter().for_each(|restore| state.put_restore(*volume, restore.clone(), changed));
-        limits.map_or(Ok(created), |limits| state.limit_volume(*volume, limits, changed))
+        change.as_ref().map_or(Ok(created), |change| state.modify(*volume, change, changed))
     };
 
     /// Starts or advances an operation: see [`crate::state::operation`].
@@ -581,6 +582,16 @@ commands! { |action, state, changed, outcomes|
     }
     version: 19, level: 3, token: Urgent(token), reserves: Nothing, in_rescue: Dropped,
     apply: Ok(state.mute(mute, changed));
+
+    /// Changes a setting of the zone: see [`crate::state::settings`].
+    38 => Configure {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The change.
+        change: SettingChange,
+    }
+    version: 20, level: 3, token: Urgent(token), reserves: Nothing, in_rescue: Kept,
+    apply: Ok(state.configure(change, changed));
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

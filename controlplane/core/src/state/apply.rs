@@ -529,6 +529,7 @@ impl ZoneState {
         self.clear_fence_declaration(id, changed);
         self.forget_salvages(id, changed);
         self.forget_volume_limits(id, changed);
+        self.forget_modifications(id, changed);
         self.forget_restore(id, changed);
         self.forget_schedules_of(id, changed);
         changed.insert(Key::Volume(id));

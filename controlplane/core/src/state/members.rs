@@ -94,6 +94,16 @@ impl ZoneState {
         }
     }
 
+    /// `all` has every member, as the leader knew them.
+    pub(super) fn move_members(&mut self, all: &[(u64, String)], changed: &mut BTreeSet<Key>) {
+        self.record_initial_members(all, changed);
+        for (member, address) in all {
+            if let Ok(record) = self.living(*member).cloned() {
+                self.put_member(MemberRecord { address: address.clone(), ..record }, changed);
+            }
+        }
+    }
+
     /// Records the zone's initial members at the first membership change.
     fn record_initial_members(&mut self, before: &[(u64, String)], changed: &mut BTreeSet<Key>) {
         if self.members.is_empty() {

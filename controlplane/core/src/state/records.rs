@@ -5,12 +5,16 @@
 
 use crate::state::events::EventRecord;
 use crate::state::level::LevelRecord;
+use crate::state::modify::{CopiesRecord, VolumeChange, VolumeKeyRecord};
 use crate::state::mutes::MuteRecord;
 use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::pauses::PauseRecord;
 use crate::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
+use crate::state::settings::{
+    MaintenanceRecord, OtherZoneRecord, PlainRecord, RevocationRecord, SettingChange,
+};
 use crate::state::throttle::ThrottleRecord;
 use crate::state::volume_limits::VolumeLimitRecord;
 use crate::state::{Key, ZoneState, ZoneStateError};
@@ -65,7 +69,7 @@ macro_rules! tagged_wire {
 }
 
 // Commands carry these, but they are not stored.
-tagged_wire!(OperationChange, RestoreChange);
+tagged_wire!(OperationChange, RestoreChange, SettingChange, VolumeChange);
 
 macro_rules! records {
     ($($kind:literal => $field:ident: $record:ty,)*) => {
@@ -120,4 +124,10 @@ records! {
     10 => recycled: RecycledRecord,
     11 => events: EventRecord,
     12 => mutes: MuteRecord,
+    13 => revocations: RevocationRecord,
+    14 => plain: PlainRecord,
+    15 => other_zones: OtherZoneRecord,
+    16 => maintenances: MaintenanceRecord,
+    17 => volume_keys: VolumeKeyRecord,
+    18 => copies: CopiesRecord,
 }

@@ -1,12 +1,13 @@
 //! The events of committed commands. They depend only on the command and the state, so all members find the same.
 
 use super::event;
-use crate::health::words::age;
+use crate::health::words::{age, counted};
 use crate::member::throttles;
 use ashlar_controlplane_core::state::apply::CommandEffects;
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::events::EventRecord;
 use ashlar_controlplane_core::state::level::LevelRecord;
+use ashlar_controlplane_core::state::settings::SettingChange;
 use ashlar_controlplane_core::state::throttle::ThrottleRecord;
 use ashlar_controlplane_core::state::{Key, VolumeRecord, ZoneState};
 use ashlar_proto::v1::EventKind as Kind;
@@ -78,6 +79,16 @@ fn of_volume(action: &ZoneAction, before: &VolumeRecord, state: &ZoneState) -> O
                 if *force { " by force" } else { "" }
             ),
         ),
+        ZoneAction::ModifyVolume { change, .. }
+            if change.copies.is_some() || change.limits().is_none() =>
+        {
+            let wanted = state.volume(before.id)?.copies_wanted.into();
+            let text = format!(
+                "{name} is to have {}",
+                counted(state.copies_target(before.id).unwrap_or(wanted), "replica", "replicas")
+            );
+            change.copies.map(|_| (Kind::VolumeCopies, text))?
+        }
         ZoneAction::ModifyVolume { .. } => {
             let limits = state.volume_limits(before.id)?;
             let shown =
@@ -151,6 +162,7 @@ fn of_zone(
         ZoneAction::NoteLost { member, .. } => {
             event(Kind::MemberUp, format!("member-{member} has its store again"))
         }
+        ZoneAction::Configure { change, .. } => of_setting(change, state)?,
         ZoneAction::Mute { mute, .. } => {
             let who = if mute.set_by.is_empty() { "an operator" } else { &mute.set_by };
             let why =
@@ -167,6 +179,38 @@ fn of_zone(
         }
         _ => return None,
     })
+}
+
+fn of_setting(change: &SettingChange, state: &ZoneState) -> Option<EventRecord> {
+    if let Some(one) = &change.maintenance {
+        let why = if one.reason.is_empty() { String::new() } else { format!(" ({})", one.reason) };
+        let text = match one.expires_millis.saturating_sub(state.clock_millis()) {
+            0 => format!("node-{} is no longer in maintenance", one.node),
+            left => format!(
+                "node-{} is in maintenance for {}{why}",
+                one.node,
+                age(left.next_multiple_of(1_000))
+            ),
+        };
+        return Some(EventRecord { node: one.node, ..event(Kind::NodeMaintenance, text) });
+    }
+    let revoked = change.revoke.as_ref().map(|one| format!("{} is revoked", one.name));
+    let plain = change.plain.map(|plain| {
+        format!(
+            "connections without TLS are {}",
+            if plain.is_allowed { "allowed" } else { "refused" }
+        )
+    });
+    let (zone, members) = match &change.other_zone {
+        Some(other) => (other.zone.clone(), other.members.join(", ")),
+        None => (
+            state.zone().to_string(),
+            change.addresses.values().cloned().collect::<Vec<_>>().join(", "),
+        ),
+    };
+    let moved = (!members.is_empty())
+        .then(|| event(Kind::MembersMoved, format!("the members of zone {zone} are at {members}")));
+    revoked.or(plain).map(|text| event(Kind::TrustChanged, text)).or(moved)
 }
 
 /// What is new about a node that has registered again.

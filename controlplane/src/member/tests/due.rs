@@ -7,6 +7,7 @@ use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::state::command::{
     ErrorAfter, NodeRecord, Placement, StoreLocation, ZoneAction,
 };
+use ashlar_controlplane_core::state::modify::VolumeChange;
 use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
 use ashlar_types::{Epoch, Geometry, VolumeId};
 
@@ -176,7 +177,11 @@ fn a_node_that_was_away_is_told_that_a_limit_was_removed_and_a_delete_leaves_no_
         [100, 0].map(|iops| VolumeLimitRecord { iops: Some(iops), bytes_per_second: None });
     commit(
         &mut state,
-        limits.map(|limits| ZoneAction::ModifyVolume { token: None, volume, limits }),
+        limits.map(|limits| ZoneAction::ModifyVolume {
+            token: None,
+            volume,
+            change: VolumeChange::from(limits),
+        }),
     );
     let mut state = ZoneState::from_snapshot(volume.zone, &state.to_snapshot()).unwrap();
     assert!(!seen.on_reports(&state, NodeId(1), state.configs().map(serving).collect()));

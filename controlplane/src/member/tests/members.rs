@@ -128,6 +128,7 @@ fn one_that_joins_hears_everybody_until_it_knows_the_zone() {
     let known = |joining| MemberAddresses {
         installation: None,
         isolated_zones: [].into(),
+        other_zones: [].into(),
         addresses: [(2, "127.0.0.2:1".to_owned())].into(),
         removed: [3].into(),
         joining,

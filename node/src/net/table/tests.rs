@@ -14,6 +14,7 @@ use ashlar_types::{
 };
 use bytes::{Bytes, BytesMut};
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -65,11 +66,11 @@ impl Rig {
     }
 
     /// The two ends of a connection: the node's, and the other.
-    fn connection(&self) -> (TcpStream, TcpStream) {
+    fn connection(&self) -> (OpenSocket, TcpStream) {
         let far = TcpStream::connect(self.listener.local_addr().unwrap()).unwrap();
         let (near, _) = self.listener.accept().unwrap();
         near.set_nonblocking(true).and_then(|()| far.set_read_timeout(Some(WITHIN))).unwrap();
-        (near, far)
+        ((near, Default::default()), far)
     }
 
     fn on(&mut self, event: NetEvent) -> Vec<NodeInput> {

@@ -102,7 +102,7 @@ impl MemberHost {
             executor: MemberExecutor::Task,
             zones: self.zones.clone(),
         };
-        serve(member, environment, self.network.accepted(PORT).await?, shutdown).await?;
+        Box::pin(serve(member, environment, self.network.accepted(PORT).await?, shutdown)).await?;
         self.leaks.set(Some(self.count_leaks().await));
         Ok(())
     }

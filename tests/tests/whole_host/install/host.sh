@@ -2,7 +2,7 @@
 # A host in namespaces, for the test of docs/install.md: it has folders of its own wherever the page writes, and a
 # `systemctl` that starts the programs of units. All that runs in it ends with this process.
 #
-#   unshare --mount --pid --net --fork --kill-child --mount-proc host.sh FOLDER
+#   unshare --mount --pid --net --uts --fork --kill-child --mount-proc host.sh FOLDER
 set -eu
 folder="$1"
 mount --make-rprivate /
@@ -22,7 +22,7 @@ cat >"$folder/bin/systemctl" <<'END'
 # enable --now UNIT...: runs the program of each unit as its user, and again when it has ended.
 set -eu
 start() {
-  case "$1" in *@*) file="${1%%@*}@.service" ;; *) file="$1.service" ;; esac
+  case "$1" in *.timer) test -f "/usr/lib/systemd/system/$1" && return ;; *@*) file="${1%%@*}@.service" ;; *) file="$1.service" ;; esac
   file="/usr/lib/systemd/system/$file"
   mkdir "/var/lib/$1.started" 2>/dev/null || return 0
   program="$(sed -n 's/^ExecStart=//p' "$file" | sed "s/%i/${1#*@}/g")"
@@ -45,6 +45,8 @@ mount --bind "$folder/etc" /etc
 # The scripts of the package must not find a systemd of the real host.
 [ ! -d /run/systemd ] || mount -t tmpfs none /run/systemd
 ip link set lo up
+hostname "$(basename "$folder")"
+echo "10.1.0.12 two" >>/etc/hosts
 echo up
 # Its end is the end of this host.
 read -r _ || true

@@ -35,7 +35,7 @@ fn every_operation_of_a_host_can_be_repeated() {
     if !needs::has_all("host-library", needs::MOUNT) {
         return;
     }
-    let cluster = Cluster::start(&[]);
+    let cluster = Cluster::start_alone(&[]);
     let folder = cluster.folder();
     let at = |name| folder.join(name);
     let host = Host::new(binary::ashlar(), &cluster.members().join(",")).unwrap();

@@ -1,0 +1,142 @@
+//! `ashlar audit`: merges the audit logs of all members.
+
+use ashlar_proto::v1;
+use serde::Serialize;
+
+use crate::connect::{self, ZoneClient, unix_millis};
+use crate::failure::{self, Failure};
+use crate::global::GlobalArgs;
+use crate::render::{Renderer, Show, columns, date};
+use crate::{completion, duration, process, watch};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AuditArgs {
+    /// Show only entries whose name, call or request contains this.
+    #[arg(default_value = "", value_name = "TEXT")]
+    containing: String,
+    /// Ask only the members of this zone.
+    #[arg(long, add = completion::zones())]
+    zone: Option<String>,
+    /// Show only this much of the past, for example 2h.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_span)]
+    since: Option<u64>,
+    /// Show only calls that were refused for their certificate or role.
+    #[arg(long)]
+    refused: bool,
+    /// Show only the newest entries.
+    #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    newest: u32,
+}
+
+#[derive(Debug, Serialize)]
+struct AuditRow {
+    at_unix_millis: u64,
+    member: String,
+    who: String,
+    caller: String,
+    call: String,
+    request: String,
+    outcome: String,
+    error: String,
+    request_id: String,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct AuditList {
+    /// Oldest first.
+    entries: Vec<AuditRow>,
+    /// Whose entries are missing, and why.
+    missing: Vec<String>,
+}
+
+impl Show for AuditList {
+    fn table(&self) -> String {
+        let rows = self.entries.iter().map(|one| {
+            let details = [&one.request, &one.error]
+                .map(|text| text.replace(char::is_control, " "))
+                .join(" ");
+            [
+                date(one.at_unix_millis),
+                one.who.clone(),
+                one.caller.clone(),
+                one.call.clone(),
+                one.outcome.clone(),
+                details,
+            ]
+        });
+        columns(["TIME", "WHO", "FROM", "CALL", "OUTCOME", "DETAILS"], rows)
+    }
+}
+
+pub(crate) fn run(
+    arguments: AuditArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    process::end_on_broken_pipe();
+    let (control, mut list) = (connect::find(global)?, AuditList::default());
+    let AuditArgs { containing, zone, since, refused, newest } = arguments;
+    let since_unix_millis = since.map_or(0, |since| unix_millis().saturating_sub(since));
+    let request =
+        &v1::ListAuditRequest { newest, since_unix_millis, only_refused: refused, containing };
+    let (mut members, mut failures) = (Vec::new(), Vec::new());
+    for zone in watch::zones(&control, zone)? {
+        let question = v1::ListMembersRequest {
+            zone: zone.clone(),
+            consistency: v1::Consistency::Stale.into(),
+        };
+        match control.ask(&format!("list the members of zone {zone}"), &question) {
+            Ok(answer) => members.extend(
+                answer
+                    .members
+                    .into_iter()
+                    .map(|one| (format!("{zone}-member-{}", one.id), one.address)),
+            ),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    let ask = async |(member, address): &(String, String)| {
+        ZoneClient::of(vec![address.clone()])
+            .call(&format!("read the audit log of {member}"), control.within(), request)
+            .await
+    };
+    let answers = connect::runtime()?.block_on(futures::future::join_all(members.iter().map(ask)));
+    let has_answer = answers.iter().any(Result::is_ok);
+    for ((member, _), answer) in members.iter().zip(answers) {
+        let Ok(answer) = answer.map_err(|failure| failures.push(failure)) else { continue };
+        list.missing.extend(
+            (answer.lost > 0).then(|| format!("{member} could not write {} entries", answer.lost)),
+        );
+        list.entries.extend(answer.entries.into_iter().map(|entry| {
+            let v1::AuditEntry {
+                at_unix_millis,
+                who,
+                caller,
+                call,
+                request,
+                outcome,
+                error,
+                request_id,
+            } = entry;
+            AuditRow {
+                at_unix_millis,
+                member: member.clone(),
+                who,
+                caller,
+                call,
+                request,
+                outcome,
+                error,
+                request_id,
+            }
+        }));
+    }
+    if let Some(failure) = failures.pop_if(|_| !has_answer) {
+        return Err(failure);
+    }
+    list.missing.extend(failures.iter().map(ToString::to_string));
+    list.missing.iter().for_each(|why| failure::warn(why));
+    list.entries.sort_by_key(|entry| entry.at_unix_millis);
+    list.entries.drain(..list.entries.len().saturating_sub(newest as usize));
+    output.show(&list)
+}

@@ -1,0 +1,113 @@
+//! AES-256-XTS of each block of 4 KiB, with the block's number in the volume as the tweak: the layout of dm-crypt's
+//! `aes-xts-plain64` with large sectors.
+//!
+//! Holes stay holes. A stored block of zeros, which no encryption yields, reads as zeros too: snapshots return holes so.
+
+use aes::Aes256;
+use aes::cipher::KeyInit;
+use aes::cipher::consts::{U32, U64};
+use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData};
+use bytes::Bytes;
+use std::ops::Range;
+use xts_mode::{Array, Xts128, get_tweak_default};
+
+pub(super) const KEY_BYTES: usize = 64;
+const BLOCK: u64 = BLOCK_SIZE as u64;
+
+/// The key of one volume.
+pub struct VolumeCipher(Xts128<Aes256>);
+
+impl std::fmt::Debug for VolumeCipher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("VolumeCipher").finish_non_exhaustive()
+    }
+}
+
+impl VolumeCipher {
+    pub(super) fn new(key: &[u8; KEY_BYTES]) -> Self {
+        let (data, tweak) = Array::<u8, U64>(*key).split::<U32>();
+        Self(Xts128::new(Aes256::new(&data), Aes256::new(&tweak)))
+    }
+
+    /// The plaintext of whole blocks that are stored at this offset.
+    #[must_use]
+    pub fn decrypt(&self, offset: u64, stored: &[u8]) -> Bytes {
+        each_block(stored, offset / BLOCK.., |number, block| self.decrypt_block(number, block))
+    }
+
+    fn decrypt_block(&self, number: u64, block: &mut [u8]) {
+        if block.iter().any(|byte| *byte != 0) {
+            self.0.decrypt_sector(block, get_tweak_default(number.into()));
+        }
+    }
+
+    /// Encrypts a write. `place` reaches from the start of its chunk to the end of the volume. What lies beyond is the
+    /// bitmap of a restore, which a worker without the key must read.
+    pub(crate) fn seal(&self, place: Range<u64>, write: &mut BlockData) {
+        let encrypt = |number: u64, block: &mut [u8]| {
+            self.0.encrypt_sector(block, get_tweak_default(number.into()))
+        };
+        write.data = each_block(&write.data, numbers(place, write), encrypt);
+        let mut sums = ashlar_proto::checksum::of_blocks(&write.data);
+        match &mut write.sums {
+            BlockChecksums::Holes => {}
+            BlockChecksums::Full(all) => *all = sums.collect(),
+            BlockChecksums::Mixed(some) => {
+                some.iter_mut().flatten().zip(&mut sums).for_each(|(old, new)| *old = new)
+            }
+        }
+    }
+
+    /// Decrypts a reply. Its checksums have been verified, and stay those of the ciphertext.
+    pub(crate) fn open(&self, place: Range<u64>, read: &mut BlockData) {
+        read.data = each_block(&read.data, numbers(place, read), |number, block| {
+            self.decrypt_block(number, block)
+        });
+    }
+}
+
+/// The numbers of the blocks that have data, up to the end of the place.
+fn numbers(place: Range<u64>, data: &BlockData) -> impl Iterator<Item = u64> + use<> {
+    let blocks = data.written().into_iter().flat_map(ashlar_types::BlockRange::blocks);
+    blocks
+        .map(move |block| place.start / BLOCK + u64::from(block))
+        .take_while(move |number| number * BLOCK < place.end)
+}
+
+fn each_block(
+    bytes: &[u8],
+    numbers: impl Iterator<Item = u64>,
+    change: impl Fn(u64, &mut [u8]),
+) -> Bytes {
+    let mut changed = bytes.to_vec();
+    numbers
+        .zip(changed.chunks_exact_mut(BLOCK_SIZE))
+        .for_each(|(number, block)| change(number, block));
+    changed.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ashlar_types::BlockRange;
+
+    #[test]
+    fn blocks_are_encrypted_by_their_place_and_holes_and_the_bitmap_are_not() {
+        let cipher = VolumeCipher::new(&std::array::from_fn(|at| u8::try_from(at).unwrap()));
+        let sums = BlockChecksums::Mixed(vec![Some(0), None, Some(0), Some(0)]);
+        let plain =
+            BlockData { range: BlockRange::new(1, 4), sums, data: vec![7; 3 * BLOCK_SIZE].into() };
+        let (mut data, place) = (plain.clone(), 10 * BLOCK..14 * BLOCK);
+        cipher.seal(place.clone(), &mut data);
+        let blocks: Vec<&[u8]> = data.data.chunks(BLOCK_SIZE).collect();
+        assert!(blocks[0] != blocks[1] && blocks[1] != blocks[2] && blocks[2] == [7; BLOCK_SIZE]);
+        // From OpenSSL.
+        assert_eq!(blocks[0][BLOCK_SIZE - 4..], [48, 63, 148, 15]);
+        assert_eq!(
+            cipher.decrypt(13 * BLOCK, &[blocks[1], &[0; BLOCK_SIZE]].concat()),
+            [[7; BLOCK_SIZE], [0; BLOCK_SIZE]].concat()
+        );
+        cipher.open(place, &mut data);
+        assert_eq!(data.data, plain.data);
+    }
+}

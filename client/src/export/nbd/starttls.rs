@@ -1,0 +1,99 @@
+//! TLS for NBD over TCP, on a host with a certificate.
+//!
+//! The process that accepts a client also decrypts for it, and serves the other end of a socket pair like any client.
+
+use super::{ConnectionError, READ_BYTES, Socket};
+use ashlar_client_core::nbd_wire::{Handshake, deny_options, starts_tls};
+use ashlar_env::task::spawn_named;
+use ashlar_tls::{Credentials, Permission, Principal};
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+const FLAGS_BYTES: usize = 4;
+
+/// A client, and what it has sent if it has been greeted.
+pub(super) struct NbdArrival {
+    pub(super) client: Socket,
+    heard: Option<BytesMut>,
+}
+
+impl NbdArrival {
+    /// Begins a handshake. Returns it with its input and output.
+    pub(super) fn begin(
+        &mut self,
+        greet: impl FnOnce(&mut BytesMut) -> Handshake,
+    ) -> (Handshake, BytesMut, BytesMut) {
+        let (mut input, mut out) = (BytesMut::with_capacity(READ_BYTES), BytesMut::new());
+        let handshake = greet(&mut out);
+        if let Some(heard) = self.heard.take() {
+            input.extend(heard);
+            out.clear();
+        }
+        (handshake, input, out)
+    }
+}
+
+/// Authenticates a client if the credentials ask for it. `None`: it has left.
+pub(super) async fn secure(
+    client: Socket,
+    credentials: &Credentials,
+) -> Result<Option<NbdArrival>, ConnectionError> {
+    let mut tcp = match client {
+        Socket::Tcp(tcp) if !credentials.is_plain() => tcp,
+        client => return Ok(Some(NbdArrival { client, heard: None })),
+    };
+    let (mut input, mut out, mut heard) =
+        (BytesMut::new(), BytesMut::new(), BytesMut::zeroed(FLAGS_BYTES));
+    Handshake::new(Vec::new(), &mut out);
+    tcp.write_all_buf(&mut out).await?;
+    tcp.read_exact(&mut heard).await?;
+    loop {
+        if tcp.read_buf(&mut input).await? == 0 {
+            return Ok(None);
+        }
+        let starts = starts_tls(&mut input, &mut out, !credentials.allows_plain())?;
+        tcp.write_all_buf(&mut out).await?;
+        match starts {
+            Some(true) => break,
+            Some(false) => {
+                heard.extend(input);
+                return Ok(Some(NbdArrival { client: Socket::Tcp(tcp), heard: Some(heard) }));
+            }
+            None => {}
+        }
+    }
+    let from = tcp.peer_addr()?;
+    let mut tls = credentials.accept(tcp, None).await?;
+    if let Err(why) = may_use(tls.peer(), credentials) {
+        tracing::warn!(%from, why, "refused an NBD client");
+        while tls.read_buf(&mut input).await? > 0 {
+            deny_options(&mut input, &mut out, &why)?;
+            tls.write_all_buf(&mut out).await?;
+            tls.flush().await?;
+        }
+        return Ok(None);
+    }
+    let (near, mut far) = UnixStream::pair()?;
+    spawn_named("client-nbd-tls", async move {
+        if let Err(error) =
+            tokio::io::copy_bidirectional_with_sizes(&mut tls, &mut far, READ_BYTES, READ_BYTES)
+                .await
+        {
+            tracing::debug!(%from, %error, "NBD connection with TLS closed");
+        }
+    });
+    Ok(Some(NbdArrival { client: Socket::Unix(near), heard: Some(heard) }))
+}
+
+/// The client of a project may use only a host of that project, whose volumes are all the project's.
+fn may_use(peer: &Principal, credentials: &Credentials) -> Result<(), String> {
+    peer.may(Permission::Attach)?;
+    let own = credentials.own().ok().flatten();
+    match peer.project() {
+        Some(project) if own.is_none_or(|own| own.subject.project() != Some(project)) => {
+            Err(format!("this host does not belong to project {project}"))
+        }
+        _ => Ok(()),
+    }
+}

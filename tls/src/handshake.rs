@@ -1,0 +1,329 @@
+//! Opens and accepts connections.
+//!
+//! The handshake only proves that the other side has the key of its certificate. Whether that is trusted is decided
+//! right after it, before any data passes, so that a refused caller can be told why, and be recorded.
+
+use crate::credentials::TrustState;
+use crate::standing::Standing;
+use crate::token::fingerprint;
+use crate::{
+    CertificateAuthority, CertificateTerms, Credentials, Principal, SecuredStream, TrustPolicy,
+    invalid,
+};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring::cipher_suite};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
+    RootCertStore, ServerConfig, SignatureScheme,
+};
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+/// The first byte of TLS. No other protocol of Ashlar begins with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+const ACCEPT_WITHIN: Duration = Duration::from_secs(5);
+const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
+
+#[expect(deprecated, reason = "ring lacks post-quantum algorithms, but builds in seconds")]
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    // The fastest first.
+    let cipher_suites = vec![
+        cipher_suite::TLS13_AES_128_GCM_SHA256,
+        cipher_suite::TLS13_AES_256_GCM_SHA384,
+        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+    ];
+    Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() })
+});
+
+/// What a complete folder yields.
+pub(crate) struct TlsKeys {
+    pub(crate) own: CertificateTerms,
+    pub(crate) authority: Option<Arc<CertificateAuthority>>,
+    roots: Arc<RootCertStore>,
+    clients: Arc<dyn ClientCertVerifier>,
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+}
+
+fn certificates(text: &str, file: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let all: Option<Vec<_>> =
+        CertificateDer::pem_slice_iter(text.as_bytes()).map(Result::ok).collect();
+    all.filter(|all| !all.is_empty())
+        .ok_or_else(|| invalid(format!("{file} has no certificate in PEM")))
+}
+
+fn client_config() -> io::Result<ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>> {
+    let builder =
+        ClientConfig::builder_with_provider(Arc::clone(&PROVIDER)).with_protocol_versions(VERSIONS);
+    Ok(builder
+        .map_err(invalid)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(KeyPossession(Vec::new()))))
+}
+
+impl TlsKeys {
+    pub(crate) fn new(
+        certificate: &str,
+        key: &str,
+        authorities: &str,
+        authority_key: Option<&str>,
+    ) -> io::Result<Self> {
+        let mut chain = certificates(certificate, "tls.crt")?;
+        let own = CertificateTerms::read(chain.first().map_or(&[], |own| own))?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+            .map_err(|_| invalid("tls.key has no key in PEM"))?;
+        let mut roots = RootCertStore::empty();
+        certificates(authorities, "ca.crt")?
+            .into_iter()
+            .try_for_each(|root| roots.add(root))
+            .map_err(invalid)?;
+        let authority = authority_key
+            .map(|key| CertificateAuthority::from_pem(authorities.to_owned(), key.to_owned()));
+        let authority = authority.transpose()?.map(Arc::new);
+        // A joining host knows only its fingerprint.
+        chain.extend(authority.iter().map(|authority| authority.own.clone()));
+        let mismatch = |error| invalid(format!("tls.key does not fit tls.crt: {error}"));
+        let mut client = client_config()?
+            .with_client_auth_cert(chain.clone(), key.clone_key())
+            .map_err(mismatch)?;
+        client.resumption = rustls::client::Resumption::disabled();
+        let server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_protocol_versions(VERSIONS);
+        let server = server
+            .map_err(invalid)?
+            .with_client_cert_verifier(Arc::new(KeyPossession(roots.subjects())));
+        let mut server = server.with_single_cert(chain, key).map_err(mismatch)?;
+        (server.send_tls13_tickets, server.ignore_client_order) = (0, true);
+        let roots = Arc::new(roots);
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&PROVIDER));
+        let clients = clients.build().map_err(invalid)?;
+        Ok(Self {
+            own,
+            authority,
+            roots,
+            clients,
+            client: Arc::new(client),
+            server: Arc::new(server),
+        })
+    }
+}
+
+/// Who has shown this chain. `verify` checks its first certificate against the authorities.
+fn judge(
+    chain: Option<&[CertificateDer<'_>]>,
+    policy: &TrustPolicy,
+    verify: impl FnOnce(&CertificateDer<'_>, &[CertificateDer<'_>]) -> Result<(), Error>,
+) -> Result<Arc<CertificateTerms>, String> {
+    let (first, others) = chain.and_then(<[_]>::split_first).ok_or("no certificate was shown")?;
+    let verified = verify(first, others);
+    let terms = CertificateTerms::read(first)
+        .map_err(|error| format!("the certificate is not for Ashlar: {error}"))?;
+    let fault = match verified {
+        Ok(()) if policy.revokes(terms.subject.name(), terms.since_millis) => {
+            "is revoked".to_owned()
+        }
+        Ok(()) => return Ok(Arc::new(terms)),
+        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. })) => {
+            "has expired".to_owned()
+        }
+        Err(Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => "is from an unknown authority".to_owned(),
+        Err(error) => format!("is not valid: {error}"),
+    };
+    Err(format!("the certificate of {} {fault}", terms.subject))
+}
+
+fn verify_server(
+    first: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+) -> Result<(), Error> {
+    let (parsed, algorithms) =
+        (ParsedCertificate::try_from(first)?, PROVIDER.signature_verification_algorithms.all);
+    rustls::client::verify_server_cert_signed_by_trust_anchor(
+        &parsed,
+        roots,
+        others,
+        UnixTime::now(),
+        algorithms,
+    )
+}
+
+impl Credentials {
+    /// Opens a connection to somebody whom `expect` accepts. While the zone moves to TLS it dials again for a peer that
+    /// does not speak it.
+    ///
+    /// # Errors
+    /// That of `dial` or the handshake, or why the peer is not trusted.
+    pub async fn connect<F: Future<Output = io::Result<TcpStream>>>(
+        &self,
+        expect: impl Fn(&Principal) -> Result<(), String>,
+        dial: impl Fn() -> F,
+    ) -> io::Result<SecuredStream> {
+        let (version, state) = (self.version(), self.current());
+        let standing = |peer, tcp: &TcpStream| Standing::new(self, (version, &state), peer, tcp);
+        let plain = |tcp| SecuredStream::plain(standing(Principal::Anybody, &tcp), tcp);
+        let (config, mut roots, policy) = match &state {
+            TrustState::Plain => return dial().await.map(plain),
+            TrustState::Broken(why) => return Err(invalid(why)),
+            TrustState::Pinned(_) => (
+                Arc::new(client_config()?.with_no_client_auth()),
+                Arc::new(RootCertStore::empty()),
+                Arc::default(),
+            ),
+            TrustState::Ready(keys, policy) => {
+                (Arc::clone(&keys.client), Arc::clone(&keys.roots), Arc::clone(policy))
+            }
+        };
+        let unnamed = ServerName::from(Ipv4Addr::UNSPECIFIED);
+        let tls = match TlsConnector::from(config).connect(unnamed, dial().await?).await {
+            Ok(tls) => tls,
+            Err(_) if policy.allows_plain => return dial().await.map(plain),
+            Err(error) => {
+                return Err(io::Error::other(format!(
+                    "no TLS handshake; the peer may have no certificate: {error}"
+                )));
+            }
+        };
+        let (tcp, connection) = tls.get_ref();
+        if let TrustState::Pinned(authority) = &state {
+            let pinned = connection
+                .peer_certificates()
+                .into_iter()
+                .flatten()
+                .filter(|one| fingerprint(one) == *authority);
+            Arc::make_mut(&mut roots).add_parsable_certificates(pinned.cloned());
+        }
+        let peer = judge(connection.peer_certificates(), &policy, |first, others| {
+            verify_server(first, others, &roots)
+        });
+        let peer = Principal::Certified(peer.map_err(invalid)?);
+        expect(&peer).map_err(invalid)?;
+        Ok(SecuredStream::tls(standing(peer, tcp), tls.into()))
+    }
+
+    /// Finds out who has connected. `protocol` is the one that ALPN agrees on, if any.
+    ///
+    /// # Errors
+    /// The handshake has failed. A peer that is not trusted is no error: check [`SecuredStream::peer`].
+    pub async fn accept(
+        &self,
+        tcp: TcpStream,
+        protocol: Option<&str>,
+    ) -> io::Result<SecuredStream> {
+        let (version, state) = (self.version(), self.current());
+        let standing = |peer, tcp: &TcpStream| Standing::new(self, (version, &state), peer, tcp);
+        let (keys, policy) = match &state {
+            TrustState::Plain => {
+                return Ok(SecuredStream::plain(standing(Principal::Anybody, &tcp), tcp));
+            }
+            TrustState::Ready(keys, policy) => (keys, policy),
+            TrustState::Broken(why) => return Err(invalid(why)),
+            TrustState::Pinned(_) => return Err(invalid("this process has no certificate")),
+        };
+        let accept = async {
+            let mut first = [0];
+            tcp.peek(&mut first).await?;
+            if first != [HANDSHAKE_RECORD] {
+                let peer = if policy.allows_plain {
+                    Principal::Anybody
+                } else {
+                    Principal::Stranger("TLS is required".into())
+                };
+                return Ok(SecuredStream::plain(standing(peer, &tcp), tcp));
+            }
+            let mut config = ServerConfig::clone(&keys.server);
+            config.alpn_protocols.extend(protocol.map(Vec::from));
+            let tls = TlsAcceptor::from(Arc::new(config)).accept(tcp).await?;
+            let (tcp, connection) = tls.get_ref();
+            let peer = judge(connection.peer_certificates(), policy, |first, others| {
+                keys.clients.verify_client_cert(first, others, UnixTime::now()).map(drop)
+            });
+            let peer =
+                peer.map_or_else(|why| Principal::Stranger(why.into()), Principal::Certified);
+            Ok(SecuredStream::tls(standing(peer, tcp), tls.into()))
+        };
+        tokio::time::timeout(ACCEPT_WITHIN, accept).await?
+    }
+}
+
+/// Checks the signatures of a handshake, and leaves the certificate to [`judge`]. It names the authorities to browsers.
+#[derive(Debug)]
+struct KeyPossession(Vec<DistinguishedName>);
+
+macro_rules! check_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(Error::General("TLS 1.3 is required".to_owned()))
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            rustls::crypto::verify_tls13_signature(
+                message,
+                certificate,
+                signature,
+                &PROVIDER.signature_verification_algorithms,
+            )
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            PROVIDER.signature_verification_algorithms.supported_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for KeyPossession {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    check_signatures!();
+}
+
+impl ClientCertVerifier for KeyPossession {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.0
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    check_signatures!();
+}
