@@ -3,19 +3,21 @@
 //!
 //! Holes stay holes. A stored block of zeros, which no encryption yields, reads as zeros too: snapshots return holes so.
 
-use aes::Aes256;
-use aes::cipher::KeyInit;
 use aes::cipher::consts::{U32, U64};
+use aes::cipher::{Array, BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
+use aes::{Aes256, Block};
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData};
 use bytes::Bytes;
 use std::ops::Range;
-use xts_mode::{Array, Xts128, get_tweak_default};
 
 pub(super) const KEY_BYTES: usize = 64;
 const BLOCK: u64 = BLOCK_SIZE as u64;
 
 /// The key of one volume.
-pub struct VolumeCipher(Xts128<Aes256>);
+pub struct VolumeCipher {
+    data: Aes256,
+    tweak: Aes256,
+}
 
 impl std::fmt::Debug for VolumeCipher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -26,7 +28,25 @@ impl std::fmt::Debug for VolumeCipher {
 impl VolumeCipher {
     pub(super) fn new(key: &[u8; KEY_BYTES]) -> Self {
         let (data, tweak) = Array::<u8, U64>(*key).split::<U32>();
-        Self(Xts128::new(Aes256::new(&data), Aes256::new(&tweak)))
+        Self { data: Aes256::new(&data), tweak: Aes256::new(&tweak) }
+    }
+
+    /// The masks of XTS around one call of AES for a whole block. A call for every 16 bytes, as `xts-mode` makes, takes
+    /// three times as long.
+    fn masked(&self, number: u64, block: &mut [u8], aes: impl Fn(&Aes256, &mut [Block])) {
+        let mut first = Block::from(u128::from(number).to_le_bytes());
+        self.tweak.encrypt_block(&mut first);
+        let (parts, _none) = Block::slice_as_chunks_mut(block);
+        let apply = |parts: &mut [Block]| {
+            let mut mask = u128::from_le_bytes(first.0);
+            for part in parts {
+                part.0 = (u128::from_le_bytes(part.0) ^ mask).to_le_bytes();
+                mask = (mask << 1) ^ ((mask >> 127) * 0x87);
+            }
+        };
+        apply(parts);
+        aes(&self.data, parts);
+        apply(parts);
     }
 
     /// The plaintext of whole blocks that are stored at this offset.
@@ -37,7 +57,7 @@ impl VolumeCipher {
 
     fn decrypt_block(&self, number: u64, block: &mut [u8]) {
         if block.iter().any(|byte| *byte != 0) {
-            self.0.decrypt_sector(block, get_tweak_default(number.into()));
+            self.masked(number, block, Aes256::decrypt_blocks);
         }
     }
 
@@ -45,7 +65,7 @@ impl VolumeCipher {
     /// bitmap of a restore, which a worker without the key must read.
     pub(crate) fn seal(&self, place: Range<u64>, write: &mut BlockData) {
         let encrypt = |number: u64, block: &mut [u8]| {
-            self.0.encrypt_sector(block, get_tweak_default(number.into()))
+            self.masked(number, block, Aes256::encrypt_blocks)
         };
         write.data = each_block(&write.data, numbers(place, write), encrypt);
         let mut sums = ashlar_proto::checksum::of_blocks(&write.data);
