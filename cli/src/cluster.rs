@@ -53,6 +53,8 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         host: HostOptions,
     },
+    /// Tell this host's commands of members that have joined since it did. `ashlar-renew.timer` runs it.
+    Refresh,
     /// Print a token for `cluster join`. Without --client or --project its holder can become an admin.
     Token {
         /// Only for hosts that use volumes.
@@ -148,6 +150,7 @@ pub(crate) fn run(
         ClusterCommand::Join { member, zone, host } => {
             output.show(&join(member, *zone, host, within)?)
         }
+        ClusterCommand::Refresh => refresh(within),
         ClusterCommand::Secure { finish: false, .. } => output.show(&secure::begin(within)?),
         ClusterCommand::Secure { force, .. } => {
             output.show(&secure::finish(&connect::find(global)?, *force)?)
@@ -158,6 +161,18 @@ pub(crate) fn run(
             output.show(&access::token(&connect::find(global)?, scope, *life)?)
         }
     }
+}
+
+fn refresh(within: Duration) -> Result<(), Failure> {
+    let mut known = files::endpoints()?;
+    let list = known.join(",");
+    let mut members = setup::members_of(&Enrolment::as_before(&list, within)?.control(&list)?, "")?;
+    members.retain(|member| !known.contains(member));
+    if members.is_empty() {
+        return Ok(());
+    }
+    known.extend(members);
+    files::write_endpoints(&known)
 }
 
 fn init(zone: ZoneId, host: &HostOptions, within: Duration) -> Result<JoinedView, Failure> {

@@ -29,6 +29,7 @@ use crate::failure::{Failure, FailureKind};
 use crate::{Host, reap};
 
 pub(crate) mod log;
+mod scope;
 
 use log::LOG;
 
@@ -380,7 +381,7 @@ fn in_background(
     let log_path = folder.join(LOG);
     let log = OpenOptions::new().create(true).append(true).open(&log_path).map_err(failed)?;
     let said_before = log.metadata().map_or(0, |metadata| metadata.len());
-    let mut command = Command::new(&host.program);
+    let mut command = scope::command(&host.program);
     command.args(arguments.of_daemon(host, false)?);
     let mut child = command
         // The working folder may be on a mount, which the daemon would keep busy.

@@ -201,3 +201,13 @@ fn a_cut_is_not_proven_by_a_replica_that_was_removed_unawares() {
 fn without_planned_work(seed: u64) -> SimOptions {
     SimOptions { kinds: Kinds::ALL.without(FaultKind::PlannedWork), ..SimOptions::of_many(seed) }
 }
+
+#[test]
+fn a_cut_is_not_proven_beside_a_silent_replica_that_served_reads_alone() {
+    passes(SimOptions::of_many(103_253), "a cut without a write that had been read");
+}
+
+#[test]
+fn a_chunk_with_a_suspect_replica_is_not_whole() {
+    passes(SimOptions::of_many(103_784), "a run that ended before the replica was removed");
+}

@@ -244,13 +244,16 @@ impl SnapshotRun<'_> {
         if !self.request.name.is_empty() {
             self.repository.catalog(id).await?.check_name(&self.request.name)?;
         }
+        if parent.as_ref().is_none_or(|entry| entry.snapshot.volume_name != volume.name) {
+            self.repository.put_name(&volume.name, id).await?;
+        }
         let last = match &parent {
             Some(entry) => match SnapshotReader::open(self.repository, id, entry).await {
                 Ok(reader) => Some((Arc::new(reader), entry.snapshot.taken_unix_millis)),
                 Err(SnapshotError::Damaged(_)) => None,
                 Err(error) => return Err(error),
             },
-            None => self.repository.put_name(&volume.name, id).await.map(|()| None)?,
+            None => None,
         };
         let mut origin = None;
         if !volume.restore_source.is_empty() {

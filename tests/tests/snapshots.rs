@@ -229,3 +229,22 @@ fn a_volume_that_is_still_being_restored_has_snapshots_too() {
     let wanted = [blocks(0..1, 1), blocks(1..2, 2), blocks(100..101, 1)].into_iter().flatten();
     assert_eq!(versions(&cluster, "snapshot export copy@latest"), wanted.collect());
 }
+
+#[test]
+fn a_volume_undeleted_into_another_project_has_snapshots_by_each_name_and_no_schedule() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    for line in [
+        "volume recycle-bin 1h",
+        "volume create shop.db --size 8MiB --wait",
+        "snapshot create shop.db --name one",
+        "snapshot schedule set shop.daily shop.db --every 1d --keep 2",
+        "volume delete shop.db",
+        "volume undelete shop.db --name bank.db",
+        "snapshot create bank.db --name two",
+    ] {
+        cluster.line(line);
+    }
+    assert!(cluster.line("snapshot show bank.db@latest").contains("two"));
+    assert!(!cluster.line("snapshot list shop.db").contains("two"));
+    assert!(!cluster.line("snapshot schedule list").contains("shop.daily"));
+}

@@ -85,6 +85,14 @@ pub(crate) fn run(
     let held = match command {
         CertCommand::List { zone } => return output.show(&list(&control, zone)?),
         CertCommand::Revoke { name } => {
+            let is_known = |list: CertificateList| {
+                list.certificates.iter().any(|row| row.name.starts_with(&name))
+            };
+            if name != "tokens" && !list(&control, None).is_ok_and(is_known) {
+                crate::failure::warn(&format!(
+                    "`ashlar cert list` has no {name}: check the name. It is revoked all the same"
+                ));
+            }
             let request = v1::SetTrustRequest { revoke: name.clone(), ..Default::default() };
             let zones = set_trust(&control, &format!("revoke {name}"), &request)?;
             return output.show(&RevokedView { name, zones });

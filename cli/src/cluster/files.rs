@@ -9,6 +9,7 @@ use std::process::Command;
 
 use ashlar_controlplane::MemberSettings;
 use ashlar_node::NodeSettings;
+use ashlar_proto::v1;
 use ashlar_tls::Role;
 use nix::unistd::User;
 use toml::{Table, Value, toml};
@@ -27,7 +28,7 @@ const BOOTSTRAP: &str = "bootstrap = true\n";
 pub(super) enum HostService {
     Member,
     Node,
-    /// Of the certificate that commands use.
+    /// Of the certificate and the members that commands use.
     Renewal,
 }
 
@@ -78,15 +79,25 @@ impl HostFiles {
         })
     }
 
-    /// Refuses if the files are for another zone than the one with this name and these members.
-    pub(super) fn check_zone(&self, zone: &str, members: &[String]) -> Result<(), Failure> {
+    /// Refuses if the files are for another zone than the one with this name, these members and these nodes.
+    pub(super) fn check_zone(
+        &self,
+        zone: &str,
+        members: &[String],
+        nodes: &[v1::Node],
+    ) -> Result<(), Failure> {
         let knows = |control: &String| {
             members.iter().any(|member| control.strip_prefix("http://") == Some(member))
         };
-        let has_other_node = self
-            .node
-            .as_ref()
-            .is_some_and(|node| node.zone.to_string() != zone || !node.control.iter().any(knows));
+        // All members that its file names may have been replaced.
+        let is_listed = |own: &NodeSettings| {
+            nodes.iter().any(|node| {
+                node.id == own.node.0 && node.primary_address == own.primary_address.to_string()
+            })
+        };
+        let has_other_node = self.node.as_ref().is_some_and(|node| {
+            node.zone.to_string() != zone || !(node.control.iter().any(knows) || is_listed(node))
+        });
         let has_other_member = self
             .member
             .as_ref()
@@ -96,7 +107,8 @@ impl HostFiles {
             return Err(refusal(
                 FailureKind::Conflict,
                 format!("{file} does not belong to this zone"),
-            ));
+            )
+            .try_next("if it was removed from the zone, stop its service and delete that file and the folders it names"));
         }
         Ok(())
     }
@@ -252,6 +264,26 @@ pub(super) fn write_node(text: &str) -> Result<(), Failure> {
     }
     write(MOUNTS, &unit)?;
     write(NODE, text)
+}
+
+/// Points the node at these members, if its file has them on one line, as `cluster` writes them.
+pub(super) fn write_control(members: &[String]) -> Result<(), Failure> {
+    let text = fs::read_to_string(NODE).map_err(at(NODE))?;
+    match text.lines().find(|line| line.starts_with("control = [") && line.ends_with(']')) {
+        Some(line) => write(
+            NODE,
+            &text.replacen(line, &format!("control = {}", Value::from(members.to_vec())), 1),
+        ),
+        None => Ok(()),
+    }
+}
+
+/// The members that this host's commands know.
+pub(super) fn endpoints() -> Result<Vec<String>, Failure> {
+    let table: Table =
+        fs::read_to_string(CLIENT).map_err(at(CLIENT))?.parse().map_err(at(CLIENT))?;
+    let list = table.get("endpoint").and_then(Value::as_str).unwrap_or_default();
+    Ok(list.split(',').map(str::to_owned).collect())
 }
 
 /// Points this host's commands and clients at these members. Other keys stay.

@@ -101,7 +101,8 @@ impl HostSetup<'_> {
                 &v1::ListNodesRequest { zone: zone.clone(), ..Default::default() },
             )
         };
-        files.check_zone(&zone, &others)?;
+        let listed = files.node.as_ref().map(|_| nodes()).transpose()?.unwrap_or_default();
+        files.check_zone(&zone, &others, &listed.nodes)?;
         let mut node = files.node.as_ref().map(|node| node.node.0);
         if node.is_none() && !self.host.stores.is_empty() {
             let number =
@@ -136,7 +137,8 @@ impl HostSetup<'_> {
         }
         let members = members_of(&control, "")?;
         files::write_endpoints(&members)?;
-        self.enrolment.has_tls().then(|| HostService::Renewal.start()).transpose()?;
+        node.map(|_| files::write_control(&members)).transpose()?;
+        HostService::Renewal.start()?;
         Ok(JoinedView { zone, member, node, members, token: None })
     }
 

@@ -6,15 +6,16 @@
 //! - it was opened before T, and its hold was intact until `Release`;
 //! - it reaches every position that a view opened before T knew to be committed;
 //! - its replica is in sync at the newest epoch reported after T, which is the view's;
-//! - no later epoch has acknowledged a write. The control plane's map shows that. So do the nodes, if all in-sync
-//!   replicas and learners of that epoch answer, or if fewer than `copies_min` nodes are silent or have lost data.
+//! - no later epoch has committed a write. The control plane's map shows that. So do the nodes, if all in-sync
+//!   replicas and learners of that epoch answer. One silent replica may have gone on alone: it cannot acknowledge a
+//!   write, but it serves reads of the writes that were under way.
 
 mod basis;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cut::{NodeAtCut, ReplicaAtCut, ViewNeed, ViewState};
-use ashlar_types::{ChunkConfig, ChunkIndex, Lsn, NodeId, ReplicaId, StoreId};
+use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, ReplicaId, StoreId};
 use core::cmp::Reverse;
 
 pub use basis::{ChunkBasis, CutBasis};
@@ -136,7 +137,7 @@ impl CutEvidence<'_> {
             < config.copies_min_ahead().into()
     }
 
-    /// Whether no epoch after this one, the newest reported, can have acknowledged a write before T.
+    /// Whether no epoch after this one, the newest reported, can have committed a write before T.
     fn is_newest(&self, config: &ChunkConfig, mapped: Option<&ChunkConfig>) -> bool {
         let has_answered = |named: &ReplicaId| {
             self.replicas(config.chunk.index)
@@ -144,27 +145,6 @@ impl CutEvidence<'_> {
         };
         mapped.is_some_and(|mapped| mapped.epoch == config.epoch)
             || config.in_sync.iter().chain(&config.learners).all(has_answered)
-    }
-
-    /// The position that covers every write acknowledged before T, if the silent nodes cannot have gone on alone.
-    ///
-    /// A later epoch then includes a replica that has answered. But a secondary takes its writes without knowing of
-    /// that epoch, so it may be any of them: each must have held its commits, and only the longest history is complete.
-    fn end_despite_silence(&self, config: &ChunkConfig) -> Option<Lsn> {
-        let may_serve = |found: &ReplicaAtCut| {
-            config.is_in_sync(found.replica) || config.learners.contains(&found.replica)
-        };
-        let held_at = |(report, found): (&CutReport, &ReplicaAtCut)| {
-            found
-                .view
-                .as_ref()
-                .filter(|view| report.was_in_time && view.is_intact)
-                .map(|view| view.last)
-        };
-        let mut heard = self.replicas(config.chunk.index).filter(|(_, found)| may_serve(found));
-        heard
-            .try_fold(Lsn::ZERO, |end, one| Some(end.max(held_at(one)?)))
-            .filter(|_| self.are_few_unheard(config))
     }
 
     /// The readable views of a chunk, each with its grade.
@@ -177,11 +157,7 @@ impl CutEvidence<'_> {
         let Some(newest) = reported.chain(mapped).max_by_key(|config| config.epoch) else {
             return Vec::new();
         };
-        let needed = if self.is_newest(newest, mapped) {
-            Some(Lsn::ZERO)
-        } else {
-            self.end_despite_silence(newest)
-        };
+        let is_newest = self.is_newest(newest, mapped);
         let views = || {
             self.replicas(index)
                 .filter_map(|(report, found)| Some((report, found, found.view.as_ref()?)))
@@ -195,10 +171,8 @@ impl CutEvidence<'_> {
                     && newest.is_in_sync(found.replica)
                     && found.is_sound
                     && view.last >= committed;
-                let is_proven = report.was_in_time
-                    && view.is_intact
-                    && view.epoch == newest.epoch
-                    && needed.is_some_and(|end| view.last >= end);
+                let is_proven =
+                    report.was_in_time && view.is_intact && view.epoch == newest.epoch && is_newest;
                 let grade = match (is_current, is_proven) {
                     (true, true) => ChunkGrade::Proven,
                     (true, false) => ChunkGrade::Unproven,

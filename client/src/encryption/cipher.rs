@@ -1,7 +1,8 @@
 //! AES-256-XTS of each block of 4 KiB, with the block's number in the volume as the tweak: the layout of dm-crypt's
 //! `aes-xts-plain64` with large sectors.
 //!
-//! Holes stay holes. A stored block of zeros, which no encryption yields, reads as zeros too: snapshots return holes so.
+//! Holes stay holes. A block of zeros, which no encryption yields, is stored as it is: snapshots return holes so, and a
+//! restore writes them back.
 
 use aes::cipher::consts::{U32, U64};
 use aes::cipher::{Array, BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
@@ -65,7 +66,9 @@ impl VolumeCipher {
     /// bitmap of a restore, which a worker without the key must read.
     pub(crate) fn seal(&self, place: Range<u64>, write: &mut BlockData) {
         let encrypt = |number: u64, block: &mut [u8]| {
-            self.masked(number, block, Aes256::encrypt_blocks)
+            if block.iter().any(|byte| *byte != 0) {
+                self.masked(number, block, Aes256::encrypt_blocks);
+            }
         };
         write.data = each_block(&write.data, numbers(place, write), encrypt);
         let mut sums = ashlar_proto::checksum::of_blocks(&write.data);
@@ -129,5 +132,8 @@ mod tests {
         );
         cipher.open(place, &mut data);
         assert_eq!(data.data, plain.data);
+        let mut zeros = BlockData { data: vec![0; 3 * BLOCK_SIZE].into(), ..plain };
+        cipher.seal(0..14 * BLOCK, &mut zeros);
+        assert!(zeros.data.iter().all(|byte| *byte == 0));
     }
 }

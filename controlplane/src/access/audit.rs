@@ -190,10 +190,15 @@ impl AuditedCall<'_> {
             ApiError::from_status(error)
                 .unwrap_or_else(|| ErrorReason::ZoneUnreachable.error(error.message()))
         });
-        if typed
-            .as_ref()
-            .is_none_or(|error| !matches!(error.reason, Reason::Throttled | Reason::ZoneShedding))
-        {
+        // The client repeats such a call.
+        let is_step = |error: &ApiError| {
+            matches!(error.reason, Reason::Throttled | Reason::ZoneShedding)
+                || error.exact_reason() == Some(ErrorReason::KeyNeeded)
+        };
+        if typed.as_ref().is_none_or(|error| !is_step(error)) {
+            if typed.is_none() && line.who == "stranger" {
+                line.who = "token".into();
+            }
             (line.outcome, line.error) = typed.map_or_else(
                 || ("OK".into(), String::new()),
                 |error| (error.reason_name().into(), cut(&error.message)),

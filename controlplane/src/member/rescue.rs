@@ -194,12 +194,13 @@ fn check_lost(
         members.clone_from(&options.addresses);
     }
     let left = members.remove(&options.raft.id).unwrap_or_default();
-    if let Some(unknown) = request.lost.iter().find(|member| !members.contains_key(member)) {
-        return Err(RescueError::UnknownMember(*unknown));
-    }
     let others = members.keys().copied().filter(|member| !request.lost.contains(member));
     let others: Vec<u64> = others.collect();
-    if others.is_empty() { Ok((members, left)) } else { Err(RescueError::NotStated(others)) }
+    match request.lost.iter().find(|member| !members.contains_key(member)) {
+        _ if !others.is_empty() => Err(RescueError::NotStated(others)),
+        Some(unknown) => Err(RescueError::UnknownMember(*unknown)),
+        None => Ok((members, left)),
+    }
 }
 
 fn fenced(

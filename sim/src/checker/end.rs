@@ -40,11 +40,14 @@ impl World {
                 let settled = primary
                     .and_then(|core| core.durable(config.chunk))
                     .is_some_and(|durable| durable.committed == durable.last);
-                // A disk that was swapped a moment ago may still be listed as in sync.
+                // A disk that was swapped or restored a moment ago may still be listed as in sync.
                 let there = config.in_sync.iter().all(|replica| {
-                    self.nodes
-                        .get(&replica.node)
-                        .is_some_and(|node| node.is_up() && node.has_store_of(*replica))
+                    self.nodes.get(&replica.node).is_some_and(|node| {
+                        let durable = node.core().and_then(|core| core.durable(config.chunk));
+                        node.is_up()
+                            && node.has_store_of(*replica)
+                            && !durable.is_some_and(|durable| durable.suspect)
+                    })
                 });
                 config.in_sync.len() >= usize::from(config.copies_wanted) && settled && there
             })

@@ -86,7 +86,11 @@ impl Repository {
         };
         let mut found = Vec::new();
         for volume in volumes {
-            found.extend(labelled(self.catalog(volume).await?, label).map(|entry| (volume, entry)));
+            let mut catalog = self.catalog(volume).await?;
+            if let Some((name, _)) = reference.split_once('@') {
+                catalog.entries.retain(|entry| was_named(entry, name));
+            }
+            found.extend(labelled(catalog, label).map(|entry| (volume, entry)));
         }
         if found.iter().any(|(_, entry)| entry.is_live()) {
             found.retain(|(_, entry)| entry.is_live());
@@ -123,8 +127,9 @@ impl Repository {
         {
             match catalog {
                 Ok(catalog) => {
-                    let entries =
-                        catalog.entries.into_iter().filter(|e| e.is_live() != request.deleted);
+                    let entries = catalog.entries.into_iter().filter(|e| {
+                        e.is_live() != request.deleted && was_named(e, &request.volume)
+                    });
                     page.snapshots.extend(entries.map(|entry| entry.snapshot));
                 }
                 Err(SnapshotError::Damaged(why)) => page.damaged.push(why),
@@ -144,6 +149,12 @@ impl Repository {
         }
         Ok(catalog)
     }
+}
+
+/// A volume that is undeleted under another name has snapshots of both names.
+fn was_named(entry: &CatalogEntry, reference: &str) -> bool {
+    let name = reference.split_once('/').map_or(reference, |(_zone, name)| name);
+    name.is_empty() || name.parse::<VolumeId>().is_ok() || entry.snapshot.volume_name == name
 }
 
 fn labelled(catalog: Catalog, label: &str) -> Option<CatalogEntry> {

@@ -132,7 +132,8 @@ fn a_replica_that_may_have_been_removed_unawares_is_not_proven() {
     let mut informed = secondary(3);
     informed.feed(order(ControlDown::Configs(vec![without_2()])));
     let both = alone().into_iter().chain([(3, informed.cut(1, None))]);
-    assert_eq!(Judged::new(3, both, None).verdict(), (ChunkGrade::Proven, vec![3]));
+    let why = "the silent primary may have served reads alone";
+    assert_eq!(Judged::new(3, both, None).verdict(), (ChunkGrade::Unproven, vec![3]), "{why}");
 }
 
 #[test]
@@ -152,13 +153,10 @@ fn a_change_of_other_replicas_breaks_no_cut_but_leaving_and_returning_does() {
 }
 
 #[test]
-fn without_a_control_plane_too_few_nodes_to_acknowledge_may_be_unheard() {
+fn without_a_control_plane_the_size_is_proven_if_too_few_nodes_to_acknowledge_are_unheard() {
     let both =
         |nodes| Judged::new(nodes, [2, 3].map(|node| (node, secondary(node).cut(1, None))), None);
-    assert_eq!(
-        (both(3).verdict(), both(3).evidence().is_size_proven()),
-        ((ChunkGrade::Proven, vec![2, 3]), true)
-    );
+    assert!(both(3).evidence().is_size_proven());
     let doubts: [fn(&mut Judged); 4] = [
         |judged| drop(judged.zone.insert(NodeId(4), vec![])),
         |judged| judged.report(3).node.peers.push(NodeId(4)),
@@ -168,10 +166,7 @@ fn without_a_control_plane_too_few_nodes_to_acknowledge_may_be_unheard() {
     for doubt in doubts {
         let mut judged = both(3);
         doubt(&mut judged);
-        assert_eq!(
-            (judged.verdict().0, judged.evidence().is_size_proven()),
-            (ChunkGrade::Unproven, false)
-        );
+        assert!(!judged.evidence().is_size_proven());
     }
 }
 
@@ -242,20 +237,4 @@ fn an_unchanged_chunk_needs_no_view_and_a_restarted_replica_all_of_it() {
     assert_eq!(need(&mut ViewedNode::new(TestNode::new(2, 2, viewed.node.crash()).0)), None);
     let bytes = parent.encode();
     assert!((0..bytes.len()).all(|end| CutBasis::decode(&bytes[..end]).is_none()));
-}
-
-#[test]
-fn without_a_map_and_the_primary_only_the_longest_history_is_proven() {
-    // The primary may have removed node 2, and acknowledged the write without telling node 3 of either.
-    let mut ahead = secondary(3);
-    mirror_write(&mut ahead, 1);
-    let mut judged =
-        Judged::new(3, [(2, secondary(2).cut(1, None)), (3, ahead.cut(1, None))], None);
-    assert_eq!(judged.verdict(), (ChunkGrade::Proven, vec![3]));
-    judged.report(2).was_in_time = false;
-    assert_eq!(
-        judged.verdict().0,
-        ChunkGrade::Unproven,
-        "or it has removed node 3, and node 2 has held nothing"
-    );
 }

@@ -229,6 +229,13 @@ fn three_hosts_are_installed_as_the_page_says() {
     assert!(one.must("ashlar cert list").contains("node/a/13"));
     let verify = "systemd-analyze verify --man=no ashlar-member.service ashlar-node.service ashlar-attach@photos.service ashlar-renew.timer";
     assert_eq!(one.must(&format!("{verify} 2>&1")), "");
+    one.must("mount -a -t ashlar && umount /srv/photos && mount -o noexec /srv/photos");
+    assert!(one.must("findmnt /srv/photos").contains("noexec"));
+    assert!(
+        one.must("ashlar cluster refresh && cat /etc/ashlar/config.toml").contains("10.1.0.13")
+    );
+    two.must("sed -i 's/^control = .*/control = [\"10.1.0.99:7100\"]/' /etc/ashlar/node.toml && ashlar cluster join 10.1.0.13");
+    assert!(two.must("cat /etc/ashlar/node.toml").contains("10.1.0.13:7100"));
     one.must("ashlar umount /srv/photos");
     three.must("apt purge ashlar && test ! -e /usr/bin/ashlar");
     three.must("ls /etc/ashlar/node.toml /etc/ashlar/tls/member/ca.key /var/lib/ashlar/member/* /srv/disk-1/store/*");

@@ -24,11 +24,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE],
     },
     Mutant {
-        rule: "beside a silent replica only the longest view is proven",
-        changes: &[(JUDGE, "view.last >= end", "true")],
-        noticed_by: &[NODE],
-    },
-    Mutant {
         rule: "a view is read only when its overwritten blocks are saved",
         changes: &[("node/core/src/snapshots/reads.rs", "view.is_saving(data.range)", "false")],
         noticed_by: &[NODE],

@@ -83,11 +83,12 @@ async fn escape(
     };
     let taken = finish(api, &take).await.context("take a snapshot")?.snapshots.pop();
     let snapshot = taken.context("no snapshot was taken")?.id;
-    // Refused unless it is consistent.
+    // A silent replica leaves it unproven. The caller checks its content.
     let restore = v1::RestoreSnapshotRequest {
         snapshot: snapshot.clone(),
         zone: zone.clone(),
         name: name.to_owned(),
+        accept_doubts: true,
         client_token: client_token(),
         ..Default::default()
     };

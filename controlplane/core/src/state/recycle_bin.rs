@@ -101,6 +101,10 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.undeleted(id, name)?;
+        let project = |name: &str| name.split_once('.').map(|(project, _)| String::from(project));
+        if self.recycled(id).is_some_and(|old| project(&old.name) != project(&volume.name)) {
+            self.forget_schedules_of(id, changed);
+        }
         self.remove_record::<RecycledRecord>(&codec::encode(&id), changed);
         self.put_volume(volume.clone());
         changed.insert(Key::Volume(id));

@@ -57,6 +57,8 @@ pub(super) struct ProposalTimers {
     others: Schedule,
     degraded_since: Option<Time>,
     search: SearchBackoff,
+    /// The number of replicas that the searches so far were for.
+    searched_for: u8,
     /// Secondaries that were too slow.
     slow: Vec<SlowSecondary>,
     /// Learners abandoned since the chunk last had all wanted replicas in sync.
@@ -320,6 +322,12 @@ impl Primary {
 
     fn note_degraded(&mut self, durable: &ReplicaDurable, now: Time) {
         let config = &durable.config;
+        // An operator's change is no storm.
+        if core::mem::replace(&mut self.proposals.searched_for, config.copies_wanted)
+            > config.copies_wanted
+        {
+            self.proposals.search = SearchBackoff::default();
+        }
         let whole = config.in_sync.len() >= usize::from(config.copies_wanted);
         if whole {
             self.proposals.degraded_since = None;
