@@ -19,6 +19,7 @@ use crate::render::{Renderer, Show, columns};
 use crate::{completion, dev, logging, process, size};
 
 mod control;
+mod sweep;
 
 /// Shutdown timeout for in-flight requests and the detach call.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);
@@ -54,8 +55,11 @@ pub(crate) struct BenchArgs {
     /// Flush all volumes after each write; write and flush count as one operation.
     #[arg(long)]
     flush: bool,
-    /// Duration in seconds.
-    #[arg(long, default_value_t = 10)]
+    /// Try three block sizes at seven depths, and name the knees. The runs share the duration.
+    #[arg(long, conflicts_with_all = ["block", "depth"])]
+    sweep: bool,
+    /// Duration in seconds; 63 for a sweep.
+    #[arg(long, default_value_t = 10, default_value_if("sweep", "true", "63"))]
     seconds: u64,
     /// Use only the first part of each volume, up to this size (default: the size of the smallest volume).
     #[arg(long, value_parser = size::parse)]
@@ -132,11 +136,14 @@ pub(crate) fn run(
             .try_next("name one volume, or use --access random"));
     }
     let zone = connect::find(global)?;
-    let report = connect::runtime()?.block_on(measure(arguments, &zone))?;
-    output.show(&BenchView(report))
+    let reports = connect::runtime()?.block_on(measure(arguments, &zone))?;
+    match <[_; 1]>::try_from(reports) {
+        Ok([report]) => output.show(&BenchView(report)),
+        Err(runs) => output.show(&sweep::SweepView::of(runs)),
+    }
 }
 
-async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport, Failure> {
+async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<Vec<BenchReport>, Failure> {
     let what = || format!("measure {}", arguments.names());
     let block_bytes = u32::try_from(arguments.block)
         .map_err(|_| Failure::new(FailureKind::Usage, what()).because("the block is too large"))?;
@@ -145,7 +152,9 @@ async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport
     let mut each_bytes = sizes.chain(arguments.span).min().unwrap_or_default();
     if devices.len() > 1 {
         // Keeps the next volume's blocks aligned.
-        each_bytes -= each_bytes.checked_rem(arguments.block).unwrap_or_default();
+        each_bytes -= each_bytes
+            .checked_rem(if arguments.sweep { 1 << 20 } else { arguments.block })
+            .unwrap_or_default();
     }
     let workload = Workload {
         pattern: match arguments.access {
@@ -160,11 +169,15 @@ async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport
         span_bytes: each_bytes.saturating_mul(devices.len() as u64),
         seed: arguments.seed,
     };
+    let workloads = if arguments.sweep { sweep::workloads(&workload) } else { vec![workload] };
     // Spawn a separate task: the runtime polls all sockets whenever it switches between its tasks and its main future,
     // which would add two polls per operation.
     let (fill, joined) = (arguments.fill, ConcatDevice { devices, each_bytes });
     let load =
-        spawn_named("bench", async move { (run_workload(&joined, &workload, fill).await, joined) });
+        spawn_named(
+            "bench",
+            async move { (run_workloads(&joined, &workloads, fill).await, joined) },
+        );
     let (outcome, joined) =
         load.await.map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let detached = detach_all(joined.devices).await;
@@ -203,14 +216,27 @@ async fn detach_all(volumes: Vec<Volume>) -> Result<(), Failure> {
 }
 
 /// Optionally fills the device first; the fill is not measured.
+async fn run_workloads(
+    device: &ConcatDevice<Volume>,
+    workloads: &[Workload],
+    fill: bool,
+) -> Result<Vec<BenchReport>, BenchError> {
+    if let Some(first) = workloads.first().filter(|_| fill) {
+        ashlar_bench::fill(device, first).await?;
+    }
+    let bar = (workloads.len() > 1).then(|| indicatif::ProgressBar::new(workloads.len() as u64));
+    let (mut reports, progress) = (Vec::new(), bar.as_ref());
+    for workload in workloads {
+        reports.push(run_workload(device, workload).await?);
+        progress.inspect(|bar| bar.inc(1));
+    }
+    Ok(reports)
+}
+
 async fn run_workload(
     device: &ConcatDevice<Volume>,
     workload: &Workload,
-    fill: bool,
 ) -> Result<BenchReport, BenchError> {
-    if fill {
-        ashlar_bench::fill(device, workload).await?;
-    }
     let processes = measured_processes();
     let before = CpuTime::of(&processes);
     let report = ashlar_bench::run(device, workload).await?;

@@ -15,6 +15,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 mod access;
 mod attach;
 mod bench;
+mod capacity;
 mod chaos;
 mod cluster;
 mod colours;
@@ -131,6 +132,18 @@ enum TopCommand {
     /// Limit calls or rebuilds in a zone.
     #[command(subcommand, alias = "throttles")]
     Throttle(throttle::ThrottleCommand),
+    /// Show, reserve and plan the space and throughput of zones.
+    #[command(subcommand)]
+    Capacity(capacity::CapacityCommand),
+    /// Limit what projects may create.
+    #[command(subcommand, alias = "quotas")]
+    Quota(capacity::quota::QuotaCommand),
+    /// Show how close zones are to their limits.
+    #[command(subcommand)]
+    Limits(capacity::limits::LimitsCommand),
+    /// Check a zone's networks before a change.
+    #[command(subcommand, alias = "net")]
+    Network(capacity::network::NetworkCommand),
     /// Show and isolate the zones of the region.
     #[command(subcommand, alias = "zones")]
     Zone(zone::ZonesCommand),
@@ -291,6 +304,10 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Controlplane(command) => controlplane::run(command, global, output),
         TopCommand::Operation(command) => operation::run(command, global, output),
         TopCommand::Throttle(command) => throttle::run(command, global, output),
+        TopCommand::Capacity(command) => capacity::run(command, global, output),
+        TopCommand::Quota(command) => capacity::quota::run(command, global, output),
+        TopCommand::Limits(command) => capacity::limits::run(command, global, output),
+        TopCommand::Network(command) => capacity::network::run(command, global, output),
         TopCommand::Zone(command) => zone::run(command, global, output),
         TopCommand::Upgrade(command) => upgrade::run(command, global, output),
         TopCommand::Cert(command) => access::cert::run(command, global, output),

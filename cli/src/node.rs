@@ -56,6 +56,24 @@ impl NodeSelector {
     }
 }
 
+/// The numbers of nodes of one zone. The first node decides the zone if none is given.
+pub(crate) fn numbers(
+    names: Vec<String>,
+    zone: &mut Option<String>,
+    global: &GlobalArgs,
+) -> Result<Vec<u32>, Failure> {
+    let number = |node| {
+        let found = NodeSelector { node, zone: zone.clone() }.find(
+            "find",
+            ReadOptions::default(),
+            global,
+        )?;
+        *zone = Some(found.zone);
+        Ok(found.number)
+    };
+    names.into_iter().map(number).collect()
+}
+
 /// Commands for nodes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {

@@ -175,12 +175,17 @@ impl Console {
             status => status.clone().map(|status| status.members),
         };
         let volumes = volumes.map(|list| (troubled.cloned().chain(list.volumes).collect(), total));
+        let capacity = status
+            .as_ref()
+            .map(|status| *status.capacity.clone().unwrap_or_default())
+            .map_err(Clone::clone);
         json!([
             tables::of("Nodes and networks", status, tables::nodes),
             tables::of("Events", events, tables::events),
             tables::of("Volumes", volumes, tables::volumes),
             tables::of("Control plane", members, tables::members),
             tables::of("Operations", operations, tables::operations),
+            tables::of("Capacity", capacity, tables::capacity),
         ])
     }
 }

@@ -333,6 +333,9 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
                 .retry_after(Duration::from_secs(1))
         }
         CommandRefusal::Growth(refusal) => not_grown(refusal),
+        CommandRefusal::Quota { project, .. } => {
+            ErrorReason::QuotaExceeded.error(&text).quota(&format!("project {project}"), text)
+        }
         CommandRefusal::NothingToSalvage => ApiError::new(Reason::NothingToSalvage, text),
         CommandRefusal::StartBack { .. } => ApiError::new(Reason::InvalidRegistration, text),
         CommandRefusal::UnknownNode(node) => return api_error::node_not_found(*node),

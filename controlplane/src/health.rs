@@ -3,6 +3,7 @@
 //!
 //! It is a function of a zone's status, so it runs off the thread that elects.
 
+pub mod capacity;
 mod checks;
 pub mod limit;
 pub mod load;
@@ -45,6 +46,13 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_REPOSITORY", false, "snapshots and restores may wait or fail"),
     ("ZONE_RESTORES", false, "requests for data that is not restored yet wait"),
     ("ZONE_MAINTENANCE", false, "their replicas are not rebuilt while they are away"),
+    (
+        "ZONE_RESERVATIONS",
+        true,
+        "these projects may not get the space or the throughput that they expect",
+    ),
+    ("ZONE_RESERVATIONS_END", true, "others can then take its space and throughput"),
+    ("ZONE_SURVIVAL", true, "after that loss, volumes would be lost or stay degraded"),
     ("ZONE_CERTIFICATES", true, "once they expire, their holders can open no connection"),
     ("ZONE_TLS_REQUIRED", false, "whoever reaches a member has every right"),
     ("ZONE_MISSED_GROWTH", false, "the end of these volumes is not served"),

@@ -54,6 +54,7 @@ mod rescue;
 mod routes;
 pub mod server;
 mod snapshots;
+mod survival;
 mod sync;
 mod watch;
 

@@ -137,6 +137,9 @@ pub(crate) struct MemberHandle {
     turns: Arc<AtomicU64>,
 }
 
+/// Answers that take seconds get one core.
+static SLOW_ANSWERS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+
 impl MemberHandle {
     /// Sends an input to the member. False if the queue is full or the member has stopped.
     pub(crate) fn input(&self, input: MemberInput) -> bool {
@@ -190,8 +193,13 @@ impl MemberHandle {
         let (sender, answer) = oneshot::channel();
         let deadline = now().time + within;
         self.send(MemberEvent::Call(request, caller, deadline, sender))?;
-        let answer = answer.await.unwrap_or_else(|_| Err(shutting_down()));
-        answer.map(MemberReply::finish)
+        let slow = match answer.await.unwrap_or_else(|_| Err(shutting_down()))? {
+            answer if answer.is_slow() => Box::new(answer),
+            answer => return Ok(answer.finish()),
+        };
+        let turn = SLOW_ANSWERS.acquire().await;
+        let finish = move || (turn, slow.finish()).1;
+        tokio::task::spawn_blocking(finish).await.map_err(|_| shutting_down())
     }
 
     /// The refusal of a throttle, if any, for a call that the member does not answer. A member that hangs stops none.
@@ -518,6 +526,8 @@ impl MemberLoop {
                 let limited = limits.into_iter().map(|(volume, limits)| LimitedVolume {
                     volume: volume.to_string(),
                     limits: Some(limits.into()),
+                    reserved_units: limits.reserved_units,
+                    project: limits.project,
                 });
                 let order = Order { term, message: ControlDown::Configs(Vec::new()) };
                 return self.send_to_node(session, order, limited.collect());

@@ -18,6 +18,7 @@ mod addresses;
 mod attachments;
 mod backup;
 mod calls;
+mod capacity;
 mod catalogue;
 mod drain;
 mod due;
@@ -202,6 +203,15 @@ pub enum MemberInput {
         /// What.
         message: ControlUp,
     },
+    /// What a node has measured.
+    NodeSurveyed {
+        /// The stream.
+        session: SessionKey,
+        /// What.
+        survey: Box<v1::NodeSurvey>,
+    },
+    /// The answer for the loss that the zone must survive.
+    Survival(Box<v1::SurvivalSummary>),
     /// The free capacity of the queue to a node, in messages.
     NodeRoom {
         /// The stream.
@@ -493,6 +503,8 @@ impl Member {
             MemberInput::NodeRoom { session, messages } => {
                 self.on_node_queue_capacity(session, messages)
             }
+            MemberInput::NodeSurveyed { session, survey } => self.on_survey(now, session, *survey),
+            MemberInput::Survival(summary) => self.on_survival(*summary),
             MemberInput::NodeClosed { session } => self.on_node_closed(now, session),
             MemberInput::Probed { node, network, result } => {
                 if let Some(lead) = &mut self.lead {

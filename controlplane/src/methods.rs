@@ -509,6 +509,45 @@ calls! {
             class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
+        get_capacity: GetCapacity(request: GetCapacityRequest) -> GetCapacityResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 8, permission: List,
+            revision_field: revision,
+        }
+        reserve_capacity: ReserveCapacity(request: ReserveCapacityRequest) -> ReserveCapacityResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 29,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        set_quota: SetQuota(request: SetQuotaRequest) -> SetQuotaResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 30,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        what_if: WhatIf(request: WhatIfRequest) -> WhatIfResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 64, permission: View,
+            revision_field: revision,
+        }
+        require_survival: RequireSurvival(request: RequireSurvivalRequest) -> RequireSurvivalResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 31,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate,
+            revision_field: revision,
+        }
+        check_networks: CheckNetworks(request: CheckNetworksRequest) -> CheckNetworksResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 16, permission: View,
+            revision_field: revision,
+        }
         set_trust: SetTrust(request: SetTrustRequest) -> SetTrustResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 26,

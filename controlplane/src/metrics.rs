@@ -49,6 +49,7 @@ pub(crate) async fn scrape(member: u64, gateway: &Gateway) -> Exposition {
             of_volumes(&mut out, &status, volumes.unwrap_or_default());
             of_nodes(&mut out, &status);
             of_work(&mut out, &status);
+            status.capacity.iter().for_each(|capacity| of_capacity(&mut out, capacity));
         }
     }
     gateway.pipeline().meter.expose(&mut out);
@@ -167,6 +168,53 @@ fn of_nodes(out: &mut Exposition, status: &v1::GetStatusResponse) {
         &[],
         sum(|node| node.headroom_bytes),
     );
+}
+
+fn of_capacity(out: &mut Exposition, capacity: &v1::CapacitySummary) {
+    let ledger = capacity.ledger.unwrap_or_default();
+    for (part, bytes) in crate::health::capacity::parts(&ledger) {
+        out.gauge(
+            "zone_ledger_bytes",
+            "The zone's physical space, by who has it.",
+            &[("part", part)],
+            bytes,
+        );
+    }
+    out.gauge(
+        "zone_throughput_units",
+        "The units of throughput that can be reserved.",
+        &[],
+        ledger.throughput_units,
+    );
+    for one in &capacity.projects {
+        let project = ("project", one.project.as_str());
+        for (kind, units) in [("wanted", one.units), ("effective", one.effective_units)] {
+            out.gauge(
+                "project_reserved_units",
+                "A project's reservation.",
+                &[project, ("kind", kind)],
+                units,
+            );
+        }
+        let quota = one.quota.unwrap_or_default();
+        for (what, used, limit) in
+            [("volumes", one.volumes, quota.volumes), ("bytes", one.bytes, quota.bytes)]
+        {
+            let Some(limit) = limit else { continue };
+            out.gauge(
+                "project_quota",
+                "What a project may have.",
+                &[project, ("what", what)],
+                limit,
+            );
+            out.gauge(
+                "project_quota_used",
+                "What it has of that.",
+                &[project, ("what", what)],
+                used,
+            );
+        }
+    }
 }
 
 fn of_work(out: &mut Exposition, status: &v1::GetStatusResponse) {

@@ -124,7 +124,7 @@ async fn listen(
 ) {
     let mut reported = None;
     loop {
-        let wire = match stream.message().await {
+        let mut wire = match stream.message().await {
             Ok(Some(wire)) => wire,
             Ok(None) => return,
             Err(status) => {
@@ -132,10 +132,13 @@ async fn listen(
                 return;
             }
         };
-        if let Some(v1::node_up::Message::Heartbeat(v1::Heartbeat { io: Some(totals), .. })) =
-            &wire.message
-        {
-            io.add(reported.replace(*totals).unwrap_or(*totals), *totals);
+        if let Some(v1::node_up::Message::Heartbeat(beat)) = &mut wire.message {
+            if let Some(totals) = beat.io {
+                io.add(reported.replace(totals).unwrap_or(totals), totals);
+            }
+            if let Some(survey) = beat.survey.take() {
+                member.of_node(MemberInput::NodeSurveyed { session, survey }).await;
+            }
         }
         let message = match NodeMessage::try_from(&wire) {
             Ok(NodeMessage::Up(message)) => message,

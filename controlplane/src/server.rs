@@ -280,6 +280,7 @@ where
     drop(spawn_named("raft-peers", dial_peers((zone, me), to_dial, reach, handle.clone())));
     let reach = Arc::clone(&environment.reach);
     drop(spawn_named("probes", probe::run(to_probe, reach, handle.clone())));
+    let _survival = spawn_named("survival", crate::survival::watch(handle.clone())).abort_on_drop();
 
     let stop = CancellationToken::new();
     let gateway =

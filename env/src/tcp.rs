@@ -117,8 +117,21 @@ pub struct SentPackets {
 ///
 /// # Errors
 /// If this is not a TCP socket.
-#[allow(unsafe_code, reason = "neither the standard library, nix nor socket2 has TCP_INFO")]
 pub fn sent_packets(socket: &impl AsFd) -> io::Result<SentPackets> {
+    info(socket)
+        .map(|info| SentPackets { all: info.tcpi_data_segs_out, again: info.tcpi_total_retrans })
+}
+
+/// The MTU of a connection's path, and its quickest round trip in microseconds.
+///
+/// # Errors
+/// If this is not a TCP socket.
+pub fn mtu_and_round_trip(socket: &impl AsFd) -> io::Result<(u32, u32)> {
+    info(socket).map(|info| (info.tcpi_pmtu, info.tcpi_min_rtt))
+}
+
+#[allow(unsafe_code, reason = "neither the standard library, nix nor socket2 has TCP_INFO")]
+fn info(socket: &impl AsFd) -> io::Result<libc::tcp_info> {
     let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
     let mut size = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).unwrap_or(0);
     // SAFETY: the descriptor is open as long as it is borrowed, and the kernel writes at most `size` bytes, the size of
@@ -136,8 +149,7 @@ pub fn sent_packets(socket: &impl AsFd) -> io::Result<SentPackets> {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: all fields are integers, so zeroes are valid where an older kernel writes less.
-    let info = unsafe { info.assume_init() };
-    Ok(SentPackets { all: info.tcpi_data_segs_out, again: info.tcpi_total_retrans })
+    Ok(unsafe { info.assume_init() })
 }
 
 #[cfg(test)]

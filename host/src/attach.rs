@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -499,6 +499,7 @@ mod tests {
     use ashlar_client::daemon::DaemonStatus;
     use std::io::{BufRead, BufReader, Write};
     use std::os::unix::net::UnixListener;
+    use std::process::Command;
 
     #[test]
     fn a_daemon_that_is_ending_is_no_sign_that_the_next_one_fails() {

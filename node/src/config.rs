@@ -72,6 +72,10 @@ pub struct NodeSettings {
     pub primary_bytes_per_second: u64,
     /// The same for the replication network.
     pub replication_bytes_per_second: u64,
+    /// Writes to replicas per second that it can take; 0 if that is measured.
+    pub deliverable_iops: u64,
+    /// The same in bytes.
+    pub deliverable_bytes_per_second: u64,
     /// The node's failure domain (power, switch); empty if it has none. Replicas of a chunk are placed under different
     /// labels where possible.
     pub rack: String,
@@ -218,6 +222,8 @@ impl FromStr for NodeSettings {
             tls_dir: Some(raw.tls_dir).filter(|folder| !folder.is_empty()).map(PathBuf::from),
             primary_bytes_per_second: raw.primary_bytes_per_second,
             replication_bytes_per_second: raw.replication_bytes_per_second,
+            deliverable_iops: raw.deliverable_iops,
+            deliverable_bytes_per_second: raw.deliverable_bytes_per_second,
             rack: rack(raw.rack)?,
             control: raw.control.iter().map(|one| endpoint(one)).collect::<Result<_, _>>()?,
             journal_bytes: raw.journal_bytes,

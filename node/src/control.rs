@@ -31,6 +31,7 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress, Registration};
+use ashlar_types::message::load::IoLimit;
 use ashlar_types::{ControlTerm, InstallationId, StoreId};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -385,8 +386,14 @@ impl Control {
                     return StreamEnd::Stopping;
                 }
             }
-            let parsed =
-                |one: &v1::LimitedVolume| Some((one.volume.parse().ok()?, one.limits?.into()));
+            let parsed = |one: &v1::LimitedVolume| {
+                let limit = IoLimit {
+                    reserved_units: one.reserved_units,
+                    project: one.project,
+                    ..one.limits?.into()
+                };
+                Some((one.volume.parse().ok()?, limit))
+            };
             let limits: Vec<_> = message.limited.iter().filter_map(parsed).collect();
             if !limits.is_empty()
                 && self.events.send(ControlEvent::VolumeLimits(limits)).await.is_err()

@@ -31,6 +31,7 @@ mod startup_gate;
 mod store_events;
 mod store_queue;
 mod stores;
+mod survey;
 mod sync;
 mod task;
 

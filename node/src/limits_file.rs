@@ -29,7 +29,7 @@ impl LimitsFile {
     pub(crate) fn load(folder: &Path) -> (Self, NodeInput) {
         let saved: SavedLimits = hint::load(folder, NAME).unwrap_or_default();
         let limits = saved.volumes.into_iter().filter_map(|(id, (iops, bytes_per_second))| {
-            Some((id.parse().ok()?, IoLimit { iops, bytes_per_second }))
+            Some((id.parse().ok()?, IoLimit { iops, bytes_per_second, ..IoLimit::default() }))
         });
         let file = Self { folder: folder.to_owned(), saved_changes: 0, saving: None };
         (file, NodeInput::VolumeLimits(limits.collect()))

@@ -2,6 +2,7 @@
 //!
 //! The loop copies its counters here a few times a second, and never waits for a scrape.
 
+use crate::survey::PeerPath;
 use ashlar_monitor::http::{self, HttpGet, HttpPage};
 use ashlar_monitor::{Exposition, QueueAge};
 use ashlar_node_core::stats::{CoreStats, IoCounts, WaitingIo};
@@ -41,22 +42,29 @@ pub(crate) struct NodeSample {
     pub(crate) networks: [SendSample; 2],
     pub(crate) failed_stores: usize,
     pub(crate) has_control_plane: bool,
+    /// Of clients and workers.
+    pub(crate) connections: usize,
 }
 
 /// The last sample, and what has added up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeFigures {
-    last: NodeSample,
+    pub(crate) last: NodeSample,
     sampled: Option<Instant>,
     /// Each with when it was last used.
-    volumes: BTreeMap<VolumeId, (IoCounts, Time)>,
+    pub(crate) volumes: BTreeMap<VolumeId, (IoCounts, Time)>,
     other_volumes: IoCounts,
-    sent_bytes: [u64; 2],
+    pub(crate) sent_bytes: [u64; 2],
     journals: BTreeMap<StoreId, (QueueAge, Duration)>,
     /// When queues that do not time their items were last empty.
     emptied: BTreeMap<&'static str, Time>,
     slow_requests: BTreeMap<&'static str, u64>,
     pub(crate) damaged_ranges: u64,
+    /// They take a system call each, so the loop lists them only when asked.
+    pub(crate) paths: Vec<PeerPath>,
+    pub(crate) wants_paths: bool,
+    /// For the next heartbeat.
+    pub(crate) survey: Option<ashlar_proto::v1::NodeSurvey>,
 }
 
 pub(crate) type SharedFigures = Arc<Mutex<NodeFigures>>;

@@ -217,6 +217,10 @@ fn serve(
         let (_context, figures) = (handle.enter(), Arc::clone(&machine.figures));
         spawn_named("http", crate::metrics::serve(address, (config.zone, config.node), figures))
     });
+    let _survey = {
+        let _context = handle.enter();
+        spawn_named("survey", crate::survey::run(config.clone(), Arc::clone(&machine.figures)))
+    };
     let thread = spawn_thread("connections", move || runtime.block_on(background.run(shutdown)))?;
     let outcome = {
         let _context = handle.enter();

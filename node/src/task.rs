@@ -376,7 +376,12 @@ impl<S: Storage + 'static> NodeLoop<S> {
             networks: self.table.sample(now),
             failed_stores: self.failed_stores.list().len(),
             has_control_plane: self.control.is_open(),
+            connections: self.table.connections(),
         };
+        if core::mem::take(&mut figures.wants_paths) {
+            figures.paths = self.table.paths().collect();
+        }
+        self.control.survey = figures.survey.take().or(self.control.survey.take());
         figures.damaged_ranges = self.damaged_ranges;
         figures.add(sample, io);
     }

@@ -187,6 +187,8 @@ reasons! {
     KeyNeeded, "KEY_NEEDED", FailedPrecondition, "";
     /// The client's master key is not the one that the volume was created with.
     WrongKey, "WRONG_KEY", FailedPrecondition, "";
+    /// A project's quota, or the number of changes that a day allows, is used up.
+    QuotaExceeded, "QUOTA_EXCEEDED", ResourceExhausted, "";
 }
 
 impl ErrorReason {

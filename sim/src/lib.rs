@@ -29,6 +29,8 @@ mod snapshot;
 mod state;
 mod tally;
 mod trace;
+#[cfg(test)]
+mod whatif;
 mod world;
 
 pub use april::{April, AprilReport, OtherZones, Protections, Sample, replay_april};

@@ -71,6 +71,9 @@ impl From<SnapshotError> for ApiError {
     fn from(error: SnapshotError) -> Self {
         match error {
             SnapshotError::Control(ControlError::Refused(error)) => *error,
+            SnapshotError::Refused(reason @ ErrorReason::QuotaExceeded, why) => {
+                reason.error(&why).quota("snapshots", why)
+            }
             other => other.reason().error(other.to_string()),
         }
     }

@@ -11,6 +11,7 @@ mod error;
 mod operations;
 mod overlay;
 mod progress;
+mod quota;
 mod repository;
 mod restore;
 mod service;

@@ -159,6 +159,9 @@ impl SnapshotRun<'_> {
         self.control = self.control.filter(|_| is_fresh);
         let volumes = access.volumes.iter().map(|volume| volume_id(&volume.id));
         let volumes = volumes.collect::<Result<Vec<_>, _>>()?;
+        if !self.is_repeated {
+            crate::quota::check(self.repository, &access, self.request).await?;
+        }
         let attempt = rand::random();
         let mut open = OpenAttempts(Arc::clone(self.repository), volumes.clone(), attempt);
         let outcome = Box::pin(self.attempt(&access, &volumes, attempt)).await;

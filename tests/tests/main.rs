@@ -4,6 +4,7 @@
 
 mod bad_input;
 mod balance;
+mod capacity;
 mod chaos;
 mod clones;
 mod command_line;

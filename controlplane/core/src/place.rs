@@ -34,8 +34,10 @@ use thiserror::Error;
 
 pub mod explain;
 pub mod headroom;
+pub mod ledger;
 mod reclaim;
 mod reserve;
+pub mod whatif;
 
 use crate::state::pending::last_chunk_growth;
 pub use crate::state::pending::{PendingPlacements, placing};
@@ -90,7 +92,7 @@ pub struct WantedReplica {
 }
 
 /// A store that can take replicas.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct StoreSpace {
     store: StoreId,
     capacity: u64,
@@ -109,7 +111,7 @@ impl StoreSpace {
 }
 
 /// A node as a placement target.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct NodeSpace {
     node: NodeId,
     /// A number that identifies its rack label.

@@ -27,6 +27,7 @@ pub mod mutes;
 pub mod operation;
 mod pauses;
 pub(crate) mod pending;
+pub mod projects;
 pub mod raft_snapshot;
 pub(crate) mod records;
 pub mod recycle_bin;

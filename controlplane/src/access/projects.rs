@@ -93,6 +93,11 @@ pub(crate) async fn confine(
         Request::CreateVolume(create) => {
             caller.owns(&create.name) && create.restore_source.is_empty()
         }
+        Request::GetCapacity(get) => {
+            let own = caller.project().unwrap_or_default();
+            let asked = std::mem::replace(&mut get.project, own.to_owned());
+            asked.is_empty() || asked == own
+        }
         Request::DeleteSnapshotSchedule(delete) => caller.owns(&delete.name),
         Request::SetSnapshotSchedule(set) => {
             let schedule = set.schedule.get_or_insert_default();
@@ -137,6 +142,11 @@ pub(crate) fn filter(caller: &Principal, reply: &mut Reply) {
         Reply::ListVolumes(list) => list.volumes.retain(|one| caller.owns(&one.name)),
         Reply::ListDeletedVolumes(list) => list.volumes.retain(|one| caller.owns(&one.name)),
         Reply::ListSnapshotSchedules(list) => list.schedules.retain(|one| caller.owns(&one.name)),
+        Reply::GetCapacity(v1::GetCapacityResponse { capacity: Some(capacity), .. })
+            if caller.project().is_some() =>
+        {
+            (capacity.ledger, capacity.survival) = (None, None);
+        }
         Reply::ListOperations(list) => list.operations.retain(|one| owns_operation(caller, one)),
         _ => {}
     }

@@ -22,8 +22,8 @@ const PLOTS = [
 /** The worst first. */
 const TONES = Object.entries({
   bad: "failure dead down impaired damaged failed dead-letter node-dead writes-wait store-failed member-down",
-  fair: "warning unknown slow lossy degraded unproven partial node-cut-off network-impaired replicas-missing",
-  good: "ok up leader consistent succeeded node-up member-up writes-go-on replicas-whole network-restored",
+  fair: "warning pending unknown slow lossy degraded unproven partial node-cut-off network-impaired replicas-missing",
+  good: "ok provisioned up leader consistent succeeded node-up member-up writes-go-on replicas-whole network-restored",
 });
 const STATE_COLUMNS = ["state", "health", "primary", "replication", "event", "grade"];
 

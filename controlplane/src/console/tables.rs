@@ -89,6 +89,33 @@ pub(super) fn nodes(mut status: v1::GetStatusResponse) -> ConsoleTable {
     )
 }
 
+pub(super) fn capacity(capacity: v1::CapacitySummary) -> ConsoleTable {
+    let row = |one: v1::ProjectCapacity| {
+        let state = if one.units == 0 { "-".into() } else { word(one.state()) };
+        [
+            one.project,
+            state,
+            format!("{} of {}", one.effective_units, one.units),
+            one.volumes.to_string(),
+            ByteSize(one.bytes).to_string(),
+            one.lacks,
+        ]
+    };
+    let parts = capacity
+        .ledger
+        .iter()
+        .flat_map(crate::health::capacity::parts)
+        .map(|(part, bytes)| format!("{} {part}", ByteSize(bytes)));
+    let note = parts.collect::<Vec<_>>().join(", ");
+    ConsoleTable {
+        note,
+        ..table(
+            ["project", "state", "reserved units", "volumes", "size", "lacks"],
+            capacity.projects.into_iter().map(row),
+        )
+    }
+}
+
 pub(super) fn members(members: Vec<v1::Member>) -> ConsoleTable {
     let row = |member: v1::Member| {
         let state = if member.leader {

@@ -93,6 +93,7 @@ pub(super) fn all(status: &v1::GetStatusResponse, now: u64) -> Vec<v1::HealthChe
     }
     checks.extend(discarded_writes(status, now));
     checks.extend(maintenance(status));
+    checks.extend(status.capacity.as_deref().into_iter().flat_map(super::capacity::checks));
     checks.extend(status.trust.iter().flat_map(certificates));
     checks
 }

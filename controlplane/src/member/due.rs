@@ -99,7 +99,7 @@ impl DueOrders {
             let are_changed = !self.configs.is_empty();
             let chunks = self.next_chunks(state, node, CONFIGS_PER_MESSAGE_MAX);
             let volumes = chunks.iter().map(|chunk| chunk.volume);
-            self.limited.extend(volumes.filter(|volume| state.volume_limits(*volume).is_some()));
+            self.limited.extend(volumes.filter(|volume| state.limits_for_nodes(*volume).is_some()));
             let message = if !chunks.is_empty() {
                 let known = chunks.iter().filter_map(|chunk| state.config(*chunk));
                 let settled = known.filter(|config| state.is_settled(config));
@@ -123,7 +123,7 @@ impl DueOrders {
     /// Dequeues the limits for one message.
     pub(super) fn take_limits(&mut self, state: &ZoneState) -> Vec<(VolumeId, IoLimit)> {
         let volumes = take_message_batch(&mut self.limited, LIMITS_PER_MESSAGE_MAX).into_iter();
-        volumes.filter_map(|volume| Some((volume, state.volume_limits(volume)?))).collect()
+        volumes.filter_map(|volume| Some((volume, state.limits_for_nodes(volume)?))).collect()
     }
 
     /// Dequeues chunks to send to the node, scanning a bounded number.

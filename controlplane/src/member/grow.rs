@@ -6,6 +6,7 @@
 //! reply.
 
 use super::calls::{self, CallStep, volume_of};
+use super::capacity::beside_held;
 use super::{Member, Now, Reply};
 use crate::errors;
 use crate::methods::TokenNumber;
@@ -59,15 +60,21 @@ impl Member {
         to: Geometry,
     ) -> Result<Placement, ApiError> {
         self.check_size_of_zone(0, to.chunk_count().saturating_sub(volume.geometry.chunk_count()))?;
+        self.check_quota(
+            &volume.name,
+            0,
+            to.size_bytes().saturating_sub(volume.geometry.size_bytes()),
+        )?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         lead.seen.inquiry.check_growth(&self.state, volume, to).map_err(|obstacle| {
             let error = ErrorReason::RescuePending.error(obstacle.to_string());
             error.with("volume_id", volume.id.to_string()).retry_after(Duration::from_secs(1))
         })?;
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
-        let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
+        let (space, held) = self.space_for(lead, &verdicts, &volume.name);
         let placed = place::place_growth(volume, to, space);
-        placed.map_err(|error| self.placement_error(now, lead, &verdicts, &error))
+        placed
+            .map_err(|error| beside_held(self.placement_error(now, lead, &verdicts, &error), held))
     }
 
     /// The answer of a dry run.

@@ -31,6 +31,7 @@ use ashlar_controlplane_core::state::command::{
     ChunkChange, StoreLocation, ZoneAction, ZoneCommand,
 };
 use ashlar_controlplane_core::state::level::LevelRecord;
+use ashlar_controlplane_core::state::projects::ProjectRecord;
 use ashlar_controlplane_core::state::replaced;
 use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
 use ashlar_controlplane_core::state::{Key, REPLICAS_PER_NODE_MAX, ZoneState};
@@ -168,7 +169,8 @@ pub(super) struct LeaderState {
     pub(super) events: LeaderEvents,
     pub(super) clients: ClientReports,
     pub(super) holders: super::trust::KnownHolders,
-    /// When to look for expired maintenances and second steps.
+    pub(super) capacity: super::capacity::CapacityWatch,
+    /// When to look for expired maintenances, second steps and steps of reservations.
     next_follow_up: Time,
 }
 
@@ -180,6 +182,7 @@ impl LeaderState {
             sessions: BTreeMap::new(),
             processes: KnownProcesses::default(),
             load: LeaderLoad::default(),
+            capacity: Default::default(),
             workers: KnownWorkers::default(),
             restores: BTreeMap::new(),
             behind_node: None,
@@ -388,7 +391,11 @@ impl LeaderState {
         for (node, chunks) in configs {
             self.pending_orders_of(node).for_each(|due| due.configs.extend(&chunks));
         }
-        for volume in changed.iter().filter_map(VolumeLimitRecord::volume_of) {
+        let of_projects = changed
+            .iter()
+            .filter_map(ProjectRecord::name_in)
+            .flat_map(|name| state.volumes_of_project(name));
+        for volume in changed.iter().filter_map(VolumeLimitRecord::volume_of).chain(of_projects) {
             let replicas = state.volume_configs(volume).flat_map(ChunkConfig::replicas);
             for node in replicas.map(|replica| replica.node).collect::<BTreeSet<_>>() {
                 self.pending_orders_of(node).for_each(|due| due.limited.extend([volume]));
@@ -475,7 +482,7 @@ impl Member {
         (self.execute(now, plan) | self.propose_events(now)) || found || settled || expired
     }
 
-    /// Ends a maintenance that has expired, and continues a change of replicas. True if something was proposed.
+    /// Ends expired maintenances, continues changes of replicas and reservations, and records usage. True if something was proposed.
     fn propose_follow_ups(&mut self, now: Now) -> bool {
         let lead = leading(&mut self.lead);
         if now.time < lead.next_follow_up {
@@ -488,8 +495,15 @@ impl Member {
         let end = has_maintenance
             .then(|| self.command_millis(now))
             .and_then(|at_millis| self.expired_maintenance(at_millis));
+        let capacity = [self.reservation_step(now), self.usage_step(now)];
         step.into_iter()
             .chain(end)
+            .chain(
+                capacity
+                    .into_iter()
+                    .flatten()
+                    .map(|change| ZoneAction::Configure { token: None, change }),
+            )
             .filter(|action| self.propose(now, action.clone()).is_ok())
             .count()
             > 0

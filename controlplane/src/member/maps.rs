@@ -3,6 +3,7 @@
 //! The member only hands over their source. The task that awaits the reply completes it, on another thread.
 
 use super::Reply;
+use super::capacity::LossQuestion;
 use super::catalogue::VolumeSelection;
 use ashlar_proto::v1;
 use ashlar_types::ChunkConfig;
@@ -20,11 +21,17 @@ pub(super) enum ReplyRest {
     Nothing,
     Chunks(Vec<ChunkConfig>),
     Volumes(VolumeSelection),
+    Loss(Box<LossQuestion>),
 }
 
 impl MemberReply {
     pub(super) fn chunk_count(&self) -> usize {
         if let ReplyRest::Chunks(chunks) = &self.rest { chunks.len() } else { 0 }
+    }
+
+    /// Whether [`Self::finish`] may take seconds.
+    pub(crate) const fn is_slow(&self) -> bool {
+        matches!(self.rest, ReplyRest::Loss(_))
     }
 
     /// Sets the revision that the reply is based on.
@@ -57,6 +64,7 @@ impl MemberReply {
                 status.chunks = status.chunks.map(|_| super::view::sum_of(selection.all()));
                 (status.volumes, *volumes) = super::health::notable(selection.all());
             }
+            (Reply::WhatIf(answer), ReplyRest::Loss(question)) => question.answer(answer),
             (reply, _) => unreachable!("this reply has no such part: {reply:?}"),
         }
         reply

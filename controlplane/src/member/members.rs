@@ -14,6 +14,7 @@ use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::{TokenUse, ZoneAction, ZoneCommand};
+use ashlar_controlplane_core::state::projects::SurvivalRecord;
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{InstallationId, Time, ZoneId};
@@ -48,6 +49,8 @@ pub struct MemberAddresses {
     pub isolated_zones: BTreeSet<ZoneId>,
     /// The members of the zones that were registered here.
     pub other_zones: BTreeMap<ZoneId, Vec<String>>,
+    /// The loss that the zone must survive.
+    pub required_loss: Option<SurvivalRecord>,
 }
 
 impl MemberAddresses {
@@ -74,6 +77,7 @@ impl Member {
             joining: self.is_joining(),
             installation: self.installation(),
             isolated_zones: self.isolated_zones().collect(),
+            required_loss: self.state.required_survival(),
             other_zones: self
                 .state
                 .other_zones()

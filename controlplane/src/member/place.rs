@@ -42,7 +42,7 @@ impl Member {
         if request.volume.is_empty() {
             let geometry = geometry(request.size_bytes, 0, self.options.small_chunks)?;
             let copies = usize::from(copies_wanted(request.copies)?);
-            let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
+            let (space, _held) = self.space_for(lead, &verdicts, "");
             return Ok(explain_volume(geometry, copies, space));
         }
         let volume = self.find(&request.volume)?;

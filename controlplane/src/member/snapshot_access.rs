@@ -4,6 +4,7 @@ use super::{CallStep, Member, Now, Reply, sessions};
 use crate::errors::api_error;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::command::NodeRecord;
+use ashlar_controlplane_core::state::projects::project_of;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::level::Feature;
@@ -77,6 +78,8 @@ impl Member {
             restore_preparing: restore.is_some_and(|restore| !restore.prepared),
             chunks_at_risk: self.state.at_risk(volume.id).map(|(chunk, _)| chunk.index.0).collect(),
             encryption_key: self.state.volume_key(volume.id).to_owned(),
+            snapshot_quota: project_of(&volume.name)
+                .and_then(|name| self.state.project(name)?.quota.snapshots),
             last_replica: self.state.is_on_last_replica(volume),
         }
     }

@@ -327,7 +327,7 @@ impl<'a> View<'a> {
     }
 
     /// Networks that are slow or lossy.
-    fn poor_networks(&self) -> Vec<v1::PoorNetwork> {
+    pub(super) fn poor_networks(&self) -> Vec<v1::PoorNetwork> {
         let found = self.seen.map(|seen| networks::poor_networks(self.now.time, self.state, seen));
         found.unwrap_or_default().into_iter().map(wire_network).collect()
     }
@@ -469,6 +469,7 @@ impl Member {
         let status = v1::GetStatusResponse {
             health,
             trust: self.trust_summary(now),
+            capacity: self.capacity_summary(now).map(Box::new),
             troubled_clients: self.troubled_clients(now),
             zone: self.options.zone.to_string(),
             leader: raft.leader.unwrap_or(0),

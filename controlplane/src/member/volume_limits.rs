@@ -83,7 +83,7 @@ impl Member {
                 ApiError::new(Reason::IncorrectState, text).retry_after(Duration::from_secs(1))
             );
         }
-        let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
+        let (space, _held) = self.space_for(lead, &verdicts, &volume.name);
         let room = if wanted > volume.copies_wanted {
             check_room(volume.id, wanted.into(), (&self.state, &lead.seen), space)
         } else {

@@ -2,6 +2,7 @@
 
 use super::attachments::attached;
 use super::calls::{CallStep, token, volume_of};
+use super::capacity::beside_held;
 use super::leader::LeaderState;
 use super::{Member, Now, Reply, restore, volume_limits};
 use crate::errors::{self, api_error};
@@ -51,11 +52,14 @@ impl Member {
             return Err(errors::refusal(&refusal, None));
         }
         self.check_size_of_zone(1, geometry.chunk_count())?;
+        self.check_quota(&request.name, 1, visible.size_bytes())?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
-        let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
-        let placement = place::place_volume(geometry, usize::from(copies_wanted), space)
-            .map_err(|error| self.placement_error(now, lead, &verdicts, &error))?;
+        let (space, held) = self.space_for(lead, &verdicts, &request.name);
+        let placement =
+            place::place_volume(geometry, usize::from(copies_wanted), space).map_err(|error| {
+                beside_held(self.placement_error(now, lead, &verdicts, &error), held)
+            })?;
         let volume = self.draw_volume_id(now);
         if request.dry_run {
             let planned = VolumeRecord {

@@ -2,7 +2,8 @@
 //!
 //! A request waits first for its volume's limit (`limiter.rs`), then for room in its volume's window (`window.rs`).
 //! Links, journals and disks serve in order of arrival. They need no scheduler, because the windows keep their queues
-//! short. Requests of a volume that has no limit and no competitor (`contention.rs`) are not queued or tracked.
+//! short. While a reservation is not met, other volumes also wait for their turn (`floors.rs`). Requests of a volume
+//! that has no limit and no competitor (`contention.rs`) are not queued or tracked.
 //!
 //! To the protocol, a queued request is still on the network: it is checked when it leaves. The credit of a client's
 //! connection bounds the queues.
@@ -13,14 +14,16 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, RequestFence};
-use ashlar_types::message::load::{IoLimit, LoadReport, THROTTLED, VolumeUse};
+use ashlar_types::message::load::{IoLimit, LoadReport, ProjectUse, THROTTLED, VolumeUse};
 use ashlar_types::{BLOCK_SIZE, NodeId, RequestId, Time, VolumeId};
 use contention::Contention;
 use core::time::Duration;
+use floors::ReservedFloors;
 use limiter::VolumeLimiter;
 use window::{IoWindow, REQUEST_BYTES_MIN};
 
 mod contention;
+mod floors;
 mod limiter;
 mod window;
 
@@ -83,6 +86,10 @@ struct AdmittedIo {
     bytes: u64,
     /// What the window held when it began.
     bytes_in_flight: u64,
+    /// What it occupies of the window that volumes share beside reservations.
+    shared_bytes: u64,
+    /// Its project, if that has a reservation, and its size.
+    served: (u64, u64),
 }
 
 #[derive(Debug, Default)]
@@ -106,11 +113,11 @@ impl VolumeQueue {
         self.queued().next().is_none()
     }
 
-    /// The next request that may begin, and what it occupies of its window.
+    /// The next request that may begin, and what it occupies of its window. While it `is_held`, none that would be served may.
     fn pop(
         &mut self,
         now: Time,
-        is_contended: bool,
+        (is_contended, is_held): (bool, bool),
         prospect: impl Fn(&QueuedIo) -> Prospect,
     ) -> Option<(QueuedIo, u64)> {
         while let Some(io) = self.limiter.pop(now) {
@@ -119,9 +126,12 @@ impl VolumeQueue {
             }
             self.window(io.is_write()).waiting.push_back(io);
         }
-        [&mut self.reads, &mut self.writes].into_iter().find_map(|window| {
+        let mut windows = [&mut self.reads, &mut self.writes];
+        // With one request a turn, reads would starve writes.
+        windows.sort_by_key(|window| window.waiting.front().map(|io| io.queued));
+        windows.into_iter().find_map(|window| {
             let is_served = prospect(window.waiting.front()?) == Prospect::Served;
-            let may_begin = !is_served || !is_contended || window.has_room(now);
+            let may_begin = !is_served || !is_held && (!is_contended || window.has_room(now));
             let io = window.waiting.pop_front_if(|_| may_begin)?;
             let bytes = if is_served { io.bytes.max(REQUEST_BYTES_MIN) } else { 0 };
             Some((io, bytes))
@@ -133,6 +143,7 @@ impl VolumeQueue {
 #[derive(Debug, Default)]
 pub(crate) struct VolumeQueues {
     contention: Contention,
+    floors: ReservedFloors,
     limits: BTreeMap<VolumeId, IoLimit>,
     limit_changes: u64,
     queues: BTreeMap<VolumeId, VolumeQueue>,
@@ -158,6 +169,9 @@ impl VolumeQueues {
         };
         if before.unwrap_or_default() != limit {
             self.limit_changes += 1;
+        }
+        let rates = |limit: IoLimit| (limit.iops, limit.bytes_per_second);
+        if rates(before.unwrap_or_default()) != rates(limit) {
             self.queues.entry(volume).and_modify(|queue| queue.limiter.set_limit(limit));
         }
     }
@@ -174,7 +188,9 @@ impl VolumeQueues {
     /// Notes a request, and returns whether it has to pass through its volume's queue.
     pub(crate) fn on_request(&mut self, now: Time, volume: VolumeId) -> bool {
         self.contention.on_request(now, volume);
-        self.contention.is_contended(now) || self.limits.contains_key(&volume)
+        self.contention.is_contended(now)
+            || self.limits.contains_key(&volume)
+            || self.floors.has_any()
     }
 
     pub(crate) fn push(&mut self, now: Time, io: QueuedIo) {
@@ -200,7 +216,10 @@ impl VolumeQueues {
 
     /// Whether no request is ready or tracked.
     pub(crate) fn is_idle(&self) -> bool {
-        self.ready.is_empty() && self.admitted.is_empty() && !self.is_pacing()
+        self.ready.is_empty()
+            && self.admitted.is_empty()
+            && !self.is_pacing()
+            && !self.floors.has_turn()
     }
 
     pub(crate) fn is_pacing(&self) -> bool {
@@ -218,17 +237,38 @@ impl VolumeQueues {
             self.ready.extend(self.resting.pop_first().map(|(_, volume)| volume));
         }
         loop {
-            let volume = *self.ready.last()?;
+            let (volume, is_turn) = match self.ready.last() {
+                Some(volume) => (*volume, false),
+                None => (self.floors.next_turn()?, true),
+            };
+            let project = self.limits.get(&volume).map_or(0, |limit| limit.project);
+            let (is_shared, takes_turns) =
+                (self.floors.is_shared(project), self.floors.must_wait(project));
             let queue = self.queue(now, volume);
-            let next = queue.pop(now, is_contended, &prospect);
+            let next = queue.pop(now, (is_contended, takes_turns && !is_turn), &prospect);
+            let has_more = !(queue.reads.waiting.is_empty() && queue.writes.waiting.is_empty());
             let Some((io, bytes)) = next else {
-                self.ready.pop();
+                // After a turn in vain its own window is full, and the end of a request makes it ready.
+                if !is_turn && self.ready.pop().is_some() && takes_turns && has_more {
+                    self.floors.await_turn(volume);
+                }
                 continue;
             };
             let is_write = io.is_write();
             queue.window(is_write).bytes_in_flight += bytes;
             let bytes_in_flight = queue.window(is_write).bytes_in_flight;
-            let admitted = AdmittedIo { volume, is_write, since: now, bytes, bytes_in_flight };
+            self.ready.extend((is_turn && has_more).then_some(volume));
+            let (shared_bytes, served) = (if is_shared { bytes } else { 0 }, (project, io.bytes));
+            self.floors.begin(shared_bytes);
+            let admitted = AdmittedIo {
+                volume,
+                is_write,
+                since: now,
+                bytes,
+                bytes_in_flight,
+                shared_bytes,
+                served,
+            };
             if let Some(same_id) = self.admitted.insert((io.connection, io.id), admitted) {
                 self.finish(now, &same_id, false);
             }
@@ -256,6 +296,10 @@ impl VolumeQueues {
     }
 
     fn finish(&mut self, now: Time, io: &AdmittedIo, is_done: bool) {
+        self.floors.end(io.shared_bytes);
+        if is_done {
+            self.floors.on_served(io.served.0, io.served.1, now.since(io.since));
+        }
         let window = self.queue(now, io.volume).window(io.is_write);
         window.bytes_in_flight -= io.bytes;
         let has_waiting = !window.waiting.is_empty();
@@ -294,6 +338,7 @@ impl VolumeQueues {
                 && let Some(queue) = self.queues.get_mut(&io.volume)
             {
                 queue.window(io.is_write).bytes_in_flight -= core::mem::take(&mut io.bytes);
+                self.floors.end(core::mem::take(&mut io.shared_bytes));
                 overdue.insert(io.volume);
             }
             now.since(io.since) < FORGOTTEN_AFTER
@@ -330,7 +375,13 @@ impl VolumeQueues {
             .collect()
     }
 
+    /// Judges whether reservations are met, and returns what peers have to be told.
+    pub(crate) fn judge_floors(&mut self, now: Time) -> Vec<ProjectUse> {
+        self.floors.judge(now, (self.limit_changes, &self.limits))
+    }
+
     pub(crate) fn on_report(&mut self, now: Time, from: NodeId, report: LoadReport) {
+        report.projects.into_iter().for_each(|used| self.floors.on_report(used));
         if report.is_contended {
             self.contention.on_contended_peer(now);
         }

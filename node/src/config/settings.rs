@@ -97,6 +97,18 @@ keys! {
         "The same for the replication network. If both are known, data may leave a [poor primary \
          network](networks.md#data-that-leaves-a-poor-primary-network).",
     ),
+    deliverable_iops: u64 = optional(
+        "0",
+        "writes per second",
+        "any; 0: the most that it has done",
+        "Writes to replicas that this node can take, for [reservations](capacity.md#reservations).",
+    ),
+    deliverable_bytes_per_second: u64 = optional(
+        "0",
+        "bytes per second",
+        "any; 0: the most that it has done",
+        "The same in bytes.",
+    ),
     rack: String = optional(
         "\"\"",
         "label",

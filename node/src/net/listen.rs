@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Most connections open at a time on one network, including those in the handshake. A node has
 /// some 32 peers, and a client has a few connections. Each idle one uses 128 KiB.
-const CONNECTIONS_MAX: usize = 1_024;
+pub(crate) const CONNECTIONS_MAX: usize = 1_024;
 /// Connections beyond the limit that get a reply; any more are closed without one.
 const REFUSALS_MAX: usize = 32;
 /// Pause when the host has no file descriptors left; some connections end meanwhile.

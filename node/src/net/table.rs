@@ -434,6 +434,23 @@ impl ConnectionTable {
         [primary, replication]
     }
 
+    pub(crate) fn connections(&self) -> usize {
+        self.clients.len() + self.workers.len()
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = crate::survey::PeerPath> {
+        self.links.iter().filter_map(|((_, network), link)| {
+            let socket = link.socket.0.get();
+            let (mtu, round_trip_micros) = tcp::mtu_and_round_trip(socket).ok()?;
+            Some(crate::survey::PeerPath {
+                network: *network,
+                to: socket.peer_addr().ok()?,
+                mtu,
+                round_trip_micros,
+            })
+        })
+    }
+
     /// The packet counters of each connection to a peer, if the kernel provides them.
     pub(crate) fn sent_packets(&self) -> impl Iterator<Item = (NodeId, Network, SentPackets)> {
         self.links.iter().filter_map(|((node, network), link)| {

@@ -29,11 +29,19 @@ pub(super) struct ToControl {
     waker: Waker,
     /// The requests of clients so far, for heartbeats.
     pub(super) io: IoCounts,
+    /// For the next heartbeat.
+    pub(super) survey: Option<v1::NodeSurvey>,
 }
 
 impl ToControl {
     pub(super) fn new(waker: Waker) -> Self {
-        Self { stream: None, waiting: PendingReports::default(), waker, io: IoCounts::default() }
+        Self {
+            stream: None,
+            waiting: PendingReports::default(),
+            waker,
+            io: IoCounts::default(),
+            survey: None,
+        }
     }
 
     pub(super) const fn is_open(&self) -> bool {
@@ -77,6 +85,7 @@ impl ToControl {
                     if let Some(v1::node_up::Message::Heartbeat(beat)) = &mut wire.message {
                         let IoCounts { reads, writes, read_bytes, written_bytes } = self.io;
                         beat.io = Some(v1::IoTotals { reads, writes, read_bytes, written_bytes });
+                        beat.survey = self.survey.take().map(Box::new);
                     }
                     // There is room, so this cannot fail.
                     drop(stream.send_item(wire));

@@ -41,6 +41,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".ashlar.v1.MessagePart")
         .bytes(".ashlar.v1.ReadSnapshotResponse")
         .bytes(".ashlar.v1.BackUpResponse")
+        .boxed(".ashlar.v1.GetStatusResponse.capacity")
+        .boxed(".ashlar.v1.Heartbeat.survey")
         .compile_fds(descriptors)?;
     let code = out.join(format!("{PACKAGE}.rs"));
     let text = fs::read_to_string(&code)? + &calls;

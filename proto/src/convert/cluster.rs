@@ -316,6 +316,7 @@ impl From<&Heartbeat> for v1::Heartbeat {
             primary_use: beat.primary_use.map(Into::into),
             replication_use: beat.replication_use.map(Into::into),
             io: None,
+            survey: None,
         }
     }
 }
@@ -573,13 +574,13 @@ impl TryFrom<&v1::Proposal> for Proposal {
 }
 
 impl From<IoLimit> for v1::VolumeLimits {
-    fn from(IoLimit { iops, bytes_per_second }: IoLimit) -> Self {
+    fn from(IoLimit { iops, bytes_per_second, .. }: IoLimit) -> Self {
         Self { iops, bytes_per_second }
     }
 }
 
 impl From<v1::VolumeLimits> for IoLimit {
     fn from(v1::VolumeLimits { iops, bytes_per_second }: v1::VolumeLimits) -> Self {
-        Self { iops, bytes_per_second }
+        Self { iops, bytes_per_second, ..Self::default() }
     }
 }

@@ -67,6 +67,28 @@ impl Repository {
         Ok(ids.filter(|id| zone.is_empty() || id.zone.to_string() == zone).collect())
     }
 
+    /// The live snapshots of a project's volumes in one zone.
+    pub(crate) async fn snapshots_of_project(
+        &self,
+        zone: &str,
+        project: &str,
+    ) -> Result<Vec<v1::Snapshot>, SnapshotError> {
+        let (prefix, mut all) = (format!("{project}."), Vec::new());
+        for name in
+            self.children(&"names".into()).await?.iter().filter(|name| name.starts_with(&prefix))
+        {
+            for volume in self.volumes(&format!("{zone}/{name}")).await? {
+                let entries = self.catalog(volume).await?.entries.into_iter();
+                all.extend(
+                    entries
+                        .filter(|entry| entry.is_live() && was_named(entry, name))
+                        .map(|entry| entry.snapshot),
+                );
+            }
+        }
+        Ok(all)
+    }
+
     /// The snapshot with this id, or the one that `<volume>@<label>` means. Live ones come before deleted ones.
     pub(crate) async fn find(
         &self,

@@ -320,6 +320,7 @@ fn settings_keys_and_replicas_are_written_as_version_20_has_them() {
         other_zone: Some(OtherZoneRecord { zone: "z".into(), members: vec!["m".into()] }),
         maintenance: Some(MaintenanceRecord { node: 2, expires_millis: 3, reason: "r".into() }),
         addresses: [(4, "a".into())].into(),
+        ..Default::default()
     };
     let fixture = "140009000000000000002600230000000a050a016e1001120208011a060a017a12016d\
                    2207080210031a01722a050804120161";

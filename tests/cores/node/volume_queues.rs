@@ -19,7 +19,7 @@ const MIB: u32 = 256;
 fn limit(node: &mut TestNode, iops: u64, mib: u64) {
     node.feed(NodeInput::VolumeLimits(vec![(
         volume_id(1),
-        IoLimit { iops, bytes_per_second: mib << 20 },
+        IoLimit { iops, bytes_per_second: mib << 20, ..IoLimit::default() },
     )]));
 }
 
@@ -60,7 +60,7 @@ fn mebibyte() -> BlockData {
 fn contend(node: &mut TestNode) {
     node.feed(NodeInput::Load {
         node: NodeId(2),
-        report: LoadReport { is_contended: true, volumes: vec![] },
+        report: LoadReport { is_contended: true, ..Default::default() },
     });
 }
 
@@ -310,7 +310,59 @@ fn a_secondary_that_serves_another_volume_tells_its_primary_if_the_level_allows(
         (1..4).for_each(|at| drop(node.peer_says(1, mirror(1, lsn(of, at), block(0, 1)))));
         assert_eq!(
             node.loads,
-            vec![(NodeId(1), LoadReport { is_contended: true, volumes: vec![] }); told]
+            vec![(NodeId(1), LoadReport { is_contended: true, ..Default::default() }); told]
         );
+    }
+}
+
+/// Reads per second of volume 1 at a depth, and of nine busy others, from a disk that serves 1,000 in their order.
+fn shares_of_a_disk(reserved_units: u32, depth: u64) -> (u64, u64) {
+    let mut node = sole_primary(1);
+    let own = node.core.config(chunk()).unwrap().clone();
+    let chunk_of = |at: usize| ChunkId { volume: volume_id(at as u128 + 1), ..chunk() };
+    node.feed(order(ControlDown::Configs(
+        (1..10).map(|at| ChunkConfig { chunk: chunk_of(at), ..own.clone() }).collect(),
+    )));
+    run_for(&mut node, 2);
+    node.feed(NodeInput::VolumeLimits(vec![(
+        volume_id(1),
+        IoLimit { reserved_units, project: 7, ..IoLimit::default() },
+    )]));
+    let (mut sent, mut done, mut before) = ([0; 10], [0; 10], [0; 10]);
+    for millis in 0..15_000 {
+        before = if millis == 5_000 { done } else { before };
+        for at in 0..10 {
+            while sent[at] - done[at] < if at == 0 { depth } else { 16 } {
+                sent[at] += 1;
+                let (id, stamp) = (
+                    RequestId(sent[at] * 10 + at as u64),
+                    RequestFence { chunk: chunk_of(at), ..stamp(1) },
+                );
+                node.client_says(DataMessage::Read { id, stamp, range: BlockRange::new(0, 1) });
+            }
+        }
+        node.now = node.now + Duration::from_millis(1);
+        let later = node.reads.split_off(node.reads.len().min(1));
+        for message in messages(node.answer_reads(1)) {
+            let DataMessage::ReadDone { id, .. } = message else { panic!("{message:?}") };
+            done[usize::try_from(id.0 % 10).unwrap()] += 1;
+        }
+        node.reads.splice(0..0, later);
+        if millis % 50 == 0 {
+            node.feed(NodeInput::Tick);
+        }
+    }
+    let rates: Vec<u64> =
+        done.iter().zip(before).map(|(done, before)| (done - before) / 10).collect();
+    assert!(rates[1..].iter().all(|rate| rate * 2 > rates[1]), "the others take turns: {rates:?}");
+    (rates[0], rates[1..].iter().sum())
+}
+
+#[test]
+fn a_reservation_gets_its_rate_and_others_get_all_the_rest() {
+    assert!(shares_of_a_disk(0, 8).0 < 100);
+    for (units, depth, expected) in [(3, 8, 270..400), (7, 8, 630..800), (7, 0, 0..1)] {
+        let (own, others) = shares_of_a_disk(units, depth);
+        assert!(expected.contains(&own) && own + others > 980, "{units} units: {own} and {others}");
     }
 }

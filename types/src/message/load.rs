@@ -14,6 +14,24 @@ pub const THROTTLED_ID: RequestId = RequestId(u64::MAX);
 /// Most volumes in one [`LoadReport`], so that it fits a frame.
 pub const REPORTED_VOLUMES_MAX: usize = 2_048;
 
+/// The size of the volumes in one unit of a reservation.
+pub const UNIT_BYTES: u64 = 4 << 30;
+/// The replicas of those volumes.
+pub const UNIT_COPIES: u64 = 3;
+/// Requests per second in one unit.
+pub const UNIT_IOPS: u64 = 100;
+/// Bytes per second in one unit.
+pub const UNIT_BYTES_PER_SECOND: u64 = 4 << 20;
+
+/// The units that cover all three needs.
+#[must_use]
+pub fn units_for(bytes: u64, iops: u64, bytes_per_second: u64) -> u64 {
+    bytes
+        .div_ceil(UNIT_BYTES)
+        .max(iops.div_ceil(UNIT_IOPS))
+        .max(bytes_per_second.div_ceil(UNIT_BYTES_PER_SECOND))
+}
+
 /// The limits of a volume, for reads and writes together. 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IoLimit {
@@ -21,6 +39,10 @@ pub struct IoLimit {
     pub iops: u64,
     /// Bytes per second.
     pub bytes_per_second: u64,
+    /// The reservation that it shares with the other volumes of its project.
+    pub reserved_units: u32,
+    /// Stands for that project; 0 without a reservation.
+    pub project: u64,
 }
 
 /// A message between nodes. It has no answer, and may be lost.
@@ -30,6 +52,31 @@ pub struct LoadReport {
     pub is_contended: bool,
     /// What the sender has used of volumes' limits since its last report.
     pub volumes: Vec<VolumeUse>,
+    /// What it has served of reservations since then.
+    pub projects: Vec<ProjectUse>,
+}
+
+/// The requests that a node has served for one project.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProjectUse {
+    /// As in [`IoLimit`].
+    pub project: u64,
+    /// How many.
+    pub requests: u64,
+    /// Read and written.
+    pub bytes: u64,
+    /// The sum of the times that they took.
+    pub busy_micros: u64,
+}
+
+impl ProjectUse {
+    /// Adds more of the same project.
+    pub const fn merge(&mut self, more: Self) {
+        self.project = more.project;
+        self.requests = self.requests.saturating_add(more.requests);
+        self.bytes = self.bytes.saturating_add(more.bytes);
+        self.busy_micros = self.busy_micros.saturating_add(more.busy_micros);
+    }
 }
 
 /// A node's use of one volume's limits.
@@ -53,7 +100,8 @@ pub struct BucketUse {
 }
 
 crate::wire_struct! {
-    LoadReport { is_contended, volumes }
+    LoadReport { is_contended, volumes, projects }
+    ProjectUse { project, requests, bytes, busy_micros }
     VolumeUse { volume, requests, bytes }
     BucketUse { taken_micros, debt_micros }
 }

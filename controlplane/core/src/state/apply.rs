@@ -224,6 +224,18 @@ pub enum CommandRefusal {
     /// A member that has run before has an empty store: it may have voted.
     #[error("member {0} previously ran with another store; it must not vote with an empty one")]
     MemberRan(u64),
+    /// A project's quota does not allow it.
+    #[error("project {project} has {used} {what}, and a quota of {limit}")]
+    Quota {
+        /// Its name.
+        project: String,
+        /// What is counted.
+        what: &'static str,
+        /// Without what was asked for.
+        used: u64,
+        /// The quota.
+        limit: u64,
+    },
 }
 
 impl ZoneState {
@@ -301,6 +313,7 @@ impl ZoneState {
         if token.is_some() && self.tokens.len() >= self.tokens_max() {
             return Err(CommandRefusal::TooManyTokens);
         }
+        self.check_quota_of(action)?;
         let answer = action.apply(self, &mut applied.changed, &mut applied.outcomes)?;
         self.remember(token, &answer, &mut applied.changed);
         Ok(answer)

@@ -9,6 +9,7 @@ use crate::state::modify::{CopiesRecord, VolumeChange, VolumeKeyRecord};
 use crate::state::mutes::MuteRecord;
 use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::pauses::PauseRecord;
+use crate::state::projects::{ProjectRecord, SurvivalRecord, UsageRecord};
 use crate::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
@@ -130,4 +131,7 @@ records! {
     16 => maintenances: MaintenanceRecord,
     17 => volume_keys: VolumeKeyRecord,
     18 => copies: CopiesRecord,
+    19 => projects: ProjectRecord,
+    20 => usage: UsageRecord,
+    21 => survival: SurvivalRecord,
 }

@@ -2,6 +2,7 @@
 
 use crate::state::apply::CommandResult;
 use crate::state::chunk::is_urgent;
+use crate::state::projects::{ProjectChange, SurvivalRecord, UsageRecord};
 use crate::state::records::TaggedRecord;
 use crate::state::{Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -71,13 +72,22 @@ pub struct SettingChange {
     /// The address of every member.
     #[prost(btree_map = "uint64, string", tag = "5")]
     pub addresses: BTreeMap<u64, String>,
+    /// See there.
+    #[prost(message, optional, tag = "6")]
+    pub project: Option<ProjectChange>,
+    /// Peaks that have risen.
+    #[prost(message, repeated, tag = "7")]
+    pub usage: Vec<UsageRecord>,
+    /// See there.
+    #[prost(message, optional, tag = "8")]
+    pub survival: Option<SurvivalRecord>,
 }
 
 impl SettingChange {
     /// Whether a gateway needs to know of a change of this entry.
     #[must_use]
     pub const fn is_for_gateways(key: &Key) -> bool {
-        matches!(key, Key::Record(OtherZoneRecord::KIND, _))
+        matches!(key, Key::Record(OtherZoneRecord::KIND | SurvivalRecord::KIND, _))
     }
 }
 
@@ -128,7 +138,19 @@ impl ZoneState {
         change: &SettingChange,
         changed: &mut BTreeSet<Key>,
     ) -> CommandResult {
-        let SettingChange { revoke, plain, other_zone, maintenance, addresses } = change.clone();
+        let SettingChange {
+            revoke,
+            plain,
+            other_zone,
+            maintenance,
+            addresses,
+            project,
+            usage,
+            survival,
+        } = change.clone();
+        project.iter().for_each(|project| self.change_project(project, changed));
+        usage.into_iter().for_each(|usage| self.record_usage(usage, changed));
+        survival.into_iter().for_each(|loss| self.put_record(&[], loss, changed));
         if let Some(RevocationRecord { name, at_millis }) = revoke {
             let before =
                 self.records.revocations.get(name.as_bytes()).map_or(0, |before| before.at_millis);

@@ -35,6 +35,7 @@ impl VolumeLimitRecord {
         IoLimit {
             iops: self.iops.unwrap_or(before.iops),
             bytes_per_second: self.bytes_per_second.unwrap_or(before.bytes_per_second),
+            ..before
         }
     }
 }
@@ -54,7 +55,7 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.volume(id).ok_or(CommandRefusal::VolumeNotFound(id))?.clone();
-        let IoLimit { iops, bytes_per_second } = change.applied_to(self.volume_limits(id));
+        let IoLimit { iops, bytes_per_second, .. } = change.applied_to(self.volume_limits(id));
         let record =
             VolumeLimitRecord { iops: Some(iops), bytes_per_second: Some(bytes_per_second) };
         self.put_record(&codec::encode(&id), record, changed);

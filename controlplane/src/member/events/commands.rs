@@ -7,6 +7,7 @@ use ashlar_controlplane_core::state::apply::CommandEffects;
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::events::EventRecord;
 use ashlar_controlplane_core::state::level::LevelRecord;
+use ashlar_controlplane_core::state::projects::ReservationStep;
 use ashlar_controlplane_core::state::settings::SettingChange;
 use ashlar_controlplane_core::state::throttle::ThrottleRecord;
 use ashlar_controlplane_core::state::{Key, VolumeRecord, ZoneState};
@@ -181,7 +182,31 @@ fn of_zone(
     })
 }
 
+fn of_capacity(change: &SettingChange) -> Option<String> {
+    if let Some(loss) = change.survival {
+        let is_ended = loss == Default::default();
+        let words = crate::health::capacity::loss_words(&crate::survival::loss_of(loss));
+        return Some(if is_ended {
+            "no loss is checked".into()
+        } else {
+            format!("the zone must survive the loss of {words}")
+        });
+    }
+    let project = change.project.as_ref()?;
+    let what = match (project.step(), project.units) {
+        (_, None) => return Some(format!("the quota of project {} is set", project.name)),
+        (ReservationStep::None, Some(units)) => format!("is set to {units} units"),
+        (ReservationStep::Provision, Some(units)) => format!("is provisioned with {units} units"),
+        (ReservationStep::Remind, _) => "ends soon".into(),
+        (ReservationStep::Expire, _) => "has ended".into(),
+    };
+    Some(format!("the reservation of project {} {what}", project.name))
+}
+
 fn of_setting(change: &SettingChange, state: &ZoneState) -> Option<EventRecord> {
+    if let Some(text) = of_capacity(change) {
+        return Some(event(Kind::CapacityChanged, text));
+    }
     if let Some(one) = &change.maintenance {
         let why = if one.reason.is_empty() { String::new() } else { format!(" ({})", one.reason) };
         let text = match one.expires_millis.saturating_sub(state.clock_millis()) {

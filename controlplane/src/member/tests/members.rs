@@ -126,6 +126,7 @@ fn nodes_and_clients_are_told_where_the_members_are() {
 #[test]
 fn one_that_joins_hears_everybody_until_it_knows_the_zone() {
     let known = |joining| MemberAddresses {
+        required_loss: None,
         installation: None,
         isolated_zones: [].into(),
         other_zones: [].into(),

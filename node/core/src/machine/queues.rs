@@ -77,14 +77,16 @@ impl DataCore {
 
     /// Tells all peers, as a node does not know which of them hold a volume's other chunks.
     pub(super) fn report_limit_use(&mut self, now: Time, out: &mut NodeOutbox) {
-        for volumes in self.queues.take_uses(now).chunks(REPORTED_VOLUMES_MAX) {
+        let (volumes, projects) = (self.queues.take_uses(now), self.queues.judge_floors(now));
+        let of_volumes = volumes
+            .chunks(REPORTED_VOLUMES_MAX)
+            .map(|some| LoadReport { volumes: some.to_vec(), ..LoadReport::default() });
+        let of_projects =
+            (!projects.is_empty()).then(|| LoadReport { projects, ..LoadReport::default() });
+        for report in of_volumes.chain(of_projects) {
             for (node, network) in self.peers.links() {
                 if network == self.peers.network_in_use(node) {
-                    self.send_load(
-                        node,
-                        LoadReport { is_contended: false, volumes: volumes.to_vec() },
-                        out,
-                    );
+                    self.send_load(node, report.clone(), out);
                 }
             }
         }
@@ -98,7 +100,7 @@ impl DataCore {
         out: &mut NodeOutbox,
     ) {
         if self.queues.on_mirror(now, from, volume) {
-            self.send_load(from, LoadReport { is_contended: true, volumes: Vec::new() }, out);
+            self.send_load(from, LoadReport { is_contended: true, ..LoadReport::default() }, out);
         }
     }
 

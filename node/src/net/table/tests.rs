@@ -380,7 +380,7 @@ fn queries_about_many_slow_chunks_get_no_request_refused() {
 fn a_load_report_has_fixed_bytes_and_may_arrive_in_pieces() {
     let requests = BucketUse { taken_micros: 1, debt_micros: 2 };
     let used = VolumeUse { volume: chunk().volume, requests, bytes: BucketUse::default() };
-    let report = LoadReport { is_contended: true, volumes: vec![used] };
+    let report = LoadReport { is_contended: true, volumes: vec![used], projects: Vec::new() };
     let (mut queue, mut bytes) = (FrameQueue::default(), Vec::new());
     push_load_report(&report, &mut queue);
     queue.write(|slices| bytes.write_vectored(slices)).unwrap();

@@ -1,0 +1,75 @@
+//! Who has a zone's space, and how space is held for reservations.
+//!
+//! Held space is spread evenly over the nodes, so that it can always take volumes with three replicas.
+
+use super::{NodeSpace, ZoneSpace};
+use alloc::vec::Vec;
+use ashlar_types::limit::CHUNK_BYTES_MIN;
+use ashlar_types::message::load::UNIT_COPIES;
+
+/// The space of the nodes that take replicas, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpaceTotals {
+    /// Their capacity.
+    pub capacity: u64,
+    /// Kept for rebuilds.
+    pub headroom: u64,
+    /// Available to volumes.
+    pub left: u64,
+}
+
+const fn whole_chunks(bytes: u64) -> u64 {
+    bytes - bytes % CHUNK_BYTES_MIN
+}
+
+impl NodeSpace {
+    fn holdable(&self) -> u64 {
+        self.stores.iter().map(|room| whole_chunks(room.left())).sum()
+    }
+}
+
+impl ZoneSpace<'_> {
+    /// Its sums.
+    #[must_use]
+    pub fn totals(&self) -> SpaceTotals {
+        let sum =
+            |of: fn(&NodeSpace) -> u64| self.hosts.iter().map(of).fold(0, u64::saturating_add);
+        SpaceTotals {
+            capacity: sum(NodeSpace::capacity),
+            headroom: sum(NodeSpace::headroom),
+            left: sum(|host| host.stores.iter().map(super::StoreSpace::left).sum()),
+        }
+    }
+
+    /// The total size of the volumes with three replicas that fit. A node takes only one replica of each.
+    #[must_use]
+    pub fn holdable(&self) -> u64 {
+        let mut rooms: Vec<u64> = self.hosts.iter().map(NodeSpace::holdable).collect();
+        rooms.sort_unstable();
+        let without_largest =
+            |(nodes, copies)| rooms.iter().rev().skip(nodes).sum::<u64>() / copies;
+        whole_chunks((0..).zip((1..=UNIT_COPIES).rev()).map(without_largest).min().unwrap_or(0))
+    }
+
+    /// The space that is left while such volumes of this total size still fit.
+    #[must_use]
+    pub fn holding(mut self, bytes: u64) -> Self {
+        let (mut low, mut high) = (0, bytes.min(self.holdable()).div_ceil(CHUNK_BYTES_MIN));
+        let wanted = high * CHUNK_BYTES_MIN * UNIT_COPIES;
+        while low < high {
+            let level = low.midpoint(high);
+            let held: u64 =
+                self.hosts.iter().map(|host| host.holdable().min(level * CHUNK_BYTES_MIN)).sum();
+            if held >= wanted { high = level } else { low = level + 1 }
+        }
+        for host in &mut self.hosts {
+            let mut rest = low * CHUNK_BYTES_MIN;
+            for room in &mut host.stores {
+                let held = whole_chunks(room.left()).min(rest);
+                (room.free, rest) = (room.free - held, rest - held);
+            }
+            host.update_best_store();
+        }
+        self
+    }
+}

@@ -1,0 +1,491 @@
+//! What would happen if stores were lost. It works on a sketch of the zone, so it can run on another thread.
+//!
+//! Rebuilds happen in no fixed order, so a placement alone proves little. "Yes" needs a bound that holds in every order;
+//! "no" means that the placement code has found no place in any of the orders tried.
+
+use super::{NodeSpace, StoreSpace, WantedReplica, ZoneSpace};
+use crate::liveness::{Verdict, Verdicts};
+use crate::state::ZoneState;
+use crate::state::command::StoreLocation;
+use crate::state::sharing::SharedChunkCounts;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
+use alloc::vec::Vec;
+use ashlar_types::{ChunkId, NodeId, StoreId, VolumeId, ZoneId};
+use core::cmp::Reverse;
+use core::ops::Range;
+
+/// The effort for one question, in looks at a chunk. Placing a replica counts as [`LOOKS_PER_PLACEMENT`].
+const LOOKS_MAX: usize = 8_000_000;
+const LOOKS_PER_PLACEMENT: usize = 20;
+/// Orders in which the replicas of a tight case are placed.
+const ORDERS: [u64; 4] = [1, u64::MAX, 0x9e37_79b9_7f4a_7c15, 0xc2b2_ae3d_27d4_eb4f];
+const NODES_ADDED_MAX: u32 = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ChunkSketch {
+    id: ChunkId,
+    bytes: u64,
+    wanted: usize,
+    needed: usize,
+    /// In `ZoneSketch::replicas`. Those in sync come first.
+    replicas: Range<usize>,
+    in_sync: usize,
+}
+
+/// What placement depends on, without the replicas that are lost already.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ZoneSketch {
+    zone: ZoneId,
+    hosts: Vec<NodeSpace>,
+    shared: SharedChunkCounts,
+    peers_max: usize,
+    /// The stores that work, each with the position of its node in `hosts`.
+    stores: Vec<(StoreLocation, usize)>,
+    chunks: Vec<ChunkSketch>,
+    /// Positions in `stores`.
+    replicas: Vec<usize>,
+}
+
+/// The cases to try.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LossCases {
+    /// Every set of so many nodes.
+    AnyNodes(usize),
+    /// Each of these sets.
+    Each(Vec<BTreeSet<StoreLocation>>),
+}
+
+/// Ordered from good to bad.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Survival {
+    /// Every replica is rebuilt.
+    #[default]
+    Yes,
+    /// Not in every order, or not every case was tried.
+    Unproven,
+    /// Data is lost, or a replica finds no place.
+    No,
+}
+
+/// The rebuilds of one case.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RebuildPlan {
+    /// The nodes that lose stores.
+    pub nodes: BTreeSet<NodeId>,
+    /// Each replica's chunk, new node and size.
+    pub placed: Vec<(ChunkId, NodeId, u64)>,
+    /// The size of those without a place.
+    pub unplaced_bytes: u64,
+}
+
+/// The answer for all cases.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LossOutcome {
+    /// Of the worst.
+    pub survival: Survival,
+    /// Volumes that have a chunk without a replica in some case.
+    pub lost: BTreeSet<VolumeId>,
+    /// Others whose writes would wait for a rebuild.
+    pub blocked: BTreeSet<VolumeId>,
+    /// The worst case.
+    pub plan: RebuildPlan,
+    /// So many more nodes make a place for every replica.
+    pub nodes_to_add: Option<u32>,
+}
+
+impl ZoneSpace<'_> {
+    /// A copy of what [`ZoneSketch::what_if`] needs.
+    #[must_use]
+    pub fn sketch(&self, verdicts: &Verdicts) -> ZoneSketch {
+        let lives = |node| !matches!(verdicts.get(&node), None | Some(Verdict::Dead { .. }));
+        let records = self.state.nodes().enumerate().filter(|(_, record)| lives(record.node));
+        let stores = records.flat_map(|(at, one)| {
+            one.stores
+                .iter()
+                .map(move |store| (StoreLocation { node: one.node, store: *store }, at))
+        });
+        let stores: Vec<_> = stores.collect();
+        let numbers: BTreeMap<_, _> = stores
+            .iter()
+            .enumerate()
+            .map(|(number, (place, _))| ((place.node, place.store), number))
+            .collect();
+        let number = |replica: &ashlar_types::ReplicaId| {
+            numbers.get(&(replica.node, replica.store)).copied()
+        };
+        let (mut chunks, mut replicas) = (Vec::new(), Vec::new());
+        for (volume, geometry) in self
+            .state
+            .volumes()
+            .filter_map(|one| Some((one.id, self.state.largest_geometry(one.id)?)))
+        {
+            for config in self.state.volume_configs(volume) {
+                let first = replicas.len();
+                replicas.extend(config.in_sync.iter().filter_map(number));
+                let in_sync = replicas.len() - first;
+                replicas.extend(
+                    config
+                        .learners
+                        .iter()
+                        .chain(config.stale.iter().map(|(replica, _)| replica))
+                        .filter_map(number),
+                );
+                let (id, bytes) =
+                    (config.chunk, ZoneState::chunk_bytes(geometry, config.chunk.index));
+                chunks.push(ChunkSketch {
+                    id,
+                    bytes,
+                    wanted: config.copies_wanted.into(),
+                    needed: config.copies_min.into(),
+                    replicas: first..replicas.len(),
+                    in_sync,
+                });
+            }
+        }
+        let (hosts, shared) = (self.hosts.clone(), self.state.index.shared.clone());
+        ZoneSketch {
+            zone: self.state.zone(),
+            hosts,
+            shared,
+            peers_max: self.peers_max,
+            stores,
+            chunks,
+            replicas,
+        }
+    }
+}
+
+/// A chunk that lacks replicas in a case.
+struct ShortChunk<'a> {
+    chunk: &'a ChunkSketch,
+    missing: usize,
+    in_sync: usize,
+    /// Positions in `hosts`.
+    holders: Vec<usize>,
+}
+
+/// One question in progress.
+struct LossTrial<'a> {
+    sketch: &'a ZoneSketch,
+    /// By store, the positions of its chunks; last, of those that lack replicas already.
+    chunks_on: &'a [Vec<usize>],
+    looks: usize,
+}
+
+impl ZoneSketch {
+    /// The same with more empty nodes, each a rack of its own. With 0 bytes they are like the largest.
+    #[must_use]
+    pub fn with_nodes(mut self, count: u32, bytes: u64) -> Self {
+        let capacity = if bytes > 0 {
+            bytes
+        } else {
+            self.hosts.iter().map(NodeSpace::capacity).max().unwrap_or(0)
+        };
+        for _ in 0..count {
+            let node = NodeId(self.hosts.last().map_or(1, |last| last.node.0.saturating_add(1)));
+            let (store, rack) = (StoreId(node.0.into()), self.hosts.len());
+            let stores =
+                vec![StoreSpace { store, capacity, free: capacity, headroom: 0, returning: 0 }];
+            self.stores.push((StoreLocation { node, store }, rack));
+            self.hosts.push(NodeSpace {
+                node,
+                rack,
+                stores,
+                best: Some((store, capacity)),
+                replicas: 0,
+                replicas_max: usize::MAX,
+                is_quarantined: false,
+            });
+        }
+        self
+    }
+
+    /// Tries the cases. If space is short, also finds how many nodes of `added_bytes` would do.
+    #[must_use]
+    pub fn what_if(&self, cases: &LossCases, added_bytes: u64) -> LossOutcome {
+        let mut chunks_on = vec![Vec::new(); self.stores.len() + NODES_ADDED_MAX as usize + 1];
+        for (at, chunk) in self.chunks.iter().enumerate() {
+            let is_short = (chunk.in_sync < chunk.wanted).then_some(chunks_on.len() - 1);
+            for store in self.stores_of(chunk).iter().copied().chain(is_short) {
+                chunks_on.get_mut(store).into_iter().for_each(|list| list.push(at));
+            }
+        }
+        let mut trial = LossTrial { sketch: self, chunks_on: &chunks_on, looks: 0 };
+        let mut outcome = trial.all(cases);
+        if outcome.plan.unplaced_bytes > 0 {
+            let (mut larger, mut looks) = (self.clone(), 0);
+            for count in 1..=NODES_ADDED_MAX {
+                larger = larger.with_nodes(1, added_bytes);
+                let mut trial = LossTrial { sketch: &larger, chunks_on: &chunks_on, looks };
+                outcome.nodes_to_add = (trial.all(cases).plan.unplaced_bytes == 0).then_some(count);
+                looks = trial.looks;
+                if outcome.nodes_to_add.is_some() || looks > LOOKS_MAX {
+                    break;
+                }
+            }
+        }
+        outcome
+    }
+
+    fn stores_of(&self, chunk: &ChunkSketch) -> &[usize] {
+        self.replicas.get(chunk.replicas.clone()).unwrap_or_default()
+    }
+}
+
+impl LossOutcome {
+    fn note(&mut self, chunk: &ChunkSketch, in_sync: usize) {
+        if in_sync < chunk.needed {
+            if in_sync == 0 { &mut self.lost } else { &mut self.blocked }.insert(chunk.id.volume);
+        }
+    }
+}
+
+/// The next set of positions below `end`, in lexical order.
+fn next_set(set: &[usize], end: usize) -> Option<Vec<usize>> {
+    let (at, last) = set.iter().enumerate().rfind(|(at, one)| **one + set.len() - at < end)?;
+    Some(set.iter().copied().take(at).chain(last + 1..).take(set.len()).collect())
+}
+
+/// What a node is sure to take of replicas up to this size. With one size for all, no more than the rest is wasted.
+fn sure_room(host: &NodeSpace, (smallest, largest): (u64, u64)) -> u64 {
+    let of_store = |left: u64| {
+        if smallest == largest {
+            left - left % largest.max(1)
+        } else {
+            left.saturating_sub(largest)
+        }
+    };
+    host.stores.iter().map(|room| of_store(room.left())).sum()
+}
+
+fn sizes<'a>(chunks: impl Iterator<Item = &'a ChunkSketch>) -> (u64, u64) {
+    chunks.fold((u64::MAX, 0), |(smallest, largest), chunk| {
+        (smallest.min(chunk.bytes), largest.max(chunk.bytes))
+    })
+}
+
+impl<'a> LossTrial<'a> {
+    fn chunks_of(&self, store: usize) -> impl Iterator<Item = &'a ChunkSketch> + use<'a> {
+        let sketch = self.sketch;
+        self.chunks_on.get(store).into_iter().flatten().filter_map(move |at| sketch.chunks.get(*at))
+    }
+
+    fn stores_where(&self, is_lost: impl Fn(&(StoreLocation, usize)) -> bool) -> BTreeSet<usize> {
+        self.sketch
+            .stores
+            .iter()
+            .enumerate()
+            .filter(|(_, store)| is_lost(store))
+            .map(|(at, _)| at)
+            .collect()
+    }
+
+    fn all(&mut self, cases: &LossCases) -> LossOutcome {
+        let mut outcome = LossOutcome::default();
+        match cases {
+            LossCases::Each(sets) => {
+                let mut sets: Vec<_> = sets
+                    .iter()
+                    .map(|set| self.stores_where(|(place, _)| set.contains(place)))
+                    .collect();
+                sets.sort_by_cached_key(|set| {
+                    Reverse(
+                        set.iter()
+                            .flat_map(|store| self.chunks_of(*store))
+                            .map(|chunk| chunk.bytes)
+                            .sum::<u64>(),
+                    )
+                });
+                sets.iter()
+                    .enumerate()
+                    .for_each(|(nth, lost)| self.one(lost, nth == 0, &mut outcome));
+            }
+            LossCases::AnyNodes(count) => self.any_nodes(*count, &mut outcome),
+        }
+        outcome.blocked = &outcome.blocked - &outcome.lost;
+        if !outcome.lost.is_empty() {
+            outcome.survival = Survival::No;
+        }
+        outcome
+    }
+
+    fn any_nodes(&mut self, count: usize, outcome: &mut LossOutcome) {
+        let mut by_host = BTreeMap::<usize, u64>::new();
+        for (store, (_, host)) in self.sketch.stores.iter().enumerate() {
+            *by_host.entry(*host).or_default() +=
+                self.chunks_of(store).map(|chunk| chunk.bytes).sum::<u64>();
+        }
+        let mut heaviest: Vec<(usize, u64)> = by_host.into_iter().collect();
+        heaviest.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        let (count, chunks) = (count.min(heaviest.len()), &self.sketch.chunks);
+        chunks.iter().for_each(|chunk| outcome.note(chunk, chunk.in_sync.saturating_sub(count)));
+        // Whichever are lost: the emptiest of the other nodes that may not hold a chunk can take everything.
+        let (sizes, copies) =
+            (sizes(chunks.iter()), chunks.iter().map(|chunk| chunk.wanted).max().unwrap_or(1));
+        let mut rooms: Vec<u64> =
+            self.sketch.hosts.iter().map(|host| sure_room(host, sizes)).collect();
+        rooms.sort_unstable();
+        let short = self
+            .chunks_of(self.chunks_on.len() - 1)
+            .map(|chunk| chunk.bytes * (chunk.wanted - chunk.in_sync) as u64);
+        let most: u64 = heaviest.iter().take(count).map(|(_, bytes)| *bytes).chain(short).sum();
+        let is_ample = rooms.iter().rev().skip(count + copies - 1).sum::<u64>() >= most;
+        for (nth, set) in core::iter::successors(Some((0..count).collect::<Vec<_>>()), |set| {
+            next_set(set, heaviest.len())
+        })
+        .enumerate()
+        {
+            if nth > 0 && (is_ample || outcome.survival == Survival::No) {
+                return;
+            }
+            if nth > 0 && self.looks > LOOKS_MAX {
+                outcome.survival = Survival::Unproven;
+                return;
+            }
+            let hosts: Vec<usize> =
+                set.iter().filter_map(|at| heaviest.get(*at)).map(|(host, _)| *host).collect();
+            self.one(&self.stores_where(|(_, host)| hosts.contains(host)), nth == 0, outcome);
+        }
+    }
+
+    /// Judges one case. Its plan is kept if it `is_first`, or worse than those before.
+    fn one(&mut self, lost: &BTreeSet<usize>, is_first: bool, outcome: &mut LossOutcome) {
+        let (sketch, mut hosts) = (self.sketch, self.sketch.hosts.clone());
+        let places: Vec<_> = lost.iter().filter_map(|store| sketch.stores.get(*store)).collect();
+        for (place, host) in &places {
+            hosts
+                .get_mut(*host)
+                .into_iter()
+                .for_each(|host| host.stores.retain(|room| room.store != place.store));
+        }
+        hosts.iter_mut().for_each(NodeSpace::update_best_store);
+        let mut touched: Vec<_> = lost
+            .iter()
+            .copied()
+            .chain([self.chunks_on.len() - 1])
+            .flat_map(|store| self.chunks_of(store))
+            .collect();
+        touched.sort_by_key(|chunk| chunk.replicas.start);
+        touched.dedup_by_key(|chunk| chunk.id);
+        self.looks += touched.len() + hosts.len() + sketch.stores.len();
+        let describe = |chunk: &'a ChunkSketch| {
+            let left = || {
+                sketch
+                    .stores_of(chunk)
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, store)| !lost.contains(store))
+            };
+            let holders: Vec<usize> =
+                left().filter_map(|(_, store)| Some(sketch.stores.get(*store)?.1)).collect();
+            ShortChunk {
+                chunk,
+                missing: chunk.wanted.saturating_sub(holders.len()),
+                in_sync: left().filter(|(nth, _)| *nth < chunk.in_sync).count(),
+                holders,
+            }
+        };
+        let mut short: Vec<_> = touched.into_iter().map(describe).collect();
+        short.iter().for_each(|one| outcome.note(one.chunk, one.in_sync));
+        short.retain(|one| one.missing > 0 && one.in_sync > 0);
+        let is_proven = fits_in_any_order(&hosts, &short);
+        if !is_first && (is_proven || outcome.survival == Survival::No) {
+            return;
+        }
+        let mut plan = None::<RebuildPlan>;
+        for order in ORDERS {
+            if plan.as_ref().map_or(!is_first, |plan| plan.unplaced_bytes > 0)
+                && self.looks > LOOKS_MAX
+                || plan.as_ref().is_some_and(|plan| plan.unplaced_bytes == 0)
+            {
+                break;
+            }
+            self.looks += short.len() * LOOKS_PER_PLACEMENT;
+            plan = plan
+                .into_iter()
+                .chain([self.place(&hosts, &short, order)])
+                .min_by_key(|plan| plan.unplaced_bytes);
+        }
+        let has_no_place = plan.as_ref().is_some_and(|plan| plan.unplaced_bytes > 0);
+        let survival = if has_no_place {
+            Survival::No
+        } else if is_proven {
+            Survival::Yes
+        } else {
+            Survival::Unproven
+        };
+        if let Some(plan) = plan.filter(|_| is_first || survival > outcome.survival) {
+            outcome.plan =
+                RebuildPlan { nodes: places.iter().map(|(place, _)| place.node).collect(), ..plan };
+        }
+        outcome.survival = outcome.survival.max(survival);
+    }
+
+    /// Runs the placement code, for chunks with one replica first.
+    fn place(&self, hosts: &[NodeSpace], short: &[ShortChunk<'_>], order: u64) -> RebuildPlan {
+        let mut state = ZoneState::new(self.sketch.zone);
+        state.index.shared = self.sketch.shared.clone();
+        let mut space = ZoneSpace {
+            state: &state,
+            hosts: hosts.to_vec(),
+            unusable: Vec::new(),
+            peers_max: self.sketch.peers_max,
+            placing: Vec::new(),
+            sharing: None,
+        };
+        let mut queue: Vec<_> = (0_u64..).zip(short).collect();
+        queue.sort_by_key(|(nth, one)| (one.in_sync > 1, nth.wrapping_mul(order)));
+        let mut plan = RebuildPlan::default();
+        for (_, ShortChunk { chunk, missing, holders, .. }) in queue {
+            let mut nodes: Vec<NodeId> =
+                holders.iter().filter_map(|at| Some(hosts.get(*at)?.node)).collect();
+            for _ in 0..*missing {
+                let wanted = WantedReplica {
+                    bytes: chunk.bytes,
+                    not: nodes.clone(),
+                    holders: nodes.clone(),
+                    apart: nodes.clone(),
+                };
+                match space.claim_any_place(&wanted) {
+                    Some(place) => {
+                        nodes.push(place.node);
+                        plan.placed.push((chunk.id, place.node, chunk.bytes));
+                    }
+                    None => plan.unplaced_bytes += chunk.bytes,
+                }
+            }
+        }
+        plan
+    }
+}
+
+/// A chunk finds no place only if all nodes that may take it are full. That cannot be if enough of them have room for all
+/// that they may take, or if together they have room for everything.
+fn fits_in_any_order(hosts: &[NodeSpace], short: &[ShortChunk<'_>]) -> bool {
+    let sizes = sizes(short.iter().map(|one| one.chunk));
+    let rooms: Vec<u64> = hosts.iter().map(|host| sure_room(host, sizes)).collect();
+    let mut demands = vec![short.iter().map(|one| one.chunk.bytes).sum::<u64>(); hosts.len()];
+    for (one, holder) in
+        short.iter().flat_map(|one| one.holders.iter().map(move |holder| (one, *holder)))
+    {
+        demands
+            .get_mut(holder)
+            .into_iter()
+            .for_each(|demand| *demand = demand.saturating_sub(one.chunk.bytes));
+    }
+    let is_safe: Vec<bool> =
+        rooms.iter().zip(demands).map(|(room, demand)| *room >= demand).collect();
+    let (safe, all_room, largest_room) = (
+        is_safe.iter().filter(|safe| **safe).count(),
+        rooms.iter().sum::<u64>(),
+        rooms.iter().copied().max().unwrap_or(0),
+    );
+    let total: u64 = short.iter().map(|one| one.chunk.bytes * one.missing as u64).sum();
+    short.iter().all(|one| {
+        let excluded = one.holders.iter().filter_map(|at| rooms.get(*at)).sum::<u64>()
+            + largest_room * (one.missing as u64 - 1);
+        let safe_holders = one.holders.iter().filter(|at| is_safe.get(**at) == Some(&true)).count();
+        safe >= safe_holders + one.missing || all_room.saturating_sub(excluded) >= total
+    })
+}

@@ -1,0 +1,274 @@
+//! Reservations and quotas. A reservation holds nothing until the leader has found that all of it fits.
+
+use crate::errors::api_error;
+use crate::member::calls::CallStep;
+use crate::member::leader::LeaderState;
+use crate::member::{Member, Now, Reply};
+use crate::methods::TokenNumber;
+use ashlar_controlplane_core::liveness::Verdicts;
+use ashlar_controlplane_core::place::ZoneSpace;
+use ashlar_controlplane_core::state::ZoneState;
+use ashlar_controlplane_core::state::projects::{
+    DAY_MILLIS, ProjectChange, ProjectRecord, ProjectVolumes, QuotaRecord, ReservationStep,
+    project_of,
+};
+use ashlar_controlplane_core::state::settings::SettingChange;
+use ashlar_proto::reason::{ApiError, ErrorReason};
+use ashlar_proto::v1;
+use ashlar_types::ByteSize;
+use ashlar_types::message::load::{UNIT_BYTES, UNIT_COPIES};
+
+/// Of those with a reservation or a quota, and of those whose usage is recorded.
+pub(super) const PROJECTS_MAX: usize = 256;
+const UNITS_MAX: u32 = 10_000_000;
+
+/// What the zone has for a project.
+pub(super) struct ProjectShare<'a> {
+    record: &'a ProjectRecord,
+    volumes: ProjectVolumes,
+    /// The size of the volumes that it can still make from its reservation.
+    pub(super) held_bytes: u64,
+    /// The most that the zone could keep for it, beside the promises to others: by space, and by throughput.
+    possible_units: [u64; 2],
+}
+
+/// Divides the size of the volumes that fit, and the units of throughput, among the promises: the oldest first.
+pub(super) fn shares(
+    state: &ZoneState,
+    mut bytes: u64,
+    mut throughput: u64,
+) -> Vec<ProjectShare<'_>> {
+    let mut records: Vec<_> = state.projects().collect();
+    records.sort_by_key(|record| record.provisioned_millis);
+    let volumes = if records.is_empty() { Default::default() } else { state.project_volumes() };
+    let mut shares = Vec::new();
+    for record in records {
+        let (volumes, units) = (
+            volumes.get(record.name.as_str()).copied().unwrap_or_default(),
+            u64::from(record.provisioned),
+        );
+        let held_bytes =
+            (units * UNIT_BYTES).saturating_sub(volumes.allocated_bytes / UNIT_COPIES).min(bytes);
+        let kept = units.min(throughput);
+        (bytes, throughput) = (bytes - held_bytes, throughput - kept);
+        shares.push(ProjectShare { record, volumes, held_bytes, possible_units: [0, kept] });
+    }
+    for share in &mut shares {
+        let space = share.volumes.allocated_bytes / UNIT_COPIES + share.held_bytes + bytes;
+        share.possible_units = [space / UNIT_BYTES, share.possible_units[1] + throughput];
+    }
+    shares
+}
+
+impl ProjectShare<'_> {
+    fn possible(&self) -> u32 {
+        u32::try_from(self.possible_units[0].min(self.possible_units[1])).unwrap_or(u32::MAX)
+    }
+
+    pub(super) fn describe(&self, at_millis: u64) -> v1::ProjectCapacity {
+        let ProjectRecord {
+            name, units, provisioned, expires_millis, modified_millis, quota, ..
+        } = self.record.clone();
+        let state = match units {
+            0 => v1::ReservationState::Unspecified,
+            _ if self.possible() < provisioned => v1::ReservationState::Degraded,
+            _ if provisioned < units => v1::ReservationState::Pending,
+            _ => v1::ReservationState::Provisioned,
+        };
+        let [space, throughput] =
+            self.possible_units.map(|possible| u64::from(units).saturating_sub(possible));
+        let lacks = [
+            (space > 0).then(|| format!("space for {} more of volumes with three replicas: add nodes or disks", ByteSize(space * UNIT_BYTES))),
+            (throughput > 0).then(|| format!("throughput for {throughput} more units: add nodes, measure them with `ashlar bench --sweep`, or set `deliverable_iops` and `deliverable_bytes_per_second`")),
+        ];
+        v1::ProjectCapacity {
+            project: name,
+            state: state.into(),
+            units,
+            effective_units: provisioned.min(self.possible()),
+            lacks: lacks.into_iter().flatten().collect::<Vec<_>>().join("; "),
+            left_millis: (expires_millis > 0).then(|| expires_millis.saturating_sub(at_millis)),
+            decreases_left: u32::try_from(self.record.decreases_left(at_millis)).unwrap_or(0),
+            modified_unix_millis: modified_millis,
+            quota: Some(v1::ProjectQuota {
+                volumes: quota.volumes,
+                bytes: quota.bytes,
+                snapshots: quota.snapshots,
+            }),
+            volumes: self.volumes.count,
+            bytes: self.volumes.bytes,
+            usage: Vec::new(),
+        }
+    }
+}
+
+pub(super) fn without_record(state: &ZoneState, name: &str) -> v1::ProjectCapacity {
+    let (mut record, volumes) =
+        (ProjectRecord::default(), state.project_volumes().remove(name).unwrap_or_default());
+    name.clone_into(&mut record.name);
+    ProjectShare { record: &record, volumes, held_bytes: 0, possible_units: [0; 2] }.describe(0)
+}
+
+pub(super) fn check_project(name: &str) -> Result<(), ApiError> {
+    let is_name = (1..=64).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    is_name.then_some(()).ok_or_else(|| {
+        api_error::invalid("project", "a project's name has 1 to 64 of a-z A-Z 0-9 _ -")
+    })
+}
+
+/// Explains a lack of space in a zone that has room.
+pub(in crate::member) fn beside_held(mut error: ApiError, held_bytes: u64) -> ApiError {
+    if held_bytes > 0 {
+        error.message += &format!(
+            "; room for {} of volumes is reserved for other projects (`ashlar capacity list`)",
+            ByteSize(held_bytes)
+        );
+    }
+    error
+}
+
+impl Member {
+    /// Rejects early, and in dry runs, what the state machine would reject on apply.
+    pub(in crate::member) fn check_quota(
+        &self,
+        name: &str,
+        volumes: u64,
+        bytes: u64,
+    ) -> Result<(), ApiError> {
+        self.state
+            .check_quota(name, volumes, bytes)
+            .map_err(|refusal| crate::errors::refusal(&refusal, None))
+    }
+
+    fn project_change(&self, change: ProjectChange) -> Result<SettingChange, ApiError> {
+        check_project(&change.name)?;
+        if self.state.project(&change.name).is_none() && self.state.projects().len() >= PROJECTS_MAX
+        {
+            let text =
+                format!("a zone has reservations or quotas for at most {PROJECTS_MAX} projects");
+            return Err(ErrorReason::QuotaExceeded.error(&text).quota("zone", text));
+        }
+        Ok(SettingChange { project: Some(change), ..Default::default() })
+    }
+
+    pub(crate) fn reserve_capacity(
+        &mut self,
+        now: Now,
+        request: &v1::ReserveCapacityRequest,
+    ) -> Result<CallStep, ApiError> {
+        let (call, at_millis) = (
+            (TokenNumber::ReserveCapacity, request.client_token.as_str(), request.dry_run),
+            self.command_millis(now),
+        );
+        self.configure(now, call, (request, Reply::ReserveCapacity(Default::default())), || {
+            let v1::ReserveCapacityRequest { project: name, units, life_millis, .. } =
+                request.clone();
+            if units > UNITS_MAX {
+                return Err(api_error::invalid("units", format!("at most {UNITS_MAX}")));
+            }
+            if life_millis > 366 * DAY_MILLIS {
+                return Err(api_error::invalid("life_millis", "at most a year, or no end"));
+            }
+            if self.state.project(&name).is_some_and(|known| {
+                units < known.provisioned && known.decreases_left(at_millis) == 0
+            }) {
+                let text = "a reservation can be lowered four times in 24 hours";
+                return Err(ErrorReason::QuotaExceeded
+                    .error(text)
+                    .quota(&format!("project {name}"), text));
+            }
+            let expires_millis =
+                if life_millis == 0 || units == 0 { 0 } else { at_millis + life_millis };
+            self.project_change(ProjectChange {
+                name,
+                units: Some(units),
+                expires_millis,
+                ..Default::default()
+            })
+        })
+    }
+
+    pub(crate) fn set_quota(
+        &mut self,
+        now: Now,
+        request: &v1::SetQuotaRequest,
+    ) -> Result<CallStep, ApiError> {
+        let call = (TokenNumber::SetQuota, request.client_token.as_str(), request.dry_run);
+        self.configure(now, call, (request, Reply::SetQuota(Default::default())), || {
+            let v1::ProjectQuota { volumes, bytes, snapshots } = request.quota.unwrap_or_default();
+            self.project_change(ProjectChange {
+                name: request.project.clone(),
+                quota: Some(QuotaRecord { volumes, bytes, snapshots }),
+                ..Default::default()
+            })
+        })
+    }
+
+    /// The space for a volume with this name, and the size that is held for other projects.
+    pub(in crate::member) fn space_for<'a>(
+        &'a self,
+        lead: &'a LeaderState,
+        verdicts: &Verdicts,
+        name: &str,
+    ) -> (ZoneSpace<'a>, u64) {
+        let space = lead.space_for_volumes(&self.state, verdicts, &self.options);
+        if self.state.projects().all(|project| project.provisioned == 0) {
+            return (space, 0);
+        }
+        let others = shares(&self.state, space.holdable(), 0)
+            .into_iter()
+            .filter(|share| project_of(name) != Some(&share.record.name));
+        let held = others.map(|share| share.held_bytes).sum();
+        (space.holding(held), held)
+    }
+
+    /// The next step for a reservation. One at a time, so that two cannot be promised the same.
+    pub(in crate::member) fn reservation_step(&mut self, now: Now) -> Option<SettingChange> {
+        self.state.projects().find(|one| one.units > one.provisioned || one.expires_millis > 0)?;
+        let at_millis = self.command_millis(now);
+        let of_time = |one: &ProjectRecord| {
+            let reminder =
+                (one.expires_millis.saturating_sub(one.modified_millis) / 4).min(DAY_MILLIS);
+            match one.expires_millis {
+                0 => None,
+                end if end <= at_millis => Some(ReservationStep::Expire),
+                end => (!one.is_reminded && end - reminder <= at_millis)
+                    .then_some(ReservationStep::Remind),
+            }
+        };
+        let (record, step) =
+            self.state.projects().find_map(|one| Some((one, of_time(one)?))).or_else(|| {
+                self.state.projects().find(|one| one.units > one.provisioned)?;
+                let (lead, verdicts) = self.informed(now).ok()?;
+                let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
+                let shares = shares(
+                    &self.state,
+                    space.holdable(),
+                    lead.capacity.throughput_units(&verdicts),
+                )
+                .into_iter();
+                let fitting = shares.filter(|share| {
+                    (share.record.provisioned + 1..=share.possible()).contains(&share.record.units)
+                });
+                Some((
+                    fitting
+                        .map(|share| share.record)
+                        .min_by_key(|record| record.modified_millis)?,
+                    ReservationStep::Provision,
+                ))
+            })?;
+        let (name, units, expires_millis) =
+            (record.name.clone(), Some(record.units), record.expires_millis);
+        Some(SettingChange {
+            project: Some(ProjectChange {
+                name,
+                units,
+                expires_millis,
+                step: step.into(),
+                quota: None,
+            }),
+            ..Default::default()
+        })
+    }
+}

@@ -1,0 +1,44 @@
+//! The quota of a project on the snapshots of one zone. The control plane has the number, and the repository the count.
+
+use crate::SnapshotError;
+use crate::access::ZoneAccess;
+use crate::repository::Repository;
+use ashlar_proto::reason::ErrorReason;
+use ashlar_proto::v1;
+use std::collections::BTreeMap;
+
+/// Refuses a snapshot that would exceed a quota. One that replaces the oldest of its schedule adds none.
+pub(crate) async fn check(
+    repository: &Repository,
+    access: &ZoneAccess,
+    request: &v1::CreateSnapshotRequest,
+) -> Result<(), SnapshotError> {
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    // The last replica of a volume is saved whatever the quota.
+    for volume in access.volumes.iter().filter(|volume| !volume.last_replica || volume.copies == 1)
+    {
+        if let (Some(quota), Some((project, _))) =
+            (volume.snapshot_quota, volume.name.split_once('.'))
+        {
+            groups.entry((project, quota)).or_default().push(&volume.id);
+        }
+    }
+    for ((project, quota), volumes) in groups {
+        let all = repository.snapshots_of_project(&access.zone, project).await?;
+        let scheduled = |volume: &str| {
+            all.iter()
+                .filter(|one| one.volume_id == volume && one.schedule == request.schedule)
+                .count()
+        };
+        let added = volumes
+            .into_iter()
+            .filter(|volume| request.keep == 0 || scheduled(volume) < request.keep as usize)
+            .count();
+        if added > 0 && (all.len() + added) as u64 > quota {
+            let text =
+                format!("project {project} has {} snapshots, and a quota of {quota}", all.len());
+            return Err(SnapshotError::Refused(ErrorReason::QuotaExceeded, text));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,272 @@
+//! Reservations, quotas, and questions about losses and networks (docs/capacity.md).
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
+
+use std::time::{Duration, Instant};
+
+use ashlar_tests::benchmark::judge;
+use ashlar_tests::cluster::Cluster;
+use ashlar_tests::wait;
+use serde_json::Value;
+
+const WITHIN: Duration = Duration::from_secs(120);
+const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
+const GIB: u64 = 1 << 30;
+
+/// Four empty nodes with these settings.
+fn zone(members: &str, capacity: u64, settings: &[(&str, u64)]) -> Cluster {
+    let cluster = Cluster::start(&["--no-mount", "--members", members]);
+    cluster.line("volume delete demo --force");
+    for (key, value) in settings {
+        NODES.iter().for_each(|node| cluster.configure(node, key, *value));
+    }
+    cluster.set_capacity(&NODES, capacity, WITHIN);
+    cluster
+}
+
+const FAST: [(&str, u64); 2] =
+    [("deliverable_iops", 10_000), ("deliverable_bytes_per_second", GIB)];
+
+fn await_state(cluster: &Cluster, state: &str) -> Value {
+    wait::until(&format!("a {state} reservation"), WITHIN, || {
+        let list: Value =
+            serde_json::from_str(&cluster.ashlar(&["capacity", "list", "-o", "json"]).1).ok()?;
+        Some(list["reservations"][0].clone()).filter(|row| row["state"] == state)
+    })
+}
+
+fn await_output(cluster: &Cluster, line: &str, words: &str) {
+    wait::until(&format!("`{line}` to say {words}"), WITHIN, || {
+        let (_, output, errors) = cluster.ashlar(&line.split(' ').collect::<Vec<_>>());
+        (output + &errors).contains(words).then_some(())
+    });
+}
+
+fn fill(cluster: &Cluster, size: &str) {
+    let create = |number| {
+        cluster.answer(&["volume", "create", &format!("other{size}{number}"), "--size", size])
+    };
+    let refused = (0..100).map(create).find(|(code, ..)| *code != 0).unwrap();
+    assert!(refused.2.contains("reserved for other projects"), "{refused:?}");
+}
+
+#[test]
+fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_are_lost() {
+    let cluster = zone("3", 8 * GIB, &FAST);
+    assert!(cluster.line("capacity reserve shop --size 1TiB").contains("space for"));
+    cluster.line("capacity reserve shop --iops 100");
+    await_state(&cluster, "provisioned");
+    let leader = cluster.must_status()["leader"].clone();
+    cluster.kill(&format!("member-{leader}"));
+    await_state(&cluster, "provisioned");
+    ["1GiB", "64MiB"].into_iter().for_each(|size| fill(&cluster, size));
+
+    let ledger = &cluster.json("capacity show")["zones"][0];
+    let bytes = |part| ledger[format!("{part}_bytes")].as_u64().unwrap();
+    assert_eq!((bytes("physical"), bytes("reserved")), (32 * GIB, 12 * GIB), "{ledger}");
+    assert_eq!(
+        ["quarantined", "allocated", "headroom", "reserved", "free"].map(bytes).iter().sum::<u64>(),
+        32 * GIB
+    );
+    ["node-3", "node-4"].into_iter().for_each(|node| cluster.kill(node));
+    assert_eq!(await_state(&cluster, "degraded")["effective_units"], 0);
+    await_output(&cluster, "health", "ZONE_RESERVATIONS");
+    cluster.line("dev start node-3 node-4");
+    await_state(&cluster, "provisioned");
+    for name in ["shop.a", "shop.b"] {
+        cluster.line(&format!("volume create {name} --size 2GiB"));
+    }
+}
+
+#[test]
+fn a_reservation_is_split_over_the_zones_in_use_is_lowered_four_times_a_day_and_expires() {
+    let cluster =
+        Cluster::start_region(&["--no-mount", "--zones", "2", "--nodes", "3", "--members", "1"]);
+    let units = || -> Vec<_> {
+        let list = cluster.json("capacity list");
+        list["reservations"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|row| (row["zone"].as_str().unwrap().to_owned(), row["units"].as_u64().unwrap()))
+            .collect()
+    };
+    assert!(cluster.line("capacity reserve shop --units 2000").contains("throughput for"));
+    assert_eq!(units(), [("a".into(), 1_000), ("b".into(), 1_000)]);
+    cluster.kill("b-member-1");
+    assert!(cluster.line("capacity list").contains("zone b is missing"));
+    cluster.refuses("capacity reserve shop --units 2", "zone b is missing");
+    cluster.line("dev start b-member-1");
+    cluster.line("volume create shop.db --size 64MiB --zone b --wait");
+    cluster.line("capacity reserve shop --units 2000");
+    assert_eq!(units(), [("b".into(), 2_000)]);
+    cluster.line("capacity reset shop");
+    assert_eq!(units(), []);
+    drop(cluster);
+
+    let cluster = zone("1", 64 * GIB, &FAST);
+    (2..=6)
+        .rev()
+        .for_each(|units| drop(cluster.line(&format!("capacity reserve shop --units {units}"))));
+    cluster.refuses("capacity reset shop", "QUOTA_EXCEEDED");
+    cluster.line("capacity reserve shop --units 2 --for 3s");
+    await_output(&cluster, "capacity list", "no reservations");
+    assert!(cluster.line("events").contains("the reservation of project shop has ended"));
+}
+
+#[test]
+fn quotas_refuse_volumes_bytes_and_snapshots_and_peaks_give_an_estimate() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    cluster.line("quota set shop --volumes 2 --size 256MiB");
+    cluster.line("quota set shop --snapshots 1");
+    cluster.line("volume create shop.a --size 64MiB --wait");
+    cluster.refuses("volume create shop.b --size 256MiB", "QUOTA_EXCEEDED");
+    cluster.line("volume create shop.b --size 64MiB");
+    cluster.refuses("volume create shop.c --size 64MiB", "has 2 volumes");
+    cluster.refuses("volume grow shop.a --size 256MiB", "QUOTA_EXCEEDED");
+    cluster.line("snapshot create shop.a");
+    cluster.refuses("snapshot create shop.a", "has 1 snapshots");
+    assert!(cluster.line("quota list").contains("128 MiB of 256 MiB"));
+    await_output(&cluster, "limits report", "descriptors");
+    let report = cluster.json("limits report");
+    assert_eq!([0, 1].map(|row| report["limits"][row]["what"].clone()), ["volumes", "snapshots"]);
+    cluster.line("quota clear shop");
+    cluster.line("volume create shop.c --size 64MiB");
+
+    let sweep = cluster.json("bench shop.a --overwrite --sweep --seconds 3");
+    assert_eq!(["runs", "knees"].map(|key| sweep[key].as_array().unwrap().len()), [21, 3]);
+    let file = cluster.folder().join("bench.json");
+    std::fs::write(&file, r#"{"knees": [{"iops": 900.0, "mib_per_second": 1.0}, {"iops": 20.0, "mib_per_second": 20.0}]}"#).unwrap();
+    assert_eq!(
+        cluster.json(&format!("capacity estimate --from-bench {} --times 2", file.display()))["units"],
+        18
+    );
+    let peak = wait::until("a peak", WITHIN, || {
+        cluster.json("capacity usage shop")["hours"][0]["peak_iops"]
+            .as_u64()
+            .filter(|peak| *peak > 0)
+    });
+    assert!(cluster.json("capacity estimate shop --times 3")["iops"].as_u64().unwrap() >= 3 * peak);
+}
+
+#[test]
+fn whatif_names_what_blocks_and_what_to_add_and_health_keeps_asking() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
+    let answer = cluster.json("capacity whatif --lose 1");
+    assert!(
+        answer["survives"] == "yes" && !answer["placement"].as_array().unwrap().is_empty(),
+        "{answer}"
+    );
+    let (code, output, _) = cluster.answer(&["capacity", "whatif", "--lose", "2"]);
+    assert!(
+        code == 4 && output.contains("add 1 node") && output.contains("rebuilt: demo"),
+        "{output}"
+    );
+    cluster.line("capacity whatif --lose 2 --add 1");
+    cluster.line("capacity whatif --lose-node node-2");
+    cluster.refuses("capacity whatif --lose 3", "may be lost");
+    cluster.refuses("capacity whatif --lose-rack r9", "none named");
+    cluster.line("capacity require --lose 1");
+    await_output(&cluster, "health -o json", "every replica can be rebuilt");
+    cluster.kill("node-4");
+    await_output(&cluster, "health", "ZONE_SURVIVAL");
+}
+
+#[test]
+fn network_check_refuses_the_shift_of_april_2011() {
+    let cluster = zone("1", GIB, &[]);
+    await_output(&cluster, "network check", "zone a: ok");
+    let shift = "network check --without-primary node-1";
+    cluster.refuses(shift, "is not known");
+    cluster.line("volume create db --size 256MiB --wait");
+    cluster.line("bench db --overwrite --block 1MiB --depth 4 --seconds 7");
+    for (bytes_per_second, words) in [(1_250_000, "would have to carry"), (100 * GIB, "zone a: ok")]
+    {
+        NODES.iter().for_each(|node| {
+            cluster.configure(node, "replication_bytes_per_second", bytes_per_second)
+        });
+        cluster.set_capacity(&NODES, GIB, WITHIN);
+        await_output(&cluster, shift, words);
+    }
+    cluster
+        .refuses(&format!("{shift} --without-replication node-2"), "needs its replication network");
+    cluster.kill("node-4");
+    await_output(&cluster, "network check", "node-4 is down");
+}
+
+#[test]
+#[ignore = "a benchmark"]
+fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
+    let cluster = zone(
+        "1",
+        1024 * GIB,
+        &[("deliverable_iops", 1_000_000), ("deliverable_bytes_per_second", 100 * GIB)],
+    );
+    let others = ["one", "two", "three", "four"];
+    for name in others.iter().chain(&["shop.db"]) {
+        cluster.line(&format!("volume create {name} --size 256MiB --wait"));
+    }
+    let folder = cluster.folder();
+    let iops = |name: &str, load: &str| {
+        let mut command = std::process::Command::new(ashlar_tests::binary::ashlar());
+        command
+            .args(format!("bench {name} --overwrite {load} -o json").split(' '))
+            .env("ASHLAR_DEV_DIR", &folder);
+        serde_json::from_slice::<Value>(&command.output().unwrap().stdout).unwrap()["iops"]
+            .as_f64()
+            .unwrap()
+    };
+    let alone = iops("shop.db", "--depth 16 --seconds 5");
+    let beside = |load: &str, is_used: bool| {
+        std::thread::scope(|scope| {
+            let running =
+                others.map(|name| scope.spawn(move || iops(name, &format!("{load} --seconds 10"))));
+            let own = if is_used { iops("shop.db", "--depth 16 --seconds 10") } else { 0.0 };
+            (own, running.map(|one| one.join().unwrap()).iter().sum::<f64>())
+        })
+    };
+    for load in ["--depth 128", "--depth 32 --block 1MiB"] {
+        let (before, unhindered) = (beside(load, true).0, beside(load, false).1);
+        let reserved = (alone / 200.0).floor() * 100.0;
+        cluster.line(&format!("capacity reserve shop --iops {reserved}"));
+        let (own, rest) = beside(load, true);
+        judge(
+            &format!(
+                "beside {load}: of {reserved} reserved, {before:.0} without; others have {rest:.0} of {unhindered:.0}"
+            ),
+            own / reserved,
+            0.9..,
+        );
+        judge("others beside an idle reservation", beside(load, false).1 / unhindered, 0.8..);
+        cluster.line("capacity reset shop");
+    }
+}
+
+#[test]
+#[ignore = "a benchmark"]
+fn a_rebuild_takes_about_as_long_as_whatif_says() {
+    let cluster = zone("1", 8 * GIB, &[("readopt_window_seconds", 1)]);
+    cluster.line("volume create db --size 2GiB --wait");
+    cluster.line("bench db --overwrite --fill --block 1MiB --seconds 2");
+    let answer = cluster.json("capacity whatif --lose-node node-1");
+    let said = ["wait_millis", "rebuild_millis"]
+        .map(|key| answer[key].as_f64().unwrap())
+        .iter()
+        .sum::<f64>();
+    let began = Instant::now();
+    cluster.kill("node-1");
+    // A write finds the loss at once.
+    cluster.line("bench db --overwrite --depth 1 --seconds 1");
+    wait::until("the rebuild", WITHIN, || {
+        let is_whole = |chunk: &Value| {
+            chunk["in_sync"]
+                .as_array()
+                .is_some_and(|all| all.len() == 3 && !all.contains(&"node-1".into()))
+        };
+        cluster.chunks("db").iter().all(is_whole).then_some(())
+    });
+    judge(
+        &format!("the time of a rebuild, to {said} ms"),
+        began.elapsed().as_secs_f64() * 1_000.0 / said,
+        0.5..2.0,
+    );
+}
