@@ -67,7 +67,7 @@ fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_ar
         ["quarantined", "allocated", "headroom", "reserved", "free"].map(bytes).iter().sum::<u64>(),
         32 * GIB
     );
-    ["node-3", "node-4"].into_iter().for_each(|node| cluster.kill(node));
+    cluster.line("dev kill node-3 node-4");
     assert_eq!(await_state(&cluster, "degraded")["effective_units"], 0);
     await_output(&cluster, "health", "ZONE_RESERVATIONS");
     cluster.line("dev start node-3 node-4");
@@ -92,7 +92,7 @@ fn a_reservation_is_split_over_the_zones_in_use_is_lowered_four_times_a_day_and_
     };
     assert!(cluster.line("capacity reserve shop --units 2000").contains("throughput for"));
     assert_eq!(units(), [("a".into(), 1_000), ("b".into(), 1_000)]);
-    cluster.kill("b-member-1");
+    cluster.line("dev kill b-member-1");
     assert!(cluster.line("capacity list").contains("zone b is missing"));
     cluster.refuses("capacity reserve shop --units 2", "zone b is missing");
     cluster.line("dev start b-member-1");
@@ -167,7 +167,7 @@ fn whatif_names_what_blocks_and_what_to_add_and_health_keeps_asking() {
     cluster.refuses("capacity whatif --lose-rack r9", "none named");
     cluster.line("capacity require --lose 1");
     await_output(&cluster, "health -o json", "every replica can be rebuilt");
-    cluster.kill("node-4");
+    cluster.line("dev kill node-4");
     await_output(&cluster, "health", "ZONE_SURVIVAL");
 }
 
@@ -189,7 +189,7 @@ fn network_check_refuses_the_shift_of_april_2011() {
     }
     cluster
         .refuses(&format!("{shift} --without-replication node-2"), "needs its replication network");
-    cluster.kill("node-4");
+    cluster.line("dev kill node-4");
     await_output(&cluster, "network check", "node-4 is down");
 }
 
@@ -253,7 +253,7 @@ fn a_rebuild_takes_about_as_long_as_whatif_says() {
         .iter()
         .sum::<f64>();
     let began = Instant::now();
-    cluster.kill("node-1");
+    cluster.line("dev kill node-1");
     // A write finds the loss at once.
     cluster.line("bench db --overwrite --depth 1 --seconds 1");
     wait::until("the rebuild", WITHIN, || {

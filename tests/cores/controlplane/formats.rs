@@ -331,6 +331,6 @@ fn settings_keys_and_replicas_are_written_as_version_20_has_them() {
         second_step_at: Some(2),
         ..Default::default()
     };
-    let fixture = "140009000000000000001900610000000000000001000000000000000000000000000000070000001a016b20012802";
+    let fixture = "110009000000000000001900610000000000000001000000000000000000000000000000070000001a016b20012802";
     holds(fixture, 20, ZoneAction::ModifyVolume { token: None, volume: volume_id(1), change });
 }

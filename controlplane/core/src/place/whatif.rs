@@ -1,7 +1,7 @@
 //! What would happen if stores were lost. It works on a sketch of the zone, so it can run on another thread.
 //!
 //! Rebuilds happen in no fixed order, so a placement alone proves little. "Yes" needs a bound that holds in every order;
-//! "no" means that the placement code has found no place in any of the orders tried.
+//! "no" needs a set of nodes that must take more than it has room for.
 
 use super::{NodeSpace, StoreSpace, WantedReplica, ZoneSpace};
 use crate::liveness::{Verdict, Verdicts};
@@ -407,7 +407,9 @@ impl<'a> LossTrial<'a> {
                 .chain([self.place(&hosts, &short, order)])
                 .min_by_key(|plan| plan.unplaced_bytes);
         }
-        let has_no_place = plan.as_ref().is_some_and(|plan| plan.unplaced_bytes > 0);
+        let has_no_place = plan
+            .as_ref()
+            .is_some_and(|plan| plan.unplaced_bytes > 0 && fits_in_no_order(&hosts, &short, plan));
         let survival = if has_no_place {
             Survival::No
         } else if is_proven {
@@ -415,7 +417,10 @@ impl<'a> LossTrial<'a> {
         } else {
             Survival::Unproven
         };
-        if let Some(plan) = plan.filter(|_| is_first || survival > outcome.survival) {
+        let is_worse = |plan: &RebuildPlan| {
+            (survival, plan.unplaced_bytes) > (outcome.survival, outcome.plan.unplaced_bytes)
+        };
+        if let Some(plan) = plan.filter(|plan| is_first || is_worse(plan)) {
             outcome.plan =
                 RebuildPlan { nodes: places.iter().map(|(place, _)| place.node).collect(), ..plan };
         }
@@ -458,6 +463,37 @@ impl<'a> LossTrial<'a> {
         }
         plan
     }
+}
+
+/// Whether some nodes must take more than they have room for, because too few others may. Tries the full ones, all, and
+/// those that the plan leaves full.
+fn fits_in_no_order(hosts: &[NodeSpace], short: &[ShortChunk<'_>], plan: &RebuildPlan) -> bool {
+    let (smallest, largest) = sizes(short.iter().map(|one| one.chunk));
+    let of_store = |left: u64| {
+        if smallest == largest || left < smallest { left - left % smallest.max(1) } else { left }
+    };
+    let rooms: Vec<u64> = hosts
+        .iter()
+        .map(|host| host.stores.iter().map(|room| of_store(room.left())).sum())
+        .collect();
+    let mut taken = BTreeMap::<NodeId, u64>::new();
+    plan.placed.iter().for_each(|(_, node, bytes)| *taken.entry(*node).or_default() += bytes);
+    let left = |at: usize| {
+        Some(rooms.get(at)?.saturating_sub(taken.get(&hosts.get(at)?.node).copied().unwrap_or(0)))
+    };
+    let is_overrun = |is_in: &dyn Fn(usize) -> bool| {
+        let set: BTreeSet<usize> = (0..hosts.len()).filter(|at| is_in(*at)).collect();
+        let forced = short.iter().map(|one| {
+            let others = hosts.len()
+                - set.len()
+                - one.holders.iter().filter(|at| !set.contains(at)).collect::<BTreeSet<_>>().len();
+            one.chunk.bytes * one.missing.saturating_sub(others) as u64
+        });
+        forced.sum::<u64>() > set.iter().filter_map(|at| rooms.get(*at)).sum()
+    };
+    is_overrun(&|at| rooms.get(at) == Some(&0))
+        || is_overrun(&|_| true)
+        || is_overrun(&|at| left(at) < Some(largest))
 }
 
 /// A chunk finds no place only if all nodes that may take it are full. That cannot be if enough of them have room for all

@@ -249,10 +249,11 @@ fn finding(LossOutcome { survival, lost, plan, nodes_to_add, .. }: &LossOutcome)
     };
     let add = nodes_to_add
         .map_or("add nodes".to_owned(), |count| format!("add {}", counted(count, "node", "nodes")));
+    let verb = if *survival == Survival::No { "would" } else { "may" };
     let parts = [
         (!lost.is_empty()).then(|| format!("{} may be lost, having too few replicas or racks", counted(u32::try_from(lost.len()).unwrap_or(u32::MAX), "volume", "volumes"))),
-        (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas would find no other node with room: {add}", ByteSize(plan.unplaced_bytes))),
-        (*survival == Survival::Unproven).then(|| format!("{case}every replica has a place, but so little is spare that this is not proven for every order of rebuilds")),
+        (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas {verb} find no other node with room: {add}", ByteSize(plan.unplaced_bytes))),
+        (*survival == Survival::Unproven && plan.unplaced_bytes == 0).then(|| format!("{case}every replica has a place, but so little is spare that this is not proven for every order of rebuilds")),
         (*survival == Survival::Yes).then(|| "every replica can be rebuilt".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
