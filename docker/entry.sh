@@ -24,8 +24,9 @@ zone_number() {
     a) echo 1 ;;
     b) echo 2 ;;
     c) echo 3 ;;
+    regional) echo 4 ;;
     *)
-      echo "no zone $1: this file knows a, b and c" >&2
+      echo "no zone $1: this file knows a, b, c and regional" >&2
       exit 2
       ;;
   esac
@@ -82,6 +83,9 @@ config_of_node() {
   echo "data_dir = \"$ASHLAR_DATA/$zone-node-$number\""
   echo "primary_address = \"$ASHLAR_PRIMARY.$z.$number:$NODE_PORT\""
   echo "replication_address = \"$ASHLAR_REPLICATION.$z.$number:$NODE_PORT\""
+  if [ "$zone" = regional ]; then
+    case $((number % 3)) in 1) echo 'rack = "zone-a"' ;; 2) echo 'rack = "zone-b"' ;; *) echo 'rack = "zone-c"' ;; esac
+  fi
   echo "control = [$(members_of "$zone" '"http://' '", ')]"
   if [ -z "${ASHLAR_RELEASE_MARK:-}" ]; then echo "http_listen = \"$ASHLAR_PRIMARY.$z.$number:7080\""; fi
   # As in `ashlar dev --small` (`ashlar dev compose --small`).

@@ -64,6 +64,9 @@ pub(crate) struct AttachArgs {
     /// Fail blocked requests after this time, for example 30s, or `never` (default: the volume's policy).
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     error_after: Option<u64>,
+    /// Its name in the volume's status (default: this host's name and zone).
+    #[arg(long, value_name = "NAME")]
+    client_name: Option<String>,
     /// Run the attach daemon in the foreground, until Ctrl-C or `ashlar detach`.
     #[arg(long)]
     foreground: bool,
@@ -85,6 +88,7 @@ impl AttachArgs {
         options.nbd_owner = self.nbd_owner.as_ref().map(ToString::to_string);
         options.nbd_listen = self.nbd_listen;
         options.insecure = self.insecure;
+        options.client_name = self.client_name.clone();
         options.no_fuse = self.no_fuse;
         options.read_only = self.read_only;
         options.force = self.force;

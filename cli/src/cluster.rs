@@ -50,6 +50,9 @@ pub(crate) enum ClusterCommand {
         /// Join this zone of the region; it is started here if it does not exist (default: the token's).
         #[arg(long)]
         zone: Option<ZoneId>,
+        /// Give this host to the regional cell instead. --zone says where it stands; the first of each zone runs a member.
+        #[arg(long, requires_all = ["zone", "stores"], conflicts_with = "rack")]
+        regional: bool,
         #[command(flatten)]
         host: HostOptions,
     },
@@ -147,7 +150,11 @@ pub(crate) fn run(
     let within = Duration::from_secs(global.timeout);
     match command {
         ClusterCommand::Init { zone, host } => output.show(&init(*zone, host, within)?),
-        ClusterCommand::Join { member, zone, host } => {
+        ClusterCommand::Join { member, zone: Some(zone), regional: true, host } => {
+            let host = HostOptions { rack: Some(ashlar_types::regional::rack_in(&zone.to_string())), ..host.clone() };
+            output.show(&join(member, Some(ZoneId::REGIONAL), &host, within)?)
+        }
+        ClusterCommand::Join { member, zone, host, .. } => {
             output.show(&join(member, *zone, host, within)?)
         }
         ClusterCommand::Refresh => refresh(within),

@@ -48,6 +48,7 @@ mod settings;
 mod sim;
 mod size;
 mod snapshot;
+mod standby;
 mod status;
 mod support;
 mod throttle;
@@ -114,6 +115,8 @@ enum TopCommand {
     /// Unmount a volume's file system; the volume stays attached.
     #[command(alias = "unmount")]
     Umount(mount::UnmountArgs),
+    /// Run a command on one of several hosts, with its volumes mounted; another takes over if that one fails.
+    Standby(standby::StandbyArgs),
     /// Run and manage storage nodes.
     #[command(subcommand, alias = "nodes")]
     Node(node::NodeCommand),
@@ -304,6 +307,7 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Controlplane(command) => controlplane::run(command, global, output),
         TopCommand::Operation(command) => operation::run(command, global, output),
         TopCommand::Throttle(command) => throttle::run(command, global, output),
+        TopCommand::Standby(arguments) => standby::run(&arguments, global, output),
         TopCommand::Capacity(command) => capacity::run(command, global, output),
         TopCommand::Quota(command) => capacity::quota::run(command, global, output),
         TopCommand::Limits(command) => capacity::limits::run(command, global, output),

@@ -44,11 +44,20 @@ pub(crate) struct MountArgs {
 
 /// File systems that `--mkfs` can create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum MakeFileSystem {
+pub(crate) enum MakeFileSystem {
     /// The default on most Linux systems.
     Ext4,
     /// Suited to large files and parallel I/O.
     Xfs,
+}
+
+impl From<MakeFileSystem> for FileSystem {
+    fn from(wanted: MakeFileSystem) -> Self {
+        match wanted {
+            MakeFileSystem::Ext4 => Self::Ext4,
+            MakeFileSystem::Xfs => Self::Xfs,
+        }
+    }
 }
 
 /// What to unmount.
@@ -77,10 +86,7 @@ pub(crate) fn mount(
     process::end_on_broken_pipe();
     logging::start("warn");
     let make = arguments.mkfs.map(|wanted| MkfsOptions {
-        file_system: match wanted {
-            MakeFileSystem::Ext4 => FileSystem::Ext4,
-            MakeFileSystem::Xfs => FileSystem::Xfs,
-        },
+        file_system: wanted.into(),
         overwrite: arguments.overwrite,
     });
     let mut options = MountOptions::new(&arguments.volume, &arguments.folder);

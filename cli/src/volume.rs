@@ -142,6 +142,9 @@ pub(crate) struct CreateVolumeArgs {
     /// Zone of the new volume (default: that of the first member to respond).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
+    /// Put one replica into each of three zones, so that it survives the loss of one.
+    #[arg(long, conflicts_with_all = ["zone", "copies"])]
+    regional: bool,
     /// Size, for example 10GiB, 1.5TiB or 10GB (powers of ten).
     #[arg(long, value_parser = size::of_volume, required_unless_present = "from_snapshot")]
     size: Option<u64>,
@@ -254,10 +257,10 @@ fn create(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let CreateVolumeArgs { name, copies, accept_doubts, wait, .. } = arguments;
-    let target = zone.meant(arguments.zone)?;
+    let target = if arguments.regional { crate::zone::regional_cell(zone)? } else { zone.meant(arguments.zone)? };
     let client_token = arguments.client_token.unwrap_or_else(client_token);
     if let Some(snapshot) = arguments.from_snapshot {
-        let copies = copies.unwrap_or(0);
+        let copies = copies.unwrap_or(if arguments.regional { COPIES_USUAL } else { 0 });
         let request = v1::RestoreSnapshotRequest {
             snapshot,
             zone: target,

@@ -51,6 +51,7 @@ mod salvage;
 mod schedules;
 mod sessions;
 mod snapshot_access;
+mod standby;
 mod storage;
 #[cfg(test)]
 mod tests;

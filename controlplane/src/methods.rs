@@ -398,6 +398,12 @@ calls! {
             class: Attach, cost: 1, permission: Attach,
             revision_field: revision,
         }
+        report_standby: ReportStandby(request: ReportStandbyRequest) -> ReportStandbyResponse {
+            kind: CallKind::Report,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Attach, cost: 1, permission: Attach,
+            revision_field: revision,
+        }
         acknowledge_risk: AcknowledgeRisk(request: AcknowledgeRiskRequest) -> AcknowledgeRiskResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 8,

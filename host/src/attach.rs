@@ -65,6 +65,8 @@ pub struct AttachOptions {
     pub old_client_fenced: bool,
     /// Fail blocked requests after this many milliseconds, or never for 0. `None`: the volume's policy.
     pub error_after: Option<u64>,
+    /// Its name in the volume's status. `None`: that of this host.
+    pub client_name: Option<String>,
 }
 
 impl AttachOptions {
@@ -89,6 +91,7 @@ impl AttachOptions {
         option("--endpoint", Some(host.zone()?.endpoints().join(",")));
         option("--state", Some(absolute(&host.attachments)?));
         option("--nbd", self.nbd.as_deref().map(absolute).transpose()?);
+        option("--client-name", self.client_name.clone());
         option("--nbd-owner", self.nbd_owner.clone());
         option("--nbd-listen", self.nbd_listen.map(|address| address.to_string()));
         let within = |millis| if millis == 0 { "never".to_owned() } else { format!("{millis}ms") };
@@ -333,7 +336,7 @@ pub fn config_of(
             0 => WaitPolicy::Wait,
             millis => WaitPolicy::EioAfter(Duration::from_millis(millis)),
         }),
-        client_name: client_name(),
+        client_name: arguments.client_name.clone().unwrap_or_else(located_name),
     })
 }
 
@@ -351,6 +354,18 @@ pub fn client_name() -> String {
     match fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim() {
         "" => "unknown host".to_owned(),
         host => host.to_owned(),
+    }
+}
+
+/// Has the name of this host's zone.
+pub const ZONE_FILE: &str = "/etc/ashlar/zone";
+
+/// [`client_name`] with this host's zone, if that is known.
+pub fn located_name() -> String {
+    let zone = std::env::var("ASHLAR_HOST_ZONE").or_else(|_| fs::read_to_string(ZONE_FILE)).unwrap_or_default();
+    match zone.trim().parse::<ashlar_types::ZoneId>() {
+        Ok(zone) => ashlar_types::regional::client_in(&client_name(), &zone.to_string()),
+        Err(_) => client_name(),
     }
 }
 

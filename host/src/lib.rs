@@ -37,7 +37,7 @@ pub use transfer::progress::{TransferObserver, TransferProgress};
 pub mod internal {
     pub use crate::attach::log::rotate_periodically;
     pub use crate::attach::{
-        SilentDaemon, below, client_name, config_of, ensure, folder, from_daemon, is_starting,
+        SilentDaemon, ZONE_FILE, located_name, below, client_name, config_of, ensure, folder, from_daemon, is_starting,
         operator, unserved,
     };
     pub use crate::connect::*;
@@ -91,6 +91,13 @@ impl Host {
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// The same with this control plane.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn through(self, zone: ZoneClient) -> Self {
+        Self { lookup: Arc::new(move || Ok(zone.clone())), ..self }
     }
 
     fn zone(&self) -> Result<ZoneClient, Failure> {

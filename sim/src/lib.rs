@@ -21,6 +21,8 @@ mod node;
 mod operator;
 mod queue;
 mod region;
+#[cfg(test)]
+mod regional;
 mod run;
 mod scenario;
 mod setup;

@@ -165,8 +165,10 @@ fn whatif_names_what_blocks_and_what_to_add_and_health_keeps_asking() {
     cluster.line("capacity whatif --lose-node node-2");
     cluster.refuses("capacity whatif --lose 3", "may be lost");
     cluster.refuses("capacity whatif --lose-rack r9", "none named");
+    cluster.line("capacity require --lose 2");
+    await_output(&cluster, "health", "ZONE_SURVIVAL");
     cluster.line("capacity require --lose 1");
-    await_output(&cluster, "health -o json", "every replica can be rebuilt");
+    assert!(!cluster.line("health").contains("ZONE_SURVIVAL"));
     cluster.line("dev kill node-4");
     await_output(&cluster, "health", "ZONE_SURVIVAL");
 }

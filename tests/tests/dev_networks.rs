@@ -38,10 +38,22 @@ impl Namespaces {
         names.filter(|name| name.starts_with(&self.0)).collect()
     }
 
-    /// Runs a program in the network of a process; returns its output.
+    /// A command that runs its arguments in the network of a process.
+    pub(crate) fn command(&self, process: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{}{process}", self.0));
+        command
+    }
+
+    /// All processes in that network.
+    pub(crate) fn pids(&self, process: &str) -> Vec<i32> {
+        let listed = Command::new("ip").args(["netns", "pids", &format!("{}{process}", self.0)]).output().unwrap();
+        String::from_utf8_lossy(&listed.stdout).lines().map(|pid| pid.parse().unwrap()).collect()
+    }
+
+    /// Runs a program there; returns its output.
     pub(crate) fn run(&self, process: &str, words: &[&str]) -> String {
-        let namespace = format!("--net=/run/netns/{}{process}", self.0);
-        let output = Command::new("nsenter").arg(namespace).args(words).output().unwrap();
+        let output = self.command(process).args(words).output().unwrap();
         assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }

@@ -58,6 +58,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("quota clear", "tests/tests/capacity.rs"),
     ("limits report", "tests/tests/capacity.rs"),
     ("network check", "tests/tests/capacity.rs"),
+    ("standby", "tests/tests/whole_host/regional.rs"),
     ("cluster token", "tests/tests/whole_host/install.rs"),
     ("cluster secure", "tests/tests/whole_host/install.rs"),
     ("cert issue", "tests/tests/security.rs"),

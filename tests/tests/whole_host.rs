@@ -7,3 +7,4 @@ mod compose;
 mod host_library;
 mod install;
 mod mounts;
+mod regional;

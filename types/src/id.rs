@@ -27,6 +27,9 @@ pub enum IdError {
 pub struct ZoneId([u8; 8]);
 
 impl ZoneId {
+    /// The cell that holds regional volumes.
+    pub const REGIONAL: Self = Self(*b"regional");
+
     /// The eight bytes used in frames and on disk.
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 8] {

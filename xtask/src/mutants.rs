@@ -19,6 +19,7 @@ use check::{BuildCache, MutantCheck};
 mod check;
 mod control;
 mod copies;
+mod regional;
 pub(crate) mod generated;
 mod protocol;
 mod recovery;
@@ -50,6 +51,7 @@ fn rows() -> Vec<&'static Mutant> {
         storage::MUTANTS,
         snapshots::MUTANTS,
         copies::MUTANTS,
+        regional::MUTANTS,
         restore::MUTANTS,
     ];
     tables.into_iter().flatten().collect()

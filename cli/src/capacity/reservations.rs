@@ -2,6 +2,7 @@
 
 use ashlar_proto::v1;
 use ashlar_types::message::load::units_for;
+use ashlar_types::regional::CELL;
 use serde::Serialize;
 
 use super::{OfProject, RegionCapacity, settled};
@@ -112,7 +113,9 @@ pub(super) fn reserve(
             .try_next("`ashlar capacity reset` ends a reservation"));
     }
     // A zone that does not answer may be in use.
-    let region = RegionCapacity::ask(control, &of.zones, &of.project)?.whole(&what)?;
+    let mut region = RegionCapacity::ask(control, &of.zones, &of.project)?.whole(&what)?;
+    let is_cell_meant = of.zones.zone.is_some() || region.projects().any(|(zone, one)| zone == CELL && (one.volumes > 0 || one.units > 0));
+    region.zones.retain(|(zone, _)| zone != CELL || is_cell_meant);
     let has_volumes = region.projects().any(|(_, one)| one.volumes > 0);
     let is_used = |one: &v1::ProjectCapacity| one.volumes > 0 || !has_volumes;
     let each =

@@ -52,6 +52,9 @@ pub(crate) struct WhatIfArgs {
     /// Lose these disks, by the ids of their stores in `node show`.
     #[arg(long, value_name = "STORE", group = "named", value_delimiter = ',')]
     lose_disk: Vec<String>,
+    /// Lose this zone of the region, and ask about regional volumes. Its zonal volumes are lost in any case.
+    #[arg(long, value_name = "ZONE", group = "named", conflicts_with = "zone")]
+    lose_zone: Option<String>,
     /// First add so many empty nodes.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     add: u32,
@@ -137,9 +140,13 @@ pub(super) fn run(
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
-    let WhatIfArgs { any, lose_node, lose_rack: racks, lose_disk: stores, add, node_size } =
+    let WhatIfArgs { any, lose_node, lose_rack: mut racks, lose_disk: stores, lose_zone, add, node_size } =
         arguments;
     let (control, mut zone) = (connect::find(global)?, any.zone.clone());
+    if let Some(lost) = lose_zone {
+        racks.push(ashlar_types::regional::rack_in(&lost));
+        zone = Some(ashlar_types::regional::CELL.to_owned());
+    }
     let loss = Some(v1::CapacityLoss {
         nodes: node::numbers(lose_node, &mut zone, global)?,
         racks,
@@ -180,7 +187,7 @@ pub(super) fn run(
         rebuild_millis: answer.rebuild_millis,
         placement: placement.collect(),
     };
-    super::gate(output, &view, "promise that the zone survives this", &problems)
+    super::gate(output, &view, "survive this loss", &problems)
 }
 
 #[derive(Debug, clap::Args)]

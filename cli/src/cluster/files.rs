@@ -278,6 +278,10 @@ pub(super) fn write_control(members: &[String]) -> Result<(), Failure> {
     }
 }
 
+pub(super) fn write_zone(zone: &str) -> Result<(), Failure> {
+    write(ashlar_host::internal::ZONE_FILE, &format!("{zone}\n"))
+}
+
 /// The members that this host's commands know.
 pub(super) fn endpoints() -> Result<Vec<String>, Failure> {
     let table: Table =

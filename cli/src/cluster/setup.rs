@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use ashlar_proto::v1;
 use ashlar_tls::Subject;
 use ashlar_types::ZoneId;
+use ashlar_types::regional::{CELL, zone_of_rack};
 
 use super::certificates::Enrolment;
 use super::files::{self, HostFiles, HostService};
@@ -111,7 +112,10 @@ impl HostSetup<'_> {
             node = Some(number);
         }
         let mut member = files.member.as_ref().map(|member| member.member);
-        if member.is_none() && node.is_some() {
+        let place = self.host.rack.as_deref().and_then(zone_of_rack).filter(|_| zone == CELL);
+        let is_beside = |other: &v1::Node| Some(other.id) != node && zone_of_rack(&other.rack) == place;
+        // Two members of a cell in one zone would be lost together.
+        if member.is_none() && node.is_some() && !(place.is_some() && nodes()?.nodes.iter().any(is_beside)) {
             member = add_member(&control, &zone, &listen)?;
             let others: Vec<_> = others.into_iter().filter(|other| *other != listen).collect();
             member
@@ -137,6 +141,7 @@ impl HostSetup<'_> {
         }
         let members = members_of(&control, "")?;
         files::write_endpoints(&members)?;
+        place.or((zone != CELL).then_some(zone.as_str())).map(files::write_zone).transpose()?;
         node.map(|_| files::write_control(&members)).transpose()?;
         HostService::Renewal.start()?;
         Ok(JoinedView { zone, member, node, members, token: None })

@@ -7,9 +7,11 @@
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use ashlar_types::regional::CELL;
+
 use super::counts::NodeCounts;
 use super::equipment::ContainerOptions;
-use super::layout::{Layout, MEMBERS_DEFAULT, NODES_DEFAULT, ZONE_NAMES, ZONES_DEFAULT};
+use super::layout::{CELL_NODES, CELL_NUMBER, Layout, MEMBERS_DEFAULT, NODES_DEFAULT, ZONE_NAMES, ZONES_DEFAULT};
 use crate::failure::{Failure, FailureKind};
 use crate::process;
 use crate::render::quoted;
@@ -41,6 +43,9 @@ pub(super) struct ComposeArgs {
     /// Limit each store to 128 MiB and allow small chunks, as `ashlar dev --small` does. Disables Docker's health checks.
     #[arg(long)]
     small: bool,
+    /// Add a regional cell, as `ashlar dev --regional` does.
+    #[arg(long, conflicts_with = "members")]
+    regional: bool,
     #[command(flatten)]
     equipment: ContainerOptions,
     /// Output file.
@@ -83,7 +88,8 @@ impl ComposeArgs {
             match ZONE_NAMES.iter().position(begins) {
                 // Replace the template's first zone with all generated zones.
                 Some(0) => {
-                    for zone in (1..).zip(self.zones()) {
+                    for (number, name) in (1..).zip(self.zones()) {
+                        let zone = (if name == CELL { CELL_NUMBER } else { number }, name);
                         paragraphs.push(self.zone(zone, layout)?);
                     }
                 }
@@ -96,12 +102,12 @@ impl ComposeArgs {
 
     /// Names of the zones.
     fn zones(&self) -> impl Iterator<Item = &'static str> {
-        ZONE_NAMES.into_iter().take(usize::from(self.zones))
+        ZONE_NAMES.into_iter().take(usize::from(self.zones)).chain(self.regional.then_some(CELL))
     }
 
     fn head(&self) -> String {
         let Self { zones, nodes, members, .. } = self;
-        let more = if self.small { " --small" } else { "" }.to_owned() + &self.equipment.options();
+        let more = if self.small { " --small" } else { "" }.to_owned() + if self.regional { " --regional" } else { "" } + &self.equipment.options();
         format!(
             "# Written by `ashlar dev compose --zones {zones} --nodes {nodes} --members {members}{more}`.\n\
              #\n\
@@ -118,7 +124,7 @@ impl ComposeArgs {
     /// Members and nodes of a zone.
     fn zone(&self, (zone, name): (u8, &str), layout: &Layout) -> Result<String, Failure> {
         let members = (1..=self.members).map(|number| ("member", number, MEMBER_FIRST + number));
-        let nodes = 1..=self.nodes.of_zone(usize::from(zone - 1));
+        let nodes = 1..=if name == CELL { CELL_NODES } else { self.nodes.of_zone(usize::from(zone - 1)) };
         let nodes = nodes.map(|number| ("node", number, number));
         let mut lines = Vec::new();
         for (noun, number, address) in members.chain(nodes) {
@@ -175,7 +181,7 @@ mod tests {
 
     fn args(zones: u8, nodes: NodeCounts, members: u8) -> ComposeArgs {
         let equipment = ContainerOptions::default();
-        ComposeArgs { zones, nodes, members, small: false, equipment, file: None }
+        ComposeArgs { zones, nodes, members, small: false, regional: false, equipment, file: None }
     }
 
     fn text(args: &ComposeArgs) -> String {
@@ -215,6 +221,8 @@ mod tests {
         let uneven = file(2, "11,2".parse().unwrap(), 1);
         assert_eq!(nodes(&uneven), 13);
         assert!(uneven.contains(" --nodes 11,2 "), "{uneven}");
+        let regional = text(&ComposeArgs { regional: true, ..args(1, NodeCounts::each(3), 3) });
+        assert!(nodes(&regional) == 9 && regional.contains(":-a regional}") && regional.contains("}.4.6\""), "{regional}");
         let text = file(2, NodeCounts::each(11), 1);
         assert_eq!(nodes(&text), 22);
         assert_eq!(text.matches("    command: [\"member\", ").count(), 2);

@@ -9,11 +9,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Context;
+use ashlar_types::regional::{CELL, rack_in};
 use serde::Serialize;
 
 use super::certificates::folder_of;
 use super::disks::disk_of;
-use super::layout::{ClusterSpec, Layout, MemberEntry, NodeEntry, ZoneEntry};
+use super::layout::{ClusterSpec, Layout, MemberEntry, NodeEntry, ZONE_NAMES, ZoneEntry};
 use super::monitoring::http_address;
 
 /// Size of a node's journal in bytes: small, so that nodes start quickly and wrap around often.
@@ -70,6 +71,8 @@ struct NodeConfig<'a> {
     journal_bytes: u64,
     capacity_bytes: u64,
     readopt_window_seconds: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rack: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     scrub_cycle_seconds: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -178,6 +181,7 @@ fn node_config<'a>(
         journal_bytes: JOURNAL_BYTES,
         capacity_bytes: CAPACITY_BYTES,
         readopt_window_seconds: READOPT_WINDOW_SECONDS,
+        rack: ZONE_NAMES.into_iter().cycle().nth(usize::from(node.id) + 2).filter(|_| zone.name == CELL).map(rack_in),
         http_listen: None,
         tls_dir: folder_of(layout, &zone.node_name(node)),
         scrub_cycle_seconds: disk_of(layout, &zone.node_name(node)).map(|_| SCRUB_CYCLE_SECONDS),

@@ -34,6 +34,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use ashlar_types::regional::CELL;
 use serde::{Deserialize, Serialize};
 
 use super::counts::NodeCounts;
@@ -46,6 +47,12 @@ const CLUSTER_VERSION: u32 = 3;
 
 /// Names of the zones, in order.
 pub(super) const ZONE_NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// In the addresses of the regional cell.
+pub(super) const CELL_NUMBER: u8 = 4;
+
+/// Its nodes, which stand in the three zones in turn, as its members do.
+pub(super) const CELL_NODES: u8 = 6;
 
 /// Zones of a new cluster.
 pub(super) const ZONES_DEFAULT: u8 = 3;
@@ -146,6 +153,8 @@ pub(crate) struct Sizes {
     pub(crate) nodes: Option<NodeCounts>,
     /// Whether it gets its own networks.
     pub(crate) netns: bool,
+    /// Whether it gets a regional cell.
+    pub(crate) regional: bool,
 }
 
 impl ClusterSpec {
@@ -153,7 +162,8 @@ impl ClusterSpec {
         let mut cluster = Self { version: CLUSTER_VERSION, networks, zones };
         if cluster.zones.len() > 1 {
             for zone in &mut cluster.zones {
-                zone.prefix = format!("{}-", zone.name);
+                // The name of an interface has 15 characters.
+                zone.prefix = if zone.name == CELL { "r-".into() } else { format!("{}-", zone.name) };
             }
         }
         cluster
@@ -186,14 +196,15 @@ impl ClusterSpec {
     /// Whether the cluster has the requested size.
     fn has(&self, wanted: Sizes) -> bool {
         let [zones, members, _] = self.sizes();
+        let has_cell = self.zones.iter().any(|zone| zone.name == CELL);
         let is = |wanted: Option<u8>, kept: usize| {
             wanted.is_none_or(|wanted| usize::from(wanted) == kept)
         };
         let has_nodes = |wanted: NodeCounts| {
-            let mut each = self.zones.iter().enumerate();
+            let mut each = self.zones.iter().filter(|zone| zone.name != CELL).enumerate();
             each.all(|(at, zone)| usize::from(wanted.of_zone(at)) == zone.nodes.len())
         };
-        is(wanted.zones, zones) && is(wanted.members, members) && wanted.nodes.is_none_or(has_nodes)
+        (has_cell || !wanted.regional) && is(wanted.zones, zones - usize::from(has_cell)) && is(wanted.members, members) && wanted.nodes.is_none_or(has_nodes)
     }
 
     /// Member and node counts of its zones, formatted for display.
@@ -516,21 +527,21 @@ fn new_cluster(sizes: Sizes) -> anyhow::Result<ClusterSpec> {
     let networks = sizes.netns.then(DevNetworks::choose).transpose()?;
     let mut zones = Vec::new();
     let count = usize::from(sizes.zones.unwrap_or(ZONES_DEFAULT));
-    for (zone, name) in (1..).zip(ZONE_NAMES).take(count) {
+    for (zone, name) in (1..).zip(ZONE_NAMES).take(count).chain(sizes.regional.then_some((CELL_NUMBER, CELL))) {
         let mut entry = ZoneEntry {
             name: name.to_owned(),
             members: Vec::new(),
             nodes: Vec::new(),
             prefix: String::new(),
         };
-        for id in 1..=sizes.members.unwrap_or(MEMBERS_DEFAULT) {
+        for id in 1..=sizes.members.filter(|_| name != CELL).unwrap_or(MEMBERS_DEFAULT) {
             let address = match &networks {
                 Some(networks) => networks.member(zone, id),
                 None => ports.free(loopback(3, zone, id))?,
             };
             entry.members.push(MemberEntry { id, address });
         }
-        let nodes = sizes.nodes.unwrap_or(NODES_DEFAULT).of_zone(zones.len());
+        let nodes = if name == CELL { CELL_NODES } else { sizes.nodes.unwrap_or(NODES_DEFAULT).of_zone(zones.len()) };
         for id in 1..=nodes {
             let (primary, replication) = match &networks {
                 Some(networks) => networks.node(zone, id),
@@ -623,7 +634,7 @@ mod tests {
         fs::remove_dir_all(root).unwrap();
     }
 
-    const NO_SIZES: Sizes = Sizes { zones: None, members: None, nodes: None, netns: false };
+    const NO_SIZES: Sizes = Sizes { zones: None, members: None, nodes: None, netns: false, regional: false };
 
     fn names(prefix: &str) -> (String, String) {
         (format!("{prefix}member-1"), format!("{prefix}node-4"))

@@ -75,6 +75,9 @@ pub(crate) struct DevArgs {
     /// Stores (disks) per node; can be increased at any start (default: unchanged, or 1 in a new folder).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(config::STORES_MAX)))]
     stores: Option<u8>,
+    /// Add a regional cell to a new cluster: r-member-1 to 3 and r-node-1 to 6, which stand in zones a, b and c in turn.
+    #[arg(long, conflicts_with = "other_release")]
+    regional: bool,
     /// Limit each store to 128 MiB and allow small chunks, so that a zone fills within seconds. Required by `ashlar
     /// chaos run april-2011` (this run only).
     #[arg(long)]
@@ -164,11 +167,11 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
     let began = Instant::now();
     let layout = Layout::new(&absolute(&arguments.dir)?);
     let _lock = layout.lock()?;
-    let DevArgs { zones, members, nodes, netns, .. } = *arguments;
+    let DevArgs { zones, members, nodes, netns, regional, .. } = *arguments;
     if netns {
         networks::check_rights()?;
     }
-    let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns })?;
+    let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns, regional })?;
     clocks::prepare(&layout, &cluster, arguments.clocks)?;
     releases::prepare(&layout, arguments.other_release.as_deref())?;
     certificates::issue_all(&layout, &cluster, arguments.tls).map_err(|error| {
@@ -483,6 +486,7 @@ mod tests {
             members: Some(1),
             nodes: Some(NodeCounts::each(1)),
             netns: false,
+            regional: false,
         };
         let cluster = layout.open_cluster(sizes).unwrap();
         (layout, lock, cluster)

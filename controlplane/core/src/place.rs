@@ -163,6 +163,8 @@ pub struct ZoneSpace<'a> {
     hosts: Vec<NodeSpace>,
     unusable: Vec<RejectedNode>,
     peers_max: usize,
+    /// In a regional cell two replicas never share a rack.
+    are_racks_zones: bool,
     /// Pending placements that are not in `sharing` yet.
     placing: Vec<&'a PendingPlacements>,
     sharing: Option<Sharing>,
@@ -200,7 +202,8 @@ impl<'a> ZoneSpace<'a> {
         }
         let placing = seen.placing().collect();
         let peers_max = PEERS_PER_NODE_MAX;
-        let mut space = Self { state, hosts, unusable, peers_max, placing, sharing: None };
+        let are_racks_zones = state.is_regional();
+        let mut space = Self { state, hosts, unusable, peers_max, are_racks_zones, placing, sharing: None };
         for one in seen.placing() {
             one.places.iter().for_each(|place| space.claim(*place, one.bytes));
         }
@@ -368,6 +371,10 @@ impl<'a> ZoneSpace<'a> {
         Some(place)
     }
 
+    const fn strictest(&self, (apart, bound): PlacementRule) -> PlacementRule {
+        (apart || self.are_racks_zones, bound)
+    }
+
     /// The best node for one more replica of a chunk under a rule.
     fn next(
         &self,
@@ -377,6 +384,7 @@ impl<'a> ZoneSpace<'a> {
         bytes: u64,
         skip: &impl Fn(usize) -> bool,
     ) -> Option<usize> {
+        let rule = self.strictest(rule);
         let may = |(at, host): &(usize, &NodeSpace)| {
             !skip(*at) && obstacle(sharing, chosen, rule, bytes, (*at, *host)).is_none()
         };
@@ -534,6 +542,9 @@ fn unusable_reason(
 ) -> Option<String> {
     let Some(verdict) = verdicts.get(&node) else { return Some("it never registered".into()) };
     let heard = seen.node(node).is_some_and(|view| view.last_beat.is_some());
+    if state.is_regional() && state.zone_of(node).is_none() {
+        return Some("its rack label names no zone".into());
+    }
     if heard && state.is_draining(node) {
         return Some("it is drained".into());
     }
@@ -688,7 +699,11 @@ fn place_chunks(
         if bytes != run.bytes {
             run = Relaxations::of(&space, bytes, copies);
         }
-        let found = space.hosts.iter().filter(|host| host.fits(bytes)).take(copies).count();
+        let fitting = space.hosts.iter().filter(|host| host.fits(bytes));
+        let found = match space.are_racks_zones {
+            true => fitting.map(|host| host.rack).collect::<alloc::collections::BTreeSet<_>>().len().min(copies),
+            false => fitting.take(copies).count(),
+        };
         let chosen = if found == copies { run.chunk(&space, &mut sharing) } else { None };
         let Some(ChunkChoice { mut places, chunk_nodes, .. }) = chosen else {
             return Err(NoPlacement {

@@ -13,6 +13,7 @@ pub mod idle_window;
 pub mod maintenance;
 pub mod moves;
 pub mod primary_balance;
+mod regional;
 pub mod salvage_plan;
 pub(crate) mod space_search;
 pub mod stages;
@@ -293,7 +294,9 @@ impl<'a> ProposalValidator<'a> {
     fn check_slow_node_limit(&self, node: NodeId, planned: &[NodeId]) -> Result<(), String> {
         let now = planned.iter().filter(|known| **known == node).count();
         let lost = self.seen.slow_replicas(self.now, node) as usize + now;
-        if lost >= SLOW_REPLICAS_MAX as usize {
+        // A cell leaves out a whole zone that is slow.
+        let zone_of = |node| self.state.zone_of(node).filter(|_| self.state.is_regional());
+        if lost >= SLOW_REPLICAS_MAX as usize && zone_of(node).is_none() {
             return Err(format!(
                 "{lost} replicas on {node} were recently removed as slow; not removing more"
             ));
@@ -302,9 +305,10 @@ impl<'a> ProposalValidator<'a> {
             .seen
             .slow_nodes(self.now)
             .chain(planned.iter().copied())
-            .filter(|known| *known != node)
+            .filter(|known| *known != node && (zone_of(node).is_none() || zone_of(*known) != zone_of(node)))
             .collect();
-        if others.len() < (self.state.nodes().count() / 10).max(1) {
+        let others_max = if zone_of(node).is_some() { self.state.nodes().count() / 3 + 1 } else { self.state.nodes().count() / 10 };
+        if others.len() < others_max.max(1) {
             return Ok(());
         }
         let names: Vec<String> = others.iter().map(ToString::to_string).collect();
@@ -334,6 +338,9 @@ impl<'a> ProposalValidator<'a> {
                     return Err(format!("{} no longer has that store", replica.node));
                 }
                 self.check_can_follow(replica.node)?;
+                if regional::is_replaced(config, *replica, self.state) {
+                    return Err("its zone has another replica".into());
+                }
                 if self.is_refilling_from_last_replica(config) {
                     return Err(
                         "only one replica is in sync; other stale replicas are kept until the \
@@ -348,6 +355,9 @@ impl<'a> ProposalValidator<'a> {
                     return Ok(elsewhere);
                 }
                 Ok(ChangeKind::ReadoptStale { proposer, replica: *replica })
+            }
+            Change::StepDown { .. } if let Some(primary) = self.last_beside(config, proposer) => {
+                Ok(ChangeKind::Elect { primary, evidence: RemovalEvidence::NodeDead {} })
             }
             Change::StepDown { .. } => self.replace_primary(config),
             // Agreements are stored separately, and used by elections.
@@ -373,6 +383,13 @@ impl<'a> ProposalValidator<'a> {
         };
         config.in_sync.len() == 1
             && refilled.into_iter().flatten().any(|(replica, _)| has_room(*replica))
+    }
+
+    /// The only other in-sync replica, if it may go on without a slow one. That one then counts as dead for this chunk.
+    fn last_beside(&self, config: &ChunkConfig, slow: ReplicaId) -> Option<ReplicaId> {
+        let other = config.in_sync.iter().copied().find(|replica| *replica != slow).filter(|_| config.in_sync.len() == 2)?;
+        let is_sound = self.verdicts.get(&other.node).is_some_and(Verdict::can_follow) && !self.seen.reports_unusable(config.chunk, other, config.epoch);
+        (is_sound && regional::may_go_on_alone(config, other.node, self.state, self.seen, self.verdicts)).then_some(other)
     }
 
     /// A primary asks to be replaced, which is granted as long as enough replicas remain without it.
@@ -424,7 +441,7 @@ impl<'a> ProposalValidator<'a> {
             return removed(RemovalEvidence::ReportedGone {});
         }
         let dead = self.verdicts.get(&replica.node).is_some_and(Verdict::is_dead);
-        if dead {
+        if dead || (matches!(reason, RemovalReason::Slow { .. }) && self.last_beside(config, replica).is_some()) {
             return removed(RemovalEvidence::NodeDead {});
         }
         let remaining = config.in_sync.len().saturating_sub(1);

@@ -31,6 +31,7 @@ pub mod projects;
 pub mod raft_snapshot;
 pub(crate) mod records;
 pub mod recycle_bin;
+mod regional;
 pub mod removal;
 pub mod replaced;
 pub mod rescue;

@@ -168,6 +168,7 @@ pub(super) struct LeaderState {
     pub(super) erasing: ErasureWatch,
     pub(super) events: LeaderEvents,
     pub(super) clients: ClientReports,
+    pub(super) standbys: super::standby::StandbyGroups,
     pub(super) holders: super::trust::KnownHolders,
     pub(super) capacity: super::capacity::CapacityWatch,
     /// When to look for expired maintenances, second steps and steps of reservations.
@@ -183,6 +184,7 @@ impl LeaderState {
             processes: KnownProcesses::default(),
             load: LeaderLoad::default(),
             capacity: Default::default(),
+            standbys: Default::default(),
             workers: KnownWorkers::default(),
             restores: BTreeMap::new(),
             behind_node: None,
@@ -610,6 +612,7 @@ impl Member {
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
             lead.clients.forget_silent(now.time);
+            lead.standbys.forget_silent(now.time);
             let is_awaited = |(chunk, replica): &(ChunkId, ReplicaId)| {
                 self.state.has_erase_order(*chunk, *replica) && !self.state.is_store_gone(*replica)
             };

@@ -64,6 +64,7 @@ impl Member {
 
     fn check_copies(&self, now: Now, volume: &VolumeRecord, copies: u32) -> Result<(), ApiError> {
         let wanted = copies_wanted(if copies == 0 { u32::MAX } else { copies })?;
+        self.check_regional_copies(wanted)?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());

@@ -44,6 +44,7 @@ impl Member {
         let visible = geometry(request.size_bytes, request.chunk_bytes, self.options.small_chunks)?;
         let (geometry, restore) = restore::requested(&request.restore_source, visible)?;
         let copies_wanted = copies_wanted(request.copies)?;
+        self.check_regional_copies(copies_wanted)?;
         let copies_min = if copies_wanted >= 3 { 2 } else { 1 };
         if let Some(taken) = self.state.find_volume(&request.name)
             && !request.name.is_empty()
@@ -87,6 +88,13 @@ impl Member {
             error_after,
         };
         Ok(CallStep::commit(volume_limits::extended(action, change, restore), Self::created))
+    }
+
+    pub(super) fn check_regional_copies(&self, copies: u8) -> Result<(), ApiError> {
+        match self.state.is_regional() && copies != 3 {
+            true => Err(api_error::invalid("copies", "a regional volume has three replicas, one in each zone")),
+            false => Ok(()),
+        }
     }
 
     /// Rejects early, and in dry runs, what the state machine would reject on apply.

@@ -24,6 +24,7 @@ mod networks;
 mod placement;
 mod planning_cost;
 mod primary_balance;
+mod regional;
 mod remirror;
 mod removal;
 mod rescue;

@@ -40,6 +40,7 @@ pub struct ZoneSketch {
     hosts: Vec<NodeSpace>,
     shared: SharedChunkCounts,
     peers_max: usize,
+    are_racks_zones: bool,
     /// The stores that work, each with the position of its node in `hosts`.
     stores: Vec<(StoreLocation, usize)>,
     chunks: Vec<ChunkSketch>,
@@ -88,6 +89,8 @@ pub struct LossOutcome {
     pub lost: BTreeSet<VolumeId>,
     /// Others whose writes would wait for a rebuild.
     pub blocked: BTreeSet<VolumeId>,
+    /// In some case a zone of a regional cell has no node left. Its replicas are not rebuilt elsewhere.
+    pub awaits_zone: bool,
     /// The worst case.
     pub plan: RebuildPlan,
     /// So many more nodes make a place for every replica.
@@ -149,6 +152,7 @@ impl ZoneSpace<'_> {
             hosts,
             shared,
             peers_max: self.peers_max,
+            are_racks_zones: self.are_racks_zones,
             stores,
             chunks,
             replicas,
@@ -174,7 +178,7 @@ struct LossTrial<'a> {
 }
 
 impl ZoneSketch {
-    /// The same with more empty nodes, each a rack of its own. With 0 bytes they are like the largest.
+    /// The same with more empty nodes, each a rack of its own or in a cell's smallest zone. With 0 bytes they are like the largest.
     #[must_use]
     pub fn with_nodes(mut self, count: u32, bytes: u64) -> Self {
         let capacity = if bytes > 0 {
@@ -184,10 +188,12 @@ impl ZoneSketch {
         };
         for _ in 0..count {
             let node = NodeId(self.hosts.last().map_or(1, |last| last.node.0.saturating_add(1)));
-            let (store, rack) = (StoreId(node.0.into()), self.hosts.len());
+            let size = |rack: &usize| self.hosts.iter().filter(|host| host.rack == *rack).map(NodeSpace::capacity).sum::<u64>();
+            let smallest = self.hosts.iter().map(|host| host.rack).filter(|_| self.are_racks_zones).min_by_key(size);
+            let (store, rack) = (StoreId(node.0.into()), smallest.unwrap_or(self.hosts.len()));
             let stores =
                 vec![StoreSpace { store, capacity, free: capacity, headroom: 0, returning: 0 }];
-            self.stores.push((StoreLocation { node, store }, rack));
+            self.stores.push((StoreLocation { node, store }, self.hosts.len()));
             self.hosts.push(NodeSpace {
                 node,
                 rack,
@@ -330,7 +336,7 @@ impl<'a> LossTrial<'a> {
             .chunks_of(self.chunks_on.len() - 1)
             .map(|chunk| chunk.bytes * (chunk.wanted - chunk.in_sync) as u64);
         let most: u64 = heaviest.iter().take(count).map(|(_, bytes)| *bytes).chain(short).sum();
-        let is_ample = rooms.iter().rev().skip(count + copies - 1).sum::<u64>() >= most;
+        let is_ample = !self.sketch.are_racks_zones && rooms.iter().rev().skip(count + copies - 1).sum::<u64>() >= most;
         for (nth, set) in core::iter::successors(Some((0..count).collect::<Vec<_>>()), |set| {
             next_set(set, heaviest.len())
         })
@@ -389,6 +395,9 @@ impl<'a> LossTrial<'a> {
         let mut short: Vec<_> = touched.into_iter().map(describe).collect();
         short.iter().for_each(|one| outcome.note(one.chunk, one.in_sync));
         short.retain(|one| one.missing > 0 && one.in_sync > 0);
+        if sketch.are_racks_zones {
+            short = by_zone(&hosts, &short, outcome);
+        }
         let is_proven = fits_in_any_order(&hosts, &short);
         if !is_first && (is_proven || outcome.survival == Survival::No) {
             return;
@@ -435,6 +444,7 @@ impl<'a> LossTrial<'a> {
             state: &state,
             hosts: hosts.to_vec(),
             unusable: Vec::new(),
+            are_racks_zones: false,
             peers_max: self.sketch.peers_max,
             placing: Vec::new(),
             sharing: None,
@@ -463,6 +473,20 @@ impl<'a> LossTrial<'a> {
         }
         plan
     }
+}
+
+/// In a regional cell, one entry for each zone that lacks its replica, with all other zones' nodes as holders.
+fn by_zone<'a>(hosts: &[NodeSpace], short: &[ShortChunk<'a>], outcome: &mut LossOutcome) -> Vec<ShortChunk<'a>> {
+    let zones: BTreeSet<usize> = hosts.iter().filter(|host| !host.stores.is_empty()).map(|host| host.rack).collect();
+    let mut all = Vec::new();
+    for one in short {
+        let lacks = |zone: &&usize| one.holders.iter().filter_map(|at| hosts.get(*at)).all(|host| host.rack != **zone);
+        let outside = |zone| (0..).zip(hosts).filter(|(_, host)| host.rack != zone).map(|(at, _)| at).collect();
+        let before = all.len();
+        all.extend(zones.iter().filter(lacks).take(one.missing).map(|zone| ShortChunk { missing: 1, holders: outside(*zone), ..*one }));
+        outcome.awaits_zone |= all.len() - before < one.missing;
+    }
+    all
 }
 
 /// Whether some nodes must take more than they have room for, because too few others may. Tries the full ones, all, and

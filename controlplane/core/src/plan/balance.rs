@@ -171,14 +171,14 @@ pub(crate) fn replica_to_release(
     levels: &FillLevels,
 ) -> Option<NodeId> {
     let nodes: Vec<NodeId> = config.in_sync.iter().map(|r| r.node).chain(also).collect();
-    if let Some(drained) = nodes.iter().find(|node| state.is_draining(**node)) {
-        return Some(*drained);
-    }
     let primary = config.primary.node;
     let shares = |one: &&NodeId| {
         let same = |other: &&NodeId| other != one && rack(**other, state) == rack(**one, state);
         nodes.iter().any(|other| same(&other))
     };
+    if let Some(drained) = nodes.iter().find(|node| state.is_draining(**node) && (!state.is_regional() || shares(node))) {
+        return Some(*drained);
+    }
     let secondaries = || nodes.iter().filter(|node| **node != primary);
     let fullest = |node: &&NodeId| levels.ppm(**node);
     if let Some(crowding) = secondaries().filter(shares).max_by_key(fullest) {

@@ -169,7 +169,7 @@ impl<'a> ProposalValidator<'a> {
         if stage != MoveStage::Due {
             return;
         }
-        let mut wanted = wanted(config, state, seen);
+        let mut wanted = crate::place::targets::wanted_instead(config, Some(node), state, seen);
         wanted.not.extend(busy.keys().copied().filter(|node| !has_room(busy, *node)));
         let Some(place) = take(self.space(), &wanted) else { return };
         *busy.entry(primary).or_default() += 1;

@@ -15,6 +15,9 @@
 //! - at most [`AT_ONCE`] are handed over at a time, idle chunks first. Chunks in use go in a batch, so that their
 //!   client waits once for all of them and is then left alone for longer.
 //!
+//! A regional cell moves primaries towards their clients instead (`regional.rs`), after a shorter rest, and also while
+//! replicas are missing.
+//!
 //! While the nodes are balanced, a plan only compares the counts from `index.rs`. Otherwise it examines some chunks in
 //! each turn. The state here is volatile: a new leader waits out the cooldown for all nodes, then continues.
 
@@ -35,6 +38,8 @@ use core::time::Duration;
 
 /// How long a node must have been healthy before it gives or takes primaries.
 pub const REST: Duration = Duration::from_secs(60);
+/// The same in a regional cell, where a client waits for its reads to be local.
+const REGIONAL_REST: Duration = Duration::from_secs(5);
 /// The longest cooldown of a node that keeps relapsing. After this long without a relapse, its cooldown is reset.
 pub const COOLDOWN_MAX: Duration = Duration::from_secs(60 * 60);
 /// Primaries that are handed over in one turn. There is one turn a second.
@@ -61,12 +66,13 @@ struct NodeCooldown {
     until: Time,
     /// Length of the cooldown; zero if the node was never unhealthy.
     length: Duration,
+    least: Duration,
 }
 
 impl NodeCooldown {
     /// The cooldown of a node that is new to this leader.
-    fn new(now: Time) -> Self {
-        Self { until: now + REST, length: Duration::ZERO }
+    fn new(now: Time, least: Duration) -> Self {
+        Self { until: now + least, length: Duration::ZERO, least }
     }
 
     /// Records that the node is unhealthy now.
@@ -74,14 +80,14 @@ impl NodeCooldown {
         if now >= self.until {
             let is_relapse = now.since(self.until) < COOLDOWN_MAX;
             let twice = if is_relapse { self.length * 2 } else { Duration::ZERO };
-            self.length = twice.clamp(REST, COOLDOWN_MAX);
+            self.length = twice.clamp(self.least, COOLDOWN_MAX);
         }
-        self.until = now + self.length.max(REST);
+        self.until = now + self.length.max(self.least);
     }
 
     /// Records that the node is source or target of a fill: not a relapse, but it is out of sync or busy.
     fn note_filling(&mut self, now: Time) {
-        self.until = self.until.max(now + REST);
+        self.until = self.until.max(now + self.least);
     }
 }
 
@@ -155,6 +161,10 @@ impl PrimaryBalancer {
     ) -> Elections {
         let leads = self.partners(now, state, seen, verdicts);
         let mut elections = self.elect(now, state, seen, &leads);
+        if state.is_regional() {
+            self.follow_clients(now, (state, seen, verdicts), &leads, &mut elections);
+            return elections;
+        }
         let is_free = self.asked.is_empty() && has_no_urgent_work(state, seen, search);
         if !is_free || !self.is_due(now, &leads) {
             return elections;
@@ -184,6 +194,23 @@ impl PrimaryBalancer {
         elections
     }
 
+    /// Hands over all that one turn finds together, so that a client waits once.
+    fn follow_clients(&mut self, now: Time, (state, seen, verdicts): (&ZoneState, &Observations, &Verdicts), partners: &PrimaryCounts, elections: &mut Elections) {
+        if !self.asked.is_empty() || self.pace.left(now) < AT_ONCE as usize {
+            return;
+        }
+        self.pace.take(now, AT_ONCE as usize);
+        for config in self.walk.get_or_insert_default().next_chunks(state) {
+            elections.looks += 1;
+            let (chunk, epoch) = (config.chunk, config.epoch);
+            let to = super::regional::nearer(config, state, seen, verdicts).filter(|to| partners.contains_key(&to.node));
+            if let Some(to) = to.filter(|_| config.learners.is_empty() && !seen.is_proposed(chunk, epoch) && is_sound(config, seen)) {
+                elections.asks.push((config.primary.node, chunk, epoch));
+                self.asked.insert(chunk, HandOver { epoch, to, since: now });
+            }
+        }
+    }
+
     /// The nodes that may take part now.
     fn partners(
         &mut self,
@@ -197,9 +224,10 @@ impl PrimaryBalancer {
         if !seen.is_grace_period_over(now) {
             return partners;
         }
+        let least = if state.is_regional() { REGIONAL_REST } else { REST };
         self.cooldowns.retain(|node, _| state.node(*node).is_some());
         for node in state.nodes().map(|record| record.node) {
-            let rest = self.cooldowns.entry(node).or_insert_with(|| NodeCooldown::new(now));
+            let rest = self.cooldowns.entry(node).or_insert_with(|| NodeCooldown::new(now, least));
             if !is_healthy(now, node, state, seen, verdicts) {
                 rest.note_unhealthy(now);
             } else if state.filling().contains_key(&node) {
@@ -354,7 +382,7 @@ mod tests {
 
     #[test]
     fn the_cooldown_is_bounded_and_resets_after_a_long_healthy_time() {
-        let mut node = NodeCooldown::new(Time::ZERO);
+        let mut node = NodeCooldown::new(Time::ZERO, REST);
         for _ in 0..20 {
             node.note_unhealthy(node.until);
         }

@@ -37,7 +37,7 @@ impl ProposalValidator<'_> {
         if reached >= needed && self.state.awaits_maintenance(config) {
             return Err("waiting for a node in maintenance".into());
         }
-        let wanted = targets::wanted(config, self.state, self.seen);
+        let wanted = targets::wanted_instead(config, None, self.state, self.seen);
         let can_wait = reached + config.learners.len() >= needed && urgently_missing(config) == 0;
         let space = self.space();
         if can_wait && space.fits(wanted.bytes, &[]) && space.is_reserved(wanted.bytes) {
@@ -72,7 +72,9 @@ impl ProposalValidator<'_> {
         if config.in_sync.len() == 1 && !config.learners.is_empty() {
             return None;
         }
-        replaceable_in_place(config, self.state, self.seen).find_map(|replica| {
+        let state = self.state;
+        let mut places = replaceable_in_place(config, state, self.seen).filter(|replica| !super::regional::is_replaced(config, *replica, state));
+        places.find_map(|replica| {
             self.space().claim_on_holder(replica.node, bytes).map(|place| (place, replica))
         })
     }

@@ -661,7 +661,8 @@ impl ZoneState {
             Some(chunk) if !self.is_settled(&chunk.config) => Err(ChangeRefusal::Unsettled),
             Some(chunk) => {
                 let node = |node| self.nodes.get(&node);
-                change::next(chunk, change, node, |replica| self.is_store_gone(replica))
+                let next = change::next(chunk, change, node, |replica| self.is_store_gone(replica));
+                next.and_then(|mut next| self.keep_zones_apart(&mut next.chunk.config, change.epoch).map(|()| next))
             }
         };
         let result = next.map(|next| {

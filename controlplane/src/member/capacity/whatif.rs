@@ -240,7 +240,7 @@ impl LossQuestion {
     }
 }
 
-fn finding(LossOutcome { survival, lost, plan, nodes_to_add, .. }: &LossOutcome) -> String {
+fn finding(LossOutcome { survival, lost, plan, nodes_to_add, awaits_zone, .. }: &LossOutcome) -> String {
     let nodes: Vec<String> = plan.nodes.iter().map(ToString::to_string).collect();
     let case = if nodes.is_empty() {
         String::new()
@@ -254,7 +254,8 @@ fn finding(LossOutcome { survival, lost, plan, nodes_to_add, .. }: &LossOutcome)
         (!lost.is_empty()).then(|| format!("{} may be lost, having too few replicas or racks", counted(u32::try_from(lost.len()).unwrap_or(u32::MAX), "volume", "volumes"))),
         (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas {verb} find no other node with room: {add}", ByteSize(plan.unplaced_bytes))),
         (*survival == Survival::Unproven && plan.unplaced_bytes == 0).then(|| format!("{case}every replica has a place, but so little is spare that this is not proven for every order of rebuilds")),
-        (*survival == Survival::Yes).then(|| "every replica can be rebuilt".to_owned()),
+        awaits_zone.then(|| "the replicas of a zone without nodes wait for its return".to_owned()),
+        (*survival == Survival::Yes && !awaits_zone).then(|| "every replica can be rebuilt".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

@@ -108,7 +108,9 @@ impl Primary {
         context: &Context<'_>,
     ) -> Option<Change> {
         let config = &durable.config;
-        if config.in_sync.len() <= usize::from(config.copies_min) {
+        // The leader of a regional cell may know of a third zone that only the quick replica reaches.
+        let is_regional = config.chunk.volume.zone == ashlar_types::ZoneId::REGIONAL;
+        if config.in_sync.len() <= if is_regional { 1 } else { usize::from(config.copies_min) } {
             return None;
         }
         let (replica, since) = self

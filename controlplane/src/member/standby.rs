@@ -1,0 +1,85 @@
+//! `ReportStandby`: the hosts of `ashlar standby` learn of each other here.
+//!
+//! The leader decides nothing, and keeps it all in memory. A wrong answer costs at most a needless takeover.
+
+use super::leader::leading;
+use super::remirror::millis;
+use super::{CallStep, Member, Now, Reply};
+use crate::errors::api_error;
+use ashlar_proto::reason::ApiError;
+use ashlar_proto::v1;
+use ashlar_types::{Time, VolumeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const HOSTS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 128;
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+/// Hosts report every second. After a longer silence of all, the fault may have been this leader's.
+const GAP_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+struct StandbyGroup {
+    watched_since: Time,
+    heard: Time,
+    hosts: BTreeMap<String, (Time, v1::StandbyHost)>,
+    switch_to: Option<(Time, String)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct StandbyGroups(BTreeMap<VolumeId, StandbyGroup>);
+
+impl StandbyGroups {
+    pub(super) fn forget_silent(&mut self, now: Time) {
+        self.0.retain(|_, group| {
+            group.hosts.retain(|_, (heard, _)| now.since(*heard) < FORGOTTEN_AFTER);
+            group.switch_to.take_if(|(asked, _)| now.since(*asked) >= FORGOTTEN_AFTER);
+            !group.hosts.is_empty()
+        });
+    }
+}
+
+impl StandbyGroup {
+    fn on_report(&mut self, now: Time, host: v1::StandbyHost) -> Result<(), ApiError> {
+        if !(1..=NAME_BYTES_MAX).contains(&host.name.len()) || host.name.contains(char::is_control) {
+            return Err(api_error::invalid("host", format!("a name has 1 to {NAME_BYTES_MAX} printable bytes")));
+        }
+        if self.hosts.len() >= HOSTS_MAX && !self.hosts.contains_key(&host.name) {
+            return Err(api_error::invalid("host", format!("a volume has at most {HOSTS_MAX}")));
+        }
+        if now.since(std::mem::replace(&mut self.heard, now)) > GAP_MAX || self.hosts.is_empty() {
+            self.watched_since = now;
+        }
+        // It has taken over, or failed to.
+        let is_over = matches!(host.state(), v1::StandbyState::Active | v1::StandbyState::Resting);
+        self.switch_to.take_if(|(_, name)| *name == host.name && is_over);
+        self.hosts.insert(host.name.clone(), (now, host));
+        Ok(())
+    }
+}
+
+impl Member {
+    pub(crate) fn report_standby(&mut self, now: Now, request: &v1::ReportStandbyRequest) -> Result<CallStep, ApiError> {
+        let (volume, zone_millis) = (self.find(&request.volume)?.clone(), self.command_millis(now));
+        let group = leading(&mut self.lead).standbys.0.entry(volume.id).or_default();
+        request.host.clone().map(|host| group.on_report(now.time, host)).transpose()?;
+        if !request.switch_to.is_empty() {
+            let is_ready = |(heard, host): &(Time, v1::StandbyHost)| now.time.since(*heard) <= GAP_MAX && host.state() == v1::StandbyState::Waiting;
+            if !group.hosts.get(&request.switch_to).is_some_and(is_ready) {
+                return Err(api_error::invalid("switch_to", "that host is not waiting to take over"));
+            }
+            group.switch_to = Some((now.time, request.switch_to.clone()));
+        }
+        let hosts = group.hosts.values().map(|(heard, host)| v1::StandbyHost { heard_millis_ago: millis(now.time.since(*heard)), ..host.clone() });
+        let (attached_to, since_millis) = volume.attachment.map(|one| (one.client_name, one.since_millis)).unwrap_or_default();
+        Ok(CallStep::Done(Reply::ReportStandby(v1::ReportStandbyResponse {
+            hosts: hosts.collect(),
+            switch_to: group.switch_to.clone().map(|(_, name)| name).unwrap_or_default(),
+            watched_millis: millis(now.time.since(group.watched_since)),
+            attached_to,
+            attached_millis: zone_millis.saturating_sub(since_millis),
+            generation: volume.generation.0,
+            revision: None,
+        })))
+    }
+}
