@@ -27,7 +27,7 @@ pub(crate) enum CapacityCommand {
     /// Keep space and throughput for a project, replacing its reservation.
     ///
     /// A unit is 4 GiB of volumes with three replicas, 100 requests and 4 MiB per second. The total is split evenly over
-    /// the zones in which the project has volumes, or over all if it has none.
+    /// the zones in which the project has volumes or units, or over all if it has neither. Fails while some are pending.
     Reserve(reservations::ReserveArgs),
     /// List reservations, and what their zones lack.
     #[command(alias = "ls")]
@@ -144,10 +144,11 @@ pub(crate) fn run(
     let control = || connect::find(global);
     match command {
         CapacityCommand::Show(zones) => {
-            output.show(&ledger::LedgerList::of(RegionCapacity::ask(&control()?, &zones, "")?))
+            output.show(&ledger::LedgerList::of(RegionCapacity::ask(&control()?, &zones, "")?)?)
         }
         CapacityCommand::Reserve(arguments) => {
-            output.show(&reservations::reserve(&control()?, &arguments)?)
+            let list = reservations::reserve(&control()?, &arguments)?;
+            gate(output, &list, "reserve all of it now", &list.shortfalls())
         }
         CapacityCommand::List(zones) => output.show(&reservations::ReservationList::of(
             RegionCapacity::ask(&control()?, &zones, "")?,

@@ -151,7 +151,10 @@ pub(crate) fn run(
     match command {
         ClusterCommand::Init { zone, host } => output.show(&init(*zone, host, within)?),
         ClusterCommand::Join { member, zone: Some(zone), regional: true, host } => {
-            let host = HostOptions { rack: Some(ashlar_types::regional::rack_in(&zone.to_string())), ..host.clone() };
+            let host = HostOptions {
+                rack: Some(ashlar_types::regional::rack_in(&zone.to_string())),
+                ..host.clone()
+            };
             output.show(&join(member, Some(ZoneId::REGIONAL), &host, within)?)
         }
         ClusterCommand::Join { member, zone, host, .. } => {

@@ -85,10 +85,9 @@ pub(crate) fn mount(
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     logging::start("warn");
-    let make = arguments.mkfs.map(|wanted| MkfsOptions {
-        file_system: wanted.into(),
-        overwrite: arguments.overwrite,
-    });
+    let make = arguments
+        .mkfs
+        .map(|wanted| MkfsOptions { file_system: wanted.into(), overwrite: arguments.overwrite });
     let mut options = MountOptions::new(&arguments.volume, &arguments.folder);
     options.read_only = arguments.read_only;
     output.show(&mount_anew(&options, &arguments.place.host(global), arguments.partition, make)?)

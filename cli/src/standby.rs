@@ -30,7 +30,8 @@ use volumes::HeldVolumes;
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// After a failure a host leaves the next try to others, for longer each time.
-const REST: BackoffPolicy = BackoffPolicy { first: Duration::from_secs(5), max: Duration::from_secs(300) };
+const REST: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_secs(5), max: Duration::from_secs(300) };
 
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
@@ -70,7 +71,9 @@ pub(crate) struct StandbyArgs {
 }
 
 fn patience(text: &str) -> Result<u64, String> {
-    Some(duration::parse_span(text)?).filter(|millis| (3_000..=60_000).contains(millis)).ok_or_else(|| "use 3s to 1m".into())
+    Some(duration::parse_span(text)?)
+        .filter(|millis| (3_000..=60_000).contains(millis))
+        .ok_or_else(|| "use 3s to 1m".into())
 }
 
 /// Why a host gives the volumes up.
@@ -100,7 +103,11 @@ fn find_all(control: &ZoneClient, names: &[String]) -> Result<Vec<v1::Volume>, F
     Ok(volumes)
 }
 
-pub(crate) fn run(arguments: &StandbyArgs, global: &GlobalArgs, output: &Renderer) -> Result<(), Failure> {
+pub(crate) fn run(
+    arguments: &StandbyArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let control = connect::find(global)?;
     let volumes = find_all(&control, &arguments.volumes)?;
     let first = volumes.first().map(|volume| volume.id.clone()).unwrap_or_default();
@@ -108,7 +115,8 @@ pub(crate) fn run(arguments: &StandbyArgs, global: &GlobalArgs, output: &Rendere
         return output.show(&view::run(&control, first, arguments.switch_to.as_deref())?);
     };
     logging::start("info");
-    let failed = |error: &dyn std::fmt::Display| Failure::new(FailureKind::Error, "stand by").because(error);
+    let failed =
+        |error: &dyn std::fmt::Display| Failure::new(FailureKind::Error, "stand by").because(error);
     ashlar_client::mount::possible().map_err(|error| failed(&error))?;
     let runtime = connect::runtime()?;
     let mut signals = runtime.block_on(async { process::StopSignals::new() })?;
@@ -118,8 +126,14 @@ pub(crate) fn run(arguments: &StandbyArgs, global: &GlobalArgs, output: &Rendere
     };
     ashlar_env::task::spawn_thread("signals", listen).map_err(|error| failed(&error))?;
     let name = format!("{STANDBY_PREFIX}{}", ashlar_host::internal::located_name());
-    let reports = StandbyReports::start(control.clone(), first, name.clone()).map_err(|error| failed(&error))?;
-    let volumes = HeldVolumes::new((control, arguments.place.host(global)), volumes, folder, arguments.mkfs.map(Into::into));
+    let reports = StandbyReports::start(control.clone(), first, name.clone())
+        .map_err(|error| failed(&error))?;
+    let volumes = HeldVolumes::new(
+        (control, arguments.place.host(global)),
+        volumes,
+        folder,
+        arguments.mkfs.map(Into::into),
+    );
     StandbyLoop { arguments, name, volumes, reports }.run();
     Ok(())
 }
@@ -135,10 +149,18 @@ impl StandbyLoop<'_> {
         while !is_stopping() {
             std::thread::sleep(CHECK_EVERY);
             let is_resting = Instant::now() < rests_until;
-            self.reports.set_state(if is_resting { StandbyState::Resting } else { StandbyState::Waiting });
+            self.reports.set_state(if is_resting {
+                StandbyState::Resting
+            } else {
+                StandbyState::Waiting
+            });
             let Some(answer) = self.reports.take_answer().filter(|_| !is_resting) else { continue };
             let could_proceed = || self.volumes.are_served();
-            let Some(why) = rule::reason_to_take_over(&answer, &self.name, self.arguments.after, could_proceed) else { continue };
+            let Some(why) =
+                rule::reason_to_take_over(&answer, &self.name, self.arguments.after, could_proceed)
+            else {
+                continue;
+            };
             tracing::info!("taking over: {why}");
             let began = Instant::now();
             self.reports.set_state(StandbyState::Starting);
@@ -148,7 +170,9 @@ impl StandbyLoop<'_> {
             }
             match &end {
                 Ok(ActiveEnd::Planned) => {}
-                Ok(ActiveEnd::Fenced) => tracing::warn!("fenced by another host; the command was killed"),
+                Ok(ActiveEnd::Fenced) => {
+                    tracing::warn!("fenced by another host; the command was killed")
+                }
                 Ok(ActiveEnd::Exited(status)) => tracing::warn!("the command has ended: {status}"),
                 Err(failure) => tracing::warn!("cannot take over: {}", failure.innermost_cause()),
             }
@@ -179,7 +203,10 @@ impl StandbyLoop<'_> {
             }
             if is_stopping() || !["", &self.name].contains(&answer.switch_to.as_str()) {
                 tracing::info!("stopping the command");
-                command.stop(self.arguments.stop_signal, Duration::from_millis(self.arguments.stop_within));
+                command.stop(
+                    self.arguments.stop_signal,
+                    Duration::from_millis(self.arguments.stop_within),
+                );
                 return Ok(ActiveEnd::Planned);
             }
         }

@@ -259,7 +259,14 @@ impl From<&v1::GetStatusResponse> for StatusView {
         // A follower sees no heartbeats or free space for any node.
         let told: &[v1::Node] =
             if health::knows_nodes(answer) { answer.nodes.as_slice() } else { &[] };
-        let room = || space::largest_volume(told, COPIES_USUAL);
+        let ledger = answer
+            .capacity
+            .as_ref()
+            .and_then(|capacity| capacity.ledger)
+            .filter(|ledger| ledger.reserved > 0);
+        let room = || {
+            ledger.map_or_else(|| space::largest_volume(told, COPIES_USUAL), |ledger| ledger.fits)
+        };
         Self {
             zone: answer.zone.clone(),
             health: if is_blocked {

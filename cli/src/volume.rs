@@ -257,7 +257,11 @@ fn create(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let CreateVolumeArgs { name, copies, accept_doubts, wait, .. } = arguments;
-    let target = if arguments.regional { crate::zone::regional_cell(zone)? } else { zone.meant(arguments.zone)? };
+    let target = if arguments.regional {
+        crate::zone::regional_cell(zone)?
+    } else {
+        zone.meant(arguments.zone)?
+    };
     let client_token = arguments.client_token.unwrap_or_else(client_token);
     if let Some(snapshot) = arguments.from_snapshot {
         let copies = copies.unwrap_or(if arguments.regional { COPIES_USUAL } else { 0 });

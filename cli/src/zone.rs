@@ -121,18 +121,21 @@ impl Show for ZoneList {
 }
 
 /// The name of the regional cell, if the region has one.
-pub(crate) fn regional_cell(control: &crate::connect::ZoneClient) -> Result<String, Failure> {
+pub(crate) fn regional_cell(control: &connect::ZoneClient) -> Result<String, Failure> {
     use ashlar_types::regional::{CELL, zone_of_rack};
     let what = "create a regional volume";
     // A project's client may not list nodes.
     let lacks_labels = || {
-        let nodes = control.ask(what, &v1::ListNodesRequest { zone: CELL.into(), ..Default::default() });
+        let nodes =
+            control.ask(what, &v1::ListNodesRequest { zone: CELL.into(), ..Default::default() });
         nodes.is_ok_and(|list| list.nodes.iter().all(|node| zone_of_rack(&node.rack).is_none()))
     };
     if control.zones()?.zones.iter().all(|zone| zone.name != CELL) || lacks_labels() {
-        let failure = Failure::new(crate::failure::FailureKind::NotFound, what).because("the region has no regional cell");
-        return Err(failure.try_next("`ashlar cluster join --regional` on hosts in three zones, or `ashlar dev --regional`"));
+        let failure =
+            Failure::new(FailureKind::NotFound, what).because("the region has no regional cell");
+        return Err(failure.try_next(
+            "`ashlar cluster join --regional` on hosts in three zones, or `ashlar dev --regional`",
+        ));
     }
     Ok(CELL.to_owned())
 }
-

@@ -333,8 +333,8 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
                 .retry_after(Duration::from_secs(1))
         }
         CommandRefusal::Growth(refusal) => not_grown(refusal),
-        CommandRefusal::Quota { project, .. } => {
-            ErrorReason::QuotaExceeded.error(&text).quota(&format!("project {project}"), text)
+        CommandRefusal::Quota { project, what, used, limit } => {
+            over_quota(project, what, *used, *limit)
         }
         CommandRefusal::NothingToSalvage => ApiError::new(Reason::NothingToSalvage, text),
         CommandRefusal::StartBack { .. } => ApiError::new(Reason::InvalidRegistration, text),
@@ -502,6 +502,16 @@ fn not_removed(node: NodeId, text: &str, obstacles: &[RemovalObstacle]) -> ApiEr
     };
     let causes: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
     error.with("node", node.to_string()).with("cause", causes.join("; "))
+}
+
+fn over_quota(project: &str, what: &str, used: u64, limit: u64) -> ApiError {
+    let has = if what == "bytes" {
+        format!("{} of {}", ByteSize(used), ByteSize(limit))
+    } else {
+        format!("{used} {what} of {limit}")
+    };
+    let text = format!("that would exceed the quota of project {project}, which has {has}");
+    ErrorReason::QuotaExceeded.error(&text).quota(&format!("project {project}"), text)
 }
 
 /// A growth that is not possible, with what to do about it.

@@ -362,7 +362,9 @@ pub const ZONE_FILE: &str = "/etc/ashlar/zone";
 
 /// [`client_name`] with this host's zone, if that is known.
 pub fn located_name() -> String {
-    let zone = std::env::var("ASHLAR_HOST_ZONE").or_else(|_| fs::read_to_string(ZONE_FILE)).unwrap_or_default();
+    let zone = std::env::var("ASHLAR_HOST_ZONE")
+        .or_else(|_| fs::read_to_string(ZONE_FILE))
+        .unwrap_or_default();
     match zone.trim().parse::<ashlar_types::ZoneId>() {
         Ok(zone) => ashlar_types::regional::client_in(&client_name(), &zone.to_string()),
         Err(_) => client_name(),

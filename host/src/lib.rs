@@ -37,8 +37,8 @@ pub use transfer::progress::{TransferObserver, TransferProgress};
 pub mod internal {
     pub use crate::attach::log::rotate_periodically;
     pub use crate::attach::{
-        SilentDaemon, ZONE_FILE, located_name, below, client_name, config_of, ensure, folder, from_daemon, is_starting,
-        operator, unserved,
+        SilentDaemon, ZONE_FILE, below, client_name, config_of, ensure, folder, from_daemon,
+        is_starting, located_name, operator, unserved,
     };
     pub use crate::connect::*;
     pub use crate::detach::held;

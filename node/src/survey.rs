@@ -87,11 +87,13 @@ pub(crate) async fn run(config: NodeSettings, figures: SharedFigures) {
         (peaks.clone(), figures().clone(), v1::NodeSurvey::default());
     let mut saving = None::<std::thread::JoinHandle<()>>;
     for turn in 0.. {
-        figures().wants_paths = turn % HOST_EVERY == 0;
+        // At first its connections are still being made.
+        let is_due = turn < HOST_EVERY || turn % HOST_EVERY == 0;
+        figures().wants_paths = is_due;
         tokio::time::sleep(EVERY).await;
         let after = figures().clone();
         let volumes = peaks.measure(&std::mem::replace(&mut before, after.clone()), &after);
-        if turn % HOST_EVERY == 0 {
+        if is_due {
             let own = [
                 (Network::Primary, config.primary_address),
                 (Network::Replication, config.replication_address),

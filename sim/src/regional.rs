@@ -26,11 +26,22 @@ enum ZoneFault {
     Slow,
 }
 
-const FAULTS: [ZoneFault; 6] = [ZoneFault::Kill, ZoneFault::Isolate, ZoneFault::Partition, ZoneFault::StallDisks, ZoneFault::Pause, ZoneFault::Slow];
+const FAULTS: [ZoneFault; 6] = [
+    ZoneFault::Kill,
+    ZoneFault::Isolate,
+    ZoneFault::Partition,
+    ZoneFault::StallDisks,
+    ZoneFault::Pause,
+    ZoneFault::Slow,
+];
 
 fn hosts(zone: u32) -> Vec<SimHost> {
     let first = (zone + 2) % 3 + 1;
-    vec![SimHost::Member(first.into()), SimHost::Node(NodeId(first)), SimHost::Node(NodeId(first + 3))]
+    vec![
+        SimHost::Member(first.into()),
+        SimHost::Node(NodeId(first)),
+        SimHost::Node(NodeId(first + 3)),
+    ]
 }
 
 impl World {
@@ -46,9 +57,15 @@ impl World {
         }
         for host in apart {
             match (fault, host) {
-                (ZoneFault::Kill, SimHost::Node(node)) => self.inject(SimFault::PowerOff { node, away: length }),
-                (ZoneFault::Kill, SimHost::Member(member)) => self.inject(SimFault::CrashMember { member, away: length }),
-                (ZoneFault::StallDisks, SimHost::Node(node)) => self.inject(SimFault::StallDisk { node, length }),
+                (ZoneFault::Kill, SimHost::Node(node)) => {
+                    self.inject(SimFault::PowerOff { node, away: length })
+                }
+                (ZoneFault::Kill, SimHost::Member(member)) => {
+                    self.inject(SimFault::CrashMember { member, away: length })
+                }
+                (ZoneFault::StallDisks, SimHost::Node(node)) => {
+                    self.inject(SimFault::StallDisk { node, length })
+                }
                 (ZoneFault::Pause, _) => self.inject(SimFault::Pause { host, length }),
                 (ZoneFault::Slow, _) => self.inject(SimFault::Slow { host, factor: 20, length }),
                 _ => {}
@@ -63,25 +80,44 @@ impl World {
 
 /// Returns when every chunk took writes again, if that was before the faults ended.
 fn run(seed: u64, faults: [(ZoneFault, u32); 2]) -> Result<Option<Duration>, Vec<Violation>> {
-    let options = SimOptions { nodes: 6, racks: 3, kinds: Kinds::NONE, ..SimOptions::of_scene(Topology::Zone, seed) };
-    let (mut world, mut rng) = (build(&options, ZoneId::REGIONAL, Lines::default()), SeededRng::stream(seed, "zone faults"));
+    let options = SimOptions {
+        nodes: 6,
+        racks: 3,
+        kinds: Kinds::NONE,
+        ..SimOptions::of_scene(Topology::Zone, seed)
+    };
+    let (mut world, mut rng) = (
+        build(&options, ZoneId::REGIONAL, Lines::default()),
+        SeededRng::stream(seed, "zone faults"),
+    );
     world.expect_lines_of(Kinds::ALL);
     world.set_up_volumes(&options);
     world.run_until(world.now + Duration::from_secs(15), World::is_local);
-    assert!(world.is_local(), "seed {seed}: the primaries do not follow the client: {:?}", world.checker.violations);
+    assert!(
+        world.is_local(),
+        "seed {seed}: the primaries do not follow the client: {:?}",
+        world.checker.violations
+    );
     // A move puts two replicas into one zone for a moment.
     if seed.is_multiple_of(2) {
-        world.inject(SimFault::Drain { node: NodeId(1 + u32::try_from(rng.below(6)).unwrap()), cancel: false });
+        world.inject(SimFault::Drain {
+            node: NodeId(1 + u32::try_from(rng.below(6)).unwrap()),
+            cancel: false,
+        });
     }
     for (fault, zone) in faults {
         world.run_until(world.now + Duration::from_millis(rng.below(1_000)), |_| false);
         world.strike(fault, zone);
     }
     let (began, mut recovered) = (world.now, None);
-    while world.now.since(began) < LENGTH - Duration::from_secs(3) && world.checker.violations.is_empty() {
+    while world.now.since(began) < LENGTH - Duration::from_secs(3)
+        && world.checker.violations.is_empty()
+    {
         let before = world.checker.writes_acknowledged;
         world.run_until(world.now + Duration::from_secs(1), |_| false);
-        recovered = recovered.or(Some(world.now.since(began))).filter(|_| world.checker.writes_acknowledged > before);
+        recovered = recovered
+            .or(Some(world.now.since(began)))
+            .filter(|_| world.checker.writes_acknowledged > before);
     }
     world.end_all_faults();
     world.end_healed(&options);
@@ -92,11 +128,16 @@ fn run(seed: u64, faults: [(ZoneFault, u32); 2]) -> Result<Option<Duration>, Vec
 fn no_pair_of_zone_faults_loses_a_write_and_those_of_one_zone_leave_the_volume_writable() {
     let (mut failed, mut longest) = (Vec::new(), Duration::ZERO);
     let pairs = FAULTS.into_iter().flat_map(|first| FAULTS.map(|second| (first, second)));
-    let cases = pairs.flat_map(|(first, second)| [(HOME, HOME), (2, 2), (HOME, 2), (0, HOME)].map(|zones| [(first, zones.0), (second, zones.1)]));
+    let cases = pairs.flat_map(|(first, second)| {
+        [(HOME, HOME), (2, 2), (HOME, 2), (0, HOME)]
+            .map(|zones| [(first, zones.0), (second, zones.1)])
+    });
     for (seed, faults) in (0..).zip(cases) {
         match run(seed + seed / 4, faults) {
             Ok(Some(after)) if faults[0].1 == faults[1].1 => longest = longest.max(after),
-            Ok(None) if faults[0].1 == faults[1].1 => failed.push(format!("{seed} {faults:?}: stuck")),
+            Ok(None) if faults[0].1 == faults[1].1 => {
+                failed.push(format!("{seed} {faults:?}: stuck"))
+            }
             Ok(_) => {}
             Err(violations) => failed.push(format!("{seed} {faults:?}: {}", violations[0])),
         }

@@ -97,7 +97,12 @@ impl World {
         self.ask_until_done(&Request::CreateVolume(create))?;
         let attach = v1::AttachVolumeRequest {
             volume: name.into(),
-            client_name: if self.control.zone() == ashlar_types::ZoneId::REGIONAL { "client in zone 1" } else { "client" }.into(),
+            client_name: if self.control.zone() == ashlar_types::ZoneId::REGIONAL {
+                "client in zone 1"
+            } else {
+                "client"
+            }
+            .into(),
             force: false,
             client_token: format!("attach-{name}"),
             ..Default::default()

@@ -27,7 +27,11 @@ pub(crate) async fn check(
         let all = repository.snapshots_of_project(&access.zone, project).await?;
         let scheduled = |volume: &str| {
             all.iter()
-                .filter(|one| one.volume_id == volume && one.schedule == request.schedule)
+                .filter(|one| {
+                    one.volume_id == volume
+                        && one.purge_unix_millis == 0
+                        && one.schedule == request.schedule
+                })
                 .count()
         };
         let added = volumes
@@ -35,8 +39,10 @@ pub(crate) async fn check(
             .filter(|volume| request.keep == 0 || scheduled(volume) < request.keep as usize)
             .count();
         if added > 0 && (all.len() + added) as u64 > quota {
-            let text =
-                format!("project {project} has {} snapshots, and a quota of {quota}", all.len());
+            let text = format!(
+                "project {project} has {} snapshots, counting deleted ones that are not purged, and a quota of {quota}",
+                all.len()
+            );
             return Err(SnapshotError::Refused(ErrorReason::QuotaExceeded, text));
         }
     }

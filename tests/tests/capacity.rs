@@ -52,7 +52,8 @@ fn fill(cluster: &Cluster, size: &str) {
 #[test]
 fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_are_lost() {
     let cluster = zone("3", 8 * GIB, &FAST);
-    assert!(cluster.line("capacity reserve shop --size 1TiB").contains("space for"));
+    cluster.refuses("capacity reserve shop --size 1TiB", "keeps 0 of 256");
+    await_output(&cluster, "capacity list", "space for");
     cluster.line("capacity reserve shop --iops 100");
     await_state(&cluster, "provisioned");
     let leader = cluster.must_status()["leader"].clone();
@@ -67,6 +68,7 @@ fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_ar
         ["quarantined", "allocated", "headroom", "reserved", "free"].map(bytes).iter().sum::<u64>(),
         32 * GIB
     );
+    cluster.refuses("capacity whatif --lose 2", "reservation of shop would be degraded");
     cluster.line("dev kill node-3 node-4");
     assert_eq!(await_state(&cluster, "degraded")["effective_units"], 0);
     await_output(&cluster, "health", "ZONE_RESERVATIONS");
@@ -75,6 +77,27 @@ fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_ar
     for name in ["shop.a", "shop.b"] {
         cluster.line(&format!("volume create {name} --size 2GiB"));
     }
+}
+
+#[test]
+fn reservations_on_unequal_nodes_leave_each_other_room_and_no_copies_or_renames_take_it() {
+    let cluster = zone("1", 20 * GIB, &FAST);
+    cluster.configure("node-1", "capacity_bytes", 60 * GIB);
+    ["dev stop node-1", "dev start node-1", "volume recycle-bin 1h"]
+        .into_iter()
+        .for_each(|line| drop(cluster.line(line)));
+    await_output(&cluster, "capacity show", "120 GiB");
+    for project in ["shop", "bank"] {
+        cluster.line(&format!("capacity reserve {project} --units 3"));
+    }
+    cluster.line("volume create shop.db --size 12GiB");
+    cluster.line("volume delete shop.db");
+    cluster.refuses("volume undelete shop.db --name other", "reserved for other projects");
+    for name in ["one", "two"] {
+        cluster.line(&format!("volume create {name} --size 1GiB --copies 1 --wait"));
+        cluster.refuses(&format!("volume modify {name} --copies 3"), "reserved for other projects");
+    }
+    cluster.line("volume create bank.db --size 12GiB");
 }
 
 #[test]
@@ -90,14 +113,17 @@ fn a_reservation_is_split_over_the_zones_in_use_is_lowered_four_times_a_day_and_
             .map(|row| (row["zone"].as_str().unwrap().to_owned(), row["units"].as_u64().unwrap()))
             .collect()
     };
-    assert!(cluster.line("capacity reserve shop --units 2000").contains("throughput for"));
+    cluster.refuses("capacity reserve shop --units 2000", "zone b keeps 0 of 1000");
+    await_output(&cluster, "capacity list", "throughput for");
     assert_eq!(units(), [("a".into(), 1_000), ("b".into(), 1_000)]);
     cluster.line("dev kill b-member-1");
     assert!(cluster.line("capacity list").contains("zone b is missing"));
     cluster.refuses("capacity reserve shop --units 2", "zone b is missing");
     cluster.line("dev start b-member-1");
     cluster.line("volume create shop.db --size 64MiB --zone b --wait");
-    cluster.line("capacity reserve shop --units 2000");
+    cluster.refuses("capacity reserve shop --units 4000", "zone a keeps 0 of 2000");
+    cluster.line("capacity reset shop");
+    cluster.refuses("capacity reserve shop --units 2000", "zone b keeps");
     assert_eq!(units(), [("b".into(), 2_000)]);
     cluster.line("capacity reset shop");
     assert_eq!(units(), []);
@@ -108,9 +134,10 @@ fn a_reservation_is_split_over_the_zones_in_use_is_lowered_four_times_a_day_and_
         .rev()
         .for_each(|units| drop(cluster.line(&format!("capacity reserve shop --units {units}"))));
     cluster.refuses("capacity reset shop", "QUOTA_EXCEEDED");
-    cluster.line("capacity reserve shop --units 2 --for 3s");
-    await_output(&cluster, "capacity list", "no reservations");
-    assert!(cluster.line("events").contains("the reservation of project shop has ended"));
+    cluster.refuses("capacity reserve shop --units 2 --for 1s", "QUOTA_EXCEEDED");
+    cluster.line("capacity reserve sale --units 2 --for 5s");
+    await_output(&cluster, "events", "the reservation of project sale has ended");
+    assert!(!cluster.line("capacity list").contains("sale"));
 }
 
 #[test]
@@ -124,6 +151,7 @@ fn quotas_refuse_volumes_bytes_and_snapshots_and_peaks_give_an_estimate() {
     cluster.refuses("volume create shop.c --size 64MiB", "has 2 volumes");
     cluster.refuses("volume grow shop.a --size 256MiB", "QUOTA_EXCEEDED");
     cluster.line("snapshot create shop.a");
+    cluster.line("snapshot delete shop.a@latest");
     cluster.refuses("snapshot create shop.a", "has 1 snapshots");
     assert!(cluster.line("quota list").contains("128 MiB of 256 MiB"));
     await_output(&cluster, "limits report", "descriptors");
@@ -206,6 +234,7 @@ fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
     let others = ["one", "two", "three", "four"];
     for name in others.iter().chain(&["shop.db"]) {
         cluster.line(&format!("volume create {name} --size 256MiB --wait"));
+        cluster.line(&format!("bench {name} --overwrite --fill --block 1MiB --seconds 1"));
     }
     let folder = cluster.folder();
     let iops = |name: &str, load: &str| {
@@ -217,12 +246,12 @@ fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
             .as_f64()
             .unwrap()
     };
-    let alone = iops("shop.db", "--depth 16 --seconds 5");
+    let alone = iops("shop.db", "--depth 32 --seconds 5");
     let beside = |load: &str, is_used: bool| {
         std::thread::scope(|scope| {
             let running =
                 others.map(|name| scope.spawn(move || iops(name, &format!("{load} --seconds 10"))));
-            let own = if is_used { iops("shop.db", "--depth 16 --seconds 10") } else { 0.0 };
+            let own = if is_used { iops("shop.db", "--depth 32 --seconds 10") } else { 0.0 };
             (own, running.map(|one| one.join().unwrap()).iter().sum::<f64>())
         })
     };

@@ -47,7 +47,10 @@ impl Namespaces {
 
     /// All processes in that network.
     pub(crate) fn pids(&self, process: &str) -> Vec<i32> {
-        let listed = Command::new("ip").args(["netns", "pids", &format!("{}{process}", self.0)]).output().unwrap();
+        let listed = Command::new("ip")
+            .args(["netns", "pids", &format!("{}{process}", self.0)])
+            .output()
+            .unwrap();
         String::from_utf8_lossy(&listed.stdout).lines().map(|pid| pid.parse().unwrap()).collect()
     }
 

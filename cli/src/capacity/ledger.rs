@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::RegionCapacity;
+use crate::failure::{Failure, FailureKind};
 use crate::render::{Show, columns};
 use crate::unreachable_zones::{self, MissingZone};
 use crate::{duration, size};
@@ -16,6 +17,7 @@ struct LedgerRow {
     headroom_bytes: u64,
     reserved_bytes: u64,
     free_bytes: u64,
+    fits_bytes: u64,
     written_bytes: u64,
     rebuild_bytes_per_second: Option<u64>,
     full_in_millis: Option<u64>,
@@ -29,7 +31,7 @@ pub(super) struct LedgerList {
 }
 
 impl LedgerList {
-    pub(super) fn of(region: RegionCapacity) -> Self {
+    pub(super) fn of(region: RegionCapacity) -> Result<Self, Failure> {
         let zones = region.zones.into_iter().filter_map(|(zone, answer)| {
             let ledger = answer.capacity?.ledger?;
             Some(LedgerRow {
@@ -40,6 +42,7 @@ impl LedgerList {
                 headroom_bytes: ledger.headroom,
                 reserved_bytes: ledger.reserved,
                 free_bytes: ledger.free,
+                fits_bytes: ledger.fits,
                 written_bytes: ledger.written,
                 rebuild_bytes_per_second: Some(ledger.rebuild_bytes_per_second)
                     .filter(|rate| *rate > 0),
@@ -47,7 +50,13 @@ impl LedgerList {
                 throughput_units: ledger.throughput_units,
             })
         });
-        Self { zones: zones.collect(), unreachable_zones: region.missing }
+        let zones: Vec<_> = zones.collect();
+        if zones.is_empty() {
+            let failure = Failure::new(FailureKind::Error, "show the ledger")
+                .because("a project's client sees only its project");
+            return Err(failure.try_next("`ashlar capacity list` or `ashlar quota list`"));
+        }
+        Ok(Self { zones, unreachable_zones: region.missing })
     }
 }
 
@@ -62,6 +71,7 @@ impl Show for LedgerList {
                 size::show(row.headroom_bytes),
                 size::show(row.reserved_bytes),
                 size::show(row.free_bytes),
+                size::show(row.fits_bytes),
                 size::show(row.written_bytes),
                 row.rebuild_bytes_per_second
                     .map_or("-".into(), |rate| format!("{}/s", size::show(rate))),
@@ -77,6 +87,7 @@ impl Show for LedgerList {
             "HEADROOM",
             "RESERVED",
             "FREE",
+            "FITS",
             "WRITTEN",
             "REBUILD",
             "FULL IN",

@@ -68,9 +68,14 @@ fn of_snapshots(
     let (mut request, mut all) = (v1::ListSnapshotsRequest::default(), Vec::new());
     while !quotas.is_empty() {
         let page = control.ask("count snapshots", &request)?;
-        all.extend(page.snapshots.into_iter().map(|one| (one.volume_id, one.volume_name)));
+        all.extend(
+            page.snapshots
+                .into_iter()
+                .filter(|one| !(1..=connect::unix_millis()).contains(&one.purge_unix_millis))
+                .map(|one| (one.volume_id, one.volume_name)),
+        );
         request.page_token = page.next_page_token;
-        if request.page_token.is_empty() {
+        if request.page_token.is_empty() && std::mem::replace(&mut request.deleted, true) {
             break;
         }
     }

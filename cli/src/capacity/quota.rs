@@ -87,6 +87,9 @@ pub(crate) fn run(
             RegionCapacity::ask(&control, &of.zones, &of.project)?.whole(&what)?.projects()
         {
             let quota = Some(to(one.quota.unwrap_or_default()));
+            if quota == one.quota {
+                continue;
+            }
             let request = v1::SetQuotaRequest {
                 zone: zone.clone(),
                 project: of.project.clone(),
@@ -96,7 +99,7 @@ pub(crate) fn run(
             };
             control.ask(&format!("{what} in zone {zone}"), &request)?;
         }
-        RegionCapacity::ask(&control, &of.zones, &of.project)
+        RegionCapacity::ask(&control, &of.zones, "")
     };
     let region = match command {
         QuotaCommand::List(zones) => RegionCapacity::ask(&control, &zones, "")?,

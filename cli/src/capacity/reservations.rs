@@ -54,6 +54,19 @@ pub(super) struct ReservationList {
 }
 
 impl ReservationList {
+    /// One sentence for each zone that does not keep all of its share.
+    pub(super) fn shortfalls(&self) -> Vec<String> {
+        let short = self.reservations.iter().filter(|row| row.effective_units < row.units);
+        short
+            .map(|row| {
+                format!(
+                    "zone {} keeps {} of {} units; the rest follow once they fit",
+                    row.zone, row.effective_units, row.units
+                )
+            })
+            .collect()
+    }
+
     pub(super) fn of(region: RegionCapacity) -> Self {
         let rows =
             region.projects().filter(|(_, one)| one.units > 0).map(|(zone, one)| ReservationRow {
@@ -114,10 +127,13 @@ pub(super) fn reserve(
     }
     // A zone that does not answer may be in use.
     let mut region = RegionCapacity::ask(control, &of.zones, &of.project)?.whole(&what)?;
-    let is_cell_meant = of.zones.zone.is_some() || region.projects().any(|(zone, one)| zone == CELL && (one.volumes > 0 || one.units > 0));
+    let is_cell_meant = of.zones.zone.is_some()
+        || region.projects().any(|(zone, one)| zone == CELL && (one.volumes > 0 || one.units > 0));
     region.zones.retain(|(zone, _)| zone != CELL || is_cell_meant);
-    let has_volumes = region.projects().any(|(_, one)| one.volumes > 0);
-    let is_used = |one: &v1::ProjectCapacity| one.volumes > 0 || !has_volumes;
+    // A zone that holds units stays in use: the others may be unable to take them over.
+    let has_any = |one: &v1::ProjectCapacity| one.volumes > 0 || one.units > 0;
+    let is_new = !region.projects().any(|(_, one)| has_any(one));
+    let is_used = |one: &v1::ProjectCapacity| has_any(one) || is_new;
     let each =
         total.div_ceil(region.projects().filter(|(_, one)| is_used(one)).count().max(1) as u64);
     set(control, &what, &region, life.unwrap_or(0), |one| {
@@ -137,7 +153,7 @@ pub(super) fn reset(control: &ZoneClient, of: &OfProject) -> Result<ReservationL
         crate::failure::warn(&format!("{} has no reservation", of.project));
     }
     set(control, &what, &region, 0, |_| 0)?;
-    RegionCapacity::ask(control, &of.zones, &of.project).map(ReservationList::of)
+    RegionCapacity::ask(control, &of.zones, "").map(ReservationList::of)
 }
 
 /// No zone is changed unless each would accept its share.

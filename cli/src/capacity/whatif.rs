@@ -78,6 +78,7 @@ struct WhatIfView {
     finding: String,
     lost_volumes: Vec<String>,
     blocked_volumes: Vec<String>,
+    degraded_projects: Vec<String>,
     worst_nodes: Vec<u32>,
     placed: u64,
     placed_bytes: u64,
@@ -107,7 +108,7 @@ impl Show for WhatIfView {
             let case =
                 if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
             let time = self.rebuild_millis.map_or("no rate is measured yet".into(), |millis| {
-                format!("about {}", duration::age(millis.next_multiple_of(1_000)))
+                format!("about {}", duration::age(millis.max(1).next_multiple_of(1_000)))
             });
             lines.push(format!(
                 "rebuild{case}: {} in {} replicas, {time}, after a wait of up to {}",
@@ -140,8 +141,15 @@ pub(super) fn run(
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
-    let WhatIfArgs { any, lose_node, lose_rack: mut racks, lose_disk: stores, lose_zone, add, node_size } =
-        arguments;
+    let WhatIfArgs {
+        any,
+        lose_node,
+        lose_rack: mut racks,
+        lose_disk: stores,
+        lose_zone,
+        add,
+        node_size,
+    } = arguments;
     let (control, mut zone) = (connect::find(global)?, any.zone.clone());
     if let Some(lost) = lose_zone {
         racks.push(ashlar_types::regional::rack_in(&lost));
@@ -166,8 +174,12 @@ pub(super) fn run(
         v1::SurvivalVerdict::No => "no",
         v1::SurvivalVerdict::Unproven | v1::SurvivalVerdict::Unspecified => "unproven",
     };
-    let problems: Vec<_> =
-        (survives != "yes").then(|| answer.finding.clone()).into_iter().collect();
+    let problems = (survives != "yes").then(|| answer.finding.clone());
+    let degraded = answer
+        .degraded_projects
+        .iter()
+        .map(|project| format!("the reservation of {project} would be degraded"));
+    let problems: Vec<_> = problems.into_iter().chain(degraded).collect();
     let placement =
         answer.placement.into_iter().map(|v1::PlannedReplica { volume, chunk, node, bytes }| {
             PlannedReplicaRow { volume, chunk, node, bytes }
@@ -178,6 +190,7 @@ pub(super) fn run(
         finding: answer.finding,
         lost_volumes: answer.lost_volumes,
         blocked_volumes: answer.blocked_volumes,
+        degraded_projects: answer.degraded_projects,
         worst_nodes: answer.worst_nodes,
         placed: answer.placed,
         placed_bytes: answer.placed_bytes,

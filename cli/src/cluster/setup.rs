@@ -113,9 +113,13 @@ impl HostSetup<'_> {
         }
         let mut member = files.member.as_ref().map(|member| member.member);
         let place = self.host.rack.as_deref().and_then(zone_of_rack).filter(|_| zone == CELL);
-        let is_beside = |other: &v1::Node| Some(other.id) != node && zone_of_rack(&other.rack) == place;
+        let is_beside =
+            |other: &v1::Node| Some(other.id) != node && zone_of_rack(&other.rack) == place;
         // Two members of a cell in one zone would be lost together.
-        if member.is_none() && node.is_some() && !(place.is_some() && nodes()?.nodes.iter().any(is_beside)) {
+        if member.is_none()
+            && node.is_some()
+            && !(place.is_some() && nodes()?.nodes.iter().any(is_beside))
+        {
             member = add_member(&control, &zone, &listen)?;
             let others: Vec<_> = others.into_iter().filter(|other| *other != listen).collect();
             member

@@ -11,7 +11,9 @@ use ashlar_types::regional::CELL;
 
 use super::counts::NodeCounts;
 use super::equipment::ContainerOptions;
-use super::layout::{CELL_NODES, CELL_NUMBER, Layout, MEMBERS_DEFAULT, NODES_DEFAULT, ZONE_NAMES, ZONES_DEFAULT};
+use super::layout::{
+    CELL_NODES, CELL_NUMBER, Layout, MEMBERS_DEFAULT, NODES_DEFAULT, ZONE_NAMES, ZONES_DEFAULT,
+};
 use crate::failure::{Failure, FailureKind};
 use crate::process;
 use crate::render::quoted;
@@ -107,7 +109,9 @@ impl ComposeArgs {
 
     fn head(&self) -> String {
         let Self { zones, nodes, members, .. } = self;
-        let more = if self.small { " --small" } else { "" }.to_owned() + if self.regional { " --regional" } else { "" } + &self.equipment.options();
+        let more = if self.small { " --small" } else { "" }.to_owned()
+            + if self.regional { " --regional" } else { "" }
+            + &self.equipment.options();
         format!(
             "# Written by `ashlar dev compose --zones {zones} --nodes {nodes} --members {members}{more}`.\n\
              #\n\
@@ -124,7 +128,8 @@ impl ComposeArgs {
     /// Members and nodes of a zone.
     fn zone(&self, (zone, name): (u8, &str), layout: &Layout) -> Result<String, Failure> {
         let members = (1..=self.members).map(|number| ("member", number, MEMBER_FIRST + number));
-        let nodes = 1..=if name == CELL { CELL_NODES } else { self.nodes.of_zone(usize::from(zone - 1)) };
+        let nodes =
+            1..=if name == CELL { CELL_NODES } else { self.nodes.of_zone(usize::from(zone - 1)) };
         let nodes = nodes.map(|number| ("node", number, number));
         let mut lines = Vec::new();
         for (noun, number, address) in members.chain(nodes) {
@@ -222,7 +227,12 @@ mod tests {
         assert_eq!(nodes(&uneven), 13);
         assert!(uneven.contains(" --nodes 11,2 "), "{uneven}");
         let regional = text(&ComposeArgs { regional: true, ..args(1, NodeCounts::each(3), 3) });
-        assert!(nodes(&regional) == 9 && regional.contains(":-a regional}") && regional.contains("}.4.6\""), "{regional}");
+        assert!(
+            nodes(&regional) == 9
+                && regional.contains(":-a regional}")
+                && regional.contains("}.4.6\""),
+            "{regional}"
+        );
         let text = file(2, NodeCounts::each(11), 1);
         assert_eq!(nodes(&text), 22);
         assert_eq!(text.matches("    command: [\"member\", ").count(), 2);

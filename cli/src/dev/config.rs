@@ -181,7 +181,12 @@ fn node_config<'a>(
         journal_bytes: JOURNAL_BYTES,
         capacity_bytes: CAPACITY_BYTES,
         readopt_window_seconds: READOPT_WINDOW_SECONDS,
-        rack: ZONE_NAMES.into_iter().cycle().nth(usize::from(node.id) + 2).filter(|_| zone.name == CELL).map(rack_in),
+        rack: ZONE_NAMES
+            .into_iter()
+            .cycle()
+            .nth(usize::from(node.id) + 2)
+            .filter(|_| zone.name == CELL)
+            .map(rack_in),
         http_listen: None,
         tls_dir: folder_of(layout, &zone.node_name(node)),
         scrub_cycle_seconds: disk_of(layout, &zone.node_name(node)).map(|_| SCRUB_CYCLE_SECONDS),

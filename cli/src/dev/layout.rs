@@ -163,7 +163,8 @@ impl ClusterSpec {
         if cluster.zones.len() > 1 {
             for zone in &mut cluster.zones {
                 // The name of an interface has 15 characters.
-                zone.prefix = if zone.name == CELL { "r-".into() } else { format!("{}-", zone.name) };
+                zone.prefix =
+                    if zone.name == CELL { "r-".into() } else { format!("{}-", zone.name) };
             }
         }
         cluster
@@ -204,7 +205,10 @@ impl ClusterSpec {
             let mut each = self.zones.iter().filter(|zone| zone.name != CELL).enumerate();
             each.all(|(at, zone)| usize::from(wanted.of_zone(at)) == zone.nodes.len())
         };
-        (has_cell || !wanted.regional) && is(wanted.zones, zones - usize::from(has_cell)) && is(wanted.members, members) && wanted.nodes.is_none_or(has_nodes)
+        (has_cell || !wanted.regional)
+            && is(wanted.zones, zones - usize::from(has_cell))
+            && is(wanted.members, members)
+            && wanted.nodes.is_none_or(has_nodes)
     }
 
     /// Member and node counts of its zones, formatted for display.
@@ -527,7 +531,9 @@ fn new_cluster(sizes: Sizes) -> anyhow::Result<ClusterSpec> {
     let networks = sizes.netns.then(DevNetworks::choose).transpose()?;
     let mut zones = Vec::new();
     let count = usize::from(sizes.zones.unwrap_or(ZONES_DEFAULT));
-    for (zone, name) in (1..).zip(ZONE_NAMES).take(count).chain(sizes.regional.then_some((CELL_NUMBER, CELL))) {
+    for (zone, name) in
+        (1..).zip(ZONE_NAMES).take(count).chain(sizes.regional.then_some((CELL_NUMBER, CELL)))
+    {
         let mut entry = ZoneEntry {
             name: name.to_owned(),
             members: Vec::new(),
@@ -541,7 +547,11 @@ fn new_cluster(sizes: Sizes) -> anyhow::Result<ClusterSpec> {
             };
             entry.members.push(MemberEntry { id, address });
         }
-        let nodes = if name == CELL { CELL_NODES } else { sizes.nodes.unwrap_or(NODES_DEFAULT).of_zone(zones.len()) };
+        let nodes = if name == CELL {
+            CELL_NODES
+        } else {
+            sizes.nodes.unwrap_or(NODES_DEFAULT).of_zone(zones.len())
+        };
         for id in 1..=nodes {
             let (primary, replication) = match &networks {
                 Some(networks) => networks.node(zone, id),
@@ -634,7 +644,8 @@ mod tests {
         fs::remove_dir_all(root).unwrap();
     }
 
-    const NO_SIZES: Sizes = Sizes { zones: None, members: None, nodes: None, netns: false, regional: false };
+    const NO_SIZES: Sizes =
+        Sizes { zones: None, members: None, nodes: None, netns: false, regional: false };
 
     fn names(prefix: &str) -> (String, String) {
         (format!("{prefix}member-1"), format!("{prefix}node-4"))

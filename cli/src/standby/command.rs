@@ -19,9 +19,15 @@ fn pid(child: &Child) -> Pid {
 
 impl RunningCommand {
     pub(super) fn start(words: &[OsString]) -> Result<Self, Failure> {
-        let (program, arguments) = words.split_first().ok_or_else(|| Failure::new(FailureKind::Usage, "run no command"))?;
-        let child = Command::new(program).args(arguments).stdin(Stdio::null()).process_group(0).spawn();
-        let failed = |error| Failure::new(FailureKind::Error, "run the command").because(format!("{}: {error}", program.display()));
+        let (program, arguments) = words
+            .split_first()
+            .ok_or_else(|| Failure::new(FailureKind::Usage, "run no command"))?;
+        let child =
+            Command::new(program).args(arguments).stdin(Stdio::null()).process_group(0).spawn();
+        let failed = |error| {
+            Failure::new(FailureKind::Error, "run the command")
+                .because(format!("{}: {error}", program.display()))
+        };
         child.map(|child| Self(Some(child))).map_err(failed)
     }
 
@@ -48,9 +54,14 @@ impl Drop for RunningCommand {
         let (mut all, mut next) = (Vec::new(), vec![pid(&child)]);
         while let Some(parent) = next.pop() {
             kill(parent, Signal::SIGSTOP).ok();
-            let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
-            let lists: String = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
-            next.extend(lists.split_whitespace().filter_map(|child| child.parse().ok()).map(Pid::from_raw));
+            let threads =
+                std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+            let lists: String = threads
+                .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
+                .collect();
+            next.extend(
+                lists.split_whitespace().filter_map(|child| child.parse().ok()).map(Pid::from_raw),
+            );
             all.push(parent);
         }
         all.into_iter().for_each(|one| _ = kill(one, Signal::SIGKILL));

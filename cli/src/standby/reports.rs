@@ -22,11 +22,17 @@ struct ReportSlot {
 pub(super) struct StandbyReports(Arc<Mutex<ReportSlot>>);
 
 impl StandbyReports {
-    pub(super) fn start(control: ZoneClient, volume: String, name: String) -> std::io::Result<Self> {
+    pub(super) fn start(
+        control: ZoneClient,
+        volume: String,
+        name: String,
+    ) -> std::io::Result<Self> {
         let reports = Self::default();
         reports.set_state(StandbyState::Waiting);
         let own = reports.clone();
-        ashlar_env::task::spawn_thread("standby", move || own.run(control.with_timeout(ANSWER_WITHIN), &volume, &name))?;
+        ashlar_env::task::spawn_thread("standby", move || {
+            own.run(control.with_timeout(ANSWER_WITHIN), &volume, &name)
+        })?;
         Ok(reports)
     }
 
@@ -49,17 +55,37 @@ impl StandbyReports {
 
     fn host(&self, name: &str) -> v1::StandbyHost {
         let slot = self.slot();
-        let stuck = slot.stuck_since.filter(|_| slot.state == StandbyState::Active).map(|since| since.elapsed()).unwrap_or_default();
-        v1::StandbyHost { name: name.to_owned(), state: slot.state.into(), stuck_millis: u64::try_from(stuck.as_millis()).unwrap_or(u64::MAX), heard_millis_ago: 0 }
+        let stuck = slot
+            .stuck_since
+            .filter(|_| slot.state == StandbyState::Active)
+            .map(|since| since.elapsed())
+            .unwrap_or_default();
+        v1::StandbyHost {
+            name: name.to_owned(),
+            state: slot.state.into(),
+            stuck_millis: u64::try_from(stuck.as_millis()).unwrap_or(u64::MAX),
+            heard_millis_ago: 0,
+        }
     }
 
     fn run(&self, mut control: ZoneClient, volume: &str, name: &str) {
-        let (zone, mut is_cut_off) = (volume.parse::<ashlar_types::VolumeId>().map(|id| id.zone.to_string()).ok(), false);
+        let (zone, mut is_cut_off) =
+            (volume.parse::<ashlar_types::VolumeId>().map(|id| id.zone.to_string()).ok(), false);
         loop {
-            let (began, request) = (Instant::now(), v1::ReportStandbyRequest { volume: volume.to_owned(), host: Some(self.host(name)), ..Default::default() });
+            let (began, request) = (
+                Instant::now(),
+                v1::ReportStandbyRequest {
+                    volume: volume.to_owned(),
+                    host: Some(self.host(name)),
+                    ..Default::default()
+                },
+            );
             let answer = control.ask("report", &request);
             match (&answer, std::mem::replace(&mut is_cut_off, answer.is_err())) {
-                (Err(failure), false) => tracing::warn!("the control plane does not answer: {}", failure.innermost_cause()),
+                (Err(failure), false) => tracing::warn!(
+                    "the control plane does not answer: {}",
+                    failure.innermost_cause()
+                ),
                 (Ok(_), true) => tracing::info!("the control plane answers again"),
                 _ => {}
             }

@@ -7,8 +7,15 @@ use ashlar_types::regional::STANDBY_PREFIX;
 const STUCK_DAMPED_MILLIS: u64 = 30_000;
 
 /// `could_proceed` says whether the control plane sees all chunks served.
-pub(super) fn reason_to_take_over(seen: &v1::ReportStandbyResponse, own: &str, after_millis: u64, could_proceed: impl FnOnce() -> bool) -> Option<String> {
-    let others = || seen.hosts.iter().filter(|host| host.name != own && host.heard_millis_ago < after_millis);
+pub(super) fn reason_to_take_over(
+    seen: &v1::ReportStandbyResponse,
+    own: &str,
+    after_millis: u64,
+    could_proceed: impl FnOnce() -> bool,
+) -> Option<String> {
+    let others = || {
+        seen.hosts.iter().filter(|host| host.name != own && host.heard_millis_ago < after_millis)
+    };
     if others().any(|host| host.name == seen.switch_to || host.state() == StandbyState::Starting) {
         return None;
     }
@@ -17,10 +24,12 @@ pub(super) fn reason_to_take_over(seen: &v1::ReportStandbyResponse, own: &str, a
         _ if holder.is_empty() => Some("nobody has the volumes".into()),
         _ if !holder.starts_with(STANDBY_PREFIX) => None,
         Some(active) => {
-            let is_due = active.stuck_millis >= 2 * after_millis && seen.attached_millis >= STUCK_DAMPED_MILLIS;
+            let is_due = active.stuck_millis >= 2 * after_millis
+                && seen.attached_millis >= STUCK_DAMPED_MILLIS;
             (is_due && could_proceed()).then(|| format!("the I/O of {holder} is stuck"))
         }
-        None => (seen.watched_millis.min(seen.attached_millis) >= after_millis).then(|| format!("{holder} is not active")),
+        None => (seen.watched_millis.min(seen.attached_millis) >= after_millis)
+            .then(|| format!("{holder} is not active")),
     }
 }
 
@@ -30,21 +39,49 @@ mod tests {
 
     #[test]
     fn a_host_takes_over_only_from_a_standby_that_is_silent_or_stuck_alone() {
-        let takes_over = |change: fn(&mut v1::ReportStandbyResponse, &mut v1::StandbyHost), could_proceed| {
+        let takes_over = |change: fn(&mut v1::ReportStandbyResponse, &mut v1::StandbyHost),
+                          could_proceed| {
             let name = "standby on one".to_owned();
-            let mut host = v1::StandbyHost { name: name.clone(), state: StandbyState::Active.into(), ..Default::default() };
-            let mut seen = v1::ReportStandbyResponse { attached_to: name, watched_millis: 99_000, attached_millis: 99_000, ..Default::default() };
+            let mut host = v1::StandbyHost {
+                name: name.clone(),
+                state: StandbyState::Active.into(),
+                ..Default::default()
+            };
+            let mut seen = v1::ReportStandbyResponse {
+                attached_to: name,
+                watched_millis: 99_000,
+                attached_millis: 99_000,
+                ..Default::default()
+            };
             change(&mut seen, &mut host);
             seen.hosts.push(host);
             reason_to_take_over(&seen, "standby on two", 5_000, || could_proceed).is_some()
         };
         assert!(!takes_over(|_, _| {}, true));
         assert!(takes_over(|_, host| host.heard_millis_ago = 5_000, false));
-        assert!(!takes_over(|seen, host| (seen.watched_millis, host.heard_millis_ago) = (1_000, 9_000), true), "a new leader");
-        assert!(!takes_over(|seen, host| (seen.attached_to, host.heard_millis_ago) = ("an operator".into(), 9_000), true));
+        assert!(
+            !takes_over(
+                |seen, host| (seen.watched_millis, host.heard_millis_ago) = (1_000, 9_000),
+                true
+            ),
+            "a new leader"
+        );
+        assert!(!takes_over(
+            |seen, host| (seen.attached_to, host.heard_millis_ago) = ("an operator".into(), 9_000),
+            true
+        ));
         assert!(takes_over(|_, host| host.stuck_millis = 10_000, true));
         assert!(!takes_over(|_, host| host.stuck_millis = 10_000, false), "stuck for all");
-        assert!(!takes_over(|seen, host| (seen.attached_millis, host.stuck_millis) = (12_000, 10_000), true), "damped");
-        assert!(!takes_over(|seen, _| seen.switch_to = std::mem::take(&mut seen.attached_to), true), "meant for another");
+        assert!(
+            !takes_over(
+                |seen, host| (seen.attached_millis, host.stuck_millis) = (12_000, 10_000),
+                true
+            ),
+            "damped"
+        );
+        assert!(
+            !takes_over(|seen, _| seen.switch_to = std::mem::take(&mut seen.attached_to), true),
+            "meant for another"
+        );
     }
 }

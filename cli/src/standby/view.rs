@@ -52,43 +52,82 @@ impl StandbyView {
             heard_millis_ago: host.heard_millis_ago,
         };
         let hosts: Vec<_> = answer.hosts.iter().map(row).collect();
-        Self { active: hosts.iter().find(|row| row.state == "active").map(|row| row.host.clone()), attached_to: answer.attached_to, hosts }
+        Self {
+            active: hosts.iter().find(|row| row.state == "active").map(|row| row.host.clone()),
+            attached_to: answer.attached_to,
+            hosts,
+        }
     }
 }
 
 impl Show for StandbyView {
     fn table(&self) -> String {
         let rows = self.hosts.iter().map(|row| {
-            let stuck = if row.stuck_millis > SILENT_MILLIS { duration::age(row.stuck_millis) } else { "-".into() };
+            let stuck = if row.stuck_millis > SILENT_MILLIS {
+                duration::age(row.stuck_millis)
+            } else {
+                "-".into()
+            };
             [row.host.clone(), row.state.to_owned(), stuck]
         });
-        let table = if self.hosts.is_empty() { "no host stands by for these volumes".into() } else { columns(["HOST", "STATE", "I/O STUCK FOR"], rows) };
+        let table = if self.hosts.is_empty() {
+            "no host stands by for these volumes".into()
+        } else {
+            columns(["HOST", "STATE", "I/O STUCK FOR"], rows)
+        };
         match self.attached_to.as_str() {
             other if other != shown(other) || other.is_empty() => table,
-            other => format!("{table}\nattached to {other}, which is no standby, so nobody takes over"),
+            other => {
+                format!("{table}\nattached to {other}, which is no standby, so nobody takes over")
+            }
         }
     }
 }
 
-pub(super) fn run(control: &ZoneClient, volume: String, switch_to: Option<&str>) -> Result<StandbyView, Failure> {
-    let what = switch_to.map_or("list the standby hosts".into(), |host| format!("switch to {host}"));
-    let ask = |switch_to: &str| control.ask(&what, &v1::ReportStandbyRequest { volume: volume.clone(), host: None, switch_to: switch_to.to_owned() });
+pub(super) fn run(
+    control: &ZoneClient,
+    volume: String,
+    switch_to: Option<&str>,
+) -> Result<StandbyView, Failure> {
+    let what =
+        switch_to.map_or("list the standby hosts".into(), |host| format!("switch to {host}"));
+    let ask = |switch_to: &str| {
+        control.ask(
+            &what,
+            &v1::ReportStandbyRequest {
+                volume: volume.clone(),
+                host: None,
+                switch_to: switch_to.to_owned(),
+            },
+        )
+    };
     let (mut answer, began) = (ask("")?, Instant::now());
     let Some(wanted) = switch_to else { return Ok(StandbyView::of(answer)) };
-    let is_meant = |name: &&str| shown(name) == wanted || shown(name).split(' ').next() == Some(wanted) || zone_of_client(name) == Some(wanted);
-    let names: Vec<&str> = answer.hosts.iter().map(|host| host.name.as_str()).filter(is_meant).collect();
+    let is_meant = |name: &&str| {
+        shown(name) == wanted
+            || shown(name).split(' ').next() == Some(wanted)
+            || zone_of_client(name) == Some(wanted)
+    };
+    let names: Vec<&str> =
+        answer.hosts.iter().map(|host| host.name.as_str()).filter(is_meant).collect();
     let [name] = names[..] else {
-        return Err(Failure::new(FailureKind::NotFound, &what).because(format!("{} standby hosts have that name or zone", names.len())).try_next("--status lists them"));
+        return Err(Failure::new(FailureKind::NotFound, &what)
+            .because(format!("{} standby hosts have that name or zone", names.len()))
+            .try_next("--status lists them"));
     };
     let name = name.to_owned();
-    let is_active = |answer: &v1::ReportStandbyResponse| StandbyView::of(answer.clone()).active.as_deref() == Some(shown(&name));
+    let is_active = |answer: &v1::ReportStandbyResponse| {
+        StandbyView::of(answer.clone()).active.as_deref() == Some(shown(&name))
+    };
     if !is_active(&answer) {
         answer = ask(&name)?;
         warn(&format!("waiting for {} to stop its command", shown(&answer.attached_to)));
     }
     while !is_active(&answer) {
         if answer.switch_to != name || began.elapsed() > SWITCHED_WITHIN {
-            return Err(Failure::new(FailureKind::Conflict, &what).because("it has not taken over").try_next("see its log, and --status"));
+            return Err(Failure::new(FailureKind::Conflict, &what)
+                .because("it has not taken over")
+                .try_next("see its log, and --status"));
         }
         std::thread::sleep(2 * super::CHECK_EVERY);
         answer = ask("")?;

@@ -29,14 +29,29 @@ pub(super) struct HeldVolumes {
 }
 
 impl HeldVolumes {
-    pub(super) fn new((control, host): (ZoneClient, Host), found: Vec<v1::Volume>, folder: &Path, format: Option<FileSystem>) -> Self {
+    pub(super) fn new(
+        (control, host): (ZoneClient, Host),
+        found: Vec<v1::Volume>,
+        folder: &Path,
+        format: Option<FileSystem>,
+    ) -> Self {
         let is_alone = found.len() == 1;
         let held = |v1::Volume { id, name, .. }| {
             let is_folder = !name.trim_matches('.').is_empty();
-            let folder = if is_alone { folder.to_owned() } else { folder.join(if is_folder { &name } else { &id }) };
+            let folder = if is_alone {
+                folder.to_owned()
+            } else {
+                folder.join(if is_folder { &name } else { &id })
+            };
             HeldVolume { id, folder, oldest: (None, Instant::now()) }
         };
-        Self { control, host, volumes: found.into_iter().map(held).collect(), format, is_own: false }
+        Self {
+            control,
+            host,
+            volumes: found.into_iter().map(held).collect(),
+            format,
+            is_own: false,
+        }
     }
 
     fn get(&self, id: &str) -> Result<v1::Volume, Failure> {
@@ -46,20 +61,36 @@ impl HeldVolumes {
 
     /// Whether all chunks take writes, as the control plane sees it.
     pub(super) fn are_served(&self) -> bool {
-        self.volumes.iter().all(|one| self.get(&one.id).is_ok_and(|volume| volume.chunks.is_some_and(|chunks| chunks.stuck == 0)))
+        self.volumes.iter().all(|one| {
+            self.get(&one.id)
+                .is_ok_and(|volume| volume.chunks.is_some_and(|chunks| chunks.stuck == 0))
+        })
     }
 
     /// Returns the generation of the first volume.
-    pub(super) fn acquire(&mut self, name: &str, seen: &v1::ReportStandbyResponse) -> Result<u64, Failure> {
+    pub(super) fn acquire(
+        &mut self,
+        name: &str,
+        seen: &v1::ReportStandbyResponse,
+    ) -> Result<u64, Failure> {
         // Members that answered before may be in the lost zone.
-        let zone = self.volumes.first().and_then(|first| first.id.parse::<ashlar_types::VolumeId>().ok()).map(|id| id.zone.to_string());
+        let zone = self
+            .volumes
+            .first()
+            .and_then(|first| first.id.parse::<ashlar_types::VolumeId>().ok())
+            .map(|id| id.zone.to_string());
         self.control = self.control.clone().nearest_first(zone.as_deref())?;
         self.host = self.host.clone().through(self.control.clone());
         let refused = |why: String| Failure::new(FailureKind::Conflict, "take over").because(why);
         for one in &self.volumes {
             let holder = self.get(&one.id)?.attachment.map(|attachment| attachment.client_name);
-            if let Some(other) = holder.filter(|holder| !holder.starts_with(ashlar_types::regional::STANDBY_PREFIX)) {
-                return Err(refused(format!("{} is attached to {other}, which is no standby", one.id)));
+            if let Some(other) =
+                holder.filter(|holder| !holder.starts_with(ashlar_types::regional::STANDBY_PREFIX))
+            {
+                return Err(refused(format!(
+                    "{} is attached to {other}, which is no standby",
+                    one.id
+                )));
             }
         }
         // What an earlier run has left.
@@ -70,7 +101,13 @@ impl HeldVolumes {
             let mut options = AttachOptions::new(&one.id);
             (options.force, options.client_name) = (!generations.is_empty(), Some(name.to_owned()));
             if !options.force && !seen.attached_to.is_empty() {
-                let request = v1::DetachVolumeRequest { volume: one.id.clone(), generation: seen.generation, force: true, client_token: client_token(), dry_run: false };
+                let request = v1::DetachVolumeRequest {
+                    volume: one.id.clone(),
+                    generation: seen.generation,
+                    force: true,
+                    client_token: client_token(),
+                    dry_run: false,
+                };
                 // If another host was quicker, the attach is refused too.
                 drop(self.control.ask("fence the active host", &request));
             }
@@ -93,7 +130,12 @@ impl HeldVolumes {
     pub(super) fn check(&mut self) -> (bool, Instant) {
         let mut is_fenced = false;
         for one in &mut self.volumes {
-            let Some(report) = internal::folder(&self.host, &one.id).ok().and_then(|folder| daemon::report(&folder).ok()) else { continue };
+            let Some(report) = internal::folder(&self.host, &one.id)
+                .ok()
+                .and_then(|folder| daemon::report(&folder).ok())
+            else {
+                continue;
+            };
             is_fenced |= report.status.fenced.is_some();
             if report.oldest_request.is_none() || report.oldest_request != one.oldest.0 {
                 one.oldest = (report.oldest_request, Instant::now());
@@ -111,7 +153,9 @@ impl HeldVolumes {
     /// The first volume goes last, because that lets the next host begin.
     fn end_all(&self, by_force: bool) {
         for one in self.volumes.iter().rev() {
-            let end = |force| self.host.unmount(&one.folder, force).and_then(|_| self.host.detach(&one.id, force));
+            let end = |force| {
+                self.host.unmount(&one.folder, force).and_then(|_| self.host.detach(&one.id, force))
+            };
             if let Err(failure) = end(by_force).or_else(|_| end(true)) {
                 tracing::warn!("cannot release {}: {}", one.id, failure.innermost_cause());
             }

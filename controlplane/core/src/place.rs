@@ -203,7 +203,8 @@ impl<'a> ZoneSpace<'a> {
         let placing = seen.placing().collect();
         let peers_max = PEERS_PER_NODE_MAX;
         let are_racks_zones = state.is_regional();
-        let mut space = Self { state, hosts, unusable, peers_max, are_racks_zones, placing, sharing: None };
+        let mut space =
+            Self { state, hosts, unusable, peers_max, are_racks_zones, placing, sharing: None };
         for one in seen.placing() {
             one.places.iter().for_each(|place| space.claim(*place, one.bytes));
         }
@@ -701,7 +702,11 @@ fn place_chunks(
         }
         let fitting = space.hosts.iter().filter(|host| host.fits(bytes));
         let found = match space.are_racks_zones {
-            true => fitting.map(|host| host.rack).collect::<alloc::collections::BTreeSet<_>>().len().min(copies),
+            true => fitting
+                .map(|host| host.rack)
+                .collect::<alloc::collections::BTreeSet<_>>()
+                .len()
+                .min(copies),
             false => fitting.take(copies).count(),
         };
         let chosen = if found == copies { run.chunk(&space, &mut sharing) } else { None };

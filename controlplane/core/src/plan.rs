@@ -305,9 +305,15 @@ impl<'a> ProposalValidator<'a> {
             .seen
             .slow_nodes(self.now)
             .chain(planned.iter().copied())
-            .filter(|known| *known != node && (zone_of(node).is_none() || zone_of(*known) != zone_of(node)))
+            .filter(|known| {
+                *known != node && (zone_of(node).is_none() || zone_of(*known) != zone_of(node))
+            })
             .collect();
-        let others_max = if zone_of(node).is_some() { self.state.nodes().count() / 3 + 1 } else { self.state.nodes().count() / 10 };
+        let others_max = if zone_of(node).is_some() {
+            self.state.nodes().count() / 3 + 1
+        } else {
+            self.state.nodes().count() / 10
+        };
         if others.len() < others_max.max(1) {
             return Ok(());
         }
@@ -387,9 +393,17 @@ impl<'a> ProposalValidator<'a> {
 
     /// The only other in-sync replica, if it may go on without a slow one. That one then counts as dead for this chunk.
     fn last_beside(&self, config: &ChunkConfig, slow: ReplicaId) -> Option<ReplicaId> {
-        let other = config.in_sync.iter().copied().find(|replica| *replica != slow).filter(|_| config.in_sync.len() == 2)?;
-        let is_sound = self.verdicts.get(&other.node).is_some_and(Verdict::can_follow) && !self.seen.reports_unusable(config.chunk, other, config.epoch);
-        (is_sound && regional::may_go_on_alone(config, other.node, self.state, self.seen, self.verdicts)).then_some(other)
+        let other = config
+            .in_sync
+            .iter()
+            .copied()
+            .find(|replica| *replica != slow)
+            .filter(|_| config.in_sync.len() == 2)?;
+        let is_sound = self.verdicts.get(&other.node).is_some_and(Verdict::can_follow)
+            && !self.seen.reports_unusable(config.chunk, other, config.epoch);
+        (is_sound
+            && regional::may_go_on_alone(config, other.node, self.state, self.seen, self.verdicts))
+        .then_some(other)
     }
 
     /// A primary asks to be replaced, which is granted as long as enough replicas remain without it.
@@ -441,7 +455,10 @@ impl<'a> ProposalValidator<'a> {
             return removed(RemovalEvidence::ReportedGone {});
         }
         let dead = self.verdicts.get(&replica.node).is_some_and(Verdict::is_dead);
-        if dead || (matches!(reason, RemovalReason::Slow { .. }) && self.last_beside(config, replica).is_some()) {
+        if dead
+            || (matches!(reason, RemovalReason::Slow { .. })
+                && self.last_beside(config, replica).is_some())
+        {
             return removed(RemovalEvidence::NodeDead {});
         }
         let remaining = config.in_sync.len().saturating_sub(1);

@@ -21,6 +21,7 @@ use super::leader::LeaderState;
 use super::{Member, Now, Reply};
 use crate::errors::api_error;
 use ashlar_controlplane_core::liveness::{self, Verdicts};
+use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::state::{
     CHUNKS_PER_ZONE_MAX, NODES_MAX, REPLICAS_PER_NODE_MAX, VOLUMES_MAX,
 };
@@ -43,12 +44,13 @@ impl Member {
     /// `None` unless this is an informed leader.
     pub(super) fn capacity_summary(&self, now: Now) -> Option<v1::CapacitySummary> {
         let (lead, verdicts) = self.informed(now).ok()?;
-        let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
+        let space = self.unpromised_space(lead, &verdicts);
         let (totals, throughput_units) =
             (space.totals(), lead.capacity.throughput_units(&verdicts));
         let shares = reservations::shares(&self.state, space.holdable(), throughput_units);
         let reserved = (shares.iter().map(|share| share.held_bytes).sum::<u64>() * UNIT_COPIES)
             .min(totals.left);
+        let fits = space.holding(reserved / UNIT_COPIES).holdable();
         let reported = self
             .state
             .nodes()
@@ -57,8 +59,10 @@ impl Member {
         let (physical, written) = reported.fold((0_u64, 0_u64), |sum, (capacity, used)| {
             (sum.0.saturating_add(capacity), sum.1.saturating_add(used))
         });
-        let (allocated, free) =
-            (totals.capacity.saturating_sub(totals.headroom + totals.left), totals.left - reserved);
+        let (allocated, free) = (
+            totals.capacity.saturating_sub(totals.headroom + totals.left).max(totals.promised),
+            totals.left - reserved,
+        );
         let ledger = v1::CapacityLedger {
             physical,
             quarantined: physical.saturating_sub(totals.capacity),
@@ -72,6 +76,7 @@ impl Member {
                 .sum(&verdicts, |survey| survey.rebuild_bytes_per_second),
             full_in_millis: lead.capacity.full_in_millis(now.time, self.promised_bytes(), free),
             throughput_units,
+            fits,
         };
         let at_millis = self.state.clock_millis().max(now.wall_millis);
         let mut projects: Vec<_> = shares.iter().map(|share| share.describe(at_millis)).collect();
@@ -83,6 +88,17 @@ impl Member {
         })
     }
 
+    /// The space for volumes, without that of the replicas that they have been granted and do not have yet.
+    fn unpromised_space<'a>(&'a self, lead: &'a LeaderState, verdicts: &Verdicts) -> ZoneSpace<'a> {
+        let wanted = self
+            .state
+            .volumes()
+            .map(|one| one.geometry.size_bytes() * u64::from(one.copies_wanted));
+        let owed = wanted.sum::<u64>().saturating_sub(self.promised_bytes());
+        lead.space_for_volumes(&self.state, verdicts, &self.options)
+            .holding(owed.div_ceil(UNIT_COPIES))
+    }
+
     fn promised_bytes(&self) -> u64 {
         self.state.nodes().map(|record| self.state.promised_on(record.node)).sum()
     }
@@ -92,11 +108,11 @@ impl Member {
         now: Now,
         request: &v1::GetCapacityRequest,
     ) -> Result<CallStep, ApiError> {
-        let (lead, _) = self.informed(now)?;
+        let (lead, verdicts) = self.informed(now)?;
         let mut capacity = self.capacity_summary(now).unwrap_or_default();
         let mut limits = Vec::new();
         if request.project.is_empty() {
-            limits = self.limits_of_processes(lead);
+            limits = self.limits_of_processes(lead, &verdicts);
         } else {
             reservations::check_project(&request.project)?;
             let known = capacity.projects.drain(..).find(|one| one.project == request.project);
@@ -125,7 +141,7 @@ impl Member {
         })))
     }
 
-    fn limits_of_processes(&self, lead: &LeaderState) -> Vec<v1::LimitUse> {
+    fn limits_of_processes(&self, lead: &LeaderState, verdicts: &Verdicts) -> Vec<v1::LimitUse> {
         let row = |of: &str, what: &str, used: usize, limit: usize| v1::LimitUse {
             of: of.into(),
             what: what.into(),
@@ -158,8 +174,12 @@ impl Member {
                 self.state.replicas_on(node),
                 REPLICAS_PER_NODE_MAX,
             ));
-            let own =
-                lead.capacity.survey(node).into_iter().flat_map(|survey| survey.limits.clone());
+            let own = lead
+                .capacity
+                .survey(node)
+                .filter(|_| verdicts.get(&node).is_some_and(liveness::Verdict::can_follow))
+                .into_iter()
+                .flat_map(|survey| survey.limits.clone());
             all.extend(own.map(|limit| v1::LimitUse { of: node.to_string(), ..limit }));
         }
         all

@@ -74,6 +74,7 @@ impl Member {
             .state
             .undeleted(volume.id, name)
             .map_err(|refusal| errors::refusal(&refusal, None))?;
+        self.check_change_of_project(now, &kept.name, &volume)?;
         if request.dry_run {
             return Ok(CallStep::Done(self.undeleted(now, &volume)));
         }

@@ -261,9 +261,16 @@ impl Member {
         if registration.primary_address == registration.replication_address {
             return invalid("the two networks need different addresses".into());
         }
-        let known = self.state.zone_of(registration.node).filter(|_| self.state.is_regional() && self.state.replicas_on(registration.node) > 0);
-        if let Some(zone) = known.filter(|zone| ashlar_types::regional::zone_of_rack(&registration.rack) != Some(zone)) {
-            return invalid(format!("rack: it has replicas for zone {zone}; drain it before it moves"));
+        let known = self
+            .state
+            .zone_of(registration.node)
+            .filter(|_| self.state.is_regional() && self.state.replicas_on(registration.node) > 0);
+        if let Some(zone) = known
+            .filter(|zone| ashlar_types::regional::zone_of_rack(&registration.rack) != Some(zone))
+        {
+            return invalid(format!(
+                "rack: it has replicas for zone {zone}; drain it before it moves"
+            ));
         }
         if !is_rack_label(&registration.rack) {
             let text = "rack: a label has at most 64 characters of a-z A-Z 0-9 . _ -";

@@ -41,8 +41,12 @@ impl StandbyGroups {
 
 impl StandbyGroup {
     fn on_report(&mut self, now: Time, host: v1::StandbyHost) -> Result<(), ApiError> {
-        if !(1..=NAME_BYTES_MAX).contains(&host.name.len()) || host.name.contains(char::is_control) {
-            return Err(api_error::invalid("host", format!("a name has 1 to {NAME_BYTES_MAX} printable bytes")));
+        if !(1..=NAME_BYTES_MAX).contains(&host.name.len()) || host.name.contains(char::is_control)
+        {
+            return Err(api_error::invalid(
+                "host",
+                format!("a name has 1 to {NAME_BYTES_MAX} printable bytes"),
+            ));
         }
         if self.hosts.len() >= HOSTS_MAX && !self.hosts.contains_key(&host.name) {
             return Err(api_error::invalid("host", format!("a volume has at most {HOSTS_MAX}")));
@@ -59,19 +63,32 @@ impl StandbyGroup {
 }
 
 impl Member {
-    pub(crate) fn report_standby(&mut self, now: Now, request: &v1::ReportStandbyRequest) -> Result<CallStep, ApiError> {
+    pub(crate) fn report_standby(
+        &mut self,
+        now: Now,
+        request: &v1::ReportStandbyRequest,
+    ) -> Result<CallStep, ApiError> {
         let (volume, zone_millis) = (self.find(&request.volume)?.clone(), self.command_millis(now));
         let group = leading(&mut self.lead).standbys.0.entry(volume.id).or_default();
         request.host.clone().map(|host| group.on_report(now.time, host)).transpose()?;
         if !request.switch_to.is_empty() {
-            let is_ready = |(heard, host): &(Time, v1::StandbyHost)| now.time.since(*heard) <= GAP_MAX && host.state() == v1::StandbyState::Waiting;
+            let is_ready = |(heard, host): &(Time, v1::StandbyHost)| {
+                now.time.since(*heard) <= GAP_MAX && host.state() == v1::StandbyState::Waiting
+            };
             if !group.hosts.get(&request.switch_to).is_some_and(is_ready) {
-                return Err(api_error::invalid("switch_to", "that host is not waiting to take over"));
+                return Err(api_error::invalid(
+                    "switch_to",
+                    "that host is not waiting to take over",
+                ));
             }
             group.switch_to = Some((now.time, request.switch_to.clone()));
         }
-        let hosts = group.hosts.values().map(|(heard, host)| v1::StandbyHost { heard_millis_ago: millis(now.time.since(*heard)), ..host.clone() });
-        let (attached_to, since_millis) = volume.attachment.map(|one| (one.client_name, one.since_millis)).unwrap_or_default();
+        let hosts = group.hosts.values().map(|(heard, host)| v1::StandbyHost {
+            heard_millis_ago: millis(now.time.since(*heard)),
+            ..host.clone()
+        });
+        let (attached_to, since_millis) =
+            volume.attachment.map(|one| (one.client_name, one.since_millis)).unwrap_or_default();
         Ok(CallStep::Done(Reply::ReportStandby(v1::ReportStandbyResponse {
             hosts: hosts.collect(),
             switch_to: group.switch_to.clone().map(|(_, name)| name).unwrap_or_default(),

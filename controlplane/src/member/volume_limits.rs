@@ -84,13 +84,23 @@ impl Member {
                 ApiError::new(Reason::IncorrectState, text).retry_after(Duration::from_secs(1))
             );
         }
-        let (space, _held) = self.space_for(lead, &verdicts, &volume.name);
+        let (space, held) = self.space_for(lead, &verdicts, &volume.name);
+        // Its replicas count only once it is applied, so another increase must not be under way.
+        if held > 0 && wanted > volume.copies_wanted && !lead.pending.is_empty() {
+            return Err(ApiError::new(Reason::IncorrectState, "other changes are being committed")
+                .retry_after(Duration::from_millis(200)));
+        }
         let room = if wanted > volume.copies_wanted {
             check_room(volume.id, wanted.into(), (&self.state, &lead.seen), space)
         } else {
             Ok(())
         };
-        room.map_err(|why| ApiError::new(Reason::InsufficientVolumeCapacity, why))
+        room.map_err(|why| {
+            super::capacity::beside_held(
+                ApiError::new(Reason::InsufficientVolumeCapacity, why),
+                held,
+            )
+        })
     }
 
     fn modified(&self, now: Now, answer: CommandResult) -> Reply {

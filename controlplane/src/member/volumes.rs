@@ -92,7 +92,10 @@ impl Member {
 
     pub(super) fn check_regional_copies(&self, copies: u8) -> Result<(), ApiError> {
         match self.state.is_regional() && copies != 3 {
-            true => Err(api_error::invalid("copies", "a regional volume has three replicas, one in each zone")),
+            true => Err(api_error::invalid(
+                "copies",
+                "a regional volume has three replicas, one in each zone",
+            )),
             false => Ok(()),
         }
     }

@@ -216,14 +216,11 @@ impl VolumeQueues {
 
     /// Whether no request is ready or tracked.
     pub(crate) fn is_idle(&self) -> bool {
-        self.ready.is_empty()
-            && self.admitted.is_empty()
-            && !self.is_pacing()
-            && !self.floors.has_turn()
+        self.ready.is_empty() && self.admitted.is_empty() && !self.is_pacing()
     }
 
     pub(crate) fn is_pacing(&self) -> bool {
-        !self.resting.is_empty()
+        !self.resting.is_empty() || self.floors.has_turn()
     }
 
     /// The next request that may begin.
@@ -239,7 +236,7 @@ impl VolumeQueues {
         loop {
             let (volume, is_turn) = match self.ready.last() {
                 Some(volume) => (*volume, false),
-                None => (self.floors.next_turn()?, true),
+                None => (self.floors.next_turn(now)?, true),
             };
             let project = self.limits.get(&volume).map_or(0, |limit| limit.project);
             let (is_shared, takes_turns) =
@@ -296,7 +293,7 @@ impl VolumeQueues {
     }
 
     fn finish(&mut self, now: Time, io: &AdmittedIo, is_done: bool) {
-        self.floors.end(io.shared_bytes);
+        self.floors.end(now, io.shared_bytes, now.since(io.since));
         if is_done {
             self.floors.on_served(io.served.0, io.served.1, now.since(io.since));
         }
@@ -338,7 +335,7 @@ impl VolumeQueues {
                 && let Some(queue) = self.queues.get_mut(&io.volume)
             {
                 queue.window(io.is_write).bytes_in_flight -= core::mem::take(&mut io.bytes);
-                self.floors.end(core::mem::take(&mut io.shared_bytes));
+                self.floors.end(now, core::mem::take(&mut io.shared_bytes), Duration::ZERO);
                 overdue.insert(io.volume);
             }
             now.since(io.since) < FORGOTTEN_AFTER
@@ -358,7 +355,11 @@ impl VolumeQueues {
             refused.extend(queue.limiter.extract(|io| prospect(io) == Prospect::Refused));
             // The notice would keep the client from finding out that this primary is stuck or deposed.
             if !overdue.contains(volume) {
-                throttled.extend(queue.limiter.queued().map(|io| io.connection));
+                let project = self.limits.get(volume).map_or(0, |limit| limit.project);
+                match self.floors.must_wait(project) {
+                    true => throttled.extend(queue.queued().map(|io| io.connection)),
+                    false => throttled.extend(queue.limiter.queued().map(|io| io.connection)),
+                }
             }
         }
         for connection in throttled {

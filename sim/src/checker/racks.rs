@@ -9,7 +9,9 @@ impl World {
     /// The label of a node's rack; empty if it has none.
     pub(crate) fn rack_of(&self, node: NodeId) -> String {
         match node.0.checked_rem(self.racks) {
-            Some(number) if self.control.zone() == ashlar_types::ZoneId::REGIONAL => format!("zone-{number}"),
+            Some(number) if self.control.zone() == ashlar_types::ZoneId::REGIONAL => {
+                format!("zone-{number}")
+            }
             Some(number) => format!("rack-{number}"),
             None => String::new(),
         }

@@ -145,7 +145,9 @@ impl World {
         }
         if self.is_crowded(&config) {
             self.tally.note("two copies in a rack");
-            if config.chunk.volume.zone == ashlar_types::ZoneId::REGIONAL && config.in_sync.len() <= 3 {
+            if config.chunk.volume.zone == ashlar_types::ZoneId::REGIONAL
+                && config.in_sync.len() <= 3
+            {
                 self.checker.violated(self.now, "two replicas in one zone", format!("{config:?}"));
             }
         }

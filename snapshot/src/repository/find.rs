@@ -67,13 +67,13 @@ impl Repository {
         Ok(ids.filter(|id| zone.is_empty() || id.zone.to_string() == zone).collect())
     }
 
-    /// The live snapshots of a project's volumes in one zone.
+    /// The snapshots of a project's volumes in one zone, with those that can still be undeleted.
     pub(crate) async fn snapshots_of_project(
         &self,
         zone: &str,
         project: &str,
     ) -> Result<Vec<v1::Snapshot>, SnapshotError> {
-        let (prefix, mut all) = (format!("{project}."), Vec::new());
+        let (prefix, mut all, now) = (format!("{project}."), Vec::new(), crate::unix_millis());
         for name in
             self.children(&"names".into()).await?.iter().filter(|name| name.starts_with(&prefix))
         {
@@ -81,7 +81,10 @@ impl Repository {
                 let entries = self.catalog(volume).await?.entries.into_iter();
                 all.extend(
                     entries
-                        .filter(|entry| entry.is_live() && was_named(entry, name))
+                        .filter(|entry| {
+                            (entry.is_live() || entry.snapshot.purge_unix_millis > now)
+                                && was_named(entry, name)
+                        })
                         .map(|entry| entry.snapshot),
                 );
             }

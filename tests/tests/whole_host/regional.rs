@@ -1,5 +1,10 @@
 //! PostgreSQL under `ashlar standby` on a regional volume, through the faults of a whole zone (docs/regional.md).
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stderr, reason = "tests panic on failure and print diagnostics")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -33,7 +38,11 @@ fn shell(line: &str) -> bool {
 }
 
 fn processes(zone: usize) -> [String; 3] {
-    [format!("r-member-{}", zone + 1), format!("r-node-{}", zone + 1), format!("r-node-{}", zone + 4)]
+    [
+        format!("r-member-{}", zone + 1),
+        format!("r-node-{}", zone + 1),
+        format!("r-node-{}", zone + 4),
+    ]
 }
 
 /// The standby host of each zone lives in the network of that zone's first node.
@@ -47,12 +56,28 @@ struct Region {
 
 impl Region {
     fn start() -> Self {
-        let mut cluster = Cluster::start_alone(&["--regional", "--netns", "--nodes", "3", "--members", "1", "--no-mount"]);
-        fs::set_permissions(cluster.folder().parent().unwrap(), fs::Permissions::from_mode(0o755)).unwrap();
-        let mut region = Self { hosts: vec![None, None, None], disks: Vec::new(), networks: Namespaces::of(&mut cluster), cluster };
+        let mut cluster = Cluster::start_alone(&[
+            "--regional",
+            "--netns",
+            "--nodes",
+            "3",
+            "--members",
+            "1",
+            "--no-mount",
+        ]);
+        fs::set_permissions(cluster.folder().parent().unwrap(), fs::Permissions::from_mode(0o755))
+            .unwrap();
+        let mut region = Self {
+            hosts: vec![None, None, None],
+            disks: Vec::new(),
+            networks: Namespaces::of(&mut cluster),
+            cluster,
+        };
         for node in &processes(0)[1..] {
             region.cluster.line(&format!("dev stop {node}"));
-            wait::until("a node to end", WITHIN, || region.cluster.pid(node).is_none().then_some(()));
+            wait::until("a node to end", WITHIN, || {
+                region.cluster.pid(node).is_none().then_some(())
+            });
             let data = region.cluster.folder().join("data").join(node);
             let script = "mv $D $D.old && mkdir $D && mkfs.ext4 -q $D.img 2G && mount -o loop $D.img $D && cp -a $D.old/. $D";
             assert!(shell(&format!("D={}; {script}", data.display())));
@@ -68,7 +93,10 @@ impl Region {
         let (root, name) = (self.cluster.folder(), ZONES[zone]);
         let (state, folder) = (root.join(format!("host-{name}")), root.join(format!("mnt-{name}")));
         let mut command = self.networks.command(&processes(zone)[1]);
-        command.arg(binary::ashlar()).args(["standby", "db", "--mkfs", "ext4", "--stop-signal", "SIGINT", "--state"]).arg(state);
+        command
+            .arg(binary::ashlar())
+            .args(["standby", "db", "--mkfs", "ext4", "--stop-signal", "SIGINT", "--state"])
+            .arg(state);
         command.arg("--mount").arg(&folder).args(["--", "sh", "-c", SERVER, POSTGRES]).arg(&folder);
         command.env("ASHLAR_DEV_DIR", &root).env("ASHLAR_HOST_ZONE", name).process_group(0);
         self.hosts[zone] = Some(command.spawn().unwrap());
@@ -83,40 +111,69 @@ impl Region {
     }
 
     fn addresses(&self, process: &str) -> Vec<String> {
-        let said = self.networks.run(process, &["ip", "-4", "-brief", "address", "show", "scope", "global"]);
-        said.split_whitespace().filter_map(|word| Some(word.split_once('/')?.0.to_owned())).collect()
+        let said = self
+            .networks
+            .run(process, &["ip", "-4", "-brief", "address", "show", "scope", "global"]);
+        said.split_whitespace()
+            .filter_map(|word| Some(word.split_once('/')?.0.to_owned()))
+            .collect()
     }
 
     /// Drops all packets between zone a and these zones. None: heals.
     fn cut_off_a(&self, from: &[usize]) {
-        let others: Vec<_> = from.iter().flat_map(|zone| processes(*zone)).flat_map(|process| self.addresses(&process)).collect();
-        let rule = |hook, side| format!("chain {hook} {{ type filter hook {hook} priority 0; ip {side} {{ {} }} drop; }};", others.join(", "));
-        let table = format!("table ip cut {{ {} {} }}", rule("input", "saddr"), rule("output", "daddr"));
+        let others: Vec<_> = from
+            .iter()
+            .flat_map(|zone| processes(*zone))
+            .flat_map(|process| self.addresses(&process))
+            .collect();
+        let rule = |hook, side| {
+            format!(
+                "chain {hook} {{ type filter hook {hook} priority 0; ip {side} {{ {} }} drop; }};",
+                others.join(", ")
+            )
+        };
+        let table =
+            format!("table ip cut {{ {} {} }}", rule("input", "saddr"), rule("output", "daddr"));
         for process in processes(0) {
-            self.networks.run(&process, &["nft", if from.is_empty() { "flush ruleset" } else { &table }]);
+            self.networks
+                .run(&process, &["nft", if from.is_empty() { "flush ruleset" } else { &table }]);
         }
     }
 
     fn freeze_disks(&self, option: &str) {
-        self.disks.iter().for_each(|disk| _ = shell(&format!("fsfreeze {option} {} 2>/dev/null", disk.display())));
+        self.disks.iter().for_each(|disk| {
+            _ = shell(&format!("fsfreeze {option} {} 2>/dev/null", disk.display()))
+        });
     }
 
     /// Until all replicas are back, and host a is active with its primaries beside it.
     fn return_to_a(&self) {
-        wait::until("a switchover", WITHIN, || (self.cluster.answer(&["standby", "db", "--switch-to", "a"]).0 == 0).then_some(()));
-        let is_home = |chunk: &serde_json::Value| chunk["in_sync"].as_array().unwrap().len() == 3 && ["node-1", "node-4"].contains(&chunk["primary"].as_str().unwrap());
-        wait::until("whole chunks with primaries in zone a", WITHIN, || self.cluster.chunks("db").iter().all(is_home).then_some(()));
+        wait::until("a switchover", WITHIN, || {
+            (self.cluster.answer(&["standby", "db", "--switch-to", "a"]).0 == 0).then_some(())
+        });
+        let is_home = |chunk: &serde_json::Value| {
+            chunk["in_sync"].as_array().unwrap().len() == 3
+                && ["node-1", "node-4"].contains(&chunk["primary"].as_str().unwrap())
+        };
+        wait::until("whole chunks with primaries in zone a", WITHIN, || {
+            self.cluster.chunks("db").iter().all(is_home).then_some(())
+        });
     }
 }
 
 impl Drop for Region {
     fn drop(&mut self) {
         self.freeze_disks("--unfreeze");
-        for zone in 0..3 {
+        for (zone, name) in ZONES.into_iter().enumerate() {
             self.kill_host(zone);
-            let (root, name) = (self.cluster.folder(), ZONES[zone]);
+            let root = self.cluster.folder();
             let state = root.join(format!("host-{name}")).display().to_string();
-            drop(Command::new(binary::ashlar()).args(["detach", "db", "--force", "--timeout", "2", "--state", &state]).env("ASHLAR_DEV_DIR", &root).output());
+            drop(
+                Command::new(binary::ashlar())
+                    .args(["detach", "db", "--force", "--timeout", "2", "--state", &state])
+                    .env("ASHLAR_DEV_DIR", &root)
+                    .output(),
+            );
         }
         self.disks.iter().for_each(|disk| _ = shell(&format!("umount --lazy {}", disk.display())));
     }
@@ -124,8 +181,22 @@ impl Drop for Region {
 
 fn sql(address: &str, statements: &[&str]) -> Option<String> {
     let mut psql = Command::new("timeout");
-    psql.args(["5", &format!("{POSTGRES}/psql"), "-XAtq", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-h", address]);
-    let output = psql.args(statements.iter().flat_map(|one| ["-c", one])).env("PGCONNECT_TIMEOUT", "2").output().unwrap();
+    psql.args([
+        "5",
+        &format!("{POSTGRES}/psql"),
+        "-XAtq",
+        "-v",
+        "ON_ERROR_STOP=1",
+        "-U",
+        "postgres",
+        "-h",
+        address,
+    ]);
+    let output = psql
+        .args(statements.iter().flat_map(|one| ["-c", one]))
+        .env("PGCONNECT_TIMEOUT", "2")
+        .output()
+        .unwrap();
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -133,9 +204,14 @@ fn sql(address: &str, statements: &[&str]) -> Option<String> {
 type Commits = Mutex<Vec<(String, Instant)>>;
 
 fn insert(zone: usize, address: &str, commits: &Commits, is_done: &AtomicBool) {
-    let insert = format!("INSERT INTO ledger SELECT coalesce(max(n), 0) + 1, {zone} FROM ledger RETURNING *");
+    let insert = format!(
+        "INSERT INTO ledger SELECT coalesce(max(n), 0) + 1, {zone} FROM ledger RETURNING *"
+    );
     while !is_done.load(Ordering::Relaxed) {
-        let row = sql(address, &["CREATE TABLE IF NOT EXISTS ledger (n int PRIMARY KEY, zone int)", &insert]);
+        let row = sql(
+            address,
+            &["CREATE TABLE IF NOT EXISTS ledger (n int PRIMARY KEY, zone int)", &insert],
+        );
         commits.lock().unwrap().extend(row.map(|row| (row, Instant::now())));
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -144,10 +220,20 @@ fn insert(zone: usize, address: &str, commits: &Commits, is_done: &AtomicBool) {
 fn strike(region: &mut Region, commits: &Commits) {
     let goes_on = |after: &str, zones: &[usize]| {
         let (began, first) = (Instant::now(), commits.lock().unwrap().len());
-        let is_meant = |(row, _): &&(String, Instant)| zones.iter().any(|zone| row.ends_with(&format!("|{zone}")));
-        wait::until(&format!("commits after {after}"), WITHIN, || commits.lock().unwrap()[first..].iter().filter(is_meant).nth(20).map(drop));
-        let times: Vec<_> = [began].into_iter().chain(commits.lock().unwrap()[first..].iter().map(|(_, at)| *at)).collect();
-        eprintln!("{after}: no commit for {:.1?}", times.windows(2).map(|pair| pair[1].saturating_duration_since(pair[0])).max().unwrap());
+        let is_meant = |(row, _): &&(String, Instant)| {
+            zones.iter().any(|zone| row.ends_with(&format!("|{zone}")))
+        };
+        wait::until(&format!("commits after {after}"), WITHIN, || {
+            commits.lock().unwrap()[first..].iter().filter(is_meant).nth(20).map(drop)
+        });
+        let times: Vec<_> = [began]
+            .into_iter()
+            .chain(commits.lock().unwrap()[first..].iter().map(|(_, at)| *at))
+            .collect();
+        eprintln!(
+            "{after}: no commit for {:.1?}",
+            times.windows(2).map(|pair| pair[1].saturating_duration_since(pair[0])).max().unwrap()
+        );
     };
     goes_on("the start", &[0, 1, 2]);
     region.return_to_a();
@@ -189,11 +275,14 @@ fn postgresql_survives_its_zone_with_nobody_awake() {
             let (commits, is_done) = (&commits, &is_done);
             scope.spawn(move || insert(zone, address, commits, is_done));
         }
-        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| strike(&mut region, &commits)));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            strike(&mut region, &commits)
+        }));
         is_done.store(true, Ordering::Relaxed);
         outcome.unwrap();
     });
-    let rows = wait::until("the rows", WITHIN, || sql(&servers.join(","), &["SELECT * FROM ledger"]));
+    let rows =
+        wait::until("the rows", WITHIN, || sql(&servers.join(","), &["SELECT * FROM ledger"]));
     let mut rows: std::collections::BTreeSet<&str> = rows.lines().collect();
     for (row, _) in commits.lock().unwrap().iter() {
         assert!(rows.remove(row.as_str()), "{row} was acknowledged");

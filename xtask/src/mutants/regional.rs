@@ -6,5 +6,8 @@ use super::check::MutantCheck;
 pub(super) const MUTANTS: &[Mutant] = &[Mutant {
     rule: "two replicas in sync are in two zones",
     changes: &[("controlplane/core/src/state/regional.rs", "while «self.is_regional()»", "false")],
-    noticed_by: &[MutantCheck::Cores { folder: "controlplane/core", name: "controlplane::regional" }],
+    noticed_by: &[MutantCheck::Cores {
+        folder: "controlplane/core",
+        name: "controlplane::regional",
+    }],
 }];

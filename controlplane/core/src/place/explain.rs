@@ -95,7 +95,9 @@ pub fn explain_chunk(
             let why = format!("the primary on {} cannot reach it", config.primary.node);
             return host.explained(NodeOutcome::Refused, why);
         }
-        if let Some(obstacle) = obstacle(&sharing, &beside, space.strictest(rule), wanted.bytes, (at, host)) {
+        if let Some(obstacle) =
+            obstacle(&sharing, &beside, space.strictest(rule), wanted.bytes, (at, host))
+        {
             return host.explained(NodeOutcome::Refused, host.words(obstacle, wanted.bytes));
         }
         match best {
@@ -135,7 +137,8 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
         if let Some(why) = space.unusable_reason(host.node) {
             return host.explained(NodeOutcome::Refused, why.into());
         }
-        if let Some(obstacle) = obstacle(&sharing, &first, space.strictest(rule), bytes, (at, host)) {
+        if let Some(obstacle) = obstacle(&sharing, &first, space.strictest(rule), bytes, (at, host))
+        {
             return host.explained(NodeOutcome::Refused, host.words(obstacle, bytes));
         }
         let why = if problem.is_empty() && host.is_quarantined {

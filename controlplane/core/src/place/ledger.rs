@@ -1,6 +1,7 @@
 //! Who has a zone's space, and how space is held for reservations.
 //!
-//! Held space is spread evenly over the nodes, so that it can always take volumes with three replicas.
+//! Held space comes from the emptiest nodes, but at most a third of it from one. So it can take volumes with three
+//! replicas, and leaves room for as many others as possible.
 
 use super::{NodeSpace, ZoneSpace};
 use alloc::vec::Vec;
@@ -14,6 +15,8 @@ pub struct SpaceTotals {
     pub capacity: u64,
     /// Kept for rebuilds.
     pub headroom: u64,
+    /// Of their replicas, at full size.
+    pub promised: u64,
     /// Available to volumes.
     pub left: u64,
 }
@@ -37,6 +40,12 @@ impl ZoneSpace<'_> {
         SpaceTotals {
             capacity: sum(NodeSpace::capacity),
             headroom: sum(NodeSpace::headroom),
+            promised: self
+                .hosts
+                .iter()
+                .filter(|host| !host.stores.is_empty())
+                .map(|host| self.state.promised_on(host.node))
+                .sum(),
             left: sum(|host| host.stores.iter().map(super::StoreSpace::left).sum()),
         }
     }
@@ -54,16 +63,22 @@ impl ZoneSpace<'_> {
     /// The space that is left while such volumes of this total size still fit.
     #[must_use]
     pub fn holding(mut self, bytes: u64) -> Self {
-        let (mut low, mut high) = (0, bytes.min(self.holdable()).div_ceil(CHUNK_BYTES_MIN));
-        let wanted = high * CHUNK_BYTES_MIN * UNIT_COPIES;
-        while low < high {
-            let level = low.midpoint(high);
-            let held: u64 =
-                self.hosts.iter().map(|host| host.holdable().min(level * CHUNK_BYTES_MIN)).sum();
-            if held >= wanted { high = level } else { low = level + 1 }
+        let each = bytes.min(self.holdable()).div_ceil(CHUNK_BYTES_MIN);
+        let above = |host: &NodeSpace, level: u64| {
+            (host.holdable() / CHUNK_BYTES_MIN).saturating_sub(level).min(each)
+        };
+        let all_above = |level| self.hosts.iter().map(|host| above(host, level)).sum::<u64>();
+        let (mut level, mut high) =
+            (0, self.hosts.iter().map(NodeSpace::holdable).max().unwrap_or(0) / CHUNK_BYTES_MIN);
+        while level < high {
+            let middle = level.midpoint(high);
+            if all_above(middle) <= each * UNIT_COPIES { high = middle } else { level = middle + 1 }
         }
+        let mut missing = each * UNIT_COPIES - all_above(level);
         for host in &mut self.hosts {
-            let mut rest = low * CHUNK_BYTES_MIN;
+            let one_more = (above(host, level.saturating_sub(1)) - above(host, level)).min(missing);
+            missing -= one_more;
+            let mut rest = (above(host, level) + one_more) * CHUNK_BYTES_MIN;
             for room in &mut host.stores {
                 let held = whole_chunks(room.left()).min(rest);
                 (room.free, rest) = (room.free - held, rest - held);

@@ -52,7 +52,12 @@ pub fn wanted(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> W
 }
 
 /// The same for a missing replica, or instead of the one that `leaves`. In a regional cell no other frees its zone.
-pub(crate) fn wanted_instead(config: &ChunkConfig, leaves: Option<NodeId>, state: &ZoneState, seen: &Observations) -> WantedReplica {
+pub(crate) fn wanted_instead(
+    config: &ChunkConfig,
+    leaves: Option<NodeId>,
+    state: &ZoneState,
+    seen: &Observations,
+) -> WantedReplica {
     let mut wanted = wanted(config, state, seen);
     if state.is_regional() {
         let nodes = config.in_sync.iter().chain(&config.learners).map(|replica| replica.node);

@@ -188,8 +188,19 @@ impl ZoneSketch {
         };
         for _ in 0..count {
             let node = NodeId(self.hosts.last().map_or(1, |last| last.node.0.saturating_add(1)));
-            let size = |rack: &usize| self.hosts.iter().filter(|host| host.rack == *rack).map(NodeSpace::capacity).sum::<u64>();
-            let smallest = self.hosts.iter().map(|host| host.rack).filter(|_| self.are_racks_zones).min_by_key(size);
+            let size = |rack: &usize| {
+                self.hosts
+                    .iter()
+                    .filter(|host| host.rack == *rack)
+                    .map(NodeSpace::capacity)
+                    .sum::<u64>()
+            };
+            let smallest = self
+                .hosts
+                .iter()
+                .map(|host| host.rack)
+                .filter(|_| self.are_racks_zones)
+                .min_by_key(size);
             let (store, rack) = (StoreId(node.0.into()), smallest.unwrap_or(self.hosts.len()));
             let stores =
                 vec![StoreSpace { store, capacity, free: capacity, headroom: 0, returning: 0 }];
@@ -336,7 +347,8 @@ impl<'a> LossTrial<'a> {
             .chunks_of(self.chunks_on.len() - 1)
             .map(|chunk| chunk.bytes * (chunk.wanted - chunk.in_sync) as u64);
         let most: u64 = heaviest.iter().take(count).map(|(_, bytes)| *bytes).chain(short).sum();
-        let is_ample = !self.sketch.are_racks_zones && rooms.iter().rev().skip(count + copies - 1).sum::<u64>() >= most;
+        let is_ample = !self.sketch.are_racks_zones
+            && rooms.iter().rev().skip(count + copies - 1).sum::<u64>() >= most;
         for (nth, set) in core::iter::successors(Some((0..count).collect::<Vec<_>>()), |set| {
             next_set(set, heaviest.len())
         })
@@ -402,20 +414,7 @@ impl<'a> LossTrial<'a> {
         if !is_first && (is_proven || outcome.survival == Survival::No) {
             return;
         }
-        let mut plan = None::<RebuildPlan>;
-        for order in ORDERS {
-            if plan.as_ref().map_or(!is_first, |plan| plan.unplaced_bytes > 0)
-                && self.looks > LOOKS_MAX
-                || plan.as_ref().is_some_and(|plan| plan.unplaced_bytes == 0)
-            {
-                break;
-            }
-            self.looks += short.len() * LOOKS_PER_PLACEMENT;
-            plan = plan
-                .into_iter()
-                .chain([self.place(&hosts, &short, order)])
-                .min_by_key(|plan| plan.unplaced_bytes);
-        }
+        let plan = self.best_plan(&hosts, &short, is_first);
         let has_no_place = plan
             .as_ref()
             .is_some_and(|plan| plan.unplaced_bytes > 0 && fits_in_no_order(&hosts, &short, plan));
@@ -434,6 +433,30 @@ impl<'a> LossTrial<'a> {
                 RebuildPlan { nodes: places.iter().map(|(place, _)| place.node).collect(), ..plan };
         }
         outcome.survival = outcome.survival.max(survival);
+    }
+
+    /// Of several orders. Once the effort is used up, only the first case gets one.
+    fn best_plan(
+        &mut self,
+        hosts: &[NodeSpace],
+        short: &[ShortChunk<'_>],
+        is_first: bool,
+    ) -> Option<RebuildPlan> {
+        let mut plan = None::<RebuildPlan>;
+        for order in ORDERS {
+            if plan.as_ref().map_or(!is_first, |plan| plan.unplaced_bytes > 0)
+                && self.looks > LOOKS_MAX
+                || plan.as_ref().is_some_and(|plan| plan.unplaced_bytes == 0)
+            {
+                break;
+            }
+            self.looks += short.len() * LOOKS_PER_PLACEMENT;
+            plan = plan
+                .into_iter()
+                .chain([self.place(hosts, short, order)])
+                .min_by_key(|plan| plan.unplaced_bytes);
+        }
+        plan
     }
 
     /// Runs the placement code, for chunks with one replica first.
@@ -476,14 +499,27 @@ impl<'a> LossTrial<'a> {
 }
 
 /// In a regional cell, one entry for each zone that lacks its replica, with all other zones' nodes as holders.
-fn by_zone<'a>(hosts: &[NodeSpace], short: &[ShortChunk<'a>], outcome: &mut LossOutcome) -> Vec<ShortChunk<'a>> {
-    let zones: BTreeSet<usize> = hosts.iter().filter(|host| !host.stores.is_empty()).map(|host| host.rack).collect();
+fn by_zone<'a>(
+    hosts: &[NodeSpace],
+    short: &[ShortChunk<'a>],
+    outcome: &mut LossOutcome,
+) -> Vec<ShortChunk<'a>> {
+    let zones: BTreeSet<usize> =
+        hosts.iter().filter(|host| !host.stores.is_empty()).map(|host| host.rack).collect();
     let mut all = Vec::new();
     for one in short {
-        let lacks = |zone: &&usize| one.holders.iter().filter_map(|at| hosts.get(*at)).all(|host| host.rack != **zone);
-        let outside = |zone| (0..).zip(hosts).filter(|(_, host)| host.rack != zone).map(|(at, _)| at).collect();
+        let lacks = |zone: &&usize| {
+            one.holders.iter().filter_map(|at| hosts.get(*at)).all(|host| host.rack != **zone)
+        };
+        let outside = |zone| {
+            (0..).zip(hosts).filter(|(_, host)| host.rack != zone).map(|(at, _)| at).collect()
+        };
         let before = all.len();
-        all.extend(zones.iter().filter(lacks).take(one.missing).map(|zone| ShortChunk { missing: 1, holders: outside(*zone), ..*one }));
+        all.extend(zones.iter().filter(lacks).take(one.missing).map(|zone| ShortChunk {
+            missing: 1,
+            holders: outside(*zone),
+            ..*one
+        }));
         outcome.awaits_zone |= all.len() - before < one.missing;
     }
     all

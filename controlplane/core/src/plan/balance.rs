@@ -176,7 +176,10 @@ pub(crate) fn replica_to_release(
         let same = |other: &&NodeId| other != one && rack(**other, state) == rack(**one, state);
         nodes.iter().any(|other| same(&other))
     };
-    if let Some(drained) = nodes.iter().find(|node| state.is_draining(**node) && (!state.is_regional() || shares(node))) {
+    if let Some(drained) = nodes
+        .iter()
+        .find(|node| state.is_draining(**node) && (!state.is_regional() || shares(node)))
+    {
         return Some(*drained);
     }
     let secondaries = || nodes.iter().filter(|node| **node != primary);

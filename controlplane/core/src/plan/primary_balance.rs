@@ -195,7 +195,13 @@ impl PrimaryBalancer {
     }
 
     /// Hands over all that one turn finds together, so that a client waits once.
-    fn follow_clients(&mut self, now: Time, (state, seen, verdicts): (&ZoneState, &Observations, &Verdicts), partners: &PrimaryCounts, elections: &mut Elections) {
+    fn follow_clients(
+        &mut self,
+        now: Time,
+        (state, seen, verdicts): (&ZoneState, &Observations, &Verdicts),
+        partners: &PrimaryCounts,
+        elections: &mut Elections,
+    ) {
         if !self.asked.is_empty() || self.pace.left(now) < AT_ONCE as usize {
             return;
         }
@@ -203,8 +209,13 @@ impl PrimaryBalancer {
         for config in self.walk.get_or_insert_default().next_chunks(state) {
             elections.looks += 1;
             let (chunk, epoch) = (config.chunk, config.epoch);
-            let to = super::regional::nearer(config, state, seen, verdicts).filter(|to| partners.contains_key(&to.node));
-            if let Some(to) = to.filter(|_| config.learners.is_empty() && !seen.is_proposed(chunk, epoch) && is_sound(config, seen)) {
+            let to = super::regional::nearer(config, state, seen, verdicts)
+                .filter(|to| partners.contains_key(&to.node));
+            if let Some(to) = to.filter(|_| {
+                config.learners.is_empty()
+                    && !seen.is_proposed(chunk, epoch)
+                    && is_sound(config, seen)
+            }) {
                 elections.asks.push((config.primary.node, chunk, epoch));
                 self.asked.insert(chunk, HandOver { epoch, to, since: now });
             }

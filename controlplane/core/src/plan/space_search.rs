@@ -73,7 +73,8 @@ impl ProposalValidator<'_> {
             return None;
         }
         let state = self.state;
-        let mut places = replaceable_in_place(config, state, self.seen).filter(|replica| !super::regional::is_replaced(config, *replica, state));
+        let mut places = replaceable_in_place(config, state, self.seen)
+            .filter(|replica| !super::regional::is_replaced(config, *replica, state));
         places.find_map(|replica| {
             self.space().claim_on_holder(replica.node, bytes).map(|place| (place, replica))
         })

@@ -662,7 +662,9 @@ impl ZoneState {
             Some(chunk) => {
                 let node = |node| self.nodes.get(&node);
                 let next = change::next(chunk, change, node, |replica| self.is_store_gone(replica));
-                next.and_then(|mut next| self.keep_zones_apart(&mut next.chunk.config, change.epoch).map(|()| next))
+                next.and_then(|mut next| {
+                    self.keep_zones_apart(&mut next.chunk.config, change.epoch).map(|()| next)
+                })
             }
         };
         let result = next.map(|next| {

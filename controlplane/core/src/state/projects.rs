@@ -72,6 +72,21 @@ impl ProjectRecord {
         )
     }
 
+    /// How long the next decrease must wait, if it must.
+    #[must_use]
+    pub fn next_decrease_in(&self, at_millis: u64) -> Option<u64> {
+        let oldest = self.decreases.iter().rev().nth(DECREASES_PER_DAY - 1)?;
+        (oldest + DAY_MILLIS).checked_sub(at_millis).filter(|wait| *wait > 0)
+    }
+
+    /// Whether it would be promised less, or end sooner.
+    #[must_use]
+    pub fn is_lowered_by(&self, units: u32, expires_millis: u64) -> bool {
+        let end = |millis| if millis == 0 { u64::MAX } else { millis };
+        units < self.provisioned
+            || (self.provisioned > 0 && end(expires_millis) < end(self.expires_millis))
+    }
+
     /// The project whose record has this key.
     #[must_use]
     pub fn name_in(key: &Key) -> Option<&str> {
@@ -334,7 +349,9 @@ impl ZoneState {
         record.quota = change.quota.unwrap_or(record.quota);
         match (change.step(), change.units) {
             (ReservationStep::None, Some(units)) => {
-                record.decreases.extend((units < record.provisioned).then_some(now));
+                record
+                    .decreases
+                    .extend(record.is_lowered_by(units, change.expires_millis).then_some(now));
                 (record.units, record.provisioned) = (units, units.min(record.provisioned));
                 (record.expires_millis, record.modified_millis, record.is_reminded) =
                     (change.expires_millis, now, false);

@@ -12,7 +12,8 @@ impl ZoneState {
     /// Whether this is a regional cell. A zone of an earlier release may have its name, but hardly its labels too.
     #[must_use]
     pub fn is_regional(&self) -> bool {
-        self.zone() == ZoneId::REGIONAL && self.nodes().any(|record| zone_of_rack(&record.rack).is_some())
+        self.zone() == ZoneId::REGIONAL
+            && self.nodes().any(|record| zone_of_rack(&record.rack).is_some())
     }
 
     /// The zone of one of the cell's nodes.
@@ -28,7 +29,11 @@ impl ZoneState {
 
     /// A zone has two replicas in sync only during a move, beside those of all other zones. Once one of those leaves, so
     /// does the second: it would make the chunk seem whole, and later let one zone acknowledge alone.
-    pub(super) fn keep_zones_apart(&self, config: &mut ChunkConfig, last_in_sync: Epoch) -> Result<(), ChangeRefusal> {
+    pub(super) fn keep_zones_apart(
+        &self,
+        config: &mut ChunkConfig,
+        last_in_sync: Epoch,
+    ) -> Result<(), ChangeRefusal> {
         while self.is_regional() && config.in_sync.len() <= usize::from(config.copies_wanted) {
             let Some(second) = crowding(config, self) else { break };
             config.in_sync.retain(|replica| *replica != second);

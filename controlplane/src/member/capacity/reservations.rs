@@ -1,22 +1,23 @@
 //! Reservations and quotas. A reservation holds nothing until the leader has found that all of it fits.
 
 use crate::errors::api_error;
+use crate::health::words::age;
 use crate::member::calls::CallStep;
 use crate::member::leader::LeaderState;
 use crate::member::{Member, Now, Reply};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::liveness::Verdicts;
+use ashlar_controlplane_core::liveness::{Verdict, Verdicts};
 use ashlar_controlplane_core::place::ZoneSpace;
-use ashlar_controlplane_core::state::ZoneState;
 use ashlar_controlplane_core::state::projects::{
     DAY_MILLIS, ProjectChange, ProjectRecord, ProjectVolumes, QuotaRecord, ReservationStep,
     project_of,
 };
 use ashlar_controlplane_core::state::settings::SettingChange;
-use ashlar_proto::reason::{ApiError, ErrorReason};
+use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
-use ashlar_types::ByteSize;
 use ashlar_types::message::load::{UNIT_BYTES, UNIT_COPIES};
+use ashlar_types::{ByteSize, NodeId};
 
 /// Of those with a reservation or a quota, and of those whose usage is recorded.
 pub(super) const PROJECTS_MAX: usize = 256;
@@ -170,16 +171,11 @@ impl Member {
             if life_millis > 366 * DAY_MILLIS {
                 return Err(api_error::invalid("life_millis", "at most a year, or no end"));
             }
-            if self.state.project(&name).is_some_and(|known| {
-                units < known.provisioned && known.decreases_left(at_millis) == 0
-            }) {
-                let text = "a reservation can be lowered four times in 24 hours";
-                return Err(ErrorReason::QuotaExceeded
-                    .error(text)
-                    .quota(&format!("project {name}"), text));
+            let expires_millis = if life_millis == 0 || units == 0 { 0 } else { at_millis + life_millis };
+            if let Some(wait) = self.state.project(&name).filter(|known| known.is_lowered_by(units, expires_millis)).and_then(|known| known.next_decrease_in(at_millis)) {
+                let text = format!("a reservation can be lowered or shortened four times in 24 hours; the next in {}", age(wait));
+                return Err(ErrorReason::QuotaExceeded.error(&text).quota(&format!("project {name}"), text));
             }
-            let expires_millis =
-                if life_millis == 0 || units == 0 { 0 } else { at_millis + life_millis };
             self.project_change(ProjectChange {
                 name,
                 units: Some(units),
@@ -212,15 +208,59 @@ impl Member {
         verdicts: &Verdicts,
         name: &str,
     ) -> (ZoneSpace<'a>, u64) {
-        let space = lead.space_for_volumes(&self.state, verdicts, &self.options);
         if self.state.projects().all(|project| project.provisioned == 0) {
-            return (space, 0);
+            return (lead.space_for_volumes(&self.state, verdicts, &self.options), 0);
         }
+        let space = self.unpromised_space(lead, verdicts);
         let others = shares(&self.state, space.holdable(), 0)
             .into_iter()
             .filter(|share| project_of(name) != Some(&share.record.name));
         let held = others.map(|share| share.held_bytes).sum();
         (space.holding(held), held)
+    }
+
+    /// Refuses to take a volume out of its project if the project's reservation would then lack that space.
+    pub(in crate::member) fn check_change_of_project(
+        &self,
+        now: Now,
+        from: &str,
+        volume: &VolumeRecord,
+    ) -> Result<(), ApiError> {
+        let old = project_of(from).filter(|old| project_of(&volume.name) != Some(old));
+        if old.and_then(|old| self.state.project(old)).is_none_or(|old| old.provisioned == 0) {
+            return Ok(());
+        }
+        let (lead, verdicts) = self.informed(now)?;
+        let (space, held) = self.space_for(lead, &verdicts, &volume.name);
+        let fits = space.holdable() * UNIT_COPIES
+            >= volume.geometry.size_bytes() * u64::from(volume.copies_wanted);
+        let full = || {
+            ApiError::new(
+                Reason::InsufficientVolumeCapacity,
+                "the volume would leave the reservation that it is in",
+            )
+        };
+        fits.then_some(()).ok_or_else(|| beside_held(full(), held))
+    }
+
+    /// The projects whose reservations would be degraded without these nodes.
+    pub(super) fn degraded_without(
+        &self,
+        lost: &[NodeId],
+        lead: &LeaderState,
+        mut verdicts: Verdicts,
+    ) -> Vec<String> {
+        verdicts.extend(lost.iter().map(|node| (*node, Verdict::Dead { cause: "lost".into() })));
+        let shares = shares(
+            &self.state,
+            self.unpromised_space(lead, &verdicts).holdable(),
+            lead.capacity.throughput_units(&verdicts),
+        );
+        shares
+            .into_iter()
+            .filter(|share| share.possible() < share.record.provisioned)
+            .map(|share| share.record.name.clone())
+            .collect()
     }
 
     /// The next step for a reservation. One at a time, so that two cannot be promised the same.
@@ -241,7 +281,7 @@ impl Member {
             self.state.projects().find_map(|one| Some((one, of_time(one)?))).or_else(|| {
                 self.state.projects().find(|one| one.units > one.provisioned)?;
                 let (lead, verdicts) = self.informed(now).ok()?;
-                let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
+                let space = self.unpromised_space(lead, &verdicts);
                 let shares = shares(
                     &self.state,
                     space.holdable(),

@@ -56,6 +56,9 @@ impl CapacityWatch {
         let units = |of, per_unit| {
             self.sum(verdicts, of).saturating_mul(RESERVABLE_PERCENT) / 100 / UNIT_COPIES / per_unit
         };
+        if (verdicts.values().filter(|verdict| verdict.can_follow()).count() as u64) < UNIT_COPIES {
+            return 0;
+        }
         units(|survey| survey.deliverable_iops, UNIT_IOPS)
             .min(units(|survey| survey.deliverable_bytes_per_second, UNIT_BYTES_PER_SECOND))
     }
@@ -70,8 +73,15 @@ impl CapacityWatch {
 
     pub(super) fn usage_of(&self, state: &ZoneState, project: &str) -> Vec<v1::ProjectUsage> {
         let mut hours = BTreeMap::<u64, UsageRecord>::new();
-        for record in state.usage().filter(|one| one.name == project).chain(self.peaks.get(project))
-        {
+        let latest = self.peaks.get(project).map(|peak| UsageRecord {
+            units: state.project(project).map_or(0, |one| one.provisioned),
+            allocated_bytes: state
+                .project_volumes()
+                .get(project)
+                .map_or(0, |volumes| volumes.allocated_bytes),
+            ..peak.clone()
+        });
+        for record in state.usage().filter(|one| one.name == project).chain(&latest) {
             hours.entry(record.at_millis).or_default().merge(record);
         }
         let shown = |(

@@ -101,6 +101,30 @@ impl Member {
         Ok(LossCases::Each(vec![lost]))
     }
 
+    /// The whole nodes of the case that takes the most capacity.
+    fn largest_loss(&self, cases: &LossCases, lead: &LeaderState) -> Vec<NodeId> {
+        let capacity = |node: &NodeId| lead.seen.node(*node).map_or(0, |seen| seen.space().0);
+        let whole = |set: &BTreeSet<StoreLocation>| {
+            self.state
+                .nodes()
+                .filter(|one| stores(one).all(|store| set.contains(&store)))
+                .map(|one| one.node)
+                .collect::<Vec<_>>()
+        };
+        match cases {
+            LossCases::Each(sets) => sets
+                .iter()
+                .map(whole)
+                .max_by_key(|nodes| nodes.iter().map(capacity).sum::<u64>())
+                .unwrap_or_default(),
+            LossCases::AnyNodes(count) => {
+                let mut nodes: Vec<_> = self.state.nodes().map(|one| one.node).collect();
+                nodes.sort_by_key(capacity);
+                nodes.split_off(nodes.len().saturating_sub(*count))
+            }
+        }
+    }
+
     pub(crate) fn what_if(
         &mut self,
         now: Now,
@@ -121,15 +145,23 @@ impl Member {
                 .nodes()
                 .filter_map(|record| Some((record.node, lead.seen.node(record.node)?)))
         };
+        // A rebuild also reads all that it writes.
         let rate = |node| {
             let survey = lead.capacity.survey(node)?;
             Some((
                 node,
-                [survey.rebuild_bytes_per_second, survey.deliverable_bytes_per_second]
+                [survey.rebuild_bytes_per_second, survey.deliverable_bytes_per_second / 2]
                     .into_iter()
                     .max()
                     .filter(|rate| *rate > 0)?,
             ))
+        };
+        let has_promises =
+            request.added_nodes == 0 && self.state.projects().any(|one| one.provisioned > 0);
+        let degraded_projects = if has_promises {
+            self.degraded_without(&self.largest_loss(&cases, lead), lead, verdicts)
+        } else {
+            Vec::new()
         };
         let question = LossQuestion {
             sketch: sketch.with_nodes(request.added_nodes, request.added_bytes),
@@ -144,6 +176,7 @@ impl Member {
         };
         let wait = nodes().map(|(_, seen)| seen.readopt_window).max().unwrap_or_default();
         let reply = Reply::WhatIf(v1::WhatIfResponse {
+            degraded_projects,
             wait_millis: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
             ..Default::default()
         });
@@ -240,7 +273,9 @@ impl LossQuestion {
     }
 }
 
-fn finding(LossOutcome { survival, lost, plan, nodes_to_add, awaits_zone, .. }: &LossOutcome) -> String {
+fn finding(
+    LossOutcome { survival, lost, plan, nodes_to_add, awaits_zone, .. }: &LossOutcome,
+) -> String {
     let nodes: Vec<String> = plan.nodes.iter().map(ToString::to_string).collect();
     let case = if nodes.is_empty() {
         String::new()
@@ -252,7 +287,7 @@ fn finding(LossOutcome { survival, lost, plan, nodes_to_add, awaits_zone, .. }: 
     let verb = if *survival == Survival::No { "would" } else { "may" };
     let parts = [
         (!lost.is_empty()).then(|| format!("{} may be lost, having too few replicas or racks", counted(u32::try_from(lost.len()).unwrap_or(u32::MAX), "volume", "volumes"))),
-        (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas {verb} find no other node with room: {add}", ByteSize(plan.unplaced_bytes))),
+        (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas {verb} find no node that has room and no replica of their chunk: {add}", ByteSize(plan.unplaced_bytes))),
         (*survival == Survival::Unproven && plan.unplaced_bytes == 0).then(|| format!("{case}every replica has a place, but so little is spare that this is not proven for every order of rebuilds")),
         awaits_zone.then(|| "the replicas of a zone without nodes wait for its return".to_owned()),
         (*survival == Survival::Yes && !awaits_zone).then(|| "every replica can be rebuilt".to_owned()),

@@ -2,7 +2,8 @@
 //!
 //! Nodes tell each other what they have served of a project, so each knows whether it is short: below its rate although
 //! its requests wait. While one is, all other volumes of this node share one window, in turns. That window shrinks until
-//! no project is short, and otherwise grows until it is gone. So no capacity is assumed, and none is left idle.
+//! no project is short, and otherwise grows until it is gone. So no capacity is assumed, and none is left idle. A window
+//! that is smaller than a request rests after it.
 
 use super::window::REQUEST_BYTES_MIN;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -13,11 +14,15 @@ use core::time::Duration;
 
 const JUDGE_EVERY: Duration = Duration::from_millis(95);
 /// How much of its rate a project can make up for later, and how much of an excess counts against it.
-const CREDIT_MICROS: i64 = 500_000;
+const CREDIT_MICROS: i64 = 1_000_000;
 /// Requests that are quicker do not wait for others. Their client must send more at a time to get more.
 const WAITING_MICROS: u64 = 2_000;
 /// For this long after a project was short, the excess of others takes turns too.
 const SHORT_FOR: Duration = Duration::from_secs(1);
+/// A project that is so far behind halves the window.
+const FAR_BEHIND_MICROS: i64 = 200_000;
+/// Others always get this part of one request at a time: a project may be short for reasons of its own.
+const LEAST_ONE_IN: u64 = 4;
 /// A window ends when it is this much larger than what was in flight.
 const UNUSED_BYTES: u64 = 1 << 20;
 
@@ -42,6 +47,8 @@ pub(super) struct ReservedFloors {
     window: Option<u64>,
     in_flight: u64,
     most_in_flight: u64,
+    largest: u64,
+    rests_until: Time,
     turns: VecDeque<VolumeId>,
 }
 
@@ -66,21 +73,26 @@ impl ReservedFloors {
         }
     }
 
+    /// Whether a volume gets its turn once the rest is over.
     pub(super) fn has_turn(&self) -> bool {
         !self.turns.is_empty() && self.window.is_none_or(|window| self.in_flight < window)
     }
 
-    pub(super) fn next_turn(&mut self) -> Option<VolumeId> {
-        if self.has_turn() { self.turns.pop_front() } else { None }
+    pub(super) fn next_turn(&mut self, now: Time) -> Option<VolumeId> {
+        if self.has_turn() && now >= self.rests_until { self.turns.pop_front() } else { None }
     }
 
     pub(super) fn begin(&mut self, bytes: u64) {
-        self.in_flight += bytes;
+        (self.in_flight, self.largest) = (self.in_flight + bytes, self.largest.max(bytes));
         self.most_in_flight = self.most_in_flight.max(self.in_flight);
     }
 
-    pub(super) const fn end(&mut self, bytes: u64) {
+    pub(super) fn end(&mut self, now: Time, bytes: u64, took: Duration) {
         self.in_flight -= bytes;
+        if let Some(window) = self.window.filter(|window| *window < bytes) {
+            let eighths = ((bytes - window) * 8 / window).min((LEAST_ONE_IN - 1) * 8);
+            self.rests_until = now + took * u32::try_from(eighths).unwrap_or(0) / 8;
+        }
     }
 
     pub(super) fn on_served(&mut self, project: u64, bytes: u64, took: Duration) {
@@ -117,11 +129,12 @@ impl ReservedFloors {
         let passed =
             u64::try_from(now.since(core::mem::replace(&mut self.judged, now)).as_micros())
                 .unwrap_or(u64::MAX);
-        let (mut is_any_short, mut own) = (false, Vec::new());
+        let (mut behind_micros, mut own) = (0, Vec::new());
         for floor in self.projects.values_mut() {
             own.extend(Some(floor.own).filter(|own| own.requests > 0));
             if floor.is_short(passed) {
-                (is_any_short, floor.short_until) = (true, now + SHORT_FOR);
+                (behind_micros, floor.short_until) =
+                    (floor.credit_micros.max(behind_micros), now + SHORT_FOR);
             }
         }
         let short = self.projects.values().filter(|floor| now < floor.short_until).count();
@@ -130,8 +143,11 @@ impl ReservedFloors {
                 floor.credit_micros > 0 || short == usize::from(now < floor.short_until);
         }
         let most = core::mem::replace(&mut self.most_in_flight, self.in_flight);
-        self.window = match is_any_short && most > 0 {
-            true => Some((most.min(self.window.unwrap_or(most)) / 4 * 3).max(REQUEST_BYTES_MIN)),
+        let least = core::mem::take(&mut self.largest).max(REQUEST_BYTES_MIN) / LEAST_ONE_IN;
+        let quarters = if behind_micros > FAR_BEHIND_MICROS { 2 } else { 3 };
+        self.window = match behind_micros > 0 {
+            true if most == 0 => self.window,
+            true => Some((most.min(self.window.unwrap_or(most)) / 4 * quarters).max(least)),
             false => self
                 .window
                 .map(|window| window + window / 8)
