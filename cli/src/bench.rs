@@ -139,7 +139,7 @@ pub(crate) fn run(
     let reports = connect::runtime()?.block_on(measure(arguments, &zone))?;
     match <[_; 1]>::try_from(reports) {
         Ok([report]) => output.show(&BenchView(report)),
-        Err(runs) => output.show(&sweep::SweepView::of(runs)),
+        Err(runs) => output.show(&sweep::BenchSweepView::of(runs)),
     }
 }
 

@@ -155,6 +155,11 @@ pub(crate) fn run(
                 rack: Some(ashlar_types::regional::rack_in(&zone.to_string())),
                 ..host.clone()
             };
+            if host.repository.is_none() {
+                crate::failure::warn(
+                    "without --repository on its members, the cell takes no snapshots",
+                );
+            }
             output.show(&join(member, Some(ZoneId::REGIONAL), &host, within)?)
         }
         ClusterCommand::Join { member, zone, host, .. } => {

@@ -117,6 +117,13 @@ enum TopCommand {
     Umount(mount::UnmountArgs),
     /// Run a command on one of several hosts, with its volumes mounted; another takes over if that one fails.
     Standby(standby::StandbyArgs),
+    /// Run the command of a standby.
+    #[command(hide = true)]
+    Keep {
+        /// The command.
+        #[arg(last = true)]
+        command: Vec<std::ffi::OsString>,
+    },
     /// Run and manage storage nodes.
     #[command(subcommand, alias = "nodes")]
     Node(node::NodeCommand),
@@ -308,6 +315,7 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Operation(command) => operation::run(command, global, output),
         TopCommand::Throttle(command) => throttle::run(command, global, output),
         TopCommand::Standby(arguments) => standby::run(&arguments, global, output),
+        TopCommand::Keep { command } => standby::command::keep(&command),
         TopCommand::Capacity(command) => capacity::run(command, global, output),
         TopCommand::Quota(command) => capacity::quota::run(command, global, output),
         TopCommand::Limits(command) => capacity::limits::run(command, global, output),

@@ -2,7 +2,7 @@
 //!
 //! Whoever attaches the first volume without force has won, and fences the others. Timers only decide when a host tries.
 
-mod command;
+pub(crate) mod command;
 mod reports;
 mod rule;
 mod view;
@@ -81,12 +81,13 @@ fn patience(text: &str) -> Result<u64, String> {
 enum ActiveEnd {
     Planned,
     Fenced,
-    Exited(std::process::ExitStatus),
+    Exited,
 }
 
 struct StandbyLoop<'a> {
     arguments: &'a StandbyArgs,
     name: String,
+    ids: Vec<String>,
     volumes: HeldVolumes,
     reports: StandbyReports,
 }
@@ -110,9 +111,13 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let control = connect::find(global)?;
     let volumes = find_all(&control, &arguments.volumes)?;
-    let first = volumes.first().map(|volume| volume.id.clone()).unwrap_or_default();
+    let ids: Vec<String> = volumes.iter().map(|volume| volume.id.clone()).collect();
     let Some(folder) = &arguments.mount else {
-        return output.show(&view::run(&control, first, arguments.switch_to.as_deref())?);
+        return output.show(&view::run(
+            &control,
+            ids.first().cloned().unwrap_or_default(),
+            arguments.switch_to.as_deref(),
+        )?);
     };
     logging::start("info");
     let failed =
@@ -126,16 +131,26 @@ pub(crate) fn run(
     };
     ashlar_env::task::spawn_thread("signals", listen).map_err(|error| failed(&error))?;
     let name = format!("{STANDBY_PREFIX}{}", ashlar_host::internal::located_name());
-    let reports = StandbyReports::start(control.clone(), first, name.clone())
-        .map_err(|error| failed(&error))?;
+    let reports = StandbyReports::start(
+        control.clone(),
+        arguments.place.root(global),
+        ids.clone(),
+        name.clone(),
+    )
+    .map_err(|error| failed(&error))?;
     let volumes = HeldVolumes::new(
         (control, arguments.place.host(global)),
         volumes,
         folder,
         arguments.mkfs.map(Into::into),
     );
-    StandbyLoop { arguments, name, volumes, reports }.run();
+    StandbyLoop { arguments, name, ids, volumes, reports }.run();
     Ok(())
+}
+
+/// That of the first volume.
+fn zone_of(ids: &[String]) -> Option<String> {
+    Some(ids.first()?.parse::<ashlar_types::VolumeId>().ok()?.zone.to_string())
 }
 
 fn is_stopping() -> bool {
@@ -154,17 +169,23 @@ impl StandbyLoop<'_> {
             } else {
                 StandbyState::Waiting
             });
-            let Some(answer) = self.reports.take_answer().filter(|_| !is_resting) else { continue };
-            let could_proceed = || self.volumes.are_served();
+            let answers = self.reports.take_answers();
+            let reason = |seen| {
+                rule::reason_to_take_over(seen, &self.name, self.arguments.after, || {
+                    self.volumes.are_served()
+                })
+            };
+            let Some(answer) = answers.first().filter(|_| !is_resting) else { continue };
+            // Another standby or an operator may have only some of them.
             let Some(why) =
-                rule::reason_to_take_over(&answer, &self.name, self.arguments.after, could_proceed)
+                answers.iter().map(reason).reduce(|first, next| next.and(first)).flatten()
             else {
                 continue;
             };
             tracing::info!("taking over: {why}");
             let began = Instant::now();
             self.reports.set_state(StandbyState::Starting);
-            let end = self.be_active(&answer);
+            let end = self.be_active(answer);
             if began.elapsed() > REST.max {
                 backoff.reset();
             }
@@ -173,41 +194,44 @@ impl StandbyLoop<'_> {
                 Ok(ActiveEnd::Fenced) => {
                     tracing::warn!("fenced by another host; the command was killed")
                 }
-                Ok(ActiveEnd::Exited(status)) => tracing::warn!("the command has ended: {status}"),
-                Err(failure) => tracing::warn!("cannot take over: {}", failure.innermost_cause()),
+                Ok(ActiveEnd::Exited) => tracing::warn!("the command has ended"),
+                Err(failure) => tracing::warn!("cannot take over: {}", failure.outermost_cause()),
             }
             self.volumes.release(matches!(end, Ok(ActiveEnd::Fenced)));
             if !matches!(end, Ok(ActiveEnd::Planned)) {
                 rests_until = Instant::now() + REST.first + backoff.next_wait(connect::jitter());
             }
-            // It is from before the release.
-            self.reports.take_answer();
+            // They are from before the release.
+            self.reports.take_answers();
         }
     }
 
     fn be_active(&mut self, seen: &v1::ReportStandbyResponse) -> Result<ActiveEnd, Failure> {
-        let generation = self.volumes.acquire(&self.name, seen)?;
-        let mut command = RunningCommand::start(&self.arguments.command)?;
+        let generations = self.volumes.acquire(&self.name, seen, zone_of(&self.ids).as_deref())?;
+        let (mut command, mut stops_by) = (RunningCommand::start(&self.arguments.command)?, None);
         self.reports.set_state(StandbyState::Active);
-        tracing::info!(generation, "active");
+        tracing::info!("active");
         loop {
             std::thread::sleep(CHECK_EVERY);
-            let answer = self.reports.take_answer().unwrap_or_default();
-            let (is_fenced, stuck_since) = self.volumes.check();
-            self.reports.set_stuck_since(stuck_since);
-            if is_fenced || answer.generation > generation {
+            let answers = self.reports.take_answers();
+            if answers.iter().zip(&generations).any(|(answer, own)| answer.generation > *own)
+                || self
+                    .ids
+                    .iter()
+                    .zip(&generations)
+                    .any(|(id, own)| self.reports.is_fenced(id, *own))
+            {
                 return Ok(ActiveEnd::Fenced);
             }
-            if let Some(status) = command.ended() {
-                return Ok(ActiveEnd::Exited(status));
+            if command.has_ended() || stops_by.is_some_and(|deadline| Instant::now() > deadline) {
+                return Ok(if stops_by.is_some() { ActiveEnd::Planned } else { ActiveEnd::Exited });
             }
-            if is_stopping() || !["", &self.name].contains(&answer.switch_to.as_str()) {
+            let is_asked =
+                answers.iter().any(|answer| !["", &self.name].contains(&answer.switch_to.as_str()));
+            if stops_by.is_none() && (is_stopping() || is_asked) {
                 tracing::info!("stopping the command");
-                command.stop(
-                    self.arguments.stop_signal,
-                    Duration::from_millis(self.arguments.stop_within),
-                );
-                return Ok(ActiveEnd::Planned);
+                command.signal(self.arguments.stop_signal);
+                stops_by = Some(Instant::now() + Duration::from_millis(self.arguments.stop_within));
             }
         }
     }

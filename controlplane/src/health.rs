@@ -10,6 +10,7 @@ pub mod load;
 pub mod networks;
 mod operations;
 pub mod partitions;
+mod regional;
 pub mod space;
 pub mod stuck;
 pub mod unavailable;
@@ -26,6 +27,7 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_MEMBERS", false, "fewer members may fail"),
     ("ZONE_MEMBERS_LEVEL", false, "changes pause if this member is needed for a quorum"),
     ("ZONE_NODES_UP", true, "its replicas are out of use, or depend on one network"),
+    ("ZONE_CELL", true, "regional volumes stop if another zone fails, and none can be created"),
     ("ZONE_HEARTBEATS", true, "the node may be taken for dead"),
     ("ZONE_SPARE_NODE", true, "lost replicas cannot be rebuilt"),
     ("ZONE_STORES", true, "its replicas are rebuilt elsewhere, and its space is missing"),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The zone of the client.
 const HOME: u32 = 1;
-const LENGTH: Duration = Duration::from_secs(25);
+const LENGTH: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ZoneFault {

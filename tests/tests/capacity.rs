@@ -224,7 +224,7 @@ fn network_check_refuses_the_shift_of_april_2011() {
 }
 
 #[test]
-#[ignore = "a benchmark"]
+#[ignore = "slow"]
 fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
     let cluster = zone(
         "1",
@@ -273,7 +273,7 @@ fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
 }
 
 #[test]
-#[ignore = "a benchmark"]
+#[ignore = "slow"]
 fn a_rebuild_takes_about_as_long_as_whatif_says() {
     let cluster = zone("1", 8 * GIB, &[("readopt_window_seconds", 1)]);
     cluster.line("volume create db --size 2GiB --wait");

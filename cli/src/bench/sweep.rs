@@ -17,13 +17,13 @@ pub(super) fn workloads(whole: &Workload) -> Vec<Workload> {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct SweepView {
+pub(super) struct BenchSweepView {
     runs: Vec<BenchReport>,
     /// For each block size, the run with the most throughput per latency. More depth adds more waiting than work.
     knees: Vec<BenchReport>,
 }
 
-impl SweepView {
+impl BenchSweepView {
     pub(super) fn of(runs: Vec<BenchReport>) -> Self {
         let power = |run: &BenchReport| run.iops / run.latency.mean_micros;
         let knees = runs.chunks(DEPTHS.len()).filter_map(|size| {
@@ -33,7 +33,7 @@ impl SweepView {
     }
 }
 
-impl Show for SweepView {
+impl Show for BenchSweepView {
     fn table(&self) -> String {
         let rows = self.runs.iter().map(
             |BenchReport { workload, iops, mib_per_second, latency, .. }| {

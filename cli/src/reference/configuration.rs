@@ -87,7 +87,6 @@ mod tests {
         primary_address = "127.0.0.1:1"
         replication_address = "127.0.0.2:1"
         control = ["127.0.0.1:2"]
-        capacity_bytes = 67108864
     "#;
     const MEMBER: &str = r#"
         zone = "a"
@@ -129,7 +128,7 @@ mod tests {
         }
         let of_worker = keys::<ashlar_snapshot::WorkerSettings>("");
         member.extend(of_worker.iter().map(|key| format!("snapshots.{key}")));
-        member.insert("http_listen".to_owned());
+        member.extend(["http_listen", "tls_dir"].map(str::to_owned));
         assert_eq!(listed(ashlar_controlplane::config::SETTINGS), member);
         assert_eq!(listed(settings::SETTINGS), keys::<Settings>(""));
         let page = page();
@@ -154,6 +153,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let http = member.http_listen(file.path()).unwrap().unwrap();
         assert_eq!(explicit.remove("http_listen"), Some(http.to_string().into()));
+        assert_eq!(explicit.remove("tls_dir"), Some("".into()));
         let explicit: ashlar_controlplane::MemberSettings = explicit.try_into().unwrap();
         assert_eq!(explicit, member);
     }

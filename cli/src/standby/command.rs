@@ -1,72 +1,124 @@
-//! The command of the active host. Dropping it kills it with all its descendants.
+//! The command of the active host, and the keeper: its parent, which lets none of its processes outlive it or the standby.
+//!
+//! Each byte on the keeper's input is a signal for the command. At the end of the input it kills everything.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 
 use nix::sys::signal::{Signal, kill, killpg};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use crate::failure::{Failure, FailureKind};
+use crate::failure::{Failure, FailureKind, warn};
+use crate::{connect, process};
 
+/// Dropping it kills the command.
 #[derive(Debug)]
-pub(super) struct RunningCommand(Option<Child>);
+pub(super) struct RunningCommand(Child);
 
-fn pid(child: &Child) -> Pid {
-    Pid::from_raw(child.id().cast_signed())
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::new(FailureKind::Error, "run the command").because(error)
 }
 
 impl RunningCommand {
     pub(super) fn start(words: &[OsString]) -> Result<Self, Failure> {
-        let (program, arguments) = words
-            .split_first()
-            .ok_or_else(|| Failure::new(FailureKind::Usage, "run no command"))?;
-        let child =
-            Command::new(program).args(arguments).stdin(Stdio::null()).process_group(0).spawn();
-        let failed = |error| {
-            Failure::new(FailureKind::Error, "run the command")
-                .because(format!("{}: {error}", program.display()))
-        };
-        child.map(|child| Self(Some(child))).map_err(failed)
+        let mut keeper = Command::new("/proc/self/exe");
+        keeper
+            .arg0("ashlar")
+            .args(["keep", "--"])
+            .args(words)
+            .stdin(Stdio::piped())
+            .process_group(0);
+        keeper.spawn().map(Self).map_err(failed)
     }
 
-    pub(super) fn ended(&mut self) -> Option<ExitStatus> {
-        let status = self.0.as_mut()?.try_wait().ok()??;
-        // What it has left behind would keep the mount busy.
-        killpg(pid(&self.0.take()?), Signal::SIGKILL).ok();
-        Some(status)
+    pub(super) fn has_ended(&mut self) -> bool {
+        !matches!(self.0.try_wait(), Ok(None))
     }
 
-    pub(super) fn stop(mut self, signal: Signal, within: Duration) {
-        self.0.iter().for_each(|child| _ = killpg(pid(child), signal));
-        let began = Instant::now();
-        while self.ended().is_none() && began.elapsed() < within {
-            std::thread::sleep(super::CHECK_EVERY);
-        }
+    pub(super) fn signal(&mut self, signal: Signal) {
+        self.0.stdin.iter_mut().for_each(|input| _ = input.write_all(&[signal as u8]));
     }
 }
 
 impl Drop for RunningCommand {
     fn drop(&mut self) {
-        let Some(mut child) = self.0.take() else { return };
-        // PostgreSQL's processes leave the group. Each is stopped first, so that none forks meanwhile.
-        let (mut all, mut next) = (Vec::new(), vec![pid(&child)]);
-        while let Some(parent) = next.pop() {
-            kill(parent, Signal::SIGSTOP).ok();
-            let threads =
-                std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
-            let lists: String = threads
-                .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
-                .collect();
-            next.extend(
-                lists.split_whitespace().filter_map(|child| child.parse().ok()).map(Pid::from_raw),
-            );
-            all.push(parent);
-        }
-        all.into_iter().for_each(|one| _ = kill(one, Signal::SIGKILL));
-        killpg(pid(&child), Signal::SIGKILL).ok();
-        // It may be in a write that ends only with the attachment.
-        drop(ashlar_env::task::spawn_thread("reap", move || drop(child.wait())));
+        // This closes its input first.
+        drop(self.0.wait());
     }
+}
+
+/// Runs the keeper.
+pub(crate) fn keep(words: &[OsString]) -> Result<(), Failure> {
+    let runtime = connect::runtime()?;
+    // A service manager may signal all processes at once.
+    let _ignored = runtime.block_on(async { process::StopSignals::new() })?;
+    nix::sys::prctl::set_child_subreaper(true).map_err(failed)?;
+    let (tell, told) = mpsc::sync_channel(1);
+    let listen = move || {
+        _ = std::io::stdin()
+            .lock()
+            .bytes()
+            .map_while(Result::ok)
+            .try_for_each(|byte| tell.send(byte))
+    };
+    ashlar_env::task::spawn_thread("input", listen).map_err(failed)?;
+    let (program, arguments) = words.split_first().ok_or_else(|| failed("there is none"))?;
+    let child = Command::new(program).args(arguments).stdin(Stdio::null()).process_group(0).spawn();
+    let first = Pid::from_raw(
+        child
+            .map_err(|error| failed(format!("{}: {error}", program.display())))?
+            .id()
+            .cast_signed(),
+    );
+    'running: loop {
+        match told.recv_timeout(super::CHECK_EVERY) {
+            Ok(number) => _ = killpg(first, Signal::try_from(i32::from(number)).ok()),
+            Err(RecvTimeoutError::Disconnected) => break,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+            match status {
+                WaitStatus::StillAlive => break,
+                WaitStatus::Exited(pid, code) if pid == first => {
+                    warn(&format!("the command has exited with {code}"))
+                }
+                WaitStatus::Signaled(pid, signal, _) if pid == first => {
+                    warn(&format!("the command has died of {signal}"))
+                }
+                _ => continue,
+            }
+            break 'running;
+        }
+    }
+    // It does not wait for them: one may be in a write that ends only with the attachment.
+    let mut killed = BTreeSet::new();
+    while let Some(new) = Some(&descendants() - &killed).filter(|new| !new.is_empty()) {
+        new.iter().for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
+        killed.extend(new);
+    }
+    Ok(())
+}
+
+fn descendants() -> BTreeSet<Pid> {
+    let (mut all, mut next) = (BTreeSet::new(), vec![Pid::this()]);
+    while let Some(parent) = next.pop() {
+        let threads =
+            std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+        let lists: String = threads
+            .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
+            .collect();
+        next.extend(
+            lists
+                .split_whitespace()
+                .filter_map(|child| child.parse().ok())
+                .map(Pid::from_raw)
+                .filter(|child| all.insert(*child)),
+        );
+    }
+    all
 }

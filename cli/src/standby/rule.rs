@@ -16,16 +16,21 @@ pub(super) fn reason_to_take_over(
     let others = || {
         seen.hosts.iter().filter(|host| host.name != own && host.heard_millis_ago < after_millis)
     };
-    if others().any(|host| host.name == seen.switch_to || host.state() == StandbyState::Starting) {
+    let is_stuck = |host: &v1::StandbyHost| host.stuck_millis >= 2 * after_millis;
+    if others().any(|host| {
+        (host.name == seen.switch_to || host.state() == StandbyState::Starting) && !is_stuck(host)
+    }) {
         return None;
     }
     let holder = &seen.attached_to;
-    match others().find(|host| host.state() == StandbyState::Active) {
+    match others().find(|host| {
+        host.name == *holder
+            && matches!(host.state(), StandbyState::Starting | StandbyState::Active)
+    }) {
         _ if holder.is_empty() => Some("nobody has the volumes".into()),
         _ if !holder.starts_with(STANDBY_PREFIX) => None,
         Some(active) => {
-            let is_due = active.stuck_millis >= 2 * after_millis
-                && seen.attached_millis >= STUCK_DAMPED_MILLIS;
+            let is_due = is_stuck(active) && seen.attached_millis >= STUCK_DAMPED_MILLIS;
             (is_due && could_proceed()).then(|| format!("the I/O of {holder} is stuck"))
         }
         None => (seen.watched_millis.min(seen.attached_millis) >= after_millis)
@@ -71,6 +76,10 @@ mod tests {
             true
         ));
         assert!(takes_over(|_, host| host.stuck_millis = 10_000, true));
+        assert!(takes_over(
+            |_, host| (host.state, host.stuck_millis) = (StandbyState::Starting.into(), 10_000),
+            true
+        ));
         assert!(!takes_over(|_, host| host.stuck_millis = 10_000, false), "stuck for all");
         assert!(
             !takes_over(

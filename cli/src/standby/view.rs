@@ -8,12 +8,11 @@ use serde::Serialize;
 
 use crate::connect::ZoneClient;
 use crate::duration;
-use crate::failure::{Failure, FailureKind, warn};
+use crate::failure::{Failure, FailureKind};
 use crate::render::{Show, columns};
 
 /// Hosts report every second.
 const SILENT_MILLIS: u64 = 3_000;
-/// The leader forgets a switchover after this time.
 const SWITCHED_WITHIN: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Serialize)]
@@ -121,10 +120,11 @@ pub(super) fn run(
     };
     if !is_active(&answer) {
         answer = ask(&name)?;
-        warn(&format!("waiting for {} to stop its command", shown(&answer.attached_to)));
     }
     while !is_active(&answer) {
-        if answer.switch_to != name || began.elapsed() > SWITCHED_WITHIN {
+        if (answer.switch_to != name && answer.attached_to != name)
+            || began.elapsed() > SWITCHED_WITHIN
+        {
             return Err(Failure::new(FailureKind::Conflict, &what)
                 .because("it has not taken over")
                 .try_next("see its log, and --status"));

@@ -1,9 +1,7 @@
-//! Takes, watches and gives up all the volumes together.
+//! Takes and gives up all the volumes together.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
-use ashlar_client::daemon;
 use ashlar_host::{AttachOptions, FileSystem, Host, MountOptions, internal};
 use ashlar_proto::v1;
 
@@ -14,8 +12,6 @@ use crate::failure::{Failure, FailureKind};
 struct HeldVolume {
     id: String,
     folder: PathBuf,
-    /// Its oldest request, and since when it is that one.
-    oldest: (Option<u64>, Instant),
 }
 
 #[derive(Debug)]
@@ -43,7 +39,7 @@ impl HeldVolumes {
             } else {
                 folder.join(if is_folder { &name } else { &id })
             };
-            HeldVolume { id, folder, oldest: (None, Instant::now()) }
+            HeldVolume { id, folder }
         };
         Self {
             control,
@@ -67,32 +63,17 @@ impl HeldVolumes {
         })
     }
 
-    /// Returns the generation of the first volume.
+    /// Returns their generations.
     pub(super) fn acquire(
         &mut self,
         name: &str,
         seen: &v1::ReportStandbyResponse,
-    ) -> Result<u64, Failure> {
+        zone: Option<&str>,
+    ) -> Result<Vec<u64>, Failure> {
         // Members that answered before may be in the lost zone.
-        let zone = self
-            .volumes
-            .first()
-            .and_then(|first| first.id.parse::<ashlar_types::VolumeId>().ok())
-            .map(|id| id.zone.to_string());
-        self.control = self.control.clone().nearest_first(zone.as_deref())?;
+        self.control = self.control.clone().nearest_first(zone)?;
         self.host = self.host.clone().through(self.control.clone());
         let refused = |why: String| Failure::new(FailureKind::Conflict, "take over").because(why);
-        for one in &self.volumes {
-            let holder = self.get(&one.id)?.attachment.map(|attachment| attachment.client_name);
-            if let Some(other) =
-                holder.filter(|holder| !holder.starts_with(ashlar_types::regional::STANDBY_PREFIX))
-            {
-                return Err(refused(format!(
-                    "{} is attached to {other}, which is no standby",
-                    one.id
-                )));
-            }
-        }
         // What an earlier run has left.
         self.end_all(true);
         self.is_own = true;
@@ -122,26 +103,7 @@ impl HeldVolumes {
                 return Err(refused(format!("another host has taken {}", one.id)));
             }
         }
-        self.volumes.iter_mut().for_each(|one| one.oldest = (None, Instant::now()));
-        Ok(generations.first().copied().unwrap_or(0))
-    }
-
-    /// Whether any is fenced, and since when one of them has completed none of its requests.
-    pub(super) fn check(&mut self) -> (bool, Instant) {
-        let mut is_fenced = false;
-        for one in &mut self.volumes {
-            let Some(report) = internal::folder(&self.host, &one.id)
-                .ok()
-                .and_then(|folder| daemon::report(&folder).ok())
-            else {
-                continue;
-            };
-            is_fenced |= report.status.fenced.is_some();
-            if report.oldest_request.is_none() || report.oldest_request != one.oldest.0 {
-                one.oldest = (report.oldest_request, Instant::now());
-            }
-        }
-        (is_fenced, self.volumes.iter().map(|one| one.oldest.1).min().unwrap_or_else(Instant::now))
+        Ok(generations)
     }
 
     pub(super) fn release(&mut self, by_force: bool) {
@@ -157,7 +119,7 @@ impl HeldVolumes {
                 self.host.unmount(&one.folder, force).and_then(|_| self.host.detach(&one.id, force))
             };
             if let Err(failure) = end(by_force).or_else(|_| end(true)) {
-                tracing::warn!("cannot release {}: {}", one.id, failure.innermost_cause());
+                tracing::warn!("cannot release {}: {}", one.id, failure.outermost_cause());
             }
         }
     }

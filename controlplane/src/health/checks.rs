@@ -86,6 +86,7 @@ pub(super) fn all(status: &v1::GetStatusResponse, now: u64) -> Vec<v1::HealthChe
         ));
     }
     checks.extend(super::operations::checks(status));
+    checks.extend(super::regional::checks(status));
     if !status.missed_growths.is_empty() {
         let found = format!("a rescue missed the growth of {}", status.missed_growths.join(", "));
         let remedy = "start all nodes and run `ashlar upgrade finalize`: the chunks then return";

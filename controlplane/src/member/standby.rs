@@ -40,7 +40,12 @@ impl StandbyGroups {
 }
 
 impl StandbyGroup {
-    fn on_report(&mut self, now: Time, host: v1::StandbyHost) -> Result<(), ApiError> {
+    fn on_report(
+        &mut self,
+        now: Time,
+        host: v1::StandbyHost,
+        attached_to: &str,
+    ) -> Result<(), ApiError> {
         if !(1..=NAME_BYTES_MAX).contains(&host.name.len()) || host.name.contains(char::is_control)
         {
             return Err(api_error::invalid(
@@ -51,11 +56,19 @@ impl StandbyGroup {
         if self.hosts.len() >= HOSTS_MAX && !self.hosts.contains_key(&host.name) {
             return Err(api_error::invalid("host", format!("a volume has at most {HOSTS_MAX}")));
         }
+        if self.hosts.get(&host.name).is_some_and(|(heard, known)| {
+            known.process != host.process && now.since(*heard) <= GAP_MAX
+        }) {
+            return Err(api_error::invalid(
+                "host",
+                "another standby has the same host name and zone",
+            ));
+        }
         if now.since(std::mem::replace(&mut self.heard, now)) > GAP_MAX || self.hosts.is_empty() {
             self.watched_since = now;
         }
-        // It has taken over, or failed to.
-        let is_over = matches!(host.state(), v1::StandbyState::Active | v1::StandbyState::Resting);
+        // It has the volume, or has failed to get it.
+        let is_over = host.name == attached_to || host.state() == v1::StandbyState::Resting;
         self.switch_to.take_if(|(_, name)| *name == host.name && is_over);
         self.hosts.insert(host.name.clone(), (now, host));
         Ok(())
@@ -70,7 +83,13 @@ impl Member {
     ) -> Result<CallStep, ApiError> {
         let (volume, zone_millis) = (self.find(&request.volume)?.clone(), self.command_millis(now));
         let group = leading(&mut self.lead).standbys.0.entry(volume.id).or_default();
-        request.host.clone().map(|host| group.on_report(now.time, host)).transpose()?;
+        let (attached_to, since_millis) =
+            volume.attachment.map(|one| (one.client_name, one.since_millis)).unwrap_or_default();
+        request
+            .host
+            .clone()
+            .map(|host| group.on_report(now.time, host, &attached_to))
+            .transpose()?;
         if !request.switch_to.is_empty() {
             let is_ready = |(heard, host): &(Time, v1::StandbyHost)| {
                 now.time.since(*heard) <= GAP_MAX && host.state() == v1::StandbyState::Waiting
@@ -87,8 +106,6 @@ impl Member {
             heard_millis_ago: millis(now.time.since(*heard)),
             ..host.clone()
         });
-        let (attached_to, since_millis) =
-            volume.attachment.map(|one| (one.client_name, one.since_millis)).unwrap_or_default();
         Ok(CallStep::Done(Reply::ReportStandby(v1::ReportStandbyResponse {
             hosts: hosts.collect(),
             switch_to: group.switch_to.clone().map(|(_, name)| name).unwrap_or_default(),

@@ -36,6 +36,7 @@ mod salvage_plan;
 mod scarce;
 mod snapshot;
 mod stores;
+mod whatif;
 
 // Nearly every test needs these.
 use crate::zone::leader::*;

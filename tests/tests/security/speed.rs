@@ -15,7 +15,7 @@ const LOADS: [(&str, f64, f64); 6] = [
 ];
 
 #[test]
-#[ignore = "a benchmark"]
+#[ignore = "slow"]
 fn tls_and_encryption_against_a_plain_volume() {
     let [plain, tls] =
         [&[][..], &["--tls"]].map(|option| Cluster::start(&[option, &super::SMALL[1..]].concat()));

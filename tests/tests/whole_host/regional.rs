@@ -119,11 +119,12 @@ impl Region {
             .collect()
     }
 
-    /// Drops all packets between zone a and these zones. None: heals.
+    /// Drops all packets between zone a and these zones, and the zonal member that would pass calls on. None: heals.
     fn cut_off_a(&self, from: &[usize]) {
         let others: Vec<_> = from
             .iter()
             .flat_map(|zone| processes(*zone))
+            .chain(["a-member-1".to_owned()])
             .flat_map(|process| self.addresses(&process))
             .collect();
         let rule = |hook, side| {
@@ -243,6 +244,8 @@ fn strike(region: &mut Region, commits: &Commits) {
     region.kill_host(0);
     goes_on("a killed zone", &[1, 2]);
     region.cluster.line("snapshot create db");
+    assert!(region.cluster.answer(&["health"]).1.contains("zone a is lost"));
+    region.cluster.refuses("capacity whatif --lose-zone b", "until a second zone returns");
     region.cluster.line(&format!("dev start {}", processes(0).join(" ")));
     region.start_host(0);
     region.return_to_a();
@@ -287,5 +290,65 @@ fn postgresql_survives_its_zone_with_nobody_awake() {
     for (row, _) in commits.lock().unwrap().iter() {
         assert!(rows.remove(row.as_str()), "{row} was acknowledged");
     }
-    writer::assert_there(&region.cluster.fuse_file("demo"), &zonal.finish());
+    let written = zonal.finish();
+    assert_eq!(written.error, None);
+    writer::assert_there(&region.cluster.fuse_file("demo"), &written);
+}
+
+#[test]
+fn no_process_of_a_command_outlives_it_or_its_standby_and_a_namesake_takes_nothing() {
+    if !needs::has_all("standby", needs::MOUNT) {
+        return;
+    }
+    let cluster = Cluster::start_alone(&["--nodes", "3", "--members", "1", "--no-mount"]);
+    let root = cluster.folder();
+    ["one", "two"]
+        .into_iter()
+        .for_each(|name| drop(cluster.line(&format!("volume create {name} --size 64MiB --wait"))));
+    let start = |host: &str| {
+        let mut command = Command::new(binary::ashlar());
+        command.args([
+            "standby",
+            "one",
+            "two",
+            "--mkfs",
+            "ext4",
+            "--state",
+            host,
+            "--mount",
+            &format!("{host}-mnt"),
+        ]);
+        command
+            .args(["--", "sh", "-c", "setsid sleep 300 & echo $$ $! >>pids; wait"])
+            .current_dir(&root)
+            .env("ASHLAR_DEV_DIR", &root)
+            .spawn()
+            .unwrap()
+    };
+    let run = |nth: usize| -> Vec<Pid> {
+        let line = wait::until("the command", WITHIN, || {
+            Some(fs::read_to_string(root.join("pids")).ok()?.lines().nth(nth)?.to_owned())
+        });
+        line.split(' ').map(|pid| Pid::from_raw(pid.parse().unwrap())).collect()
+    };
+    let has_ended = |pid: Pid| {
+        wait::until("a process to end", WITHIN, || {
+            fs::read_link(format!("/proc/{pid}/exe")).err().map(drop)
+        })
+    };
+    let mut first = start("first");
+    let pids = run(0);
+    kill(pids[0], Signal::SIGKILL).unwrap();
+    has_ended(pids[1]);
+    let (pids, mut namesake) = (run(1), start("second"));
+    assert_eq!(cluster.json("standby two --status")["hosts"].as_array().unwrap().len(), 1);
+    first.kill().and_then(|()| first.wait()).unwrap();
+    pids.into_iter().for_each(has_ended);
+    let pids = run(2);
+    kill(Pid::from_raw(namesake.id().cast_signed()), Signal::SIGTERM).unwrap();
+    assert!(namesake.wait().unwrap().success());
+    pids.into_iter().for_each(has_ended);
+    for name in ["one", "two"] {
+        cluster.line(&format!("detach {name} --force --state {}", root.join("first").display()));
+    }
 }

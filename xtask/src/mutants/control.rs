@@ -203,7 +203,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a rescue needs every other member to be stated as lost",
-        changes: &[("controlplane/src/member/rescue.rs", "if «others.is_empty()» {", "true")],
+        changes: &[("controlplane/src/member/rescue.rs", "_ if «!others.is_empty()» =>", "false")],
         noticed_by: &[MEMBER, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {

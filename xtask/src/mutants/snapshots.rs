@@ -15,7 +15,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "only a view with an intact hold is proven",
-        changes: &[(JUDGE, "     && «view.is_intact»", "true")],
+        changes: &[(JUDGE, "was_in_time && «view.is_intact»", "true")],
         noticed_by: &[NODE, SWARM],
     },
     Mutant {

@@ -89,8 +89,8 @@ pub struct LossOutcome {
     pub lost: BTreeSet<VolumeId>,
     /// Others whose writes would wait for a rebuild.
     pub blocked: BTreeSet<VolumeId>,
-    /// In some case a zone of a regional cell has no node left. Its replicas are not rebuilt elsewhere.
-    pub awaits_zone: bool,
+    /// The fewest zones that are left of a regional cell, if it loses a whole one. Its replicas are not rebuilt elsewhere.
+    pub zones_left: Option<usize>,
     /// The worst case.
     pub plan: RebuildPlan,
     /// So many more nodes make a place for every replica.
@@ -321,7 +321,7 @@ impl<'a> LossTrial<'a> {
             LossCases::AnyNodes(count) => self.any_nodes(*count, &mut outcome),
         }
         outcome.blocked = &outcome.blocked - &outcome.lost;
-        if !outcome.lost.is_empty() {
+        if !outcome.lost.is_empty() || outcome.zones_left.is_some_and(|left| left < 2) {
             outcome.survival = Survival::No;
         }
         outcome
@@ -520,7 +520,9 @@ fn by_zone<'a>(
             holders: outside(*zone),
             ..*one
         }));
-        outcome.awaits_zone |= all.len() - before < one.missing;
+        if all.len() - before < one.missing {
+            outcome.zones_left = Some(zones.len().min(outcome.zones_left.unwrap_or(usize::MAX)));
+        }
     }
     all
 }

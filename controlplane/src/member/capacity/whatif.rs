@@ -93,6 +93,14 @@ impl Member {
                     }
                 })
                 .collect();
+            if let Some(zone) = ashlar_types::regional::zone_of_rack(name)
+                .filter(|_| found.is_empty() && self.state.is_regional())
+            {
+                return Err(api_error::invalid(
+                    field,
+                    format!("the cell has no node in zone {zone:?}"),
+                ));
+            }
             if found.is_empty() || name.is_empty() {
                 return Err(api_error::invalid(field, format!("the zone has none named {name:?}")));
             }
@@ -274,7 +282,7 @@ impl LossQuestion {
 }
 
 fn finding(
-    LossOutcome { survival, lost, plan, nodes_to_add, awaits_zone, .. }: &LossOutcome,
+    LossOutcome { survival, lost, plan, nodes_to_add, zones_left, .. }: &LossOutcome,
 ) -> String {
     let nodes: Vec<String> = plan.nodes.iter().map(ToString::to_string).collect();
     let case = if nodes.is_empty() {
@@ -289,8 +297,8 @@ fn finding(
         (!lost.is_empty()).then(|| format!("{} may be lost, having too few replicas or racks", counted(u32::try_from(lost.len()).unwrap_or(u32::MAX), "volume", "volumes"))),
         (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas {verb} find no node that has room and no replica of their chunk: {add}", ByteSize(plan.unplaced_bytes))),
         (*survival == Survival::Unproven && plan.unplaced_bytes == 0).then(|| format!("{case}every replica has a place, but so little is spare that this is not proven for every order of rebuilds")),
-        awaits_zone.then(|| "the replicas of a zone without nodes wait for its return".to_owned()),
-        (*survival == Survival::Yes && !awaits_zone).then(|| "every replica can be rebuilt".to_owned()),
+        zones_left.map(|left| if left < 2 { "writes would wait until a second zone returns" } else { "two zones go on, and the third catches up when it returns" }.to_owned()),
+        (*survival == Survival::Yes && zones_left.is_none()).then(|| "every replica can be rebuilt".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

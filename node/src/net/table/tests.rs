@@ -385,7 +385,7 @@ fn a_load_report_has_fixed_bytes_and_may_arrive_in_pieces() {
     push_load_report(&report, &mut queue);
     queue.write(|slices| bytes.write_vectored(slices)).unwrap();
     let volume = ashlar_types::codec::encode(&used.volume);
-    let body = [&[1, 1, 0, 0, 0][..], &volume, &[1, 0, 0, 0, 2], &[0; 11]].concat();
+    let body = [&[1, 1, 0, 0, 0][..], &volume, &[1, 0, 0, 0, 2], &[0; 15]].concat();
     assert_eq!((bytes[4], &bytes[24..]), (54, &body[..]));
 
     let mut rig = Rig::new();
