@@ -211,3 +211,8 @@ fn a_cut_is_not_proven_beside_a_silent_replica_that_served_reads_alone() {
 fn a_chunk_with_a_suspect_replica_is_not_whole() {
     passes(SimOptions::of_many(103_784), "a run that ended before the replica was removed");
 }
+
+#[test]
+fn a_read_outlasts_a_disk_that_ignores_its_repairs_for_a_moment() {
+    passes(SimOptions::of_many(105_082), "ten attempts within half a second");
+}

@@ -15,9 +15,12 @@ use ashlar_types::message::load::THROTTLED_ID;
 use ashlar_types::{
     BlockData, BlockRange, ChunkConfig, ChunkIndex, NodeId, RequestId, SessionId, Time,
 };
+use core::time::Duration;
 
 /// Attempts to read a damaged range before the request fails. Meanwhile the node repairs the range from a peer.
 const UNREADABLE_TRIES_MAX: u8 = 10;
+/// Each waits so much longer than the one before, at least. Jitter alone could use them up in a moment.
+const UNREADABLE_STEP: Duration = Duration::from_millis(25);
 
 /// A node's reply to a part that succeeded.
 enum PartReply {
@@ -311,7 +314,8 @@ impl VolumeCore {
                 if part.unreadable >= UNREADABLE_TRIES_MAX {
                     self.fail_part(now, slot, OpError::Unreadable(range), out);
                 } else {
-                    self.wait(now, slot, out);
+                    let least = UNREADABLE_STEP * u32::from(part.unreadable);
+                    self.wait_at_least(now, slot, least, out);
                 }
             }
         }
@@ -356,10 +360,14 @@ impl VolumeCore {
 
     /// Temporary rejection: retries the part with backoff.
     fn wait(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
+        self.wait_at_least(now, slot, Duration::ZERO, out);
+    }
+
+    fn wait_at_least(&mut self, now: Time, slot: u16, least: Duration, out: &mut ClientOutbox) {
         let rng = (self.rng)();
         self.withdraw(slot);
         let part = self.parts.get_mut(slot);
-        part.state = PartState::Waiting { until: now + part.backoff.next_wait(rng) };
+        part.state = PartState::Waiting { until: now + part.backoff.next_wait(rng).max(least) };
         let id = part.op;
         if self.is_reported(id) {
             self.end_part(now, slot, out);

@@ -345,6 +345,12 @@ impl Replica {
     /// Resends the reply after a reconnect to the primary. A newly started primary sends requests before it is
     /// reachable, and would otherwise miss the reply until it retries.
     pub(crate) fn resend_replies(&mut self, context: &mut Context<'_>) {
+        let ReplicaDurable { config, replica, suspect, .. } = &self.durable;
+        // The primary of an idle chunk would not ask again.
+        if *suspect && config.is_in_sync(*replica) {
+            let (chunk, refusal) = (config.chunk, PeerRefusal::NotHeld);
+            context.send_ungated(config.primary.node, DataMessage::PeerRefused { chunk, refusal });
+        }
         if !matches!(self.role, ReplicaRole::Secondary(_)) {
             return;
         }
