@@ -41,6 +41,14 @@ fn await_output(cluster: &Cluster, line: &str, words: &str) {
     });
 }
 
+/// For a zone that is still recovering, or whose nodes have yet to report their throughput.
+fn await_success(cluster: &Cluster, line: &str) {
+    wait::until_ok(line, WITHIN, || match cluster.answer(&line.split(' ').collect::<Vec<_>>()) {
+        (0, ..) => Ok(()),
+        (_, _, error) => Err(error),
+    });
+}
+
 fn fill(cluster: &Cluster, size: &str) {
     let create = |number| {
         cluster.answer(&["volume", "create", &format!("other{size}{number}"), "--size", size])
@@ -54,25 +62,34 @@ fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_ar
     let cluster = zone("3", 8 * GIB, &FAST);
     cluster.refuses("capacity reserve shop --size 1TiB", "keeps 0 of 256");
     await_output(&cluster, "capacity list", "space for");
-    cluster.line("capacity reserve shop --iops 100");
+    await_success(&cluster, "capacity reserve shop --iops 100");
     await_state(&cluster, "provisioned");
-    let leader = cluster.must_status()["leader"].clone();
+    let leader = wait::until("a leader", WITHIN, || cluster.status()?["leader"].as_u64());
     cluster.kill(&format!("member-{leader}"));
+    await_output(&cluster, "capacity show", "32 GiB");
     await_state(&cluster, "provisioned");
     ["1GiB", "64MiB"].into_iter().for_each(|size| fill(&cluster, size));
 
-    let ledger = &cluster.json("capacity show")["zones"][0];
+    cluster.wait_whole(WITHIN);
+    // A leader that was elected just now has not heard from all nodes.
+    let ledger = wait::until_ok("the ledger", WITHIN, || {
+        let ledger = cluster.json("capacity show")["zones"][0].clone();
+        let is_whole = ledger["physical_bytes"] == 32 * GIB && ledger["quarantined_bytes"] == 0;
+        if is_whole { Ok(ledger) } else { Err(ledger) }
+    });
     let bytes = |part| ledger[format!("{part}_bytes")].as_u64().unwrap();
     assert_eq!((bytes("physical"), bytes("reserved")), (32 * GIB, 12 * GIB), "{ledger}");
     assert_eq!(
         ["quarantined", "allocated", "headroom", "reserved", "free"].map(bytes).iter().sum::<u64>(),
         32 * GIB
     );
-    cluster.refuses("capacity whatif --lose 2", "reservation of shop would be degraded");
+    cluster.refuses_soon("capacity whatif --lose 2", "reservation of shop would be degraded");
     cluster.line("dev kill node-3 node-4");
-    assert_eq!(await_state(&cluster, "degraded")["effective_units"], 0);
+    let keeps_none = || (await_state(&cluster, "degraded")["effective_units"] == 0).then_some(());
+    wait::until("both losses to count", WITHIN, keeps_none);
     await_output(&cluster, "health", "ZONE_RESERVATIONS");
     cluster.line("dev start node-3 node-4");
+    cluster.wait_whole(WITHIN);
     await_state(&cluster, "provisioned");
     for name in ["shop.a", "shop.b"] {
         cluster.line(&format!("volume create {name} --size 2GiB"));
@@ -88,7 +105,7 @@ fn reservations_on_unequal_nodes_leave_each_other_room_and_no_copies_or_renames_
         .for_each(|line| drop(cluster.line(line)));
     await_output(&cluster, "capacity show", "120 GiB");
     for project in ["shop", "bank"] {
-        cluster.line(&format!("capacity reserve {project} --units 3"));
+        await_success(&cluster, &format!("capacity reserve {project} --units 3"));
     }
     cluster.line("volume create shop.db --size 12GiB");
     cluster.line("volume delete shop.db");
@@ -120,8 +137,9 @@ fn a_reservation_is_split_over_the_zones_in_use_is_lowered_four_times_a_day_and_
     assert!(cluster.line("capacity list").contains("zone b is missing"));
     cluster.refuses("capacity reserve shop --units 2", "zone b is missing");
     cluster.line("dev start b-member-1");
-    cluster.line("volume create shop.db --size 64MiB --zone b --wait");
-    cluster.refuses("capacity reserve shop --units 4000", "zone a keeps 0 of 2000");
+    await_output(&cluster, "capacity list --zone b", "throughput for");
+    await_success(&cluster, "volume create shop.db --size 64MiB --zone b --wait --client-token db");
+    cluster.refuses_soon("capacity reserve shop --units 4000", "zone a keeps 0 of 2000");
     cluster.line("capacity reset shop");
     cluster.refuses("capacity reserve shop --units 2000", "zone b keeps");
     assert_eq!(units(), [("b".into(), 2_000)]);
@@ -130,9 +148,9 @@ fn a_reservation_is_split_over_the_zones_in_use_is_lowered_four_times_a_day_and_
     drop(cluster);
 
     let cluster = zone("1", 64 * GIB, &FAST);
-    (2..=6)
-        .rev()
-        .for_each(|units| drop(cluster.line(&format!("capacity reserve shop --units {units}"))));
+    (2..=6).rev().for_each(|units| {
+        await_success(&cluster, &format!("capacity reserve shop --units {units}"))
+    });
     cluster.refuses("capacity reset shop", "QUOTA_EXCEEDED");
     cluster.refuses("capacity reserve shop --units 2 --for 1s", "QUOTA_EXCEEDED");
     cluster.line("capacity reserve sale --units 2 --for 5s");
