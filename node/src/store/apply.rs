@@ -2,7 +2,7 @@
 //! superblock.
 //!
 //! Each step is durable before the next one starts: the state of the replicas, if it has outgrown
-//! the journal; blocks to the data file, sorted and merged, 32 at a time; changed map pages, each
+//! the journal; blocks to the data file, sorted and merged; changed map pages, each
 //! over the older of its two copies; the superblock, which names the position where replay begins
 //! and the number of this checkpoint. After a crash before the last step, the old superblock with
 //! all that it names, the old copy of every page, and every block of the layer in the journal are
@@ -27,6 +27,10 @@ use super::{Reporter, StoreFailure};
 
 /// Operations per batch: enough to keep the engine busy, few enough to report progress.
 const BATCH_OPS: usize = 256;
+
+/// The same while clients write, whose syncs queue behind a batch. Of 2, 4, 8 and 32, this gave the most writes and
+/// the shortest waits.
+const POLITE_BATCH_OPS: usize = 8;
 
 /// Size of the buffers for one batch of blocks, in bytes.
 const BATCH_BYTES: usize = 4 << 20;
@@ -138,7 +142,7 @@ impl Applier {
     /// Writes all blocks to the data file and syncs it. They are the first of the checkpoint's `steps`.
     fn write_data(&mut self, work: &[SlotWork], steps: usize) -> Result<(), DiskError> {
         let mut ops = Vec::new();
-        let (mut bytes, mut done) = (0, 0);
+        let (mut bytes, mut done, mut most) = (0, 0, POLITE_BATCH_OPS);
         for work in work {
             let base = u64::from(work.change.slot) * SLOT_BYTES;
             let adjacent = |a: &(BlockRange, BlockContent), b: &(BlockRange, BlockContent)| {
@@ -151,10 +155,10 @@ impl Applier {
                 bytes += buf.len();
                 done += run.len();
                 ops.push(IoOp::new(self.shared.data.clone(), offset, buf));
-                if bytes >= BATCH_BYTES || ops.len() >= BATCH_OPS {
+                if bytes >= BATCH_BYTES || ops.len() >= most {
                     self.run_batch(std::mem::take(&mut ops))?;
                     bytes = 0;
-                    self.report_progress(done, steps);
+                    most = self.report_progress(done, steps);
                 }
             }
         }
@@ -173,7 +177,7 @@ impl Applier {
         let (mut pages, mut digest) = (Vec::with_capacity(work.len()), self.superblock.map_digest);
         let mut ops = Vec::new();
         let first_step = steps - work.len();
-        self.report_progress(first_step, steps);
+        let mut most = self.report_progress(first_step, steps);
         for work in work {
             let slot = work.change.slot;
             let old = self.shared.lock().map.page(slot);
@@ -186,9 +190,9 @@ impl Applier {
             let offset = (u64::from(slot) * 2 + u64::from(copy)) * as_u64(PAGE);
             ops.push(IoOp::new(self.shared.map_file.clone(), offset, IoBuf::Write(page)));
             // Write in batches: a deleted volume may have a million slots.
-            if ops.len() >= BATCH_OPS {
+            if ops.len() >= most {
                 self.run_batch(std::mem::take(&mut ops))?;
-                self.report_progress(first_step + pages.len(), steps);
+                most = self.report_progress(first_step + pages.len(), steps);
             }
         }
         self.run_batch(ops)?;
@@ -198,12 +202,17 @@ impl Applier {
         Ok((pages, digest))
     }
 
-    /// Reports progress, which lets the journal thread continue up to that point.
-    fn report_progress(&self, done: usize, of: usize) {
+    /// Reports progress, which lets the journal thread continue up to that point. Returns the size of the next batch:
+    /// a large one if the journal is idle, or if it waits for this checkpoint.
+    fn report_progress(&self, done: usize, of: usize) -> usize {
         self.shared.watchdog.apply.note_progress();
         let rest = as_u64(done) * (1000 - self.begun) / as_u64(of.max(1));
-        self.shared.lock().progress = self.begun + rest;
+        let mut state = self.shared.lock();
+        state.progress = self.begun + rest;
+        let is_polite = !state.is_sealed && !state.is_journal_held_up;
+        drop(state);
         self.shared.journal_wake.notify();
+        if is_polite { POLITE_BATCH_OPS } else { BATCH_OPS }
     }
 
     fn run_batch(&mut self, ops: Vec<IoOp>) -> Result<(), DiskError> {

@@ -165,6 +165,8 @@ pub(crate) struct LockedState {
     pub(crate) applying: bool,
     /// Progress of the running checkpoint, in thousandths.
     pub(crate) progress: u64,
+    /// The journal thread waits for that progress.
+    pub(crate) is_journal_held_up: bool,
     pub(crate) checkpoint_wanted: bool,
     /// The running checkpoint has no space for the replica state.
     pub(crate) lacks_state_space: bool,
@@ -237,6 +239,7 @@ impl StoreShared {
             done: None,
             applying: false,
             progress: 0,
+            is_journal_held_up: false,
             checkpoint_wanted: false,
             lacks_state_space: false,
             state_space: 0,

@@ -337,7 +337,9 @@ fn wait_for_apply(shared: &StoreShared) -> bool {
         if state.stopping && state.lacks_state_space {
             return false;
         }
+        state.is_journal_held_up = true;
         state = shared.journal_wake.wait(state);
+        state.is_journal_held_up = false;
     }
     true
 }
