@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ashlar_client::daemon::{self, DaemonConfig, DaemonReport, DaemonStatus, Shutdown};
+use ashlar_client::daemon::{
+    self, DaemonConfig, DaemonReport, DaemonStatus, MachineOptions, Shutdown,
+};
 use ashlar_host::internal::{self, below, client_name, from_daemon};
 pub(crate) use ashlar_host::internal::{SilentDaemon, is_starting, unserved};
 use ashlar_host::{AttachOptions, Host};
@@ -29,6 +31,7 @@ pub(crate) struct AttachFolder {
 
 /// Arguments of `ashlar attach`.
 #[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("socket").multiple(true).args(["nbd", "vhost_user"])))]
 pub(crate) struct AttachArgs {
     /// Id or name of the volume.
     #[arg(add = completion::volumes())]
@@ -38,8 +41,11 @@ pub(crate) struct AttachArgs {
     /// Path of the NBD socket (default: in the attachment's folder).
     #[arg(long, value_name = "SOCKET")]
     nbd: Option<PathBuf>,
-    /// Give that socket to this user, or share it with this group, for example libvirt-qemu:kvm.
-    #[arg(long, value_name = "USER[:GROUP]", requires = "nbd", value_parser = crate::nbd::SocketOwner::parse)]
+    /// Also serve a virtual machine by vhost-user-blk, on this socket.
+    #[arg(long, value_name = "SOCKET")]
+    vhost_user: Option<PathBuf>,
+    /// Give these sockets to this user, or share them with this group, for example libvirt-qemu:kvm.
+    #[arg(long, visible_alias = "socket-owner", value_name = "USER[:GROUP]", requires = "socket", value_parser = crate::nbd::SocketOwner::parse)]
     nbd_owner: Option<crate::nbd::SocketOwner>,
     /// Also serve NBD on this address: with TLS if this host has a certificate, otherwise only on a loopback or private
     /// one. To serve all of this host's volumes on one address, use `ashlar nbd`.
@@ -57,6 +63,9 @@ pub(crate) struct AttachArgs {
     /// Take over the volume and fence its current client. Readers are not affected.
     #[arg(long)]
     force: bool,
+    /// For the target of a live migration: read beside the current client, and fence it at the first write.
+    #[arg(long, conflicts_with_all = ["force", "old_client_fenced", "read_only", "dry_run"])]
+    standby: bool,
     /// Assert that the old client will never write again, because its host is off or cut off from the nodes. Skips
     /// waiting for the nodes to confirm this. Recorded with your name.
     #[arg(long)]
@@ -87,6 +96,8 @@ impl AttachArgs {
         options.nbd = self.nbd.clone();
         options.nbd_owner = self.nbd_owner.as_ref().map(ToString::to_string);
         options.nbd_listen = self.nbd_listen;
+        options.vhost_user = self.vhost_user.clone();
+        options.standby = self.standby;
         options.insecure = self.insecure;
         options.client_name = self.client_name.clone();
         options.no_fuse = self.no_fuse;
@@ -198,11 +209,17 @@ fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Fail
     config.resume = arguments.resume;
     // If the holder started this daemon, no command is reading its startup output.
     let log_from_now = arguments.unattended.then_some(arguments.resume);
+    let machine =
+        MachineOptions { vhost_user: arguments.vhost_user.clone(), standby: arguments.standby };
     let serve = || {
         crate::secrets::keep(config.endpoints.clone())?;
-        serve(config.clone(), (log_from_now, arguments.nbd_owner.as_ref()), &what())
+        serve(
+            (config.clone(), machine.clone()),
+            (log_from_now, arguments.nbd_owner.as_ref()),
+            &what(),
+        )
     };
-    daemon::isolate(&config, serve)
+    daemon::isolate_with(&config, &machine, serve)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?
 }
 
@@ -210,7 +227,7 @@ fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Fail
 /// file systems. For a daemon with its own log file, `log_from_now` selects whether the first size check runs now or
 /// later.
 fn serve(
-    config: DaemonConfig,
+    (config, machine): (DaemonConfig, MachineOptions),
     (log_from_now, owner): (Option<bool>, Option<&crate::nbd::SocketOwner>),
     what: &str,
 ) -> Result<(), Failure> {
@@ -231,14 +248,17 @@ fn serve(
             stop.immediate.cancel();
             std::future::pending::<std::convert::Infallible>().await
         };
+        let sockets = [config.nbd_socket.clone(), machine.vhost_user.clone()];
         let ready = |status: &DaemonStatus| {
-            if let Some(Err(error)) = owner.map(|owner| owner.take(&status.nbd_socket)) {
-                tracing::error!(%error, "cannot give the NBD socket to its owner");
+            for socket in sockets.iter().flatten() {
+                if let Some(Err(error)) = owner.map(|owner| owner.take(socket)) {
+                    tracing::error!(%error, "cannot give {} to its owner", socket.display());
+                }
             }
             tracing::info!(volume = %status.volume, nbd = %status.nbd_socket.display(), "serving");
         };
         tokio::select! {
-            outcome = daemon::run(config, stop.clone(), ready) => {
+            outcome = daemon::run_with(config, machine, stop.clone(), ready) => {
                 outcome.map_err(|error| from_daemon(what, &error))
             }
             never = told => match never {},
@@ -300,12 +320,26 @@ impl Show for AttachView {
             [
                 row("volume", format!("{} {}", status.name, status.volume)),
                 row("size", size::show(status.size_bytes)),
-                row("right", right(status)),
+                row(
+                    "right",
+                    if self.0.standby {
+                        "standby until its first write".into()
+                    } else {
+                        right(status)
+                    },
+                ),
                 row("process", status.pid.to_string()),
                 row("nbd", crate::nbd::uri(export, &status.nbd_socket)),
                 row("nbd over TCP", listen.unwrap_or_else(|| "-".to_owned())),
                 row("file", file.map_or("-".to_owned(), |file| file.display().to_string())),
-            ],
+            ]
+            .into_iter()
+            .chain(
+                self.0
+                    .vhost_user_socket
+                    .iter()
+                    .map(|socket| row("vhost-user", socket.display().to_string())),
+            ),
         )
     }
 }

@@ -22,6 +22,7 @@ mod colours;
 mod completion;
 mod connect;
 mod consistency;
+mod containers;
 mod controlplane;
 mod detach;
 mod dev;
@@ -117,6 +118,10 @@ enum TopCommand {
     Umount(mount::UnmountArgs),
     /// Run a command on one of several hosts, with its volumes mounted; another takes over if that one fails.
     Standby(standby::StandbyArgs),
+    /// Run the CSI driver, for Kubernetes or Nomad.
+    Csi(containers::CsiArgs),
+    /// Run the volume plugin for Docker.
+    DockerPlugin(containers::DockerPluginArgs),
     /// Run the command of a standby.
     #[command(hide = true)]
     Keep {
@@ -315,6 +320,8 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Operation(command) => operation::run(command, global, output),
         TopCommand::Throttle(command) => throttle::run(command, global, output),
         TopCommand::Standby(arguments) => standby::run(&arguments, global, output),
+        TopCommand::Csi(arguments) => containers::csi(&arguments, global),
+        TopCommand::DockerPlugin(arguments) => containers::docker(&arguments, global),
         TopCommand::Keep { command } => standby::command::keep(&command),
         TopCommand::Capacity(command) => capacity::run(command, global, output),
         TopCommand::Quota(command) => capacity::quota::run(command, global, output),

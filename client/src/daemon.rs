@@ -1,4 +1,4 @@
-//! The attach daemon: exports one attached volume to its host by NBD and FUSE.
+//! The attach daemon: exports one attached volume to its host by NBD, FUSE, ublk and vhost-user.
 //!
 //! [`run`] locks the daemon's folder, attaches the volume or resumes the attachment saved in the folder (without a
 //! control plane if necessary), and serves until it is stopped. [`status`], [`stop`] and [`find`] are for commands,
@@ -23,6 +23,8 @@ mod owner;
 mod reader;
 mod report;
 mod state;
+mod takeover;
+mod ublk;
 
 use crate::control::{ControlError, ControlPlane, VolumeMap};
 use crate::export::fuse;
@@ -30,32 +32,35 @@ use crate::export::fuse::FuseFile;
 use crate::export::nbd::{Clients, Listener};
 use crate::holder::{HolderCommand, HolderConnection};
 use crate::mount::{self, outside};
-use crate::task::CachedMap;
+use crate::task::CopyStarter;
 use crate::volume::{Volume, VolumeOptions};
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::task::{Task, spawn_named};
+use ashlar_types::Generation;
 use control_socket::{ControlReply, ControlRequest, PendingCommand};
 use exports::NbdListeners;
+use futures::future::OptionFuture;
 use serde::{Deserialize, Serialize};
 use state::StateDir;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use takeover::{TakenOver, Takeover};
 use thiserror::Error;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 #[doc(hidden)]
 pub use commands::figures;
-pub(crate) use commands::report_when_unused;
 pub use commands::{
     detach_kept, detach_kept_by_force, find, is_copy, is_locked, list, report, status, stop,
     stop_by_force,
 };
+pub(crate) use commands::{report_when_unused, ublk_device};
 pub(crate) use content::first_content;
 pub(crate) use control_socket::{IS_ENDING, NOT_A_QUESTION, has_ended};
 pub use copy::{CopiedRegion, CopyGrants, VolumeCopy};
@@ -112,6 +117,28 @@ pub struct DaemonConfig {
     pub policy: Option<WaitPolicy>,
     /// Name of this client in the volume's status.
     pub client_name: String,
+}
+
+impl DaemonConfig {
+    fn volume_options(&self) -> VolumeOptions {
+        VolumeOptions {
+            client_name: self.client_name.clone(),
+            force: self.force,
+            read_only: self.read_only,
+            reader: false,
+            policy: self.policy,
+        }
+    }
+}
+
+/// The options of a daemon for virtual machines. The released [`DaemonConfig`] never gains a field.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct MachineOptions {
+    /// Socket for vhost-user-blk.
+    pub vhost_user: Option<PathBuf>,
+    /// Read beside the volume's client, and replace it at the first write.
+    pub standby: bool,
 }
 
 /// Why a daemon or a daemon command fails.
@@ -223,9 +250,23 @@ pub struct HeldBy {
 /// # Errors
 /// A system call fails.
 pub fn isolate<T: Send>(config: &DaemonConfig, serve: impl FnOnce() -> T + Send) -> io::Result<T> {
+    isolate_with(config, &MachineOptions::default(), serve)
+}
+
+/// [`isolate`] for [`run_with`].
+///
+/// # Errors
+/// A system call fails.
+#[doc(hidden)]
+pub fn isolate_with<T: Send>(
+    config: &DaemonConfig,
+    machine: &MachineOptions,
+    serve: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
     // On the first thread, where tools look for a process's settings.
     prepare_for_writeback();
-    let paths = std::iter::once(&config.state_dir).chain(&config.nbd_socket);
+    let paths =
+        std::iter::once(&config.state_dir).chain(&config.nbd_socket).chain(&machine.vhost_user);
     let paths =
         paths.chain(ashlar_proto::connector::credentials().folder().map(|folder| &folder.0));
     let paths = paths.map(std::path::absolute).collect::<io::Result<Vec<_>>>()?;
@@ -253,16 +294,35 @@ impl From<CancellationToken> for Shutdown {
 /// # Errors
 /// The attachment, an export or an orderly stop failed.
 pub async fn run(
+    config: DaemonConfig,
+    shutdown: impl Into<Shutdown>,
+    ready: impl FnOnce(&DaemonStatus),
+) -> Result<(), DaemonError> {
+    run_with(config, MachineOptions::default(), shutdown, ready).await
+}
+
+/// [`run`] with more options.
+///
+/// # Errors
+/// Those of [`run`].
+#[doc(hidden)]
+pub async fn run_with(
     mut config: DaemonConfig,
+    mut machine: MachineOptions,
     shutdown: impl Into<Shutdown>,
     ready: impl FnOnce(&DaemonStatus),
 ) -> Result<(), DaemonError> {
     let shutdown = shutdown.into();
     prepare_for_writeback();
     // Absolute, because processes with other working folders read them in the status.
-    for path in [Some(&mut config.state_dir), config.nbd_socket.as_mut(), config.fuse_dir.as_mut()]
-        .into_iter()
-        .flatten()
+    for path in [
+        Some(&mut config.state_dir),
+        config.nbd_socket.as_mut(),
+        config.fuse_dir.as_mut(),
+        machine.vhost_user.as_mut(),
+    ]
+    .into_iter()
+    .flatten()
     {
         *path = std::path::absolute(&path).map_err(|cause| StateError::Io {
             what: "find",
@@ -271,35 +331,40 @@ pub async fn run(
         })?;
     }
     let state = end::take_over(&config.state_dir).await?;
-    let address = exports::listen(&config)?;
+    let address = exports::listen(&config, &machine)?;
     // With port 0, the kernel has chosen the port.
     config.nbd_listen = address.as_ref().and_then(Listener::address);
     let mut control = ControlPlane::new(&config.endpoints)?;
-    let (attachment, claim) = tokio::select! {
+    let obtain = async {
+        if machine.standby
+            && let Some((reader, source)) =
+                takeover::stand_by(&config, &state, &mut control).await?
+        {
+            return Ok(((reader, None), Some(source)));
+        }
+        attach::attach(&config, &state, &mut control).await.map(|obtained| (obtained, None))
+    };
+    let ((attachment, claim), source) = tokio::select! {
         biased;
-        obtained = attach::attach(&config, &state, &mut control) => obtained?,
+        obtained = obtain => obtained?,
         () = shutdown.orderly.cancelled() => return Ok(()),
     };
     control.unlock(&attachment.token).await?;
     state.save_read_only(config.read_only)?;
     let map = attachment.map.clone();
-    let options = VolumeOptions {
-        client_name: config.client_name.clone(),
-        force: config.force,
-        read_only: config.read_only,
-        reader: false,
-        policy: config.policy,
-    };
-    let volume = Volume::open(control, attachment, &options);
+    let standby = source.map(|source| (control.clone(), source));
+    let volume = Volume::open(control, attachment, &config.volume_options());
     let known = volume.cached_map();
     let _claiming =
-        claim.map(|claim| spawn_named("client-claim", claim.follow(known.clone())).abort_on_drop());
-    let mut daemon = Daemon::export(config, state, volume, map, address)?;
-    let keeping = daemon.save_map_on_change(known);
+        claim.map(|claim| spawn_named("client-claim", claim.follow(known)).abort_on_drop());
+    let mut daemon = Daemon::export((config, machine), state, (volume, map), address, standby)?;
     let outcome = daemon.serve(&shutdown, ready).await;
     // That task shares the folder's lock, which must be free when this returns.
     daemon.stop_keeping.cancel();
-    if keeping.await.is_err() {
+    daemon.stop_exports.cancel();
+    if let Some(keeping) = daemon.keeping.take()
+        && keeping.await.is_err()
+    {
         tracing::debug!("the task that saves the map has failed");
     }
     outcome
@@ -325,69 +390,126 @@ struct Daemon {
     asked: mpsc::Receiver<PendingCommand>,
     nbd: Task<io::Result<()>>,
     _control: Task<()>,
+    copy_starter: watch::Sender<CopyStarter>,
+    keeping: Option<Task<()>>,
+    vhost_user: Option<PathBuf>,
+    ublk: ublk::UblkState,
+    /// Present while it is a standby, which has no file and saves no map.
+    takeover: Option<oneshot::Receiver<TakenOver>>,
+    /// Why the standby could not take over.
+    not_taken_over: Option<String>,
+    takeover_began: Arc<OnceLock<std::time::Instant>>,
 }
 
 impl Daemon {
     fn export(
-        mut config: DaemonConfig,
+        (config, machine): (DaemonConfig, MachineOptions),
         state: StateDir,
-        volume: Volume,
-        map: VolumeMap,
+        (volume, map): (Volume, VolumeMap),
         address: Option<Listener>,
+        standby: Option<(ControlPlane, Generation)>,
     ) -> Result<Self, DaemonError> {
         let nbd_socket =
             config.nbd_socket.clone().unwrap_or_else(|| config.state_dir.join(NBD_SOCKET));
-        let failed = |what, path: &Path| {
-            let path = path.to_owned();
-            move |cause| DaemonError::Export { what, path, cause }
-        };
         // Opened before the FUSE file, because this may fail; served after it, because the file's state decides whether
         // clients may write.
-        let listeners = NbdListeners::open(&config.state_dir, &nbd_socket, address)?;
-        let (fuse, holder) = match &config.fuse_dir {
-            None => (None, None),
-            Some(dir) => {
-                let presented =
-                    held::present(&volume, &config, dir).map_err(failed("FUSE", dir))?;
-                (Some(presented.0), presented.1)
+        let listeners = NbdListeners::open(&config.state_dir, &nbd_socket, address, &machine)?;
+        let (state, nbd_clients, stop_exports) =
+            (Arc::new(state), Clients::default(), CancellationToken::new());
+        let takeover_began = Arc::new(OnceLock::new());
+        let (device, takeover) = match standby {
+            None => (volume.device(), None),
+            Some((control, source)) => {
+                let (config, state, source) = (config.clone(), state.clone(), (map.volume, source));
+                let (clients, stop) = (nbd_clients.clone(), stop_exports.clone());
+                let (policy, began) = (config.policy.unwrap_or(map.policy), takeover_began.clone());
+                let (device, outcome) =
+                    Takeover { config, state, control, source, clients, stop, policy, began }
+                        .relay(volume.device());
+                (device, Some(outcome))
             }
         };
-        // The canonical path. Resolved now, because later this could hang if the volume is stuck.
-        if let Some(dir) = &mut config.fuse_dir {
-            *dir = dir.canonicalize().map_err(failed("FUSE", dir))?;
-        }
-        let nbd_clients =
-            Clients::beside(config.fuse_dir.as_ref().map(|d| d.join(fuse::FILE_NAME)));
-        let stop_exports = CancellationToken::new();
-        let nbd = listeners.serve(volume.device(), &nbd_clients, &stop_exports);
         let (ask, asked) = mpsc::channel(16);
-        let (socket, copy_starter) = (config.state_dir.join(CONTROL_SOCKET), volume.copy_starter());
-        let control = spawn_named("client-control-listen", async move {
-            if let Err(error) = control_socket::serve(&socket, ask, copy_starter).await {
-                tracing::error!(%error, "cannot serve the control socket");
-            }
-        });
-        Ok(Self {
+        let (socket, copy_starter) =
+            (config.state_dir.join(CONTROL_SOCKET), watch::Sender::new(volume.copy_starter()));
+        let (begin, begun) = watch::channel(());
+        let control =
+            control_socket::serve_later(socket, ask, copy_starter.subscribe(), begun.clone());
+        let mut daemon = Self {
             config,
-            state: Arc::new(state),
-            size: volume.device().size,
+            state,
+            size: device.size.clone(),
             volume: Some(volume),
             map,
-            fuse,
-            holder,
+            fuse: None,
+            holder: None,
             holder_due: Instant::now() + held::HOLDER_AGAIN,
+            nbd: listeners.serve(device, &nbd_clients, &stop_exports, begun),
             nbd_socket,
             nbd_clients,
             stop_exports,
             stop_keeping: CancellationToken::new(),
             asked,
-            nbd,
             _control: control.abort_on_drop(),
-        })
+            copy_starter,
+            keeping: None,
+            vhost_user: machine.vhost_user,
+            ublk: ublk::UblkState::default(),
+            takeover,
+            not_taken_over: None,
+            takeover_began,
+        };
+        if daemon.takeover.is_none() {
+            daemon.present_file()?;
+            daemon.save_map_on_change();
+        }
+        begin.send_replace(());
+        Ok(daemon)
+    }
+
+    fn present_file(&mut self) -> Result<(), DaemonError> {
+        let (Some(dir), Some(volume)) = (self.config.fuse_dir.clone(), &self.volume) else {
+            // Its file system must not come back over what clients write meanwhile.
+            ublk::end_of_folder(&self.config.state_dir);
+            return Ok(());
+        };
+        let failed = |cause| DaemonError::Export { what: "FUSE", path: dir.clone(), cause };
+        let (file, holder) = held::present(volume, &self.config, &dir).map_err(failed)?;
+        (self.fuse, self.holder) = (Some(file), holder);
+        // The canonical path. Resolved now, because later this could hang if the volume is stuck.
+        let dir = dir.canonicalize().map_err(failed)?;
+        self.nbd_clients.add_file(dir.join(fuse::FILE_NAME));
+        self.config.fuse_dir = Some(dir);
+        self.recover_ublk();
+        Ok(())
+    }
+
+    /// From now on this is a daemon like any other.
+    fn on_taken_over(&mut self, outcome: TakenOver) {
+        let (volume, map) = match outcome {
+            Ok(taken) => taken,
+            Err(why) => {
+                tracing::error!(why, "cannot take over the volume; its requests fail");
+                (self.not_taken_over, self.config.fuse_dir) = (Some(why), None);
+                return;
+            }
+        };
+        tracing::info!(generation = %map.generation, "took over the volume");
+        self.copy_starter.send_replace(volume.copy_starter());
+        self.map = map;
+        if let Some(reader) = self.volume.replace(volume) {
+            spawn_named("client-close-reader", reader.close(Duration::MAX));
+        }
+        self.save_map_on_change();
+        if let Err(error) = self.present_file() {
+            tracing::warn!(%error, "the volume has no file, and no holder that restarts this daemon");
+            self.config.fuse_dir = None;
+        }
     }
 
     /// Saves the map whenever it changes.
-    fn save_map_on_change(&self, mut known: watch::Receiver<Arc<CachedMap>>) -> Task<()> {
+    fn save_map_on_change(&mut self) {
+        let Some(mut known) = self.volume.as_ref().map(Volume::cached_map) else { return };
         let (state, generation) = (self.state.clone(), self.map.generation);
         let stop = self.stop_keeping.clone();
         let keep = async move {
@@ -410,7 +532,7 @@ impl Daemon {
                 }
             }
         };
-        spawn_named("client-keep-map", keep)
+        self.keeping = Some(spawn_named("client-keep-map", keep));
     }
 
     async fn serve(
@@ -428,6 +550,10 @@ impl Daemon {
                 // restart the daemon.
                 biased;
                 () = shutdown.orderly.cancelled() => return self.leave(&shutdown.immediate).await,
+                Some(Ok(outcome)) = OptionFuture::from(self.takeover.as_mut()) => {
+                    self.takeover = None;
+                    self.on_taken_over(outcome);
+                }
                 Ok(()) = self.size.changed() => self.on_grown(),
                 () = Self::wait_holder_exit_or_retry(self.holder.as_ref(), next_holder) => {
                     self.restart_holder().await;
@@ -452,6 +578,7 @@ impl Daemon {
             }
             ControlRequest::Counts => request.reply(self.counts()),
             ControlRequest::Content { from } => self.spawn_content_search(from, request),
+            ControlRequest::Ublk { sector_bytes } => self.provide_ublk(sector_bytes, request),
             ControlRequest::Stop { detach, force } => {
                 let reply = self.stop(detach, force).await;
                 if self.volume.is_none() {
@@ -517,6 +644,8 @@ impl Daemon {
         let mounts = tokio::task::spawn_blocking(move || outside(mounts)).await;
         let numbers = |nodes: Vec<ashlar_types::NodeId>| nodes.iter().map(|n| n.0).collect();
         let oldest = self.volume.as_ref().and_then(|volume| volume.progress().borrow().oldest);
+        let takeover = self.takeover_began.get().filter(|_| self.takeover.is_some());
+        let takeover = takeover.and_then(|began| u64::try_from(began.elapsed().as_millis()).ok());
         let status = DaemonStatus {
             volume: self.map.volume.to_string(),
             name: self.map.name.clone(),
@@ -529,12 +658,12 @@ impl Daemon {
             fuse_file,
             held_by: self.held_by(),
             read_only: self.config.read_only,
-            requests: volume.requests,
-            waiting_millis: end::waiting_millis(&volume),
+            requests: volume.requests + usize::from(takeover.is_some()),
+            waiting_millis: end::waiting_millis(&volume).max(takeover.unwrap_or(0)),
             nodes_up: numbers(volume.nodes_up),
             nodes_down: numbers(volume.nodes_down),
             stuck_chunks: volume.doubtful_chunks.iter().map(|(chunk, _)| chunk.0).collect(),
-            fenced: volume.fenced.map(|fence| fence.to_string()),
+            fenced: volume.fenced.map(|fence| fence.to_string()).or(self.not_taken_over.clone()),
         };
         DaemonReport {
             status,
@@ -542,6 +671,8 @@ impl Daemon {
             nbd_writers: Some(self.nbd_clients.writers()),
             nbd_clients: self.nbd_clients.names_of_writers(),
             oldest_request: oldest.map(|(request, _)| request.0),
+            vhost_user_socket: self.vhost_user.clone(),
+            standby: self.takeover.is_some(),
         }
     }
 
@@ -552,6 +683,12 @@ impl Daemon {
     }
 
     fn fuse_file(&self) -> Option<PathBuf> {
-        Some(self.config.fuse_dir.as_ref()?.join(fuse::FILE_NAME))
+        Some(
+            self.config
+                .fuse_dir
+                .as_ref()
+                .filter(|_| self.takeover.is_none())?
+                .join(fuse::FILE_NAME),
+        )
     }
 }

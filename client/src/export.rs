@@ -2,3 +2,5 @@
 
 pub mod fuse;
 pub mod nbd;
+pub(crate) mod ublk;
+pub(crate) mod vhost;

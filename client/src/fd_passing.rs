@@ -23,13 +23,22 @@ pub(crate) fn receive(
     socket: BorrowedFd<'_>,
     bytes: &mut [u8],
 ) -> io::Result<(usize, Option<OwnedFd>)> {
-    retry_on_eintr(|| receive_once(socket, bytes))
+    retry_on_eintr(|| receive_once(socket, bytes, MsgFlags::empty()))
 }
 
-fn receive_once(socket: BorrowedFd<'_>, bytes: &mut [u8]) -> io::Result<(usize, Option<OwnedFd>)> {
+/// A copy of the descriptor that comes with the next byte, which stays unread.
+pub(crate) fn peek(socket: BorrowedFd<'_>) -> io::Result<Option<OwnedFd>> {
+    Ok(retry_on_eintr(|| receive_once(socket, &mut [0], MsgFlags::MSG_PEEK))?.1)
+}
+
+fn receive_once(
+    socket: BorrowedFd<'_>,
+    bytes: &mut [u8],
+    flags: MsgFlags,
+) -> io::Result<(usize, Option<OwnedFd>)> {
     let mut space = nix::cmsg_space!(RawFd);
     let mut parts = [IoSliceMut::new(bytes)];
-    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
+    let flags = flags | MsgFlags::MSG_CMSG_CLOEXEC;
     let message = recvmsg::<()>(socket.as_fd().as_raw_fd(), &mut parts, Some(&mut space), flags)?;
     let mut passed = None;
     for part in message.cmsgs()? {

@@ -70,9 +70,19 @@ pub async fn run(
     daemon.reply(&HolderReply::Done, None).await?;
     let mut holder = Holder::new(held, kernel, Some(daemon));
     tokio::select! {
-        () = holder.keep(&listener) => Ok(()),
-        () = until => Ok(()),
+        () = holder.keep(&listener) => {}
+        () = until => {}
     }
+    // As on a loop device, I/O fails from now on.
+    if holder.daemon.is_none() {
+        // Only the parent is resolved: the FUSE mount does not answer.
+        let dir = holder.held.dir.clone();
+        let real = dir.parent().and_then(|parent| parent.canonicalize().ok()).zip(dir.file_name());
+        let file =
+            real.map_or(dir.clone(), |(parent, name)| parent.join(name)).join(fuse::FILE_NAME);
+        outside(move || crate::mount::ublk::end(&file));
+    }
+    Ok(())
 }
 
 /// The daemon that started this process, and the connection that it passes. None if a command ends the holder first.

@@ -1,4 +1,5 @@
 //! Mounts the file system on a volume: from its attach daemon's FUSE file, through a loop device, to a folder.
+//! Where the kernel has ublk, the loop device only prepares the mount, which then uses a ublk device of the daemon.
 //!
 //! [`mount`] and [`umount`] are blocking functions for commands. Each step is undone if a later one fails. No state is
 //! stored: mounts are read from the kernel's tables.
@@ -15,6 +16,7 @@ mod loopdev;
 mod namespace;
 mod partition;
 mod superblock;
+pub(crate) mod ublk;
 mod unmount;
 mod users;
 
@@ -26,6 +28,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use ublk::UblkNote;
 
 pub use elsewhere::ForeignMount;
 pub use error::MountError;
@@ -33,9 +36,13 @@ pub use failure::MountFailure;
 pub use filesystem::FileSystem;
 pub use format::MkfsOptions;
 pub(crate) use image::FILES as FORMAT_FILES;
+#[doc(hidden)]
+pub use image::is_half_formatted;
 pub use namespace::isolate;
 pub(crate) use namespace::{open_outside, outside};
 pub use partition::Partition;
+#[doc(hidden)]
+pub use ublk::abandon_ublk;
 pub(crate) use unmount::flush_in_subprocess;
 pub use unmount::{
     UNUSED_WITHIN, Unmounted, abandon, flush, release, try_flush, umount, unmount, unmount_by_force,
@@ -163,6 +170,13 @@ fn mount_part(
         return Err(MountFailure::Mounted(file, place));
     }
     let part = find_part(&file, partition)?;
+    // Never both kinds of device: they would be two caches of one volume.
+    let has_loop = || !matches!(fuse::is_open_by_others(&turn), Ok(false));
+    let needs_ublk = ublk::is_chosen().filter(|_| !read_only && partition.is_none() && !has_loop());
+    let is_shared = ublk::is_in_use(&file);
+    if is_shared && (needs_ublk.is_none() || make.is_some()) {
+        return Err(used_by_ublk(&file));
+    }
     // Held open until it is mounted: the kernel frees the device when its last user, the mount, ends.
     let device = loopdev::attach(&file, &turn, part, read_only)?;
     // A read-only mount replays the journal, which writes, unless its device is read-only.
@@ -189,14 +203,64 @@ fn mount_part(
     if !read_only && let Err(error) = image::remove(attachment_of(&file)) {
         tracing::warn!(%error, "cannot remove the image of a finished format");
     }
-    filesystem::mount(file_system, device.as_ref(), &dir, read_only).map_err(|error| {
+    let ublk = needs_ublk.map(|must| ublk_device(&file, &device, part, must || is_shared));
+    let path = ublk.transpose()?.flatten().unwrap_or_else(|| device.as_ref().to_owned());
+    filesystem::mount(file_system, &path, &dir, read_only).map_err(|error| {
         // EBUSY: it is mounted in another namespace with the other mode, and all mounts of a device share one.
         let is_busy = matches!(&error, MountFailure::Mount { cause, .. }
             if cause.kind() == io::ErrorKind::ResourceBusy);
-        let elsewhere = elsewhere::mounts_of(device.as_ref()).into_iter().filter(|_| is_busy);
+        let elsewhere = elsewhere::mounts_of(&path).into_iter().filter(|_| is_busy);
         elsewhere.map(MountFailure::MountedElsewhere).next().unwrap_or(error)
     })?;
-    Ok(Mounted { dir, device: device.as_ref().to_owned(), file, file_system })
+    Ok(Mounted { dir, device: path, file, file_system })
+}
+
+/// Asks the daemon for its ublk device. None if it has none to give, as that of an earlier release.
+fn ublk_device(
+    file: &Path,
+    prepared: &HeldLoopDevice,
+    part: loopdev::LoopRange,
+    must: bool,
+) -> Result<Option<PathBuf>, MountFailure> {
+    prepared.write_out()?;
+    match clients::ask(|| crate::daemon::ublk_device(attachment_of(file), part.sector_bytes)) {
+        Ok(device) => Ok(Some(device)),
+        Err(error) if must => Err(MountFailure::File {
+            path: "/dev/ublk-control".into(),
+            cause: io::Error::other(error),
+        }),
+        Err(error) => {
+            tracing::info!(%error, "no ublk device; using a loop device");
+            Ok(None)
+        }
+    }
+}
+
+fn used_by_ublk(file: &Path) -> MountFailure {
+    let elsewhere = mounts_elsewhere(file).into_iter().next();
+    elsewhere.map_or_else(|| MountFailure::InUse(file.to_owned()), MountFailure::MountedElsewhere)
+}
+
+/// A loop device over a volume's file, without a mount. It stays until [`release`].
+///
+/// # Errors
+/// The volume is mounted or has another writer, or there is no loop device.
+#[doc(hidden)]
+pub fn block_device(file: &Path, read_only: bool) -> Result<PathBuf, MountFailure> {
+    let turn = acquire_mount_lock(file, TURN_WITHIN)?;
+    if let Some(place) = mounts_of(file).into_iter().next() {
+        return Err(MountFailure::Mounted(file.to_owned(), place));
+    }
+    if ublk::is_in_use(file) {
+        return Err(used_by_ublk(file));
+    }
+    // Partition tables count in sectors, so their size must never change.
+    let whole = loopdev::LoopRange { offset: 0, size_limit: 0, sector_bytes: 512 };
+    let device = loopdev::attach(file, &turn, whole, read_only)?;
+    if !read_only {
+        clients::wait_none(file)?;
+    }
+    device.keep()
 }
 
 /// The range of a partition or of the whole volume, and the sector size that its file system needs.
@@ -275,6 +339,9 @@ pub fn find(dir: &Path) -> Option<Mounted> {
         "xfs" => FileSystem::Xfs,
         _ => return None,
     };
+    if let Some(UblkNote { file, .. }) = UblkNote::of_device(&device) {
+        return Some(Mounted { dir: dir.to_owned(), device, file, file_system });
+    }
     let file = loopdev::backing_file(&device)?;
     let over_fuse = file.parent().and_then(filesystem::mounted_at).is_some_and(|(source, kind)| {
         kind.starts_with("fuse") && source.to_string_lossy().starts_with(fuse::SOURCE_PREFIX)
@@ -290,19 +357,40 @@ pub fn find(dir: &Path) -> Option<Mounted> {
 #[must_use]
 pub fn is_dead(dir: &Path) -> bool {
     // The kernel gives the path within a FUSE mount that is gone.
-    find(dir).is_some_and(|mounted| mounted.file.parent() == Some(Path::new("/")))
+    find(dir).is_some_and(|mounted| {
+        mounted.file.parent() == Some(Path::new("/"))
+            || UblkNote::of_device(&mounted.device).is_some_and(|note| !note.is_started)
+    })
+}
+
+fn devices_of(file: &Path) -> Vec<PathBuf> {
+    let mut devices = loopdev::devices_over(file);
+    devices.extend(UblkNote::started(file).map(|note| note.device()));
+    devices
 }
 
 /// Mount points of a volume's file in this mount namespace.
 #[must_use]
 pub fn mounts_of(file: &Path) -> Vec<PathBuf> {
-    filesystem::mounted_from(&loopdev::devices_over(file))
+    filesystem::mounted_from(&devices_of(file))
+}
+
+/// Where the device of a volume's file is bound as a file, in this mount namespace.
+#[doc(hidden)]
+#[must_use]
+pub fn device_binds_of(file: &Path) -> Vec<PathBuf> {
+    let (devices, mounts) = (devices_of(file), ashlar_env::mounts::of_process("/proc/self"));
+    let binds = mounts.into_iter().filter(|mount| {
+        mount.kind.ends_with("tmpfs")
+            && devices.iter().any(|it| it.file_name() == mount.root.file_name())
+    });
+    binds.map(|mount| mount.dir).collect()
 }
 
 /// Mount points of a volume's file in other mount namespaces, as far as this process may see them.
 #[must_use]
 pub fn mounts_elsewhere(file: &Path) -> Vec<ForeignMount> {
-    loopdev::devices_over(file).iter().flat_map(|device| elsewhere::mounts_of(device)).collect()
+    devices_of(file).iter().flat_map(|device| elsewhere::mounts_of(device)).collect()
 }
 
 /// Grows the loop devices of a volume's file to its new size. The user grows their file systems (`resize2fs`,
@@ -315,11 +403,13 @@ pub fn grown(file: &Path) -> Vec<(PathBuf, io::Result<()>)> {
         Ok(metadata) => metadata.len(),
         Err(error) => return vec![(file.to_owned(), Err(error))],
     };
-    let devices = loopdev::devices_over(file).into_iter();
+    let devices = devices_of(file).into_iter();
+    let grow = |device: &Path| match UblkNote::of_device(device) {
+        Some(note) => crate::export::ublk::control::resize(note.number, size_bytes),
+        None => loopdev::refresh_capacity(device),
+    };
     let others = devices.filter(|device| loopdev::size_bytes(device) != Some(size_bytes));
-    others
-        .filter_map(|device| changed(device, loopdev::size_bytes, loopdev::refresh_capacity))
-        .collect()
+    others.filter_map(|device| changed(device, loopdev::size_bytes, grow)).collect()
 }
 
 /// Refreshes a device's size. None if it is unchanged.
@@ -336,9 +426,12 @@ fn changed(
 /// Whether the loop devices of a volume's file have grown to this size. One over a partition never does.
 #[must_use]
 pub fn has_grown(file: &Path, size_bytes: u64) -> bool {
-    let devices = loopdev::devices_over(file);
-    let mut whole = devices.iter().filter(|device| loopdev::is_over_whole_file(device));
-    whole.all(|device| loopdev::size_bytes(device).is_none_or(|has| has >= size_bytes))
+    let whole = loopdev::devices_over(file)
+        .into_iter()
+        .filter(|device| loopdev::is_over_whole_file(device));
+    let can_grow = |_: &UblkNote| crate::export::ublk::control::can_grow().unwrap_or(false);
+    let ublk = UblkNote::started(file).filter(can_grow).map(|note| note.device());
+    whole.chain(ublk).all(|device| loopdev::size_bytes(&device).is_none_or(|has| has >= size_bytes))
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 pub struct MountEntry {
     /// Device number of the file system, `major:minor`: the same in all mount namespaces.
     pub number: String,
+    /// What is mounted, as a path within the file system.
+    pub root: PathBuf,
     /// The mount point.
     pub dir: PathBuf,
     /// The device, or a name that the file system chose.
@@ -22,10 +24,18 @@ impl MountEntry {
     fn parse(line: &[u8]) -> Option<Self> {
         let text = |field| String::from_utf8_lossy(field).into_owned();
         let mut fields = line.split(|byte| *byte == b' ');
-        let (number, dir) = (text(fields.nth(2)?), unescaped(fields.nth(1)?));
+        let (number, root) = (text(fields.nth(2)?), unescaped(fields.next()?));
+        let dir = unescaped(fields.next()?);
         fields.find(|field| field == b"-")?;
         let (kind, source) = (text(fields.next()?), unescaped(fields.next()?));
-        Some(Self { number, dir, source, kind, options: text(fields.next().unwrap_or_default()) })
+        Some(Self {
+            number,
+            root,
+            dir,
+            source,
+            kind,
+            options: text(fields.next().unwrap_or_default()),
+        })
     }
 
     /// Whether the file system, as opposed to the mount point, has this option.

@@ -49,7 +49,7 @@ pub struct AttachOptions {
     volume: String,
     /// Path of the NBD socket, if not in the attachment's folder.
     pub nbd: Option<PathBuf>,
-    /// `USER` or `USER:GROUP` who may use that socket.
+    /// `USER` or `USER:GROUP` who may use that socket, and that of vhost-user.
     pub nbd_owner: Option<String>,
     /// Also serve NBD on this address, which must be a private one unless TLS is required.
     pub nbd_listen: Option<SocketAddr>,
@@ -67,6 +67,10 @@ pub struct AttachOptions {
     pub error_after: Option<u64>,
     /// Its name in the volume's status. `None`: that of this host.
     pub client_name: Option<String>,
+    /// Also serve vhost-user-blk on this socket.
+    pub vhost_user: Option<PathBuf>,
+    /// For the target of a live migration: read beside the current client, and fence it at the first write.
+    pub standby: bool,
 }
 
 impl AttachOptions {
@@ -91,6 +95,7 @@ impl AttachOptions {
         option("--endpoint", Some(host.zone()?.endpoints().join(",")));
         option("--state", Some(absolute(&host.attachments)?));
         option("--nbd", self.nbd.as_deref().map(absolute).transpose()?);
+        option("--vhost-user", self.vhost_user.as_deref().map(absolute).transpose()?);
         option("--client-name", self.client_name.clone());
         option("--nbd-owner", self.nbd_owner.clone());
         option("--nbd-listen", self.nbd_listen.map(|address| address.to_string()));
@@ -103,6 +108,7 @@ impl AttachOptions {
             (self.insecure, "--insecure"),
             (self.no_fuse, "--no-fuse"),
             (self.read_only, "--read-only"),
+            (self.standby && !resume, "--standby"),
             (self.force && !resume, "--force"),
             (self.old_client_fenced && !resume, "--old-client-fenced"),
         ];
@@ -360,15 +366,18 @@ pub fn client_name() -> String {
 /// Has the name of this host's zone.
 pub const ZONE_FILE: &str = "/etc/ashlar/zone";
 
-/// [`client_name`] with this host's zone, if that is known.
-pub fn located_name() -> String {
+/// This host's zone, if that is known.
+pub fn host_zone() -> Option<String> {
     let zone = std::env::var("ASHLAR_HOST_ZONE")
         .or_else(|_| fs::read_to_string(ZONE_FILE))
         .unwrap_or_default();
-    match zone.trim().parse::<ashlar_types::ZoneId>() {
-        Ok(zone) => ashlar_types::regional::client_in(&client_name(), &zone.to_string()),
-        Err(_) => client_name(),
-    }
+    zone.trim().parse::<ashlar_types::ZoneId>().ok().map(|zone| zone.to_string())
+}
+
+/// [`client_name`] with this host's zone, if that is known.
+pub fn located_name() -> String {
+    let located = |zone: String| ashlar_types::regional::client_in(&client_name(), &zone);
+    host_zone().map_or_else(client_name, located)
 }
 
 /// User and host name, for records of who did something.

@@ -91,7 +91,11 @@ fn is_kept(folder: &Path) -> bool {
 
 /// Ends the attachment of a dead daemon, after removing its mounts and loop devices.
 fn end_kept(what: &str, folder: &Path, force: bool, host: &Host) -> Result<Ended, Failure> {
-    let file = folder.join("fuse").join(ashlar_client::export::fuse::FILE_NAME);
+    let file = folder
+        .canonicalize()
+        .unwrap_or_else(|_| folder.into())
+        .join("fuse")
+        .join(ashlar_client::export::fuse::FILE_NAME);
     let mut ended = Ended::default();
     if force {
         let failed =
@@ -100,6 +104,7 @@ fn end_kept(what: &str, folder: &Path, force: bool, host: &Host) -> Result<Ended
         holder::let_go(folder).map_err(failed)?;
         ended.held = mount::abandon(&file);
         daemon::kill_silent(folder).map_err(failed)?;
+        mount::abandon_ublk(&file);
     } else {
         mount::release(&file)
             .map_err(|error| Failure::new(FailureKind::Conflict, what.to_owned()).because(error))?;

@@ -133,6 +133,11 @@ impl Failure {
         self.reason.as_deref() == Some(reason.text())
     }
 
+    /// The stable reason code of the service, if the cause has one.
+    pub fn reason(&self) -> Option<&str> {
+        self.reason.as_deref()
+    }
+
     /// Adds one cause.
     pub fn because(mut self, why: impl std::fmt::Display) -> Self {
         self.why.push(why.to_string());

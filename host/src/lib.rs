@@ -38,7 +38,7 @@ pub mod internal {
     pub use crate::attach::log::rotate_periodically;
     pub use crate::attach::{
         SilentDaemon, ZONE_FILE, below, client_name, config_of, ensure, folder, from_daemon,
-        is_starting, located_name, operator, unserved,
+        host_zone, is_starting, located_name, operator, unserved,
     };
     pub use crate::connect::*;
     pub use crate::detach::held;

@@ -116,8 +116,12 @@ pub fn mount_anew(
         .inspect_err(|_| made.remove_folder(&arguments.folder))?;
     made.attachment &= has_started;
     let Some(file) = report.status.fuse_file else {
+        let why = match report.standby {
+            true => "it is a standby, which has no file until it takes over",
+            false => "it is attached without a FUSE file (--no-fuse), which a mount needs",
+        };
         let failure = Failure::new(FailureKind::Conflict, what())
-            .because("it is attached without a FUSE file (--no-fuse), which a mount needs")
+            .because(why)
             .try_next(format!("ashlar detach {}, then mount it", arguments.volume));
         return Err(made.roll_back(arguments, host, failure, false));
     };

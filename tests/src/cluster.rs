@@ -146,11 +146,15 @@ impl Cluster {
     }
 
     /// The binary, to be run in the same network as the cluster's processes.
-    fn command(&self) -> Command {
-        match &self.netns {
+    #[must_use]
+    pub fn command(&self) -> Command {
+        let mut command = match &self.netns {
             Some(netns) => netns.command(binary::ashlar()),
             None => Command::new(binary::ashlar()),
-        }
+        };
+        // Most tests of mounts look at loop devices.
+        command.env("ASHLAR_MOUNT_DEVICE", "loop");
+        command
     }
 
     /// The cluster's separate network.
@@ -424,8 +428,17 @@ impl Cluster {
 
     /// Folders of the volumes attached to this host.
     fn attachments(&self) -> Vec<PathBuf> {
-        let Ok(entries) = fs::read_dir(self.folder().join("attach")) else { return Vec::new() };
-        entries.filter_map(|entry| Some(entry.ok()?.path())).collect()
+        let below =
+            |folder| fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
+        // `attach`, and the folders of other hosts that a test plays.
+        let roots = below(self.folder()).filter(|root| !root.ends_with("mnt") && !is_mounted(root));
+        roots
+            .flat_map(below)
+            .filter(|it| {
+                !is_mounted(it) && it.join("daemon.log").exists()
+                    || it.parent().is_some_and(|root| root.ends_with("attach"))
+            })
+            .collect()
     }
 
     fn all_pids(&self) -> Vec<Pid> {

@@ -12,6 +12,7 @@
 
 mod image;
 mod machine;
+mod migration;
 mod packages;
 
 use std::path::Path;
@@ -25,7 +26,7 @@ use image::Image;
 use packages::Packages;
 
 /// Tests of this program that are run there.
-const TESTS: &[&str] = &["kernel_nbd::", "short_memory::"];
+const TESTS: &[&str] = &["kernel_nbd::", "short_memory::", "ublk::"];
 /// What tests and daemons run, in addition to `busybox`.
 const TOOLS: &[&str] = &[
     "blockdev",
@@ -41,7 +42,10 @@ const TOOLS: &[&str] = &[
     "umount",
 ];
 /// In the order in which they can be loaded.
-const MODULES: &[&str] = &["drivers/block/loop", "drivers/block/nbd", "fs/fuse/fuse"];
+const MODULES: &[&str] =
+    &["drivers/block/loop", "drivers/block/nbd", "drivers/block/ublk_drv", "fs/fuse/fuse"];
+/// Enough for a zone whose stores are in memory.
+const MEMORY_MIB: &str = "4096";
 /// Generous enough to distinguish a hang from a slow emulated processor.
 const WITHIN: Duration = Duration::from_secs(3600);
 
@@ -51,7 +55,7 @@ fn a_guest_passes_the_tests_that_hosts_skip() {
     if !ashlar_tests::is_full_size() {
         return ashlar_test_size::skip_until_night();
     }
-    let host = ["qemu-system-x86_64", "apt-get", "dpkg-deb", "ldd", "setpriv"];
+    let host = ["qemu-system-x86_64", "apt-get", "dpkg-deb", "ldd", "setpriv", "xz"];
     let tools: Vec<Need> = host.iter().chain(TOOLS).copied().map(Need::Tool).collect();
     if !needs::has_all("guest", &tools) {
         return;
@@ -63,7 +67,15 @@ fn a_guest_passes_the_tests_that_hosts_skip() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let image = folder.path().join("image");
     write_image(&image, &packages);
-    check(&machine::run(&packages.kernel(), &image, WITHIN));
+    check(
+        &machine::Machine::start(&packages.kernel(), &image, &["-m", MEMORY_MIB]).until_end(WITHIN),
+    );
+}
+
+/// `ASHLAR_GUEST_TEST` selects one.
+fn tests() -> impl Iterator<Item = &'static str> {
+    let wanted = std::env::var("ASHLAR_GUEST_TEST").unwrap_or_default();
+    TESTS.iter().copied().filter(move |test| test.starts_with(&wanted))
 }
 
 fn write_image(at: &Path, packages: &Packages) {
@@ -74,14 +86,7 @@ fn write_image(at: &Path, packages: &Packages) {
     image.file("init", include_bytes!("guest/init"));
     image.program("bin/busybox", &packages.file("bin/busybox"));
     image.program("usr/bin/nbd-client", &packages.file("sbin/nbd-client"));
-    for (number, module) in MODULES.iter().enumerate() {
-        let name = Path::new(module).file_name().unwrap().to_str().unwrap();
-        let found = ["ko", "ko.xz"].map(|end| packages.modules().join(module).with_extension(end));
-        // A driver that is built into the kernel has no module file.
-        if let Some(found) = found.iter().find(|path| path.exists()) {
-            image.file(&format!("modules/{number}-{name}.ko"), &std::fs::read(found).unwrap());
-        }
-    }
+    add_modules(&mut image, packages, MODULES);
     for tool in TOOLS {
         image.program(
             &format!("usr/bin/{tool}"),
@@ -98,9 +103,21 @@ fn write_image(at: &Path, packages: &Packages) {
     }
     image.program("usr/bin/ashlar", binary::ashlar());
     image.program("usr/bin/live", &std::env::current_exe().unwrap());
-    let lines: String = TESTS.iter().map(|test| format!("{test}\n")).collect();
+    let lines: String = tests().map(|test| format!("{test}\n")).collect();
     image.file("tests", lines.as_bytes());
     image.finish();
+}
+
+fn add_modules(image: &mut Image, packages: &Packages, modules: &[&str]) {
+    for (number, module) in modules.iter().enumerate() {
+        let name = Path::new(module).file_name().unwrap().to_str().unwrap();
+        let found = ["ko", "ko.xz"].map(|end| packages.modules().join(module).with_extension(end));
+        // A driver that is built into the kernel has no module file.
+        if let Some(found) = found.iter().find(|path| path.exists()) {
+            let plain = Command::new("xz").arg("-dcf").arg(found).output().unwrap().stdout;
+            image.file(&format!("modules/{number}-{name}.ko"), &plain);
+        }
+    }
 }
 
 /// The output of a program on this host.
@@ -112,11 +129,8 @@ fn said(command: &[&str]) -> String {
 
 /// Every test must have run and passed; the guest's own output is printed above.
 fn check(lines: &[String]) {
-    let wrong: Vec<&str> = TESTS
-        .iter()
-        .copied()
-        .filter(|test| !lines.contains(&format!("verdict: {test} ended with 0")))
-        .collect();
+    let wrong: Vec<&str> =
+        tests().filter(|test| !lines.contains(&format!("verdict: {test} ended with 0"))).collect();
     assert!(wrong.is_empty(), "failed in the guest: {}", wrong.join(", "));
     // This also catches a name that no longer matches any test.
     let idle = lines.iter().find(|line| line.contains("SKIP") || line.contains(" 0 passed"));

@@ -59,6 +59,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("limits report", "tests/tests/capacity.rs"),
     ("network check", "tests/tests/capacity.rs"),
     ("standby", "tests/tests/whole_host/regional.rs"),
+    ("csi", "tests/tests/containers.rs"),
+    ("docker-plugin", "tests/tests/containers.rs"),
     ("cluster token", "tests/tests/whole_host/install.rs"),
     ("cluster secure", "tests/tests/whole_host/install.rs"),
     ("cert issue", "tests/tests/security.rs"),

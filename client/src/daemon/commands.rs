@@ -75,6 +75,16 @@ pub(crate) fn report_when_unused(state_dir: &Path) -> Result<DaemonReport, Daemo
     request_report(state_dir, u64::try_from(unused_within).unwrap_or(u64::MAX), ANSWER_WITHIN)
 }
 
+/// Has the daemon provide its ublk device.
+pub(crate) fn ublk_device(state_dir: &Path, sector_bytes: u32) -> Result<PathBuf, DaemonError> {
+    let question = ControlRequest::Ublk { sector_bytes };
+    match control_socket::ask(&state_dir.join(CONTROL_SOCKET), question, ANSWER_WITHIN)? {
+        ControlReply::Device(device) => Ok(device),
+        ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
+        _ => Err(DaemonError::Refused("unexpected reply type".to_owned())),
+    }
+}
+
 fn request_report(
     state_dir: &Path,
     unused_within_millis: u64,
@@ -85,6 +95,7 @@ fn request_report(
         ControlReply::Status(report) => Ok(*report),
         ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
         ControlReply::Content(_)
+        | ControlReply::Device(_)
         | ControlReply::Counts(_)
         | ControlReply::Ended(_)
         | ControlReply::Stuck(_)
@@ -141,9 +152,10 @@ fn request_stop(
         ControlReply::Stuck(waits) => Err(DaemonError::Stuck(waits)),
         ControlReply::NotFenced(why) => Err(DaemonError::NotFenced(why)),
         ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
-        ControlReply::Status(_) | ControlReply::Counts(_) | ControlReply::Content(_) => {
-            Err(DaemonError::Refused("unexpected reply type".to_owned()))
-        }
+        ControlReply::Status(_)
+        | ControlReply::Counts(_)
+        | ControlReply::Content(_)
+        | ControlReply::Device(_) => Err(DaemonError::Refused("unexpected reply type".to_owned())),
     }
 }
 

@@ -9,7 +9,7 @@
 use super::content::SearchResult;
 use super::{DaemonError, DaemonReport, Ended, Waits, copy};
 use crate::task::CopyStarter;
-use ashlar_env::task::spawn_named;
+use ashlar_env::task::{Task, spawn_named};
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Longest request.
 const LINE_BYTES_MAX: usize = 1024;
@@ -54,6 +54,11 @@ pub(super) enum ControlRequest {
         /// Where to start.
         from: u64,
     },
+    /// Provide a ublk device.
+    Ublk {
+        /// The size of its sectors.
+        sector_bytes: u32,
+    },
     /// End the daemon.
     Stop {
         /// End the attachment too.
@@ -74,6 +79,8 @@ pub(super) enum ControlReply {
     Counts(Vec<crate::activity::RequestCounts>),
     /// Progress of the search for content.
     Content(SearchResult),
+    /// A ublk device.
+    Device(std::path::PathBuf),
     /// The daemon has stopped and exits.
     Ended(Ended),
     /// Rejected, because requests are pending.
@@ -111,11 +118,26 @@ impl PendingCommand {
     }
 }
 
-/// Serves the socket until dropped.
-pub(super) async fn serve(
+/// Serves the socket from the first change of `begun`, until the task is aborted.
+pub(super) fn serve_later(
+    socket: std::path::PathBuf,
+    asked: mpsc::Sender<PendingCommand>,
+    copy_starter: watch::Receiver<CopyStarter>,
+    mut begun: watch::Receiver<()>,
+) -> Task<()> {
+    spawn_named("client-control-listen", async move {
+        if begun.changed().await.is_ok()
+            && let Err(error) = serve(&socket, asked, copy_starter).await
+        {
+            tracing::error!(%error, "cannot serve the control socket");
+        }
+    })
+}
+
+async fn serve(
     socket: &Path,
     asked: mpsc::Sender<PendingCommand>,
-    copy_starter: CopyStarter,
+    copy_starter: watch::Receiver<CopyStarter>,
 ) -> io::Result<()> {
     let beginning = socket.with_extension("new");
     match std::fs::remove_file(&beginning) {
@@ -135,7 +157,7 @@ pub(super) async fn serve(
                 continue;
             }
         };
-        let (asked, copy_starter) = (asked.clone(), copy_starter.clone());
+        let (asked, copy_starter) = (asked.clone(), copy_starter.borrow().clone());
         spawn_named("client-control", async move {
             if let Err(error) = answer_one(stream, asked, &copy_starter).await {
                 tracing::debug!(%error, "a connection to the control socket failed");

@@ -288,7 +288,7 @@ impl Daemon {
     /// Whether the attachment is fenced, so that the volume is unusable on this host.
     async fn is_fenced(&self) -> bool {
         match &self.volume {
-            Some(volume) => volume.status().await.fenced.is_some(),
+            Some(volume) => self.not_taken_over.is_some() || volume.status().await.fenced.is_some(),
             None => true,
         }
     }
@@ -322,6 +322,10 @@ impl Daemon {
         let written = self.sync_mounts_unless_stuck(given_up);
         if let Err(forced) = self.unless_forced(&mut requests, written).await {
             return self.handle_forced_stop(forced).await;
+        }
+        // Before the volume closes, while the device's requests are still answered.
+        if !matches!(crate::holder::status(&self.config.state_dir), Ok(Some(_))) {
+            self.end_ublk().await;
         }
         if self.config.holder.is_none() {
             return Err(DaemonError::Refused(in_use));
@@ -366,9 +370,9 @@ impl Daemon {
                     ControlReply::Status(Box::new(self.report().await))
                 }
                 ControlRequest::Counts => self.counts(),
-                ControlRequest::Stop { .. } | ControlRequest::Content { .. } => {
-                    ControlReply::Failed(IS_ENDING.to_owned())
-                }
+                ControlRequest::Stop { .. }
+                | ControlRequest::Content { .. }
+                | ControlRequest::Ublk { .. } => ControlReply::Failed(IS_ENDING.to_owned()),
             };
             request.reply(reply);
         }
@@ -388,6 +392,7 @@ impl Daemon {
                 self.fuse = Some(file);
                 return Err(reason);
             }
+            self.end_ublk().await;
             self.let_go().await;
         }
         self.close(detach).await
@@ -395,7 +400,7 @@ impl Daemon {
 
     /// Closes the volume and ends the NBD export.
     async fn close(&mut self, detach: bool) -> Result<(), String> {
-        self.stop_exports.cancel();
+        self.end_exports().await;
         let Some(volume) = self.volume.take() else { return Ok(()) };
         let (id, generation) = (volume.id().to_string(), volume.generation());
         let known = volume.cached_map().borrow().clone();
@@ -437,12 +442,24 @@ impl Daemon {
         members: &[String],
         within: Duration,
     ) -> Result<(), ControlError> {
-        if generation.is_readers() {
-            return Ok(()); // A reader has no attachment.
-        }
         let mut control = ControlPlane::new(&self.config.endpoints)?;
         control.learn(members);
-        control.detach(id, generation, &client_token(), within).await
+        if !generation.is_readers() {
+            return control.detach(id, generation, &client_token(), within).await;
+        }
+        // A reader has no attachment, unless it is a standby that has begun to take over.
+        match self.state.load().ok().flatten().filter(|_| self.takeover_began.get().is_some()) {
+            Some(kept) => super::takeover::undo(&self.config, kept, control, within).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns when a takeover can begin no further step.
+    async fn end_exports(&mut self) {
+        self.stop_exports.cancel();
+        if let Some(outcome) = self.takeover.as_mut().filter(|it| !it.is_terminated()) {
+            drop(outcome.await);
+        }
     }
 
     /// Syncs mounted file systems until `given_up` returns.
@@ -476,13 +493,18 @@ impl Daemon {
         if let Some(session) = &self.fuse {
             session.stop_sharing();
         }
+        self.ublk.stop_sharing();
         if tokio::time::timeout(GIVE_UP_WITHIN, volume.give_up()).await.is_err() {
             tracing::warn!("the volume's task did not stop in time");
         }
-        self.stop_exports.cancel();
+        self.end_exports().await;
         let session = self.fuse.take();
         let taken_apart = tokio::task::spawn_blocking(move || {
-            let held = outside(move || file.as_deref().map(mount::abandon).unwrap_or_default());
+            let abandon = |file: &Path| {
+                mount::abandon_ublk(file);
+                mount::abandon(file)
+            };
+            let held = outside(move || file.as_deref().map(abandon).unwrap_or_default());
             if let Some(session) = session {
                 session.end_abandoned();
             }

@@ -1,14 +1,15 @@
 //! The NBD listeners of a daemon, and the list of exports for `ashlar nbd`.
 //!
 //! A volume has three listeners: its socket file, an address if one is configured, and a socket file on which
-//! `ashlar nbd` hands over clients that have chosen the volume.
+//! `ashlar nbd` hands over clients that have chosen the volume. A fourth may speak vhost-user.
 
-use super::{DaemonConfig, DaemonError, state};
+use super::{DaemonConfig, DaemonError, MachineOptions, state};
 use crate::device::BlockDevice;
 use crate::export::nbd::{self, Clients, Export, Listener, Offer};
 use ashlar_env::task::{Task, spawn_named};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// File name of the socket for `ashlar nbd` in the daemon's folder.
@@ -16,7 +17,14 @@ const FRONT_SOCKET: &str = "front.sock";
 
 /// Frees the configured socket path and listens at the configured address. Called before the volume is attached, because
 /// this may fail.
-pub(super) fn listen(config: &DaemonConfig) -> Result<Option<Listener>, DaemonError> {
+pub(super) fn listen(
+    config: &DaemonConfig,
+    machine: &MachineOptions,
+) -> Result<Option<Listener>, DaemonError> {
+    if let Some(socket) = &machine.vhost_user {
+        // Bound once for a trial, so that a wrong path attaches nothing.
+        Listener::unix(socket).and_then(Listener::end).map_err(vhost_failed(socket))?;
+    }
     if let Some(socket) = &config.nbd_socket {
         nbd::socket_file::free_socket_path(socket).map_err(failed(socket))?;
     }
@@ -31,6 +39,7 @@ pub(super) struct NbdListeners {
     given: Listener,
     file: Listener,
     address: Option<Listener>,
+    vhost: Option<(tokio::net::UnixListener, PathBuf)>,
 }
 
 impl NbdListeners {
@@ -38,23 +47,37 @@ impl NbdListeners {
         folder: &Path,
         socket: &Path,
         address: Option<Listener>,
+        machine: &MachineOptions,
     ) -> Result<Self, DaemonError> {
         let front = folder.join(FRONT_SOCKET);
         let given = Listener::unix(&front).map_err(failed(&front))?;
         let file = Listener::unix(socket).map_err(failed(socket))?;
-        Ok(Self { given, file, address })
+        let bind = |path: &PathBuf| {
+            Ok::<_, DaemonError>((
+                Listener::bind_unix(path).map_err(vhost_failed(path))?,
+                path.clone(),
+            ))
+        };
+        Ok(Self { given, file, address, vhost: machine.vhost_user.as_ref().map(bind).transpose()? })
     }
 
-    /// Serves clients until `stop` is cancelled.
+    /// Serves clients from the first change of `begun`, until `stop` is cancelled.
     pub(super) fn serve(
         self,
         device: BlockDevice,
         clients: &Clients,
         stop: &CancellationToken,
+        mut begun: watch::Receiver<()>,
     ) -> Task<io::Result<()>> {
-        let Self { given, file, address } = self;
+        let Self { given, file, address, vhost } = self;
         let (clients, stop) = (clients.clone(), stop.clone());
         spawn_named("client-nbd-listen", async move {
+            begun.changed().await.map_err(io::Error::other)?;
+            let vhost = async {
+                let Some(listener) = vhost else { return Ok(()) };
+                crate::export::vhost::serve(listener, device.clone(), clients.clone(), stop.clone())
+                    .await
+            };
             let address = async {
                 match address {
                     Some(listener) => {
@@ -65,7 +88,7 @@ impl NbdListeners {
             };
             let file = nbd::serve_counted(device.clone(), file, &clients, stop.clone());
             let given = nbd::serve_handed_over(device.clone(), given, &clients, stop.clone());
-            tokio::try_join!(file, given, address).map(drop)
+            tokio::try_join!(file, given, address, vhost).map(drop)
         })
     }
 }
@@ -73,6 +96,10 @@ impl NbdListeners {
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> DaemonError + use<> {
     let path = path.to_owned();
     move |cause| DaemonError::Export { what: "NBD", path, cause }
+}
+
+fn vhost_failed(path: &Path) -> impl FnOnce(io::Error) -> DaemonError {
+    move |cause| DaemonError::Export { what: "vhost-user", path: path.to_owned(), cause }
 }
 
 /// The exports of all attachments below `root`, for `ashlar nbd`. Whether a daemon runs is found out when a client

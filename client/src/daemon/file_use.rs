@@ -32,7 +32,9 @@ impl FileUse {
         let here_named = here.iter().map(|dir| dir.display().to_string());
         let places: Vec<_> = here_named.chain(elsewhere.iter().map(ToString::to_string)).collect();
         if places.is_empty() {
-            return None;
+            let file = file.to_owned();
+            let is_busy = outside(move || mount::ublk::is_in_use(&file));
+            return is_busy.then(|| Self::by_a_program(&io::ErrorKind::ResourceBusy.into()));
         }
         let reason = format!("the volume is mounted on {}; unmount it first", places.join(", "));
         // A starting container briefly has all mounts of the host.

@@ -105,8 +105,9 @@ async fn start_apart(start: StartHolder) -> Option<HolderConnection> {
     started(link.unwrap_or_else(|error| Err(io::Error::other(error))))
 }
 
-/// Ends the FUSE connection that a holder keeps for this folder, because its attachment has ended.
+/// Ends the FUSE connection that a holder keeps for this folder, and its ublk device, because its attachment has ended.
 pub(super) fn give_up(state_dir: &Path) -> Result<(), DaemonError> {
+    super::ublk::end_of_folder(state_dir);
     holder::let_go(state_dir).map_err(|cause| {
         let path = state_dir.to_owned();
         DaemonError::Export { what: "FUSE", path, cause }

@@ -92,6 +92,8 @@ pub(super) struct SavedAttach {
     pub(super) superseded: bool,
     /// Volume id and generation of the attachment that the pending call replaces.
     pub(super) continues: Option<(String, u64)>,
+    /// The generation that a standby began beside.
+    pub(super) beside: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +135,7 @@ impl SavedAttach {
             origin: None,
             superseded: false,
             continues: None,
+            beside: None,
         }
     }
 

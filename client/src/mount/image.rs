@@ -4,7 +4,7 @@
 //! until it is complete: if the command is killed, the kernel frees its space, which attach daemons also need. If the
 //! copy is interrupted, the next format compares the volume with the image, and resumes only if the volume contains
 //! nothing else. The first block, which identifies the file system, is written last, so a mountable file system is
-//! complete.
+//! complete. Until then it holds [`MARK`], by which other hosts recognise what was left.
 
 use super::filesystem::{self, FileSystem, FormatTarget};
 use super::superblock::{self, DeviceContent};
@@ -27,6 +27,20 @@ pub(crate) const FILES: [&str; 2] = [WHOLE, UNFINISHED];
 const BLOCK_BYTES: usize = 4096;
 /// Size of one read from the image.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// The start of a volume that is being formatted; zeros follow it.
+const MARK: &[u8] = b"Ashlar: unfinished format 1\n";
+
+fn is_mark(block: &[u8]) -> bool {
+    block.strip_prefix(MARK).is_some_and(is_zero)
+}
+
+/// Whether a format of this volume's file has begun, on any host, and has not ended.
+#[doc(hidden)]
+#[must_use]
+pub fn is_half_formatted(file: &Path) -> bool {
+    File::open(file).and_then(|it| read_up_to(&it, 0, BLOCK_BYTES)).is_ok_and(|it| is_mark(&it))
+}
 
 /// A complete image.
 #[derive(Debug)]
@@ -104,6 +118,11 @@ impl Image {
             if let Some(foreign) = first_other(&found, &ours) {
                 let what = "data that another program has just written";
                 return Err(MountFailure::HasContent { what, at: data + foreign });
+            }
+            if data == 0 {
+                let mut mark = MARK.to_vec();
+                mark.resize(BLOCK_BYTES, 0);
+                to.write_all_at(&mark, 0).and_then(|()| to.sync_all()).map_err(write_out)?;
             }
             for (index, block) in ours.chunks(BLOCK_BYTES).enumerate() {
                 let place = data + (index * BLOCK_BYTES) as u64;
@@ -200,7 +219,7 @@ fn first_other(there: &[u8], ours: &[u8]) -> Option<u64> {
     let mut ours = ours.chunks(BLOCK_BYTES);
     let mut blocks = there.chunks(BLOCK_BYTES).map(|block| (block, ours.next())).enumerate();
     let is_other = |(_, (block, ours)): &(usize, (&[u8], Option<&[u8]>))| {
-        !is_zero(block) && Some(*block) != *ours
+        !is_zero(block) && Some(*block) != *ours && !is_mark(block)
     };
     let (index, (block, _)) = blocks.find(is_other)?;
     let first = block.iter().position(|byte| *byte != 0).unwrap_or_default();

@@ -211,9 +211,10 @@ fn status(device: &File) -> io::Result<LoopInfo> {
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(info) }
 }
 
-/// Sets autoclear: the kernel frees the device when its last user closes it.
-fn set_autoclear(device: &File, info: LoopInfo) -> io::Result<()> {
-    let info = LoopInfo { flags: info.flags | LO_FLAGS_AUTOCLEAR, ..info };
+/// With autoclear, the kernel frees the device when its last user closes it.
+fn set_autoclear(device: &File, info: LoopInfo, is_on: bool) -> io::Result<()> {
+    let flags = info.flags & !LO_FLAGS_AUTOCLEAR | if is_on { LO_FLAGS_AUTOCLEAR } else { 0 };
+    let info = LoopInfo { flags, ..info };
     #[allow(unsafe_code, reason = "loop devices are managed by ioctl")]
     // SAFETY: the request reads one `struct loop_info64`, which lives until the call returns.
     let done = unsafe { libc::ioctl(device.as_raw_fd(), LOOP_SET_STATUS64, &raw const info) };
@@ -326,9 +327,15 @@ impl HeldLoopDevice {
         }
         if info.flags & LO_FLAGS_AUTOCLEAR == 0 {
             let failed = |cause| MountFailure::Detach { device: self.device.clone(), cause };
-            set_autoclear(&self.opened, info).map_err(failed)?;
+            set_autoclear(&self.opened, info, true).map_err(failed)?;
         }
         Ok(())
+    }
+
+    /// Lets the device outlive its users.
+    pub(super) fn keep(self) -> Result<PathBuf, MountFailure> {
+        set_autoclear(&self.opened, self.info()?, false).map_err(MountFailure::NoLoop)?;
+        Ok(self.device)
     }
 
     /// Whether the device itself refuses writes, not only the mount.

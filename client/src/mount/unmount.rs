@@ -2,6 +2,7 @@
 
 use super::elsewhere::{self, ForeignMount};
 use super::loopdev::{self, HeldLoopDevice};
+use super::ublk::UblkNote;
 use super::{
     CHECK_EVERY, MountError, MountFailure, Mounted, filesystem, find, mounts_elsewhere, mounts_of,
 };
@@ -39,6 +40,13 @@ pub struct Unmounted {
 /// No Ashlar volume is mounted there, or it stays in use for [`UNUSED_WITHIN`]. Or its last writes failed
 /// ([`MountFailure::LastWrites`]), in which case it is still unmounted.
 pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
+    if let Some(note) = ublk_at(dir) {
+        let (synced, unmounted) = sync_and_unmount(dir, &note.device());
+        let rest = unmounted.map(|()| Unmounted::of_ublk(note))?;
+        return synced
+            .map(|()| rest)
+            .map_err(|cause| MountFailure::LastWrites { dir: dir.to_owned(), cause });
+    }
     let (mounted, device) = held(dir)?;
     let (synced, unmounted) = sync_and_unmount(dir, &mounted.device);
     if let Err(error) = unmounted {
@@ -103,8 +111,13 @@ pub fn umount(dir: &Path) -> Result<PathBuf, MountError> {
 /// # Errors
 /// No Ashlar volume is mounted there, or the unmount fails.
 pub fn unmount_by_force(dir: &Path) -> Result<Unmounted, MountFailure> {
-    let (mounted, device) = held(dir)?;
     let failed = |cause| MountFailure::Unmount { dir: dir.to_owned(), cause };
+    if let Some(note) = ublk_at(dir) {
+        note.end();
+        filesystem::unmount_by_force(dir).map_err(failed)?;
+        return Ok(Unmounted::of_ublk(UblkNote { is_started: false, ..note }));
+    }
+    let (mounted, device) = held(dir)?;
     filesystem::unmount_by_force(dir).map_err(failed)?;
     Ok(Unmounted::of(mounted, device))
 }
@@ -125,7 +138,21 @@ fn held(dir: &Path) -> Result<(Mounted, HeldLoopDevice), MountFailure> {
     Ok((mounted, device))
 }
 
+fn ublk_at(dir: &Path) -> Option<UblkNote> {
+    UblkNote::of_device(&filesystem::mounted_at(dir)?.0)
+}
+
 impl Unmounted {
+    /// A device that works stays with its daemon.
+    fn of_ublk(note: UblkNote) -> Self {
+        if !note.is_started {
+            note.end();
+        }
+        let (mounts, elsewhere) =
+            (filesystem::mounted_from(&[note.device()]), elsewhere::mounts_of(&note.device()));
+        Self { file: note.file, mounts, elsewhere, held: None }
+    }
+
     /// Waits until the device is free, unless it is mounted elsewhere as well.
     fn of(mounted: Mounted, device: HeldLoopDevice) -> Self {
         let mounts = filesystem::mounted_from(&[&mounted.device]);
@@ -217,6 +244,16 @@ pub fn release(file: &Path) -> Result<(), MountError> {
 }
 
 fn unmount_all(file: &Path) -> Result<(), MountFailure> {
+    for note in UblkNote::of_file(file) {
+        // Without a daemon its unmount would wait for ever.
+        if note.is_in_use() {
+            return Err(MountFailure::InUse(note.device()));
+        }
+        filesystem::mounted_from(&[note.device()])
+            .iter()
+            .try_for_each(|dir| filesystem::unmount(dir))?;
+        note.end();
+    }
     let devices = loopdev::open_loop_devices(file, OPEN_WITHIN);
     let devices = devices.into_iter().collect::<Result<Vec<_>, _>>()?;
     for dir in filesystem::mounted_from(&devices) {

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Depends on the package of the newest kernel of its kind, the one for virtual machines.
-const KERNEL: &str = "linux-image-cloud-amd64";
+/// Depends on the package of the newest kernel of its kind, the one for virtual machines. Debian 12's usual one lacks ublk.
+const KERNEL: &str = "linux-image-6.12-cloud-amd64";
 /// `busybox` starts the guest, `nbd-client` speaks to the kernel, through a library that few hosts have.
 const PROGRAMS: &[&str] = &["busybox-static", "nbd-client", "libnl-genl-3-200"];
 
@@ -16,7 +16,7 @@ pub(crate) struct Packages(PathBuf);
 impl Packages {
     /// The files from an earlier run, or fresh ones; otherwise the reason why there are none.
     pub(crate) fn get() -> Result<Self, String> {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("guest");
+        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(KERNEL);
         if !folder.exists() {
             // Renamed only once it is complete.
             let begun = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -39,7 +39,8 @@ impl Packages {
 
     /// Where the kernel's modules are.
     pub(crate) fn modules(&self) -> PathBuf {
-        let mut versions = fs::read_dir(self.file("lib/modules")).unwrap();
+        let versions = fs::read_dir(self.file("usr/lib/modules"));
+        let mut versions = versions.or_else(|_| fs::read_dir(self.file("lib/modules"))).unwrap();
         versions.next().unwrap().unwrap().path().join("kernel")
     }
 }

@@ -54,6 +54,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("ashlar-host", &["ashlar-types", "ashlar-tls", "ashlar-proto", "ashlar-env", "ashlar-client"]),
+    (
+        "ashlar-containers",
+        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client", "ashlar-host"],
+    ),
     // The client's core judges cuts, so that the simulation can too.
     (
         "ashlar-snapshot",
@@ -109,6 +113,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-controlplane",
             "ashlar-client",
             "ashlar-host",
+            "ashlar-containers",
             "ashlar-snapshot",
             "ashlar-sim",
             "ashlar-bench",
@@ -134,6 +139,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-client-core",
             "ashlar-client",
             "ashlar-host",
+            "ashlar-containers",
             "ashlar-chaos",
             FOR_ALL_TESTS,
         ],

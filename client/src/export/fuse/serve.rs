@@ -4,6 +4,7 @@
 use super::kernel::Kernel;
 use crate::device::{BlockDevice, Command, Completion, Content, Io, IoError, Sink, Submission};
 use ashlar_client_core::fuse_wire::{self, FileAttributes, FuseAction, MESSAGE_BYTES_MAX};
+use ashlar_env::disk::RecycledBuf;
 use bytes::Bytes;
 use std::io::{self, IoSlice};
 use std::os::unix::net::UnixStream;
@@ -15,6 +16,8 @@ use std::time::Duration;
 const BATCH_MAX: usize = 32;
 /// A request of at least this size ends a batch, so that the volume works on it while the next one is copied.
 const LARGE_BYTES: usize = 64 << 10;
+/// A write of at least this size keeps the buffer into which it was read.
+const UNCOPIED_BYTES: usize = MESSAGE_BYTES_MAX / 4 * 3;
 
 /// The connection and its pending requests. The tag of a request is its slot.
 #[derive(Debug)]
@@ -219,14 +222,18 @@ pub(super) struct Server {
     pub(super) ours: UnixStream,
 }
 
+/// Its pages are allocated: the kernel allocates none for a process that is being killed, and a request that cannot be
+/// copied fails.
+fn message_buffer() -> RecycledBuf {
+    let mut buffer = RecycledBuf::new(MESSAGE_BYTES_MAX);
+    buffer.iter_mut().step_by(4096).for_each(|byte| *byte = 1);
+    buffer
+}
+
 impl Server {
     /// Serves until the kernel ends the connection or `stopping` is set.
     pub(super) fn run(self) {
-        // Filled, so that its pages are allocated: the kernel allocates none for a process that is being killed,
-        // and a request that cannot be copied fails.
-        let mut buffer = vec![0_u8; MESSAGE_BYTES_MAX];
-        buffer.fill(1);
-        match self.serve(&mut buffer) {
+        match self.serve() {
             Ok(()) => {}
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
             Err(error) => tracing::error!(%error, "cannot serve the FUSE file any longer"),
@@ -234,15 +241,27 @@ impl Server {
         self.open.close();
     }
 
-    fn serve(&self, buffer: &mut [u8]) -> io::Result<()> {
-        let mut commands = Vec::new();
+    fn serve(&self) -> io::Result<()> {
+        let (mut commands, mut buffer) = (Vec::new(), message_buffer());
         while !self.stopping.load(Ordering::Acquire) {
-            let len = self.open.kernel.read(buffer)?;
-            if let Some(message) = len.and_then(|len| buffer.get(..len)) {
-                if !self.take(message, &mut commands)? {
+            let len = self.open.kernel.read(&mut buffer)?;
+            if let Some(len) = len {
+                let goes_on = if len >= UNCOPIED_BYTES {
+                    let message =
+                        Bytes::from_owner(std::mem::replace(&mut buffer, message_buffer()))
+                            .slice(..len);
+                    self.take(&message, |data| message.slice_ref(data), &mut commands)?
+                } else {
+                    self.take(
+                        buffer.get(..len).unwrap_or_default(),
+                        Bytes::copy_from_slice,
+                        &mut commands,
+                    )?
+                };
+                if !goes_on {
                     return Ok(());
                 }
-                if commands.len() < BATCH_MAX && message.len() < LARGE_BYTES {
+                if commands.len() < BATCH_MAX && len < LARGE_BYTES {
                     continue;
                 }
             }
@@ -259,7 +278,12 @@ impl Server {
     }
 
     /// Replies to a message, or turns it into a command; returns whether more messages may follow.
-    fn take(&self, message: &[u8], commands: &mut Vec<Command>) -> io::Result<bool> {
+    fn take(
+        &self,
+        message: &[u8],
+        keep: impl Fn(&[u8]) -> Bytes,
+        commands: &mut Vec<Command>,
+    ) -> io::Result<bool> {
         let facts = FileAttributes { size_bytes: self.device.size_bytes(), ..self.facts };
         let asked = fuse_wire::answer(message, &facts).map_err(io::Error::other)?;
         let (kind, io) = match asked.answer {
@@ -275,7 +299,7 @@ impl Server {
             FuseAction::Read { offset, len } => (PendingKind::Read, Io::Read { offset, len }),
             FuseAction::Write { offset, data } => {
                 let len = u32::try_from(data.len()).unwrap_or(u32::MAX);
-                (PendingKind::Write(len), Io::Write { offset, data: Bytes::copy_from_slice(data) })
+                (PendingKind::Write(len), Io::Write { offset, data: keep(data) })
             }
             FuseAction::Zero { offset, len } => (PendingKind::Other, Io::Zero { offset, len }),
             FuseAction::Flush if self.durable == Durability::WhenFlushed => {

@@ -1,4 +1,4 @@
-//! Counts a volume's NBD connections, and keeps NBD writers and users of the FUSE file from writing at the same time.
+//! Counts a volume's NBD and vhost-user connections, and keeps NBD writers and users of the FUSE file from writing at the same time.
 //!
 //! Clients such as file systems cache the volume, and do not see the writes of others. A writable mount and a detach
 //! are therefore rejected while NBD clients may write, and the export is read-only while the volume is mounted or
@@ -9,13 +9,13 @@
 //! least one of them sees the other.
 
 use crate::export::fuse::is_open_for_writing;
-use crate::mount::outside;
+use crate::mount::{outside, ublk};
 use ashlar_env::task::spawn_thread;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -31,7 +31,7 @@ pub struct Clients(Arc<ClientsState>);
 struct ClientsState {
     count: watch::Sender<ClientCount>,
     /// The volume's FUSE file, if there is one.
-    file: Option<PathBuf>,
+    file: OnceLock<PathBuf>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ struct ClientCount {
 
 /// One connection, counted until it is dropped.
 #[derive(Debug)]
-pub(super) struct CountedConnection {
+pub(crate) struct CountedConnection {
     clients: Clients,
     number: u64,
     /// It is a writer, and its client has not disconnected.
@@ -58,15 +58,24 @@ impl Clients {
     /// The connections of a volume that also has this FUSE file.
     #[must_use]
     pub fn beside(file: Option<PathBuf>) -> Self {
+        let file = file.map_or_else(OnceLock::new, OnceLock::from);
         Self(Arc::new(ClientsState { count: watch::Sender::default(), file }))
+    }
+
+    /// The volume has this file from now on.
+    pub(crate) fn add_file(&self, file: PathBuf) {
+        self.0.file.get_or_init(|| file);
     }
 
     /// Whether the volume's file is open for writing: by the loop device of a mount, or by a program such as a virtual
     /// machine. None if unknown, for example when a stopping daemon has unmounted the file.
-    pub(super) async fn is_written_as_file(&self) -> Option<bool> {
-        let Some(file) = self.0.file.clone() else { return Some(false) };
+    pub(crate) async fn is_written_as_file(&self) -> Option<bool> {
+        let Some(file) = self.0.file.get().cloned() else { return Some(false) };
         let (say, said) = oneshot::channel();
-        let look = move || drop(say.send(outside(move || is_open_for_writing(&File::open(file)?))));
+        // In this order: a mount has the file open until its ublk device is in use.
+        let is_written =
+            move || Ok(is_open_for_writing(&File::open(&file)?)? || ublk::is_in_use(&file));
+        let look = move || drop(say.send(outside(is_written)));
         // On a detached thread: it hangs while the file is not served.
         let started = spawn_thread("client-lease", look);
         let looked = match started {
@@ -143,7 +152,7 @@ impl Clients {
     }
 
     /// Counts a connection. `writer` names its peer if it may write; none if it is read-only.
-    pub(super) fn connect(&self, writer: Option<String>) -> CountedConnection {
+    pub(crate) fn connect(&self, writer: Option<String>) -> CountedConnection {
         let (mut number, writes) = (0, writer.is_some());
         self.0.count.send_modify(|count| {
             count.all += 1;

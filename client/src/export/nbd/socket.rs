@@ -32,10 +32,19 @@ impl Listener {
     /// # Errors
     /// It cannot be created, something else is at the path, or a process listens there.
     pub fn unix(path: &Path) -> io::Result<Self> {
+        Ok(Self::Unix(Self::bind_unix(path)?, path.to_owned()))
+    }
+
+    /// The same for another protocol.
+    ///
+    /// # Errors
+    /// As [`Self::unix`].
+    #[doc(hidden)]
+    pub fn bind_unix(path: &Path) -> io::Result<UnixListener> {
         let _turn = free_socket_path(path)?;
         let listener = UnixListener::bind(path)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
-        Ok(Self::Unix(listener, path.to_owned()))
+        Ok(listener)
     }
 
     /// Listens on an address. Unless this process requires TLS, anyone who can reach it may use the exports, so a
@@ -87,7 +96,7 @@ impl Listener {
     ///
     /// # Errors
     /// When the socket file cannot be removed.
-    pub(super) fn end(self) -> io::Result<()> {
+    pub(crate) fn end(self) -> io::Result<()> {
         use io::ErrorKind::{AddrInUse, AlreadyExists};
         let Self::Unix(listener, path) = self else { return Ok(()) };
         drop(listener);

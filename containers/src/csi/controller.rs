@@ -1,0 +1,177 @@
+//! The controller's calls for volumes that exist.
+
+use ashlar_host::internal::{client_token, zone_of};
+use ashlar_proto::v1;
+use ashlar_types::regional::{CELL, client_in};
+use tonic::{Code, Status};
+
+use super::access::{VolumeAccess, sizes};
+use super::wire::{self, Empty};
+use super::{CsiDriver, ZONE_KEY, missing, required, topology};
+use crate::parameters::VolumeParameters;
+use crate::volumes::{size_of, status, unless_missing};
+
+/// Create, publish, list, capacity, snapshot, list snapshots, clone, expand, condition, get.
+pub(super) const CAPABILITIES: &[i32] = &[1, 2, 3, 4, 5, 6, 7, 9, 11, 12];
+
+pub(super) fn shown(volume: &v1::Volume) -> wire::Volume {
+    let zone = zone_of(&volume.id);
+    wire::Volume {
+        capacity_bytes: size_of(volume),
+        volume_id: volume.id.clone(),
+        content_source: None,
+        accessible_topology: if zone == CELL { Vec::new() } else { vec![topology(&zone)] },
+    }
+}
+
+fn entry(volume: &v1::Volume) -> wire::VolumeEntry {
+    let v1::ChunkCounts { stuck, degraded, .. } = volume.chunks.unwrap_or_default();
+    let message = match volume.chunks_at_risk {
+        _ if stuck > 0 => format!("{stuck} chunks take no writes"),
+        0 if degraded > 0 => format!("{degraded} chunks lack a replica"),
+        0 => "ok".to_owned(),
+        at_risk => format!("{at_risk} chunks may have lost writes in a salvage"),
+    };
+    let condition = Some(wire::Condition { abnormal: message != "ok", message });
+    wire::VolumeEntry {
+        volume: Some(shown(volume)),
+        status: Some(wire::VolumeStatus { condition }),
+    }
+}
+
+/// A node's id is `NAME@ZONE`.
+pub(super) fn client_of(node_id: &str) -> Option<String> {
+    node_id.rsplit_once('@').map(|(name, zone)| client_in(name, zone))
+}
+
+/// The size of a page, at most `most`.
+pub(super) fn page_size(request: &wire::ListRequest, most: u32) -> Result<u32, Status> {
+    match u32::try_from(request.max_entries) {
+        Ok(0) => Ok(most),
+        Ok(size) => Ok(size.min(most)),
+        Err(_) => Err(Status::invalid_argument("max_entries is negative")),
+    }
+}
+
+pub(super) fn as_bad_token(status: Status) -> Status {
+    match status.code() {
+        Code::InvalidArgument => Status::aborted(status.message()),
+        _ => status,
+    }
+}
+
+impl CsiDriver {
+    pub(super) fn delete_volume(&self, request: wire::Id) -> Result<Empty, Status> {
+        self.volumes.delete(required("the volume", &request.id)?).map(|()| Empty {})
+    }
+
+    pub(super) fn allow_node(
+        &self,
+        request: wire::ControllerPublishRequest,
+    ) -> Result<Empty, Status> {
+        let (id, node) =
+            (required("the volume", &request.volume_id)?, required("the node", &request.node_id)?);
+        VolumeAccess::of(request.capability.as_ref())?;
+        let volume = self.volumes.get(id)?;
+        let client =
+            client_of(node).ok_or_else(|| Status::not_found(format!("there is no node {node}")))?;
+        match volume.attachment {
+            Some(other) if other.client_name != client => Err(Status::failed_precondition(
+                format!("{id} is attached to {}", other.client_name),
+            )),
+            _ => Ok(Empty {}),
+        }
+    }
+
+    pub(super) fn fence_node(
+        &self,
+        request: wire::ControllerUnpublishRequest,
+    ) -> Result<Empty, Status> {
+        let Some(volume) = self.volumes.find(required("the volume", &request.volume_id)?)? else {
+            return Ok(Empty {});
+        };
+        let is_meant = |attachment: &v1::Attachment| {
+            request.node_id.is_empty()
+                || client_of(&request.node_id).as_ref() == Some(&attachment.client_name)
+        };
+        if let Some(attachment) = volume.attachment.filter(is_meant) {
+            // Only this generation: another node may have attached it since.
+            let request = v1::DetachVolumeRequest {
+                volume: volume.id,
+                generation: attachment.generation,
+                client_token: client_token(),
+                ..Default::default()
+            };
+            unless_missing(self.volumes.ask("fence the node", &request))?;
+        }
+        Ok(Empty {})
+    }
+
+    pub(super) fn validate(
+        &self,
+        request: wire::ValidateRequest,
+    ) -> Result<wire::ValidateResponse, Status> {
+        let (id, capabilities) =
+            (required("the volume", &request.volume_id)?, request.capabilities);
+        capabilities.first().ok_or_else(|| missing("the volume capability"))?;
+        self.volumes.get(id)?;
+        let refusal = VolumeAccess::check_all(&capabilities).err();
+        Ok(wire::ValidateResponse {
+            confirmed: refusal.is_none().then_some(wire::Confirmed { capabilities }),
+            message: refusal.map(|status| status.message().to_owned()).unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn list_volumes(
+        &self,
+        request: wire::ListRequest,
+    ) -> Result<wire::VolumeList, Status> {
+        let page = self.volumes.list(page_size(&request, 1_000)?, request.starting_token);
+        let page = page.map_err(as_bad_token)?;
+        // A short list would read as deleted volumes.
+        if let Some(silent) = page.unreachable_zones.first() {
+            return Err(Status::unavailable(format!("zone {} does not answer", silent.zone)));
+        }
+        let entries = page.volumes.iter().map(entry).collect();
+        Ok(wire::VolumeList { entries, next_token: page.next_page_token })
+    }
+
+    pub(super) fn get_volume(&self, request: wire::Id) -> Result<wire::VolumeEntry, Status> {
+        Ok(entry(&self.volumes.get(required("the volume", &request.id)?)?))
+    }
+
+    pub(super) fn capacity(
+        &self,
+        request: wire::CapacityRequest,
+    ) -> Result<wire::Capacity, Status> {
+        let parameters = VolumeParameters::parse(&request.parameters, self.volumes.parse_size)?;
+        let asked = request.topology.and_then(|mut one| one.segments.remove(ZONE_KEY));
+        let zone = match (parameters.zone, asked) {
+            (Some(own), Some(asked)) if own != asked && own != CELL => {
+                return Ok(wire::Capacity { bytes: 0 });
+            }
+            (own, asked) => own.or(asked).map_or_else(|| self.volumes.default_zone(), Ok)?,
+        };
+        let request = v1::GetCapacityRequest { zone, project: String::new() };
+        let ledger =
+            self.volumes.ask("get the capacity", &request)?.capacity.and_then(|it| it.ledger);
+        let ledger =
+            ledger.ok_or_else(|| Status::permission_denied("a project sees no capacity"))?;
+        let copies = u64::from(parameters.copies.unwrap_or(3));
+        Ok(wire::Capacity { bytes: ledger.fits.saturating_mul(3) / copies })
+    }
+
+    pub(super) fn grow_volume(
+        &self,
+        request: wire::ExpandRequest,
+    ) -> Result<wire::ExpandResponse, Status> {
+        let id = required("the volume", &request.volume_id)?;
+        let sizes = sizes(Some(&request.capacity_range.ok_or_else(|| missing("the size"))?))?;
+        let volume = self.volumes.get(id)?;
+        if size_of(&volume) > *sizes.end() {
+            return Err(Status::out_of_range("a volume cannot shrink"));
+        }
+        let capacity_bytes = self.volumes.host.grow(&volume.id, *sizes.start()).map_err(status)?;
+        Ok(wire::ExpandResponse { capacity_bytes, node_expansion_required: true })
+    }
+}

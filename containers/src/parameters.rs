@@ -1,0 +1,65 @@
+//! The parameters of a storage class, which are also the options of a Docker volume.
+
+use ashlar_proto::v1;
+use ashlar_types::regional::CELL;
+use tonic::Status;
+
+pub(crate) type SizeParser = fn(&str) -> Result<u64, String>;
+
+#[derive(Debug, Default)]
+pub(crate) struct VolumeParameters {
+    pub(crate) copies: Option<u32>,
+    pub(crate) limits: v1::VolumeLimits,
+    pub(crate) encrypted: bool,
+    /// The regional cell counts as a zone.
+    pub(crate) zone: Option<String>,
+}
+
+impl VolumeParameters {
+    pub(crate) fn parse<'a>(
+        given: impl IntoIterator<Item = (&'a String, &'a String)>,
+        size: SizeParser,
+    ) -> Result<Self, Status> {
+        let (mut parsed, mut regional) = (Self::default(), false);
+        for (key, value) in given {
+            let wrong = |why: &str| Status::invalid_argument(format!("parameter {key}: {why}"));
+            let flag = || value.parse::<bool>().map_err(|_| wrong("use true or false"));
+            match key.as_str() {
+                "copies" => {
+                    let copies = value.parse().ok().filter(|copies| (1..=5).contains(copies));
+                    parsed.copies = Some(copies.ok_or_else(|| wrong("use 1 to 5"))?);
+                }
+                "iops" => parsed.limits.iops = value.parse().map_err(|_| wrong("use a number"))?,
+                "bandwidth" => {
+                    parsed.limits.bytes_per_second = size(value).map_err(|why| wrong(&why))?;
+                }
+                "encrypted" => parsed.encrypted = flag()?,
+                "regional" => regional = flag()?,
+                "zone" => parsed.zone = Some(value.clone()),
+                _ if is_of_kubernetes(key) => {}
+                _ => {
+                    return Err(wrong(
+                        "unknown; there are copies, iops, bandwidth, encrypted, regional and zone, and for \
+                         Docker size and fs",
+                    ));
+                }
+            }
+        }
+        if regional && parsed.zone.replace(CELL.to_owned()).is_some() {
+            return Err(Status::invalid_argument("a regional volume has no parameter zone"));
+        }
+        Ok(parsed)
+    }
+
+    /// Whether an existing volume could have been created with these.
+    pub(crate) fn fit(&self, volume: &v1::Volume) -> bool {
+        self.copies.is_none_or(|copies| copies == volume.copies_wanted)
+            && self.limits == volume.limits.unwrap_or_default()
+            && self.encrypted != volume.encryption_key.is_empty()
+    }
+}
+
+/// The sidecars may add such keys.
+pub(crate) fn is_of_kubernetes(key: &str) -> bool {
+    key.starts_with("csi.storage.k8s.io/")
+}

@@ -1,0 +1,178 @@
+//! The volumes that an adapter manages: their names, and their life at the control plane.
+//!
+//! Their names have a prefix, so that an orchestrator never adopts, lists or prunes a volume that somebody else made.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use ashlar_host::internal::{ZoneClient, client_token, runtime, until_volume};
+use ashlar_host::{Failure, FailureKind, Host};
+use ashlar_proto::reason::ErrorReason;
+use ashlar_proto::rpc::Rpc;
+use ashlar_proto::v1;
+use ashlar_types::regional::CELL;
+use tonic::{Code, Status};
+
+use crate::parameters::{SizeParser, VolumeParameters};
+
+pub(crate) const NAME_BYTES_MAX: usize = 64;
+pub(crate) const DEFAULT_BYTES: u64 = 1 << 30;
+
+/// What both adapters work with.
+#[derive(Debug)]
+pub struct ManagedVolumes {
+    pub(crate) control: ZoneClient,
+    pub(crate) host: Host,
+    pub(crate) prefix: String,
+    pub(crate) parse_size: SizeParser,
+    busy: Mutex<BTreeSet<String>>,
+}
+
+/// The right to work on one volume or snapshot.
+pub(crate) struct VolumeTurn<'a>(&'a ManagedVolumes, String);
+
+impl Drop for VolumeTurn<'_> {
+    fn drop(&mut self) {
+        self.0.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+    }
+}
+
+impl ManagedVolumes {
+    /// `prefix` begins the name of each volume.
+    pub fn new(control: ZoneClient, host: Host, prefix: String, parse_size: SizeParser) -> Self {
+        Self { control, host, prefix, parse_size, busy: Mutex::default() }
+    }
+
+    /// A caller that has timed out repeats its call while the first one still runs.
+    pub(crate) fn turn(&self, key: &str) -> Result<VolumeTurn<'_>, Status> {
+        let is_new = self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(key.into());
+        let pending = || Status::aborted(format!("another call for {key} is in progress"));
+        is_new.then(|| VolumeTurn(self, key.into())).ok_or_else(pending)
+    }
+
+    pub(crate) fn ask<R: Rpc>(&self, what: &str, request: &R) -> Result<R::Reply, Status> {
+        self.control.ask(what, request).map_err(status)
+    }
+
+    pub(crate) fn get(&self, volume: &str) -> Result<v1::Volume, Status> {
+        let missing = || Status::not_found(format!("there is no volume {volume}"));
+        self.find(volume)?.ok_or_else(missing)
+    }
+
+    pub(crate) fn find(&self, volume: &str) -> Result<Option<v1::Volume>, Status> {
+        let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
+        Ok(unless_missing(self.ask("find the volume", &request))?.and_then(|found| found.volume))
+    }
+
+    /// All but the regional cell.
+    pub(crate) fn zones(&self) -> Result<Vec<String>, Status> {
+        let zones = self.control.zones().map_err(status)?.zones.into_iter();
+        Ok(zones.map(|zone| zone.name).filter(|zone| zone != CELL).collect())
+    }
+
+    /// The same for each repeated call, whichever member answers.
+    pub(crate) fn default_zone(&self) -> Result<String, Status> {
+        match self.control.default_zone() {
+            Some(zone) => Ok(zone.to_owned()),
+            None => Ok(self.zones()?.into_iter().next().unwrap_or_default()),
+        }
+    }
+
+    pub(crate) fn create(
+        &self,
+        (zone, name): (&str, &str),
+        size_bytes: u64,
+        parameters: &VolumeParameters,
+    ) -> Result<v1::Volume, Status> {
+        let what = format!("create volume {name}");
+        let mut request = v1::CreateVolumeRequest {
+            name: name.to_owned(),
+            zone: zone.to_owned(),
+            size_bytes,
+            copies: parameters.copies.unwrap_or(0),
+            limits: Some(parameters.limits).filter(|limits| *limits != Default::default()),
+            client_token: client_token(),
+            ..Default::default()
+        };
+        if parameters.encrypted {
+            let encrypted = self.control.encrypted(&what, request);
+            request = runtime().map_err(status)?.block_on(encrypted).map_err(status)?;
+        }
+        let created = self.ask(&what, &request)?;
+        self.wait((created.volume.unwrap_or_default(), created.revision), is_usable)
+    }
+
+    /// Fails with ABORTED if that takes long, so that the caller comes back.
+    pub(crate) fn wait(
+        &self,
+        known: (v1::Volume, Option<v1::Revision>),
+        is_wanted: fn(&v1::Volume) -> bool,
+    ) -> Result<v1::Volume, Status> {
+        let pending = Status::aborted(format!("volume {} is not ready yet", known.0.name));
+        until_volume(&self.control, "wait for the volume", known, is_wanted)
+            .map_err(status)?
+            .ok_or(pending)
+    }
+
+    pub(crate) fn delete(&self, volume: &str) -> Result<(), Status> {
+        let Some(v1::Volume { id, .. }) = self.find(volume)? else { return Ok(()) };
+        let request = v1::DeleteVolumeRequest {
+            volume: id,
+            client_token: client_token(),
+            ..Default::default()
+        };
+        unless_missing(self.ask("delete the volume", &request)).map(drop)
+    }
+
+    pub(crate) fn list(
+        &self,
+        page_size: u32,
+        page_token: String,
+    ) -> Result<v1::ListVolumesResponse, Status> {
+        let filter = format!("name={}*", self.prefix);
+        let request =
+            v1::ListVolumesRequest { page_size, page_token, filter, ..Default::default() };
+        self.ask("list the volumes", &request)
+    }
+}
+
+pub(crate) fn is_usable(volume: &v1::Volume) -> bool {
+    volume.state() != v1::VolumeState::Creating
+        && volume.restore.as_ref().is_none_or(|restore| restore.prepared)
+}
+
+pub(crate) fn size_of(volume: &v1::Volume) -> u64 {
+    volume.geometry.unwrap_or_default().size_bytes
+}
+
+pub(crate) fn differs(volume: &v1::Volume) -> Status {
+    let why = format!("{} exists with another size, source or parameters", volume.name);
+    Status::already_exists(why)
+}
+
+/// What cannot be an id or a name does not exist either.
+pub(crate) fn unless_missing<T>(outcome: Result<T, Status>) -> Result<Option<T>, Status> {
+    match outcome {
+        Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+pub(crate) fn status(failure: Failure) -> Status {
+    let code = match (failure.reason().and_then(ErrorReason::from_text), failure.kind()) {
+        // To an orchestrator, RESOURCE_EXHAUSTED means that it should try another zone.
+        (Some(ErrorReason::Throttled), _) => Code::Unavailable,
+        (Some(reason), _) => reason.code(),
+        (None, FailureKind::Usage) => Code::InvalidArgument,
+        (None, FailureKind::NotFound) => Code::NotFound,
+        (None, FailureKind::Conflict) => Code::FailedPrecondition,
+        (None, FailureKind::Throttled | FailureKind::Unavailable) => Code::Unavailable,
+        (None, FailureKind::Timeout) => Code::DeadlineExceeded,
+        (None, _) => Code::Internal,
+    };
+    let text = failure.to_string();
+    // The advice is for the command line.
+    let lines =
+        text.trim_start_matches("error: ").split("\n  ").filter(|it| !it.starts_with("try: "));
+    Status::new(code, lines.collect::<Vec<_>>().join("; "))
+}

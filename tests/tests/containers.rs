@@ -1,0 +1,375 @@
+//! The CSI driver and the Docker plugin, over their sockets (docs/containers.md).
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
+
+use std::fs;
+use std::io::{Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use ashlar_containers::wire::*;
+use ashlar_tests::cluster::{Cluster, is_mounted};
+use ashlar_tests::{needs, wait};
+use serde_json::{Value, json};
+use tonic::{Code, Status};
+
+const WITHIN: Duration = Duration::from_secs(120);
+const MIB: i64 = 1 << 20;
+
+struct Plugin {
+    process: Child,
+    socket: PathBuf,
+}
+
+impl Drop for Plugin {
+    fn drop(&mut self) {
+        self.process.kill().ok();
+        self.process.wait().ok();
+    }
+}
+
+impl Plugin {
+    /// Each name is a host with attachments of its own.
+    fn start(cluster: &Cluster, name: &str, arguments: &str) -> Self {
+        let socket = cluster.folder().join(format!("{name}.sock"));
+        let mut command = cluster.command();
+        command.args(arguments.split(' ')).args(["--timeout", "60", "--socket"]);
+        let scheme = if arguments.starts_with("csi") { "unix://" } else { "" };
+        command.arg(format!("{scheme}{}", socket.display()));
+        command
+            .arg("--state")
+            .arg(cluster.folder().join(name))
+            .env("ASHLAR_DEV_DIR", cluster.folder());
+        let plugin = Self { process: command.spawn().unwrap(), socket };
+        wait::until("the plugin", WITHIN, || {
+            std::os::unix::net::UnixStream::connect(&plugin.socket).ok()
+        });
+        plugin
+    }
+
+    fn csi(cluster: &Cluster, name: &str) -> Self {
+        Self::start(cluster, name, &format!("csi --node-name {name}"))
+    }
+
+    fn call<A>(&self, path: &str, request: impl prost::Message + 'static) -> Result<A, Status>
+    where
+        A: prost::Message + Default + 'static,
+    {
+        wait::for_started_programs();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
+            async {
+                let endpoint =
+                    tonic::transport::Endpoint::new(format!("unix://{}", self.socket.display()));
+                let channel = endpoint
+                    .unwrap()
+                    .connect()
+                    .await
+                    .map_err(|error| Status::from_error(error.into()))?;
+                let mut client = tonic::client::Grpc::new(channel);
+                client.ready().await.unwrap();
+                let (path, codec) = (
+                    format!("/csi.v1.{path}").parse().unwrap(),
+                    tonic_prost::ProstCodec::default(),
+                );
+                Ok(client.unary(tonic::Request::new(request), path, codec).await?.into_inner())
+            },
+        )
+    }
+
+    /// As an orchestrator does: again while the work is under way, and once more because it missed the answer.
+    #[track_caller]
+    fn twice<A>(&self, path: &str, request: impl prost::Message + Clone + 'static) -> A
+    where
+        A: prost::Message + Default + PartialEq + std::fmt::Debug + 'static,
+    {
+        let first: A = wait::until_ok(path, WITHIN, || match self.call(path, request.clone()) {
+            Err(status) if status.code() == Code::Aborted => Err(status),
+            other => Ok(other.unwrap()),
+        });
+        assert_eq!(self.call::<A>(path, request).unwrap(), first, "{path}");
+        first
+    }
+
+    fn refusal(&self, path: &str, request: impl prost::Message + 'static) -> Code {
+        self.call::<Empty>(path, request).unwrap_err().code()
+    }
+
+    fn create(&self, request: CreateVolumeRequest) -> Volume {
+        self.twice::<VolumeEntry>("Controller/CreateVolume", request).volume.unwrap()
+    }
+
+    fn stage(&self, id: &str, file_system: &str) -> StageRequest {
+        let staging_path = format!("{}.{id}", self.socket.display());
+        StageRequest { volume_id: id.into(), staging_path, capability: Some(access(file_system)) }
+    }
+
+    fn publish(&self, id: &str, file_system: &str, readonly: bool) -> PathBuf {
+        let stage = self.stage(id, file_system);
+        self.twice::<Empty>("Node/NodeStageVolume", stage.clone());
+        let StageRequest { volume_id, staging_path, capability } = stage;
+        let target_path = format!("{staging_path}.{readonly}");
+        let request = PublishRequest { volume_id, staging_path, target_path, capability, readonly };
+        self.twice::<Empty>("Node/NodePublishVolume", request.clone());
+        request.target_path.into()
+    }
+
+    fn unpublish(&self, id: &str) {
+        let staged = self.stage(id, "").staging_path;
+        let at = |path| VolumeAtPath { volume_id: id.into(), path };
+        for readonly in [false, true] {
+            self.twice::<Empty>("Node/NodeUnpublishVolume", at(format!("{staged}.{readonly}")));
+        }
+        self.twice::<Empty>("Node/NodeUnstageVolume", at(staged.clone()));
+        assert!(!is_mounted(Path::new(&staged)));
+    }
+
+    fn docker(&self, call: &str, request: &Value) -> Value {
+        wait::for_started_programs();
+        let mut curl = Command::new("curl");
+        curl.arg("--unix-socket").arg(&self.socket).args(["-s", "-d", &request.to_string()]);
+        let output = curl.arg(format!("http://plugin/VolumeDriver.{call}")).output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+}
+
+fn access(file_system: &str) -> VolumeCapability {
+    // A remount could not set these.
+    let flag = if file_system == "xfs" { "logbsize=256k" } else { "relatime" };
+    let mount = MountVolume {
+        fs_type: file_system.into(),
+        mount_flags: vec!["nosuid".into(), flag.into()],
+    };
+    let is_block = file_system == "block";
+    VolumeCapability {
+        block: is_block.then_some(Empty {}),
+        mount: (!is_block).then_some(mount),
+        access_mode: Some(Kind { value: 1 }),
+    }
+}
+
+fn size(mib: i64) -> Option<CapacityRange> {
+    Some(CapacityRange { required_bytes: mib * MIB, limit_bytes: 0 })
+}
+
+fn volume(
+    name: &str,
+    mib: i64,
+    file_system: &str,
+    parameters: &[(&str, &str)],
+) -> CreateVolumeRequest {
+    CreateVolumeRequest {
+        name: name.into(),
+        capacity_range: size(mib),
+        capabilities: vec![access(file_system)],
+        parameters: parameters
+            .iter()
+            .map(|(key, value)| ((*key).into(), (*value).into()))
+            .collect(),
+        ..Default::default()
+    }
+}
+
+fn zone() -> Option<Cluster> {
+    let needed = [needs::MOUNT, &["xfs_growfs", "curl"].map(needs::Need::Tool)].concat();
+    needs::has_all("containers", &needed).then(|| Cluster::start(&["--no-mount", "--members", "1"]))
+}
+
+fn write(file: &Path, text: &str) -> std::io::Result<()> {
+    fs::write(file, text)?;
+    fs::File::open(file)?.sync_all()
+}
+
+#[test]
+fn a_csi_volume_is_mounted_grown_snapshotted_and_cloned_while_its_driver_restarts() {
+    let Some(cluster) = zone() else { return };
+    fs::write(cluster.folder().join("volume.key"), [b'k'; 32]).unwrap();
+    let one = Plugin::csi(&cluster, "one");
+    let (name, class) =
+        ("ä ".repeat(42), [("copies", "2"), ("iops", "50000"), ("encrypted", "true")]);
+    let id = one.create(volume(&name, 300, "xfs", &class)).volume_id;
+    let create = "Controller/CreateVolume";
+    assert_eq!(one.refusal(create, volume(&name, 400, "xfs", &class)), Code::AlreadyExists);
+    assert_eq!(one.refusal(create, volume(&name, 300, "xfs", &[])), Code::AlreadyExists);
+    assert_eq!(one.refusal(create, volume("b", 1, "", &[("copy", "2")])), Code::InvalidArgument);
+    assert_eq!(one.refusal(create, volume("b", 1 << 23, "", &[])), Code::ResourceExhausted);
+    let folder = one.publish(&id, "xfs", false);
+    assert!(ashlar_env::mounts::at(&folder).unwrap().has_option("logbsize=256k"));
+    drop(one);
+    write(&folder.join("file"), "kept").unwrap();
+
+    let one = Plugin::csi(&cluster, "one");
+    assert!(write(&one.publish(&id, "xfs", true).join("file"), "no").is_err());
+    assert_eq!(
+        one.refusal("Controller/DeleteVolume", Id { id: id.clone() }),
+        Code::FailedPrecondition
+    );
+    let (volume_id, path) = (id.clone(), folder.display().to_string());
+    one.twice::<ExpandResponse>(
+        "Controller/ControllerExpandVolume",
+        ExpandRequest { volume_id: id.clone(), capacity_range: size(600) },
+    );
+    one.twice::<Capacity>(
+        "Node/NodeExpandVolume",
+        NodeExpandRequest { volume_id: id.clone(), path: path.clone(), capacity_range: size(600) },
+    );
+    let seen: Statistics =
+        one.call("Node/NodeGetVolumeStats", VolumeAtPath { volume_id, path }).unwrap();
+    assert!(seen.usage[0].total > 500 << 20 && !seen.condition.unwrap().abnormal);
+
+    let take = CreateSnapshotRequest {
+        source_volume_id: id.clone(),
+        name: "s".into(),
+        ..Default::default()
+    };
+    let snapshot = wait::until("the snapshot", WITHIN, || {
+        let taken: SnapshotEntry = one.call("Controller/CreateSnapshot", take.clone()).unwrap();
+        write(&folder.join("file"), "later").unwrap();
+        taken.snapshot.filter(|snapshot| snapshot.ready_to_use)
+    });
+    let restore =
+        ContentSource { snapshot: Some(Id { id: snapshot.snapshot_id.clone() }), volume: None };
+    let clone = ContentSource { snapshot: None, volume: Some(Id { id: id.clone() }) };
+    one.create(volume("blank", 600, "xfs", &class));
+    for taken in [&name, "blank"] {
+        let over = CreateVolumeRequest {
+            source: Some(restore.clone()),
+            ..volume(taken, 600, "xfs", &class)
+        };
+        assert_eq!(one.refusal(create, over), Code::AlreadyExists);
+    }
+    for (text, source, mib) in [("kept", restore, 900), ("later", clone, 600)] {
+        let copy = one.create(CreateVolumeRequest {
+            source: Some(source),
+            ..volume(text, mib, "xfs", &class)
+        });
+        assert_eq!(copy.capacity_bytes, (mib * MIB).unsigned_abs());
+        let refused = one.refusal("Node/NodeStageVolume", one.stage(&copy.volume_id, "ext4"));
+        assert_eq!(refused, Code::FailedPrecondition, "content is never formatted");
+        assert_eq!(
+            fs::read_to_string(one.publish(&copy.volume_id, "", false).join("file")).unwrap(),
+            text
+        );
+        one.unpublish(&copy.volume_id);
+    }
+    one.unpublish(&id);
+    one.twice::<Empty>("Controller/DeleteVolume", Id { id });
+    let listed: SnapshotList = one.twice("Controller/ListSnapshots", ListRequest::default());
+    assert_eq!(listed.entries, [SnapshotEntry { snapshot: Some(snapshot.clone()) }]);
+    one.twice::<Empty>("Controller/DeleteSnapshot", Id { id: snapshot.snapshot_id });
+    assert_eq!(
+        one.twice::<VolumeList>("Controller/ListVolumes", ListRequest::default()).entries.len(),
+        3
+    );
+}
+
+#[test]
+fn unpublishing_fences_a_csi_node_that_does_nothing_and_a_killed_stage_is_finished() {
+    let Some(cluster) = zone() else { return };
+    let (one, two) = (Plugin::csi(&cluster, "one"), Plugin::csi(&cluster, "two"));
+    let id = two.create(volume("db", 64, "", &[])).volume_id;
+    std::thread::scope(|threads| {
+        threads.spawn(|| one.call::<Empty>("Node/NodeStageVolume", one.stage(&id, "")));
+        wait::until("the stage to begin", WITHIN, || {
+            cluster.folder().join("one").join(&id).join("fuse/volume").exists().then_some(())
+        });
+        Command::new("kill").args(["-9", &one.process.id().to_string()]).status().unwrap();
+    });
+    let one = Plugin::csi(&cluster, "one");
+    let old = one.publish(&id, "", false).join("file");
+    write(&old, "one").unwrap();
+    let allow = ControllerPublishRequest {
+        volume_id: id.clone(),
+        node_id: "two@a".into(),
+        capability: Some(access("")),
+    };
+    let fence = |node: &str| {
+        let request = ControllerUnpublishRequest { volume_id: id.clone(), node_id: node.into() };
+        two.twice::<Empty>("Controller/ControllerUnpublishVolume", request);
+    };
+    fence("three@a");
+    assert_eq!(
+        two.refusal("Controller/ControllerPublishVolume", allow.clone()),
+        Code::FailedPrecondition
+    );
+    fence("one@a");
+    two.twice::<Empty>("Controller/ControllerPublishVolume", allow);
+    let new = two.publish(&id, "", false).join("file");
+    assert_eq!(one.refusal("Node/NodeStageVolume", one.stage(&id, "")), Code::FailedPrecondition);
+    assert!(write(&old, "late").is_err(), "the host's folder is not uncovered");
+    one.unpublish(&id);
+    assert_eq!(fs::read_to_string(&new).unwrap(), "one");
+    write(&new, "two").unwrap();
+    two.unpublish(&id);
+
+    let id = one.create(volume("raw", 8, "block", &[])).volume_id;
+    let open = |path: PathBuf| fs::File::options().read(true).write(true).open(path).unwrap();
+    let path = one.publish(&id, "block", false);
+    open(path.clone()).write_all_at(b"raw", 512).unwrap();
+    let grow = NodeExpandRequest {
+        volume_id: id.clone(),
+        path: path.display().to_string(),
+        capacity_range: size(16),
+    };
+    one.twice::<Capacity>("Node/NodeExpandVolume", grow);
+    assert_eq!(open(path).seek(SeekFrom::End(0)).unwrap(), 16 << 20);
+    let staged = VolumeAtPath { volume_id: id.clone(), path: one.stage(&id, "").staging_path };
+    assert_eq!(
+        one.refusal("Node/NodeUnstageVolume", staged),
+        Code::FailedPrecondition,
+        "its device would be reused"
+    );
+    one.unpublish(&id);
+    let mut read = [0; 3];
+    open(two.publish(&id, "block", false)).read_exact_at(&mut read, 512).unwrap();
+    assert_eq!(&read, b"raw");
+    two.unpublish(&id);
+
+    // A node dies during the first format.
+    let id =
+        one.create(volume("slow", 64, "", &[("bandwidth", "1MiB"), ("iops", "100")])).volume_id;
+    let file = cluster.folder().join("one").join(&id).join("fuse/volume");
+    std::thread::scope(|threads| {
+        threads.spawn(|| one.call::<Empty>("Node/NodeStageVolume", one.stage(&id, "")));
+        wait::until("the format", WITHIN, || {
+            ashlar_client::mount::is_half_formatted(&file).then_some(())
+        });
+        Command::new("kill").args(["-9", &one.process.id().to_string()]).status().unwrap();
+    });
+    let fence = ControllerUnpublishRequest { volume_id: id.clone(), node_id: "one@a".into() };
+    two.twice::<Empty>("Controller/ControllerUnpublishVolume", fence);
+    write(&two.publish(&id, "", false).join("file"), "new").unwrap();
+    two.unpublish(&id);
+    Plugin::csi(&cluster, "one").unpublish(&id);
+}
+
+#[test]
+fn a_docker_volume_stays_mounted_for_its_last_user_and_keeps_its_data() {
+    let Some(cluster) = zone() else { return };
+    let arguments = format!("docker-plugin --mounts {}/mounts", cluster.folder().display());
+    let plugin = Plugin::start(&cluster, "docker", &arguments);
+    let create = |name, options| plugin.docker("Create", &json!({ "Name": name, "Opts": options }));
+    assert!(create("db", json!({ "sise": "1GiB" }))["Err"].as_str().unwrap().contains("sise"));
+    assert!(create("../db", Value::Null)["Err"].is_string());
+    assert_eq!(create("db", json!({ "size": "64MiB", "fs": "ext4" })), json!({}));
+    assert!(
+        create("db", json!({ "encrypted": "true" }))["Err"].as_str().unwrap().contains("exists")
+    );
+    assert_eq!(plugin.docker("List", &json!({}))["Volumes"].as_array().unwrap().len(), 1);
+    let by = |user| json!({ "Name": "db", "ID": user });
+    let file =
+        Path::new(plugin.docker("Mount", &by("a"))["Mountpoint"].as_str().unwrap()).join("file");
+    plugin.docker("Mount", &by("b"));
+    drop(plugin);
+    let plugin = Plugin::start(&cluster, "docker", &arguments);
+    assert_eq!(plugin.docker("Unmount", &by("a")), json!({}));
+    write(&file, "kept").unwrap();
+    assert!(plugin.docker("Remove", &by("a"))["Err"].is_string());
+    assert_eq!(plugin.docker("Unmount", &by("b")), json!({}));
+    assert!(!file.exists());
+    plugin.docker("Mount", &by("c"));
+    assert_eq!(fs::read_to_string(&file).unwrap(), "kept");
+    plugin.docker("Unmount", &by("c"));
+    assert_eq!(plugin.docker("Remove", &by("c")), json!({}));
+    assert!(plugin.docker("Get", &by("c"))["Err"].is_string());
+}
