@@ -17,6 +17,7 @@ use subjects::Subjects;
 use table::{CompareRow, CompareTable, PreviousRatios};
 
 mod ceph;
+mod disk;
 mod fio;
 pub(crate) mod floor;
 pub(crate) mod ladder;
@@ -28,6 +29,9 @@ pub(crate) mod tools;
 /// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
     FiguresPage { path: "docs/performance.md", command: "cargo xtask compare --page" };
+
+pub(crate) const DISK_PAGE: FiguresPage =
+    FiguresPage { path: "docs/performance.md", command: "cargo xtask compare --disk --page" };
 
 /// Default number of rounds per load.
 const TURNS: u32 = 3;
@@ -52,6 +56,8 @@ pub(crate) struct CompareOptions {
     page: bool,
     /// Whether to include Ceph if it is installed.
     ceph: bool,
+    /// Whether to measure the ways of using a volume on a disk instead.
+    disk: bool,
 }
 
 impl CompareOptions {
@@ -66,12 +72,17 @@ impl CompareOptions {
             before: None,
             page: false,
             ceph: true,
+            disk: false,
         };
         loop {
             arguments = match arguments {
                 [] => return Some(options),
                 ["--no-ceph", rest @ ..] => {
                     options.ceph = false;
+                    rest
+                }
+                ["--disk", rest @ ..] => {
+                    options.disk = true;
                     rest
                 }
                 ["--page", rest @ ..] => {
@@ -125,6 +136,15 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     }
     let ashlar = options.ashlar()?;
     programs::catch_signals()?;
+    if options.disk {
+        ensure!(former.is_none() && options.json.is_none(), "--disk has no --json or --before");
+        let figures = options.with_binary_named(&disk::measure(&ashlar, options)?);
+        print!("{figures}");
+        if options.page {
+            DISK_PAGE.write(&crate::repository(), &figures)?;
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
     let table = measure(&ashlar, options)?;
     let figures = options.with_binary_named(&table.markdown());
     print!("{figures}");
@@ -241,6 +261,7 @@ mod tests {
             before: Some(PathBuf::from("old.json")),
             page: true,
             ceph: false,
+            disk: false,
         };
         let line =
             "--turns 5 --dir here --binary it --page --no-ceph --json new.json --before old.json";

@@ -62,9 +62,14 @@ mod tests {
             with_figures(&text, &page.begin(), "").is_some()
         };
         assert!(
-            [crate::compare::PAGE, crate::compare::floor::PAGE, crate::chaos::PAGE]
-                .iter()
-                .all(has_place)
+            [
+                crate::compare::PAGE,
+                crate::compare::DISK_PAGE,
+                crate::compare::floor::PAGE,
+                crate::chaos::PAGE
+            ]
+            .iter()
+            .all(has_place)
         );
     }
 }

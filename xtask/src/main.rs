@@ -41,11 +41,12 @@ usage: cargo xtask <command>
   nightly [--hours N] [--resume] [STAGE...]
                                      the long runs, in stages that fit into the time (3 hours); --resume goes
                                      on with the stages that an interrupted run has left
-  compare [--turns N] [--dir FOLDER] [--binary FILE] [--json FILE] [--before FILE] [--no-ceph] [--page]
+  compare [--turns N] [--dir FOLDER] [--binary FILE] [--json FILE] [--before FILE] [--no-ceph] [--disk] [--page]
                                      how fast Ashlar is beside nbdkit's memory plugin, and Ceph where it is
                                      installed, each load in N turns (3); replicas are in FOLDER (/dev/shm); --json
                                      keeps the result, --before fails if a ratio is 10 % worse than in such a file,
-                                     --page updates docs/performance.md; --binary is measured instead of a release build
+                                     --page updates docs/performance.md; --binary is measured instead of a release build;
+                                     --disk: the library, a mount, vhost-user and pgbench, with FOLDER on a disk
   ladder [--turns N] [--dir FOLDER]
                                      where the CPU time of a write goes: each stage alone, beside a whole zone
   floor [--turns N] [--binary FILE] [--page]

@@ -38,7 +38,9 @@ impl Fio {
     /// If an operation fails.
     pub(super) fn run(&self, load: &BenchLoad, servers: &[u32]) -> anyhow::Result<BenchRun> {
         let before = programs::cpu_time(servers);
-        let report = self.report(&load.for_fio())?;
+        // In a file system, fsync would also commit the file's time. Databases avoid that too.
+        let flush = if self.target.contains("--filename") { "--fdatasync" } else { "--fsync" };
+        let report = self.report(&load.for_fio().replace("--fsync", flush))?;
         BenchRun::of_fio(&report, programs::cpu_time(servers).saturating_sub(before))
     }
 

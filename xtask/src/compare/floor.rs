@@ -77,7 +77,7 @@ fn run_bare(bare: &Path, folder: &Path, arguments: &str) -> anyhow::Result<Bench
     let output =
         programs::run("bare", Command::new(bare).arg(".").args(arguments.split(' ')), folder)?;
     let (iops, cpu) = output.trim().split_once(' ').context("unexpected output of `bare`")?;
-    Ok(BenchRun { iops: iops.parse()?, cpu_micros: cpu.parse()? })
+    Ok(BenchRun { iops: iops.parse()?, cpu_micros: cpu.parse()?, p999_micros: 0.0 })
 }
 
 /// A line of the table. Each ratio compares two runs of the same round.
@@ -97,7 +97,11 @@ mod tests {
     #[test]
     fn a_slow_round_changes_no_ratio() {
         let round = |scale: f64| {
-            [10.0, 1.0, 3.0, 4.0].map(|iops| BenchRun { iops: iops * scale, cpu_micros: 1.0 })
+            [10.0, 1.0, 3.0, 4.0].map(|iops| BenchRun {
+                iops: iops * scale,
+                cpu_micros: 1.0,
+                p999_micros: 0.0,
+            })
         };
         let line = row("write", &[round(100.0), round(7.0)], |run| run.iops);
         assert_eq!(line, "| write | 0.10 | 0.30 | 0.40 |\n");

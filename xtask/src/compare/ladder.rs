@@ -89,9 +89,10 @@ fn measure(subjects: &Subjects, ladder: &Path, load: &BenchLoad) -> anyhow::Resu
 
 fn parse(output: &str) -> anyhow::Result<LadderRound> {
     let line = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
-        [name, iops, cpu] => {
-            Ok((name.to_owned(), BenchRun { iops: iops.parse()?, cpu_micros: cpu.parse()? }))
-        }
+        [name, iops, cpu] => Ok((
+            name.to_owned(),
+            BenchRun { iops: iops.parse()?, cpu_micros: cpu.parse()?, p999_micros: 0.0 },
+        )),
         _ => bail!("unexpected ladder output: {line:?}"),
     };
     output.lines().map(line).collect()

@@ -9,7 +9,7 @@ use serde_json::Value;
 pub(super) const RUN_TIME: Duration = Duration::from_secs(4);
 
 /// A load, which is a row of the table.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct BenchLoad {
     /// Its name in the table.
     pub(super) name: &'static str,
@@ -24,6 +24,7 @@ pub(super) struct BenchLoad {
     flush: bool,
     /// Whether the table also says how much CPU time an operation costs.
     pub(super) counts_cpu: bool,
+    pub(super) time: Duration,
 }
 
 /// All loads, in the order of the table.
@@ -41,10 +42,21 @@ pub(super) static LOADS: [BenchLoad; 9] = [
 
 const fn random(name: &'static str, reads: u8, block_kib: u32, depth: u32) -> BenchLoad {
     let (is_sequential, flush, counts_cpu) = (false, false, false);
-    BenchLoad { name, reads, block_kib, depth, is_sequential, flush, counts_cpu }
+    BenchLoad { name, reads, block_kib, depth, is_sequential, flush, counts_cpu, time: RUN_TIME }
 }
 
 impl BenchLoad {
+    /// The same for a disk, if it is measured there. Many small writes run long enough for several checkpoints.
+    pub(super) fn on_disk(&self) -> Option<Self> {
+        let time = if self.counts_cpu { 2 * RUN_TIME } else { RUN_TIME };
+        match (self.reads, self.block_kib, self.depth, self.flush) {
+            (100, 4, ..) | (0, 4, 32, _) | (0, 1024, ..) | (.., true) => {
+                Some(Self { time, ..*self })
+            }
+            _ => None,
+        }
+    }
+
     /// Options of fio.
     pub(super) fn for_fio(&self) -> String {
         let Self { reads, block_kib, depth, .. } = self;
@@ -60,7 +72,7 @@ impl BenchLoad {
         format!(
             "--rw={way} --rwmixread={reads} --bs={block_kib}k --iodepth={depth} --time_based \
              --runtime={}{flush}",
-            RUN_TIME.as_secs()
+            self.time.as_secs()
         )
     }
 
@@ -77,7 +89,7 @@ impl BenchLoad {
     /// Arguments of the bare replicator. It needs no flush, because its writes are durable.
     pub(super) fn for_bare(&self) -> String {
         let Self { reads, block_kib, depth, .. } = self;
-        format!("{block_kib} {depth} {} {reads} {}", self.access(), RUN_TIME.as_secs())
+        format!("{block_kib} {depth} {} {reads} {}", self.access(), self.time.as_secs())
     }
 
     const fn access(&self) -> &'static str {
@@ -92,7 +104,7 @@ impl BenchLoad {
         format!(
             "--access {access} --reads {reads} --block {block_kib}KiB --depth {depth} \
              --seconds {}{flush}",
-            RUN_TIME.as_secs()
+            self.time.as_secs()
         )
     }
 }
@@ -104,6 +116,8 @@ pub(super) struct BenchRun {
     pub(super) iops: f64,
     /// CPU time per operation of all processes, in microseconds.
     pub(super) cpu_micros: f64,
+    /// The 99.9th percentile of the latency; 0 if it is not reported.
+    pub(super) p999_micros: f64,
 }
 
 impl BenchRun {
@@ -123,7 +137,11 @@ impl BenchRun {
         };
         let (iops, operations) = (both("iops")?, both("total_ios")?);
         ensure!(operations > 0.0, "fio completed no operations");
-        Ok(Self { iops, cpu_micros: cpu.as_secs_f64() * 1e6 / operations })
+        let tail = |way| {
+            number(&report, &format!("/jobs/0/{way}/clat_ns/percentile/99.900000")).unwrap_or(0.0)
+        };
+        let p999_micros = tail("read").max(tail("write")) / 1e3;
+        Ok(Self { iops, cpu_micros: cpu.as_secs_f64() * 1e6 / operations, p999_micros })
     }
 
     /// From the JSON report of `ashlar bench`.
@@ -132,9 +150,18 @@ impl BenchRun {
     /// If the text is not a valid report.
     pub(super) fn of_bench(report: &str) -> anyhow::Result<Self> {
         let report: Value = serde_json::from_str(report).context("read the report of the bench")?;
-        let iops = number(&report, "/iops")?;
+        Self::of_driver(&report, number(&report, "/cpu_micros_per_operation")?)
+    }
+
+    /// From the same report without a CPU time.
+    pub(super) fn of_driver(report: &Value, cpu_micros: f64) -> anyhow::Result<Self> {
+        let iops = number(report, "/iops")?;
         ensure!(iops > 0.0, "the benchmark completed no operations");
-        Ok(Self { iops, cpu_micros: number(&report, "/cpu_micros_per_operation")? })
+        Ok(Self {
+            iops,
+            cpu_micros,
+            p999_micros: number(report, "/latency/p999_micros").unwrap_or(0.0),
+        })
     }
 }
 
@@ -177,7 +204,7 @@ mod tests {
             )
         };
         let run = BenchRun::of_fio(&report(0, 70), Duration::from_millis(1)).unwrap();
-        assert_eq!(run, BenchRun { iops: 100.0, cpu_micros: 10.0 });
+        assert_eq!(run, BenchRun { iops: 100.0, cpu_micros: 10.0, p999_micros: 0.0 });
         assert!(BenchRun::of_fio(&report(5, 70), Duration::ZERO).is_err());
         assert!(BenchRun::of_fio("fio: no such engine", Duration::ZERO).is_err());
         assert!(BenchRun::of_fio("{}", Duration::ZERO).is_err());
@@ -188,7 +215,7 @@ mod tests {
         let report = r#"{"iops": 4000.0, "cpu_micros_per_operation": 250.0}"#;
         assert_eq!(
             BenchRun::of_bench(report).unwrap(),
-            BenchRun { iops: 4000.0, cpu_micros: 250.0 }
+            BenchRun { iops: 4000.0, cpu_micros: 250.0, p999_micros: 0.0 }
         );
         let alone = r#"{"iops": 4000.0, "cpu_micros_per_operation": null}"#;
         assert!(

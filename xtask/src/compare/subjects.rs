@@ -96,7 +96,7 @@ impl Subjects {
 }
 
 /// The folder of a comparison.
-fn create_folder(place: &Path) -> anyhow::Result<Folder> {
+pub(super) fn create_folder(place: &Path) -> anyhow::Result<Folder> {
     let path = std::path::absolute(place)?.join("ashlar-compare");
     match Folder::create(path.clone()) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => bail!(

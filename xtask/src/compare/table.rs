@@ -194,7 +194,7 @@ impl PreviousRatios {
 }
 
 /// An integer with thousands separators.
-fn grouped(value: f64) -> String {
+pub(super) fn grouped(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
     for (place, digit) in digits.chars().enumerate() {
