@@ -180,6 +180,25 @@ fn write(file: &Path, text: &str) -> std::io::Result<()> {
     fs::File::open(file)?.sync_all()
 }
 
+fn grow_to_600_mib(one: &Plugin, id: &str, folder: &Path) {
+    let (volume_id, path) = (id.to_owned(), folder.display().to_string());
+    one.twice::<ExpandResponse>(
+        "Controller/ControllerExpandVolume",
+        ExpandRequest { volume_id: id.to_owned(), capacity_range: size(600) },
+    );
+    one.twice::<Capacity>(
+        "Node/NodeExpandVolume",
+        NodeExpandRequest {
+            volume_id: id.to_owned(),
+            path: path.clone(),
+            capacity_range: size(600),
+        },
+    );
+    let seen: Statistics =
+        one.call("Node/NodeGetVolumeStats", VolumeAtPath { volume_id, path }).unwrap();
+    assert!(seen.usage[0].total > 500 << 20 && !seen.condition.unwrap().abnormal);
+}
+
 #[test]
 fn a_csi_volume_is_mounted_grown_snapshotted_and_cloned_while_its_driver_restarts() {
     let Some(cluster) = zone() else { return };
@@ -204,18 +223,7 @@ fn a_csi_volume_is_mounted_grown_snapshotted_and_cloned_while_its_driver_restart
         one.refusal("Controller/DeleteVolume", Id { id: id.clone() }),
         Code::FailedPrecondition
     );
-    let (volume_id, path) = (id.clone(), folder.display().to_string());
-    one.twice::<ExpandResponse>(
-        "Controller/ControllerExpandVolume",
-        ExpandRequest { volume_id: id.clone(), capacity_range: size(600) },
-    );
-    one.twice::<Capacity>(
-        "Node/NodeExpandVolume",
-        NodeExpandRequest { volume_id: id.clone(), path: path.clone(), capacity_range: size(600) },
-    );
-    let seen: Statistics =
-        one.call("Node/NodeGetVolumeStats", VolumeAtPath { volume_id, path }).unwrap();
-    assert!(seen.usage[0].total > 500 << 20 && !seen.condition.unwrap().abnormal);
+    grow_to_600_mib(&one, &id, &folder);
 
     let take = CreateSnapshotRequest {
         source_volume_id: id.clone(),
@@ -324,8 +332,12 @@ fn unpublishing_fences_a_csi_node_that_does_nothing_and_a_killed_stage_is_finish
     open(two.publish(&id, "block", false)).read_exact_at(&mut read, 512).unwrap();
     assert_eq!(&read, b"raw");
     two.unpublish(&id);
+}
 
-    // A node dies during the first format.
+#[test]
+fn a_format_that_a_dead_csi_node_began_is_done_again_by_another() {
+    let Some(cluster) = zone() else { return };
+    let (one, two) = (Plugin::csi(&cluster, "one"), Plugin::csi(&cluster, "two"));
     let id =
         one.create(volume("slow", 64, "", &[("bandwidth", "1MiB"), ("iops", "100")])).volume_id;
     let file = cluster.folder().join("one").join(&id).join("fuse/volume");
