@@ -158,7 +158,9 @@ pub(crate) fn attach(
     if arguments.dry_run {
         return output.show(&dry_run_attach(arguments, global)?);
     }
-    output.show(&AttachView(internal::ensure(&arguments.options(), &host)?))
+    let report = internal::ensure(&arguments.options(), &host)?;
+    let machine = daemon::machine(&internal::folder(&host, &arguments.volume)?);
+    output.show(&AttachView { report, machine })
 }
 
 /// For `--dry-run`: asks the control plane whether the volume could be attached.
@@ -304,12 +306,16 @@ pub(crate) fn right(status: &DaemonStatus) -> String {
 
 /// Output of `ashlar attach`.
 #[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct AttachView(DaemonReport);
+struct AttachView {
+    #[serde(flatten)]
+    report: DaemonReport,
+    #[serde(flatten)]
+    machine: MachineOptions,
+}
 
 impl Show for AttachView {
     fn table(&self) -> String {
-        let status = &self.0.status;
+        let status = &self.report.status;
         let row = |name: &str, value: String| [name.to_owned(), value];
         let file = status.fuse_file.as_ref();
         let export = if status.name.is_empty() { &status.volume } else { &status.name };
@@ -322,7 +328,7 @@ impl Show for AttachView {
                 row("size", size::show(status.size_bytes)),
                 row(
                     "right",
-                    if self.0.standby {
+                    if self.machine.standby {
                         "standby until its first write".into()
                     } else {
                         right(status)
@@ -335,8 +341,8 @@ impl Show for AttachView {
             ]
             .into_iter()
             .chain(
-                self.0
-                    .vhost_user_socket
+                self.machine
+                    .vhost_user
                     .iter()
                     .map(|socket| row("vhost-user", socket.display().to_string())),
             ),

@@ -54,12 +54,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-#[doc(hidden)]
-pub use commands::figures;
 pub use commands::{
     detach_kept, detach_kept_by_force, find, is_copy, is_locked, list, report, status, stop,
     stop_by_force,
 };
+#[doc(hidden)]
+pub use commands::{figures, machine};
 pub(crate) use commands::{report_when_unused, ublk_device};
 pub(crate) use content::first_content;
 pub(crate) use control_socket::{IS_ENDING, NOT_A_QUESTION, has_ended};
@@ -133,11 +133,14 @@ impl DaemonConfig {
 
 /// The options of a daemon for virtual machines. The released [`DaemonConfig`] never gains a field.
 #[doc(hidden)]
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MachineOptions {
     /// Socket for vhost-user-blk.
+    #[serde(rename = "vhost_user_socket", skip_serializing_if = "Option::is_none")]
     pub vhost_user: Option<PathBuf>,
     /// Read beside the volume's client, and replace it at the first write.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
 
@@ -576,6 +579,7 @@ impl Daemon {
                 let report = self.report().await;
                 request.reply(ControlReply::Status(Box::new(report)));
             }
+            ControlRequest::Machine => request.reply(self.machine()),
             ControlRequest::Counts => request.reply(self.counts()),
             ControlRequest::Content { from } => self.spawn_content_search(from, request),
             ControlRequest::Ublk { sector_bytes } => self.provide_ublk(sector_bytes, request),
@@ -671,9 +675,12 @@ impl Daemon {
             nbd_writers: Some(self.nbd_clients.writers()),
             nbd_clients: self.nbd_clients.names_of_writers(),
             oldest_request: oldest.map(|(request, _)| request.0),
-            vhost_user_socket: self.vhost_user.clone(),
-            standby: self.takeover.is_some(),
         }
+    }
+
+    fn machine(&self) -> ControlReply {
+        let (vhost_user, standby) = (self.vhost_user.clone(), self.takeover.is_some());
+        ControlReply::Machine(MachineOptions { vhost_user, standby })
     }
 
     fn counts(&self) -> ControlReply {

@@ -116,7 +116,7 @@ pub fn mount_anew(
         .inspect_err(|_| made.remove_folder(&arguments.folder))?;
     made.attachment &= has_started;
     let Some(file) = report.status.fuse_file else {
-        let why = match report.standby {
+        let why = match daemon::machine(&attach::folder(host, &arguments.volume)?).standby {
             true => "it is a standby, which has no file until it takes over",
             false => "it is attached without a FUSE file (--no-fuse), which a mount needs",
         };

@@ -68,6 +68,19 @@ pub fn figures(
     }
 }
 
+/// What this folder's daemon does for a virtual machine now: nothing, if it does not say.
+#[must_use]
+pub fn machine(state_dir: &Path) -> super::MachineOptions {
+    match control_socket::ask(
+        &state_dir.join(CONTROL_SOCKET),
+        ControlRequest::Machine,
+        STATUS_WITHIN,
+    ) {
+        Ok(ControlReply::Machine(machine)) => machine,
+        _other => super::MachineOptions::default(),
+    }
+}
+
 /// As [`report`], after waiting briefly for NBD clients with write access to disconnect. Waits for a busy daemon, because
 /// the command cannot continue without the answer.
 pub(crate) fn report_when_unused(state_dir: &Path) -> Result<DaemonReport, DaemonError> {
@@ -97,6 +110,7 @@ fn request_report(
         ControlReply::Content(_)
         | ControlReply::Device(_)
         | ControlReply::Counts(_)
+        | ControlReply::Machine(_)
         | ControlReply::Ended(_)
         | ControlReply::Stuck(_)
         | ControlReply::NotFenced(_) => {
@@ -154,6 +168,7 @@ fn request_stop(
         ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
         ControlReply::Status(_)
         | ControlReply::Counts(_)
+        | ControlReply::Machine(_)
         | ControlReply::Content(_)
         | ControlReply::Device(_) => Err(DaemonError::Refused("unexpected reply type".to_owned())),
     }

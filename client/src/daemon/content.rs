@@ -79,6 +79,7 @@ pub(crate) fn first_content(state_dir: &Path, mut from: u64) -> Result<Option<u6
             ControlReply::Failed(reason) => return Err(DaemonError::Refused(reason)),
             ControlReply::Status(_)
             | ControlReply::Counts(_)
+            | ControlReply::Machine(_)
             | ControlReply::Device(_)
             | ControlReply::Ended(_)
             | ControlReply::Stuck(_)

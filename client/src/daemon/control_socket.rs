@@ -49,6 +49,8 @@ pub(super) enum ControlRequest {
     },
     /// Report the completed requests.
     Counts,
+    /// Report what it does for a virtual machine.
+    Machine,
     /// Find the first byte that is not zero.
     Content {
         /// Where to start.
@@ -79,6 +81,8 @@ pub(super) enum ControlReply {
     Counts(Vec<crate::activity::RequestCounts>),
     /// Progress of the search for content.
     Content(SearchResult),
+    /// What it does for a virtual machine.
+    Machine(super::MachineOptions),
     /// A ublk device.
     Device(std::path::PathBuf),
     /// The daemon has stopped and exits.

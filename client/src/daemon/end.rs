@@ -369,6 +369,7 @@ impl Daemon {
                 ControlRequest::Status { .. } => {
                     ControlReply::Status(Box::new(self.report().await))
                 }
+                ControlRequest::Machine => self.machine(),
                 ControlRequest::Counts => self.counts(),
                 ControlRequest::Stop { .. }
                 | ControlRequest::Content { .. }

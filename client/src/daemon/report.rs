@@ -1,5 +1,5 @@
-//! What a daemon reports on its control socket. New fields go here: programs build and destructure the released
-//! [`DaemonStatus`], so it never gains one.
+//! What a daemon reports on its control socket. Programs build and destructure the released [`DaemonStatus`] and
+//! [`DaemonReport`], so they never gain a field.
 
 use super::DaemonStatus;
 use serde::{Deserialize, Serialize};
@@ -23,12 +23,6 @@ pub struct DaemonReport {
     /// releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_request: Option<u64>,
-    /// Where a virtual machine connects by vhost-user-blk. Its connection counts among those of NBD.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub vhost_user_socket: Option<std::path::PathBuf>,
-    /// It reads beside another client, and replaces that at its first write.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub standby: bool,
 }
 
 impl DaemonReport {

@@ -68,9 +68,9 @@ pub(crate) async fn serve(
 }
 
 /// Ends a session when it is dropped, before its front end can see that.
-struct SessionEnd(Arc<VhostSession>, UnixStream);
+struct VhostSessionEnd(Arc<VhostSession>, UnixStream);
 
-impl Drop for SessionEnd {
+impl Drop for VhostSessionEnd {
     fn drop(&mut self) {
         self.0.end();
         self.1.shutdown(Shutdown::Both).ok();
@@ -91,7 +91,7 @@ async fn serve_one(
     let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
     let session = Arc::new(VhostSession::new(device.clone()));
-    let _end = SessionEnd(session.clone(), stream.try_clone()?);
+    let _end = VhostSessionEnd(session.clone(), stream.try_clone()?);
     let watched = session::watch(stream.try_clone()?.into())?;
     let (say, mut ended) = oneshot::channel();
     let messages = VhostMessages::new(session.clone());

@@ -17,7 +17,7 @@ use crate::volumes::{DEFAULT_BYTES, differs, is_usable, size_of, status, unless_
 /// Between the clocks of two zones.
 const SKEW_MILLIS: u64 = 1_000;
 
-struct WantedVolume {
+struct VolumeClaim {
     zone: String,
     name: String,
     sizes: RangeInclusive<u64>,
@@ -46,7 +46,7 @@ impl CsiDriver {
             others.find_map(|other| self.volumes.find(&format!("{other}/{name}")).ok().flatten())
         });
         let zone = found.as_ref().map_or(zone, |found| zone_of(&found.id));
-        let wanted = WantedVolume { zone, name, sizes, parameters };
+        let wanted = VolumeClaim { zone, name, sizes, parameters };
         let volume = match (&request.source, found) {
             (Some(source), found) => self.create_from(source, &wanted, found)?,
             (None, Some(found)) => {
@@ -95,7 +95,7 @@ impl CsiDriver {
     fn create_from(
         &self,
         source: &wire::ContentSource,
-        wanted: &WantedVolume,
+        wanted: &VolumeClaim,
         found: Option<v1::Volume>,
     ) -> Result<v1::Volume, Status> {
         let label = own_name("clone-", &wanted.name);
@@ -154,7 +154,7 @@ impl CsiDriver {
         &self,
         found: &v1::Volume,
         source: &wire::ContentSource,
-        wanted: &WantedVolume,
+        wanted: &VolumeClaim,
     ) -> Result<(), Status> {
         let (origin, since) = match (&source.snapshot, &source.volume) {
             (Some(snapshot), _) => {
@@ -177,7 +177,7 @@ impl CsiDriver {
         Ok(())
     }
 
-    fn restore(&self, snapshot: &str, wanted: &WantedVolume) -> Result<(), Status> {
+    fn restore(&self, snapshot: &str, wanted: &VolumeClaim) -> Result<(), Status> {
         let missing = || Status::not_found(format!("there is no snapshot {snapshot}"));
         let snapshot = self.find_snapshot(snapshot)?.ok_or_else(missing)?;
         check_source(wanted, snapshot.size_bytes, &snapshot.encryption_key)?;
@@ -199,7 +199,7 @@ impl CsiDriver {
     }
 }
 
-fn check_source(wanted: &WantedVolume, size_bytes: u64, key: &str) -> Result<(), Status> {
+fn check_source(wanted: &VolumeClaim, size_bytes: u64, key: &str) -> Result<(), Status> {
     if size_bytes > *wanted.sizes.end() {
         return Err(Status::out_of_range(format!("the source has {size_bytes} bytes")));
     }
