@@ -216,3 +216,8 @@ fn a_chunk_with_a_suspect_replica_is_not_whole() {
 fn a_read_outlasts_a_disk_that_ignores_its_repairs_for_a_moment() {
     passes(SimOptions::of_many(105_082), "ten attempts within half a second");
 }
+
+#[test]
+fn more_replicas_do_not_take_the_room_that_a_drain_needs() {
+    passes(SimOptions::of_many(105_282), "four replicas on four nodes, one of them draining");
+}

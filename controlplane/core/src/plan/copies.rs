@@ -21,7 +21,9 @@ pub fn check_room(
 ) -> Result<(), String> {
     for config in state.volume_configs(volume) {
         let mut wanted = targets::wanted(config, state, seen);
-        for _ in config.replicas().count()..copies {
+        // Those on a draining node need another place too.
+        let staying = config.replicas().filter(|replica| !state.is_draining(replica.node)).count();
+        for _ in staying..copies {
             let place = space
                 .claim_any_place(&wanted)
                 .ok_or_else(|| moves::no_target_message(wanted.bytes, &wanted.not, &space))?;
