@@ -379,12 +379,21 @@ pub fn mounts_of(file: &Path) -> Vec<PathBuf> {
 #[doc(hidden)]
 #[must_use]
 pub fn device_binds_of(file: &Path) -> Vec<PathBuf> {
-    let (devices, mounts) = (devices_of(file), ashlar_env::mounts::of_process("/proc/self"));
-    let binds = mounts.into_iter().filter(|mount| {
-        mount.kind.ends_with("tmpfs")
-            && devices.iter().any(|it| it.file_name() == mount.root.file_name())
-    });
-    binds.map(|mount| mount.dir).collect()
+    devices_of(file).iter().flat_map(|device| loopdev::binds(device)).collect()
+}
+
+/// Frees a loop device that has outlived its attachment, unless it is still bound. Leaves any other device alone.
+///
+/// # Errors
+/// It cannot be opened or freed.
+#[doc(hidden)]
+pub fn free_abandoned(device: &Path) -> Result<(), MountFailure> {
+    // The kernel names a file relative to its mount once that is unmounted.
+    let unmounted = Some(Path::new("/").join(fuse::FILE_NAME));
+    let is_abandoned = || loopdev::backing_file(device) == unmounted;
+    let held = is_abandoned().then(|| loopdev::hold(device.to_owned())).transpose()?;
+    // It may have been reused before it was open.
+    held.filter(|_| is_abandoned()).map_or(Ok(()), |held| held.release().map(drop))
 }
 
 /// Mount points of a volume's file in other mount namespaces, as far as this process may see them.

@@ -29,7 +29,7 @@ impl ManagedVolumes {
     }
 
     /// Refuses while the volume is mounted anywhere but at `own`. A detach would uncover the host's folder there, or
-    /// free the device's number for another volume.
+    /// leave a dead device.
     pub(crate) fn check_unpublished(&self, volume: &str, own: &Path) -> Result<(), Status> {
         let Some(home) = folder(&self.host, volume).ok().and_then(|it| it.canonicalize().ok())
         else {

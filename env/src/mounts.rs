@@ -38,6 +38,13 @@ impl MountEntry {
         })
     }
 
+    /// The node in `/dev` that this binds at another path, if it can be one.
+    #[must_use]
+    pub fn bound_device(&self) -> Option<PathBuf> {
+        let device = Path::new("/dev").join(self.root.file_name()?);
+        (self.kind.ends_with("tmpfs") && self.dir != device).then_some(device)
+    }
+
     /// Whether the file system, as opposed to the mount point, has this option.
     #[must_use]
     pub fn has_option(&self, option: &str) -> bool {

@@ -162,7 +162,7 @@ pub(crate) fn folder_of(file: &Path) -> Option<PathBuf> {
 /// Describes a loop device that outlives its attachment.
 pub fn held(device: &Path) -> String {
     format!(
-        "{} is still open in a program; it is freed when the program closes it",
+        "{} is still open in a program or published to a container; it is freed when that ends",
         device.display()
     )
 }

@@ -325,13 +325,34 @@ fn unpublishing_fences_a_csi_node_that_does_nothing_and_a_killed_stage_is_finish
     assert_eq!(
         one.refusal("Node/NodeUnstageVolume", staged),
         Code::FailedPrecondition,
-        "its device would be reused"
+        "it is still published"
     );
     one.unpublish(&id);
     let mut read = [0; 3];
     open(two.publish(&id, "block", false)).read_exact_at(&mut read, 512).unwrap();
     assert_eq!(&read, b"raw");
     two.unpublish(&id);
+}
+
+#[test]
+fn a_raw_block_path_reaches_no_other_volume_after_a_forced_detach() {
+    let Some(cluster) = zone() else { return };
+    let node = Plugin::csi(&cluster, "one");
+    let [old, new] =
+        ["old", "new"].map(|name| node.create(volume(name, 8, "block", &[])).volume_id);
+    let path = node.publish(&old, "block", false);
+    let device = ashlar_env::mounts::at(&path).unwrap().root;
+    // The kernel raises it whenever the device gets or loses a file.
+    let life = || fs::read_to_string(format!("/sys/block{}/diskseq", device.display())).unwrap();
+    let before = life();
+    cluster.line(&format!("detach {old} --force --state {}/one", cluster.folder().display()));
+    let other = node.publish(&new, "block", false);
+    assert!(write(&path, "late").is_err());
+    assert!(fs::read(other).unwrap().iter().all(|byte| *byte == 0));
+    assert_eq!(life(), before);
+    node.unpublish(&old);
+    wait::until("the device to be freed", WITHIN, || (life() != before).then_some(()));
+    node.unpublish(&new);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Loop devices: the volume's FUSE file as a block device, with direct I/O.
 //!
 //! A file has at most one loop device on a host: two would be two caches of one volume, and neither would see the
-//! other's writes. The kernel frees a device (autoclear) when its last user, such as a mount, closes it.
+//! other's writes. The kernel frees a device (autoclear) when its last user, such as a mount, closes it. A bind mount
+//! of the device's node is no user to the kernel, so such a device is kept: its number would go to another volume.
 //!
 //! Direct I/O is required. Without it a loop device costs four times as much, and keeps a second cache that hides
 //! what is durable.
@@ -249,6 +250,13 @@ pub(super) fn backing_file(device: &Path) -> Option<PathBuf> {
     Some(name.strip_suffix(" (deleted)").unwrap_or(&name).into())
 }
 
+/// Where the node of a device is bound as a file, in this mount namespace.
+pub(super) fn binds(device: &Path) -> Vec<PathBuf> {
+    let mounts = ashlar_env::mounts::of_process("/proc/self").into_iter();
+    let binds = mounts.filter(|mount| mount.bound_device().is_some_and(|bound| bound == device));
+    binds.map(|mount| mount.dir).collect()
+}
+
 /// Whether the device ends at the end of its file, rather than of a partition.
 pub(super) fn is_over_whole_file(device: &Path) -> bool {
     attribute(device, "sizelimit").as_deref() == Some("0")
@@ -325,7 +333,7 @@ impl HeldLoopDevice {
         if !direct_io(&self.device) {
             return self.refuse("does not use direct I/O");
         }
-        if info.flags & LO_FLAGS_AUTOCLEAR == 0 {
+        if info.flags & LO_FLAGS_AUTOCLEAR == 0 && binds(&self.device).is_empty() {
             let failed = |cause| MountFailure::Detach { device: self.device.clone(), cause };
             set_autoclear(&self.opened, info, true).map_err(failed)?;
         }
@@ -370,10 +378,11 @@ impl HeldLoopDevice {
         self.opened.try_clone()
     }
 
-    /// Detaches the device from its file: at once, or when its last user closes it.
+    /// Detaches the device from its file: at once, or when its last user closes it. One that is bound stays.
     pub(super) fn release(self) -> Result<ReleasedLoopDevice, MountFailure> {
         let Self { device, opened } = self;
-        match ioctl(&opened, LOOP_CLR_FD, 0) {
+        let cleared = binds(&device).is_empty().then(|| ioctl(&opened, LOOP_CLR_FD, 0));
+        match cleared.transpose() {
             Err(cause) if cause.raw_os_error() != Some(libc::ENXIO) => {
                 Err(MountFailure::Detach { device, cause })
             }

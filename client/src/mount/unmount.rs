@@ -213,8 +213,8 @@ fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), M
 }
 
 /// Unmounts a volume's FUSE file and every file system on it by force, and frees its loop devices. Pending requests
-/// fail. Never waits for the volume. Returns the loop devices that programs still have open; the kernel frees each
-/// when it is closed.
+/// fail. Never waits for the volume. Returns the loop devices that programs still have open, which the kernel frees
+/// when they are closed, and those that are bound at another path, which stay.
 #[must_use]
 pub fn abandon(file: &Path) -> Vec<PathBuf> {
     let warn = |error: &MountFailure| tracing::warn!(%error, "cannot free a loop device");

@@ -167,8 +167,11 @@ impl CsiDriver {
         let id = required("the volume", &request.volume_id)?;
         let target = full_path("the target path", &request.path)?;
         let _turn = self.volumes.turn(id)?;
-        while mounts::at(&target).is_some() {
+        while let Some(bind) = mounts::at(&target) {
             nix::mount::umount(&target).map_err(|errno| at_path(&target)(errno.into()))?;
+            if let Some(Err(error)) = bind.bound_device().as_deref().map(mount::free_abandoned) {
+                tracing::warn!(volume = id, %error, "cannot free the device of an ended attachment");
+            }
         }
         match if target.is_dir() { fs::remove_dir(&target) } else { fs::remove_file(&target) } {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(at_path(&target)(error)),
