@@ -2,8 +2,8 @@
 //!
 //! Calls for other zones have their own limits (`region/gate.rs`), so that a hung zone takes no place here.
 
+use crate::clock::now;
 use crate::errors::api_error;
-use crate::machine::now;
 use ashlar_controlplane_core::admission::queues::{
     AdmissionDecisions, CallQueues, CallTicket, PLACE_HELD_MAX,
 };

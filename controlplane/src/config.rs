@@ -1,6 +1,6 @@
 //! A member's TOML configuration, and its validation at startup.
 
-use crate::member::{MemberOptions, TICK_MILLIS};
+use crate::member::{MemberOptions, TICK_MILLIS, ZONE_MEMBERS_MAX, ZONES_MAX};
 use ashlar_controlplane_core::place::headroom::{HEADROOM_PERCENT, HEADROOM_PERCENT_MAX};
 use ashlar_controlplane_core::state::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NODE_MIN};
 use ashlar_env::address::{is_host_and_port, is_private, resolve};
@@ -21,10 +21,6 @@ pub use settings::SETTINGS;
 const HTTP_LISTEN: &str = "127.0.0.1:7180";
 /// Upper limit for the configured peers per node, which bounds beat traffic.
 const PEERS_CONFIGURED_MAX: usize = 1_024;
-/// Maximum zones in a region. Each costs connections to its members and three bulkheads.
-pub(crate) const ZONES_MAX: usize = 16;
-/// Maximum addresses per zone: twice the number of members it can have.
-pub(crate) const ZONE_MEMBERS_MAX: usize = 10;
 
 /// A member's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

@@ -9,7 +9,7 @@ use crate::health;
 use crate::methods::{Reply, Request, wrong_reply};
 use crate::metrics;
 use crate::region::Gateway;
-use crate::snapshots::SnapshotProxy;
+use crate::services::snapshots::SnapshotProxy;
 use ashlar_monitor::http::{self, HttpGet, HttpPage};
 use ashlar_proto::caller::CALLER_HEADER;
 use ashlar_proto::v1::{self, snapshot_service_server::SnapshotService};

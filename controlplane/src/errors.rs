@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Builders of errors.
 pub(crate) mod api_error {
-    use super::{ApiError, Duration, NodeId, Reason, Rng, SeededRng, ZoneId, bulkhead, v1};
+    use crate::errors::{ApiError, Duration, NodeId, Reason, Rng, SeededRng, ZoneId, bulkhead, v1};
     use ashlar_controlplane_core::state::TOKENS_MAX;
     use ashlar_controlplane_core::state::client_tokens::TOKENS_FOR_VOLUMES_MAX;
 

@@ -7,17 +7,22 @@
 //! messages are dropped (Raft tolerates loss) and nodes wait; the stream of a node that does not read is closed (the
 //! node then reconnects).
 
+mod notice;
+pub(crate) mod probe;
+mod raft_thread;
+pub(crate) mod survival;
+
 use crate::admission::{INPUTS_MAX, Overload};
+use crate::clock::now;
+use crate::machine::notice::RaftWakeup;
+use crate::machine::probe::Probe;
+use crate::machine::raft_thread::{PeerQueues, RaftThread};
 use crate::member::{
     CallId, Member, MemberAddresses, MemberError, MemberInput, MemberOutput, MemberReply,
-    NODE_QUEUE, NodeDetails, Now, PublishedZone, RaftInput, Reply, Request, SessionKey,
-    TICK_MILLIS, ThrottledCall, ZoneBackup,
+    NODE_QUEUE, NodeDetails, PublishedZone, RaftInput, Reply, Request, SessionKey, TICK_MILLIS,
+    ThrottledCall, ZoneBackup,
 };
-use crate::notice::RaftWakeup;
-use crate::probe::Probe;
-use crate::raft_thread::{PeerQueues, RaftThread};
 use ashlar_controlplane_core::admission::caller::CallerId;
-use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1::{LimitedVolume, ZoneStamp};
@@ -274,11 +279,6 @@ impl MemberHandle {
 
 fn shutting_down() -> ApiError {
     ApiError::new(Reason::ShuttingDown, "this member is shutting down; try another one")
-}
-
-pub(crate) fn now() -> Now {
-    let clock = SystemClock;
-    Now { time: Time::from_nanos(clock.now_nanos()), wall_millis: clock.wall_millis() }
 }
 
 /// Starts the member. The receiver gets the result when it stops: an error if it failed.

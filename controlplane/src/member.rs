@@ -27,6 +27,7 @@ mod events;
 mod grow;
 mod health;
 mod identity;
+mod keep_alive;
 mod key;
 mod leader;
 mod limit;
@@ -90,14 +91,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use thiserror::Error;
 
+pub use crate::clock::Now;
 pub use crate::methods::{Reply, Request};
+pub(crate) use addresses::{ZONE_MEMBERS_MAX, ZONES_MAX};
 pub(crate) use backup::ZoneBackup;
-pub(crate) use calls::CallStep;
+use calls::CallStep;
 pub(crate) use health::trouble_of;
 pub(crate) use load::ThrottledCall;
 pub use maps::MemberReply;
 pub use members::MemberAddresses;
-pub(crate) use operations::zone_of_operation;
 pub use processes::NodeDetails;
 pub use published::{PublishedZone, Revisioned};
 pub(crate) use raft::{RaftInput, RaftOutput, SharedRaft};
@@ -122,15 +124,6 @@ pub struct CallId(pub u64);
 /// Number of a node's stream, chosen by the shell; never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionKey(pub u64);
-
-/// Both clocks, read at the same moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
-    /// Monotonic time, used for all decisions.
-    pub time: Time,
-    /// Milliseconds since 1970: for display, and for the expiry of client tokens.
-    pub wall_millis: u64,
-}
 
 /// Everything that can happen to a member.
 #[derive(Clone, Debug, PartialEq)]

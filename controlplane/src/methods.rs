@@ -1,4 +1,4 @@
-//! The API calls: one row each, in the table at the end of this file.
+//! The API calls: one row each, in the table at the end of this file, or in `direct.rs` if `Member` does not answer it.
 //!
 //! A row defines everything about a call except its logic. The enums [`Request`] and [`Reply`], the gRPC services and
 //! the forwarding to other members are generated from the rows.
@@ -6,15 +6,11 @@
 //! To add a call:
 //! 1. its messages and its method in `proto/ashlar/v1/*.proto`;
 //! 2. a row here;
-//! 3. its logic in `member/`: a function of [`Member`] with the name of the gRPC method. It validates the request, and
+//! 3. its logic in `member/`: a function of `Member` with the name of the gRPC method. It validates the request, and
 //!    returns the reply or what must be committed first.
 
-use crate::conventions::admit_read;
-use crate::hop::Hop;
-use crate::member::{CallStep, Member, Now, zone_of_operation};
-use crate::pipeline::{CallContext, CallTerms};
-use crate::region::Gateway;
-use crate::watch::{WatchMessage, WatchRequest};
+pub(crate) mod direct;
+
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
@@ -22,9 +18,7 @@ use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_tls::Permission;
 use ashlar_types::Time;
-use std::time::Duration;
-use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::Status;
 
 /// What the gateway, the forwarding members and the leader have to know about a call.
 #[derive(Clone, Copy, Debug)]
@@ -122,9 +116,9 @@ impl Request {
     }
 }
 
-/// The name of the call that takes this request.
-pub(crate) fn call_name<M>() -> &'static str {
-    std::any::type_name::<M>().rsplit("::").next().unwrap_or_default().trim_end_matches("Request")
+/// The zone in the id of an operation; empty if it has none.
+pub(crate) fn zone_of_operation(id: &str) -> &str {
+    id.strip_prefix("op-").and_then(|rest| rest.rsplit_once('-')).map_or("", |(zone, _)| zone)
 }
 
 /// The bulkhead of a call.
@@ -157,25 +151,7 @@ pub(crate) fn wrong_reply(reply: &Reply) -> Status {
         .into()
 }
 
-#[tonic::async_trait]
-impl v1::region_service_server::RegionService for Gateway {
-    async fn list_zones(
-        &self,
-        request: tonic::Request<v1::ListZonesRequest>,
-    ) -> Result<Response<v1::ListZonesResponse>, Status> {
-        let route = |_context, _request| async { Ok(self.zones()) };
-        self.pipeline()
-            .run(
-                CallTerms::of::<v1::ListZonesRequest>(Permission::Locate),
-                request,
-                admit_read,
-                route,
-            )
-            .await
-    }
-}
-
-/// Generates all code derived from the rows. `$request` is the name by which a row reads its request.
+/// Generates the types of the rows. `$request` is the name by which a row reads its request.
 macro_rules! calls {
     ($(service $service:ident($server:ident) {
         watches {
@@ -234,55 +210,18 @@ macro_rules! calls {
             }
         }
 
-        impl Member {
-            /// Checks a request and returns the next step.
-            pub(crate) fn begin(
-                &mut self,
-                now: Now,
-                request: &Request,
-            ) -> Result<CallStep, ApiError> {
-                match request {
-                    $($(Request::$call(request) => self.$method(now, request),)*)*
-                }
-            }
+        /// Passes the calls to a macro, as `method: Call`.
+        macro_rules! with_calls {
+            ($user:ident) => { $user! { $($($method: $call)*)* } };
         }
 
-        /// Sends a request to another member, which has this long to answer.
-        pub(crate) async fn send(
-            channel: Channel,
-            request: Request,
-            left: Duration,
-            (hop, context): (Hop, &CallContext),
-        ) -> Result<Reply, Status> {
-            match request {
-                $($(Request::$call(message) => {
-                    hop.send(message, context, channel, left).await.map(Reply::$call)
-                })*)*
-            }
+        /// Passes each service to a macro, with its calls and watches.
+        macro_rules! with_services {
+            ($user:ident) => {$($user! {
+                $server::$service { $($method: $call($in) -> $out)* } { $($watch($watch_in) -> $stream of $watch_out)* }
+            })*};
         }
-
-        $(#[tonic::async_trait]
-        impl v1::$server::$service for Gateway {
-            $(async fn $method(
-                &self,
-                request: tonic::Request<v1::$in>,
-            ) -> Result<Response<v1::$out>, Status> {
-                match self.answer(request.map(Request::$call)).await? {
-                    Reply::$call(reply) => Ok(Response::new(reply)),
-                    other => Err(wrong_reply(&other)),
-                }
-            })*
-
-            $(type $stream = WatchMessage<v1::$watch_out>;
-
-            async fn $watch(
-                &self,
-                request: tonic::Request<v1::$watch_in>,
-            ) -> Result<Response<Self::$stream>, Status> {
-                let route = |context, watch| self.watch(context, watch);
-                self.pipeline().run(CallTerms::of::<v1::$watch_in>(v1::$watch_in::PERMISSION), request, admit_read, route).await
-            })*
-        })*
+        pub(crate) use {with_calls, with_services};
     };
 }
 

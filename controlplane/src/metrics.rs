@@ -2,10 +2,8 @@
 //!
 //! A scrape is neither shed nor throttled: it is needed most when calls are. None has a series for each volume.
 
-pub(crate) mod calls;
-
+use crate::clock::now;
 use crate::health::{counts, knows_nodes};
-use crate::machine::now;
 use crate::methods::{Reply, Request};
 use crate::region::Gateway;
 use ashlar_monitor::Exposition;

@@ -4,16 +4,20 @@
 //! the zone does. With TLS only members are believed. Without, any caller can set them, so they skip no step but the
 //! audit log. Streams of nodes and of Raft are only checked for whom they claim to be.
 
-use crate::access::audit::AuditLog;
-use crate::access::denied;
-use crate::hop::Hop;
-use crate::machine::now;
-use crate::methods::call_name;
-use crate::metrics::calls::CallMeter;
+pub(crate) mod audit;
+pub(crate) mod conventions;
+pub(crate) mod hop;
+pub(crate) mod meter;
+
+use crate::clock::now;
+use crate::methods::direct::DirectCall;
+use crate::pipeline::audit::AuditLog;
+use crate::pipeline::hop::Hop;
+use crate::pipeline::meter::CallMeter;
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::held_refusals::HeldRefusals;
 use ashlar_proto::caller::{CALLER_BYTES_MAX, CALLER_HEADER, REQUEST_ID_HEADER, REQUEST_ID_KEY};
-use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_tls::{Permission, Principal, Subject};
 use ashlar_types::ZoneId;
 use std::net::SocketAddr;
@@ -38,12 +42,13 @@ pub(crate) struct CallTerms {
 
 impl CallTerms {
     /// Of the call that takes this request, if only a permission to change things allows it.
-    pub(crate) fn of<M>(permission: Permission) -> Self {
+    pub(crate) fn of<M: DirectCall>() -> Self {
+        let permission = M::PERMISSION;
         let is_change = matches!(
             permission,
             Permission::Enrol | Permission::Provision | Permission::Administer
         );
-        Self { name: call_name::<M>(), permission, is_change }
+        Self { name: M::NAME, permission, is_change }
     }
 }
 
@@ -99,6 +104,16 @@ impl CallContext {
     pub(crate) fn left(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
+}
+
+/// The refusal of a caller.
+pub(crate) fn denied(caller: &Principal, why: impl Into<String>) -> ApiError {
+    if caller.subject().is_some() {
+        ErrorReason::PermissionDenied
+    } else {
+        ErrorReason::Unauthenticated
+    }
+    .error(why)
 }
 
 /// A member that forwards a call passes on the whole id.

@@ -8,6 +8,8 @@
 //! | file | does |
 //! |---|---|
 //! | `route.rs` | which zone a call belongs to |
+//! | `projects.rs` | confines a client to its project |
+//! | `local.rs`, `watch.rs` | calls and watches for this zone |
 //! | `others.rs` | which other zones there are |
 //! | `remote_zone.rs` | calls to one other zone: bulkheads, members, retries, probes |
 //! | `gate.rs` | a bulkhead with its waiting calls |
@@ -15,40 +17,45 @@
 //! | `names.rs` | finds a volume by its name |
 //! | `lists.rs` | lists of all zones, merged |
 
-use crate::access::audit::AuditLog;
-use crate::access::{self, projects};
-use crate::calls::LocalCalls;
-use crate::conventions::{self, ReadMask};
+use crate::clock::now;
 use crate::errors::api_error;
-use crate::hop::Hop;
-use crate::machine::{MemberHandle, now};
-use crate::methods::{CALLS, CallKind, CallProperties, Reply, Request, call_name, wrong_reply};
+use crate::machine::MemberHandle;
+use crate::methods::direct::DirectCall;
+use crate::methods::{CALLS, CallKind, CallProperties, Reply, Request, wrong_reply};
+use crate::pipeline::audit::AuditLog;
+use crate::pipeline::conventions::{self, ReadMask};
+use crate::pipeline::hop::Hop;
 use crate::pipeline::{CallContext, CallPipeline, CallTerms};
-use crate::server::ServerError;
-use crate::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::{CallClass, EACH_ZONE_WITHIN};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_tls::Principal;
 use ashlar_types::{VolumeId, ZoneId};
 use futures::TryStreamExt;
 use futures::future::join_all;
+use local::LocalCalls;
 use others::KnownZones;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use tonic::transport::Error;
+use watch::{WatchMessage, WatchRequest};
 
 mod fan_out;
 mod gate;
 mod lists;
+pub(crate) mod local;
 mod names;
 mod others;
+pub(crate) mod projects;
 mod remote_zone;
 mod route;
+pub(crate) mod watch;
 
 pub use fan_out::{FanOut, GatewayStep, ZoneCall};
 pub use remote_zone::is_unanswered;
@@ -76,7 +83,7 @@ impl Gateway {
         zones: &BTreeMap<ZoneId, Vec<String>>,
         reach: &Arc<dyn Connector>,
         (audit, stop): (AuditLog, &CancellationToken),
-    ) -> Result<Self, ServerError> {
+    ) -> Result<Self, Error> {
         let others = KnownZones::follow(zone, zones, &member, reach, stop)?;
         Ok(Self {
             zone,
@@ -141,7 +148,7 @@ impl Gateway {
         let terms = CallTerms { name, permission, is_change: matches!(kind, CallKind::Change(_)) };
         let route = |context: CallContext, mut request| async move {
             let (mask, caller) = (ReadMask::take(&mut request)?, context.principal.clone());
-            access::name_holder(&context, &mut request);
+            name_holder(&context, &mut request);
             if caller.project().is_some() {
                 Box::pin(projects::confine(self, &context, &mut request)).await?;
             }
@@ -151,6 +158,22 @@ impl Gateway {
             Ok(reply)
         };
         Ok(self.pipeline.run(terms, request, conventions::admit, route).await?.into_inner())
+    }
+
+    /// Takes a call that this member answers for itself through the pipeline.
+    pub(crate) async fn answer_here<M: DirectCall, R>(
+        &self,
+        request: tonic::Request<M>,
+        answer: impl AsyncFnOnce(&CallContext, M) -> Result<R, ApiError>,
+    ) -> Result<tonic::Response<R>, Status> {
+        let route = |context, message| async move {
+            let answer = async {
+                let _turn = self.own.turn::<M>(&context, Vec::new()).await?;
+                Ok(answer(&context, message).await?)
+            };
+            self.pipeline.meter.time(&context, (self.zone, M::NAME), answer).await
+        };
+        self.pipeline.run(CallTerms::of::<M>(), request, conventions::admit_read, route).await
     }
 
     pub(crate) async fn route_call(
@@ -197,7 +220,7 @@ impl Gateway {
             self.check_isolation(*zone, CallClass::Describe)?;
             way.watch(watch, &context).await
         };
-        let call = (other.map_or(self.zone, |(zone, _)| *zone), call_name::<W>());
+        let call = (other.map_or(self.zone, |(zone, _)| *zone), W::NAME);
         let (news, watcher) =
             (self.pipeline.meter.time(&context, call, open).await?, context.principal);
         let news = news.map_ok(move |mut message| {
@@ -326,6 +349,26 @@ impl Gateway {
         }))
         .await
     }
+}
+
+/// Replaces what a holder says of its certificate by what its connection has proven.
+fn name_holder(context: &CallContext, request: &mut Request) {
+    const PLAIN_PEERS_MAX: usize = 16;
+    let (Request::ReportCertificate(request), None) = (request, context.hop) else { return };
+    let said = request.holder.take().unwrap_or_default();
+    let Principal::Certified(terms) = &context.principal else { return };
+    request.holder = Some(v1::CertificateHolder {
+        name: terms.subject.to_string(),
+        expires_unix_millis: terms.expires_millis,
+        life_millis: u64::try_from(terms.life.as_millis()).unwrap_or(u64::MAX),
+        plain_peers: said
+            .plain_peers
+            .into_iter()
+            .filter(|peer| peer.parse::<std::net::IpAddr>().is_ok())
+            .take(PLAIN_PEERS_MAX)
+            .collect(),
+        ..said
+    });
 }
 
 /// Why the part of a zone is missing, unless the call itself was invalid.

@@ -3,25 +3,29 @@
 //! Shutdown order: stop accepting connections; end node and peer streams with an error; answer calls in flight; flush
 //! the member's state.
 
-use crate::access::audit::AuditLog;
-use crate::access::{self, AccessDesk};
+mod folder;
+mod join;
+pub(crate) mod rescue;
+
 use crate::config::{CheckedConfig, MemberConfigError, MemberSettings};
 use crate::console::Console;
-use crate::join;
+use crate::machine::probe;
 use crate::machine::{self, Dial, Leadership, MemberExecutor, MemberHandle, OutputChannels};
 use crate::member::{Member, MemberDisks, MemberError, RescueError};
-use crate::nodes::NodeReceiver;
-use crate::peers::{self, MemberPair, RaftReceiver};
-use crate::probe;
+use crate::pipeline::audit::AuditLog;
+use crate::pipeline::hop::{KEEPALIVE, endpoint};
 use crate::region::Gateway;
-use crate::routes::Routes;
-use crate::snapshots::SnapshotProxy;
+use crate::services::access::AccessDesk;
+use crate::services::connection::authenticated;
+use crate::services::nodes::NodeReceiver;
+use crate::services::peers::{self, MemberPair, RaftReceiver};
+use crate::services::routes::Routes;
+use crate::services::snapshots::SnapshotProxy;
 use ashlar_env::disk::{DiskError, RealDisk};
 use ashlar_env::listener;
 use ashlar_env::meta::{MetaError, SledOptions, SledStore, SledTuning};
 use ashlar_env::rng::SeededRng;
 use ashlar_env::task::spawn_named;
-use ashlar_proto::address::Address;
 use ashlar_proto::connector::{Connector, transport};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1::access_service_server::{self, AccessServiceServer};
@@ -47,8 +51,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
 use tonic::transport::server::Connected;
-use tonic::transport::{Endpoint, Server};
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
 
@@ -60,9 +64,6 @@ pub const INITIAL_LEVEL_VARIABLE: &str = "ASHLAR_INITIAL_FEATURE_LEVEL";
 const PROBE_QUEUE: usize = 256;
 /// Capacity of the dial queue: more than the number of possible peers.
 const DIAL_QUEUE: usize = 64;
-/// A connection that was silent for this long is pinged, and closed after as long again without an
-/// answer.
-const KEEPALIVE: Duration = Duration::from_secs(2);
 /// Most streams on one connection: a member forwards many calls over one.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
 /// Receive window of a stream: two or three node messages of a thousand reports each, behind which the node's next
@@ -201,7 +202,7 @@ async fn run_with_http(
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
     let mut checked = config.checked()?;
-    crate::folder::check(&checked)?;
+    folder::check(&checked)?;
     let address = checked.listen;
     let listener =
         listener::listen(address).await.map_err(|cause| ServerError::Listen { address, cause })?;
@@ -219,14 +220,14 @@ async fn run_with_http(
         }
     };
     join::started(&checked)?;
-    crate::folder::claim(&checked);
+    folder::claim(&checked);
     tracing::info!(listen = %address, "opened the member's storage");
     let environment = MemberEnvironment {
         reach: transport(),
         executor: MemberExecutor::Thread,
         zones: checked.zones,
     };
-    let incoming = access::authenticated(accepted(listener), environment.reach.credentials());
+    let incoming = authenticated(accepted(listener), environment.reach.credentials());
     let audit = AuditLog::start(checked.data_dir.join("audit")).map_err(ServerError::Thread)?;
     serve_with_http(member, (environment, http, audit), incoming, shutdown).await
 }
@@ -280,7 +281,8 @@ where
     drop(spawn_named("raft-peers", dial_peers((zone, me), to_dial, reach, handle.clone())));
     let reach = Arc::clone(&environment.reach);
     drop(spawn_named("probes", probe::run(to_probe, reach, handle.clone())));
-    let _survival = spawn_named("survival", crate::survival::watch(handle.clone())).abort_on_drop();
+    let _survival =
+        spawn_named("survival", machine::survival::watch(handle.clone())).abort_on_drop();
 
     let stop = CancellationToken::new();
     let gateway =
@@ -359,17 +361,6 @@ async fn dial_peers(
         let task = peers::send(pair, way, messages, member.clone(), SeededRng::system());
         drop(spawn_named("raft-peer", task));
     }
-}
-
-/// The endpoint of a member's services.
-pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ServerError> {
-    Ok(Address::new(address)
-        .endpoint()?
-        .connect_timeout(Duration::from_millis(500))
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
-        .keep_alive_while_idle(true))
 }
 
 /// All services on one listener, until `stop`.

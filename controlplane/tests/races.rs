@@ -8,7 +8,7 @@
 
 #[path = "../src/region/gate.rs"]
 mod gate;
-#[path = "../src/notice.rs"]
+#[path = "../src/machine/notice.rs"]
 mod notice;
 
 /// The seam of these sources: see `src/sync.rs`.

@@ -213,7 +213,7 @@ pub(super) fn events(list: v1::ListEventsResponse) -> ConsoleTable {
 pub(super) fn snapshots(mut list: v1::ListSnapshotsResponse) -> ConsoleTable {
     let is_part = list.snapshots.len() > ROWS_MAX as usize || !list.next_page_token.is_empty();
     list.snapshots.sort_by_key(|one| Reverse((!one.damage.is_empty(), one.taken_unix_millis)));
-    let now = crate::machine::now().wall_millis;
+    let now = crate::clock::now().wall_millis;
     let row = |one: v1::Snapshot| {
         let grade = if one.damage.is_empty() { word(one.grade()) } else { "damaged".to_owned() };
         let volume = if one.volume_name.is_empty() { one.volume_id } else { one.volume_name };

@@ -2,10 +2,15 @@
 
 use super::words::{age, counted};
 use super::{check, ok, risk, warning};
+use ashlar_controlplane_core::state::projects::SurvivalRecord;
 use ashlar_proto::v1;
 
 /// A reservation that ends sooner is shown.
 const REMINDER_MILLIS: u64 = 24 * 3_600_000;
+
+pub(crate) fn loss_of(record: SurvivalRecord) -> v1::CapacityLoss {
+    v1::CapacityLoss { any_nodes: record.nodes, any_rack: record.rack, ..Default::default() }
+}
 
 /// A loss that can be required, in words.
 #[must_use]

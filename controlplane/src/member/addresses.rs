@@ -2,7 +2,6 @@
 
 use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};
-use crate::config::{ZONE_MEMBERS_MAX, ZONES_MAX};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
@@ -14,6 +13,11 @@ use ashlar_types::ZoneId;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+
+/// Maximum zones in a region. Each costs connections to its members and three bulkheads.
+pub(crate) const ZONES_MAX: usize = 16;
+/// Maximum addresses per zone: twice the number of members it can have.
+pub(crate) const ZONE_MEMBERS_MAX: usize = 10;
 
 /// Checks an address that members are to dial.
 pub(super) fn check(field: &str, address: &str) -> Result<(), ApiError> {

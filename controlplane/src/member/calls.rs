@@ -9,7 +9,7 @@ use super::reads::WaitingCall;
 use super::{CallId, Member, MemberOutput, MemberReply, Now, Reply, Request, view};
 use crate::admission::ADOPTIONS_MAX;
 use crate::errors::{self, api_error};
-use crate::methods::TokenNumber;
+use crate::methods::{TokenNumber, with_calls};
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
@@ -76,7 +76,18 @@ impl fmt::Debug for AfterCommit {
     }
 }
 
+macro_rules! dispatch {
+    ($($method:ident: $call:ident)*) => {
+        /// Checks a request and returns the next step.
+        pub(super) fn begin(&mut self, now: Now, request: &Request) -> Result<CallStep, ApiError> {
+            match request { $(Request::$call(request) => self.$method(now, request),)* }
+        }
+    };
+}
+
 impl Member {
+    with_calls!(dispatch);
+
     pub(super) fn on_call(
         &mut self,
         now: Now,

@@ -22,11 +22,6 @@ const TEXT_BYTES_MAX: usize = 1_000;
 /// Longest parameters, and longest output of a step.
 const OPAQUE_BYTES_MAX: usize = 16 << 10;
 
-/// The zone in the id of an operation; empty if it has none.
-pub(crate) fn zone_of_operation(id: &str) -> &str {
-    id.strip_prefix("op-").and_then(|rest| rest.rsplit_once('-')).map_or("", |(zone, _)| zone)
-}
-
 /// A text of a worker or client, short enough to keep.
 pub(super) fn cut(text: &str) -> String {
     text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default().to_owned()

@@ -9,7 +9,7 @@
 //! only if it still leads in the same term.
 
 use super::MemberError;
-use crate::keep_alive::KeepAlives;
+use crate::member::keep_alive::KeepAlives;
 use ashlar_controlplane_core::state::raft_snapshot::SnapshotParts;
 use ashlar_env::disk::DiskError;
 use ashlar_env::task::spawn_thread;

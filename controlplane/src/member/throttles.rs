@@ -3,8 +3,8 @@
 use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};
 use crate::errors::api_error;
+use crate::methods::direct::{CallQueue, DIRECT_CALLS};
 use crate::methods::{CALLS, TokenNumber};
-use crate::snapshots::THROTTLED_CALLS;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_controlplane_core::state::Key;
 use ashlar_controlplane_core::state::command::ZoneAction;
@@ -247,13 +247,17 @@ fn api_name(wire: &v1::Throttle) -> Result<&'static str, ApiError> {
     if wire.api.is_empty() {
         return Ok("");
     }
-    let fits = |(name, class, _): &&(&str, CallClass, u32)| {
+    let fits = |(name, class, _): &(&str, CallClass, u32)| {
         *class != CallClass::Operate
             && *name != "ListMembers"
             && [class.name(), ""].contains(&&*wire.class)
     };
+    let snapshots = DIRECT_CALLS.iter().filter_map(|&(name, queue)| match queue {
+        CallQueue::Snapshots(class, cost) => Some((name, class, cost)),
+        _ => None,
+    });
     let names: Vec<&str> =
-        CALLS.iter().chain(THROTTLED_CALLS).filter(fits).map(|(name, ..)| *name).collect();
+        CALLS.iter().copied().chain(snapshots).filter(fits).map(|(name, ..)| name).collect();
     let typed = wire.api.replace(['-', '_'], "");
     let found = names.iter().copied().find(|name| name.eq_ignore_ascii_case(&typed));
     found.ok_or_else(|| api_error::invalid("api", format!("one of {}", names.join(", "))))

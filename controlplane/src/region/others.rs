@@ -2,7 +2,6 @@
 
 use super::remote_zone::ZoneRoute;
 use crate::machine::MemberHandle;
-use crate::server::ServerError;
 use ashlar_env::task::spawn_named;
 use ashlar_proto::connector::Transport;
 use ashlar_types::ZoneId;
@@ -10,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Error;
 
 type ZoneAddresses = BTreeMap<ZoneId, Vec<String>>;
 type ZoneRoutes = Arc<BTreeMap<ZoneId, ZoneRoute>>;
@@ -25,12 +25,12 @@ impl KnownZones {
         member: &MemberHandle,
         reach: &Transport,
         stop: &CancellationToken,
-    ) -> Result<Self, ServerError> {
+    ) -> Result<Self, Error> {
         let (configured, reach, mut members) =
             (configured.clone(), Arc::clone(reach), member.members_watch());
         let routes = move |registered: &ZoneAddresses,
                            probes: &CancellationToken|
-              -> Result<ZoneRoutes, ServerError> {
+              -> Result<ZoneRoutes, Error> {
             let mut all = registered.clone();
             for (zone, addresses) in configured.iter().filter(|(zone, _)| **zone != own) {
                 let known = all.entry(*zone).or_default();

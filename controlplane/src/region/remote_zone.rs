@@ -3,13 +3,12 @@
 //! Which member is asked, and for how long, is decided in `controlplane/core/src/region/remote_calls.rs`.
 
 use super::gate::{Permit, ZoneGate, now};
-use crate::conventions::DEADLINE_DEFAULT;
 use crate::errors::api_error;
-use crate::hop::Hop;
-use crate::methods::{Reply, Request, call_class_of, send};
+use crate::methods::{Reply, Request, call_class_of};
 use crate::pipeline::CallContext;
-use crate::server::{ServerError, endpoint};
-use crate::watch::{self, WatchMessage, WatchRequest};
+use crate::pipeline::conventions::DEADLINE_DEFAULT;
+use crate::pipeline::hop::{Hop, endpoint, send};
+use crate::region::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::region::bulkhead::CallOutcome;
 use ashlar_controlplane_core::region::remote_calls::{
     Attempt, Attempts, CallClass, OPEN, PROBE_WITHIN,
@@ -26,6 +25,7 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use tonic::transport::Error;
 use tonic::{Code, Status};
 
 /// The route to another zone.
@@ -54,11 +54,11 @@ impl ZoneRoute {
         addresses: &[String],
         reach: &dyn Connector,
         stop: &CancellationToken,
-    ) -> Result<Self, ServerError> {
+    ) -> Result<Self, Error> {
         let channels = addresses
             .iter()
             .map(|address| Ok(reach.way(&endpoint(address)?)))
-            .collect::<Result<_, ServerError>>()?;
+            .collect::<Result<_, Error>>()?;
         let addresses = addresses.to_vec();
         let members = RemoteMembers { addresses, channels, preferred: AtomicUsize::new(0) };
         let gates = CallClass::ALL.map(|api| ZoneGate::new(api.limits()));

@@ -1,5 +1,5 @@
 //! A call inside its target zone. The receiving member forwards it to the leader, and retries while there is no leader,
-//! as long as that is safe. `controlplane/src/calls.rs` does the same over sockets, and learns of a new leader slightly
+//! as long as that is safe. `controlplane/src/region/local.rs` does the same over sockets, and learns of a new leader slightly
 //! earlier.
 
 use super::gateway::CallOrigin;

@@ -7,6 +7,10 @@ use super::{SourceFile, TidyReport};
 const LAYERS: &[(&str, &str)] = &[
     ("chaos/src/", "history region scenario verdict report load run series drill"),
     ("controlplane/core/src/", "testing state liveness place plan describe region admission"),
+    (
+        "controlplane/src/",
+        "sync clock errors admission methods health member config machine pipeline region services metrics console server",
+    ),
 ];
 
 /// These may import everything.

@@ -1,13 +1,13 @@
 //! `WhatIf` and `RequireSurvival`. The member only sketches the zone; another thread tries the cases.
 
 use crate::errors::api_error;
+use crate::health::capacity::loss_of;
 use crate::health::words::counted;
 use crate::member::calls::CallStep;
 use crate::member::leader::LeaderState;
 use crate::member::maps::ReplyRest;
 use crate::member::{Member, MemberReply, Now, Reply};
 use crate::methods::TokenNumber;
-use crate::survival::loss_of;
 use ashlar_controlplane_core::place::whatif::{
     LossCases, LossOutcome, RebuildPlan, Survival, ZoneSketch,
 };

@@ -185,7 +185,7 @@ fn of_zone(
 fn of_capacity(change: &SettingChange) -> Option<String> {
     if let Some(loss) = change.survival {
         let is_ended = loss == Default::default();
-        let words = crate::health::capacity::loss_words(&crate::survival::loss_of(loss));
+        let words = crate::health::capacity::loss_words(&crate::health::capacity::loss_of(loss));
         return Some(if is_ended {
             "no loss is checked".into()
         } else {

@@ -268,7 +268,7 @@ fn drains_growths_and_new_members_are_listed_while_they_last() {
     );
     for one in &listed {
         assert_eq!(
-            (zone_of_operation(&one.id), &world.operation(&one.id).subject),
+            (crate::methods::zone_of_operation(&one.id), &world.operation(&one.id).subject),
             ("a", &one.subject)
         );
         assert_eq!(

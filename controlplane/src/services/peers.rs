@@ -27,8 +27,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Capacity of the queue to one peer.
-pub(crate) const PEER_QUEUE: usize = 512;
 /// Envelopes queued per connection.
 const ENVELOPES_IN_FLIGHT: usize = 32;
 /// Longer messages are sent in pieces of this size.

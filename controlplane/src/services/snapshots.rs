@@ -2,24 +2,19 @@
 //!
 //! The calls need neither leader nor log, so each member admits and throttles them by itself.
 
-use crate::access::projects;
-use crate::admission::{SNAPSHOT_CALLS, SNAPSHOT_READS};
-use crate::conventions::{admit_call, admit_read};
 use crate::errors::api_error;
-use crate::machine::now;
-use crate::member::ThrottledCall;
-use crate::methods::call_name;
+use crate::methods::direct::{CallQueue, DirectCall};
+use crate::pipeline::conventions::{admit_call, admit_read};
 use crate::pipeline::{CallContext, CallTerms};
 use crate::region::Gateway;
+use crate::region::projects;
 use ashlar_controlplane_core::admission::caller::CallerId;
-use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_proto::client::is_broken;
 use ashlar_proto::deadline::DefaultDeadline;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_tls::Permission;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -36,18 +31,6 @@ const NAMED_MAX: usize = 32;
 
 /// How long a project may read a snapshot without another check.
 const READER_TRUSTED: Duration = Duration::from_secs(30);
-
-/// The calls that throttles apply to. What attached volumes read is not among them.
-pub(crate) const THROTTLED_CALLS: &[(&str, CallClass, u32)] = &[
-    ("ListSnapshots", CallClass::Describe, 1),
-    ("GetSnapshot", CallClass::Lookup, 1),
-    ("CreateSnapshot", CallClass::Change, 1),
-    ("DeleteSnapshot", CallClass::Change, 1),
-    ("UndeleteSnapshot", CallClass::Change, 1),
-    ("VerifySnapshot", CallClass::Change, 1),
-    ("CopySnapshot", CallClass::Change, 1),
-    ("RestoreSnapshot", CallClass::Change, 1),
-];
 
 static WORKER: OnceLock<String> = OnceLock::new();
 
@@ -133,7 +116,7 @@ impl SnapshotProxy {
     }
 
     /// Throttles and admits a call that names these volumes and snapshots, and passes it on.
-    async fn pass<R: Rpc>(
+    async fn pass<R: Rpc + DirectCall>(
         &self,
         context: CallContext,
         (named, snapshots): (Vec<String>, Vec<String>),
@@ -141,29 +124,15 @@ impl SnapshotProxy {
     ) -> Result<R::Reply, Status> {
         let volumes =
             named.iter().cloned().chain(snapshots.iter().flat_map(|one| volume_of(one))).collect();
-        let (name, own) = (call_name::<R>(), self.gateway.own());
-        let throttled = THROTTLED_CALLS.iter().find(|(known, ..)| *known == name);
+        let (name, is_read) = (R::NAME, matches!(R::QUEUE, CallQueue::SnapshotReads(_)));
         let call = async {
-            let caller = context.caller.clone();
-            if let Some(&(name, class, _)) = throttled
-                && let Some(refusal) = own
-                    .member()
-                    .throttle(ThrottledCall { name, class, volumes }, caller.clone())
-                    .await
-            {
-                return Err(api_error::jittered(refusal).into());
-            }
-            let (class, cost) =
-                throttled.map_or((SNAPSHOT_READS, 1), |&(.., cost)| (SNAPSHOT_CALLS, cost));
-            let ticket =
-                CallTicket { caller, class, cost, deadline: now().time + context.left() / 2 };
-            let _turn = own.snapshot_admission.turn(ticket).await.map_err(api_error::jittered)?;
+            let _turn = self.gateway.own().turn::<R>(&context, volumes).await?;
             for volume in named.iter().take(NAMED_MAX) {
                 projects::check_volume(&self.gateway, &context, volume, name == "ListSnapshots")
                     .await?;
             }
             for snapshot in &snapshots {
-                self.check_project(&context, snapshot, throttled.is_none()).await?;
+                self.check_project(&context, snapshot, is_read).await?;
             }
             self.call_worker(&context, request).await
         };
@@ -206,15 +175,15 @@ fn of_worker(status: Status) -> Status {
 
 /// Each row has the volumes and the snapshots that its request names, and may hide parts of the reply from a project.
 macro_rules! pass {
-    (|$request:ident| $($unary:ident($unary_in:ident): $unary_needs:ident, $unary_names:expr $(, $confine:ident)?;)*
-     -- $($long:ident($long_in:ident) -> $stream:ident: $long_needs:ident, $long_names:expr;)*) => {
+    (|$request:ident| $($unary:ident($unary_in:ident): $unary_names:expr $(, $confine:ident)?;)*
+     -- $($long:ident($long_in:ident) -> $stream:ident: $long_names:expr;)*) => {
         #[tonic::async_trait]
         impl v1::snapshot_service_server::SnapshotService for SnapshotProxy {
             $(async fn $unary(&self, request: Request<v1::$unary_in>) -> Result<Response<<v1::$unary_in as Rpc>::Reply>, Status> {
                 let route = |context: CallContext, $request: v1::$unary_in| async move {
                     self.pass(context.clone(), $unary_names, $request).await$(.map(|reply| $confine(&context, reply)))?
                 };
-                self.gateway.pipeline().run(CallTerms::of::<v1::$unary_in>(Permission::$unary_needs), request, admit_read, route).await
+                self.gateway.pipeline().run(CallTerms::of::<v1::$unary_in>(), request, admit_read, route).await
             })*
             $(type $stream = Pin<Box<dyn Stream<Item = Result<v1::SnapshotProgress, Status>> + Send>>;
             async fn $long(&self, request: Request<v1::$long_in>) -> Result<Response<Self::$stream>, Status> {
@@ -227,7 +196,7 @@ macro_rules! pass {
                     Ok(Box::pin(stream) as Self::$stream)
                 };
                 let admit = |metadata: &_, request: &v1::$long_in| admit_call(metadata, Some(&request.client_token), CallClass::Change);
-                self.gateway.pipeline().run(CallTerms::of::<v1::$long_in>(Permission::$long_needs), request, admit, route).await
+                self.gateway.pipeline().run(CallTerms::of::<v1::$long_in>(), request, admit, route).await
             })*
         }
     };
@@ -262,15 +231,15 @@ fn of_project(
 }
 
 pass! { |request|
-    list_snapshots(ListSnapshotsRequest): List, (given(&[&request.volume]), Vec::new()), of_project;
-    get_snapshot(GetSnapshotRequest): List, only(&request.snapshot);
-    delete_snapshot(DeleteSnapshotRequest): Provision, only(&request.snapshot);
-    undelete_snapshot(UndeleteSnapshotRequest): Provision, only(&request.snapshot);
-    diff_snapshots(DiffSnapshotsRequest): Attach, (Vec::new(), given(&[&request.snapshot, &request.base]));
-    read_snapshot(ReadSnapshotRequest): Attach, only(&request.snapshot);
+    list_snapshots(ListSnapshotsRequest): (given(&[&request.volume]), Vec::new()), of_project;
+    get_snapshot(GetSnapshotRequest): only(&request.snapshot);
+    delete_snapshot(DeleteSnapshotRequest): only(&request.snapshot);
+    undelete_snapshot(UndeleteSnapshotRequest): only(&request.snapshot);
+    diff_snapshots(DiffSnapshotsRequest): (Vec::new(), given(&[&request.snapshot, &request.base]));
+    read_snapshot(ReadSnapshotRequest): only(&request.snapshot);
     --
-    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotStream: Provision, (request.volumes.clone(), Vec::new());
-    verify_snapshot(VerifySnapshotRequest) -> VerifySnapshotStream: Provision, only(&request.snapshot);
-    copy_snapshot(CopySnapshotRequest) -> CopySnapshotStream: Provision, only(&request.snapshot);
-    restore_snapshot(RestoreSnapshotRequest) -> RestoreSnapshotStream: Provision, (vec![request.name.clone()], vec![request.snapshot.clone()]);
+    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotStream: (request.volumes.clone(), Vec::new());
+    verify_snapshot(VerifySnapshotRequest) -> VerifySnapshotStream: only(&request.snapshot);
+    copy_snapshot(CopySnapshotRequest) -> CopySnapshotStream: only(&request.snapshot);
+    restore_snapshot(RestoreSnapshotRequest) -> RestoreSnapshotStream: (vec![request.name.clone()], vec![request.snapshot.clone()]);
 }

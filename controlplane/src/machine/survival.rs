@@ -1,9 +1,9 @@
 //! Asks again and again whether the zone would survive the loss that it must, and tells its leader for the health check.
 
+use crate::health::capacity::loss_of;
 use crate::machine::MemberHandle;
 use crate::member::MemberInput;
 use crate::methods::{Reply, Request};
-use ashlar_controlplane_core::state::projects::SurvivalRecord;
 use ashlar_proto::v1;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -11,10 +11,6 @@ use tokio::time::Instant;
 const EVERY_MIN: Duration = Duration::from_secs(3);
 /// The questions take at most this share of one core.
 const BUSY_ONE_IN: u32 = 50;
-
-pub(crate) fn loss_of(record: SurvivalRecord) -> v1::CapacityLoss {
-    v1::CapacityLoss { any_nodes: record.nodes, any_rack: record.rack, ..Default::default() }
-}
 
 pub(crate) async fn watch(member: MemberHandle) {
     let mut took = Duration::ZERO;

@@ -1,21 +1,8 @@
-//! Who calls, and `AccessService`. Roles are a column of the call table, and are checked in `pipeline.rs`.
-//!
-//! | file | does |
-//! |---|---|
-//! | `connection.rs` | finds out who has connected |
-//! | `projects.rs` | confines a client to its project |
-//! | `audit.rs` | records changes and refusals |
+//! `AccessService`: certificates, tokens, the audit log and backups. Each member answers for itself.
 
-pub(crate) mod audit;
-mod connection;
-pub(crate) mod projects;
-
-pub(crate) use connection::{ConnectedPeer, authenticated};
-
-use crate::conventions::admit_read;
 use crate::errors::api_error;
-use crate::member::{Request as ZoneRequest, ZoneBackup};
-use crate::pipeline::{CallContext, CallTerms};
+use crate::member::ZoneBackup;
+use crate::pipeline::{CallContext, denied};
 use crate::region::Gateway;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
@@ -39,16 +26,6 @@ const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 const HOSTS_MAX: usize = 16;
 const BACKUP_PART_BYTES: usize = 1 << 20;
 
-/// The refusal of a caller.
-pub(crate) fn denied(caller: &Principal, why: impl Into<String>) -> ApiError {
-    if caller.subject().is_some() {
-        ErrorReason::PermissionDenied
-    } else {
-        ErrorReason::Unauthenticated
-    }
-    .error(why)
-}
-
 /// The names in the certificate of a process with this `host:port`.
 #[doc(hidden)]
 #[must_use]
@@ -57,25 +34,6 @@ pub fn hosts_of(address: &str) -> Vec<String> {
     let mut hosts = [host, "localhost", "127.0.0.1"].map(str::to_owned).to_vec();
     hosts.dedup();
     hosts
-}
-
-/// Replaces what a holder says of its certificate by what its connection has proven.
-pub(crate) fn name_holder(context: &CallContext, request: &mut ZoneRequest) {
-    let (ZoneRequest::ReportCertificate(request), None) = (request, context.hop) else { return };
-    let said = request.holder.take().unwrap_or_default();
-    let Principal::Certified(terms) = &context.principal else { return };
-    request.holder = Some(v1::CertificateHolder {
-        name: terms.subject.to_string(),
-        expires_unix_millis: terms.expires_millis,
-        life_millis: u64::try_from(terms.life.as_millis()).unwrap_or(u64::MAX),
-        plain_peers: said
-            .plain_peers
-            .into_iter()
-            .filter(|peer| peer.parse::<std::net::IpAddr>().is_ok())
-            .take(HOSTS_MAX)
-            .collect(),
-        ..said
-    });
 }
 
 fn life(
@@ -126,24 +84,6 @@ impl AccessDesk {
         console: Option<SocketAddr>,
     ) -> Self {
         Self { gateway, credentials, console }
-    }
-
-    async fn answer<M: std::fmt::Debug, R>(
-        &self,
-        permission: Permission,
-        request: Request<M>,
-        answer: impl AsyncFnOnce(&CallContext, M) -> Result<R, ApiError>,
-    ) -> Result<Response<R>, Status> {
-        let terms = CallTerms::of::<M>(permission);
-        let route = |context, message| async move {
-            let answer = async { Ok(answer(&context, message).await?) };
-            self.gateway
-                .pipeline()
-                .meter
-                .time(&context, (self.gateway.zone(), terms.name), answer)
-                .await
-        };
-        self.gateway.pipeline().run(terms, request, admit_read, route).await
     }
 
     /// While a zone moves to TLS anybody may do anything, but not get rights that outlast the move.
@@ -292,10 +232,11 @@ impl v1::access_service_server::AccessService for AccessDesk {
         request: Request<v1::IssueCertificateRequest>,
     ) -> Result<Response<v1::IssueCertificateResponse>, Status> {
         let from = request.remote_addr();
-        self.answer(Permission::Enrol, request, async |context, request| {
-            self.issue(&context.principal, from, request)
-        })
-        .await
+        self.gateway
+            .answer_here(request, async |context, request| {
+                self.issue(&context.principal, from, request)
+            })
+            .await
     }
 
     async fn renew_certificate(
@@ -314,27 +255,27 @@ impl v1::access_service_server::AccessService for AccessDesk {
             }
             _ => Err(denied(principal, "this certificate cannot be renewed: ask for a new one")),
         };
-        self.answer(Permission::Locate, request, renew).await
+        self.gateway.answer_here(request, renew).await
     }
 
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        self.answer(Permission::Enrol, request, async |context, request| {
-            self.token(&context.principal, request)
-        })
-        .await
+        self.gateway
+            .answer_here(request, async |context, request| self.token(&context.principal, request))
+            .await
     }
 
     async fn list_audit(
         &self,
         request: Request<v1::ListAuditRequest>,
     ) -> Result<Response<v1::ListAuditResponse>, Status> {
-        self.answer(Permission::Operate, request, async |_, request| {
-            self.gateway.pipeline().audit.list(request).await
-        })
-        .await
+        self.gateway
+            .answer_here(request, async |_, request| {
+                self.gateway.pipeline().audit.list(request).await
+            })
+            .await
     }
 
     type BackUpStream = BoxStream<'static, Result<v1::BackUpResponse, Status>>;
@@ -354,6 +295,6 @@ impl v1::access_service_server::AccessService for AccessDesk {
             };
             Ok(futures::stream::iter((0..total).step_by(BACKUP_PART_BYTES).map(part)).boxed())
         };
-        self.answer(Permission::Administer, request, stream).await
+        self.gateway.answer_here(request, stream).await
     }
 }

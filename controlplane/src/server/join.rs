@@ -8,9 +8,9 @@
 //! Conversely, a member that finds its store damaged or empty reports that to the zone before it stops, so that
 //! operators see it.
 
-use crate::calls::is_worth_retrying;
 use crate::config::CheckedConfig;
 use crate::member::MemberError;
+use crate::region::local::is_worth_retrying;
 use crate::server::ServerError;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::LogError;

@@ -3,6 +3,7 @@
 use crate::machine::MemberHandle;
 use crate::member::{MemberInput, NODE_QUEUE, NodeDetails, SessionKey};
 use crate::pipeline::CallContext;
+use crate::pipeline::meter::ZoneIo;
 use crate::region::Gateway;
 use ashlar_env::task::spawn_named;
 use ashlar_proto::convert::NodeMessage;
@@ -13,7 +14,6 @@ use ashlar_types::message::cluster::Registration;
 use futures::StreamExt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -30,25 +30,6 @@ pub(crate) struct NodeReceiver {
     pub(crate) member: MemberHandle,
     pub(crate) stop: CancellationToken,
     pub(crate) gateway: Gateway,
-}
-
-/// The sum of the I/O that nodes have reported to this member. Nothing is decided by it, so the member never sees it.
-#[derive(Debug, Default)]
-pub(crate) struct ZoneIo([AtomicU64; 4]);
-
-impl ZoneIo {
-    fn add(&self, before: v1::IoTotals, after: v1::IoTotals) {
-        let parts = |io: v1::IoTotals| [io.reads, io.writes, io.read_bytes, io.written_bytes];
-        for ((sum, before), after) in self.0.iter().zip(parts(before)).zip(parts(after)) {
-            sum.fetch_add(after.saturating_sub(before), Ordering::Relaxed);
-        }
-    }
-
-    pub(crate) fn totals(&self) -> v1::IoTotals {
-        let [reads, writes, read_bytes, written_bytes] =
-            self.0.each_ref().map(|sum| sum.load(Ordering::Relaxed));
-        v1::IoTotals { reads, writes, read_bytes, written_bytes }
-    }
 }
 
 #[tonic::async_trait]

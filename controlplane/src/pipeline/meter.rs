@@ -5,8 +5,10 @@
 use crate::pipeline::CallContext;
 use ashlar_monitor::{Exposition, Latencies};
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
 use ashlar_types::ZoneId;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -23,6 +25,25 @@ struct ApiCounts {
     outcomes: BTreeMap<&'static str, u64>,
     reasons: BTreeMap<&'static str, u64>,
     latencies: Latencies,
+}
+
+/// The sum of the I/O that nodes have reported to this member. Nothing is decided by it, so the member never sees it.
+#[derive(Debug, Default)]
+pub(crate) struct ZoneIo([AtomicU64; 4]);
+
+impl ZoneIo {
+    pub(crate) fn add(&self, before: v1::IoTotals, after: v1::IoTotals) {
+        let parts = |io: v1::IoTotals| [io.reads, io.writes, io.read_bytes, io.written_bytes];
+        for ((sum, before), after) in self.0.iter().zip(parts(before)).zip(parts(after)) {
+            sum.fetch_add(after.saturating_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn totals(&self) -> v1::IoTotals {
+        let [reads, writes, read_bytes, written_bytes] =
+            self.0.each_ref().map(|sum| sum.load(Ordering::Relaxed));
+        v1::IoTotals { reads, writes, read_bytes, written_bytes }
+    }
 }
 
 fn outcome_of(error: &ApiError) -> &'static str {
@@ -86,7 +107,7 @@ impl CallMeter {
         }
     }
 
-    pub(super) fn expose(&self, out: &mut Exposition) {
+    pub(crate) fn expose(&self, out: &mut Exposition) {
         let all = self.lock().clone();
         for ((zone, api), counts) in all {
             let zone = zone.to_string();

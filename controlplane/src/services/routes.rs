@@ -2,9 +2,9 @@
 //!
 //! tonic's own router pulls in axum; a map is enough.
 
-use crate::access::ConnectedPeer;
 use crate::pipeline::CallContext;
 use crate::region::Gateway;
+use crate::services::connection::ConnectedPeer;
 use ashlar_tls::Principal;
 use std::collections::BTreeMap;
 use std::convert::Infallible;

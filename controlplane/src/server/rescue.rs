@@ -29,7 +29,7 @@ pub fn rescue(
     dry_run: bool,
 ) -> Result<RescueResult, ServerError> {
     let checked = config.checked()?;
-    crate::folder::check(&checked)?;
+    crate::server::folder::check(&checked)?;
     rescue_checked(&checked, request, dry_run)
 }
 
@@ -58,8 +58,8 @@ pub fn restore(
         "{} has a member's data: rescue that, or move it away",
         folder.display()
     );
-    crate::folder::check(&checked)?;
-    let hosts = crate::access::hosts_of(address);
+    crate::server::folder::check(&checked)?;
+    let hosts = crate::services::access::hosts_of(address);
     let ZoneBackup { authorities, authority_key, policy, .. } = backup.clone();
     // A member that starts must never find the state without its rescue, so `log` gets its name last.
     let draft = folder.join("restoring");
@@ -78,7 +78,7 @@ pub fn restore(
                 &policy.parse()?,
             )?;
         }
-        crate::join::skip(&folder)?;
+        crate::server::join::skip(&folder)?;
         for part in ["snapshots", "meta", "log"] {
             fs::remove_dir_all(folder.join(part)).ok();
             fs::rename(draft.join(part), folder.join(part))?;

@@ -4,7 +4,6 @@
 //! delays a heartbeat or a vote. While it is blocked on the disk, another thread sends keep-alives (`keep_alive.rs`).
 
 use crate::member::{MemberAddresses, RaftInput, RaftOutput, SharedRaft, TICK_MILLIS};
-use crate::peers::PEER_QUEUE;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_thread;
 use ashlar_types::Time;
@@ -16,6 +15,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
+/// Capacity of the queue to one peer.
+const PEER_QUEUE: usize = 512;
 /// Capacity of the thread's input queue. Excess messages are dropped, and Raft retransmits them.
 const INPUTS_MAX: usize = 1_024;
 /// Maximum messages handled before their results are persisted and sent.

@@ -2,9 +2,8 @@
 //!
 //! The member that the client calls decides, and passes the call on as its own. A call that is not named here is refused.
 
-use super::denied;
 use crate::methods::{Reply, Request, TargetZone};
-use crate::pipeline::CallContext;
+use crate::pipeline::{CallContext, denied};
 use crate::region::Gateway;
 use ashlar_proto::v1;
 use ashlar_tls::Principal;

@@ -3,8 +3,8 @@
 //! Entries are lines of JSON. Refusals have files of their own, so that a stranger cannot push changes out. One thread
 //! writes and reads them: a slow disk delays no call, and loses entries instead, which are counted.
 
+use crate::clock::now;
 use crate::errors::api_error;
-use crate::machine::now;
 use crate::pipeline::CallContext;
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;

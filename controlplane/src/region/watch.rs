@@ -3,18 +3,19 @@
 //! A watcher gets the newest state of whatever has changed since its last message
 //! (`member/published.rs`), as soon as its buffer has room. Each watcher has a bounded buffer and a
 //! task of its own; one that does not read for a while is disconnected, without effect on others.
-//! `calls.rs` and `region.rs` find the member that serves a watch; the members in between pass
+//! `local.rs` and `region.rs` find the member that serves a watch; the members in between pass
 //! messages on.
 
 use crate::admission::{CallAdmission, CallTurn};
 use crate::errors::api_error;
 use crate::machine::MemberHandle;
 use crate::member::{MemberInput, PublishedZone, Revisioned};
+use crate::methods::direct::DirectCall;
 use ashlar_env::task::spawn_named;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_tls::{Permission, Principal};
+use ashlar_tls::Principal;
 use ashlar_types::{NodeId, VolumeId, ZoneId};
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -52,13 +53,10 @@ pub(crate) struct WatchPosition {
 
 /// The request message of a watch.
 pub(crate) trait WatchRequest:
-    Rpc<Reply = Streaming<Self::WatchMessage>> + std::fmt::Debug
+    Rpc<Reply = Streaming<Self::WatchMessage>> + DirectCall
 {
     /// The response message.
     type WatchMessage: Send + 'static;
-
-    /// What a watcher must be allowed.
-    const PERMISSION: Permission = Permission::View;
 
     /// Removes what is not in the watcher's project.
     fn confine(_message: &mut Self::WatchMessage, _watcher: &Principal) {}
@@ -107,8 +105,6 @@ fn changed<'a, T: Clone + 'a>(
 
 impl WatchRequest for v1::WatchVolumesRequest {
     type WatchMessage = v1::WatchVolumesResponse;
-
-    const PERMISSION: Permission = Permission::List;
 
     fn confine(message: &mut Self::WatchMessage, watcher: &Principal) {
         message.volumes.retain(|volume| watcher.owns(&volume.name));

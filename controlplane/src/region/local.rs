@@ -3,19 +3,20 @@
 //! Any member accepts any call for its zone; `region.rs` handles other zones. A follower forwards a call once, under
 //! the caller's deadline. Without a leader, the call waits for one until its deadline.
 
-use crate::admission::CallAdmission;
-use crate::conventions::DEADLINE_DEFAULT;
+use crate::admission::{CallAdmission, CallTurn, SNAPSHOT_CALLS, SNAPSHOT_READS};
+use crate::clock::now;
 use crate::errors::api_error;
 use crate::health;
-use crate::hop::Hop;
-use crate::machine::{MemberHandle, now};
-use crate::member::trouble_of;
-use crate::methods::{Reply, Request, send};
-use crate::nodes::ZoneIo;
+use crate::machine::MemberHandle;
+use crate::member::{ThrottledCall, trouble_of};
+use crate::methods::direct::{CallQueue, DirectCall};
+use crate::methods::{Reply, Request};
 use crate::pipeline::CallContext;
+use crate::pipeline::conventions::DEADLINE_DEFAULT;
+use crate::pipeline::hop::{Hop, endpoint, send};
+use crate::pipeline::meter::ZoneIo;
 use crate::region::is_unanswered;
-use crate::server::endpoint;
-use crate::watch::{self, WatchMessage, WatchRequest};
+use crate::region::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::queues::CallTicket;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
@@ -34,8 +35,6 @@ use tonic::{Code, Status};
 pub const LEADER_POLL: Duration = Duration::from_millis(100);
 /// Maximum cached connections: for twice the maximum number of members.
 const CACHED_CHANNELS_MAX: usize = 16 * CallClass::ALL.len();
-/// Opening a watch sends about as much as a status.
-const WATCH_COST: u32 = 16;
 /// Most volumes in the answer of `GetHealth`.
 const TROUBLED_VOLUMES_MAX: usize = 100;
 
@@ -48,7 +47,7 @@ pub(crate) struct LocalCalls {
     others: Arc<Mutex<BTreeMap<(String, CallClass), Channel>>>,
     pub(crate) admission: Arc<CallAdmission>,
     /// That of snapshot calls, so that a slow repository takes no place from others.
-    pub(crate) snapshot_admission: Arc<CallAdmission>,
+    snapshot_admission: Arc<CallAdmission>,
     /// What nodes have reported of their clients.
     pub(crate) io: Arc<ZoneIo>,
 }
@@ -115,6 +114,30 @@ impl LocalCalls {
         Ok(reply)
     }
 
+    /// Waits in the queue that a call's row names. Throttles may apply to its `volumes`.
+    pub(crate) async fn turn<M: DirectCall>(
+        &self,
+        context: &CallContext,
+        volumes: Vec<String>,
+    ) -> Result<Option<CallTurn>, ApiError> {
+        let (caller, snapshots, left) =
+            (context.caller.clone(), &self.snapshot_admission, context.left());
+        let (admission, class, cost, within) = match M::QUEUE {
+            CallQueue::Unqueued => return Ok(None),
+            CallQueue::Zone(class, cost) => (&self.admission, class, cost, left),
+            CallQueue::SnapshotReads(cost) => (snapshots, SNAPSHOT_READS, cost, left / 2),
+            CallQueue::Snapshots(class, cost) => {
+                let call = ThrottledCall { name: M::NAME, class, volumes };
+                if let Some(refusal) = self.member.throttle(call, caller.clone()).await {
+                    return Err(api_error::jittered(refusal));
+                }
+                (snapshots, SNAPSHOT_CALLS, cost, context.left() / 2)
+            }
+        };
+        let ticket = CallTicket { caller, class, cost, deadline: now().time + within };
+        admission.turn(ticket).await.map(Some).map_err(api_error::jittered)
+    }
+
     /// The counters of all classes.
     pub(crate) fn load(&self) -> Vec<v1::ClassLoad> {
         [self.admission.load(), self.snapshot_admission.load()].concat()
@@ -178,20 +201,13 @@ impl LocalCalls {
         watch: W,
         context: &CallContext,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
-        let (CallContext { caller, hop, until, .. }, class) =
-            (context.clone(), CallClass::Describe);
+        let (hop, until, class) = (context.hop, context.until, CallClass::Describe);
         let mut leadership = self.member.leadership();
         loop {
             let known = *leadership.borrow_and_update();
             if known.serving {
-                let ticket = CallTicket {
-                    caller,
-                    class,
-                    cost: WATCH_COST,
-                    deadline: now().time + context.left(),
-                };
-                let turn = self.admission.turn(ticket).await.map_err(api_error::jittered)?;
-                return watch::serve(watch, &self.member, &self.admission, Some(turn));
+                let turn = self.turn::<W>(context, Vec::new()).await?;
+                return watch::serve(watch, &self.member, &self.admission, turn);
             }
             if hop == Some(Hop::Leader) {
                 return Err(api_error::watch_interrupted().into());
