@@ -1,8 +1,8 @@
 //! The steps that every call and watch passes at each member: identify, authorise, admit, route, record.
 //!
 //! The forwarding headers only keep a call from being forwarded again, which confines it to this zone just as naming
-//! the zone does. With TLS only members are believed. Without, any caller can set them, so they skip no step but the
-//! audit log. Streams of nodes and of Raft are only checked for whom they claim to be.
+//! the zone does. With TLS only members are believed. Without, any caller can set them, so a forwarded change is
+//! audited again. Streams of nodes and of Raft are only checked for whom they claim to be.
 
 pub(crate) mod audit;
 pub(crate) mod conventions;

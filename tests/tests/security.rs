@@ -14,6 +14,9 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use ashlar_host::internal::{ZoneClient, runtime};
+use ashlar_proto::rpc::Rpc;
+use ashlar_proto::v1;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::wait;
@@ -91,6 +94,38 @@ fn a_project_sees_and_uses_only_its_own_and_the_audit_log_says_who_tried() {
             && !has("audit --refused", "DeleteVolume", "OK")
     );
     assert!(has(&format!("audit --refused {other}"), "DeleteVolume", "PERMISSION_DENIED"));
+}
+
+#[test]
+fn without_tls_a_change_is_audited_once_whichever_way_it_came_or_claims_to() {
+    let cluster = Cluster::start(&["--no-mount", "--nodes", "3"]);
+    let successes = |name: &str| {
+        let entries = cluster.json(&format!("audit {name}"))["entries"].as_array().unwrap().clone();
+        Vec::from_iter(
+            entries.iter().filter(|one| one["outcome"] == "OK").map(|one| one["who"].clone()),
+        )
+    };
+    for (number, member) in cluster.members().iter().enumerate() {
+        cluster.line(&format!("--endpoint {member} volume create by-{number} --size 64MiB"));
+        assert_eq!(successes(&format!("by-{number}")), ["anybody"]);
+    }
+    for header in ["ashlar-forwarded", "ashlar-zone-hop"] {
+        let (name, client_token) = (header.to_owned(), header.to_owned());
+        let create = v1::CreateVolumeRequest {
+            name,
+            client_token,
+            size_bytes: 64 << 20,
+            ..Default::default()
+        };
+        let claim = |channel| {
+            let mut request = tonic::Request::new(create.clone());
+            request.metadata_mut().insert(header, "1".parse().unwrap());
+            Rpc::send_with(request, channel)
+        };
+        let zone = ZoneClient::of(cluster.members());
+        runtime().unwrap().block_on(zone.try_call(header, WITHIN, WITHIN, claim)).unwrap();
+        assert!(successes(header).contains(&"forwarded".into()), "{header}");
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! `ashlar audit`: merges the audit logs of all members.
 
+use std::collections::BTreeSet;
+
 use ashlar_proto::v1;
 use serde::Serialize;
 
@@ -107,28 +109,16 @@ pub(crate) fn run(
         list.missing.extend(
             (answer.lost > 0).then(|| format!("{member} could not write {} entries", answer.lost)),
         );
-        list.entries.extend(answer.entries.into_iter().map(|entry| {
-            let v1::AuditEntry {
-                at_unix_millis,
-                who,
-                caller,
-                call,
-                request,
-                outcome,
-                error,
-                request_id,
-            } = entry;
-            AuditRow {
-                at_unix_millis,
-                member: member.clone(),
-                who,
-                caller,
-                call,
-                request,
-                outcome,
-                error,
-                request_id,
-            }
+        list.entries.extend(answer.entries.into_iter().map(|entry| AuditRow {
+            at_unix_millis: entry.at_unix_millis,
+            member: member.clone(),
+            who: entry.who,
+            caller: entry.caller,
+            call: entry.call,
+            request: entry.request,
+            outcome: entry.outcome,
+            error: entry.error,
+            request_id: entry.request_id,
         }));
     }
     if let Some(failure) = failures.pop_if(|_| !has_answer) {
@@ -136,6 +126,12 @@ pub(crate) fn run(
     }
     list.missing.extend(failures.iter().map(ToString::to_string));
     list.missing.iter().for_each(|why| failure::warn(why));
+    // Without TLS, each member on the way of a change records it.
+    let call_of = |row: &AuditRow| [&row.request_id, &row.caller, &row.call].map(String::clone);
+    let is_forwarded = |row: &AuditRow| row.who == "forwarded";
+    let direct: BTreeSet<_> =
+        list.entries.iter().filter(|row| !is_forwarded(row)).map(call_of).collect();
+    list.entries.retain(|row| !is_forwarded(row) || !direct.contains(&call_of(row)));
     list.entries.sort_by_key(|entry| entry.at_unix_millis);
     list.entries.drain(..list.entries.len().saturating_sub(newest as usize));
     output.show(&list)

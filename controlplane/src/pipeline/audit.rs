@@ -125,7 +125,7 @@ impl AuditLog {
         Ok(log)
     }
 
-    /// A forwarded call was recorded where it came in.
+    /// A call that a member has forwarded was recorded where it came in. Without TLS, any caller can claim that.
     pub(crate) fn begin(
         &self,
         call: &str,
@@ -134,22 +134,26 @@ impl AuditLog {
         request: Option<&dyn Debug>,
     ) -> AuditedCall<'_> {
         let who = || match &context.principal {
+            Principal::Anybody if context.hop.is_some() => "forwarded".to_owned(),
             Principal::Anybody => "anybody".to_owned(),
             Principal::Certified(terms) => terms.subject.to_string(),
             Principal::Stranger(_) => "stranger".to_owned(),
         };
-        let may_be_recorded = is_change || !matches!(context.principal, Principal::Anybody);
-        let line =
-            (may_be_recorded && context.hop.is_none() && self.jobs.is_some()).then(|| AuditLine {
-                at_unix_millis: now().wall_millis,
-                who: who(),
-                caller: context.caller.0.to_string(),
-                call: cut(call),
-                request: request.map(describe).unwrap_or_default(),
-                outcome: "UNKNOWN".to_owned(),
-                error: String::new(),
-                request_id: context.id.to_string(),
-            });
+        let may_be_recorded = if matches!(context.principal, Principal::Anybody) {
+            is_change
+        } else {
+            context.hop.is_none()
+        };
+        let line = (may_be_recorded && self.jobs.is_some()).then(|| AuditLine {
+            at_unix_millis: now().wall_millis,
+            who: who(),
+            caller: context.caller.0.to_string(),
+            call: cut(call),
+            request: request.map(describe).unwrap_or_default(),
+            outcome: "UNKNOWN".to_owned(),
+            error: String::new(),
+            request_id: context.id.to_string(),
+        });
         AuditedCall { log: self, line, is_change }
     }
 

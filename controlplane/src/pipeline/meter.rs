@@ -1,6 +1,7 @@
 //! Counts calls by zone and API, so that one that fails is not hidden by all that work.
 //!
-//! A call counts once, at the member that its caller reached, for each zone that it goes to.
+//! A call counts once, at the member that its caller reached, for each zone that it goes to. Where it is forwarded to, it
+//! has a counter of its own.
 
 use crate::pipeline::CallContext;
 use ashlar_monitor::{Exposition, Latencies};
@@ -25,6 +26,7 @@ struct ApiCounts {
     outcomes: BTreeMap<&'static str, u64>,
     reasons: BTreeMap<&'static str, u64>,
     latencies: Latencies,
+    forwarded: u64,
 }
 
 /// The sum of the I/O that nodes have reported to this member. Nothing is decided by it, so the member never sees it.
@@ -90,11 +92,12 @@ impl CallMeter {
         error: Option<&ApiError>,
         took: Duration,
     ) {
-        if context.hop.is_some() {
-            return;
-        }
         let mut all = self.lock();
         let counts = all.entry(call).or_default();
+        if context.hop.is_some() {
+            counts.forwarded += 1;
+            return;
+        }
         *counts.outcomes.entry(error.map_or("ok", outcome_of)).or_default() += 1;
         match error {
             Some(error) => {
@@ -131,6 +134,12 @@ impl CallMeter {
                     calls,
                 );
             }
+            out.counter(
+                "api_forwarded_total",
+                "Calls that came from other members.",
+                &call,
+                counts.forwarded,
+            );
             out.histogram(
                 "api_seconds",
                 "Latency of the calls that were ok.",
