@@ -7,11 +7,11 @@ use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::address::Address;
 use ashlar_proto::client::{
     CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
-    is_broken,
 };
 use ashlar_proto::connector::{Connector, Transport, transport};
 use ashlar_proto::convert::ConvertError;
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
+use ashlar_proto::retry::{is_undecided, is_worth_retrying};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::PeerAddress;
@@ -29,8 +29,6 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// How long a call is retried that another member could serve, or the end of an election in another zone.
 const ZONE_BACK_WITHIN: Duration = Duration::from_secs(2);
-/// Minimum remaining time for a retry. With less, it would time out and hide the last member's error.
-const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(500);
 
 /// A client calls the control plane every 5 s (`task/poll.rs`). After this long without a call it counts as gone.
 const CLIENT_GONE_AFTER: Duration = Duration::from_secs(7);
@@ -460,16 +458,7 @@ impl ControlPlane {
                 if needs_user && within.saturating_sub(failed.left) >= ZONE_BACK_WITHIN {
                     return false;
                 }
-                let has_no_leader = matches!(
-                    error.exact_reason(),
-                    Some(
-                        ErrorReason::NotLeader
-                            | ErrorReason::NoQuorum
-                            | ErrorReason::ShuttingDown
-                            | ErrorReason::DeadlineExceeded
-                    )
-                );
-                let is_refusal = !has_no_leader && !is_strangers(failed);
+                let is_refusal = !is_undecided(&error) && !is_strangers(failed);
                 answered =
                     Some(if is_refusal { Err(Box::new(error)) } else { Ok(failed.to_string()) });
             }
@@ -511,23 +500,6 @@ pub(crate) fn per_member_timeout(within: Duration) -> Duration {
 
 fn client(members: Vec<MemberChannel>) -> ControlPlaneClient {
     ControlPlaneClient::new(members, || SeededRng::system().next_u64())
-}
-
-/// Whether a call that failed with this status is worth retrying, on another member or later on the same one.
-fn is_worth_retrying(status: &Status, left: Duration) -> bool {
-    let passes = || {
-        ApiError::from_status(status)
-            .is_some_and(|error| error.reason == Reason::Throttled || error.awaits_reclaim())
-    };
-    match status.code() {
-        // A member that exits breaks the connection, which can produce several codes.
-        _ if is_broken(status) => true,
-        Code::Unavailable | Code::Cancelled | Code::Unknown => true,
-        // This attempt had only part of the time, and the retry is the same call.
-        Code::DeadlineExceeded => left > RETRY_TIME_LEFT_MIN,
-        Code::ResourceExhausted => passes(),
-        _ => false,
-    }
 }
 
 fn is_volume_not_found(status: &Status) -> bool {
@@ -579,18 +551,6 @@ fn read_map(wire: &v1::VolumeMap) -> Result<VolumeMap, ControlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_member_that_was_too_slow_or_ended_is_followed_by_the_next() {
-        let (much, little) = (Duration::from_secs(7), Duration::from_millis(150));
-        let late = ApiError::new(Reason::DeadlineExceeded, "not committed in time").to_status();
-        assert!(is_worth_retrying(&late, much));
-        assert!(!is_worth_retrying(&late, little), "it says what it waited for");
-        let mut status = Status::internal("h2 protocol error");
-        assert!(!is_worth_retrying(&status, much), "a member said so");
-        status.set_source(Arc::new(std::io::Error::other("the connection has ended")));
-        assert!(is_worth_retrying(&status, much));
-    }
 
     #[test]
     fn a_member_that_stands_still_leaves_time_for_the_next() {

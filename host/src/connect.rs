@@ -19,7 +19,7 @@ use ashlar_proto::client::{
 use ashlar_proto::connector::{Transport, credentials, transport};
 use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason, exit_code};
-use ashlar_proto::retry::RetryBudget;
+use ashlar_proto::retry::{RetryBudget, is_undecided, is_worth_retrying};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use futures::StreamExt;
@@ -33,9 +33,6 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long to retry a zone that another zone reports as unreachable: it may be electing a leader.
 const ZONE_BACK_WITHIN: Duration = Duration::from_secs(3);
-
-/// Minimum remaining time for another attempt to be useful.
-const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(500);
 
 /// How long to look for the nearest member.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
@@ -156,9 +153,7 @@ impl ZoneClient {
             .credentials()
             .own()
             .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
-        let member = |endpoint: &String| MemberChannel::at(endpoint, &*self.reach, CONNECT_WITHIN);
-        let members = self.endpoints.iter().map(member).collect::<Result<Vec<_>, _>>();
-        let members = members
+        let client = ControlPlaneClient::at(&self.endpoints, &*self.reach, CONNECT_WITHIN)
             .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
         let limits = CallLimits { within, each: PerMemberTimeout::HalfOfRest };
         // The last transient error. On timeout it is more informative than "no member answered".
@@ -166,25 +161,15 @@ impl ZoneClient {
         let may_ask_next = |failed: &FailedTry<'_>| {
             let awaits_zone = within.saturating_sub(failed.left) < zone_back_within;
             let Some(status) = failed.status else { return true };
-            let is_passing = is_retryable_error(status, awaits_zone);
             // A member that is down must not hide what another one answered.
             if let Some(error) = ApiError::from_status(status) {
-                let is_undecided = matches!(
-                    error.reason,
-                    Reason::NotLeader
-                        | Reason::NoQuorum
-                        | Reason::ShuttingDown
-                        | Reason::DeadlineExceeded
-                );
                 who = "leader";
-                passing = (!is_undecided).then(|| status.clone());
+                passing = (!is_undecided(&error)).then(|| status.clone());
             }
-            is_passing || is_worth_retrying(status, failed.left)
+            is_awaited(status, awaits_zone)
+                .unwrap_or_else(|| is_worth_retrying(status, failed.left))
         };
-        let answer = ControlPlaneClient::new(members, jitter)
-            .with_budget(self.budget.clone())
-            .call(limits, may_ask_next, call)
-            .await;
+        let answer = client.with_budget(self.budget.clone()).call(limits, may_ask_next, call).await;
         answer.map_err(|error| match error {
             CallError::Refused(status) => from_status(what, &status),
             CallError::Unanswered { last, timed_out } => match &passing {
@@ -304,40 +289,23 @@ impl ZoneClient {
     }
 }
 
-/// Whether the error is one zone reporting another as unreachable.
-fn is_of_a_zone(status: &Status) -> bool {
-    let error = ApiError::from_status(status);
-    error.is_some_and(|e| matches!(e.reason, Reason::ZoneUnreachable | Reason::ZoneShedding))
-}
-
 /// Conditions expected to last longer are reported immediately.
 const PASSES_WITHIN: Duration = Duration::from_secs(60);
 
-/// Whether the error is transient, so that the call is worth retrying.
-fn is_retryable_error(status: &Status, awaits_zone: bool) -> bool {
-    let Some(error) = ApiError::from_status(status) else { return false };
+/// Whether a command waits for a refusal to pass; `None` where it does as the library.
+fn is_awaited(status: &Status, awaits_zone: bool) -> Option<bool> {
+    let Some(error) = ApiError::from_status(status) else {
+        return (status.code() == Code::Unknown).then(|| is_broken(status));
+    };
     match error.reason {
-        Reason::ZoneUnreachable | Reason::ZoneShedding => awaits_zone,
+        // Another zone says so; asking a third would not help.
+        Reason::ZoneUnreachable | Reason::ZoneShedding => Some(awaits_zone),
         // A volume is being created or grown, or a replica is catching up.
-        Reason::IncorrectState | Reason::CopiesAtRisk => error.retry_after.is_some(),
-        // Waiting helps only if nodes are currently freeing space.
-        Reason::InsufficientVolumeCapacity => error.awaits_reclaim(),
+        Reason::IncorrectState | Reason::CopiesAtRisk => error.retry_after.map(|_| true),
         // A zone that has reached its daily call limit returns a retry delay of hours.
-        Reason::Throttled => error.retry_after.is_none_or(|wait| wait <= PASSES_WITHIN),
-        _ => false,
+        Reason::Throttled => Some(error.retry_after.is_none_or(|wait| wait <= PASSES_WITHIN)),
+        _ => None,
     }
-}
-
-/// Whether a retry may succeed, on another member or later on the same one.
-fn is_worth_retrying(status: &Status, left: Duration) -> bool {
-    // Another zone reported the target zone as unreachable; asking a third would not help.
-    if is_of_a_zone(status) {
-        return false;
-    }
-    // A member that exits or is killed drops the connection without responding.
-    let gone = status.code() == Code::Unavailable || is_broken(status);
-    // The attempt had only part of the total timeout, and the retry is idempotent.
-    gone || (status.code() == Code::DeadlineExceeded && left > RETRY_TIME_LEFT_MIN)
 }
 
 /// A runtime for a single-task command or daemon.
@@ -486,6 +454,7 @@ mod tests {
         };
         let pending = ashlar_proto::reason::ErrorReason::RescuePending.error("waits");
         assert!(said(pending.into()).contains("RESCUE_PENDING"));
+        assert!(said(Status::unknown("a proxy says no")).ends_with("a proxy says no"));
         assert!(
             said(Status::unimplemented(""))
                 .contains("127.0.0.1:1 or its leader runs a release without")
@@ -520,7 +489,10 @@ mod tests {
         let full = ApiError::new(Reason::InsufficientVolumeCapacity, "node-1 gives back room")
             .retry_after(Duration::from_secs(1));
         let soon = full.clone().with("giving_back", "node-1").to_status();
-        assert!(is_retryable_error(&soon, false) && !is_retryable_error(&full.to_status(), false));
+        assert!(
+            is_worth_retrying(&soon, PASSES_WITHIN)
+                && !is_worth_retrying(&full.into(), PASSES_WITHIN)
+        );
         let said = from_status("create volume x", &soon).to_string();
         assert!(said.ends_with("gives back room\n  try: again in 1s"), "{said}");
     }
@@ -601,8 +573,7 @@ mod tests {
     #[test]
     fn a_zone_that_does_not_answer_is_awaited_for_a_moment() {
         let status = ApiError::new(Reason::ZoneUnreachable, "zone b does not answer").to_status();
-        assert!(is_retryable_error(&status, true) && !is_retryable_error(&status, false));
-        assert!(!is_worth_retrying(&status, Duration::from_secs(60)));
+        assert!(is_awaited(&status, true).unwrap() && !is_awaited(&status, false).unwrap());
     }
 
     #[test]
@@ -612,8 +583,8 @@ mod tests {
             error.retry_after(Duration::from_secs(seconds)).to_status()
         };
         assert!(
-            is_retryable_error(&throttled(1), false)
-                && !is_retryable_error(&throttled(3_600), false)
+            is_awaited(&throttled(1), false).unwrap()
+                && !is_awaited(&throttled(3_600), false).unwrap()
         );
     }
 

@@ -13,6 +13,7 @@ use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -132,6 +133,20 @@ impl ControlPlaneClient {
     #[must_use]
     pub fn new(members: Vec<MemberChannel>, jitter: fn() -> u64) -> Self {
         Self { members, preferred: Arc::default(), jitter, budget: RetryBudget::default() }
+    }
+
+    /// The same from their addresses.
+    ///
+    /// # Errors
+    /// See [`MemberChannel::at`].
+    #[doc(hidden)]
+    pub fn at(
+        addresses: &[String],
+        reach: &dyn Connector,
+        connect_within: Duration,
+    ) -> Result<Self, tonic::transport::Error> {
+        let members = addresses.iter().map(|at| MemberChannel::at(at, reach, connect_within));
+        Ok(Self::new(members.collect::<Result<_, _>>()?, || RandomState::new().hash_one(())))
     }
 
     /// Shares the retry budget of other clients.

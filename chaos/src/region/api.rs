@@ -7,10 +7,8 @@ use anyhow::{Context, anyhow};
 use ashlar_client::VolumeOptions;
 use ashlar_client::control::{ControlPlane, VolumeMap};
 use ashlar_client::volume::client_token;
-use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
-    is_broken,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, PerMemberTimeout, is_broken,
 };
 use ashlar_proto::connector::transport;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -88,11 +86,9 @@ impl ZoneApi {
     /// # Errors
     /// If there is no address, or one is malformed.
     pub(crate) fn new(zone: &str, endpoints: Vec<String>) -> anyhow::Result<Self> {
-        let member = |endpoint: &String| MemberChannel::at(endpoint, &*transport(), CONNECT_WITHIN);
-        let members: Result<Vec<MemberChannel>, _> = endpoints.iter().map(member).collect();
-        let members = members.context("use an address")?;
-        anyhow::ensure!(!members.is_empty(), "no member of zone {zone} has an address");
-        let client = ControlPlaneClient::new(members, || SeededRng::system().next_u64());
+        anyhow::ensure!(!endpoints.is_empty(), "no member of zone {zone} has an address");
+        let client = ControlPlaneClient::at(&endpoints, &*transport(), CONNECT_WITHIN)
+            .context("use an address")?;
         Ok(Self { zone: zone.to_owned(), endpoints, client, members: BTreeSet::new() })
     }
 

@@ -15,8 +15,7 @@ use crate::server::ServerError;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::LogError;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
-    root_cause,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, PerMemberTimeout, root_cause,
 };
 use ashlar_proto::connector::transport;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -102,8 +101,9 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, Se
     };
     let limits =
         CallLimits { within: Duration::MAX, each: PerMemberTimeout::AtMost(ANSWER_WITHIN) };
-    let answer =
-        client(&checked.join)?.call(limits, may_ask_next, |channel| request.send(channel)).await;
+    let answer = ControlPlaneClient::at(&checked.join, &*transport(), CONNECT_WITHIN)?
+        .call(limits, may_ask_next, |channel| request.send(channel))
+        .await;
     let answer = answer.map_err(refused)?;
     let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if port(&answer.address) != Some(checked.listen.port()) {
@@ -131,12 +131,6 @@ pub(crate) fn started(checked: &CheckedConfig) -> Result<(), ServerError> {
 /// Lets a restored member start without asking, whatever its configuration says.
 pub(crate) fn skip(folder: &Path) -> io::Result<()> {
     save(folder, "done\n")
-}
-
-fn client(addresses: &[String]) -> Result<ControlPlaneClient, ServerError> {
-    let member = |address: &String| MemberChannel::at(address, &*transport(), CONNECT_WITHIN);
-    let members = addresses.iter().map(member).collect::<Result<Vec<_>, _>>()?;
-    Ok(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
 }
 
 /// The zone rejected the member permanently.
@@ -168,7 +162,9 @@ pub(crate) async fn report_lost(checked: &CheckedConfig, error: &ServerError) {
         let error = failed.status.and_then(ApiError::from_status);
         error.is_none_or(|error| error.reason != Reason::MemberRemoved)
     };
-    let Ok(mut client) = client(&addresses) else { return };
+    let Ok(mut client) = ControlPlaneClient::at(&addresses, &*transport(), CONNECT_WITHIN) else {
+        return;
+    };
     let told = client.call_once(ANSWER_WITHIN, may_ask_next, |channel| request.send(channel));
     if let Err(CallError::Unanswered { last, .. }) = told.await {
         tracing::debug!(%last, "could not report this member's lost store to any member");

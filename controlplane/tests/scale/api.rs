@@ -1,19 +1,15 @@
 //! The zone's API, as clients and operators use it: any member answers, and calls are retried while there is no leader.
 
-use ashlar_env::rng::{Rng, SeededRng};
-use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
+    CallError, CallLimits, ControlPlaneClient, FailedTry, PerMemberTimeout,
 };
 use ashlar_proto::connector::TcpConnector;
-use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, GROWTH_CHUNKS_MAX};
 use std::time::Duration;
-use tonic::{Response, Status};
+use tonic::Status;
 
 /// Deadline of a call, including its retries.
 const CALL_WITHIN: Duration = Duration::from_secs(600);
@@ -28,20 +24,13 @@ pub(crate) struct Api(ControlPlaneClient);
 impl Api {
     /// The API through these members, `ip:port`.
     pub(crate) fn new(addresses: &[String]) -> Self {
-        let member =
-            |address: &String| MemberChannel::at(address, &TcpConnector, CONNECT_WITHIN).unwrap();
-        let members = addresses.iter().map(member).collect();
-        Self(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
+        Self(ControlPlaneClient::at(addresses, &TcpConnector, CONNECT_WITHIN).unwrap())
     }
 
-    async fn call<T, F, R>(&mut self, call: F) -> Result<T, Status>
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
+    async fn call<R: Rpc>(&mut self, request: R) -> Result<R::Reply, Status> {
         let limits = CallLimits { within: CALL_WITHIN, each: PerMemberTimeout::AtMost(TRY_WITHIN) };
         let may_ask_next = |failed: &FailedTry<'_>| failed.status.is_none_or(is_passing);
-        match self.0.call(limits, may_ask_next, call).await {
+        match self.0.call(limits, may_ask_next, |channel| request.send(channel)).await {
             Ok(answer) => Ok(answer),
             Err(CallError::Refused(status)) => Err(status),
             Err(CallError::Unanswered { last, .. }) => panic!("no member answers: {last}"),
@@ -49,22 +38,13 @@ impl Api {
     }
 
     pub(crate) async fn status(&mut self) -> v1::GetStatusResponse {
-        let asked = self.call(|channel| async move {
-            let client = ClusterServiceClient::new(channel);
-            let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-            client.get_status(v1::GetStatusRequest::default()).await
-        });
-        asked.await.unwrap()
+        self.call(v1::GetStatusRequest::default()).await.unwrap()
     }
 
     /// Reads a volume. "Not found" also counts as an answer.
     pub(crate) async fn read(&mut self, volume: &str) {
         let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
-        let asked = self.call(|channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).get_volume(request).await }
-        });
-        asked.await.ok();
+        self.call(request).await.ok();
     }
 
     /// Creates a volume with the given number of chunks, growing it if they cannot be created at once.
@@ -86,11 +66,7 @@ impl Api {
             client_token: format!("create-{volume}"),
             ..Default::default()
         };
-        let asked = self.call(|channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).create_volume(request).await }
-        });
-        asked.await.unwrap();
+        self.call(request).await.unwrap();
     }
 
     /// Grows a volume to the given number of chunks, or returns the refusal.
@@ -101,11 +77,7 @@ impl Api {
             client_token: format!("grow-{volume}-{chunks}"),
             ..Default::default()
         };
-        let asked = self.call(|channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).grow_volume(request).await }
-        });
-        asked.await.map(drop)
+        self.call(request).await.map(drop)
     }
 
     /// Attaches a volume; on return its nodes have adopted the attachment.
@@ -116,13 +88,7 @@ impl Api {
             client_token: format!("attach-{volume}"),
             ..Default::default()
         };
-        let asked = self.call(|channel| {
-            let client = VolumeServiceClient::new(channel);
-            let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-            let request = request.clone();
-            async move { client.attach_volume(request).await }
-        });
-        asked.await.unwrap();
+        self.call(request).await.unwrap();
     }
 
     pub(crate) async fn delete(&mut self, volume: &str) {
@@ -132,21 +98,14 @@ impl Api {
             client_token: format!("delete-{volume}"),
             ..Default::default()
         };
-        let asked = self.call(|channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).delete_volume(request).await }
-        });
-        asked.await.unwrap();
+        self.call(request).await.unwrap();
     }
 
     /// The last applied entry, as the member itself reports it.
     pub(crate) async fn applied(&mut self) -> u64 {
-        let asked = self.call(|channel| async move {
-            let consistency = v1::Consistency::Stale.into();
-            let request = v1::ListMembersRequest { consistency, ..Default::default() };
-            ClusterServiceClient::new(channel).list_members(request).await
-        });
-        asked.await.unwrap().revision.unwrap().index
+        let consistency = v1::Consistency::Stale.into();
+        let request = v1::ListMembersRequest { consistency, ..Default::default() };
+        self.call(request).await.unwrap().revision.unwrap().index
     }
 }
 

@@ -3,20 +3,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use ashlar_env::rng::{Rng, SeededRng};
-use ashlar_proto::client::{
-    CallLimits, ControlPlaneClient, FailedTry, MemberChannel, PerMemberTimeout,
-};
+use ashlar_proto::client::{CallLimits, ControlPlaneClient, FailedTry, PerMemberTimeout};
 use ashlar_proto::connector::TcpConnector;
-use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::ApiError;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
+use ashlar_proto::rpc::Rpc;
+use ashlar_proto::v1;
 use ashlar_types::limit::CHUNK_BYTES_MIN;
 use futures::StreamExt;
 use tokio::time::{sleep, timeout};
-use tonic::{Response, Status};
 
 use super::within;
 
@@ -41,32 +35,20 @@ pub(crate) struct Api(ControlPlaneClient);
 impl Api {
     /// Must be called from within [`run`].
     pub(crate) fn new(members: &[String]) -> Self {
-        let member =
-            |address: &String| MemberChannel::at(address, &TcpConnector, CONNECT_WITHIN).unwrap();
-        let members = members.iter().map(member).collect();
-        Self(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
+        Self(ControlPlaneClient::at(members, &TcpConnector, CONNECT_WITHIN).unwrap())
     }
 
-    async fn call<T, F, R>(&mut self, call: F) -> T
-    where
-        F: Fn(BoundedChannel) -> R,
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
+    async fn call<R: Rpc>(&mut self, request: R) -> R::Reply {
         let limits = CallLimits { within: within(), each: PerMemberTimeout::AtMost(TRY_WITHIN) };
         let may_ask_next = |failed: &FailedTry<'_>| {
             let error = failed.status.and_then(ApiError::from_status);
             error.is_none_or(|error| error.reason.is_transient())
         };
-        self.0.call(limits, may_ask_next, call).await.unwrap()
+        self.0.call(limits, may_ask_next, |channel| request.send(channel)).await.unwrap()
     }
 
     pub(crate) async fn status(&mut self) -> v1::GetStatusResponse {
-        let asked = self.call(|channel| async move {
-            let client = ClusterServiceClient::new(channel);
-            let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-            client.get_status(v1::GetStatusRequest::default()).await
-        });
-        asked.await
+        self.call(v1::GetStatusRequest::default()).await
     }
 
     /// Creates a volume with this many chunks.
@@ -77,11 +59,7 @@ impl Api {
             client_token: format!("create-{volume}"),
             ..Default::default()
         };
-        let asked = self.call(|channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).create_volume(request).await }
-        });
-        asked.await;
+        self.call(request).await;
     }
 
     /// Creates volumes of one chunk, several at a time.
@@ -92,20 +70,13 @@ impl Api {
 
     pub(super) async fn get(&mut self, volume: &str) -> v1::GetVolumeResponse {
         let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
-        let asked = self.call(|channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).get_volume(request).await }
-        });
-        asked.await
+        self.call(request).await
     }
 
     /// The first page of the list of volumes.
     pub(super) async fn list(&mut self, page_size: u32) -> v1::ListVolumesResponse {
-        let asked = self.call(|channel| async move {
-            let request = v1::ListVolumesRequest { page_size, ..Default::default() };
-            VolumeServiceClient::new(channel).list_volumes(request).await
-        });
-        asked.await
+        let request = v1::ListVolumesRequest { page_size, ..Default::default() };
+        self.call(request).await
     }
 
     /// Returns once the status meets a condition. Polls rarely, to keep the load on the leader low.
@@ -138,11 +109,7 @@ impl Api {
             client_token: format!("delete-{volume}"),
             ..Default::default()
         };
-        let asked = self.call(|channel| {
-            let request = request.clone();
-            async move { VolumeServiceClient::new(channel).delete_volume(request).await }
-        });
-        asked.await;
+        self.call(request).await;
     }
 }
 
