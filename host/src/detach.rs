@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use ashlar_client::daemon::{self, DaemonError, Ended};
 use ashlar_client::{holder, mount};
 use ashlar_proto::reason::Reason;
+use ashlar_proto::v1;
 
 use crate::attach::{self, from_daemon};
 use crate::failure::{Failure, FailureKind};
@@ -27,6 +28,51 @@ impl Host {
         };
         end_here(&format!("detach volume {volume}"), &folder, force, self)
             .map_err(|failure| advise(failure, volume))
+    }
+}
+
+/// Ends the volume's attachment on this host, or with `force` on any.
+///
+/// # Errors
+/// As [`Host::detach`], and if there is nothing to end.
+pub fn detach_anywhere(
+    host: &Host,
+    volume: &str,
+    force: bool,
+    dry_run: bool,
+) -> Result<Ended, Failure> {
+    let what = format!("detach volume {volume}");
+    match daemon::find(&host.attachments, volume) {
+        Some(folder) if dry_run => dry_run_detach(&what, &folder, force).map(|()| Ended::default()),
+        Some(_) => host.detach(volume, force),
+        None if force => {
+            let (volume, client_token) = (volume.to_owned(), connect::client_token());
+            let request =
+                v1::DetachVolumeRequest { volume, generation: 0, force, client_token, dry_run };
+            host.zone()?.ask(&what, &request).map(|_| Ended::default())
+        }
+        None => Err(Failure::new(FailureKind::NotFound, what)
+            .because("it is not attached on this host")
+            .try_next("ashlar volume show, and --force to detach it from any host")),
+    }
+}
+
+/// Whether a detach would be refused now.
+fn dry_run_detach(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
+    match daemon::report(folder) {
+        Ok(report) if !force && !report.status.mounts.is_empty() => {
+            let places: Vec<_> =
+                report.status.mounts.iter().map(|dir| dir.display().to_string()).collect();
+            Err(Failure::new(FailureKind::Conflict, what)
+                .because(format!("it is mounted on {}", places.join(", ")))
+                .try_next(format!("ashlar umount {}", places.join(" "))))
+        }
+        Ok(report) if !force && report.writing_clients() > 0 && report.status.fenced.is_none() => {
+            Err(Failure::new(FailureKind::Conflict, what)
+                .because(daemon::used_by_nbd(report.writing_clients(), &report.nbd_clients)))
+        }
+        Ok(_) | Err(DaemonError::Ask { .. }) => Ok(()),
+        Err(error) => Err(from_daemon(what, &error)),
     }
 }
 

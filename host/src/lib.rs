@@ -41,7 +41,7 @@ pub mod internal {
         host_zone, is_starting, located_name, operator, unserved,
     };
     pub use crate::connect::*;
-    pub use crate::detach::held;
+    pub use crate::detach::{detach_anywhere, held};
     pub use crate::failure::{quoted, redirect_warnings};
     pub use crate::grow::{wait_grown, wait_local_resize};
     pub use crate::mount::{from_mount, mount_anew, unmount_here};
