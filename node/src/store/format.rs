@@ -20,11 +20,8 @@ use super::suspects::Suspects;
 /// Newest supported format version. Used only by stores whose state has outgrown the journal ([`Superblock::state`]),
 /// so that earlier releases reject them by their version.
 pub const VERSION: u32 = 5;
-/// The version written for all other stores. Version 1 has zeros in place of the suspects. Before version 3 the blocks
-/// of every record followed it in the journal, and a part of a chunk had one slot.
+/// The version written for all other stores, and the oldest that was released.
 pub(crate) const VERSION_DEFAULT: u32 = 4;
-/// Oldest supported format version.
-const VERSION_MIN: u32 = 1;
 /// Blocks per slot; a slot is 1 MiB.
 pub const SLOT_BLOCKS: u32 = 256;
 /// Bytes per slot.
@@ -53,8 +50,8 @@ const _: () = assert!(SLOT_BYTES == SLOT_BLOCKS as u64 * BLOCK_SIZE as u64);
 pub(crate) enum DecodeFailure {
     /// A wrong magic, a checksum mismatch, another store's id, or invalid fields.
     Damaged,
-    /// Intact, but written by a newer release, with this version.
-    Newer(u32),
+    /// Intact, but written by a newer release or before the first, with this version.
+    Unsupported(u32),
 }
 
 impl From<CodecError> for DecodeFailure {
@@ -154,9 +151,8 @@ impl Superblock {
     pub(crate) fn decode(page: &[u8]) -> Result<Self, DecodeFailure> {
         let mut reader = Reader::new(opened(page, &SUPER_MAGIC)?);
         match u32::get(&mut reader)? {
-            VERSION_MIN..=VERSION => Ok(Self::get(&mut reader)?),
-            newer if newer > VERSION => Err(DecodeFailure::Newer(newer)),
-            _ => Err(DecodeFailure::Damaged),
+            VERSION_DEFAULT..=VERSION => Ok(Self::get(&mut reader)?),
+            other => Err(DecodeFailure::Unsupported(other)),
         }
     }
 }
@@ -530,18 +526,13 @@ mod tests {
             (4, 5),
             "only stores that need it are refused by older releases"
         );
-        const NEWER: u8 = 6;
-        assert_eq!(u32::from(NEWER), VERSION + 1);
-        let mut newer = page.to_vec();
-        newer[12] = NEWER;
-        let crc = crc_of(&newer);
-        newer[8..12].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(Superblock::decode(&newer), Err(DecodeFailure::Newer(u32::from(NEWER))));
-        let mut older = page.to_vec();
-        older[12] = 1;
-        let crc = crc_of(&older);
-        older[8..12].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(Superblock::decode(&older), Ok(superblock()), "version 1 is supported");
+        for version in [3, 6] {
+            let mut other = page.to_vec();
+            other[12] = version;
+            let crc = crc_of(&other);
+            other[8..12].copy_from_slice(&crc.to_le_bytes());
+            assert_eq!(Superblock::decode(&other), Err(DecodeFailure::Unsupported(version.into())));
+        }
     }
 
     #[test]

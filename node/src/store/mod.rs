@@ -138,8 +138,8 @@ pub enum OpenError {
         /// Node of this process.
         node: NodeId,
     },
-    /// The store was written by a newer release.
-    #[error("the store has format version {version}; this release supports up to {supported}")]
+    /// The store was written by a newer release, or before the first.
+    #[error("the store has format version {version}; this release supports 4 to {supported}")]
     NewerVersion {
         /// Version of the store.
         version: u32,

@@ -417,7 +417,7 @@ fn read_superblock(file: &dyn DiskFile) -> Result<(Superblock, BadSectors), Open
                     found = Some(sb);
                 }
             }
-            Err(DecodeFailure::Newer(version)) => {
+            Err(DecodeFailure::Unsupported(version)) => {
                 return Err(OpenError::NewerVersion { version, supported: VERSION });
             }
             Err(DecodeFailure::Damaged) => {}

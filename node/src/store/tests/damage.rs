@@ -328,38 +328,6 @@ fn a_slot_that_damage_brings_back_does_not_take_the_place_of_a_later_one() {
     assert_eq!(rig.read(1, 0, 1).unwrap().data.first(), Some(&6));
 }
 
-#[test]
-fn a_store_of_an_earlier_format_opens_and_becomes_todays() {
-    let disk = two_replicas();
-    let mut rig = Rig::open(&disk);
-    rig.checkpoint().unwrap();
-    let file = disk.open("super", DiskOpenOptions::EXISTING).unwrap();
-    let version = |set: Option<u8>| -> Vec<u8> {
-        (0..2u64)
-            .map(|copy| {
-                let mut page = vec![0; 4096];
-                file.read_at(&mut page, copy * 4096).unwrap();
-                if let Some(version) = set {
-                    page[12] = version;
-                    page[8..12].fill(0);
-                    let crc = crc32c::crc32c(&page);
-                    page[8..12].copy_from_slice(&crc.to_le_bytes());
-                    file.write_at(&page, copy * 4096).unwrap();
-                }
-                page[12]
-            })
-            .collect()
-    };
-    assert_eq!(version(None), [4, 4]);
-    for earlier in [1, 2, 3] {
-        version(Some(earlier));
-        let mut rig = Rig::open(&disk);
-        assert_eq!(suspects(&rig), [0; 0]);
-        assert_eq!(rig.blocks().unwrap().len(), 2);
-        assert_eq!(version(None), [4, 4]);
-    }
-}
-
 /// Runs a complete verification and everything that follows from it.
 pub(super) fn verify(rig: &mut Rig) -> Result<(), StoreFailure> {
     rig.parts.shared.lock().verify_at = Some(0);

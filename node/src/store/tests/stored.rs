@@ -15,10 +15,7 @@ use ashlar_env::disk::{Disk, DiskOpenOptions};
 
 const PAGE: usize = 4096;
 
-const STORED: [(u32, &[u8]); 7] = [
-    (1, include_bytes!("stored/version-1.zst")),
-    (2, include_bytes!("stored/version-2.zst")),
-    (3, include_bytes!("stored/version-3.zst")),
+const STORED: [(u32, &[u8]); 4] = [
     (4, include_bytes!("stored/version-4.zst")),
     (5, include_bytes!("stored/version-5.zst")),
     (4, include_bytes!("stored/version-4-tagged.zst")),
@@ -95,9 +92,8 @@ fn stores_of_all_versions_are_read_and_written_on() {
         let mut rig = Rig::open(&disk);
         let mut model = expected();
         assert!(rig.parts.state.iter().eq(model.state.iter()), "version {number}");
-        // Earlier versions did not record up to which epoch an erased chunk stays erased.
         let erased = rig.parts.state.erased().count();
-        assert_eq!(erased, usize::from(number > 2), "version {number}");
+        assert_eq!(erased, 1, "version {number}");
         assert_eq!(rig.blocks().unwrap(), model.blocks, "version {number}");
         rig.check_slots();
         for record in [fill(0, 301, 1, 8), zero(1, 256, 20), fill(1, 9, 1, 9)] {
