@@ -37,45 +37,23 @@ const DRAWING_ON_PAGE: &str = "![longest stall of each scenario](longest-stalls.
 /// Average duration of a run.
 const SECONDS_PER_RUN: u64 = 30;
 
-/// Command-line options.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct ChaosOptions {
-    /// Kinds of regions; empty: all that this host supports.
+    /// Kinds of regions (default: all that this host supports).
+    #[arg(long = "backend", num_args = 1..)]
     backends: Vec<RegionKind>,
-    /// Empty: all scenarios.
+    /// Only these scenarios.
+    #[arg(long = "scenario", num_args = 1..)]
     scenarios: Vec<String>,
+    /// Keep the result in this file.
+    #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Whether to write the table to `docs/failures.md`.
+    /// Write the table to docs/failures.md.
+    #[arg(long)]
     page: bool,
-    /// Time budget: run only what fits, and rotate the scenarios daily.
+    /// Run only as many as fit, the next ones each day, without outages.
+    #[arg(long = "minutes", value_parser = crate::time_in::<60>)]
     time: Option<Duration>,
-}
-
-impl ChaosOptions {
-    /// Parses the command line; `None` if it is invalid.
-    pub(crate) fn parse(arguments: &[&str]) -> Option<Self> {
-        let mut options = Self::default();
-        for option in arguments.chunk_by(|_, next| !next.starts_with("--")) {
-            match option {
-                ["--page"] => options.page = true,
-                ["--json", path] => options.json = Some(PathBuf::from(path)),
-                ["--minutes", minutes] => {
-                    let seconds = minutes.parse::<f64>().ok()? * 60.0;
-                    options.time = Some(Duration::try_from_secs_f64(seconds).ok()?);
-                }
-                ["--backend", names @ ..] if !names.is_empty() => {
-                    for name in names {
-                        options.backends.push(RegionKind::named(name)?);
-                    }
-                }
-                ["--scenario", names @ ..] if !names.is_empty() => {
-                    options.scenarios.extend(names.iter().map(|name| (*name).to_owned()));
-                }
-                _ => return None,
-            }
-        }
-        Some(options)
-    }
 }
 
 /// Runs the scenarios; fails if any of them fails.
@@ -236,26 +214,6 @@ impl Runner<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn options_are_read_and_others_refused() {
-        let read = |line: &str| ChaosOptions::parse(&line.split_whitespace().collect::<Vec<_>>());
-        assert_eq!(read(""), Some(ChaosOptions::default()));
-        let all = ChaosOptions {
-            backends: vec![RegionKind::Netns, RegionKind::Processes],
-            scenarios: vec!["kill-primary".to_owned(), "pause-leader".to_owned()],
-            json: Some(PathBuf::from("new.json")),
-            page: true,
-            time: Some(Duration::from_secs(90)),
-        };
-        let line = "--backend netns processes --page --scenario kill-primary --json new.json \
-                    --scenario pause-leader --minutes 1.5";
-        assert_eq!(read(line), Some(all));
-        for wrong in ["--backend", "--backend docker", "--scenario", "--json", "--minutes -1", "x"]
-        {
-            assert_eq!(read(wrong), None, "{wrong}");
-        }
-    }
 
     #[test]
     fn in_a_few_days_every_scenario_has_its_turn() {

@@ -33,81 +33,38 @@ pub(crate) const PAGE: FiguresPage =
 pub(crate) const DISK_PAGE: FiguresPage =
     FiguresPage { path: "docs/performance.md", command: "cargo xtask compare --disk --page" };
 
-/// Default number of rounds per load.
-const TURNS: u32 = 3;
-
-/// This many rounds take three hours.
-const TURNS_MAX: u32 = 100;
-
 /// Default location of the replicas: in memory, so that no disk is measured.
 const PLACE: &str = "/dev/shm";
 
-/// Command-line options.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct CompareOptions {
+    /// Rounds per load. A hundred take three hours.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     turns: u32,
     /// Parent of the folder that holds the replicas.
+    #[arg(long = "dir", value_name = "FOLDER", default_value = PLACE)]
     place: PathBuf,
     /// The binary to measure, instead of a release build of these sources.
+    #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+    /// Keep the result in this file.
+    #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Fail if a ratio is 10 % worse than in such a file.
+    #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
-    /// Whether to write the table to `docs/performance.md`.
+    /// Write the table to docs/performance.md.
+    #[arg(long)]
     page: bool,
-    /// Whether to include Ceph if it is installed.
+    /// Leave out Ceph even if it is installed.
+    #[arg(long = "no-ceph", action = clap::ArgAction::SetFalse)]
     ceph: bool,
-    /// Whether to measure the ways of using a volume on a disk instead.
+    /// Measure the library, a mount, vhost-user and pgbench instead, with --dir on a disk.
+    #[arg(long)]
     disk: bool,
 }
 
 impl CompareOptions {
-    /// Parses the command line; `None` if it is invalid.
-    pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
-        let place = PathBuf::from(PLACE);
-        let mut options = Self {
-            turns: TURNS,
-            place,
-            binary: None,
-            json: None,
-            before: None,
-            page: false,
-            ceph: true,
-            disk: false,
-        };
-        loop {
-            arguments = match arguments {
-                [] => return Some(options),
-                ["--no-ceph", rest @ ..] => {
-                    options.ceph = false;
-                    rest
-                }
-                ["--disk", rest @ ..] => {
-                    options.disk = true;
-                    rest
-                }
-                ["--page", rest @ ..] => {
-                    options.page = true;
-                    rest
-                }
-                [option, value, rest @ ..] if !value.starts_with("--") => {
-                    match *option {
-                        "--turns" => {
-                            let turns = value.parse::<u32>().ok()?;
-                            options.turns = (1..=TURNS_MAX).contains(&turns).then_some(turns)?;
-                        }
-                        "--dir" => options.place = PathBuf::from(value),
-                        "--binary" => options.binary = Some(PathBuf::from(value)),
-                        "--json" => options.json = Some(PathBuf::from(value)),
-                        "--before" => options.before = Some(PathBuf::from(value)),
-                        _ => return None,
-                    }
-                    rest
-                }
-                _ => return None,
-            };
-        }
-    }
-
     /// The binary to measure; builds it unless one is named.
     fn ashlar(&self) -> anyhow::Result<PathBuf> {
         let Some(binary) = &self.binary else { return crate::build_release() };
@@ -242,34 +199,4 @@ fn is_as_fast(table: &CompareTable, former: &PreviousRatios) -> bool {
         eprintln!("no ratio is 10 % worse than before");
     }
     losses.is_empty()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn options_are_read_and_others_refused() {
-        let read = |line: &str| CompareOptions::parse(&line.split_whitespace().collect::<Vec<_>>());
-        let plain = read("").unwrap();
-        assert_eq!((plain.turns, plain.place.as_path()), (TURNS, Path::new(PLACE)));
-        let all = CompareOptions {
-            turns: 5,
-            place: PathBuf::from("here"),
-            binary: Some(PathBuf::from("it")),
-            json: Some(PathBuf::from("new.json")),
-            before: Some(PathBuf::from("old.json")),
-            page: true,
-            ceph: false,
-            disk: false,
-        };
-        let line =
-            "--turns 5 --dir here --binary it --page --no-ceph --json new.json --before old.json";
-        assert_eq!(read(line), Some(all));
-        for wrong in
-            ["--turns 0", "--turns 101", "--turns x", "--json", "--json --page", "--fast 1", "here"]
-        {
-            assert_eq!(read(wrong), None, "{wrong}");
-        }
-    }
 }

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use clap::Parser;
 
 mod api;
 mod artifacts;
@@ -27,72 +28,70 @@ mod nightly;
 mod programs;
 mod tidy;
 
-const USAGE: &str = "\
-usage: cargo xtask <command>
-  tidy                               check the repository: imports, file sizes, documents
-  reference                          write docs/cli.md from the command line's own definition
-  dist                               build target/dist/ashlar for production, with profile-guided optimisation
-  api [--record COMMIT]              check that the libraries keep the public API of each release, or record one
-  released                           build the last release once, and print the path of its binary
-  mutants [TEXT]                     take out one safety rule after another (those whose files, words or
-                                     tests hold TEXT); tests or the simulation must notice each time
-  mutants --generated [--minutes N]  the same with mutants that cargo-mutants makes of the cores: as many as
-                                     fit into the time (20 minutes), the next ones each day
-  nightly [--hours N] [--resume] [STAGE...]
-                                     the long runs, in stages that fit into the time (3 hours); --resume goes
-                                     on with the stages that an interrupted run has left
-  compare [--turns N] [--dir FOLDER] [--binary FILE] [--json FILE] [--before FILE] [--no-ceph] [--disk] [--page]
-                                     how fast Ashlar is beside nbdkit's memory plugin, and Ceph where it is
-                                     installed, each load in N turns (3); replicas are in FOLDER (/dev/shm); --json
-                                     keeps the result, --before fails if a ratio is 10 % worse than in such a file,
-                                     --page updates docs/performance.md; --binary is measured instead of a release build;
-                                     --disk: the library, a mount, vhost-user and pgbench, with FOLDER on a disk
-  ladder [--turns N] [--dir FOLDER]
-                                     where the CPU time of a write goes: each stage alone, beside a whole zone
-  floor [--turns N] [--binary FILE] [--page]
-                                     the same loads on a bare replicator without a protocol, beside a whole zone
-  chaos [--backend NAME...] [--scenario NAME...] [--minutes N] [--json FILE] [--page]
-                                     every scenario of `ashlar chaos` on each kind of region that this host can
-                                     have (processes, netns, compose), or on those that are named: verdict, longest
-                                     stall, time. Runs that fail leave their reports in target/chaos; --minutes runs
-                                     as many as fit, the next ones each day, without outages; --page updates
-                                     docs/failures.md";
+/// Checks on the repository, long runs and measurements.
+#[derive(Debug, Parser)]
+#[command(bin_name = "cargo xtask", args_override_self = true)]
+enum XtaskCommand {
+    /// Check the repository: imports, file sizes, documents.
+    Tidy,
+    /// Write docs/cli.md and docs/configuration.md from their definitions.
+    Reference,
+    /// Build target/dist/ashlar for production, with profile-guided optimisation.
+    Dist,
+    /// Check that the libraries keep the public API of each release.
+    Api {
+        /// Record a release instead.
+        #[arg(long, value_name = "COMMIT")]
+        record: Option<String>,
+    },
+    /// Build the last release once, and print the path of its binary.
+    Released,
+    /// Take out one safety rule after another; tests or the simulation must notice each time.
+    Mutants {
+        /// Only rules whose files, words or tests hold this.
+        text: Option<String>,
+        /// Use the mutants that cargo-mutants makes of the cores, the next ones each day.
+        #[arg(long, conflicts_with = "text")]
+        generated: bool,
+        /// The time for those.
+        #[arg(long, requires = "generated", default_value = "20", value_parser = time_in::<60>)]
+        minutes: Duration,
+    },
+    /// Run the long tests, in stages that fit into the time.
+    Nightly(nightly::NightlyOptions),
+    /// Measure Ashlar beside nbdkit's memory plugin, and Ceph where it is installed.
+    Compare(compare::CompareOptions),
+    /// Measure where the CPU time of a write goes: each stage alone, beside a whole zone.
+    Ladder(compare::CompareOptions),
+    /// Measure a bare replicator without a protocol, beside a whole zone.
+    Floor(compare::CompareOptions),
+    /// Run the scenarios of `ashlar chaos`. Those that fail leave their reports in target/chaos.
+    Chaos(chaos::ChaosOptions),
+}
+
+/// Parses a number of units of this many seconds.
+fn time_in<const SECONDS: u32>(text: &str) -> anyhow::Result<Duration> {
+    let time = Duration::try_from_secs_f64(text.parse::<f64>()? * f64::from(SECONDS))?;
+    ensure!(time <= Duration::from_hours(100), "at most 100 hours");
+    Ok(time)
+}
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let outcome = match arguments.as_slice() {
-        ["tidy"] => run_tidy(),
-        ["dist"] => dist::run(),
-        ["api"] => api::check(),
-        ["api", "--record", commit] => api::record(commit),
-        ["released"] => print_released(),
-        ["reference"] => write_reference(),
-        ["mutants"] => run_mutants(""),
-        ["mutants", "--generated"] => run_generated("20"),
-        ["mutants", "--generated", "--minutes", minutes] => run_generated(minutes),
-        ["mutants", only] if !only.starts_with('-') => run_mutants(only),
-        ["nightly", options @ ..] => match nightly::NightlyOptions::parse(options) {
-            Some(options) => nightly::run(&options),
-            None => return not_understood(),
-        },
-        ["compare", options @ ..] => match compare::CompareOptions::parse(options) {
-            Some(options) => compare::run(&options),
-            None => return not_understood(),
-        },
-        ["ladder", options @ ..] => match compare::CompareOptions::parse(options) {
-            Some(options) => compare::ladder::run(&options),
-            None => return not_understood(),
-        },
-        ["floor", options @ ..] => match compare::CompareOptions::parse(options) {
-            Some(options) => compare::floor::run(&options),
-            None => return not_understood(),
-        },
-        ["chaos", options @ ..] => match chaos::ChaosOptions::parse(options) {
-            Some(options) => chaos::run(&options),
-            None => return not_understood(),
-        },
-        _ => return not_understood(),
+    let outcome = match XtaskCommand::parse() {
+        XtaskCommand::Tidy => run_tidy(),
+        XtaskCommand::Dist => dist::run(),
+        XtaskCommand::Api { record } => record.as_deref().map_or_else(api::check, api::record),
+        XtaskCommand::Released => print_released(),
+        XtaskCommand::Reference => write_reference(),
+        XtaskCommand::Mutants { generated: true, minutes, .. } => {
+            mutants::generated::run(&repository(), &target_folder(), minutes).map(exit_code)
+        }
+        XtaskCommand::Mutants { text, .. } => run_mutants(&text.unwrap_or_default()),
+        XtaskCommand::Nightly(options) => nightly::run(&options),
+        XtaskCommand::Compare(options) => compare::run(&options),
+        XtaskCommand::Ladder(options) => compare::ladder::run(&options),
+        XtaskCommand::Floor(options) => compare::floor::run(&options),
+        XtaskCommand::Chaos(options) => chaos::run(&options),
     };
     match outcome {
         Ok(code) => code,
@@ -107,11 +106,6 @@ fn print_released() -> anyhow::Result<ExitCode> {
     let Some(program) = chaos::released::program()? else { return Ok(ExitCode::FAILURE) };
     println!("{}", program.display());
     Ok(ExitCode::SUCCESS)
-}
-
-fn not_understood() -> ExitCode {
-    eprintln!("{USAGE}");
-    ExitCode::from(2)
 }
 
 /// The folder that holds the workspace's `Cargo.toml`.
@@ -153,12 +147,6 @@ fn run_mutants(only: &str) -> anyhow::Result<ExitCode> {
     Ok(exit_code(wrong.is_empty()))
 }
 
-fn run_generated(minutes: &str) -> anyhow::Result<ExitCode> {
-    let minutes: f64 = minutes.parse().context("--minutes takes a number")?;
-    let time = Duration::try_from_secs_f64(minutes * 60.0)?;
-    Ok(exit_code(mutants::generated::run(&repository(), &target_folder(), time)?))
-}
-
 fn exit_code(is_good: bool) -> ExitCode {
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -175,4 +163,21 @@ fn build_release() -> anyhow::Result<PathBuf> {
 fn target_folder() -> PathBuf {
     let named = std::env::var_os("CARGO_TARGET_DIR");
     repository().join(named.map_or_else(|| PathBuf::from("target"), PathBuf::from))
+}
+
+#[test]
+fn options_are_read_and_others_refused() {
+    let read = |line| XtaskCommand::try_parse_from(format!("xtask {line}").split(' '));
+    for (line, has) in [
+        ("compare", "turns: 3, place: \"/dev/shm\""),
+        ("compare --binary it --page --no-ceph --json new --before old", "page: true, ceph: false"),
+        ("chaos --backend netns processes --page", "[Netns, Processes]"),
+        ("chaos --scenario a --minutes 1.5 --scenario b", r#"["a", "b"]"#),
+        ("nightly --hours 0.5 --resume seeds", r#"1800s, resume: true, only: ["seeds"]"#),
+    ] {
+        assert!(format!("{:?}", read(line).unwrap()).contains(has), "{line}");
+    }
+    let wrong =
+        ["compare --turns 0", "chaos --backend", "nightly --hours=-1", "mutants --minutes 1"];
+    wrong.into_iter().for_each(|line| assert!(read(line).is_err(), "{line}"));
 }

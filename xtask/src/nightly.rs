@@ -34,41 +34,17 @@ const CHAOS: Duration = Duration::from_secs(67 * 60);
 /// The backends are named, so that a missing one fails the stage instead of being skipped.
 const CHAOS_ARGUMENTS: [&str; 4] = ["chaos", "--backend", "netns", "compose"];
 
-/// Command-line options.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct NightlyOptions {
     /// How long the stages may take together.
+    #[arg(long = "hours", value_name = "N", default_value = "6", value_parser = crate::time_in::<3600>)]
     night: Duration,
-    /// Resumes the previous run, and ignores the other options.
+    /// Resume the previous run, and ignore the other options.
+    #[arg(long)]
     resume: bool,
-    /// Stages to run; all, if none is named.
+    /// Stages to run (default: all).
+    #[arg(value_name = "STAGE")]
     only: Vec<String>,
-}
-
-impl NightlyOptions {
-    /// Parses the command line; `None` if it is invalid.
-    pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
-        let mut options = Self { night: NIGHT, resume: false, only: Vec::new() };
-        loop {
-            arguments = match arguments {
-                [] => return Some(options),
-                ["--hours", hours, rest @ ..] => {
-                    let hours: f64 = hours.parse().ok().filter(|hours| *hours <= 100.0)?;
-                    options.night = Duration::try_from_secs_f64(hours * 3600.0).ok()?;
-                    rest
-                }
-                ["--resume", rest @ ..] => {
-                    options.resume = true;
-                    rest
-                }
-                [stage, rest @ ..] if !stage.starts_with('-') => {
-                    options.only.push((*stage).to_owned());
-                    rest
-                }
-                _ => return None,
-            };
-        }
-    }
 }
 
 /// What a stage does.
@@ -401,15 +377,5 @@ mod test {
     fn a_test_that_is_selected_has_the_whole_night() {
         assert_eq!(long_tests(minutes(11), 0, &["hostile".to_owned()]), [("hostile", 2)]);
         assert_eq!(long_tests(minutes(10), 0, &["guest".to_owned()]), [("guest", 1)]);
-    }
-
-    #[test]
-    fn options_are_read_and_others_refused() {
-        let read = NightlyOptions::parse(&["--hours", "0.5", "--resume", "seeds"]);
-        let only = vec!["seeds".to_owned()];
-        assert_eq!(read, Some(NightlyOptions { night: minutes(30), resume: true, only }));
-        for wrong in [&["--hours"][..], &["--hours", "-1"], &["--hours", "x"], &["--fast"]] {
-            assert_eq!(NightlyOptions::parse(wrong), None);
-        }
     }
 }

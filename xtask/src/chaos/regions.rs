@@ -25,7 +25,7 @@ const EQUIPMENT: [&str; 2] = ["--disks", "--clocks"];
 const NETWORK_TOOLS: [&str; 5] = ["ip", "nsenter", "nft", "tc", "iptables"];
 
 /// A kind of region, corresponding to a backend of `ashlar chaos`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum RegionKind {
     Processes,
     Netns,
@@ -41,10 +41,6 @@ impl RegionKind {
             Self::Netns => "netns",
             Self::Compose => "compose",
         }
-    }
-
-    pub(super) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|backend| backend.name() == name)
     }
 
     /// The missing prerequisite on this host, if any.
