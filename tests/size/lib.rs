@@ -1,9 +1,10 @@
 //! How large a test is. `ASHLAR_NIGHTLY=1` selects the full nightly size, `ASHLAR_NIGHTLY=4` a quarter of it.
 //!
-//! `cargo xtask nightly` plans its time by this divisor, so every test reads it here. Skips are reported here too.
+//! `cargo xtask nightly` plans its time by this divisor, so every test reads it here. Skips and verdicts are here too.
 
+use std::fmt::Debug;
 use std::io::Write;
-use std::ops::Div;
+use std::ops::{Div, RangeBounds};
 
 /// The divisor of the nightly size, at least 1; `None` outside nightly runs.
 #[must_use]
@@ -52,4 +53,16 @@ pub fn skip_outside_ci(reason: &str) {
 /// Reports the [`skip`] of a test that has no small size.
 pub fn skip_until_night() {
     skip("needs ASHLAR_NIGHTLY=1");
+}
+
+/// Prints a benchmark's ratio, which depends less on the host than a rate does.
+///
+/// # Panics
+/// In a nightly run, if it is out of bounds. Only then is a release build measured alone.
+#[track_caller]
+#[allow(clippy::print_stderr, reason = "the verdict is a benchmark's output")]
+pub fn judge(what: &str, ratio: f64, allowed: impl RangeBounds<f64> + Debug) {
+    let verdict = format!("{what}: {ratio:.2}, allowed {allowed:?}");
+    eprintln!("{verdict}");
+    assert!(!is_night() || allowed.contains(&ratio), "{verdict}");
 }

@@ -14,7 +14,6 @@
     reason = "test helpers panic on failure and print to standard error"
 )]
 
-pub mod benchmark;
 pub mod binary;
 pub mod cgroup;
 pub mod cluster;

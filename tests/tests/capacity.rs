@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use ashlar_tests::benchmark::judge;
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::wait;
 use serde_json::Value;

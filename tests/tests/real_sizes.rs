@@ -1,7 +1,5 @@
 //! How long writes wait at realistic sizes: deep queues on slow links, a discard of terabytes, and a second failure
 //! while much is refilled. `space.rs` has full stores.
-//!
-//! Prints rates and times but fails only on hangs. It checks the amount of work and the content.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -15,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::load::{self, BLOCK, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
@@ -25,6 +24,8 @@ use serde_json::Value;
 
 /// Time limit for a busy host.
 const WITHIN: Duration = Duration::from_secs(300);
+/// How long a write may wait for a failed node.
+const STALL_MAX: Duration = Duration::from_secs(5);
 
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const ZONE: [&str; 5] = ["--no-mount", "--nodes", "3", "--members", "1"];
@@ -63,11 +64,8 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
     }
     let cluster = Cluster::start_in(Some(Netns::new()), &ZONE);
     create(&cluster, "bulk", 1 << 10);
-    let (rates, depths): (&[_], &[_]) = if is_full_size() {
-        (&["1gbit", "200mbit"], &[2, 16, 64, 128, 2])
-    } else {
-        (&["200mbit"], &[32])
-    };
+    let (rates, depths): (&[_], &[_]) =
+        if is_full_size() { (&[1_000.0, 200.0], &[2, 16, 64, 128, 2]) } else { (&[200.0], &[32]) };
     // Attaching raises epochs, and `bench` does that each time: removals show by their events, or as refused.
     let changes = |cluster: &Cluster| {
         let log = fs::read_to_string(cluster.folder().join("log/member-1.log")).unwrap();
@@ -79,11 +77,13 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
     cluster.wait_whole(WITHIN);
     let before = changes(&cluster);
     for rate in rates {
-        let shape = format!("qdisc replace dev lo root tbf rate {rate} burst 256kb latency 50ms");
+        let shape =
+            format!("qdisc replace dev lo root tbf rate {rate}mbit burst 256kb latency 50ms");
         drop(cluster.netns().run("tc", &shape.split(' ').collect::<Vec<_>>()));
         for depth in depths {
             let (speed, wire) = bulk(&cluster, *depth);
-            eprintln!("{rate}, depth {depth}: {speed:.1} MiB/s, {wire:.3} times the bytes needed");
+            let used = speed * (MIB * CROSSINGS * 8) as f64 / (rate * 1e6);
+            judge(&format!("{rate} Mbit/s, depth {depth}: rate / that of the link"), used, 0.7..);
             // Outside nightly runs another test may stall the host for so long that a secondary is removed, and
             // refilled.
             assert!(
@@ -212,6 +212,7 @@ fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
             piece >> 30,
             longest.unwrap()
         );
+        judge("longest write / limit", write.div_duration_f64(STALL_MAX), ..1.0);
         for mark in marks() {
             let mut byte = [1];
             large.read_exact_at(&mut byte, mark).unwrap();
@@ -277,9 +278,8 @@ fn a_second_node_is_killed_while_the_first_one_is_refilled() {
             take_away(&cluster, second, Duration::from_secs(sized(0, 10)));
             cluster.wait_whole(WITHIN);
         });
-        eprintln!(
-            "{mibs} MiB, {second} killed {gap:?} after {first} was started: longest write {longest:.2?}"
-        );
+        let what = format!("{second} killed {gap:?} after {first} started: longest write / limit");
+        judge(&what, longest.div_duration_f64(STALL_MAX), ..1.0);
     }
     load.assert_content();
 }

@@ -12,7 +12,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ashlar_tests::benchmark::judge;
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::sized;

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ashlar_client::Client;
-use ashlar_tests::benchmark::judge;
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{binary, sized, wait};
 use serde_json::Value;

@@ -33,6 +33,7 @@ use api::Api;
 use ashlar_controlplane_core::state::{CHUNKS_PER_ZONE_MAX, VOLUMES_MAX};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_test_size::judge;
 use ashlar_types::limit::CHUNKS_MAX;
 use futures::StreamExt;
 use futures::stream;
@@ -160,6 +161,7 @@ impl Trial {
             self.step_began.1.saturating_sub(term),
             self.members.memory()
         );
+        judge("slowest call / default deadline", read.max(status).as_secs_f64() / 10.0, ..0.5);
     }
 
     async fn end_a_follower(&mut self) -> u64 {

@@ -1,7 +1,7 @@
 //! Commands as each version encodes them: every later release must read an existing log.
 
 use super::*;
-use ashlar_controlplane_core::state::command::{COMMAND_VERSION, RemovalEvidence, StoreLocation};
+use ashlar_controlplane_core::state::command::{RemovalEvidence, StoreLocation};
 
 /// Version 6: replicas whose store is absent.
 const VERSION_6: &str = "\
@@ -299,14 +299,14 @@ fn events_and_mutes_are_written_as_version_19_has_them() {
     holds(fixture, 19, ZoneAction::Mute { token: None, mute });
 }
 
-/// Checks that the bytes decode to this command and, if their version is the newest, that it encodes to them.
+/// Checks that the bytes decode to this command and, if it is still written with their version, that it encodes to them.
 fn holds(fixture: &str, version: u16, action: ZoneAction) {
     let command = ZoneCommand { at_millis: 9, action };
     let written: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     let digit = |at: usize| u8::from_str_radix(&fixture[2 * at..2 * at + 2], 16).unwrap();
     let bytes: Vec<u8> = (0..fixture.len() / 2).map(digit).collect();
     assert_eq!(ZoneCommand::decode(&bytes).as_ref(), Ok(&command), "{written}");
-    if COMMAND_VERSION == version {
+    if command.action.version() == version {
         assert_eq!(written, fixture);
     }
 }

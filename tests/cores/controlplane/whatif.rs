@@ -1,10 +1,10 @@
 //! The time that `capacity whatif` takes in a large zone. `sim/src/whatif.rs` checks its answers.
-#![allow(clippy::print_stdout, reason = "a benchmark")]
 
 use super::*;
 use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::place::whatif::LossCases;
 use ashlar_controlplane_core::state::command::{Placement, StoreLocation};
+use ashlar_test_size::judge;
 
 #[test]
 #[ignore = "slow"]
@@ -25,11 +25,15 @@ fn whatif_at_100_000_chunks() {
     let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let began = std::time::Instant::now();
     let sketch = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).sketch(&verdicts);
-    println!("the leader's part: {:?}", began.elapsed());
+    judge("the leader's part / its tick of 50 ms", began.elapsed().as_secs_f64() / 0.05, ..1.0);
     for nodes in [1, 2, 8] {
         let (began, outcome) =
             (std::time::Instant::now(), sketch.what_if(&LossCases::AnyNodes(nodes), 0));
-        println!("any {nodes}: {:?} in {:?}", outcome.survival, began.elapsed());
+        judge(
+            &format!("any {nodes} / default deadline"),
+            began.elapsed().as_secs_f64() / 10.0,
+            ..0.5,
+        );
         assert_eq!(outcome.lost.is_empty(), nodes < 3);
     }
 }

@@ -1,6 +1,7 @@
 //! The same load through one volume and through many, each with a client and connections of its own.
 
 use ashlar_proto::v1;
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::sized;
 use serde_json::Value;
@@ -42,10 +43,15 @@ fn a_load_goes_through_a_thousand_volumes_at_once() {
     eprintln!(" VOLUMES  DEPTH  WRITES/S  CPU µs   READS/S  CPU µs");
     let all = [(1, 1), (1, 32), (1, 1_024), (most / 100, 32), (most / 10, 32)];
     let all = all.into_iter().chain([(most, 1), (most, 32), (most, 1_024)]);
+    let mut deepest = Vec::new();
     for (volumes, depth) in all.rev().take(sized(1, 8)) {
         let [(writes, write), (reads, read)] =
             [0, 100].map(|reads| measure(&cluster, volumes.max(1), depth, reads));
         eprintln!("{volumes:8} {depth:6} {writes:9.0} {write:7.0} {reads:9.0} {read:7.0}");
+        deepest.extend((depth == 1_024).then_some(writes));
+    }
+    if let [many, one] = deepest[..] {
+        judge("writes through many volumes / through one", many / one, 0.25..);
     }
     let (code, _, error) = cluster.answer(&["bench", "other-0", "none", "--reads", "100"]);
     assert!(code != 0 && error.contains("none"), "{error}");

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ashlar_tests::benchmark::judge;
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::writer::Writer;
 use ashlar_tests::{is_night, needs, sized, wait};

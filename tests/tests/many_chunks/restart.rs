@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{is_full_size, sized, wait};
 
@@ -79,7 +80,7 @@ fn restart(
 }
 
 /// Restarts this many nodes, one after the other.
-fn print_restarts(cluster: &Cluster, replicas: u64, count: usize) {
+fn time_restarts(cluster: &Cluster, replicas: u64, count: usize) {
     let members = cluster.members();
     let restarts = NODES.iter().filter_map(|node| Some((node, restart(cluster, &members, node)?)));
     let restarts: Vec<_> = restarts.take(count).collect();
@@ -89,6 +90,8 @@ fn print_restarts(cluster: &Cluster, replicas: u64, count: usize) {
         for (what, took) in times {
             eprintln!("{what:30} {:6.2} s", took.as_secs_f64());
         }
+        let ([.., (_, served), _], goal) = (times, 1.0 + replicas as f64 / 20_000.0);
+        judge("time until all are served / goal", served.as_secs_f64() / goal, ..1.5);
     }
 }
 
@@ -98,7 +101,7 @@ fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
     let cluster = large_zone();
     let replicas: u64 = sized(100, 100_000);
     create_idle(&cluster, "idle", replicas);
-    print_restarts(&cluster, replicas, sized(2, NODES.len()));
+    time_restarts(&cluster, replicas, sized(2, NODES.len()));
 }
 
 /// Below the full nightly size the limit is tested where replicas are placed (`tests/cores/controlplane/limits.rs`).
@@ -118,5 +121,5 @@ fn nodes_with_all_the_replicas_that_they_may_have_come_back_and_take_no_more() {
         |number| cluster.answer(&["volume", "create", &format!("more-{number}"), "--size", "64M"]);
     let (_, _, error) = (0..40).map(more).find(|(code, ..)| *code != 0).unwrap();
     assert!(error.contains("at most 300000 replicas"), "{error}");
-    print_restarts(&cluster, replicas, 1);
+    time_restarts(&cluster, replicas, 1);
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use ashlar_proto::v1;
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{sized, wait};
 use ashlar_types::limit::CHUNKS_AT_CREATION_MAX;
@@ -29,8 +30,8 @@ async fn percentile(percent: usize, count: usize, mut call: impl AsyncFnMut(usiz
     times[count * percent / 100]
 }
 
-/// Grows the zone from one number of volumes to another, and prints how long calls take then.
-fn print_calls(cluster: &Cluster, from: usize, to: usize) {
+/// Grows the zone from one number of volumes to another, and prints how long calls take then. Returns that of a status.
+fn time_calls(cluster: &Cluster, from: usize, to: usize) -> Duration {
     let members = cluster.members();
     let (created, get, page, status) = run(async {
         let mut api = Api::new(&members);
@@ -50,6 +51,7 @@ fn print_calls(cluster: &Cluster, from: usize, to: usize) {
     assert_eq!(cluster.must(&["volume", "list"]).matches("other-").count(), to);
     let (listed, rate) = (began.elapsed(), (to - from) as f64 / created.as_secs_f64());
     eprintln!("{to:8} {rate:10.0} {get:10.1?} {page:10.1?} {status:10.1?} {listed:12.1?}");
+    status
 }
 
 #[test]
@@ -58,8 +60,9 @@ fn a_zone_answers_with_as_many_volumes_as_it_may_have() {
     let cluster = large_zone();
     let volumes = sized(20, VOLUMES_MAX);
     eprintln!(" VOLUMES  CREATES/S    GET P99  1000 LISTED    STATUS  VOLUME LIST");
-    print_calls(&cluster, 0, volumes / 10);
-    print_calls(&cluster, volumes / 10, volumes);
+    let few = time_calls(&cluster, 0, volumes / 10);
+    let many = time_calls(&cluster, volumes / 10, volumes);
+    judge("status with ten times the volumes / before", many.div_duration_f64(few), ..15.0);
     let (code, _, error) = cluster.answer(&["volume", "create", "more", "--size", "64M"]);
     let is_refused = error.contains("VOLUME_LIMIT_EXCEEDED");
     assert!(if volumes < VOLUMES_MAX { code == 0 } else { is_refused }, "{error}");

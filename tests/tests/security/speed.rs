@@ -1,6 +1,6 @@
 //! What TLS and encryption cost (docs/performance.md): ratios to a plain volume within one run.
 
-use ashlar_tests::benchmark::judge;
+use ashlar_test_size::judge;
 use ashlar_tests::cluster::Cluster;
 
 const TURNS: usize = 5;

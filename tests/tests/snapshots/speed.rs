@@ -3,7 +3,7 @@
 use super::s3::{KEYS, Minio};
 use super::*;
 use ashlar_client::{Volume, VolumeOptions};
-use ashlar_tests::benchmark::judge;
+use ashlar_test_size::judge;
 use ashlar_tests::needs::{self, Need};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};

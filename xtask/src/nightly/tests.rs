@@ -90,6 +90,8 @@ const TESTS: &[LongTest] = &[
     test("remirror", 4, LIVE, "remirror::"),
     test("snapshots", 6, LIVE, "snapshots::speed"),
     test("security", 5, LIVE, "security::speed"),
+    test("capacity", 4, LIVE, "capacity::"),
+    test("whatif", 1, program("tests/cores", "cores"), "whatif::"),
     test("repository", 10, units("snapshot"), ""),
     test("log-cases", 3, units("log"), ""),
     test("env-cases", 3, units("env"), ""),
