@@ -1,6 +1,7 @@
 //! Confines a client to its project: the volumes and schedules whose names begin with `PROJECT.`, and their snapshots.
 //!
-//! The member that the client calls decides, and passes the call on as its own. A call that is not named here is refused.
+//! The member that the client calls decides, and passes the call on as its own. A call that is not named here
+//! is refused, unless it is for one of those volumes.
 
 use crate::methods::{Reply, Request, TargetZone};
 use crate::pipeline::{CallContext, denied};

@@ -313,7 +313,7 @@ impl ZoneState {
         if token.is_some() && self.tokens.len() >= self.tokens_max() {
             return Err(CommandRefusal::TooManyTokens);
         }
-        self.check_quota_of(action)?;
+        action.check_quota(self)?;
         let answer = action.apply(self, &mut applied.changed, &mut applied.outcomes)?;
         self.remember(token, &answer, &mut applied.changed);
         Ok(answer)

@@ -1,7 +1,6 @@
 //! What a zone keeps about projects: reservations, quotas and a week of usage (docs/capacity.md).
 
 use crate::state::apply::CommandRefusal;
-use crate::state::command::ZoneAction;
 use crate::state::records::TaggedRecord;
 use crate::state::{Key, VolumeRecord, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -310,33 +309,22 @@ impl ZoneState {
         Ok(())
     }
 
-    /// The same for a command. It is checked when it is applied, so that concurrent ones cannot all pass.
-    pub(super) fn check_quota_of(&self, action: &ZoneAction) -> Result<(), CommandRefusal> {
-        match action {
-            ZoneAction::CreateLimitedVolume { name, restore: Some(restore), .. } => {
-                self.check_quota(name, 1, restore.size_bytes)
-            }
-            ZoneAction::CreateVolume { name, geometry, .. }
-            | ZoneAction::CreateLimitedVolume { name, geometry, .. } => {
-                self.check_quota(name, 1, geometry.size_bytes())
-            }
-            ZoneAction::GrowVolume { volume, size_bytes, .. }
-                if let Some(volume) = self.volume(*volume) =>
-            {
-                self.check_quota(
-                    &volume.name,
-                    0,
-                    size_bytes.saturating_sub(self.quota_bytes(volume)),
-                )
-            }
-            ZoneAction::UndeleteVolume { volume, name, .. }
-                if let Some(volume) =
-                    self.volume(*volume).filter(|one| self.owner(one) != project_of(name)) =>
-            {
-                self.check_quota(name, 1, self.quota_bytes(volume))
-            }
-            _ => Ok(()),
-        }
+    pub(super) fn check_quota_of_growth(
+        &self,
+        id: VolumeId,
+        to: u64,
+    ) -> Result<(), CommandRefusal> {
+        let Some(volume) = self.volume(id) else { return Ok(()) };
+        self.check_quota(&volume.name, 0, to.saturating_sub(self.quota_bytes(volume)))
+    }
+
+    pub(super) fn check_quota_of_undelete(
+        &self,
+        id: VolumeId,
+        name: &str,
+    ) -> Result<(), CommandRefusal> {
+        let moved = self.volume(id).filter(|one| self.owner(one) != project_of(name));
+        moved.map_or(Ok(()), |volume| self.check_quota(name, 1, self.quota_bytes(volume)))
     }
 
     pub(super) fn change_project(&mut self, change: &ProjectChange, changed: &mut BTreeSet<Key>) {
