@@ -178,7 +178,7 @@ fn mount_part(
         return Err(used_by_ublk(&file));
     }
     // Held open until it is mounted: the kernel frees the device when its last user, the mount, ends.
-    let device = loopdev::attach(&file, &turn, part, read_only)?;
+    let device = loopdev::attach(&file, &turn, part, read_only)?.unless_raw()?;
     // A read-only mount replays the journal, which writes, unless its device is read-only.
     if !device.is_read_only()? {
         clients::wait_none(&file).or_else(|error| match error {
@@ -379,21 +379,19 @@ pub fn mounts_of(file: &Path) -> Vec<PathBuf> {
 #[doc(hidden)]
 #[must_use]
 pub fn device_binds_of(file: &Path) -> Vec<PathBuf> {
-    devices_of(file).iter().flat_map(|device| loopdev::binds(device)).collect()
+    let (devices, mounts) = (devices_of(file), ashlar_env::mounts::of_process("/proc/self"));
+    let binds = mounts
+        .into_iter()
+        .filter(|mount| mount.bound_device().is_some_and(|it| devices.contains(&it)));
+    binds.map(|mount| mount.dir).collect()
 }
 
-/// Frees a loop device that has outlived its attachment, unless it is still bound. Leaves any other device alone.
-///
-/// # Errors
-/// It cannot be opened or freed.
+/// Frees the devices of raw block volumes that have outlived their attachments and their binds.
 #[doc(hidden)]
-pub fn free_abandoned(device: &Path) -> Result<(), MountFailure> {
-    // The kernel names a file relative to its mount once that is unmounted.
-    let unmounted = Some(Path::new("/").join(fuse::FILE_NAME));
-    let is_abandoned = || loopdev::backing_file(device) == unmounted;
-    let held = is_abandoned().then(|| loopdev::hold(device.to_owned())).transpose()?;
-    // It may have been reused before it was open.
-    held.filter(|_| is_abandoned()).map_or(Ok(()), |held| held.release().map(drop))
+pub fn free_abandoned() {
+    for error in loopdev::open_abandoned().filter_map(|held| held.release().err()) {
+        tracing::warn!(%error, "cannot free the device of an ended attachment");
+    }
 }
 
 /// Mount points of a volume's file in other mount namespaces, as far as this process may see them.

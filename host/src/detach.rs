@@ -60,6 +60,18 @@ pub fn detach_anywhere(
 /// Whether a detach would be refused now.
 fn dry_run_detach(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
     match daemon::report(folder) {
+        Ok(report)
+            if !force
+                && let Some(bind) = report
+                    .status
+                    .fuse_file
+                    .iter()
+                    .flat_map(|file| mount::device_binds_of(file))
+                    .next() =>
+        {
+            Err(Failure::new(FailureKind::Conflict, what)
+                .because(format!("it is published at {}", bind.display())))
+        }
         Ok(report) if !force && !report.status.mounts.is_empty() => {
             let places: Vec<_> =
                 report.status.mounts.iter().map(|dir| dir.display().to_string()).collect();
@@ -154,6 +166,12 @@ fn end_kept(what: &str, folder: &Path, force: bool, host: &Host) -> Result<Ended
     } else {
         mount::release(&file)
             .map_err(|error| Failure::new(FailureKind::Conflict, what.to_owned()).because(error))?;
+        // The file of a daemon that died with its holder.
+        if std::fs::File::open(&file)
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotConnected)
+        {
+            ended.held = mount::abandon(&file);
+        }
     }
     let zone = host.zone()?;
     let within = host.timeout;

@@ -345,14 +345,43 @@ fn a_raw_block_path_reaches_no_other_volume_after_a_forced_detach() {
     // The kernel raises it whenever the device gets or loses a file.
     let life = || fs::read_to_string(format!("/sys/block{}/diskseq", device.display())).unwrap();
     let before = life();
-    cluster.line(&format!("detach {old} --force --state {}/one", cluster.folder().display()));
+    let (folder, shown) = (cluster.folder().display().to_string(), path.display().to_string());
+    let here = |line: &str| format!("{line} --state {folder}/one");
+    cluster.refuses(&here(&format!("mount {old} {folder}/m --mkfs ext4")), "raw block");
+    cluster.refuses(&here(&format!("detach {old} --dry-run")), &shown);
+    cluster.refuses(&here(&format!("detach {old}")), &shown);
+    let is_abnormal = || {
+        let at = VolumeAtPath { volume_id: old.clone(), path: shown.clone() };
+        node.call::<Statistics>("Node/NodeGetVolumeStats", at).unwrap().condition.unwrap().abnormal
+    };
+    assert!(!is_abnormal());
+    cluster.line(&here(&format!("detach {old} --force")));
     let other = node.publish(&new, "block", false);
     assert!(write(&path, "late").is_err());
     assert!(fs::read(other).unwrap().iter().all(|byte| *byte == 0));
+    node.unpublish(&new);
+    node.twice::<Empty>("Node/NodeStageVolume", node.stage(&old, "block"));
+    assert!(is_abnormal());
     assert_eq!(life(), before);
+    // As a driver that was killed in the middle of its call.
+    nix::mount::umount(&path).unwrap();
     node.unpublish(&old);
     wait::until("the device to be freed", WITHIN, || (life() != before).then_some(()));
-    node.unpublish(&new);
+}
+
+#[test]
+fn unstaging_leaves_no_mount_of_a_daemon_that_died_with_its_holder() {
+    let Some(cluster) = zone() else { return };
+    let node = Plugin::csi(&cluster, "one");
+    let id = node.create(volume("raw", 8, "block", &[])).volume_id;
+    node.publish(&id, "block", false);
+    let home = cluster.folder().join("one").join(&id);
+    let daemon = ashlar_client::daemon::status(&home).unwrap().pid;
+    ashlar_client::holder::let_go(&home).unwrap();
+    Command::new("kill").args(["-9", &daemon.to_string()]).status().unwrap();
+    wait::until("its end", WITHIN, || fs::File::open(home.join("fuse/volume")).err());
+    node.unpublish(&id);
+    assert!(ashlar_env::mounts::at(&home.join("fuse")).is_none());
 }
 
 #[test]

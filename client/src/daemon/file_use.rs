@@ -27,7 +27,9 @@ impl FileUse {
     /// Use by mounts, in any mount namespace.
     fn by_mounts(file: &Path) -> Option<Self> {
         let (of_here, of_others) = (file.to_owned(), file.to_owned());
-        let here = outside(move || mount::mounts_of(&of_here));
+        let here = outside(move || {
+            [mount::mounts_of(&of_here), mount::device_binds_of(&of_here)].concat()
+        });
         let elsewhere = outside(move || mount::mounts_elsewhere(&of_others));
         let here_named = here.iter().map(|dir| dir.display().to_string());
         let places: Vec<_> = here_named.chain(elsewhere.iter().map(ToString::to_string)).collect();

@@ -3,6 +3,7 @@
 //!
 //! Best effort: processes that this one may not inspect are skipped.
 
+use ashlar_env::mounts::MountEntry;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -38,7 +39,11 @@ pub(super) fn mounts_of(device: &Path) -> Vec<ForeignMount> {
     let Some(name) = device.file_name() else { return Vec::new() };
     let number = std::fs::read_to_string(Path::new("/sys/block").join(name).join("dev"));
     let number = number.unwrap_or_default();
-    let number = number.trim();
+    matching(|mount| mount.number == number.trim())
+}
+
+/// The same for any mounts.
+pub(super) fn matching(is_wanted: impl Fn(&MountEntry) -> bool) -> Vec<ForeignMount> {
     let namespace = |process: &Path| std::fs::read_link(process.join("ns/mnt")).ok();
     let mut seen: BTreeSet<_> = namespace(Path::new("/proc/self")).into_iter().collect();
     let mut found = Vec::new();
@@ -57,7 +62,7 @@ pub(super) fn mounts_of(device: &Path) -> Vec<ForeignMount> {
             continue;
         }
         seen.insert(namespace);
-        let mounts = table.into_iter().filter(|mount| mount.number == number);
+        let mounts = table.into_iter().filter(&is_wanted);
         let name =
             std::fs::read_to_string(process.join("comm")).unwrap_or_default().trim().to_owned();
         found.extend(mounts.map(|mount| ForeignMount { dir: mount.dir, pid, name: name.clone() }));

@@ -9,7 +9,8 @@
 
 mod lookup;
 
-use super::MountFailure;
+use super::{MountFailure, elsewhere};
+use ashlar_env::mounts::{self, MountEntry};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -17,7 +18,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-pub(super) use lookup::{devices_over, is_on_file_system_of, open_loop_devices};
+pub(super) use lookup::{devices_over, is_on_file_system_of, open_abandoned, open_loop_devices};
 
 /// Allocates loop devices.
 const CONTROL: &str = "/dev/loop-control";
@@ -33,6 +34,8 @@ const LO_FLAGS_READ_ONLY: u32 = 1;
 /// The kernel frees the device when its last user closes it.
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
 const LO_FLAGS_DIRECT_IO: u32 = 16;
+/// Takes the place of the file's name in the status of a device that is used without a mount.
+const RAW_MARK: &[u8] = b"ashlar raw block volume\0";
 /// Longest trim that a device forwards in one piece. The kernel blocks other writes to the file until it completes, and
 /// during an export the whole range is copied first.
 const TRIM_BYTES_MAX: u64 = 64 << 20;
@@ -89,6 +92,10 @@ impl LoopInfo {
         encrypt_key: [0; 32],
         init: [0; 2],
     };
+
+    fn is_raw(&self) -> bool {
+        self.file_name.starts_with(RAW_MARK)
+    }
 }
 
 /// The range of its file that a loop device maps, and its sector size.
@@ -250,11 +257,12 @@ pub(super) fn backing_file(device: &Path) -> Option<PathBuf> {
     Some(name.strip_suffix(" (deleted)").unwrap_or(&name).into())
 }
 
-/// Where the node of a device is bound as a file, in this mount namespace.
-pub(super) fn binds(device: &Path) -> Vec<PathBuf> {
-    let mounts = ashlar_env::mounts::of_process("/proc/self").into_iter();
-    let binds = mounts.filter(|mount| mount.bound_device().is_some_and(|bound| bound == device));
-    binds.map(|mount| mount.dir).collect()
+/// Whether a device outlives its users, and its node is bound as a file in any mount namespace.
+fn is_bound(device: &Path) -> bool {
+    let binds = |mount: &MountEntry| mount.bound_device().is_some_and(|bound| bound == device);
+    attribute(device, "autoclear").as_deref() == Some("0")
+        && (mounts::of_process("/proc/self").iter().any(binds)
+            || !elsewhere::matching(binds).is_empty())
 }
 
 /// Whether the device ends at the end of its file, rather than of a partition.
@@ -333,17 +341,28 @@ impl HeldLoopDevice {
         if !direct_io(&self.device) {
             return self.refuse("does not use direct I/O");
         }
-        if info.flags & LO_FLAGS_AUTOCLEAR == 0 && binds(&self.device).is_empty() {
+        if info.flags & LO_FLAGS_AUTOCLEAR == 0 && !info.is_raw() {
             let failed = |cause| MountFailure::Detach { device: self.device.clone(), cause };
             set_autoclear(&self.opened, info, true).map_err(failed)?;
         }
         Ok(())
     }
 
-    /// Lets the device outlive its users.
+    /// Lets the device outlive its users, as that of a raw block volume.
     pub(super) fn keep(self) -> Result<PathBuf, MountFailure> {
-        set_autoclear(&self.opened, self.info()?, false).map_err(MountFailure::NoLoop)?;
+        let mut info = self.info()?;
+        info.file_name.iter_mut().zip(RAW_MARK).for_each(|(to, from)| *to = *from);
+        set_autoclear(&self.opened, info, false).map_err(MountFailure::NoLoop)?;
         Ok(self.device)
+    }
+
+    /// Refuses to mount what a workload uses as a raw block volume.
+    pub(super) fn unless_raw(self) -> Result<Self, MountFailure> {
+        if self.info()?.is_raw() {
+            self.refuse("serves it to containers as a raw block volume")
+        } else {
+            Ok(self)
+        }
     }
 
     /// Whether the device itself refuses writes, not only the mount.
@@ -381,7 +400,7 @@ impl HeldLoopDevice {
     /// Detaches the device from its file: at once, or when its last user closes it. One that is bound stays.
     pub(super) fn release(self) -> Result<ReleasedLoopDevice, MountFailure> {
         let Self { device, opened } = self;
-        let cleared = binds(&device).is_empty().then(|| ioctl(&opened, LOOP_CLR_FD, 0));
+        let cleared = (!is_bound(&device)).then(|| ioctl(&opened, LOOP_CLR_FD, 0));
         match cleared.transpose() {
             Err(cause) if cause.raw_os_error() != Some(libc::ENXIO) => {
                 Err(MountFailure::Detach { device, cause })

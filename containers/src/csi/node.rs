@@ -121,7 +121,9 @@ impl CsiDriver {
         let folder = full_path("the staging path", &request.path)?;
         let _turn = self.volumes.turn(id)?;
         self.volumes.check_unpublished(id, &folder)?;
-        self.volumes.release(id, &folder).map(|()| Empty {})
+        self.volumes.release(id, &folder)?;
+        mount::free_abandoned();
+        Ok(Empty {})
     }
 
     pub(super) fn publish(&self, request: wire::PublishRequest) -> Result<Empty, Status> {
@@ -167,11 +169,8 @@ impl CsiDriver {
         let id = required("the volume", &request.volume_id)?;
         let target = full_path("the target path", &request.path)?;
         let _turn = self.volumes.turn(id)?;
-        while let Some(bind) = mounts::at(&target) {
+        while mounts::at(&target).is_some() {
             nix::mount::umount(&target).map_err(|errno| at_path(&target)(errno.into()))?;
-            if let Some(Err(error)) = bind.bound_device().as_deref().map(mount::free_abandoned) {
-                tracing::warn!(volume = id, %error, "cannot free the device of an ended attachment");
-            }
         }
         match if target.is_dir() { fs::remove_dir(&target) } else { fs::remove_file(&target) } {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(at_path(&target)(error)),
@@ -186,10 +185,16 @@ impl CsiDriver {
         let id = required("the volume", &request.volume_id)?;
         let path = published(&request.path)?;
         let here = self.volumes.attachment(id);
+        let is_served = |file: &PathBuf| {
+            mount::device_binds_of(file).contains(&path) || mount::mounts_of(file).contains(&path)
+        };
         let problem = match &here {
             None => Some("its attach daemon does not answer".to_owned()),
             Some(here) if here.waiting_millis >= ABNORMAL_WAIT_MILLIS => {
                 Some(ashlar_client::daemon::Waits::of(here).to_string())
+            }
+            Some(here) if here.fenced.is_none() && !here.fuse_file.iter().any(is_served) => {
+                Some("this path belongs to an attachment that has ended".to_owned())
             }
             Some(here) => here.fenced.as_ref().map(|why| format!("fenced: {why}")),
         };

@@ -5,8 +5,10 @@
 //! another file at any time.
 
 use super::super::{MountFailure, filesystem};
-use super::{CHECK_EVERY, DETACH_WITHIN, HeldLoopDevice, backing_file, status, wait_free};
-use crate::export::fuse::{is_open_by_others, is_open_for_writing};
+use super::{
+    CHECK_EVERY, DETACH_WITHIN, HeldLoopDevice, LoopInfo, backing_file, status, wait_free,
+};
+use crate::export::fuse::{FILE_NAME, is_open_by_others, is_open_for_writing};
 use ashlar_env::task::spawn_thread;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -40,20 +42,23 @@ fn silent() -> io::Error {
 /// A query to a device. Its two results arrive one after the other.
 struct DeviceQuery {
     opened: Receiver<io::Result<File>>,
-    number: Receiver<io::Result<u64>>,
+    info: Receiver<io::Result<LoopInfo>>,
 }
 
 impl DeviceQuery {
-    fn answer(self, until: Instant) -> (io::Result<File>, io::Result<u64>) {
+    fn answer(self, until: Instant) -> (io::Result<File>, io::Result<LoopInfo>) {
         let left = || until.saturating_duration_since(Instant::now());
         let opened = self.opened.recv_timeout(left()).unwrap_or_else(|_| Err(silent()));
-        (opened, self.number.recv_timeout(left()).unwrap_or_else(|_| Err(silent())))
+        (opened, self.info.recv_timeout(left()).unwrap_or_else(|_| Err(silent())))
     }
 }
 
-/// Opens devices and asks each for the device number of its backing file's file system. In parallel, because
+/// Opens devices and asks each for its status. In parallel, because
 /// several may not answer.
-fn open_and_ask(devices: &[PathBuf], within: Duration) -> Vec<(io::Result<File>, io::Result<u64>)> {
+fn open_and_ask(
+    devices: &[PathBuf],
+    within: Duration,
+) -> Vec<(io::Result<File>, io::Result<LoopInfo>)> {
     let is_asked = |asked: &mut BTreeSet<PathBuf>| devices.iter().any(|one| asked.contains(one));
     let waited = ANSWERED.wait_timeout_while(asked(), within, is_asked);
     let (mut asking, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -77,14 +82,14 @@ fn open_and_ask(devices: &[PathBuf], within: Duration) -> Vec<(io::Result<File>,
 /// Queries a device on its own thread, which may hang.
 fn ask(device: &Path) -> io::Result<DeviceQuery> {
     let (give, opened) = sync_channel(1);
-    let (say, number) = sync_channel(1);
+    let (say, info) = sync_channel(1);
     let path = device.to_owned();
     let ask = move || {
         let opened = File::open(&path);
         let mine = opened.as_ref().map_err(|error| io::Error::from(error.kind()));
         let mine = mine.and_then(File::try_clone);
         give.send(opened).ok();
-        say.send(mine.and_then(|opened| status(&opened)).map(|info| info.device)).ok();
+        say.send(mine.and_then(|opened| status(&opened))).ok();
         asked().remove(&path);
         ANSWERED.notify_all();
     };
@@ -92,7 +97,7 @@ fn ask(device: &Path) -> io::Result<DeviceQuery> {
         asked().remove(device);
         return Err(error);
     }
-    Ok(DeviceQuery { opened, number })
+    Ok(DeviceQuery { opened, info })
 }
 
 /// A loop device whose backing file has the same name as ours, as those of all volumes do.
@@ -117,24 +122,45 @@ fn mount_device_number(file: &Path) -> Option<u64> {
     file.parent().and_then(filesystem::number_of_mount).map(encode_device_number)
 }
 
+fn block_devices() -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    entries.map(|entry| Path::new("/dev").join(entry.file_name()))
+}
+
+/// Opens the devices of raw block volumes whose files are no longer mounted.
+pub(in super::super) fn open_abandoned() -> impl Iterator<Item = HeldLoopDevice> {
+    // The kernel names a file relative to its mount once that is gone.
+    let is_unmounted =
+        |device: &PathBuf| backing_file(device) == Some(Path::new("/").join(FILE_NAME));
+    let devices: Vec<_> = block_devices().filter(is_unmounted).collect();
+    let answers = open_and_ask(&devices, STATUS_WITHIN);
+    devices.into_iter().zip(answers).filter_map(move |(device, (opened, info))| {
+        // Without its FUSE server a device may be unable to show its mark.
+        let is_ours = info
+            .map_or_else(|error| error.kind() == io::ErrorKind::NotConnected, |info| info.is_raw());
+        // It may have been reused before it was open.
+        (is_ours && is_unmounted(&device))
+            .then_some(HeldLoopDevice { device, opened: opened.ok()? })
+    })
+}
+
 /// Opens the loop devices whose backing files have this name, and asks each whether it is this file.
 fn same_name_devices(file: &Path, within: Duration) -> impl Iterator<Item = SameNameDevice> {
     // Each of our files is alone on its file system, whose number therefore identifies the file. If nothing is
     // mounted at the folder, devices with this path belong to another mount namespace: to a container with the same
     // folders.
     let ours = mount_device_number(file);
-    let devices = ours.and_then(|_| std::fs::read_dir("/sys/block").ok()).into_iter().flatten();
     let behind = move |device: &Path| {
         backing_file(device).filter(|behind| behind.file_name() == file.file_name())
     };
-    let devices = devices.filter_map(|entry| Some(Path::new("/dev").join(entry.ok()?.file_name())));
-    let devices: Vec<_> = devices.filter(|device| behind(device).is_some()).collect();
+    let devices: Vec<_> =
+        block_devices().filter(|device| ours.is_some() && behind(device).is_some()).collect();
     let answers = open_and_ask(&devices, within);
-    devices.into_iter().zip(answers).filter_map(move |(device, (opened, number))| {
+    devices.into_iter().zip(answers).filter_map(move |(device, (opened, info))| {
         // It may have been reused before it was open.
         let behind = behind(&device)?;
-        let is_over = match number {
-            Ok(number) => Ok(Some(number) == ours),
+        let is_over = match info {
+            Ok(info) => Ok(Some(info.device) == ours),
             // A volume without a daemon cannot answer, but the mount table may show that it is another one.
             Err(_) if mount_device_number(&behind).is_some_and(|other| Some(other) != ours) => {
                 Ok(false)
@@ -250,7 +276,7 @@ pub(in super::super) fn is_on_file_system_of(device: &Path, path: &Path) -> bool
     let Ok(there) = std::fs::metadata(path) else { return false };
     let number = (libc::major(there.dev()), libc::minor(there.dev()));
     let answers = open_and_ask(&[device.to_owned()], STATUS_WITHIN);
-    matches!(answers.first(), Some((_, Ok(behind))) if *behind == encode_device_number(number))
+    matches!(answers.first(), Some((_, Ok(behind))) if behind.device == encode_device_number(number))
 }
 
 /// A device number in the kernel's 64-bit encoding (`huge_encode_dev`).
