@@ -120,12 +120,16 @@ fn without_tls_a_change_is_audited_once_whichever_way_it_came_or_claims_to() {
         let claim = |channel| {
             let mut request = tonic::Request::new(create.clone());
             request.metadata_mut().insert(header, "1".parse().unwrap());
+            for same in ["ashlar-request-id", "ashlar-caller"] {
+                request.metadata_mut().insert(same, "same".parse().unwrap());
+            }
             Rpc::send_with(request, channel)
         };
         let zone = ZoneClient::of(cluster.members());
         runtime().unwrap().block_on(zone.try_call(header, WITHIN, WITHIN, claim)).unwrap();
-        assert!(successes(header).contains(&"forwarded".into()), "{header}");
     }
+    assert_eq!(successes("ashlar-"), ["forwarded"; 2]);
+    assert_eq!(successes("war").len(), 1, "only the volume of that name");
 }
 
 #[test]

@@ -126,13 +126,19 @@ pub(crate) fn run(
     }
     list.missing.extend(failures.iter().map(ToString::to_string));
     list.missing.iter().for_each(|why| failure::warn(why));
-    // Without TLS, each member on the way of a change records it.
-    let call_of = |row: &AuditRow| [&row.request_id, &row.caller, &row.call].map(String::clone);
-    let is_forwarded = |row: &AuditRow| row.who == "forwarded";
-    let direct: BTreeSet<_> =
-        list.entries.iter().filter(|row| !is_forwarded(row)).map(call_of).collect();
-    list.entries.retain(|row| !is_forwarded(row) || !direct.contains(&call_of(row)));
+    drop_repeats(&mut list.entries);
     list.entries.sort_by_key(|entry| entry.at_unix_millis);
     list.entries.drain(..list.entries.len().saturating_sub(newest as usize));
     output.show(&list)
+}
+
+/// Without TLS, each member on the way of a change records it. Keeps a forwarded entry only if it says more.
+fn drop_repeats(rows: &mut Vec<AuditRow>) {
+    rows.sort_by_key(|row| (row.who == "forwarded", row.outcome != "OK"));
+    let (mut calls, mut successes) = (BTreeSet::new(), BTreeSet::new());
+    rows.retain(|row| {
+        let call = [&row.request_id, &row.caller, &row.call, &row.request].map(String::clone);
+        let is_new_success = row.outcome == "OK" && successes.insert(call.clone());
+        calls.insert(call) || is_new_success || row.who != "forwarded"
+    });
 }

@@ -246,6 +246,8 @@ fn read(folder: &Path, request: &v1::ListAuditRequest) -> Vec<v1::AuditEntry> {
         line.at_unix_millis >= request.since_unix_millis
             && [&line.who, &line.call, &line.request]
                 .iter()
+                // No part of that word names anybody.
+                .filter(|text| **text != "forwarded" || request.containing == "forwarded")
                 .any(|text| text.contains(&request.containing))
     };
     let of_file = |kind, number| -> Vec<AuditLine> {
