@@ -54,6 +54,9 @@ fn rebuild_after_a_failed_disk(nodes: &[&str]) {
     cluster.must(&["volume", "delete", "demo", "--force", "--wait"]);
     // The default, which `dev` shortens.
     restart_with(&cluster, nodes, "readopt_window_seconds", 600);
+    // A node that restarts quickly stays up, but gets no replicas until it has registered.
+    let on_all = ["volume", "create", "--size", "64MiB", "--copies", &count, "--dry-run"];
+    wait::until("all nodes to register", WITHIN, || (cluster.answer(&on_all).0 == 0).then_some(()));
     cluster.must(&["volume", "create", "v", "--size", "512MiB", "--chunk-size", "64MiB", "--wait"]);
     let load = VolumeLoad::attach(&cluster, "v");
     load.write(load::last_blocks((0..512).step_by(64)), 8, 1);
