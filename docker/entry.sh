@@ -184,7 +184,7 @@ case "${1:-}" in
     note_part "$@"
     check_place "$2-node-$3"
     config_of_node "$2" "$3" >/run/ashlar.toml
-    # A start with many replicas is faster with huge pages (docs/install.md).
+    # A start with many replicas is faster with huge pages (docs/start/install.md).
     export GLIBC_TUNABLES=glibc.malloc.hugetlb=1
     run_part node
     ;;

@@ -45,6 +45,9 @@ for tool in sh mkdir rm sleep sync; do take "$(command -v "$tool")" "$tool"; don
 for tool in mkfs.ext4 mount umount; do
   if path="$(command -v "$tool")"; then take "$path" "$tool"; fi
 done
+# The public authorities, for a repository over HTTPS.
+roots=/etc/ssl/certs/ca-certificates.crt
+if [ -e "$roots" ]; then install -D -m 644 "$roots" "$root$roots"; fi
 echo 'root:x:0:0::/:/bin/sh' >"$root/etc/passwd"
 cp docker/entry.sh docker/client.sh "$root/usr/share/ashlar/"
 cp docker/offline.Dockerfile "$work/Dockerfile"

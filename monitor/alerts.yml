@@ -15,7 +15,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Writes block on {{ $value }} volumes in zone {{ $labels.zone }}"
-          runbook: docs/operate.md#missing-replicas
+          runbook: docs/operate/rebuilds.md#missing-replicas
 
       # Nodes and a day of history name the zones whose members are all down.
       - alert: AshlarNoLeader
@@ -26,7 +26,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Zone {{ $labels.zone }} has no leader, so nothing can fail over"
-          runbook: docs/operate.md#members-of-the-control-plane
+          runbook: docs/operate/members.md#members-of-the-control-plane
 
       # By zone and API, so that calls that work cannot hide those that do not.
       - alert: AshlarApiFailing
@@ -40,7 +40,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.api }} fails in zone {{ $labels.zone }}; ashlar_api_errors_total has the reasons"
-          runbook: docs/limits.md#reasons-of-errors
+          runbook: docs/reference/errors.md#error-reasons
 
       - alert: AshlarClientBlocked
         expr: |
@@ -50,7 +50,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Volume {{ $labels.name }} does not serve its programs on {{ $labels.instance }}"
-          runbook: docs/monitoring.md#is-my-volume-impaired
+          runbook: docs/operate/monitoring.md#is-my-volume-impaired
 
       - alert: AshlarCheckFailing
         expr: max by (zone, code) (ashlar_health_check{code!="ZONE_CHUNKS_STUCK"}) == 2
@@ -58,7 +58,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.code }} fails in zone {{ $labels.zone }}; `ashlar health` has the remedy"
-          runbook: docs/monitoring.md#health-checks
+          runbook: docs/reference/health-checks.md#health-checks
 
       - alert: AshlarNodeDown
         expr: max by (zone, node) (ashlar_node_up) == 0 and on (zone) ashlar_health_check{code="ZONE_NODES_UP"} > 0
@@ -66,7 +66,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.node }} of zone {{ $labels.zone }} is down"
-          runbook: docs/operate.md#nodes-and-disks
+          runbook: docs/operate/nodes.md#nodes-and-disks
 
       - alert: AshlarMemberDown
         expr: max by (zone) (ashlar_health_check{code="ZONE_MEMBERS"}) > 0
@@ -74,7 +74,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The control plane of zone {{ $labels.zone }} lacks a member"
-          runbook: docs/operate.md#members-of-the-control-plane
+          runbook: docs/operate/members.md#members-of-the-control-plane
 
       - alert: AshlarStoreFailed
         expr: max by (zone) (ashlar_health_check{code="ZONE_STORES"}) > 0
@@ -82,7 +82,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "A disk has failed in zone {{ $labels.zone }}; `ashlar health` names it"
-          runbook: docs/operate.md#failed-and-wrong-folders
+          runbook: docs/operate/nodes.md#failed-and-wrong-folders
 
       # Each peer sees one bad path, but only the node that is at fault sees most of its paths fail.
       - alert: AshlarNetworkImpaired
@@ -97,7 +97,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The {{ $labels.network }} network of {{ $labels.process }} in zone {{ $labels.zone }} is down or poor"
-          runbook: docs/networks.md
+          runbook: docs/operate/networks.md
 
       - alert: AshlarShedding
         expr: sum by (zone) (increase(ashlar_admission_shed_total[1m])) > 0
@@ -105,7 +105,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Zone {{ $labels.zone }} sheds calls; `ashlar zone load` shows whose"
-          runbook: docs/overload.md#throttles
+          runbook: docs/operate/overload.md#throttles
 
       - alert: AshlarSnapshotOverdue
         expr: max by (zone, schedule) (ashlar_snapshot_age_seconds > 2 * ashlar_snapshot_interval_seconds + 600)
@@ -113,7 +113,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Schedule {{ $labels.schedule }} of zone {{ $labels.zone }} has missed its snapshots"
-          runbook: docs/operations.md#dead-letters
+          runbook: docs/operate/background-work.md#dead-letters
 
       - alert: AshlarNotScraped
         expr: up{job="ashlar"} == 0 or ashlar_node_sample_age_seconds > 30
@@ -121,7 +121,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} gives no current metrics"
-          runbook: docs/monitoring.md#metrics
+          runbook: docs/operate/monitoring.md#metrics
 
       - alert: AshlarCheckWarning
         expr: max by (zone, code) (ashlar_health_check{code!~"ZONE_(NODES_UP|MEMBERS|STORES)"}) == 1
@@ -129,4 +129,4 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.code }} warns in zone {{ $labels.zone }}; `ashlar health` has the remedy"
-          runbook: docs/monitoring.md#health-checks
+          runbook: docs/reference/health-checks.md#health-checks

@@ -1,4 +1,4 @@
-//! The `ashlar` command: parses the command line and runs the command. There is one file per noun.
+//! The `ashlar` command: parses the command line and runs the command. `commands/` has one file per noun.
 //!
 //! This file only handles exit codes and error output. Daemons (`node run`, `controlplane run`,
 //! `attach`) and commands share one binary, so that there is only one file to install. Commands
@@ -8,61 +8,27 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
+use ashlar_admin::Failure;
+use ashlar_cli_base::global::GlobalArgs;
+use ashlar_cli_base::render::{Renderer, Show};
+use ashlar_cli_base::{completion, connect, duration, secrets};
+use ashlar_host::process;
 use ashlar_proto::v1::Build;
+use ashlar_tool_commands::{bench, chaos, sim};
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-mod access;
-mod attach;
-mod bench;
-mod capacity;
-mod chaos;
-mod cluster;
-mod colours;
-mod completion;
-mod connect;
-mod consistency;
-mod containers;
-mod controlplane;
-mod detach;
-mod dev;
-mod doctor;
-mod duration;
-mod events;
-mod failure;
-mod global;
-mod hold;
-mod logging;
-mod metrics;
-mod mount;
-mod nbd;
-mod node;
-mod operation;
-mod output_file;
-mod place;
-mod process;
+mod commands;
+mod help;
+mod output;
 mod reference;
-mod remirror;
-mod render;
-mod secrets;
-mod settings;
-mod sim;
-mod size;
-mod snapshot;
-mod standby;
-mod status;
-mod support;
-mod throttle;
-mod transfer;
-mod unreachable_zones;
-mod upgrade;
-mod volume;
-mod watch;
-mod zone;
 
-use failure::Failure;
-use global::GlobalArgs;
-use render::{Renderer, Show};
+use commands::{
+    access, attach, capacity, cluster, config, containers, controlplane, detach, dev, doctor,
+    events, hold, key, metrics, mount, nbd, node, operation, place, remirror, snapshot, standby,
+    status, support, throttle, upgrade, volume, zone,
+};
+use output::failure;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| Build::current().to_string());
 
@@ -105,7 +71,7 @@ enum TopCommand {
     /// Take, inspect and delete snapshots. `volume create --from-snapshot` restores one.
     #[command(aliases = ["snap", "snapshots"])]
     Snapshot(snapshot::SnapshotArgs),
-    /// Attach a volume to this host as an NBD socket and a FUSE file.
+    /// Attach a volume to this host for NBD, FUSE, mounts (loop or ublk) and vhost-user.
     Attach(attach::AttachArgs),
     /// Detach a volume from this host.
     Detach(detach::DetachArgs),
@@ -159,15 +125,20 @@ enum TopCommand {
     /// Check a zone's networks before a change.
     #[command(subcommand, alias = "net")]
     Network(capacity::network::NetworkCommand),
-    /// Show and isolate the zones of the region.
+    /// Show and change the settings that zones keep for all their hosts.
+    Config(config::ConfigArgs),
+    /// Show, isolate and remove the zones of the region.
     #[command(subcommand, alias = "zones")]
     Zone(zone::ZonesCommand),
     /// Show what each process runs, and finish an upgrade.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Issue, list, revoke and renew certificates.
+    /// Issue, list, revoke and renew certificates, and replace their authority.
     #[command(subcommand, alias = "certs")]
     Cert(access::cert::CertCommand),
+    /// Check and rotate the master keys of encrypted volumes.
+    #[command(alias = "keys")]
+    Key(key::KeyArgs),
     /// Show who changed what, and who was refused.
     Audit(access::audit::AuditArgs),
     /// Print a link that logs a browser in to the console of a zone with TLS.
@@ -175,6 +146,9 @@ enum TopCommand {
         /// How long the login lasts, up to a day.
         #[arg(long = "for", value_name = "TIME", default_value = "8h", value_parser = duration::parse_span)]
         life: u64,
+        /// Write the authority for the browser to this new file. Unlike `ca.crt`, it is valid only for the members' hosts.
+        #[arg(long, value_name = "FILE")]
+        authority: Option<PathBuf>,
     },
     /// Collect what somebody needs to help.
     #[command(subcommand)]
@@ -203,7 +177,7 @@ enum TopCommand {
     /// Keep a mount alive while its attach daemon is down; started by the daemon.
     #[command(hide = true)]
     Hold,
-    /// Print the command-line reference (docs/cli.md).
+    /// Print the command-line reference (docs/reference/cli.md).
     #[command(hide = true)]
     Reference {
         /// The page.
@@ -218,8 +192,8 @@ pub fn main() -> ExitCode {
     ashlar_env::task::abort_on_panic();
     Build::set_current_commit(env!("ASHLAR_BUILT_FROM"));
     process::unblock_signals();
-    ashlar_host::internal::redirect_warnings(failure::warn);
-    match completion::answer() {
+    ashlar_admin::internal::redirect_warnings(failure::warn);
+    match completion::answer(commands) {
         Ok(false) => {}
         Ok(true) => return ExitCode::SUCCESS,
         Err(error) => return failure::usage(&error),
@@ -237,12 +211,13 @@ pub fn main() -> ExitCode {
 
 /// All commands with all their options.
 fn commands() -> clap::Command {
-    zone::names::with_option(Cli::command())
+    help::arrange(zone::names::with_option(Cli::command()))
 }
 
 fn parse() -> Result<Cli, clap::Error> {
     let matches = commands().try_get_matches()?;
     let mut cli = Cli::from_arg_matches(&matches)?;
+    cli.global.secrets.prefer_options(&matches);
     // Servers have certificates of their own, and clusters for tests must not get that of the host.
     match (
         matches.subcommand_name(),
@@ -322,7 +297,7 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Standby(arguments) => standby::run(&arguments, global, output),
         TopCommand::Csi(arguments) => containers::csi(&arguments, global),
         TopCommand::DockerPlugin(arguments) => containers::docker(&arguments, global),
-        TopCommand::Keep { command } => standby::command::keep(&command),
+        TopCommand::Keep { command } => ashlar_host::standby::keep(&command),
         TopCommand::Capacity(command) => capacity::run(command, global, output),
         TopCommand::Quota(command) => capacity::quota::run(command, global, output),
         TopCommand::Limits(command) => capacity::limits::run(command, global, output),
@@ -330,12 +305,12 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Zone(command) => zone::run(command, global, output),
         TopCommand::Upgrade(command) => upgrade::run(command, global, output),
         TopCommand::Cert(command) => access::cert::run(command, global, output),
+        TopCommand::Key(arguments) => key::run(&arguments, global, output),
         TopCommand::Audit(arguments) => access::audit::run(arguments, global, output),
-        TopCommand::Console { life } => output.show(&access::token(
-            &connect::find(global)?,
-            ashlar_tls::JoinToken::CONSOLE,
-            life,
-        )?),
+        TopCommand::Console { life, authority } => {
+            output.show(&access::login(&connect::find(global)?, life, authority)?)
+        }
+        TopCommand::Config(arguments) => config::run(arguments, global, output),
         TopCommand::Support(command) => support::run(&command, global, output),
         TopCommand::Sim(command) => sim::run(&command, output),
         TopCommand::Bench(arguments) => bench::run(&arguments, global, output),

@@ -1,4 +1,4 @@
-//! Generates `docs/cli.md`, the man pages and `docs/configuration.md`.
+//! Generates `docs/reference/cli.md`, the man pages and `docs/reference/configuration.md`.
 //!
 //! The first two come from the clap definition, so they cannot name a nonexistent option. `cargo xtask reference`
 //! writes the pages in `docs/`; `cargo xtask tidy` fails if one is out of date.
@@ -7,21 +7,22 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use ashlar_admin::{Failure, FailureKind};
+use ashlar_cli_base::render::{Renderer, Show};
+use ashlar_host::process;
 use clap::{Arg, ArgAction, Command};
 use serde::Serialize;
 
-use crate::failure::{Failure, FailureKind};
-use crate::render::{Renderer, Show};
-use crate::{commands, process};
+use crate::commands;
 
 mod configuration;
 
 /// A page of `docs/` that this program prints.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(crate) enum ReferencePage {
-    /// Commands and options: `docs/cli.md`.
+    /// Commands and options: `docs/reference/cli.md`.
     Cli,
-    /// Keys of configuration files: `docs/configuration.md`.
+    /// Keys of configuration files: `docs/reference/configuration.md`.
     Configuration,
 }
 
@@ -143,9 +144,8 @@ fn is_shown(argument: &Arg) -> bool {
 }
 
 fn is_of_every_command(argument: &Arg) -> bool {
-    let root = commands();
     argument.is_global_set()
-        && root.get_arguments().any(|other| other.get_id() == argument.get_id())
+        && commands().get_arguments().any(|other| other.get_id() == argument.get_id())
 }
 
 fn add_arguments(

@@ -62,7 +62,12 @@ impl Client {
 
     /// Attaches a volume, by id or name.
     pub fn attach(&self, volume: &str) -> AttachBuilder<'_> {
-        AttachBuilder { client: self, volume: volume.to_owned(), options: VolumeOptions::default() }
+        AttachBuilder {
+            client: self,
+            volume: volume.to_owned(),
+            options: VolumeOptions::default(),
+            is_encrypted: false,
+        }
     }
 
     /// Describes a volume, by id or name.
@@ -201,8 +206,8 @@ impl CreateVolumeBuilder<'_> {
     /// The control plane rejected the call, or no member answered.
     pub async fn send(mut self) -> Result<VolumeInfo, ClientError> {
         if self.is_encrypted {
-            self.request.encryption_key =
-                self.client.control.keys.in_background(Keyring::new_key).await?;
+            let (keys, request) = (&self.client.control.keys, self.request);
+            self.request = keys.in_background(|keys| keys.with_new_key(request)).await?;
             check_encrypts(&self.client.call(&trial(&self.request)).await?)?;
         }
         Ok(VolumeInfo::read(self.client.call(&self.request).await?.volume)?)
@@ -252,6 +257,7 @@ pub struct AttachBuilder<'a> {
     client: &'a Client,
     volume: String,
     options: VolumeOptions,
+    is_encrypted: bool,
 }
 
 impl AttachBuilder<'_> {
@@ -273,6 +279,12 @@ impl AttachBuilder<'_> {
         self
     }
 
+    /// Refuses a volume that is not encrypted. Otherwise the zone decides whether this client encrypts.
+    pub fn encrypted(mut self, encrypted: bool) -> Self {
+        self.is_encrypted = encrypted;
+        self
+    }
+
     /// Fails a request that is blocked this long, whatever the volume's own setting is.
     pub fn error_after(mut self, time: Duration) -> Self {
         self.options.policy = Some(WaitPolicy::EioAfter(time));
@@ -284,8 +296,10 @@ impl AttachBuilder<'_> {
     /// # Errors
     /// The control plane rejected the call, or no member answered.
     pub async fn send(self) -> Result<Volume, ClientError> {
-        let Self { client, volume, options } = self;
-        Ok(Volume::attach_through(client.control.clone(), &volume, options, client.timeout).await?)
+        let Self { client, volume, options, is_encrypted } = self;
+        let mut control = client.control.clone();
+        control.keys.insists = is_encrypted;
+        Ok(Volume::attach_through(control, &volume, options, client.timeout).await?)
     }
 }
 

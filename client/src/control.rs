@@ -12,7 +12,7 @@ use ashlar_proto::connector::{Connector, Transport, transport};
 use ashlar_proto::convert::ConvertError;
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::retry::{is_undecided, is_worth_retrying};
-use ashlar_proto::rpc::Rpc;
+use ashlar_proto::rpc::{AnyReply, AnyRpc, Rpc, reply_to};
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::{ChunkConfig, Generation, Geometry, IdError, NodeId, VolumeId, ZoneId};
@@ -176,8 +176,20 @@ impl ControlPlane {
 
     /// Checks the master key, if the token is of an encrypted volume.
     pub(crate) async fn unlock(&mut self, token: &[u8]) -> Result<(), ControlError> {
-        let Some(key) = ashlar_proto::token::wrapped_key(token) else { return Ok(()) };
-        self.keys.unlock(key).await
+        self.keys.unlock(&ashlar_proto::token::wrapped_key(token).unwrap_or_default(), "").await
+    }
+
+    /// If this client insists on encryption, checks that and the master key. For before it fences anybody.
+    pub(crate) async fn check_encrypted(
+        &mut self,
+        volume: &str,
+        within: Duration,
+    ) -> Result<(), ControlError> {
+        if !self.keys.insists {
+            return Ok(());
+        }
+        let found = self.volume(volume, Generation::READER, within).await?;
+        self.keys.unlock(&found.encryption_key, &found.master_key).await
     }
 
     /// An encrypted volume is attached only once its key is unwrapped, so that a wrong master key fences nobody.
@@ -187,24 +199,24 @@ impl ControlPlane {
         each_within: Duration,
         request: &v1::AttachVolumeRequest,
     ) -> Result<v1::AttachVolumeResponse, ControlError> {
-        match self.call(within, each_within, request).await {
-            Err(ControlError::Refused(error))
-                if error.exact_reason() == Some(ErrorReason::KeyNeeded) =>
-            {
-                let encryption_key =
-                    error.metadata.get("encryption_key").cloned().unwrap_or_default();
-                if !self.is_for_ciphertext {
-                    self.keys.unlock(encryption_key.clone()).await?;
+        self.check_encrypted(&request.volume, within).await?;
+        let mut request = request.clone();
+        // The second round is for a key that is rewrapped between two calls.
+        for _ in 0..2 {
+            match self.call(within, each_within, &request).await {
+                Err(ControlError::Refused(error))
+                    if error.exact_reason() == Some(ErrorReason::KeyNeeded) =>
+                {
+                    let detail = |name: &str| error.metadata.get(name).cloned().unwrap_or_default();
+                    request.encryption_key = detail("encryption_key");
+                    if !self.is_for_ciphertext {
+                        self.keys.unlock(&request.encryption_key, &detail("master_key")).await?;
+                    }
                 }
-                self.call(
-                    within,
-                    each_within,
-                    &v1::AttachVolumeRequest { encryption_key, ..request.clone() },
-                )
-                .await
+                answer => return answer,
             }
-            answer => answer,
         }
+        self.call(within, each_within, &request).await
     }
 
     /// Connections to nodes are dialled the same way as those to members.
@@ -378,21 +390,25 @@ impl ControlPlane {
     /// # Errors
     /// The control plane rejected the call, or no member answered within `within`.
     pub async fn size(&mut self, volume: VolumeId, within: Duration) -> Result<u64, ControlError> {
-        self.size_of_attached(volume, (Generation::READER, None), within).await
+        Ok(self.size_of_attached(volume, (Generation::READER, None), within).await?.0)
     }
 
-    /// The same, and also reports to the control plane that this attachment's client is alive.
+    /// The same, and also reports to the control plane that this attachment's client is alive. Also returns whether
+    /// the volume is being restored.
     pub(crate) async fn size_of_attached(
         &mut self,
         volume: VolumeId,
         (generation, attached_report): (Generation, Option<v1::ClientReport>),
         within: Duration,
-    ) -> Result<u64, ControlError> {
+    ) -> Result<(u64, bool), ControlError> {
         let request =
             v1::GetVolumeRequest { attached_report, ..lookup(&volume.to_string(), generation) };
         let answer = self.call(within, per_member_timeout(within), &request).await?;
-        let geometry = answer.volume.and_then(|volume| volume.geometry);
-        Ok(geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes)
+        let v1::Volume { geometry, restore, .. } = answer.volume.unwrap_or_default();
+        Ok((
+            geometry.ok_or(ConvertError::Missing("volume.geometry"))?.size_bytes,
+            restore.is_some(),
+        ))
     }
 
     /// Whether the volume's client is running. Waits until it calls the control plane again, or has been silent for 7 s.
@@ -441,6 +457,15 @@ impl ControlPlane {
         each_within: Duration,
         request: &R,
     ) -> Result<R::Reply, ControlError> {
+        self.call_any(within, each_within, request).await.map(reply_to::<R>)
+    }
+
+    async fn call_any(
+        &mut self,
+        within: Duration,
+        each_within: Duration,
+        request: &dyn AnyRpc,
+    ) -> Result<AnyReply, ControlError> {
         let limits = CallLimits { within, each: PerMemberTimeout::AtMost(each_within) };
         let known = self.members();
         // An endpoint that is not a known member may belong to another cluster, so its "no such volume" is not
@@ -465,7 +490,7 @@ impl ControlPlane {
             failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
                 || is_strangers(failed)
         };
-        match self.client.call(limits, may_ask_next, |channel| request.send(channel)).await {
+        match self.client.call(limits, may_ask_next, |channel| request.send_any(channel)).await {
             Ok(answer) => Ok(answer),
             Err(CallError::Refused(status)) => Err(refused(&status)),
             Err(CallError::Unanswered { last, .. }) => {

@@ -14,6 +14,8 @@ mod commands;
 mod content;
 mod control_socket;
 mod copy;
+#[doc(hidden)]
+pub mod encrypted;
 mod end;
 mod exports;
 mod file_use;
@@ -66,6 +68,8 @@ pub(crate) use control_socket::{IS_ENDING, NOT_A_QUESTION, has_ended};
 pub use copy::{CopiedRegion, CopyGrants, VolumeCopy};
 pub(crate) use end::connections;
 pub use end::{Ended, FORCED_WITHIN, Waits, kill_silent, used_by_nbd};
+#[doc(hidden)]
+pub use exports::check_folder;
 pub use exports::offers;
 pub use host::{may_lock_memory, prepare_for_writeback};
 pub use report::DaemonReport;
@@ -142,6 +146,21 @@ pub struct MachineOptions {
     /// Read beside the volume's client, and replace it at the first write.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
+    /// Refuse a volume that is not encrypted.
+    #[serde(skip)]
+    pub encrypted: bool,
+}
+
+/// Part of the protocol of the control socket, whose failures are text.
+const LEFT_ATTACHED: &str = "stopped, but not detached";
+
+impl DaemonError {
+    /// Whether the daemon has stopped without ending its attachment at the control plane.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_left_attached(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.starts_with(LEFT_ATTACHED))
+    }
 }
 
 /// Why a daemon or a daemon command fails.
@@ -338,6 +357,7 @@ pub async fn run_with(
     // With port 0, the kernel has chosen the port.
     config.nbd_listen = address.as_ref().and_then(Listener::address);
     let mut control = ControlPlane::new(&config.endpoints)?;
+    control.keys.insists = machine.encrypted || encrypted::is_expected(&state.dir);
     let obtain = async {
         if machine.standby
             && let Some((reader, source)) =
@@ -349,10 +369,10 @@ pub async fn run_with(
     };
     let ((attachment, claim), source) = tokio::select! {
         biased;
-        obtained = obtain => obtained?,
+        obtained = obtain => obtained.map_err(|error| encrypted::explain(error, &state.dir))?,
         () = shutdown.orderly.cancelled() => return Ok(()),
     };
-    control.unlock(&attachment.token).await?;
+    encrypted::unlock(&mut control, &attachment.token, &state.dir).await?;
     state.save_read_only(config.read_only)?;
     let map = attachment.map.clone();
     let standby = source.map(|source| (control.clone(), source));
@@ -392,7 +412,7 @@ struct Daemon {
     stop_keeping: CancellationToken,
     asked: mpsc::Receiver<PendingCommand>,
     nbd: Task<io::Result<()>>,
-    _control: Task<()>,
+    _control: Option<Task<()>>,
     copy_starter: watch::Sender<CopyStarter>,
     keeping: Option<Task<()>>,
     vhost_user: Option<PathBuf>,
@@ -436,8 +456,6 @@ impl Daemon {
         let (socket, copy_starter) =
             (config.state_dir.join(CONTROL_SOCKET), watch::Sender::new(volume.copy_starter()));
         let (begin, begun) = watch::channel(());
-        let control =
-            control_socket::serve_later(socket, ask, copy_starter.subscribe(), begun.clone());
         let mut daemon = Self {
             config,
             state,
@@ -453,7 +471,7 @@ impl Daemon {
             stop_exports,
             stop_keeping: CancellationToken::new(),
             asked,
-            _control: control.abort_on_drop(),
+            _control: None,
             copy_starter,
             keeping: None,
             vhost_user: machine.vhost_user,
@@ -466,6 +484,7 @@ impl Daemon {
             daemon.present_file()?;
             daemon.save_map_on_change();
         }
+        daemon._control = control_socket::start(&socket, ask, daemon.copy_starter.subscribe());
         begin.send_replace(());
         Ok(daemon)
     }
@@ -680,7 +699,7 @@ impl Daemon {
 
     fn machine(&self) -> ControlReply {
         let (vhost_user, standby) = (self.vhost_user.clone(), self.takeover.is_some());
-        ControlReply::Machine(MachineOptions { vhost_user, standby })
+        ControlReply::Machine(MachineOptions { vhost_user, standby, ..Default::default() })
     }
 
     fn counts(&self) -> ControlReply {

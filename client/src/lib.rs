@@ -1,6 +1,6 @@
 //! Volumes for programs and hosts: library, attach daemon, NBD, FUSE, mount (design.md section 11).
 //!
-//! Programs start with [`Client`], which attaches a [`Volume`]; `docs/library.md` is the guide.
+//! Programs start with [`Client`], which attaches a [`Volume`]; `docs/use/library.md` is the guide.
 //! [`device::BlockDevice`] is what exports use. Decisions (order of
 //! writes, alignment, routing, resending, fencing, the NBD protocol) are in `ashlar-client-core`; this crate
 //! has the sockets, files and threads.

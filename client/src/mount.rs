@@ -14,6 +14,7 @@ mod format;
 mod image;
 mod loopdev;
 mod namespace;
+mod options;
 mod partition;
 mod superblock;
 pub(crate) mod ublk;
@@ -128,7 +129,7 @@ pub fn mount_within(
     make: Option<MkfsOptions>,
     read_only: bool,
 ) -> Result<Mounted, MountFailure> {
-    mount_part(turn_within, file, dir, None, make, read_only)
+    mount_part(turn_within, file, dir, None, make, (read_only, ""))
 }
 
 /// Mounts one partition of a volume that has the content of a whole disk. Only one is mounted at a time, because a
@@ -143,16 +144,21 @@ pub fn mount_partition(
     number: u32,
     read_only: bool,
 ) -> Result<Mounted, MountFailure> {
-    mount_part(turn_within, file, dir, Some(number), None, read_only)
+    mount_part(turn_within, file, dir, Some(number), None, (read_only, ""))
 }
 
-fn mount_part(
+/// Mounts a volume or a partition, with options as in fstab(5).
+///
+/// # Errors
+/// What failed; nothing is left behind.
+#[doc(hidden)]
+pub fn mount_part(
     turn_within: Duration,
     file: &Path,
     dir: &Path,
     partition: Option<u32>,
     make: Option<MkfsOptions>,
-    read_only: bool,
+    (read_only, options): (bool, &str),
 ) -> Result<Mounted, MountFailure> {
     if !nix::unistd::geteuid().is_root() {
         return Err(MountFailure::NotRoot);
@@ -205,7 +211,7 @@ fn mount_part(
     }
     let ublk = needs_ublk.map(|must| ublk_device(&file, &device, part, must || is_shared));
     let path = ublk.transpose()?.flatten().unwrap_or_else(|| device.as_ref().to_owned());
-    filesystem::mount(file_system, &path, &dir, read_only).map_err(|error| {
+    filesystem::mount(file_system, &path, &dir, (read_only, options)).map_err(|error| {
         // EBUSY: it is mounted in another namespace with the other mode, and all mounts of a device share one.
         let is_busy = matches!(&error, MountFailure::Mount { cause, .. }
             if cause.kind() == io::ErrorKind::ResourceBusy);

@@ -9,12 +9,12 @@ mod source;
 pub use ashlar_types::restore::{Bitmap, PART_BYTES};
 
 use crate::control::{Attached, ControlError, ControlPlane, per_member_timeout};
-use crate::device::{Content, Piece};
+use crate::device::{Content, Io, IoError, Piece};
 use crate::volume::{ATTACH_WITHIN, client_token};
 use crate::{Attachment, ClientError, Volume, VolumeOptions};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
-use ashlar_types::{Generation, SessionId};
+use ashlar_types::{BLOCK_SIZE, Generation, SessionId, VolumeId};
 use bytes::Bytes;
 use std::ops::Range;
 use std::time::Duration;
@@ -26,6 +26,8 @@ pub type RestoreError = ClientError;
 const CALL_WITHIN: Duration = Duration::from_secs(10);
 /// How often [`fill`] looks at the volume.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Bytes of one query for block status.
+const SURVEY_BYTES: u32 = 1 << 30;
 
 /// Marks every part of a new volume as absent, and allows attaching it. Does nothing if that is done already.
 ///
@@ -40,20 +42,71 @@ pub async fn prepare(mut control: ControlPlane, volume: &str) -> Result<(), Rest
     let (volume, generation) = (found.id, attachment.map.generation.0);
     let mut report = v1::ReportRestoreRequest { volume, generation, ..Default::default() };
     // Another worker may have prepared it before this attachment, and a client may have written since.
-    if self::report(&mut control, &report).await?.is_none_or(|restore| restore.prepared) {
+    let Some(restore) = self::report(&mut control, &report).await?.filter(|now| !now.prepared)
+    else {
         return Ok(());
-    }
+    };
     let size_bytes = attachment.map.geometry.size_bytes();
     let stored = Volume::open_with_bitmap(control.clone(), attachment, &VolumeOptions::default());
-    let all = Bytes::copy_from_slice(Bitmap::all_absent(size_bytes).bytes());
-    let found =
-        stored.read_content(size_bytes, u32::try_from(all.len()).unwrap_or(u32::MAX)).await?;
-    for range in unwritten(&found) {
-        stored.write(size_bytes + range.start as u64, all.slice(range)).await?;
+    // A control plane that was restored from a backup may have forgotten that the volume was used.
+    if generation == 1 || !has_data(&stored, size_bytes).await? {
+        write_bitmap(&stored, size_bytes, restore.has_header).await?;
     }
     report.prepared = true;
     self::report(&mut control, &report).await?;
     Ok(())
+}
+
+async fn has_data(volume: &Volume, size_bytes: u64) -> Result<bool, IoError> {
+    for offset in (0..size_bytes).step_by(SURVEY_BYTES as usize) {
+        let len = u32::try_from(size_bytes - offset).unwrap_or(u32::MAX).min(SURVEY_BYTES);
+        let status = volume.call(Io::Survey { offset, len }).await?;
+        if status.pieces.iter().any(|piece| piece.data.is_some()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Writes what is missing of the header and the bitmap, unless the hidden blocks show that the restore has finished.
+async fn write_bitmap(volume: &Volume, size_bytes: u64, has_header: bool) -> Result<(), IoError> {
+    let len = Bitmap::stored_bytes(size_bytes, has_header) - size_bytes;
+    let found = volume.read_content(size_bytes, len.try_into().unwrap_or(u32::MAX)).await?;
+    let (holes, is_blank) = (unwritten(&found), found.pieces.iter().all(|one| one.data.is_none()));
+    let header = has_header.then(|| Bitmap::header(size_bytes, Some(volume.id())));
+    if !is_blank
+        && Bitmap::from_stored(size_bytes, &found.into_bytes(), header.as_deref()).is_none()
+    {
+        return Ok(());
+    }
+    if let Some(mut header) = header.filter(|_| is_blank) {
+        header.resize(BLOCK_SIZE, 0);
+        volume.write(Bitmap::header_location(size_bytes).start, header.into()).await?;
+    }
+    let all = Bytes::copy_from_slice(Bitmap::all_absent(size_bytes).bytes());
+    for hole in holes {
+        let bits = all.slice(hole.start..hole.end.min(all.len()));
+        volume.write(size_bytes + hole.start as u64, bits).await?;
+    }
+    Ok(())
+}
+
+/// Tells a control plane that believes otherwise that the restore of an attached volume has finished.
+pub(crate) async fn report_finished(
+    mut control: ControlPlane,
+    volume: VolumeId,
+    generation: Generation,
+) {
+    let request = v1::ReportRestoreRequest {
+        volume: volume.to_string(),
+        generation: generation.0,
+        prepared: true,
+        absent_bytes: Some(0),
+        ..Default::default()
+    };
+    if let Err(error) = report(&mut control, &request).await {
+        tracing::info!(%error, "cannot report that the restore has finished");
+    }
 }
 
 /// The holes in a bitmap. Blocks that exist stay as they are: a rescued control plane may have forgotten that the volume
@@ -90,7 +143,7 @@ pub async fn fill(
         let (total, mut waits_for) =
             (found.geometry.unwrap_or_default().size_bytes, restore.waits_for);
         filler.take_if(|filler| filler.generation().0 != found.generation);
-        if filler.is_none() && found.attachment.is_none() {
+        if filler.is_none() && found.attachment.is_none() && restore.prepared {
             match attach_filler(&mut control, &volume).await {
                 Ok(attachment) => {
                     filler =

@@ -15,6 +15,7 @@ use crate::connection::ClientIdentity;
 use crate::control::{Attached, ControlError, ControlPlane};
 use crate::device::{Command, Completion, Io, IoError, Sink, Submission};
 use crate::encryption::VolumeCipher;
+use crate::restore::report_finished;
 use ashlar_client_core::{
     ClientEffect, ClientInput, ClientOutbox, OpId, Progress, ReleasedRequests, VolumeCore,
     VolumeStatus,
@@ -24,6 +25,7 @@ use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::frame::push_message;
 use ashlar_proto::reason::Reason;
+use ashlar_proto::token::is_restoring;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, SessionId, Time};
 use node_connection::NodeConnection;
@@ -67,8 +69,8 @@ pub(crate) enum TaskRequest {
     Copy(oneshot::Sender<Result<PointInTimeReader, CopyError>>),
     /// Abort the copy and release its held writes: the volume is about to be closed.
     EndCopy,
-    /// Fetch the map, and with it a new token.
-    Renew,
+    /// The restore has finished: fetch the map, and with it a token that says so.
+    Restored,
 }
 
 /// Where the volume's data is, as far as known: what a client keeps on disk.
@@ -130,6 +132,8 @@ struct Running {
     last_error: IoError,
     /// The oldest request was slow at the last look.
     is_slow: bool,
+    /// The volume was being restored when it was attached, and that is not known to have finished.
+    is_restoring: bool,
 }
 
 impl VolumeTask {
@@ -147,6 +151,7 @@ impl VolumeTask {
             news,
         );
         let mut running = Running {
+            is_restoring: is_restoring(&self.identity.token),
             task: self,
             clock,
             busy_poll: BusyPoll::from_environment(),
@@ -274,7 +279,10 @@ impl Running {
                     tracing::debug!("the caller that wanted a copy is gone");
                 }
             }
-            Some(TaskRequest::Renew) => self.refresh_map(),
+            Some(TaskRequest::Restored) => {
+                self.is_restoring = false;
+                self.refresh_map();
+            }
             Some(TaskRequest::EndCopy) => self.end_copy(CopyError::Closed),
             Some(TaskRequest::GiveUp(answer)) => {
                 self.closing = Some(answer);
@@ -404,7 +412,8 @@ impl Running {
         let now = self.now();
         match answer {
             Ok(Attached { map, token }) => {
-                if !token.is_empty() {
+                // A restore never begins again, whatever a control plane has forgotten.
+                if !token.is_empty() && (self.is_restoring || !is_restoring(&token)) {
                     self.task.identity.token = token;
                 }
                 self.task.addresses = map.addresses;
@@ -512,6 +521,13 @@ impl Running {
             PollUpdate::Members(members) if self.task.control.learn(members) => self.publish(),
             PollUpdate::Members(_) => {}
             PollUpdate::Larger => self.refresh_map(),
+            PollUpdate::Restoring => {
+                let ClientIdentity { volume, generation, .. } = self.task.identity;
+                if !self.is_restoring && !generation.is_readers() {
+                    let control = self.task.control.clone();
+                    spawn_named("client-restored", report_finished(control, volume, generation));
+                }
+            }
             PollUpdate::Credentials => {
                 let ended: Vec<_> = self
                     .links

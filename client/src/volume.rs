@@ -141,7 +141,13 @@ impl Volume {
     ) -> Self {
         // It fails only for a volume that has grown since, so its restore is over.
         let visible = attachment.map.geometry;
-        let stored = Bitmap::stored_geometry(visible).unwrap_or(visible);
+        let plain = Bitmap::stored_geometry(visible).unwrap_or(visible);
+        // Whether there is a header is not known yet. If its chunk does not exist, there is none.
+        let chunks = attachment.map.configs.len().max(plain.chunk_count() as usize);
+        let stored =
+            Geometry::new(Bitmap::stored_bytes(visible.size_bytes(), true), visible.chunk_bytes());
+        let stored =
+            stored.ok().filter(|with| with.chunk_count() as usize <= chunks).unwrap_or(plain);
         Self::open_stored(
             control,
             attachment,
@@ -178,7 +184,7 @@ impl Volume {
         let (progress_out, progress) = watch::channel(core.progress());
         let activity = Arc::<Activity>::default();
         let cipher = ashlar_proto::token::wrapped_key(&attachment.token)
-            .map(|key| control.keys.cipher(&key))
+            .map(|key| control.keys.cipher(&key, ""))
             .transpose();
         let is_usable = cipher
             .as_ref()
@@ -308,7 +314,7 @@ impl Volume {
         self.call(Io::Zero { offset, len }).await.map(|_| ())
     }
 
-    async fn call(&self, io: Io) -> Result<Content, IoError> {
+    pub(crate) async fn call(&self, io: Io) -> Result<Content, IoError> {
         let (tag, answer) = self.calls.begin();
         let submission =
             Submission { commands: vec![Command { tag, io }], sink: self.calls.clone() };

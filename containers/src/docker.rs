@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use ashlar_admin::connect::block_on;
 use ashlar_client::mount;
 use ashlar_env::task::spawn_named;
 use ashlar_host::{AttachOptions, FileSystem};
@@ -23,7 +24,9 @@ use tonic::Status;
 
 use crate::local::{at_path, bytes_min, file_system};
 use crate::parameters::VolumeParameters;
-use crate::volumes::{DEFAULT_BYTES, ManagedVolumes, NAME_BYTES_MAX, differs, is_usable, size_of};
+use crate::volumes::{
+    DEFAULT_BYTES, ManagedVolumes, NAME_BYTES_MAX, differs, is_usable, size_of, status,
+};
 use crate::wire::StringMap;
 
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -114,6 +117,7 @@ impl DockerPlugin {
             "/VolumeDriver.Remove" => {
                 self.release_if_unused(&volume, &home)?;
                 self.volumes.delete(&volume)?;
+                self.volumes.expect_encrypted(&volume, false)?;
             }
             "/VolumeDriver.Mount" => {
                 let user = user()?;
@@ -163,6 +167,9 @@ impl DockerPlugin {
             }
         };
         // Later calls have no options.
+        if parameters.encrypted {
+            self.volumes.expect_encrypted(name, true)?;
+        }
         if file_system.is_some() && volume.generation == 0 {
             self.mount(name, home, file_system).inspect_err(|_| drop(self.volumes.delete(name)))?;
             self.release_if_unused(name, home)?;
@@ -208,15 +215,9 @@ impl DockerPlugin {
     }
 
     fn list(&self) -> Result<Value, Status> {
-        let (mut all, mut token) = (Vec::new(), String::new());
-        loop {
-            let page = self.volumes.list(1_000, token)?;
-            all.extend(page.volumes.iter().map(|volume| self.shown(volume)));
-            token = page.next_page_token;
-            if token.is_empty() {
-                return Ok(json!({ "Volumes": all }));
-            }
-        }
+        let admin = self.volumes.control.admin();
+        let all = block_on(admin.volumes(self.volumes.list_request())).map_err(status)?.volumes;
+        Ok(json!({ "Volumes": Vec::from_iter(all.iter().map(|volume| self.shown(volume))) }))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Volumes for containers: a CSI driver and a Docker plugin, as adapters over `ashlar-host` (docs/containers.md).
+//! Volumes for containers: a CSI driver and a Docker plugin, as adapters over `ashlar-host` (docs/use/containers.md).
 //!
 //! Neither keeps state in memory that a repeated call would miss, so either may be killed at any time.
 //! Only for the command line: this is not part of the API.

@@ -47,6 +47,12 @@ impl ManagedVolumes {
         }
     }
 
+    /// Sets whether this host attaches the volume only if it is encrypted.
+    pub(crate) fn expect_encrypted(&self, volume: &str, expected: bool) -> Result<(), Status> {
+        let folder = folder(&self.host, volume).map_err(status)?;
+        daemon::encrypted::set_expected(&folder, expected).map_err(at_path(&folder))
+    }
+
     pub(crate) fn attach(
         &self,
         volume: &str,

@@ -11,6 +11,8 @@ pub(crate) struct VolumeParameters {
     pub(crate) copies: Option<u32>,
     pub(crate) limits: v1::VolumeLimits,
     pub(crate) encrypted: bool,
+    /// It may be restored from a repository that takes no writes.
+    pub(crate) unpinned: bool,
     /// The regional cell counts as a zone.
     pub(crate) zone: Option<String>,
 }
@@ -34,12 +36,13 @@ impl VolumeParameters {
                     parsed.limits.bytes_per_second = size(value).map_err(|why| wrong(&why))?;
                 }
                 "encrypted" => parsed.encrypted = flag()?,
+                "unpinned" => parsed.unpinned = flag()?,
                 "regional" => regional = flag()?,
                 "zone" => parsed.zone = Some(value.clone()),
                 _ if is_of_kubernetes(key) => {}
                 _ => {
                     return Err(wrong(
-                        "unknown; there are copies, iops, bandwidth, encrypted, regional and zone, and for \
+                        "unknown; there are copies, iops, bandwidth, encrypted, unpinned, regional and zone, and for \
                          Docker size and fs",
                     ));
                 }

@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use ashlar_host::internal::{ZoneClient, client_token, runtime, until_volume};
+use ashlar_admin::connect::{ZoneClient, block_on, client_token};
+use ashlar_admin::wait::until_volume;
 use ashlar_host::{Failure, FailureKind, Host};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
@@ -96,7 +97,7 @@ impl ManagedVolumes {
         };
         if parameters.encrypted {
             let encrypted = self.control.encrypted(&what, request);
-            request = runtime().map_err(status)?.block_on(encrypted).map_err(status)?;
+            request = block_on(encrypted).map_err(status)?;
         }
         let created = self.ask(&what, &request)?;
         self.wait((created.volume.unwrap_or_default(), created.revision), is_usable)
@@ -124,15 +125,8 @@ impl ManagedVolumes {
         unless_missing(self.ask("delete the volume", &request)).map(drop)
     }
 
-    pub(crate) fn list(
-        &self,
-        page_size: u32,
-        page_token: String,
-    ) -> Result<v1::ListVolumesResponse, Status> {
-        let filter = format!("name={}*", self.prefix);
-        let request =
-            v1::ListVolumesRequest { page_size, page_token, filter, ..Default::default() };
-        self.ask("list the volumes", &request)
+    pub(crate) fn list_request(&self) -> v1::ListVolumesRequest {
+        v1::ListVolumesRequest { filter: format!("name={}*", self.prefix), ..Default::default() }
     }
 }
 
@@ -159,7 +153,7 @@ pub(crate) fn unless_missing<T>(outcome: Result<T, Status>) -> Result<Option<T>,
 }
 
 pub(crate) fn status(failure: Failure) -> Status {
-    let code = match (failure.reason().and_then(ErrorReason::from_text), failure.kind()) {
+    let code = match (failure.exact_reason(), failure.kind()) {
         // To an orchestrator, RESOURCE_EXHAUSTED means that it should try another zone.
         (Some(ErrorReason::Throttled), _) => Code::Unavailable,
         (Some(reason), _) => reason.code(),
@@ -170,9 +164,5 @@ pub(crate) fn status(failure: Failure) -> Status {
         (None, FailureKind::Timeout) => Code::DeadlineExceeded,
         (None, _) => Code::Internal,
     };
-    let text = failure.to_string();
-    // The advice is for the command line.
-    let lines =
-        text.trim_start_matches("error: ").split("\n  ").filter(|it| !it.starts_with("try: "));
-    Status::new(code, lines.collect::<Vec<_>>().join("; "))
+    Status::new(code, failure.summary())
 }

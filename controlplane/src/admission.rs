@@ -1,4 +1,5 @@
-//! Admission: every limit at which a member turns callers away because it is busy.
+//! Admission: the limits at which a busy member turns callers away before they reach its thread. Those of the leader
+//! are in `controlplane/member/src/admission.rs`.
 //!
 //! Calls for other zones have their own limits (`region/gate.rs`), so that a hung zone takes no place here.
 
@@ -8,6 +9,7 @@ use ashlar_controlplane_core::admission::queues::{
     AdmissionDecisions, CallQueues, CallTicket, PLACE_HELD_MAX,
 };
 use ashlar_controlplane_core::region::remote_calls::CallClass;
+use ashlar_controlplane_member::admission::{Overload, REPORTED_FOR};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::Time;
@@ -20,40 +22,10 @@ use tokio::time::timeout;
 
 /// Most calls of a class at a member, including those that it forwards or that wait for a leader.
 pub(crate) const CALLS_MAX: usize = 4_096;
-/// How long after its last refusal a zone reports overload.
-pub(crate) const REPORTED_FOR: Duration = Duration::from_secs(5);
 /// Most open watches.
 const WATCHERS_MAX: usize = 256;
 /// Capacity of the member's input queue: about a second of work. More would only add latency.
 pub(crate) const INPUTS_MAX: usize = 4_096;
-/// Most calls that wait at the leader for a quorum.
-pub(crate) const PENDING_MAX: usize = 1_024;
-/// Most attach calls that wait for nodes. Beyond that the oldest are answered, so that stuck volumes block no others.
-pub(crate) const ADOPTIONS_MAX: usize = 256;
-
-/// The limit that a caller has met.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Overload {
-    Calls,
-    Watchers,
-    Inputs,
-    Pending,
-    /// Raft holds too many uncommitted bytes.
-    Log,
-}
-
-impl From<Overload> for ApiError {
-    fn from(overload: Overload) -> Self {
-        api_error::throttled(match overload {
-            Overload::Calls => "too many calls are in progress",
-            Overload::Watchers => "this member has reached its limit of watchers",
-            Overload::Inputs => "too many calls are waiting for this member",
-            Overload::Pending => "too many calls are waiting",
-            Overload::Log => "too many changes are pending",
-        })
-    }
-}
-
 /// The two queues of snapshot calls: for what attached volumes read, and for all others.
 pub(crate) const SNAPSHOT_READS: CallClass = CallClass::Attach;
 pub(crate) const SNAPSHOT_CALLS: CallClass = CallClass::Lookup;

@@ -1,16 +1,8 @@
-//! The time as the member is given it, and where its shell reads it.
+//! Where the shell reads the time that it gives the member.
 
+use crate::member::Now;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_types::Time;
-
-/// Both clocks, read at the same moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
-    /// Monotonic time, used for all decisions.
-    pub time: Time,
-    /// Milliseconds since 1970: for display, and for the expiry of client tokens.
-    pub wall_millis: u64,
-}
 
 pub(crate) fn now() -> Now {
     let clock = SystemClock;

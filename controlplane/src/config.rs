@@ -1,7 +1,10 @@
 //! A member's TOML configuration, and its validation at startup.
 
-use crate::member::{MemberOptions, TICK_MILLIS, ZONE_MEMBERS_MAX, ZONES_MAX};
+use crate::member::{
+    MemberOptions, PEERS_CONFIGURED_MAX, TICK_MILLIS, ZONE_MEMBERS_MAX, ZONES_MAX,
+};
 use ashlar_controlplane_core::place::headroom::{HEADROOM_PERCENT, HEADROOM_PERCENT_MAX};
+use ashlar_controlplane_core::state::config::ConfigMap;
 use ashlar_controlplane_core::state::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NODE_MIN};
 use ashlar_env::address::{is_host_and_port, is_private, resolve};
 use ashlar_types::setting::wrong_keys;
@@ -19,8 +22,6 @@ pub use settings::SETTINGS;
 
 /// The default of `http_listen`.
 const HTTP_LISTEN: &str = "127.0.0.1:7180";
-/// Upper limit for the configured peers per node, which bounds beat traffic.
-const PEERS_CONFIGURED_MAX: usize = 1_024;
 
 /// A member's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -348,6 +349,29 @@ impl MemberSettings {
         }
         Ok(zones)
     }
+}
+
+/// The zone's settings that a member's file has.
+pub(crate) fn zone_settings_in(path: &Path) -> anyhow::Result<ConfigMap> {
+    let mut table: toml::Table = toml::from_str(&ashlar_env::text::read(path)?)?;
+    let roots = [("snapshots", ""), ("placement", ""), ("http_listen", "member.")];
+    let mut open = Vec::from_iter(
+        roots
+            .iter()
+            .filter_map(|(key, prefix)| Some((format!("{prefix}{key}"), table.remove(*key)?))),
+    );
+    let mut found = ConfigMap::new();
+    while let Some((key, value)) = open.pop() {
+        match value {
+            toml::Value::Table(inner) => {
+                open.extend(inner.into_iter().map(|(name, value)| (format!("{key}.{name}"), value)))
+            }
+            toml::Value::String(text) if text.is_empty() && key == "snapshots.repository" => {}
+            toml::Value::String(text) => drop(found.insert(key, text)),
+            other => drop(found.insert(key, other.to_string())),
+        }
+    }
+    Ok(found)
 }
 
 /// The keys of a file; keys in a table are prefixed with its name.

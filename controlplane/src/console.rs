@@ -14,9 +14,9 @@ use ashlar_monitor::http::{self, HttpGet, HttpPage};
 use ashlar_proto::caller::CALLER_HEADER;
 use ashlar_proto::v1::{self, snapshot_service_server::SnapshotService};
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::sync::watch;
 use tonic::metadata::MetadataValue;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
@@ -58,11 +58,12 @@ impl Console {
         Self { member, gateway, snapshots }
     }
 
-    pub(crate) async fn serve(self, address: SocketAddr) -> Infallible {
-        http::serve(address, move |get| Box::pin(self.clone().page(get))).await
+    pub(crate) async fn serve(self, address: watch::Receiver<Option<SocketAddr>>) {
+        http::serve_at(address, move |get| Box::pin(self.clone().page(get))).await;
     }
 
-    async fn page(self, HttpGet { path, peer }: HttpGet) -> HttpPage {
+    async fn page(self, HttpGet { path, peer, visitor }: HttpGet) -> HttpPage {
+        self.gateway.note_shown(&visitor);
         let data = match path.split('/').skip(1).collect::<Vec<_>>().as_slice() {
             [""] => {
                 return HttpPage::new(

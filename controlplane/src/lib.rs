@@ -4,10 +4,8 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `errors`, `admission` | API errors, and the limits at which a busy member turns callers away |
-//! | `methods` | the table of API calls |
-//! | `health` | the checks of a zone |
-//! | [`member`] | the state machine |
+//! | `errors`, `methods`, `health`, [`member`] | from `controlplane/member/`: API errors, the table of calls, the checks of a zone, the state machine |
+//! | `admission` | the limits at which a busy member turns callers away |
 //! | [`config`] | reads and validates the configuration |
 //! | `machine` | the threads that own the member, its disks and Raft |
 //! | `pipeline` | the steps of every call, and the audit log |
@@ -20,12 +18,7 @@ mod admission;
 mod clock;
 pub mod config;
 mod console;
-mod errors;
-#[doc(hidden)]
-pub mod health;
 mod machine;
-pub mod member;
-mod methods;
 mod metrics;
 mod pipeline;
 mod region;
@@ -33,18 +26,36 @@ pub mod server;
 mod services;
 mod sync;
 
+use ashlar_controlplane_member::{errors, methods};
+
+#[doc(hidden)]
+pub use ashlar_controlplane_member::health;
 pub use ashlar_proto as proto;
 pub use config::{MemberConfigError, MemberSettings, MemberTiming, PlacementRules};
 pub use machine::MemberExecutor;
 pub use server::rescue::{rescue, restore};
 pub use server::{
-    INITIAL_LEVEL_VARIABLE, MemberEnvironment, ServerError, run, run_blocking,
-    run_blocking_with_http, serve,
+    INITIAL_LEVEL_VARIABLE, MemberEnvironment, MemberProcess, ServerError, run, run_blocking,
+    run_blocking_with, serve,
 };
 #[doc(hidden)]
 pub use services::access::hosts_of;
 #[doc(hidden)]
 pub use services::snapshots::set_snapshot_worker;
+
+/// One member of a zone's control plane as a state machine: see [`ashlar_controlplane_member`].
+pub mod member {
+    pub use ashlar_controlplane_member::{
+        CallId, Member, MemberAddresses, MemberDisks, MemberError, MemberInput, MemberOptions,
+        MemberOutput, MemberReply, NodeDetails, Now, PublishedZone, Reply, Request, RescueError,
+        RescueRequest, RescueResult, Revisioned, SessionKey, TICK_MILLIS, rescue,
+    };
+    pub(crate) use ashlar_controlplane_member::{
+        NO_REPLICATION, NODE_QUEUE, PEERS_CONFIGURED_MAX, ProcessConfig, RaftInput, RaftOutput,
+        SharedRaft, ThrottledCall, ValueCheck, ZONE_MEMBERS_MAX, ZONES_MAX, ZoneBackup,
+        rescue_as_of, trouble_of,
+    };
+}
 
 /// The gateway's routing logic, without sockets or clock, so that the simulation can drive it too.
 pub mod gateway {

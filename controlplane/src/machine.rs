@@ -12,7 +12,7 @@ pub(crate) mod probe;
 mod raft_thread;
 pub(crate) mod survival;
 
-use crate::admission::{INPUTS_MAX, Overload};
+use crate::admission::INPUTS_MAX;
 use crate::clock::now;
 use crate::machine::notice::RaftWakeup;
 use crate::machine::probe::Probe;
@@ -23,17 +23,19 @@ use crate::member::{
     ThrottledCall, ZoneBackup,
 };
 use ashlar_controlplane_core::admission::caller::CallerId;
+use ashlar_controlplane_member::admission::Overload;
 use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::token::RelayKey;
 use ashlar_proto::v1::{LimitedVolume, ZoneStamp};
 use ashlar_types::Time;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Registration};
 use ashlar_zone_raft::EncodedMessage;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -68,8 +70,9 @@ pub enum MemberExecutor {
 }
 
 /// The queue to one node. The node's stream task converts messages to the wire format, to offload the member.
-pub(crate) type NodeSender =
-    mpsc::Sender<Result<(Order, Option<ZoneStamp>, Vec<LimitedVolume>), Status>>;
+pub(crate) type NodeSender = mpsc::Sender<Result<(Order, Option<ZoneStamp>, VolumeNews), Status>>;
+/// What a message to a node carries besides its order.
+type VolumeNews = (Vec<LimitedVolume>, Vec<ashlar_proto::v1::KeptDescriptor>);
 
 /// The reply channel of a call. The waiting task does the expensive part of the conversion to the wire format.
 type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
@@ -140,6 +143,8 @@ pub(crate) struct MemberHandle {
     numbers: Arc<AtomicU64>,
     /// How many turns the member has taken.
     turns: Arc<AtomicU64>,
+    /// See [`Member::relay_key`].
+    pub(crate) relay_key: Arc<OnceLock<RelayKey>>,
 }
 
 /// Answers that take seconds get one core.
@@ -306,6 +311,7 @@ pub(crate) fn start(
         }
     };
     let turns = member.shared_raft().turns();
+    let relay_key = Arc::default();
     let machine = MemberLoop {
         member,
         executor,
@@ -318,6 +324,7 @@ pub(crate) fn start(
         calls: BTreeMap::new(),
         nodes: BTreeMap::new(),
         next_call: 0,
+        relay_key: Arc::clone(&relay_key),
     };
     if raft_thread.is_some() {
         // Done before the member replays its log, so that Raft participates meanwhile.
@@ -351,6 +358,7 @@ pub(crate) fn start(
         published_zones,
         numbers,
         turns,
+        relay_key,
     };
     Ok((handle, end))
 }
@@ -409,6 +417,7 @@ struct MemberLoop {
     calls: BTreeMap<CallId, ReplySender>,
     nodes: BTreeMap<SessionKey, NodeSender>,
     next_call: u64,
+    relay_key: Arc<OnceLock<RelayKey>>,
 }
 
 impl MemberLoop {
@@ -438,6 +447,9 @@ impl MemberLoop {
                 last_tick = now.time;
             }
             self.member.handle_all(now, inputs.drain(..), &mut outputs)?;
+            if let Some(key) = self.member.relay_key() {
+                self.relay_key.get_or_init(|| key);
+            }
             // Inputs that result from an output are handled in the next round.
             for output in outputs.drain(..) {
                 inputs.extend(self.execute(output));
@@ -501,10 +513,10 @@ impl MemberLoop {
         &mut self,
         session: SessionKey,
         order: Order,
-        limited: Vec<LimitedVolume>,
+        news: VolumeNews,
     ) -> Option<MemberInput> {
         let stamp = self.member.stamp(order.term);
-        self.nodes.get(&session)?.try_send(Ok((order, stamp, limited))).err()?;
+        self.nodes.get(&session)?.try_send(Ok((order, stamp, news))).err()?;
         self.nodes.remove(&session);
         tracing::warn!("node stream closed: the node is not reading its messages");
         Some(MemberInput::NodeClosed { session })
@@ -520,7 +532,7 @@ impl MemberLoop {
                 }
             }
             MemberOutput::Node { session, term, message } => {
-                return self.send_to_node(session, Order { term, message }, Vec::new());
+                return self.send_to_node(session, Order { term, message }, VolumeNews::default());
             }
             MemberOutput::VolumeLimits { session, term, limits } => {
                 let limited = limits.into_iter().map(|(volume, limits)| LimitedVolume {
@@ -530,7 +542,11 @@ impl MemberLoop {
                     project: limits.project,
                 });
                 let order = Order { term, message: ControlDown::Configs(Vec::new()) };
-                return self.send_to_node(session, order, limited.collect());
+                return self.send_to_node(session, order, (limited.collect(), Vec::new()));
+            }
+            MemberOutput::Descriptors { session, term, kept } => {
+                let order = Order { term, message: ControlDown::Configs(Vec::new()) };
+                return self.send_to_node(session, order, (Vec::new(), kept));
             }
             MemberOutput::CloseNode { session, error } => {
                 if let Some(node) = self.nodes.remove(&session) {

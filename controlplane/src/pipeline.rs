@@ -30,6 +30,8 @@ use tracing::Instrument;
 
 /// Most refusals that are held back at a time.
 const HELD_MAX: usize = 8_192;
+/// Carries [`CallContext::origin`].
+const ORIGIN_HEADER: &str = "ashlar-origin";
 
 /// What the steps must know of a call.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +60,8 @@ pub(crate) struct CallContext {
     pub(crate) caller: CallerId,
     /// Who is at the other end of its connection.
     pub(crate) principal: Principal,
+    /// The name in the first caller's certificate, and its `since`. A zone that forwards may have missed a revocation.
+    pub(crate) origin: Option<(Arc<str>, u64)>,
     /// The same on every hop.
     pub(crate) id: Arc<str>,
     /// The forwarding that it has been through.
@@ -77,8 +81,18 @@ impl CallContext {
         let given = metadata.get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok()).filter(is_id);
         let principal = request.extensions().get().cloned().unwrap_or(Principal::Anybody);
         let hop = Hop::made(metadata).filter(|_| principal.may(Permission::Member).is_ok());
+        let origin = match (&principal, hop) {
+            (Principal::Certified(terms), None) => {
+                Some((terms.subject.name().into(), terms.since_millis))
+            }
+            _ => metadata.get(ORIGIN_HEADER).and_then(|text| {
+                let (name, since) = text.to_str().ok()?.split_once(' ')?;
+                Some((name.into(), since.parse().ok()?))
+            }),
+        };
         Self {
-            caller: identify(metadata, request.remote_addr(), hop),
+            origin,
+            caller: identify(metadata, request.remote_addr(), hop, principal.project()),
             principal,
             id: given
                 .map_or_else(|| format!("req-{:016x}", rand::random::<u64>()).into(), Arc::from),
@@ -98,6 +112,9 @@ impl CallContext {
         for (header, value) in [(CALLER_HEADER, &*self.caller.0), (REQUEST_ID_HEADER, &self.id)] {
             value.parse().ok().map(|value| request.metadata_mut().insert(header, value));
         }
+        let origin =
+            self.origin.as_ref().and_then(|(name, since)| format!("{name} {since}").parse().ok());
+        origin.map(|origin| request.metadata_mut().insert(ORIGIN_HEADER, origin));
         request
     }
 
@@ -116,14 +133,20 @@ pub(crate) fn denied(caller: &Principal, why: impl Into<String>) -> ApiError {
     .error(why)
 }
 
-/// A member that forwards a call passes on the whole id.
-fn identify(metadata: &MetadataMap, from: Option<SocketAddr>, hop: Option<Hop>) -> CallerId {
+/// A member that forwards a call passes on the whole id. A project cannot choose its name: each new one would get
+/// another share of the queues and of the client tokens.
+fn identify(
+    metadata: &MetadataMap,
+    from: Option<SocketAddr>,
+    hop: Option<Hop>,
+    project: Option<&str>,
+) -> CallerId {
     const HOST_BYTES_MAX: usize = 46;
     let name = metadata.get(CALLER_HEADER).and_then(|name| name.to_str().ok());
     let cut = |name: &str, bytes| name.get(..bytes).unwrap_or(name).replace([' ', '\t', ','], "-");
     let (host, port) =
         from.map(|from| (from.ip().to_canonical().to_string(), from.port())).unwrap_or_default();
-    let id = match name.filter(|name| !name.is_empty()) {
+    let id = match project.or(name).filter(|name| !name.is_empty()) {
         Some(id) if hop.is_some() => cut(id, HOST_BYTES_MAX + CALLER_BYTES_MAX),
         Some(name) => format!("{host}/{}", cut(name, CALLER_BYTES_MAX)),
         None => format!("{host}:{port}"),

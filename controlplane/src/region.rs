@@ -16,12 +16,14 @@
 //! | `fan_out.rs` | a call to several zones, step by step |
 //! | `names.rs` | finds a volume by its name |
 //! | `lists.rs` | lists of all zones, merged |
+//! | `every_zone.rs` | changes of all zones, and estimates over them |
+//! | `trust.rs` | revocations and certificates, shared with all zones |
 
 use crate::clock::now;
 use crate::errors::api_error;
 use crate::machine::MemberHandle;
 use crate::methods::direct::DirectCall;
-use crate::methods::{CALLS, CallKind, CallProperties, Reply, Request, wrong_reply};
+use crate::methods::{CALLS, CallKind, CallProperties, Reply, Request, TargetZone, wrong_reply};
 use crate::pipeline::audit::AuditLog;
 use crate::pipeline::conventions::{self, ReadMask};
 use crate::pipeline::hop::Hop;
@@ -32,7 +34,7 @@ use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_tls::Principal;
+use ashlar_tls::Credentials;
 use ashlar_types::{VolumeId, ZoneId};
 use futures::TryStreamExt;
 use futures::future::join_all;
@@ -46,6 +48,7 @@ use tonic::Status;
 use tonic::transport::Error;
 use watch::{WatchMessage, WatchRequest};
 
+mod every_zone;
 mod fan_out;
 mod gate;
 mod lists;
@@ -55,6 +58,7 @@ mod others;
 pub(crate) mod projects;
 mod remote_zone;
 mod route;
+mod trust;
 pub(crate) mod watch;
 
 pub use fan_out::{FanOut, GatewayStep, ZoneCall};
@@ -68,6 +72,9 @@ pub(crate) struct Gateway {
     own: LocalCalls,
     pipeline: Arc<CallPipeline>,
     others: KnownZones,
+    credentials: Credentials,
+    unrecorded: Arc<trust::UnrecordedCertificates>,
+    watches: watch::ProjectWatches,
     stop: CancellationToken,
 }
 
@@ -89,6 +96,9 @@ impl Gateway {
             zone,
             own: LocalCalls::new(member, Arc::clone(reach)),
             others,
+            credentials: reach.credentials(),
+            unrecorded: Arc::default(),
+            watches: Default::default(),
             pipeline: Arc::new(CallPipeline::new(zone, audit)),
             stop: stop.clone(),
         })
@@ -148,11 +158,17 @@ impl Gateway {
         let terms = CallTerms { name, permission, is_change: matches!(kind, CallKind::Change(_)) };
         let route = |context: CallContext, mut request| async move {
             let (mask, caller) = (ReadMask::take(&mut request)?, context.principal.clone());
-            name_holder(&context, &mut request);
+            self.check_origin(&context)?;
+            trust::name_caller(&context, &mut request);
             if caller.project().is_some() {
                 Box::pin(projects::confine(self, &context, &mut request)).await?;
             }
-            let mut reply = self.route_call(context, request).await?;
+            let mut reply = match request.properties().target {
+                TargetZone::NamedZone(every_zone::EVERY_ZONE) if context.hop.is_none() => {
+                    Box::pin(self.change_every_zone(&context, request)).await?
+                }
+                _ => self.route_call(context, request).await?,
+            };
             projects::filter(&caller, &mut reply);
             mask.apply(&mut reply);
             Ok(reply)
@@ -203,6 +219,7 @@ impl Gateway {
         context: CallContext,
         mut watch: W,
     ) -> Result<WatchMessage<W::WatchMessage>, Status> {
+        self.check_origin(&context)?;
         let mut named = watch.zone().to_owned();
         if let Some(volume) = watch.volume() {
             projects::check_volume(self, &context, volume, true).await?;
@@ -215,17 +232,17 @@ impl Gateway {
         if other.is_none() && !named.is_empty() && named != self.zone.to_string() {
             return Err(RouteError::Unknown(named).to_error(self.zone, &self.names()).into());
         }
+        let mut confined = self.watches.open(&context.principal, &mut watch)?;
         let open = async {
             let Some((zone, way)) = other else { return self.own.watch(watch, &context).await };
             self.check_isolation(*zone, CallClass::Describe)?;
             way.watch(watch, &context).await
         };
         let call = (other.map_or(self.zone, |(zone, _)| *zone), W::NAME);
-        let (news, watcher) =
-            (self.pipeline.meter.time(&context, call, open).await?, context.principal);
-        let news = news.map_ok(move |mut message| {
-            W::confine(&mut message, &watcher);
-            message
+        let news = self.pipeline.meter.time(&context, call, open).await?;
+        let news = news.and_then(move |mut message| {
+            let shown = confined.as_mut().map_or(Ok(()), |it| W::confine(&mut message, it));
+            std::future::ready(shown.map(|()| message).map_err(Status::from))
         });
         Ok(watch::until_stopped(Box::pin(news), self.stop.clone()))
     }
@@ -349,26 +366,6 @@ impl Gateway {
         }))
         .await
     }
-}
-
-/// Replaces what a holder says of its certificate by what its connection has proven.
-fn name_holder(context: &CallContext, request: &mut Request) {
-    const PLAIN_PEERS_MAX: usize = 16;
-    let (Request::ReportCertificate(request), None) = (request, context.hop) else { return };
-    let said = request.holder.take().unwrap_or_default();
-    let Principal::Certified(terms) = &context.principal else { return };
-    request.holder = Some(v1::CertificateHolder {
-        name: terms.subject.to_string(),
-        expires_unix_millis: terms.expires_millis,
-        life_millis: u64::try_from(terms.life.as_millis()).unwrap_or(u64::MAX),
-        plain_peers: said
-            .plain_peers
-            .into_iter()
-            .filter(|peer| peer.parse::<std::net::IpAddr>().is_ok())
-            .take(PLAIN_PEERS_MAX)
-            .collect(),
-        ..said
-    });
 }
 
 /// Why the part of a zone is missing, unless the call itself was invalid.

@@ -5,6 +5,7 @@
 
 mod folder;
 mod join;
+mod process;
 pub(crate) mod rescue;
 
 use crate::config::{CheckedConfig, MemberConfigError, MemberSettings};
@@ -55,6 +56,8 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
+
+pub use process::MemberProcess;
 
 /// The variable that starts a new zone below the highest feature level, so that earlier releases can run in it. It is
 /// no configuration key, because those releases refuse keys that they do not know.
@@ -148,17 +151,17 @@ pub struct MemberEnvironment {
 /// # Errors
 /// See [`ServerError`].
 pub fn run_blocking(config: MemberSettings) -> Result<(), ServerError> {
-    run_blocking_with_http(config, None)
+    run_blocking_with(config, MemberProcess::default())
 }
 
-/// The same, with metrics and the console at an address.
+/// The same, with metrics, the console and a snapshot worker.
 ///
 /// # Errors
 /// See [`ServerError`].
 #[doc(hidden)]
-pub fn run_blocking_with_http(
+pub fn run_blocking_with(
     config: MemberSettings,
-    http: Option<SocketAddr>,
+    process: MemberProcess,
 ) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
@@ -182,7 +185,7 @@ pub fn run_blocking_with_http(
             }
             told.cancel();
         });
-        let result = run_with_http(config, http, shutdown).await;
+        let result = Box::pin(run_with(config, process, shutdown)).await;
         signals.abort();
         result
     })
@@ -193,12 +196,12 @@ pub fn run_blocking_with_http(
 /// # Errors
 /// Why it did not start, or had to stop.
 pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<(), ServerError> {
-    run_with_http(config, None, shutdown).await
+    Box::pin(run_with(config, MemberProcess::default(), shutdown)).await
 }
 
-async fn run_with_http(
+async fn run_with(
     config: MemberSettings,
-    http: Option<SocketAddr>,
+    process: MemberProcess,
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
     let mut checked = config.checked()?;
@@ -212,13 +215,14 @@ async fn run_with_http(
             () = shutdown.cancelled() => return Ok(()),
         };
     }
-    let member = match open(&checked) {
+    let mut member = match open(&checked) {
         Ok(member) => member,
         Err(error) => {
             join::report_lost(&checked, &error).await;
             return Err(error);
         }
     };
+    member.set_process_config(process.config.clone());
     join::started(&checked)?;
     folder::claim(&checked);
     tracing::info!(listen = %address, "opened the member's storage");
@@ -229,7 +233,7 @@ async fn run_with_http(
     };
     let incoming = authenticated(accepted(listener), environment.reach.credentials());
     let audit = AuditLog::start(checked.data_dir.join("audit")).map_err(ServerError::Thread)?;
-    serve_with_http(member, (environment, http, audit), incoming, shutdown).await
+    serve_with(member, (environment, process, audit), incoming, shutdown).await
 }
 
 /// Incoming connections, with Nagle's algorithm disabled: otherwise a reply written in several parts would wait about
@@ -258,12 +262,18 @@ pub async fn serve<C>(
 where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    serve_with_http(member, (environment, None, AuditLog::default()), incoming, shutdown).await
+    serve_with(
+        member,
+        (environment, MemberProcess::default(), AuditLog::default()),
+        incoming,
+        shutdown,
+    )
+    .await
 }
 
-async fn serve_with_http<C>(
+async fn serve_with<C>(
     member: Member,
-    (environment, http, audit): (MemberEnvironment, Option<SocketAddr>, AuditLog),
+    (environment, process, audit): (MemberEnvironment, MemberProcess, AuditLog),
     incoming: impl Stream<Item = io::Result<C>> + Send + 'static,
     shutdown: CancellationToken,
 ) -> Result<(), ServerError>
@@ -289,7 +299,10 @@ where
         Gateway::new(zone, handle.clone(), &environment.zones, &environment.reach, (audit, &stop))?;
     let snapshots = SnapshotProxy::new(gateway.clone())?;
     let console = Console::new(me, gateway.clone(), snapshots.clone());
-    let _http = http.map(|address| spawn_named("http", console.serve(address)).abort_on_drop());
+    let http = process.http.subscribe();
+    let _http = spawn_named("http", console.serve(http.clone())).abort_on_drop();
+    let _settings = spawn_named("settings", process.follow(handle.clone())).abort_on_drop();
+    let _trust = spawn_named("trust", gateway.clone().share_trust()).abort_on_drop();
     let access = AccessDesk::new(gateway.clone(), environment.reach.credentials(), http);
     let server = services(me, (gateway, snapshots, access), &stop, incoming)?;
     let server = spawn_named("grpc", server);

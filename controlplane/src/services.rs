@@ -23,6 +23,15 @@ impl v1::region_service_server::RegionService for Gateway {
     ) -> Result<Response<v1::ListZonesResponse>, Status> {
         self.answer_here(request, async |_, _| Ok(self.zones())).await
     }
+
+    async fn estimate_capacity(
+        &self,
+        request: Request<v1::EstimateCapacityRequest>,
+    ) -> Result<Response<v1::EstimateCapacityResponse>, Status> {
+        let terms = CallTerms::of::<v1::EstimateCapacityRequest>();
+        let route = |context, request| async move { self.estimate(&context, request).await };
+        self.pipeline().run(terms, request, admit_read, route).await
+    }
 }
 
 macro_rules! serve {

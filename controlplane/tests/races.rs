@@ -1,5 +1,5 @@
 //! Tests the gate for calls to another zone, and Raft's notifications to the member, under random thread interleavings
-//! from `shuttle`: see `node/tests/races.rs` and `docs/testing.md`.
+//! from `shuttle`: see `node/tests/races.rs` and `docs/internals/testing.md`.
 //!
 //! With `ASHLAR_NIGHTLY` set, tries a hundred times as many interleavings.
 #![allow(dead_code, unreachable_pub, reason = "includes crate sources and uses only a part")]

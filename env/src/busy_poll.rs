@@ -1,7 +1,7 @@
 //! Busy polling: after a request, a thread or task checks its sockets for a moment instead of sleeping.
 //!
 //! Waking a sleeping process costs more than handling a small request, so this shortens requests at low queue depths. It
-//! costs up to a core, and is therefore off unless [`VARIABLE`] is set (`docs/decisions/0022-data-path.md`).
+//! costs up to a core, and is therefore off unless [`VARIABLE`] is set (`docs/internals/decisions/0022-data-path.md`).
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};

@@ -34,7 +34,16 @@ fn try_listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // A restarted process must not wait until its old connections have timed out.
     socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
+    socket.bind(address).map_err(|error| {
+        let why = match error.kind() {
+            io::ErrorKind::AddrNotAvailable => {
+                "this host has no such address; `ip address` lists its own"
+            }
+            io::ErrorKind::AddrInUse => "another process has it; `ss -ltnp` shows which",
+            _ => return error,
+        };
+        io::Error::new(error.kind(), format!("{error}: {why}"))
+    })?;
     socket.listen(BACKLOG)
 }
 

@@ -82,6 +82,19 @@ pub fn missing_mount(path: &Path, remembered: Option<&Path>) -> Option<PathBuf> 
     expected.find(|expected| *expected != present && expected.starts_with(&present))
 }
 
+/// Why `path` can never be a folder, with the remedy: it is a device or a file, or below one.
+#[must_use]
+pub fn why_no_folder(path: &Path) -> Option<String> {
+    let (there, found) =
+        path.ancestors().find_map(|above| Some((above, above.metadata().ok()?)))?;
+    (!found.is_dir()).then(|| {
+        format!(
+            "{} is no folder; a disk needs a file system: make one (`mkfs.xfs`), mount it, and name a folder in it",
+            there.display()
+        )
+    })
+}
+
 /// The absolute path without symbolic links, as far as it exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

@@ -1,7 +1,7 @@
 //! Lets one thread wait for its sockets, its ticks and other threads at once, without an async runtime.
 //!
 //! A thread that handles one small request per wake-up would spend a tenth of its time in a runtime
-//! (`docs/decisions/0022-data-path.md`). Readiness is level-triggered: what is left unread is reported again.
+//! (`docs/internals/decisions/0022-data-path.md`). Readiness is level-triggered: what is left unread is reported again.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -4,16 +4,18 @@
 //! Comments may be in any single-byte encoding; the encoding of quoted strings is never guessed. Machine-written files
 //! need none of this.
 
-use std::fs;
 use std::io::{Error, ErrorKind, Result};
 use std::path::Path;
+
+/// Over ten times a system's bundle of authorities.
+const TEXT_BYTES_MAX: u64 = 4 << 20;
 
 /// Reads a file as text.
 ///
 /// # Errors
-/// If the file cannot be read, or is not text; the error then names the offending line.
+/// If the file cannot be read, has over 4 MiB, or is not text; the error then names the offending line.
 pub fn read(path: &Path) -> Result<String> {
-    decode(&fs::read(path)?).map(|text| plain(&text))
+    decode(&crate::file::read_at_most(path, TEXT_BYTES_MAX)?).map(|text| plain(&text))
 }
 
 /// Replaces lone CRs, and no-break spaces pasted from web pages, with line endings and spaces that TOML allows.

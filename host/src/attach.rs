@@ -15,9 +15,12 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::WaitPolicy;
 use ashlar_client::daemon::{self, DaemonConfig, DaemonError, DaemonReport, StateError};
-use ashlar_client::encryption::{KEY_COMMAND_VARIABLE, KEY_FILE_VARIABLE, KeySource, key_source};
+use ashlar_client::encryption::{
+    KEY_COMMAND_VARIABLE, KEY_FILE_VARIABLE, KeySource, key_source, not_encrypted,
+};
 use ashlar_client::holder::{self, HolderCommand, HolderStatus};
 use ashlar_env::task::PARENT_VARIABLE;
 use ashlar_proto::connector::{TLS_DIR_VARIABLE, TLS_LATER_VARIABLE, credentials};
@@ -25,7 +28,6 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 use crate::connect;
-use crate::failure::{Failure, FailureKind};
 use crate::{Host, reap};
 
 pub(crate) mod log;
@@ -71,6 +73,10 @@ pub struct AttachOptions {
     pub vhost_user: Option<PathBuf>,
     /// For the target of a live migration: read beside the current client, and fence it at the first write.
     pub standby: bool,
+    /// Refuse a volume that is not encrypted.
+    pub encrypted: bool,
+    /// The certificates that may use `nbd_listen`: names, or their starts up to a slash. Empty: all whose role may.
+    pub nbd_allow: Vec<String>,
 }
 
 impl AttachOptions {
@@ -99,6 +105,7 @@ impl AttachOptions {
         option("--client-name", self.client_name.clone());
         option("--nbd-owner", self.nbd_owner.clone());
         option("--nbd-listen", self.nbd_listen.map(|address| address.to_string()));
+        self.nbd_allow.iter().for_each(|name| option("--nbd-allow", Some(name.clone())));
         let within = |millis| if millis == 0 { "never".to_owned() } else { format!("{millis}ms") };
         option("--error-after", self.error_after.map(within));
         let flags = [
@@ -106,6 +113,7 @@ impl AttachOptions {
             (true, "--unattended"),
             (resume, "--resume"),
             (self.insecure, "--insecure"),
+            (self.encrypted, "--encrypted"),
             (self.no_fuse, "--no-fuse"),
             (self.read_only, "--read-only"),
             (self.standby && !resume, "--standby"),
@@ -192,16 +200,19 @@ pub(crate) fn find_or_start(
     host: &Host,
 ) -> Result<(DaemonReport, bool), Failure> {
     let folder = folder(host, &arguments.volume)?;
-    if let Ok(report) = daemon::report(&folder) {
-        return Ok((report, false));
-    }
-    match holder::status(&folder) {
-        Ok(Some(holder)) if holder.starts_again => Ok((follow(&folder)?, false)),
-        _ => match in_background(arguments, host, &folder) {
-            Ok(report) => Ok((report, true)),
-            Err(failure) => Ok((started_by_others(&folder).ok_or(failure)?, false)),
+    let found = match daemon::report(&folder).map_err(|_| holder::status(&folder)) {
+        Ok(report) => report,
+        Err(Ok(Some(holder))) if holder.starts_again => follow(&folder)?,
+        Err(_) => match in_background(arguments, host, &folder) {
+            Ok(report) => return Ok((report, true)),
+            Err(failure) => started_by_others(&folder).ok_or(failure)?,
         },
+    };
+    if arguments.encrypted && !daemon::encrypted::is_encrypting(&folder) {
+        let what = format!("attach volume {}", arguments.volume);
+        return Err(connect::from_control(&what, &not_encrypted()));
     }
+    Ok((found, false))
 }
 
 /// Waits for a daemon that another process is starting, and that has locked the folder but does not respond yet. `None`
@@ -486,18 +497,9 @@ fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
     let code = status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
     let said = fs::read(log).unwrap_or_default();
     let said = said.get(usize::try_from(from).unwrap_or(0)..).unwrap_or_default();
-    let said = String::from_utf8_lossy(said);
-    let words = said.split("error: ").nth(1).unwrap_or_default();
-    let mut failure = Failure::new(FailureKind::from_exit_code(code), what.to_owned());
-    let first = words.lines().next().unwrap_or_default();
-    if let Some((_, reason)) = first.strip_suffix(']').and_then(|line| line.rsplit_once('[')) {
-        failure = failure.with_reason(reason);
-    }
-    // The first line only repeats the failed operation.
-    for line in words.lines().skip(1).filter(|line| !line.trim_start().starts_with("try: ")) {
-        failure = failure.because(line.trim().trim_start_matches("why: "));
-    }
-    failure.try_next(next)
+    Failure::new(FailureKind::from_exit_code(code), what)
+        .caused_by_printed(&String::from_utf8_lossy(said))
+        .try_next(next)
 }
 
 /// Kind and exit code for a daemon's error.
@@ -505,9 +507,7 @@ pub fn from_daemon(what: &str, error: &DaemonError) -> Failure {
     let failed = |kind| Failure::new(kind, what.to_owned()).because(error);
     match error {
         DaemonError::Control(error) => connect::from_control(what, error),
-        DaemonError::Refused(why) if why.starts_with("stopped, but not detached") => {
-            failed(FailureKind::Unavailable)
-        }
+        _ if error.is_left_attached() => failed(FailureKind::Unavailable),
         DaemonError::State(StateError::Locked(_))
         | DaemonError::OtherVolume { .. }
         | DaemonError::Over(_)
@@ -517,6 +517,24 @@ pub fn from_daemon(what: &str, error: &DaemonError) -> Failure {
         DaemonError::Ask { .. } => failed(FailureKind::Unavailable),
         DaemonError::State(_) | DaemonError::Export { .. } => failed(FailureKind::Error),
     }
+}
+
+/// Describes a daemon's access: its attachment's generation, or that it is a reader.
+pub fn right(status: &daemon::DaemonStatus) -> String {
+    match status.generation {
+        0 => "reader without an attachment".to_owned(),
+        generation => format!("generation {generation}"),
+    }
+}
+
+/// The URI of an export. With the name in it, it never leads to another volume that gets the same socket later.
+pub fn nbd_uri(export: &str, socket: &Path) -> String {
+    let encoded = |byte: &u8| match byte.is_ascii_alphanumeric() || b"/-._~".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let socket: String = socket.as_os_str().as_encoded_bytes().iter().map(encoded).collect();
+    format!("nbd+unix:///{export}?socket={socket}")
 }
 
 #[cfg(test)]

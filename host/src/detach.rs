@@ -7,13 +7,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon::{self, DaemonError, Ended};
 use ashlar_client::{holder, mount};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 
 use crate::attach::{self, from_daemon};
-use crate::failure::{Failure, FailureKind};
 use crate::{Host, connect};
 
 impl Host {
@@ -195,7 +195,7 @@ pub(crate) fn by_force(what: &str, file: &Path, host: &Host) -> Result<(), Failu
     let ended = end_here(what, &folder, true, host)
         .map_err(|failure| advise(failure, &attach::volume_of(&folder)))?;
     for device in ended.held {
-        crate::failure::warn(&held(&device));
+        ashlar_admin::internal::warn(&held(&device));
     }
     Ok(())
 }

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::{daemon, mount};
 use ashlar_proto::v1;
 
-use crate::connect::{ZoneClient, client_token};
-use crate::failure::{Failure, FailureKind};
-use crate::{Host, attach, wait};
+use crate::connect::block_on;
+use crate::{Host, attach};
 
 /// Timeout for the local device to pick up the new size. Its daemon polls the size every 5 s.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
@@ -22,42 +22,11 @@ impl Host {
     /// # Errors
     /// If the control plane rejects the call. After a timeout the volume keeps growing.
     pub fn grow(&self, volume: &str, size_bytes: u64) -> Result<u64, Failure> {
-        let (zone, what) = (self.zone()?, format!("grow volume {volume}"));
-        let size_of = |volume: &v1::Volume| volume.geometry.unwrap_or_default().size_bytes;
-        let now = wait::show(&zone, volume)?;
-        let mut volume = wait_grown(&zone, &what, (now.volume.unwrap_or_default(), now.revision))?;
-        if size_of(&volume) < size_bytes {
-            let request = v1::GrowVolumeRequest {
-                volume: volume.id,
-                size_bytes,
-                client_token: client_token(),
-                dry_run: false,
-            };
-            let answer = zone.ask(&what, &request)?;
-            volume =
-                wait_grown(&zone, &what, (answer.volume.unwrap_or_default(), answer.revision))?;
-        }
+        let what = format!("grow volume {volume}");
+        let volume = block_on(self.zone()?.admin().grow(volume, size_bytes))?;
         wait_local_resize(&what, &volume, self)?;
-        Ok(size_of(&volume))
+        Ok(volume.geometry.unwrap_or_default().size_bytes)
     }
-}
-
-/// Waits until the volume has its new size.
-///
-/// # Errors
-/// If that takes too long.
-pub fn wait_grown(
-    zone: &ZoneClient,
-    what: &str,
-    grown: (v1::Volume, Option<v1::Revision>),
-) -> Result<v1::Volume, Failure> {
-    let id = grown.0.id.clone();
-    let has_grown = |volume: &v1::Volume| volume.growing_to_bytes == 0;
-    wait::until_volume(zone, what, grown, has_grown)?.ok_or_else(|| {
-        Failure::new(FailureKind::Timeout, what.to_owned())
-            .because(format!("{id} is growing, but not every new primary is serving yet"))
-            .try_next(format!("ashlar volume show {id}"))
-    })
 }
 
 /// Waits until the local device also has the new size, because a script may run `resize2fs` next. Returns false if the

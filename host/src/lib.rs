@@ -13,19 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 mod attach;
-mod connect;
 mod detach;
-mod failure;
 mod grow;
 mod mount;
+#[doc(hidden)]
+pub mod process;
+#[doc(hidden)]
+pub mod standby;
 mod transfer;
-mod wait;
 
+use ashlar_admin::connect;
+pub use ashlar_admin::{Failure, FailureKind};
 pub use ashlar_client::daemon::{DaemonReport, Ended};
 pub use ashlar_client::mount::FileSystem;
 pub use attach::AttachOptions;
 use connect::ZoneClient;
-pub use failure::{Failure, FailureKind};
 pub use mount::{MountOptions, MountedVolume, UnmountedVolume};
 pub use transfer::FileFormat;
 pub use transfer::export::{ExportOptions, Exported};
@@ -38,14 +40,14 @@ pub mod internal {
     pub use crate::attach::log::rotate_periodically;
     pub use crate::attach::{
         SilentDaemon, ZONE_FILE, below, client_name, config_of, ensure, folder, from_daemon,
-        host_zone, is_starting, located_name, operator, unserved,
+        host_zone, is_starting, located_name, nbd_uri, operator, right, unserved,
     };
-    pub use crate::connect::*;
     pub use crate::detach::{detach_anywhere, held};
-    pub use crate::failure::{quoted, redirect_warnings};
-    pub use crate::grow::{wait_grown, wait_local_resize};
+    pub use crate::grow::wait_local_resize;
     pub use crate::mount::{from_mount, mount_anew, unmount_here};
-    pub use crate::wait::*;
+    pub use ashlar_admin::connect::*;
+    pub use ashlar_admin::internal::{quoted, redirect_warnings, warn};
+    pub use ashlar_admin::wait::*;
 }
 
 /// This host. Its state is in the attachments' folders and in the kernel, so it outlives the calling process.

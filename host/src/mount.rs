@@ -8,6 +8,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use ashlar_admin::internal::quoted;
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure, Mounted, Unmounted};
 use ashlar_client::{daemon, holder};
 use ashlar_env::mounts;
@@ -15,7 +17,6 @@ use ashlar_env::task::PARENT_VARIABLE;
 use serde::{Deserialize, Serialize};
 
 use crate::attach::{self, AttachOptions};
-use crate::failure::{Failure, FailureKind, quoted};
 use crate::{Host, detach, reap};
 
 mod stall;
@@ -35,12 +36,24 @@ pub struct MountOptions {
     pub format_if_blank: Option<FileSystem>,
     /// Mount read-only.
     pub read_only: bool,
+    /// Refuse a volume that is not encrypted.
+    pub encrypted: bool,
+    options: String,
 }
 
 impl MountOptions {
     /// The defaults for the volume with this id or name. The folder is created if it does not exist.
     pub fn new(volume: impl Into<String>, folder: impl Into<PathBuf>) -> Self {
         Self { volume: volume.into(), folder: folder.into(), ..Self::default() }
+    }
+
+    /// Sets comma-separated options as in fstab(5). `ro` and `encrypted` among them set those fields. A mount that
+    /// exists keeps its options.
+    #[must_use]
+    pub fn options(mut self, options: &str) -> Self {
+        self.read_only |= options.rsplit(',').find(|it| ["ro", "rw"].contains(it)) == Some("ro");
+        self.encrypted |= options.split(',').any(|it| it == "encrypted");
+        Self { options: options.to_owned(), ..self }
     }
 }
 
@@ -87,9 +100,11 @@ impl Host {
 /// The mount that `options` ask for, if it exists and its volume is served.
 fn already_mounted(options: &MountOptions, host: &Host) -> Option<Mounted> {
     let mounted = mount::find(&full_path(&options.folder))?;
-    let status = daemon::status(&daemon::find(&host.attachments, &options.volume)?).ok()?;
+    let attachment = daemon::find(&host.attachments, &options.volume)?;
+    let status = daemon::status(&attachment).ok()?;
     let is_same = status.fuse_file?.canonicalize().ok()? == mounted.file
         && options.format_if_blank.is_none_or(|wanted| wanted == mounted.file_system)
+        && (!options.encrypted || daemon::encrypted::is_encrypting(&attachment))
         && mounts::at(&mounted.dir)?.has_option("ro") == options.read_only;
     (is_same && status.fenced.is_none()).then_some(mounted)
 }
@@ -112,6 +127,7 @@ pub fn mount_anew(
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let mut attach = AttachOptions::new(&arguments.volume);
     attach.read_only = arguments.read_only;
+    attach.encrypted = arguments.encrypted;
     let (report, has_started) = attach::find_or_start(&attach, host)
         .inspect_err(|_| made.remove_folder(&arguments.folder))?;
     made.attachment &= has_started;
@@ -127,23 +143,17 @@ pub fn mount_anew(
     };
     clear_dead(&what(), &arguments.folder)
         .map_err(|failure| made.roll_back(arguments, host, failure, false))?;
-    let turn_within = host.timeout;
-    let (folder, read_only) = (&arguments.folder, arguments.read_only);
-    let mounted = match partition {
-        Some(number) => mount::mount_partition(turn_within, &file, folder, number, read_only),
-        None => {
-            mount::mount_within(turn_within, &file, folder, make, read_only).or_else(
-                |error| match (&error, arguments.format_if_blank) {
-                    (MountFailure::HasContent { what, .. }, Some(wanted))
-                        if *what == wanted.name() =>
-                    {
-                        mount::mount_within(turn_within, &file, folder, None, read_only)
-                    }
-                    _ => Err(error),
-                },
-            )
+    let how = (arguments.read_only, arguments.options.as_str());
+    let mount =
+        |make| mount::mount_part(host.timeout, &file, &arguments.folder, partition, make, how);
+    let mounted = mount(make.filter(|_| partition.is_none())).or_else(|error| {
+        match (&error, arguments.format_if_blank) {
+            (MountFailure::HasContent { what, .. }, Some(wanted)) if *what == wanted.name() => {
+                mount(None)
+            }
+            _ => Err(error),
         }
-    };
+    });
     let mounted = mounted.map_err(|error| {
         let failure = name_users(from_mount(&what(), &error), &error);
         let has_begun = make.is_some() && !matches!(error, MountFailure::HasContent { .. });
@@ -207,7 +217,7 @@ fn dead_mount(folder: &Path) -> Option<PathBuf> {
     Some(full_path(folder)).filter(|place| mount::is_dead(place))
 }
 
-fn full_path(folder: &Path) -> PathBuf {
+pub(crate) fn full_path(folder: &Path) -> PathBuf {
     // A dead XFS mount fails even on `stat`.
     folder.canonicalize().or_else(|_| std::path::absolute(folder)).unwrap_or_else(|_| folder.into())
 }
@@ -217,7 +227,7 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
     let Some(place) = dead_mount(folder) else { return Ok(()) };
     match mount::unmount(&place) {
         Ok(_) | Err(MountFailure::LastWrites { .. }) => {
-            crate::failure::warn(&format!(
+            ashlar_admin::internal::warn(&format!(
                 "{} had lost its attach daemon and was remounted; unsynced writes are lost",
                 place.display()
             ));

@@ -20,7 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Most open connections. One more closes the oldest, so that idle ones keep nobody out.
@@ -57,6 +57,31 @@ pub fn listen_address(text: &str, insecure: bool) -> Result<Option<SocketAddr>, 
     }
 }
 
+/// Parses a zone's setting, in which `:PORT` stands for the process's `own` address.
+///
+/// # Errors
+/// The problem and its remedy.
+pub fn of_setting(text: &str, own: IpAddr) -> Result<Option<SocketAddr>, String> {
+    match text.strip_prefix(':').and_then(|port| port.parse().ok()) {
+        Some(port) => Ok(Some(SocketAddr::new(own, port))),
+        None => listen_address(text, !credentials().is_plain())
+            .map_err(|_| "without TLS, give `:PORT` for each process's own address".to_owned()),
+    }
+}
+
+/// The address in the zone's setting if there is one, and otherwise that in the process's file.
+#[must_use]
+pub fn chosen(
+    setting: Option<&String>,
+    own: IpAddr,
+    in_file: Option<SocketAddr>,
+) -> Option<SocketAddr> {
+    setting.map_or(Ok(in_file), |text| of_setting(text, own)).unwrap_or_else(|why| {
+        tracing::warn!(why, "cannot use the zone's http_listen");
+        in_file
+    })
+}
+
 /// A GET request.
 #[derive(Debug)]
 pub struct HttpGet {
@@ -64,6 +89,8 @@ pub struct HttpGet {
     pub path: String,
     /// Who asks.
     pub peer: SocketAddr,
+    /// What its connection has proven.
+    pub visitor: Principal,
 }
 
 /// An answer.
@@ -124,6 +151,21 @@ impl SharedScrapes {
     }
 }
 
+/// Serves at an address that may change, until its sender is dropped.
+pub async fn serve_at<F: Future<Output = HttpPage> + Send + 'static>(
+    mut addresses: watch::Receiver<Option<SocketAddr>>,
+    answer: impl Fn(HttpGet) -> F + Clone + Send + Sync + 'static,
+) {
+    loop {
+        let address = *addresses.borrow();
+        let _server =
+            address.map(|at| spawn_named("http", serve(at, answer.clone())).abort_on_drop());
+        if addresses.wait_for(|new| *new != address).await.is_err() {
+            return;
+        }
+    }
+}
+
 /// Serves until it is dropped.
 pub async fn serve<F: Future<Output = HttpPage> + Send + 'static>(
     address: SocketAddr,
@@ -177,7 +219,12 @@ async fn exchange<F: Future<Output = HttpPage> + Send + 'static>(
     let service = service_fn(move |request: Request<Incoming>| {
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let page = if ![Method::GET, Method::HEAD].contains(request.method()) {
-            Err(HttpPage::refusal(StatusCode::METHOD_NOT_ALLOWED, "this server only reads\n"))
+            let mut page =
+                HttpPage::refusal(StatusCode::METHOD_NOT_ALLOWED, "this server only reads\n");
+            page.0.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+            Err(page)
+        } else if host.is_none() && request.version() == hyper::Version::HTTP_11 {
+            Err(HttpPage::refusal(StatusCode::BAD_REQUEST, "the header Host is missing\n"))
         } else if own.is_loopback() && !host.is_none_or(is_local_name) {
             Err(HttpPage::refusal(
                 StatusCode::FORBIDDEN,
@@ -186,7 +233,11 @@ async fn exchange<F: Future<Output = HttpPage> + Send + 'static>(
         } else if let Some(page) = turn_away(&request, &visitor) {
             Err(page)
         } else {
-            Ok(answer(HttpGet { path: request.uri().path().to_owned(), peer }))
+            Ok(answer(HttpGet {
+                path: request.uri().path().to_owned(),
+                peer,
+                visitor: visitor.0.clone(),
+            }))
         };
         async move {
             Ok::<_, Infallible>(match page {
@@ -280,6 +331,8 @@ mod tests {
             ("GET /a?b HTTP/1.1\r\nHost: localhost:1", "\r\n\r\n/a"),
             ("GET /a HTTP/1.1\r\nHost: rebound.example:1", " 403 "),
             ("POST /a HTTP/1.1\r\nHost: 127.0.0.1", " 405 "),
+            ("PUT /a HTTP/1.1\r\nHost: 127.0.0.1", "allow: GET, HEAD"),
+            ("GET /a HTTP/1.1", " 400 "),
         ] {
             let (mut stream, mut answer) =
                 (TcpStream::connect(address).await.unwrap(), String::new());

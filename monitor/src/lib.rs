@@ -1,4 +1,4 @@
-//! What every process needs to be watched (docs/monitoring.md). Internal to Ashlar.
+//! What every process needs to be watched (docs/operate/monitoring.md). Internal to Ashlar.
 //!
 //! Processes count in plain structs, and turn them into an [`Exposition`] only when they are scraped.
 

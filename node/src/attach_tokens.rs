@@ -6,17 +6,19 @@
 //! old their tokens are. A damaged file is ignored; a client whose token has expired must then get
 //! a new one.
 //!
-//! Read-only clients (docs/decisions/0021) belong to no attachment, so nothing is saved about them.
+//! The node's secret key for relays comes and is saved with the zone's key.
+//!
+//! Read-only clients (docs/internals/decisions/0021) belong to no attachment, so nothing is saved about them.
 //! Their token must not have expired, unless this node is cut off from the control plane, which
 //! alone could renew it.
 
 use crate::sessions::{NewestSession, SessionEnd};
-use ashlar_proto::token::{Grant, KEY_BYTES, Rights, TokenVerifier};
+use ashlar_proto::token::{Grant, KEY_BYTES, RelayKey, Rights, TokenVerifier};
 use ashlar_types::message::data::TokenRefusal;
 use ashlar_types::{Generation, InstallationId, SessionId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -40,6 +42,7 @@ pub(crate) struct AttachTokens {
 #[derive(Clone, Debug, Default)]
 struct KnownAttachments {
     key: Option<TokenVerifier>,
+    relay_key: Option<RelayKey>,
     /// Whether the stream to the control plane is open.
     has_control: bool,
     /// Newest accepted attachment of each volume.
@@ -56,6 +59,8 @@ struct SavedAttachments {
     version: u32,
     /// Public key of the zone, in hexadecimal.
     key: Option<String>,
+    /// In hexadecimal, from feature level 4.
+    relay_key: Option<String>,
     admitted: BTreeMap<String, u64>,
     /// As text, because integers of TOML have 63 bits. Earlier releases ignore it.
     #[serde(default)]
@@ -107,6 +112,18 @@ impl AttachTokens {
         if changed {
             self.save().await;
         }
+    }
+
+    /// Sets this node's key for relays, received on its own stream.
+    pub(crate) async fn learn_relay_key(&self, key: RelayKey) {
+        if self.known().relay_key.replace(key) != Some(key) {
+            self.known().changes += 1;
+            self.save().await;
+        }
+    }
+
+    pub(crate) fn relay_key(&self) -> Option<RelayKey> {
+        self.known().relay_key
     }
 
     /// Records whether the stream to the control plane is open.
@@ -233,7 +250,12 @@ fn read(path: &Path) -> Result<KnownAttachments, String> {
         return Err(format!("file version {} is not supported, expected {VERSION}", kept.version));
     }
     let key = match kept.key {
-        Some(text) => Some(parse_key(&text).ok_or("malformed key")?),
+        Some(text) => Some(
+            parse_key(&text)
+                .as_ref()
+                .and_then(TokenVerifier::from_public)
+                .ok_or("malformed key")?,
+        ),
         None => None,
     };
     let parsed = |(volume, generation): (String, u64)| {
@@ -246,32 +268,33 @@ fn read(path: &Path) -> Result<KnownAttachments, String> {
     };
     let sessions = kept.sessions.iter().map(session).collect::<Option<_>>();
     let sessions = sessions.ok_or("malformed session")?;
-    Ok(KnownAttachments { key, admitted, sessions, ..KnownAttachments::default() })
+    let relay_key = kept.relay_key.as_deref().and_then(parse_key).map(RelayKey);
+    Ok(KnownAttachments { key, relay_key, admitted, sessions, ..KnownAttachments::default() })
 }
 
-fn parse_key(text: &str) -> Option<TokenVerifier> {
+fn parse_key(text: &str) -> Option<[u8; KEY_BYTES]> {
     let number = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
     let bytes: Vec<u8> = (0..KEY_BYTES).map_while(number).collect();
     (text.len() == 2 * KEY_BYTES).then_some(())?;
-    TokenVerifier::from_public(&bytes.try_into().ok()?)
+    bytes.try_into().ok()
 }
 
 /// Replaces the file atomically: a crash leaves the old content or the new one.
 fn write(folder: &Path, known: &KnownAttachments) -> io::Result<()> {
-    let hex =
-        |key: TokenVerifier| key.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = |key: [u8; KEY_BYTES]| key.iter().map(|byte| format!("{byte:02x}")).collect();
     let admitted = known.admitted.iter().map(|(volume, at)| (volume.to_string(), at.0)).collect();
     let session = |(volume, newest): (&VolumeId, &NewestSession)| {
         Some((volume.to_string(), newest.number?.0.to_string()))
     };
     let sessions = known.sessions.iter().filter_map(session).collect();
-    let kept = SavedAttachments { version: VERSION, key: known.key.map(hex), admitted, sessions };
-    let draft = folder.join("admitted.toml.new");
-    let mut file = File::create(&draft)?;
-    file.write_all(toml::to_string(&kept).map_err(io::Error::other)?.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&draft, folder.join(NAME))?;
-    File::open(folder)?.sync_all()
+    let key = known.key.map(|key| hex(key.to_bytes()));
+    let relay_key = known.relay_key.map(|key| hex(key.0));
+    let kept = SavedAttachments { version: VERSION, key, relay_key, admitted, sessions };
+    let text = toml::to_string(&kept).map_err(io::Error::other)?;
+    let path = folder.join(NAME);
+    ashlar_env::file::replace_through(&path.with_added_extension("new"), &path, 0o600, |draft| {
+        draft.write_all(text.as_bytes())
+    })
 }
 
 #[cfg(test)]
@@ -316,8 +339,10 @@ mod tests {
         }
         assert_eq!(attach_tokens.admit(attachment, &good, 99).await, Ok(Rights::ReadWrite));
         assert_eq!(attach_tokens.admit(attachment, &good, 500).await, Ok(Rights::ReadWrite));
+        attach_tokens.learn_relay_key(RelayKey([9; KEY_BYTES])).await;
         // A restarted node without a control plane.
         let attach_tokens = AttachTokens::load(folder.path());
+        assert_eq!(attach_tokens.relay_key(), Some(RelayKey([9; KEY_BYTES])));
         assert_eq!(attach_tokens.admit(attachment, &good, 500).await, Ok(Rights::ReadWrite));
         let newer = (volume(1), Generation(4));
         let refused = attach_tokens.admit(newer, &token(&signs, 4), 500).await;

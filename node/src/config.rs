@@ -173,9 +173,7 @@ impl FromStr for NodeSettings {
     fn from_str(text: &str) -> Result<Self, NodeConfigError> {
         let table: toml::Table = toml::from_str(text)?;
         let keys: Vec<String> = table.keys().cloned().collect();
-        if let Some(wrong) = wrong_keys(&keys, SETTINGS) {
-            return Err(NodeConfigError::Keys(wrong));
-        }
+        check_keys(&keys)?;
         let raw = RawConfig::parse(text, &keys)?;
         let zone = raw.zone.parse().map_err(|e| wrong("zone", e, "use a name of that form"))?;
         if raw.node == 0 {
@@ -199,7 +197,7 @@ impl FromStr for NodeSettings {
             return Err(wrong(
                 "replication_address",
                 "is the same as the primary address",
-                "give each network its own address",
+                "give each network its own address, or with one network card a second port, such as 7001",
             ));
         }
         check_sizes(&raw)?;
@@ -240,6 +238,15 @@ impl FromStr for NodeSettings {
                 .map_err(|why| wrong("http_listen", why, "leave it empty for no metrics"))?,
         })
     }
+}
+
+fn check_keys(keys: &[String]) -> Result<(), NodeConfigError> {
+    let Some(mut wrong) = wrong_keys(keys, SETTINGS) else { return Ok(()) };
+    let has = |wanted: &str| keys.iter().any(|key| key == wanted);
+    if has("primary_address") && !has("replication_address") {
+        wrong += "; with one network card, `replication_address` is a second port, such as 7001";
+    }
+    Err(NodeConfigError::Keys(wrong))
 }
 
 /// Default store folder, within the node's folder.
@@ -352,11 +359,13 @@ fn listener(
         || reached.ip().is_multicast()
         || other.is_some_and(|other| other.port() == 0)
     {
-        let remedy = "specify the address at which peers reach this host on this network";
+        let remedy = "give the address at which peers reach this host; to listen on another, put that one into \
+                      `primary_advertised` or `replication_advertised`";
         return Err(wrong(field, format!("{reached} is a wildcard or multicast address"), remedy));
     }
     if !may_be_public && !is_private(own.ip()) {
-        let remedy = "traffic is not encrypted: listen on a loopback or private address, or set tls_dir or insecure = true";
+        let remedy = "traffic is not encrypted: listen on a loopback or private address, or set tls_dir or insecure = true; \
+                      behind NAT, the public one belongs in `primary_advertised` or `replication_advertised`";
         return Err(wrong(listen.0, format!("{} is a public address", own.ip()), remedy));
     }
     Ok((own, other))

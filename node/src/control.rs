@@ -11,6 +11,7 @@
 
 use crate::attach_tokens::AttachTokens;
 use crate::config::endpoint;
+use crate::descriptors::DescriptorFile;
 use crate::discarded_writes::LastDiscard;
 use crate::failed_stores::FailedStores;
 use crate::identity::{self, ZoneIdentity};
@@ -27,12 +28,14 @@ use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::address::Address;
 use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::token::RelayKey;
 use ashlar_proto::v1;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress, Registration};
 use ashlar_types::message::load::IoLimit;
-use ashlar_types::{ControlTerm, InstallationId, StoreId};
+use ashlar_types::message::sealed::SealedBytes;
+use ashlar_types::{ControlTerm, InstallationId, NodeId, StoreId};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -90,6 +93,7 @@ pub struct Control {
     pub(crate) source: IpAddr,
     /// Receives the zone's public key.
     pub(crate) attach_tokens: Arc<AttachTokens>,
+    pub(crate) descriptors: DescriptorFile,
     /// Where the peer list is saved.
     pub(crate) folder: PathBuf,
     /// The folder of each store, for the revocation marker.
@@ -253,6 +257,29 @@ pub(crate) fn is_clone_refusal(refusal: &ApiError) -> bool {
     refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address")
 }
 
+fn sealed_order(message: &v1::NodeDown) -> Option<ControlEvent> {
+    let Some(v1::node_down::Message::Relay(relay)) = &message.message else { return None };
+    let event = || ControlEvent::ForPeer(NodeId(relay.to), SealedBytes(relay.sealed.clone()));
+    (!relay.sealed.is_empty()).then(event)
+}
+
+fn limit_of(one: &v1::LimitedVolume) -> Option<(ashlar_types::VolumeId, IoLimit)> {
+    let limit =
+        IoLimit { reserved_units: one.reserved_units, project: one.project, ..one.limits?.into() };
+    Some((one.volume.parse().ok()?, limit))
+}
+
+/// Sends them ahead of the first answer to a query, which lets volumes settle. False if the stream takes no more.
+async fn return_descriptors(messages: Vec<v1::NodeUp>, up: mpsc::WeakSender<v1::NodeUp>) -> bool {
+    let Some(up) = up.upgrade() else { return false };
+    for message in messages {
+        if !matches!(timeout(REGISTER_WITHIN, up.send(message)).await, Ok(Ok(()))) {
+            return false;
+        }
+    }
+    true
+}
+
 /// Waits until the set of working stores changes; forever if the machine has ended.
 async fn changed(stores: &mut watch::Receiver<Vec<StoreId>>) {
     if stores.changed().await.is_err() {
@@ -285,6 +312,7 @@ impl Control {
             zone: Arc::default(),
             has_marked: false,
             attach_tokens: Arc::new(AttachTokens::load(folder)),
+            descriptors: DescriptorFile::load(folder),
             folder: folder.to_owned(),
             folders: BTreeMap::new(),
             known: known_peers::load(folder),
@@ -339,6 +367,7 @@ impl Control {
         // A leader of an earlier release accepts nodes of any installation. Its key is its second message, so the first
         // one waits for that.
         let (mut received, mut is_first) = (Vec::new(), true);
+        let mut for_descriptors = up.as_ref().map(mpsc::Sender::downgrade);
         loop {
             let message = tokio::select! {
                 message = down.message() => message,
@@ -349,8 +378,16 @@ impl Control {
                 Ok(None) => return StreamEnd::Ended,
                 Err(status) => return status.into(),
             };
+            self.zone.on_config(message.config.as_ref());
+            if let Some(sealed) = sealed_order(&message) {
+                if self.events.send(sealed).await.is_err() {
+                    return StreamEnd::Stopping;
+                }
+                continue;
+            }
             let order = match Order::try_from(&message) {
                 Ok(order) => order,
+                Err(_) if message.message.is_none() && message.config.is_some() => continue,
                 Err(error) => {
                     tracing::warn!(%member, %error, "malformed message from the control plane");
                     continue;
@@ -382,25 +419,30 @@ impl Control {
             for order in received.drain(..) {
                 self.term = order.term;
                 self.persist_order(&order.message).await;
+                let is_query = matches!(order.message, ControlDown::TellConfigs(_));
+                if let Some(up) = for_descriptors.take_if(|_| is_query)
+                    && !return_descriptors(self.descriptors.messages(), up).await
+                {
+                    return StreamEnd::Late;
+                }
                 if self.events.send(ControlEvent::Down(order)).await.is_err() {
                     return StreamEnd::Stopping;
                 }
             }
-            let parsed = |one: &v1::LimitedVolume| {
-                let limit = IoLimit {
-                    reserved_units: one.reserved_units,
-                    project: one.project,
-                    ..one.limits?.into()
-                };
-                Some((one.volume.parse().ok()?, limit))
-            };
-            let limits: Vec<_> = message.limited.iter().filter_map(parsed).collect();
-            if !limits.is_empty()
-                && self.events.send(ControlEvent::VolumeLimits(limits)).await.is_err()
-            {
+            if !self.take_extras(&message).await {
                 return StreamEnd::Stopping;
             }
         }
+    }
+
+    /// Takes what a message carries besides its order. False if the machine has ended.
+    async fn take_extras(&mut self, message: &v1::NodeDown) -> bool {
+        if let Some(key) = RelayKey::from_bytes(&message.relay_key) {
+            self.attach_tokens.learn_relay_key(key).await;
+        }
+        self.descriptors.keep(&message.descriptors);
+        let limits: Vec<_> = message.limited.iter().filter_map(limit_of).collect();
+        limits.is_empty() || self.events.send(ControlEvent::VolumeLimits(limits)).await.is_ok()
     }
 
     /// Joins the installation of the first zone key, and refuses any other.
@@ -494,6 +536,7 @@ impl Control {
             ControlDown::Peers(peers) => self.save_peers(peers).await,
             ControlDown::ZoneKey(key) => self.attach_tokens.learn(key).await,
             ControlDown::Members(members) => self.save_members(members).await,
+            ControlDown::Ended(volumes) => self.descriptors.forget(volumes),
             _for_the_machine => {}
         }
     }
@@ -531,7 +574,7 @@ impl Control {
 mod tests {
     use super::*;
     use ashlar_proto::connector::TcpConnector;
-    use ashlar_types::{NodeId, StartNumber};
+    use ashlar_types::StartNumber;
     use tokio::net::TcpListener;
 
     /// Starts the stream of a node. Returns the pings that its machine gets, and what keeps it running.

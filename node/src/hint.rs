@@ -4,8 +4,8 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 /// Version of the files; any other is ignored.
@@ -65,10 +65,5 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, Box<dyn std::error::Error
 pub(crate) fn save<T: Serialize>(folder: &Path, name: &str, content: T) -> io::Result<()> {
     let versioned = HintFile { version: VERSION, content };
     let text = toml::to_string(&versioned).map_err(io::Error::other)?;
-    let draft = folder.join(format!("{name}.new"));
-    let mut file = File::create(&draft)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&draft, folder.join(name))?;
-    File::open(folder)?.sync_all()
+    ashlar_env::file::replace(&folder.join(name), text.as_bytes())
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// A longer startup is waiting for other nodes, and already serves clients.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// The variable and its value. Set for nodes by `ashlar dev` and by their systemd unit (docs/install.md).
+/// The variable and its value. Set for nodes by `ashlar dev` and by their systemd unit (docs/start/install.md).
 pub const ENVIRONMENT: (&str, &str) = ("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
 
 /// Deadline for disabling huge pages; `None` once they are disabled.

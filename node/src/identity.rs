@@ -4,8 +4,9 @@
 //! file whose name holds the installation: it has no data block to be damaged, and earlier releases ignore it.
 
 use crate::hint;
+use crate::zone_config::ZoneConfig;
 use ashlar_env::task::spawn_thread;
-use ashlar_proto::v1::ZoneStamp;
+use ashlar_proto::v1::{ConfigValues, ZoneStamp};
 use ashlar_types::InstallationId;
 use ashlar_types::level::FeatureLevel;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,7 @@ struct SavedStamp {
 pub(crate) struct ZoneIdentity {
     installation: OnceLock<InstallationId>,
     stamp: watch::Sender<ZoneStamp>,
+    pub(crate) config: watch::Sender<ZoneConfig>,
 }
 
 impl ZoneIdentity {
@@ -43,6 +45,7 @@ impl ZoneIdentity {
             hint::load(folder, STAMP).unwrap_or_default();
         Self {
             installation: marker_in(folder).or(by_key).map(OnceLock::from).unwrap_or_default(),
+            config: watch::Sender::new(ZoneConfig::load(folder)),
             stamp: watch::Sender::new(ZoneStamp { feature_level, term, epoch_floor, clock_millis }),
         }
     }
@@ -71,6 +74,12 @@ impl ZoneIdentity {
 
     pub(crate) fn on_stamp(&self, stamp: ZoneStamp) {
         self.stamp.send_if_modified(|known| std::mem::replace(known, stamp) != stamp);
+    }
+
+    pub(crate) fn on_config(&self, config: Option<&ConfigValues>) {
+        if let Some(new) = config.filter(|new| new.values != self.config.borrow().values) {
+            self.config.send_replace(ZoneConfig { values: new.values.clone() });
+        }
     }
 
     /// Saves the stamp whenever it has changed.

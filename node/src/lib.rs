@@ -11,6 +11,7 @@ mod attach_tokens;
 mod beats;
 mod bounded_sender;
 mod control;
+mod descriptors;
 mod discarded_writes;
 mod failed_stores;
 mod hint;
@@ -34,6 +35,7 @@ mod stores;
 mod survey;
 mod sync;
 mod task;
+mod zone_config;
 
 /// The stream to the control plane on its own, without a store or a machine.
 pub mod stream {

@@ -9,7 +9,6 @@ use ashlar_node_core::stats::{CoreStats, IoCounts, WaitingIo};
 use ashlar_types::message::cluster::PathState;
 use ashlar_types::{NodeId, StoreId, Time, VolumeId, ZoneId};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -258,10 +257,10 @@ fn by_operation(counts: IoCounts) -> [(&'static str, u64, u64); 2] {
 
 /// Serves `/metrics` until it is dropped.
 pub(crate) async fn serve(
-    address: SocketAddr,
+    address: tokio::sync::watch::Receiver<Option<SocketAddr>>,
     (zone, node): (ZoneId, NodeId),
     figures: SharedFigures,
-) -> Infallible {
+) {
     let scrape = move |get: HttpGet| {
         let figures = figures.lock().unwrap_or_else(PoisonError::into_inner).clone();
         async move {
@@ -276,7 +275,7 @@ pub(crate) async fn serve(
             HttpPage::metrics(out)
         }
     };
-    http::serve(address, scrape).await
+    http::serve_at(address, scrape).await;
 }
 
 #[cfg(test)]

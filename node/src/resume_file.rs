@@ -1,4 +1,5 @@
-//! Keeps resume points (docs/decisions/0027) in the node's folder while the feature level keeps them out of the journal.
+//! Keeps resume points (docs/internals/decisions/0027) in the node's folder while the feature level keeps them out of
+//! the journal.
 //!
 //! Without them, a restored node that restarts would overwrite the newer replicas. Earlier releases ignore the file.
 

@@ -1,4 +1,5 @@
-//! Stores that the zone has revoked, because a salvage excluded them or their node was removed (docs/decisions/0011).
+//! Stores that the zone has revoked, because a salvage excluded them or their node was removed
+//! (docs/internals/decisions/0011).
 //!
 //! A primary that is the only in-sync replica serves right after startup, without any confirmation. A process that
 //! learns that one of its stores is revoked therefore stops at once, and leaves a marker file in the folder of that

@@ -210,13 +210,19 @@ fn serve(
     };
     let opened = opener.open_all()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let settings = shared.zone.config.subscribe();
     let started = start(config, shared, opened, poller, (store_events, store_doorbell));
     let StartedNode { machine, sources, beats, background } = runtime.block_on(started)?;
     let handle = runtime.handle().clone();
-    let _metrics = config.http_listen.map(|address| {
+    let _metrics = {
         let (_context, figures) = (handle.enter(), Arc::clone(&machine.figures));
+        let (listener, address) = watch::channel(None);
+        drop(spawn_named(
+            "settings",
+            crate::zone_config::ZoneConfig::follow(settings, config.clone(), listener),
+        ));
         spawn_named("http", crate::metrics::serve(address, (config.zone, config.node), figures))
-    });
+    };
     let _survey = {
         let _context = handle.enter();
         spawn_named("survey", crate::survey::run(config.clone(), Arc::clone(&machine.figures)))
@@ -366,6 +372,7 @@ async fn start(
         has_marked: false,
         source: addresses.0.ip(),
         attach_tokens: Arc::clone(&network.attach_tokens),
+        descriptors: crate::descriptors::DescriptorFile::load(&config.data_dir),
         folder: config.data_dir.clone(),
         folders,
         term: ControlTerm::default(),

@@ -2,9 +2,9 @@
 //! (`hears_first_seconds`).
 //!
 //! A primary that is the only in-sync replica needs no confirmation to serve. If its store was revoked by a salvage
-//! while the process was down (docs/decisions/0011), it can learn this only from the control plane, and until then
-//! clients would read and write outdated data. Healthy volumes must be served even without a control plane (design.md
-//! section 2), hence the timeout. Peers are not delayed, so terms open meanwhile.
+//! while the process was down (docs/internals/decisions/0011), it can learn this only from the control plane, and until
+//! then clients would read and write outdated data. Healthy volumes must be served even without a control plane
+//! (design.md section 2), hence the timeout. Peers are not delayed, so terms open meanwhile.
 
 use std::time::Duration;
 use tokio::sync::watch;

@@ -6,7 +6,7 @@
 //! All records already have a position, so none may be dropped, and a trim later in the queue may free the space that
 //! they need. They therefore wait only until all primaries have learned that the store is full and stop assigning
 //! positions to writes that need new space. Then they may use the store's reserve. If that is not enough (see
-//! `docs/limits.md`), records that are not behind content of their own chunk move ahead
+//! `docs/reference/failure-modes.md`), records that are not behind content of their own chunk move ahead
 //! (`StoreBacklog::prioritize_contentless_records`).
 
 mod ordered;

@@ -23,6 +23,9 @@ use ashlar_env::mounts;
 use ashlar_env::rng::SecureRng;
 use ashlar_env::task::spawn_thread;
 use ashlar_types::StartNumber;
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, AtFlags};
+use nix::unistd::{AccessFlags, faccessat};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -163,6 +166,9 @@ impl StoreOpener {
         floor: StartNumber,
     ) -> Result<(OpenedStore, KnownStore), NodeError> {
         let unusable = |why| NodeError::Unusable { folder: shown(folder), why };
+        if let Some(why) = mounts::why_no_folder(folder) {
+            return Err(unusable(why));
+        }
         if revoked::is_marked_revoked(folder) {
             return Err(NodeError::Revoked { folder: shown(folder) });
         }
@@ -186,6 +192,12 @@ impl StoreOpener {
         };
         if let Some(point) = missing.as_ref().filter(|_| !folder.join("super").exists()) {
             return Err(unmounted(point));
+        }
+        if let Some(closed) = closed_folder(folder) {
+            return Err(unusable(format!(
+                "the node's user may not write to {0}; with the package, run `chown ashlar-node: {0}`",
+                closed.display()
+            )));
         }
         let opened = self
             .open(number, folder, floor)
@@ -221,6 +233,14 @@ impl StoreOpener {
         let events: Events = Arc::new(move |event| store_events.put(number, event));
         Store::open_folder(folder, options, owner, &mut SecureRng, events)
     }
+}
+
+/// The folder whose permissions keep this process from using or creating `folder`.
+fn closed_folder(folder: &Path) -> Option<&Path> {
+    let there = folder.ancestors().find(|above| above.exists())?;
+    let tried =
+        faccessat(AT_FDCWD, there, AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::AT_EACCESS);
+    (tried == Err(Errno::EACCES)).then_some(there)
 }
 
 /// 90 % of what a store has taken and could still take, without its journal. Opening it reports a folder that fails.

@@ -33,13 +33,17 @@ use ashlar_env::clock::Clock;
 use ashlar_env::poller::{Doorbell, PolledSource, Poller};
 use ashlar_env::task::spawn_thread;
 use ashlar_node_core::{
-    Alarm, BeatEvent, DataCore, NodeEffect, NodeInput, NodeOutbox, SnapshotEffect,
+    Alarm, BeatEvent, DataCore, Endpoint, NodeEffect, NodeInput, NodeOutbox, SnapshotEffect,
 };
+use ashlar_proto::frame::{push_load_report, push_mark_report, push_sealed};
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
+use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::load::IoLimit;
-use ashlar_types::{StoreId, Time, VolumeId};
+use ashlar_types::message::sealed::{SealedBytes, SealedRelay};
+use ashlar_types::{NodeId, StoreId, Time, VolumeId};
 use idle_memory::{IdleMemory, MemoryStep};
+use sealing::Sealing;
 use start::StartPhase;
 use std::fmt;
 use std::mem::ManuallyDrop;
@@ -52,6 +56,7 @@ use to_control::ToControl;
 use tokio::sync::{mpsc, oneshot, watch};
 
 mod idle_memory;
+mod sealing;
 mod start;
 mod to_control;
 
@@ -114,6 +119,8 @@ pub enum ControlEvent {
     Closed,
     /// An order has arrived.
     Down(Order),
+    /// An order has arrived that is to be relayed to this peer.
+    ForPeer(NodeId, SealedBytes),
     /// Limits of volumes have arrived.
     VolumeLimits(Vec<(VolumeId, IoLimit)>),
     /// The last known nodes of the zone.
@@ -176,6 +183,7 @@ pub(crate) struct NodeLoop<S> {
     /// Accepted attachments.
     attach_tokens: Arc<AttachTokens>,
     control: ToControl,
+    sealing: Sealing,
     /// To the task that connects to the control plane: orders that a peer has relayed.
     relayed: mpsc::Sender<ControlDown>,
     inputs: Vec<NodeInput>,
@@ -217,6 +225,11 @@ impl<S: Storage + 'static> NodeLoop<S> {
             waker,
         } = links;
         Self {
+            sealing: Sealing {
+                me: core.identity(),
+                zone: Arc::clone(&zone),
+                keys: Arc::clone(&attach_tokens),
+            },
             core,
             out,
             clock,
@@ -402,7 +415,11 @@ impl<S: Storage + 'static> NodeLoop<S> {
             }
             let mut inputs = core::mem::take(&mut self.inputs);
             for input in inputs.drain(..) {
-                self.core.handle(now, input, &mut self.out);
+                if !sealing::is_relayed(&input) {
+                    self.core.handle(now, input, &mut self.out);
+                } else if let Some(opened) = self.sealing.open(input, &mut self.control) {
+                    self.core.handle(now, opened, &mut self.out);
+                }
             }
             self.core.handle(now, NodeInput::BatchEnd, &mut self.out);
             // Reuse the allocation; applying the effects adds new inputs.
@@ -417,9 +434,20 @@ impl<S: Storage + 'static> NodeLoop<S> {
         }
         for effect in self.out.drain() {
             match effect {
+                NodeEffect::Send {
+                    to: Endpoint::Peer(node, network),
+                    message: DataMessage::Relay { store, message },
+                } if self.sealing.is_required() => {
+                    self.table.send_report(node, network, |queue| {
+                        self.sealing.push_up(store, message, queue)
+                    });
+                }
                 NodeEffect::Send { to, message } => self.table.send(to, &message, &mut self.inputs),
                 NodeEffect::Load { node, network, report } => {
-                    self.table.send_load(node, network, &report)
+                    self.table.send_report(node, network, |queue| push_load_report(&report, queue));
+                }
+                NodeEffect::Marks { node, network, report } => {
+                    self.table.send_report(node, network, |queue| push_mark_report(&report, queue));
                 }
                 NodeEffect::Persist { store, seq, record } => {
                     let bytes = record.content().map(|content| content.data.len());
@@ -436,7 +464,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     }
                 }
                 NodeEffect::Snapshot(SnapshotEffect::Send { to, message }) => {
-                    self.table.send_cut(to, &message, &mut self.inputs);
+                    self.table.send_cut(to, &self.sealing.cut_for(to, *message), &mut self.inputs);
                 }
                 NodeEffect::Snapshot(SnapshotEffect::Read(store, read)) => {
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
@@ -472,6 +500,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
             }
         }
         self.control.flush();
+        self.submit_to_stores();
+    }
+
+    fn submit_to_stores(&mut self) {
         let by_threads = self.stores.iter_mut().filter(|queue| !queue.store.writes_at_once());
         by_threads.for_each(|queue| queue.append(&mut self.inputs));
         // In-memory journals are written inline here. Mirror a single write first, so that all replicas write it in
@@ -544,8 +576,15 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 }
                 self.inputs.push(NodeInput::Control(order));
             }
+            ControlEvent::ForPeer(node, bytes) => {
+                let (network, order) = (self.core.network_to(node), SealedRelay::Order { bytes });
+                self.table.send_report(node, network, |queue| push_sealed(&order, queue));
+            }
             ControlEvent::VolumeLimits(limits) => self.inputs.push(NodeInput::VolumeLimits(limits)),
-            ControlEvent::KnownPeers(peers) => self.update_peers(&peers),
+            ControlEvent::KnownPeers(peers) => {
+                self.inputs.push(NodeInput::KnownPeers(peers.iter().map(|p| p.node).collect()));
+                self.update_peers(&peers);
+            }
         }
     }
 
@@ -562,6 +601,7 @@ fn log_alarm(alarm: &Alarm) {
             log_line!(line, %chunk, %last, %committed);
         }
         Alarm::RolledBack { chunk, newer } => log_line!(line, %chunk, %newer),
+        Alarm::StoreRestored { store, peer } => log_line!(line, %store, %peer),
         Alarm::TailDiscarded { chunk, node, writes } => log_line!(line, %chunk, %node, writes),
         Alarm::ConfigRefused { chunk } => log_line!(line, %chunk),
         Alarm::ClockRunsAhead { node } => log_line!(line, node = node.0),

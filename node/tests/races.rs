@@ -2,9 +2,9 @@
 //!
 //! `shuttle` runs all threads of a test on one thread, and picks the next one at random at every lock, condition
 //! variable and atomic. It detects a lost wake-up as a deadlock, and can replay failures. The crate's real sources are
-//! recompiled over another `seam`; nothing is copied or mocked. `docs/testing.md` lists what each test covers. `loom`
-//! is not used because it tries all interleavings, too many for the whole store. These tests sample a few thousand,
-//! most of them distinct.
+//! recompiled over another `seam`; nothing is copied or mocked. `docs/internals/testing.md` lists what each test
+//! covers. `loom` is not used because it tries all interleavings, too many for the whole store. These tests sample a
+//! few thousand, most of them distinct.
 //!
 //! Takes a few seconds; with `ASHLAR_NIGHTLY` set, tries a hundred times as many interleavings.
 #![allow(

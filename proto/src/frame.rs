@@ -28,6 +28,8 @@ use ashlar_types::limit::IO_BYTES_MAX;
 use ashlar_types::message::cut::{CutBody, CutMessage};
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply};
 use ashlar_types::message::load::LoadReport;
+use ashlar_types::message::marks::MarkReport;
+use ashlar_types::message::sealed::SealedRelay;
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 
@@ -57,7 +59,9 @@ pub enum Frame {
 pub enum AnyFrame {
     Frame(Frame),
     Load(LoadReport),
+    Marks(MarkReport),
     Cut(Box<CutMessage>),
+    Sealed(SealedRelay),
 }
 
 /// Why received bytes are not a valid frame. The connection is closed.
@@ -169,7 +173,7 @@ impl FrameHeader {
 }
 
 /// Checks the structure and checksums of received content.
-fn verified(data: BlockData) -> Result<BlockData, FrameError> {
+pub(crate) fn verified(data: BlockData) -> Result<BlockData, FrameError> {
     data.check()?;
     let mut found = checksum::of_blocks(&data.data);
     let mut is_wrong = |sum: &u32| found.next() != Some(*sum);
@@ -205,6 +209,18 @@ pub fn push_message(message: &DataMessage, out: &mut FrameQueue) {
 #[doc(hidden)]
 pub fn push_load_report(report: &LoadReport, out: &mut FrameQueue) {
     out.push(message::LOAD_REPORT, None, |body| report.put(body));
+}
+
+/// Appends the marks of stores to the send queue.
+#[doc(hidden)]
+pub fn push_mark_report(report: &MarkReport, out: &mut FrameQueue) {
+    out.push(message::MARK_REPORT, None, |body| report.put(body));
+}
+
+/// Appends a sealed message to the send queue.
+#[doc(hidden)]
+pub fn push_sealed(sealed: &SealedRelay, out: &mut FrameQueue) {
+    out.push(message::SEALED, None, |body| sealed.put(body));
 }
 
 /// Appends a message of a snapshot's cut to the send queue.

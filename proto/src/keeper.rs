@@ -5,7 +5,8 @@ use crate::client::{CallError, ControlPlaneClient, FailedTry, MemberChannel};
 use crate::connector::transport_with;
 use crate::rpc::Rpc;
 use crate::v1;
-use ashlar_tls::{Credentials, Role, TrustPolicy};
+use ashlar_tls::{CertificateTerms, Credentials, Role, TrustPolicy};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 use tonic::Code;
@@ -24,9 +25,35 @@ impl v1::Trust {
     #[must_use]
     pub fn applied_to(self, mut policy: TrustPolicy) -> TrustPolicy {
         policy.allows_plain = self.allows_plain.unwrap_or(policy.allows_plain);
-        policy.revoke(self.revoked.into_iter().map(|one| (one.name, one.at_unix_millis)));
+        policy.revoke(self.revocations());
         policy.members = self.members;
         policy
+    }
+
+    /// As in a policy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revocations(&self) -> BTreeMap<String, u64> {
+        self.revoked.iter().map(|one| (one.name.clone(), one.at_unix_millis)).collect()
+    }
+}
+
+impl v1::CertificateHolder {
+    /// With what a certificate says.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(terms: &CertificateTerms) -> Self {
+        Self {
+            name: terms.subject.to_string(),
+            expires_unix_millis: terms.expires_millis,
+            life_millis: u64::try_from(terms.life.as_millis()).unwrap_or(u64::MAX),
+            hosts: terms.hosts.clone(),
+            key_id: terms.key_id(),
+            since_unix_millis: terms.since_millis,
+            renews: terms.renews,
+            authority: terms.authority.clone(),
+            ..Default::default()
+        }
     }
 }
 
@@ -38,13 +65,21 @@ pub struct CertificateKeeper {
     configured: Vec<String>,
     client: Option<(Vec<String>, ControlPlaneClient)>,
     revoked_digest: u64,
+    /// Those with that digest.
+    zone_revoked: BTreeMap<String, u64>,
 }
 
 impl CertificateKeeper {
     /// For these credentials, and a zone with these members.
     #[must_use]
     pub const fn new(credentials: Credentials, configured: Vec<String>) -> Self {
-        Self { credentials, configured, client: None, revoked_digest: 0 }
+        Self {
+            credentials,
+            configured,
+            client: None,
+            revoked_digest: 0,
+            zone_revoked: BTreeMap::new(),
+        }
     }
 
     /// Keeps them until the process ends.
@@ -74,12 +109,7 @@ impl CertificateKeeper {
             if role.is_some()
                 && self.credentials.folder().is_some_and(|folder| folder.take_turn(every))
             {
-                let error = self
-                    .renew(false)
-                    .await
-                    .and(self.report().await)
-                    .err()
-                    .map(|error| error.to_string());
+                let error = self.refresh().await.err().map(|error| error.to_string());
                 if let (Some(error), None) = (&error, &last_error) {
                     tracing::info!(%error, "cannot refresh the certificate and the revocations; those known still hold");
                 }
@@ -89,12 +119,31 @@ impl CertificateKeeper {
         }
     }
 
+    /// Renews if that is due, and reports. New authorities need a second round, so that the zone can go on.
+    ///
+    /// # Errors
+    /// The first of these calls.
+    #[doc(hidden)]
+    pub async fn refresh(&mut self) -> io::Result<()> {
+        loop {
+            let step = self.credentials.authorities().step;
+            let outcome = self.renew(false).await.and(self.report().await);
+            if self.credentials.authorities().step == step {
+                return outcome;
+            }
+        }
+    }
+
     /// Renews the certificate if that is due, or `at_once`. Returns whether it did.
     ///
     /// # Errors
     /// No member has signed it, or it cannot be saved.
     pub async fn renew(&mut self, at_once: bool) -> io::Result<bool> {
-        let Some(own) = self.credentials.own()?.filter(|own| at_once || own.is_due()) else {
+        let authorities = self.credentials.authorities();
+        let is_due = |own: &CertificateTerms| {
+            own.is_due() || (own.renews && authorities.has_replaced(&own.authority))
+        };
+        let Some(own) = self.credentials.own()?.filter(|own| at_once || is_due(own)) else {
             return Ok(false);
         };
         // A member signs the certificate that the connection has shown, and its leader lists that one.
@@ -125,20 +174,34 @@ impl CertificateKeeper {
         let holder = v1::CertificateHolder {
             plain_peers,
             allows_plain: self.credentials.allows_plain(),
+            authority_step: self.credentials.authorities().step,
             ..Default::default()
         };
+        let policy = self.credentials.policy();
+        let missing =
+            policy.revoked.iter().filter(|(name, at)| self.zone_revoked.get(*name) < Some(at));
         let request = v1::ReportCertificateRequest {
             holder: Some(holder),
             revoked_digest: self.revoked_digest,
+            missing: missing
+                .map(|(name, at)| v1::Revocation { name: name.clone(), at_unix_millis: *at })
+                .collect(),
         };
         let answer = self.call(&request).await?;
-        self.revoked_digest = answer.revoked_digest;
-        self.credentials.adopt(
-            answer
-                .trust
-                .unwrap_or_default()
-                .applied_to(TrustPolicy::clone(&self.credentials.policy())),
-        )
+        let trust = answer.trust.unwrap_or_default();
+        if std::mem::replace(&mut self.revoked_digest, answer.revoked_digest)
+            != answer.revoked_digest
+        {
+            self.zone_revoked = trust.revocations();
+        }
+        let saved = self.credentials.adopt(|policy| *policy = trust.applied_to(policy.clone()));
+        // While plain TCP is allowed, anybody may have answered.
+        if let Some(v1::Authorities { certificates, key, .. }) =
+            answer.authorities.filter(|_| !policy.allows_plain)
+        {
+            self.credentials.take_authorities(&certificates, (!key.is_empty()).then_some(&key))?;
+        }
+        saved
     }
 
     async fn call<R: Rpc>(&mut self, request: &R) -> io::Result<R::Reply> {

@@ -9,6 +9,8 @@
 pub mod address;
 #[doc(hidden)]
 pub mod caller;
+#[doc(hidden)]
+pub mod capacity;
 pub mod checksum;
 pub mod client;
 mod compat;
@@ -21,6 +23,8 @@ pub mod keeper;
 #[doc(hidden)]
 pub mod link;
 pub mod mask;
+#[doc(hidden)]
+pub mod master_key;
 pub mod reason;
 #[doc(hidden)]
 pub mod retry;

@@ -185,10 +185,12 @@ reasons! {
     PermissionDenied, "PERMISSION_DENIED", PermissionDenied, "UnauthorizedOperation";
     /// The volume is encrypted, and the client has no master key.
     KeyNeeded, "KEY_NEEDED", FailedPrecondition, "";
-    /// The client's master key is not the one that the volume was created with.
+    /// The client's master key is not the one that wraps the volume's key.
     WrongKey, "WRONG_KEY", FailedPrecondition, "";
     /// A project's quota, or the number of changes that a day allows, is used up.
     QuotaExceeded, "QUOTA_EXCEEDED", ResourceExhausted, "";
+    /// The client insists on encryption, and the volume has none.
+    NotEncrypted, "NOT_ENCRYPTED", FailedPrecondition, "";
 }
 
 impl ErrorReason {

@@ -16,6 +16,8 @@
 //! the node learns of a newer generation, because the I/O of an attached volume must not depend on
 //! the control plane.
 
+mod relay;
+
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
 use ashlar_types::message::data::TokenRefusal;
 use ashlar_types::{Generation, VolumeId};
@@ -23,6 +25,8 @@ use ed25519_dalek::{SIGNATURE_LENGTH, Signature, Signer, SigningKey, VerifyingKe
 
 #[doc(hidden)]
 pub use crate::compat::{Signs, Verifies};
+#[doc(hidden)]
+pub use relay::RelayKey;
 
 /// Version of the token's bytes that this build writes and reads.
 pub const TOKEN_VERSION: u16 = 1;

@@ -30,7 +30,7 @@ pub(crate) async fn find(
             other => return Ok((other?, true)),
         }
     }
-    Ok((saved(repository, &request.volumes).await?, false))
+    Ok((saved(repository, control, &request.volumes).await?, false))
 }
 
 /// Asks the zone of these volumes, given by id or name. The answer has them in the same order.
@@ -60,7 +60,11 @@ pub(crate) async fn fetch(
 }
 
 /// The same from what the zone's workers last saved.
-async fn saved(repository: &Repository, volumes: &[String]) -> Result<ZoneAccess, SnapshotError> {
+async fn saved(
+    repository: &Repository,
+    control: Option<&ControlCalls>,
+    volumes: &[String],
+) -> Result<ZoneAccess, SnapshotError> {
     check_count(volumes)?;
     let mut zones: Vec<ZoneAccess> = Vec::new();
     for name in repository.children(&"zones".into()).await? {
@@ -70,13 +74,16 @@ async fn saved(repository: &Repository, volumes: &[String]) -> Result<ZoneAccess
             Err(error) => return Err(error),
         }
     }
+    // The token of another installation would cut its volume of that name.
+    let is_foreign = |zone: &ZoneAccess| control?.is_foreign(&zone.zone, &zone.installation);
     let mut found = Vec::new();
     for reference in volumes {
         let all =
             zones.iter().flat_map(|zone| zone.volumes.iter().map(move |volume| (zone, volume)));
         let fits = |(zone, volume): &(&ZoneAccess, &v1::SnapshotVolume)| {
             let name = reference.strip_prefix(&format!("{}/", zone.zone)).unwrap_or(reference);
-            !name.is_empty() && (volume.id == name || volume.name == name)
+            let is_named = volume.name == name && is_foreign(zone) != Some(true);
+            !name.is_empty() && (volume.id == name || is_named)
         };
         match all.filter(fits).collect::<Vec<_>>().as_slice() {
             [one] => found.push(*one),

@@ -1,10 +1,10 @@
 //! Copies a snapshot to another repository. It keeps its id, and only blocks that the other one lacks are read.
 
 use crate::progress::WorkProgress;
-use crate::repository::catalog::CatalogEntry;
+use crate::repository::attempt::{UploadAttempt, UploadInput};
+use crate::repository::catalog::{Catalog, CatalogEntry};
 use crate::repository::manifest::Manifest;
 use crate::repository::reader::SnapshotReader;
-use crate::repository::upload::{Upload, Uploaded};
 use crate::repository::{Repository, SEGMENT_BYTES};
 use crate::source::{CandidateRange, UploadSource};
 use crate::{SnapshotError, unix_millis};
@@ -37,7 +37,7 @@ impl UploadSource for SnapshotSource {
     }
 }
 
-/// Succeeds if the copy exists already.
+/// A copy that exists already is verified, and replaced if it is damaged.
 pub(crate) async fn copy(
     [from, to]: [&Arc<Repository>; 2],
     (volume, entry): (VolumeId, &CatalogEntry),
@@ -45,51 +45,65 @@ pub(crate) async fn copy(
     progress: &WorkProgress,
 ) -> Result<(), SnapshotError> {
     let id = &entry.snapshot.id;
-    if to.catalog(volume).await?.entry(id).is_ok() {
-        return to.update(volume, |catalog| catalog.undelete(id).map(drop)).await;
-    }
     to.put_name(&entry.snapshot.volume_name, volume).await?;
-    let attempt = rand::random();
-    let parent = to.update(volume, |catalog| catalog.begin(attempt, owner, unix_millis())).await?;
-    let upload = async {
-        let snapshot = SnapshotReader::open(from, volume, entry).await?;
-        let parent = match &parent {
-            Some(parent) => Some(SnapshotReader::open(to, volume, parent).await?),
-            None => None,
-        };
-        let source = SnapshotSource { snapshot, parent };
-        let (own, empty) = (&source.snapshot.manifest, Manifest::default());
-        let parent = source.parent.as_ref().map_or(&empty, |parent| &parent.manifest);
-        let (size, chunk_bytes, uploaded) = (own.size, SEGMENT_BYTES, Uploaded::default());
-        progress.begin("copy", size);
-        let upload = Upload {
-            repository: to,
-            volume,
-            attempt,
-            source: &source,
-            size,
-            chunk_bytes,
-            parent,
-            progress,
-        };
-        upload.run(&uploaded).await?;
-        let mut manifest = uploaded.manifest(parent, size);
-        (manifest.doubts, manifest.basis) = (own.doubts.clone(), source.basis());
-        manifest.compared_unix_millis = own.compared_unix_millis;
-        let name = to.put_manifest(volume, attempt, &manifest).await?;
-        let (changed_bytes, uploaded_bytes) = uploaded.bytes();
-        let snapshot = v1::Snapshot {
-            changed_bytes,
-            uploaded_bytes,
-            purge_unix_millis: 0,
-            damage: String::new(),
-            ..entry.snapshot.clone()
-        };
-        to.update(volume, |catalog| catalog.publish(&snapshot, name)).await
+    let there = to.catalog(volume).await?.entry(id).ok().cloned();
+    if let Some(there) = &there {
+        match to.verify(volume, there, progress).await {
+            Ok(()) => return to.update(volume, |catalog| catalog.undelete(id).map(drop)).await,
+            Err(SnapshotError::Damaged(damage)) => to.mark_damage(volume, &damage).await?,
+            Err(error) => return Err(error),
+        }
+    }
+    let mut attempt = UploadAttempt::new(to, volume, false);
+    let work = async {
+        attempt.begin(owner).await?;
+        match upload(from, entry, &mut attempt, progress).await {
+            // If it is the target's, the second upload builds on something else.
+            Err(SnapshotError::Damaged(damage)) => to.mark_damage(volume, &damage).await?,
+            other => return other,
+        }
+        upload(from, entry, &mut attempt, progress).await
     };
-    let outcome = Box::pin(upload).await;
-    if outcome.is_err() {
-        to.close(volume, attempt).await;
+    let outcome = Box::pin(work).await;
+    attempt.close().await;
+    // No worker sweeps a copy target. A failure only leaves garbage.
+    let has_garbage = |catalog: Catalog| there.is_some() || catalog.has_expired(unix_millis());
+    if outcome.is_ok() && to.catalog(volume).await.is_ok_and(has_garbage) {
+        drop(to.collect(volume, unix_millis()).await);
     }
     outcome
+}
+
+async fn upload(
+    from: &Arc<Repository>,
+    entry: &CatalogEntry,
+    attempt: &mut UploadAttempt,
+    progress: &WorkProgress,
+) -> Result<(), SnapshotError> {
+    let (to, volume) = (&Arc::clone(&attempt.repository), attempt.volume);
+    let snapshot = SnapshotReader::open(from, volume, entry).await?;
+    // Its candidates come from no marks.
+    let open = |mut parent: Manifest| {
+        parent.basis.clear();
+        SnapshotReader::over(to, volume, parent)
+    };
+    let source = SnapshotSource { snapshot, parent: attempt.parent().await?.map(open) };
+    let (own, empty) = (&source.snapshot.manifest, Manifest::default());
+    let parent = source.parent.as_ref().map_or(&empty, |parent| &parent.manifest);
+    let (size, chunk_bytes) = (own.size, SEGMENT_BYTES);
+    progress.begin("copy", size);
+    let input = UploadInput { source: &source, size, chunk_bytes, parent, progress };
+    let (mut manifest, (changed_bytes, uploaded_bytes)) = attempt.upload(&input).await?;
+    (manifest.doubts, manifest.basis) = (own.doubts.clone(), source.basis());
+    manifest.compared_unix_millis = own.compared_unix_millis;
+    let name = to.put_manifest(volume, attempt.id, &manifest).await?;
+    let snapshot = v1::Snapshot {
+        changed_bytes,
+        uploaded_bytes,
+        purge_unix_millis: 0,
+        damage: String::new(),
+        foreign: false,
+        ..entry.snapshot.clone()
+    };
+    to.update(volume, |catalog| catalog.publish(&snapshot, name, Some(entry))).await
 }

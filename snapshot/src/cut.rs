@@ -11,7 +11,9 @@ mod views;
 use crate::SnapshotError;
 use crate::source::UploadSource;
 use ashlar_client::control::{ControlError, ControlPlane, VolumeMap};
-use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis, CutEvidence, CutReport};
+use ashlar_client_core::cut::{
+    ChunkGrade, ChunkReadPlan, CutBasis, CutEvidence, CutFacts, CutGrade, CutReport,
+};
 use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
@@ -53,6 +55,7 @@ pub(crate) struct CutRequest {
     pub(crate) volume: VolumeId,
     /// [`UploadSource::basis`] of the parent snapshot, if there is one. If it is empty, everything is compared.
     pub(crate) parent_basis: Option<Vec<u8>>,
+    pub(crate) parent_size: u64,
 }
 
 /// Some volumes at one moment. Their views last until all sources are dropped.
@@ -70,7 +73,9 @@ pub(crate) struct VolumeCut {
     /// All stored bytes. Without a control plane, all chunks that were found, whole.
     pub(crate) size: u64,
     pub(crate) chunk_bytes: u64,
-    pub(crate) grade: v1::SnapshotGrade,
+    /// The size that the volume has unless there is data beyond it.
+    pub(crate) least_size: u64,
+    pub(crate) facts: CutFacts,
     /// In order. An empty one at the end says that the volume may have been longer.
     pub(crate) doubts: Vec<v1::DoubtfulRange>,
     pub(crate) source: Box<dyn UploadSource>,
@@ -83,6 +88,7 @@ struct WantedVolume {
     volume: VolumeId,
     has_parent: bool,
     parent: Option<CutBasis>,
+    parent_size: u64,
     known: Option<Geometry>,
 }
 
@@ -90,7 +96,8 @@ struct WantedVolume {
 struct VolumePlan {
     geometry: Geometry,
     chunks: Vec<ChunkReadPlan>,
-    grade: v1::SnapshotGrade,
+    least_size: u64,
+    facts: CutFacts,
     doubts: Vec<v1::DoubtfulRange>,
     /// The chunks of which each node has a view.
     viewed: BTreeMap<NodeId, Vec<ChunkIndex>>,
@@ -133,7 +140,7 @@ pub(crate) async fn take(
         let plans =
             join_all(wanted.iter().map(|wanted| attempt.judge(&links, control, wanted))).await;
         let plans: Result<Vec<VolumePlan>, SnapshotError> = plans.into_iter().collect();
-        let is_consistent = |plan: &VolumePlan| plan.grade == v1::SnapshotGrade::Consistent;
+        let is_consistent = |plan: &VolumePlan| plan.facts.grade() == CutGrade::Consistent;
         let is_last =
             number == ATTEMPTS.len() || (number >= ATTEMPTS_MIN && Instant::now() >= deadline);
         match (plans, attempt.refusal.clone()) {
@@ -161,6 +168,7 @@ impl WantedVolume {
             volume: request.volume,
             has_parent: request.parent_basis.is_some(),
             parent: request.parent_basis.as_deref().and_then(CutBasis::decode),
+            parent_size: request.parent_size,
             known: known
                 .and_then(|volume| Geometry::new(volume.stored_bytes, volume.chunk_bytes).ok()),
         }
@@ -178,6 +186,24 @@ impl WantedVolume {
         let chunk_bytes = u64::from(last.blocks) * BLOCK_SIZE as u64;
         let chunks = known.div_ceil(chunk_bytes.max(1)).max(u64::from(last.chunk.index.0) + 1);
         Geometry::new(chunks.checked_mul(chunk_bytes)?, chunk_bytes).ok()
+    }
+
+    fn plan(&self, map: Option<&VolumeMap>, evidence: &CutEvidence<'_>) -> Option<VolumePlan> {
+        let geometry = self.geometry(map, evidence)?;
+        // Writes beyond the parent's end may be older than the marks.
+        let mut parent = self.parent.clone();
+        if let Some(parent) = &mut parent {
+            parent.forget(self.parent_size..geometry.size_bytes(), geometry.chunk_bytes());
+        }
+        let known = self
+            .known
+            .filter(|known| map.is_none() && known.chunk_count() == geometry.chunk_count());
+        let least_size = known.unwrap_or(geometry).size_bytes();
+        Some(VolumePlan::new(
+            geometry,
+            least_size,
+            &CutEvidence { parent: parent.as_ref(), ..*evidence },
+        ))
     }
 }
 
@@ -266,11 +292,9 @@ impl CutAttempt {
             zone: &links.stores,
             reports: &reports,
             map: map.as_ref().map(|map| &map.configs[..]),
-            parent: wanted.parent.as_ref(),
+            parent: None,
         };
-        let plan = wanted
-            .geometry(map.as_ref(), &evidence)
-            .map(|geometry| VolumePlan::new(geometry, &evidence));
+        let plan = wanted.plan(map.as_ref(), &evidence);
         plan.filter(|plan| plan.chunks.iter().any(|chunk| chunk.grade != ChunkGrade::Missing))
             .ok_or_else(|| {
                 SnapshotError::Cut(format!(
@@ -284,7 +308,7 @@ impl CutAttempt {
     async fn keep(self, wanted: &[WantedVolume], plans: Vec<VolumePlan>) -> GroupCut {
         let mut volumes = Vec::new();
         for (wanted, plan) in wanted.iter().zip(plans) {
-            let VolumePlan { geometry, chunks, grade, doubts, viewed } = plan;
+            let VolumePlan { geometry, chunks, least_size, facts, doubts, viewed } = plan;
             let source = VolumeViews::new(
                 Arc::clone(&self.views),
                 (wanted.volume, geometry),
@@ -297,7 +321,8 @@ impl CutAttempt {
                 volume: wanted.volume,
                 size,
                 chunk_bytes,
-                grade,
+                least_size,
+                facts,
                 doubts,
                 unreadable: Arc::clone(&source.unreadable),
                 source: Box::new(source),
@@ -321,7 +346,7 @@ async fn read_map(
 }
 
 impl VolumePlan {
-    fn new(geometry: Geometry, evidence: &CutEvidence<'_>) -> Self {
+    fn new(geometry: Geometry, least_size: u64, evidence: &CutEvidence<'_>) -> Self {
         let (size, chunk_bytes) = (geometry.size_bytes(), geometry.chunk_bytes());
         let doubt = |offset: u64, length: u64, kind: v1::DoubtKind| v1::DoubtfulRange {
             offset,
@@ -352,11 +377,17 @@ impl VolumePlan {
             }
             chunks.push(plan);
         }
-        let mut worst = chunks.iter().map(|chunk| chunk.grade).max().unwrap_or(ChunkGrade::Missing);
-        if !evidence.is_size_proven() {
-            doubts.push(doubt(size, 0, v1::DoubtKind::Unproven));
-            worst = worst.max(ChunkGrade::Unproven);
-        }
+        let facts = CutFacts {
+            worst_chunk: chunks
+                .iter()
+                .map(|chunk| chunk.grade)
+                .max()
+                .unwrap_or(ChunkGrade::Missing),
+            is_extent_proven: evidence.is_size_proven(),
+            is_at_risk: false,
+            has_lost_blocks: false,
+        };
+        doubts.extend((!facts.is_extent_proven).then(|| doubt(size, 0, v1::DoubtKind::Unproven)));
         doubts.sort_by_key(|doubt| doubt.offset);
         doubts.dedup_by(|next, last| {
             let joins = next.kind == last.kind && next.offset <= last.offset + last.length;
@@ -365,15 +396,10 @@ impl VolumePlan {
             }
             joins
         });
-        let grade = match worst {
-            ChunkGrade::Proven => v1::SnapshotGrade::Consistent,
-            ChunkGrade::Unproven => v1::SnapshotGrade::Unproven,
-            ChunkGrade::Stale | ChunkGrade::Missing => v1::SnapshotGrade::Partial,
-        };
         let viewed = evidence
             .reports
             .iter()
             .map(|(node, report)| (*node, report.replicas.keys().copied().collect()));
-        Self { geometry, chunks, grade, doubts, viewed: viewed.collect() }
+        Self { geometry, chunks, least_size, facts, doubts, viewed: viewed.collect() }
     }
 }

@@ -23,10 +23,18 @@ pub enum SnapshotError {
     Repository(String),
     /// An object is missing or not what was written.
     #[error("the repository is damaged: {0}")]
-    Damaged(String),
+    Damaged(DamagedObject),
     /// The request cannot be served as it is.
     #[error("{1}")]
     Refused(ErrorReason, String),
+}
+
+/// An object of a repository, and what is wrong with it.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{path} {problem}")]
+pub struct DamagedObject {
+    pub(crate) path: object_store::path::Path,
+    pub(crate) problem: &'static str,
 }
 
 impl SnapshotError {
@@ -73,6 +81,9 @@ impl From<SnapshotError> for ApiError {
             SnapshotError::Control(ControlError::Refused(error)) => *error,
             SnapshotError::Refused(reason @ ErrorReason::QuotaExceeded, why) => {
                 reason.error(&why).quota("snapshots", why)
+            }
+            SnapshotError::Refused(reason @ ErrorReason::NoRepository, why) => {
+                reason.error(why).with("configured", "true")
             }
             other => other.reason().error(other.to_string()),
         }

@@ -1,13 +1,16 @@
-//! Snapshots: the repository, and the worker that fills it and serves it (`docs/snapshots.md`).
+//! Snapshots: the repository, and the worker that fills it and serves it (`docs/use/snapshots.md`).
 //!
 //! This crate is a part of the `ashlar` binary, not a library: programs use `SnapshotService`.
 
 #![doc(hidden)]
 
 mod access;
+mod clone;
 mod copy;
 mod cut;
 mod error;
+mod identity;
+mod names;
 mod operations;
 mod overlay;
 mod progress;
@@ -20,7 +23,7 @@ mod source;
 mod take;
 mod worker;
 
-pub use error::SnapshotError;
+pub use error::{DamagedObject, SnapshotError};
 pub use repository::check_location;
 pub use service::{LongCall, ProgressStream, UnaryCall};
 pub use settings::WorkerSettings;

@@ -27,6 +27,7 @@ const LOOK_EVERY: [Duration; 2] = [Duration::from_millis(20), Duration::from_mil
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// An operation to start.
+#[derive(Clone)]
 pub(crate) struct NewOperation {
     pub(crate) kind: &'static str,
     /// Empty: the worker's own.
@@ -105,19 +106,25 @@ impl SnapshotWorker {
         control: &ControlCalls,
         new: NewOperation,
     ) -> Result<String, SnapshotError> {
-        let NewOperation { kind, zone, subject, parameters, client_token } = new;
-        let zone = if zone.is_empty() { self.zone.clone() } else { zone };
-        let request = v1::StartOperationRequest {
-            zone,
-            kind: kind.to_owned(),
-            subject,
-            parameters,
-            client_token,
-            dry_run: false,
-        };
-        let started = control.call(&request).await?;
+        let started = control.call(&self.start_request(new, false)).await?;
         self.has_work.notify_one();
         Ok(started.operation.unwrap_or_default().id)
+    }
+
+    /// Whether an earlier call with its token has started the operation.
+    pub(crate) async fn has_started(
+        &self,
+        control: &ControlCalls,
+        new: NewOperation,
+    ) -> Result<bool, SnapshotError> {
+        Ok(control.call(&self.start_request(new, true)).await?.operation.is_some())
+    }
+
+    fn start_request(&self, new: NewOperation, dry_run: bool) -> v1::StartOperationRequest {
+        let NewOperation { kind, zone, subject, parameters, client_token } = new;
+        let (zone, kind) =
+            (if zone.is_empty() { self.zone.clone() } else { zone }, kind.to_owned());
+        v1::StartOperationRequest { zone, kind, subject, parameters, client_token, dry_run }
     }
 
     /// Starts an operation and follows it until it ends, or until it has reached the step `until`. Without a control
@@ -215,7 +222,7 @@ impl SnapshotWorker {
         let shared = Arc::clone(&progress);
         // A task of its own, because a caller that reads slowly must not hold up the work.
         let work = ashlar_env::task::spawn_named("snapshot", async move {
-            let output = worker.step(&operation, &shared).await?;
+            let output = crate::repository::patiently(worker.step(&operation, &shared)).await?;
             worker.result(&v1::Operation { id: String::new(), ..operation }, &output).await
         });
         let next = move |work: Option<ashlar_env::task::Task<_>>| {
@@ -269,8 +276,7 @@ impl SnapshotWorker {
             (CREATE, _) => self.create(repository, operation, progress).await,
             (COPY, _) => {
                 let request: v1::CopySnapshotRequest = parameters(operation)?;
-                let to = &Arc::new(self.copy_target(&request.to)?);
-                to.initialise().await?;
+                let to = &self.copy_target(&request.to).await?;
                 if let Some(volume) =
                     volume_of(&request.snapshot).filter(|_| operation.compensating)
                 {
@@ -284,27 +290,26 @@ impl SnapshotWorker {
             }
             (VERIFY, _) => {
                 let id = parameters::<v1::VerifySnapshotRequest>(operation)?.snapshot;
-                let verified = async { self.open(&id).await?.verify(progress).await }.await;
-                let verified = self.unless_purged(&id, verified).await;
-                let damage = match &verified {
-                    Ok(()) => Some(""),
-                    Err(SnapshotError::Damaged(damage)) => Some(damage.as_str()),
-                    Err(_) => None,
-                };
-                if let Some((volume, damage)) = volume_of(&id).zip(damage) {
-                    // The verdict holds even if it cannot be recorded.
-                    drop(
-                        repository.change(volume, |catalog| catalog.set_damage(&id, damage)).await,
-                    );
+                let (volume, entry) = repository.find(&id).await?;
+                let verified = repository.verify(volume, &entry, progress).await;
+                // The verdict holds even if it cannot be recorded.
+                if let Err(SnapshotError::Damaged(damage)) = &verified {
+                    drop(repository.mark_damage(volume, damage).await);
                 }
-                verified.map(|()| id)
+                self.faults.look_soon();
+                self.unless_purged(&id, verified).await.map(|()| id)
             }
             (RESTORE, Some(control)) => {
                 progress.begin(&operation.step, 0);
                 let request: v1::RestoreSnapshotRequest = parameters(operation)?;
-                let output =
-                    Box::pin(restore::step((repository, control), operation, &request, progress))
-                        .await?;
+                let output = Box::pin(restore::step(
+                    (repository, control),
+                    &self.faults,
+                    operation,
+                    &request,
+                    progress,
+                ))
+                .await?;
                 if operation.compensating || operation.step == "unpin" {
                     self.collect_purged(repository, volume_of(&request.snapshot).as_slice()).await;
                 }
@@ -323,25 +328,56 @@ impl SnapshotWorker {
         operation: &v1::Operation,
         progress: &WorkProgress,
     ) -> Result<String, SnapshotError> {
-        let (request, owner) =
-            (&parameters::<v1::CreateSnapshotRequest>(operation)?, operation.id.as_str());
+        let (mut request, owner) =
+            (parameters::<v1::CreateSnapshotRequest>(operation)?, operation.id.as_str());
         let volumes: Vec<_> = request.volumes.iter().filter_map(|id| id.parse().ok()).collect();
         if operation.compensating {
-            take::abort(repository, &volumes, owner).await?;
+            match take::abort(repository, &volumes, owner).await {
+                // Trying again mends no catalog, and keeps the caller from learning of it.
+                Ok(()) | Err(SnapshotError::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
             self.collect_soon(volumes);
             return Ok(String::new());
         }
         let (control, is_repeated, cutter) =
             (self.control.as_ref(), !operation.history.is_empty(), &take::NodeCutter);
-        let taken =
-            SnapshotRun { repository, control, cutter, request, owner, is_repeated, progress }
-                .take()
-                .await;
+        let is_scheduled = operation.subject == format!("schedule/{}", request.schedule);
+        if let Some(control) = control.filter(|_| is_scheduled && is_repeated) {
+            leave_out_deleted(control, &mut request.volumes).await;
+        }
+        let request = &request;
+        let run = SnapshotRun {
+            repository,
+            control,
+            cutter,
+            request,
+            owner,
+            is_repeated,
+            is_scheduled,
+            progress,
+        };
+        let taken = run.take().await;
+        if repository.has_flagged_damage() {
+            self.faults.look_soon();
+        }
         // Nobody waits for a schedule, and perhaps nobody after the cut: only a dead letter tells of their failure.
         let is_unattended = !request.schedule.is_empty()
-            || (!request.recut && (is_repeated || progress.get().phase == "upload"));
+            || (!request.recut && (is_repeated || progress.get().phase != "cut"));
         let ids = taken.map_err(|error| match error {
-            _ if error.reason() == ErrorReason::VolumeNotFound => error,
+            // The next attempt takes the others.
+            _ if error.reason() == ErrorReason::VolumeNotFound
+                && is_scheduled
+                && !is_repeated
+                && volumes.len() > 1 =>
+            {
+                SnapshotError::Cut(error.to_string())
+            }
+            _ if error.reason() == ErrorReason::VolumeNotFound
+                && (request.recut || !is_unattended) =>
+            {
+                error
+            }
             // The first failure is the cause.
             _ if is_repeated && !request.recut => {
                 let first = operation.history.first().map(|attempt| attempt.error.as_str());
@@ -361,10 +397,17 @@ impl SnapshotWorker {
     /// Frees the snapshots that were purged by retention, or while this work needed them.
     async fn collect_purged(&self, repository: &Repository, volumes: &[VolumeId]) {
         for &volume in volumes {
-            let mut catalog = repository.catalog(volume).await.unwrap_or_default();
-            let before = catalog.entries.len();
-            catalog.expire(crate::unix_millis());
-            self.collect_soon((catalog.entries.len() < before).then_some(volume));
+            let catalog = repository.catalog(volume).await.unwrap_or_default();
+            self.collect_soon(catalog.has_expired(crate::unix_millis()).then_some(volume));
+        }
+    }
+}
+
+/// Keeps the last one, whose absence then ends the operation.
+async fn leave_out_deleted(control: &ControlCalls, volumes: &mut Vec<String>) {
+    for volume in volumes.clone() {
+        if volumes.len() > 1 && control.has_volume(&volume).await == Some(false) {
+            volumes.retain(|other| *other != volume);
         }
     }
 }

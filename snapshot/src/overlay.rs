@@ -6,6 +6,8 @@ use crate::repository::reader::{SnapshotReader, pieces};
 use crate::repository::{READ_BYTES_MAX, SEGMENT_BYTES, lock};
 use crate::source::{CandidateRange, UploadSource};
 use ashlar_client::restore::{Bitmap, PART_BYTES};
+use ashlar_proto::v1;
+use ashlar_types::VolumeId;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -37,9 +39,11 @@ impl OverlaidSource {
         cut: Box<dyn UploadSource>,
         chunk_bytes: u64,
         snapshot: Arc<SnapshotReader>,
+        (id, volume): (VolumeId, &v1::SnapshotVolume),
     ) -> Result<Self, SnapshotError> {
         let size = snapshot.manifest.size;
-        let place = Bitmap::location(size);
+        let has_header = volume.stored_bytes >= Bitmap::header_location(size).end;
+        let place = size..Bitmap::stored_bytes(size, has_header);
         let (mut bytes, mut opened) = (Vec::new(), BTreeMap::new());
         for part in pieces(place.clone(), chunk_bytes) {
             let candidates = cut.open(part.start / chunk_bytes).await?;
@@ -51,8 +55,17 @@ impl OverlaidSource {
             }
             opened.insert(part.start / chunk_bytes, Some(candidates));
         }
+        let header = has_header.then(|| Bitmap::header(size, Some(id)));
         bytes.resize(index(place.end - place.start), 0);
-        let bitmap = Bitmap::new(size, bytes);
+        let bitmap = match Bitmap::from_stored(size, &bytes, header.as_deref()) {
+            Some(bitmap) => bitmap,
+            // The restore has finished, which a control plane that was restored from a backup does not know.
+            None if bytes.iter().all(|byte| *byte == 0) => Bitmap::new(size, bytes),
+            None => {
+                let why = "the volume has grown since its restore, and the zone does not know its size yet";
+                return Err(SnapshotError::Cut(why.to_owned()));
+            }
+        };
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for part in
             pieces(0..size, PART_BYTES).filter(|part| bitmap.is_absent(part.start / PART_BYTES))

@@ -5,6 +5,7 @@ use crate::access::ZoneAccess;
 use crate::repository::Repository;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
+use ashlar_types::project::project_of;
 use std::collections::BTreeMap;
 
 /// Refuses a snapshot that would exceed a quota. One that replaces the oldest of its schedule adds none.
@@ -17,14 +18,13 @@ pub(crate) async fn check(
     // The last replica of a volume is saved whatever the quota.
     for volume in access.volumes.iter().filter(|volume| !volume.last_replica || volume.copies == 1)
     {
-        if let (Some(quota), Some((project, _))) =
-            (volume.snapshot_quota, volume.name.split_once('.'))
-        {
+        if let (Some(quota), Some(project)) = (volume.snapshot_quota, project_of(&volume.name)) {
             groups.entry((project, quota)).or_default().push(&volume.id);
         }
     }
     for ((project, quota), volumes) in groups {
-        let all = repository.snapshots_of_project(&access.zone, project).await?;
+        let mut all = repository.snapshots_of_project(&access.zone, project).await?;
+        all.retain(|one| ["", &access.installation].contains(&one.installation.as_str()));
         let scheduled = |volume: &str| {
             all.iter()
                 .filter(|one| {

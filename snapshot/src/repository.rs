@@ -1,9 +1,11 @@
-//! The repository: a folder or S3 bucket outside the zones. `docs/repository.md` defines its format.
+//! The repository: a folder or S3 bucket outside the zones. `docs/internals/repository.md` defines its format.
 //!
 //! This file reads and writes whole objects. It relies on one thing only: creating an object fails if it exists.
 
+pub(crate) mod attempt;
 pub(crate) mod catalog;
 mod collect;
+mod damage;
 pub(crate) mod find;
 mod location;
 pub(crate) mod manifest;
@@ -15,7 +17,7 @@ mod tests;
 pub(crate) mod upload;
 mod versions;
 
-use crate::SnapshotError;
+use crate::{DamagedObject, SnapshotError};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_types::VolumeId;
 use bytes::Bytes;
@@ -25,20 +27,23 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
 pub use location::check as check_location;
+pub(crate) use location::retry::patiently;
 
 /// Begins every record, with the format version as its last byte.
 const MAGIC: [u8; 8] = *b"ASHSNAP\x01";
 /// Largest record. The largest manifest fits.
 const RECORD_BYTES_MAX: u64 = 128 << 20;
-/// Timeout of a request with its retries. A full pack needs 0.2 MiB/s.
+/// Longest try of a request. A full pack needs 0.2 MiB/s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 /// The record that makes a folder or bucket a repository.
 const MARKER: &str = "repository";
+const MOUNT_HINT: &str = "is a mount missing?";
 
 pub(crate) const BLOCK: usize = ashlar_types::BLOCK_SIZE;
 pub(crate) const BLOCK_BYTES: u64 = BLOCK as u64;
@@ -86,9 +91,12 @@ pub(crate) struct Repository {
     folder: Option<PathBuf>,
     /// The newest catalog version seen of each volume, where the next search starts.
     newest: Mutex<BTreeMap<VolumeId, u64>>,
-    /// Volumes whose catalog had no gap. Listing all versions at each collection would take ever longer.
+    /// Volumes whose catalog had no later version behind a gap. Listing them at each change would take ever longer.
     has_no_gap: Mutex<BTreeSet<VolumeId>>,
     is_probed: OnceCell<()>,
+    /// The id that it had first.
+    known_id: OnceLock<String>,
+    has_flagged: AtomicBool,
 }
 
 impl Repository {
@@ -107,24 +115,60 @@ impl Repository {
             newest: Mutex::default(),
             has_no_gap: Mutex::default(),
             is_probed: OnceCell::new(),
+            known_id: OnceLock::new(),
+            has_flagged: AtomicBool::new(false),
         }
     }
 
-    /// Its id. Fails if there is no repository, as when a mount is missing.
+    /// Its id. Fails if there is no repository, as when a mount is missing, or another one than before.
     pub(crate) async fn id(&self) -> Result<String, SnapshotError> {
-        let marker: Option<MarkerRecord> = self.get(&MARKER.into()).await?;
-        marker.map(|marker| marker.id).ok_or_else(|| {
-            let lacking = if self.folder.is_some() { "a mount" } else { "the bucket" };
-            let why = format!("{} holds no repository; is {lacking} missing?", self.location);
-            SnapshotError::Refused(ErrorReason::NoRepository, why)
-        })
+        match self.get::<MarkerRecord>(&MARKER.into()).await? {
+            Some(MarkerRecord { id }) if *self.known_id.get_or_init(|| id.clone()) == id => Ok(id),
+            Some(_) => {
+                let why = format!("{} holds another repository than before", self.location);
+                Err(SnapshotError::Refused(ErrorReason::NoRepository, why))
+            }
+            None if self.folder.is_some() => Err(self.absent(MOUNT_HINT)),
+            None => Err(self.absent(location::what_is_amiss(&*self.store).await)),
+        }
+    }
+
+    fn absent(&self, hint: &str) -> SnapshotError {
+        let why = format!("{} holds no repository; {hint}", self.location);
+        SnapshotError::Refused(ErrorReason::NoRepository, why)
+    }
+
+    /// Fails if its share has gone since it was opened. The mount point would take writes, which the next mount hides,
+    /// and every object would seem to be missing.
+    async fn check_mounted(&self) -> Result<(), SnapshotError> {
+        let Some(folder) = self.known_id.get().and(self.folder.as_ref()) else { return Ok(()) };
+        match tokio::fs::try_exists(folder.join(MARKER)).await {
+            Ok(false) => Err(self.absent(MOUNT_HINT)),
+            // The request itself names other failures.
+            Ok(true) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn new_id() -> String {
+        uuid::Uuid::new_v4().simple().to_string()
+    }
+
+    /// Stands for the location in a path.
+    pub(crate) fn location_digest(&self) -> String {
+        let folder = self.folder.as_ref().map(|folder| folder.as_os_str().as_encoded_bytes());
+        let location = folder.unwrap_or(self.location.trim_end_matches('/').as_bytes());
+        format!("{:032x}", u128::from_be_bytes(digest(location)))
     }
 
     /// Makes it a repository if it is none. Returns its id.
     pub(crate) async fn initialise(&self) -> Result<String, SnapshotError> {
-        if self.get_bytes(&MARKER.into()).await?.is_none() {
-            let new = MarkerRecord { id: uuid::Uuid::new_v4().simple().to_string() };
-            self.create(&MARKER.into(), seal(&new)).await?;
+        self.initialise_as(Self::new_id()).await
+    }
+
+    /// The same with the id that a new one gets.
+    pub(crate) async fn initialise_as(&self, id: String) -> Result<String, SnapshotError> {
+        if self.known_id.get().is_none() && self.get_bytes(&MARKER.into()).await?.is_none() {
+            self.create(&MARKER.into(), seal(&MarkerRecord { id })).await?;
         }
         match self.probe().await {
             // One that is full can still be read.
@@ -177,6 +221,11 @@ impl Repository {
         written.map(drop).ok_or_else(|| self.failed("write", path, "the bucket does not exist"))
     }
 
+    /// Writes an object that says all by its name.
+    pub(crate) async fn put_flag(&self, path: &Path) -> Result<(), SnapshotError> {
+        self.put(path, PutPayload::from_static(b"\n")).await
+    }
+
     /// Returns false if the object exists. That may be this call's own, if a reply was lost.
     async fn create(&self, path: &Path, content: Bytes) -> Result<bool, SnapshotError> {
         let create = async {
@@ -207,11 +256,17 @@ impl Repository {
         path: &Path,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<Option<T>, SnapshotError> {
-        match tokio::time::timeout(ANSWER_WITHIN, request).await {
-            Ok(Ok(answer)) => Ok(Some(answer)),
-            Ok(Err(object_store::Error::NotFound { .. })) => Ok(None),
-            Ok(Err(error)) => Err(self.failed(verb, path, &cause(&error))),
-            Err(_) => Err(self.failed(verb, path, &format!("no answer in {ANSWER_WITHIN:?}"))),
+        let within = if self.folder.is_some() { ANSWER_WITHIN } else { location::retry::LONGEST };
+        let checked = Box::pin(async {
+            self.check_mounted().await?;
+            let answer = request.await;
+            self.check_mounted().await.map(|()| answer)
+        });
+        let late = |_| self.failed(verb, path, &format!("no answer in {within:?}"));
+        match tokio::time::timeout(within, checked).await.map_err(late)?? {
+            Ok(answer) => Ok(Some(answer)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed(verb, path, &cause(&error))),
         }
     }
 
@@ -240,8 +295,8 @@ fn cause(error: &object_store::Error) -> String {
     }
 }
 
-fn damaged(path: &Path, problem: &str) -> SnapshotError {
-    SnapshotError::Damaged(format!("{path} {problem}"))
+fn damaged(path: &Path, problem: &'static str) -> SnapshotError {
+    SnapshotError::Damaged(DamagedObject { path: path.clone(), problem })
 }
 
 fn seal(record: &impl Message) -> Bytes {

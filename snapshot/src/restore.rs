@@ -1,16 +1,39 @@
 //! The steps of the operation `volume-restore`. Each may run again, also beside an earlier run.
 
 use crate::SnapshotError;
+use crate::operations::{NewOperation, RESTORE};
 use crate::progress::WorkProgress;
 use crate::repository::Repository;
 use crate::worker::ControlCalls;
+use crate::worker::faults::KnownFaults;
 use ashlar_client::restore;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
+use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX};
 use std::time::Duration;
 
 /// Interval between tries to pin a snapshot in a repository that takes no writes.
 const PIN_EVERY: Duration = Duration::from_millis(500);
+
+/// The operation for a request that names its snapshot by id.
+pub(crate) fn operation(request: &v1::RestoreSnapshotRequest) -> NewOperation {
+    let v1::RestoreSnapshotRequest { name, snapshot, client_token, zone, .. } = request;
+    // With the token, no restore waits for another.
+    let subject = format!("{name} from {snapshot} ({client_token})");
+    NewOperation {
+        zone: zone.clone(),
+        ..NewOperation::new(RESTORE, subject, request, client_token)
+    }
+}
+
+/// The snapshot of such an operation, if it has this name and token. Lists have no parameters.
+pub(crate) fn snapshot_of<'a>(
+    listed: &'a v1::Operation,
+    name: &str,
+    token: &str,
+) -> Option<&'a str> {
+    listed.subject.strip_prefix(&format!("{name} from "))?.strip_suffix(&format!(" ({token})"))
+}
 
 /// The id of the new volume; empty until it exists.
 pub(crate) fn volume_of(operation: &v1::Operation) -> String {
@@ -21,6 +44,7 @@ pub(crate) fn volume_of(operation: &v1::Operation) -> String {
 /// Runs the operation's present step, and returns its output.
 pub(crate) async fn step(
     (repository, control): (&Repository, &ControlCalls),
+    faults: &KnownFaults,
     operation: &v1::Operation,
     request: &v1::RestoreSnapshotRequest,
     progress: &WorkProgress,
@@ -36,9 +60,12 @@ pub(crate) async fn step(
             progress.set(if waits_for.is_empty() { "fill" } else { waits_for }, done, total);
         };
         let pin_at_last = async {
-            while matches!(pin().await, Err(SnapshotError::Repository(_))) {
+            let mut unpinned = None;
+            while pin().await.is_err_and(|error| !error.is_permanent()) {
+                unpinned.get_or_insert_with(|| faults.note_unpinned(&volume, &request.snapshot));
                 tokio::time::sleep(PIN_EVERY).await;
             }
+            drop(unpinned);
             std::future::pending().await
         };
         tokio::select! {
@@ -48,7 +75,7 @@ pub(crate) async fn step(
     };
     match operation.step.as_str() {
         "pin" => match pin().await {
-            // A full repository must not block a restore. Nothing can be purged in it either.
+            // A full repository must not block a restore. The fill tries again, and tells `health`.
             Err(SnapshotError::Repository(_)) => drop(repository.find(&request.snapshot).await?),
             other => other?,
         },
@@ -82,13 +109,27 @@ pub(crate) fn creation(
     snapshot: &v1::Snapshot,
     token: &str,
 ) -> v1::CreateVolumeRequest {
+    let old = snapshot.limits.unwrap_or_default();
+    let limits = v1::VolumeLimits {
+        iops: request.iops.unwrap_or(old.iops),
+        bytes_per_second: request.bytes_per_second.unwrap_or(old.bytes_per_second),
+    };
+    // A volume that has grown may have more chunks than a new one is given.
+    let fits = |bytes: &u64| {
+        *bytes >= CHUNK_BYTES_MIN && snapshot.size_bytes.div_ceil(*bytes) <= CHUNKS_AT_CREATION_MAX
+    };
+    let kept_chunk_bytes = Some(snapshot.chunk_bytes).filter(fits).unwrap_or(0);
     v1::CreateVolumeRequest {
+        limits: (limits != v1::VolumeLimits::default()).then_some(limits),
+        error_after_millis: request.error_after_millis.unwrap_or(snapshot.error_after_millis),
+        chunk_bytes: if request.chunk_bytes == 0 { kept_chunk_bytes } else { request.chunk_bytes },
         name: request.name.clone(),
         zone: request.zone.clone(),
         size_bytes: snapshot.size_bytes,
         copies: if request.copies == 0 { snapshot.copies } else { request.copies },
         restore_source: snapshot.id.clone(),
         encryption_key: snapshot.encryption_key.clone(),
+        master_key: snapshot.master_key.clone(),
         client_token: token.to_owned(),
         ..Default::default()
     }

@@ -1,31 +1,31 @@
 //! Takes the snapshots of a group: opens an attempt for each volume, cuts, uploads, publishes.
+//!
+//! `ashlar_client_core::cut` decides the grade, and whether to cut again.
 
+mod volume;
+
+use crate::SnapshotError;
 use crate::access::{self, ZoneAccess};
-use crate::cut::{self, CutRequest, GroupCut, VolumeCut};
-use crate::overlay::OverlaidSource;
+use crate::cut::{self, CutRequest, GroupCut};
 use crate::progress::WorkProgress;
-use crate::repository::catalog::{AT_ONCE, CatalogEntry};
+use crate::repository::attempt::UploadAttempt;
+use crate::repository::catalog::{AT_ONCE, Catalog};
 use crate::repository::find::{LATEST, snapshot_id};
-use crate::repository::manifest::Manifest;
-use crate::repository::reader::SnapshotReader;
-use crate::repository::upload::{Upload, Uploaded};
 use crate::repository::{ObjectName, Repository};
 use crate::worker::ControlCalls;
-use crate::{SnapshotError, unix_millis};
 use ashlar_client::control::ControlPlane;
-use ashlar_env::task::spawn_named;
+use ashlar_client_core::cut::{CutFailure, CutGrade, RecutBudget};
 use ashlar_proto::reason::ErrorReason;
-use ashlar_proto::v1::{self, DoubtKind, SnapshotGrade};
+use ashlar_proto::v1;
 use ashlar_types::VolumeId;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
+use volume::GroupMember;
 
-/// Cuts after the first, if the request allows them.
-const RECUTS_MAX: usize = 3;
-/// A volume is compared with its last snapshot in full this often, which checks the nodes' marks.
-const COMPARE_EVERY_MILLIS: u64 = 7 * 24 * 3_600_000;
 const NAME_BYTES_MAX: usize = 64;
+/// As long as a call can be repeated with its token.
+const TEMPORARY_MILLIS: u64 = 24 * 3_600_000;
 
 /// Cuts volumes. Tests have their own.
 pub(crate) trait VolumeCutter: Sync {
@@ -53,47 +53,9 @@ pub(crate) struct SnapshotRun<'a> {
     pub(crate) owner: &'a str,
     /// An earlier run may have made a cut.
     pub(crate) is_repeated: bool,
+    /// A schedule of the zone has started it.
+    pub(crate) is_scheduled: bool,
     pub(crate) progress: &'a WorkProgress,
-}
-
-/// The attempt of a run in each volume's catalog. A run that is dropped closes them too.
-struct OpenAttempts(Arc<Repository>, Vec<VolumeId>, u64);
-
-impl OpenAttempts {
-    async fn close(&mut self) {
-        while let Some(&volume) = self.1.last() {
-            self.0.close(volume, self.2).await;
-            self.1.pop();
-        }
-    }
-}
-
-impl Drop for OpenAttempts {
-    fn drop(&mut self) {
-        let (repository, attempt) = (&self.0, self.2);
-        for volume in self.1.drain(..).filter(|_| tokio::runtime::Handle::try_current().is_ok()) {
-            let repository = Arc::clone(repository);
-            drop(spawn_named(
-                "close-attempt",
-                async move { repository.close(volume, attempt).await },
-            ));
-        }
-    }
-}
-
-/// A volume of the group.
-struct GroupMember {
-    id: VolumeId,
-    volume: v1::SnapshotVolume,
-    attempt: u64,
-    /// The snapshot before, and when it was taken.
-    last: Option<(Arc<SnapshotReader>, u64)>,
-    /// What the upload builds on.
-    parent: Manifest,
-    /// See [`CutRequest::parent_basis`].
-    basis: Option<Vec<u8>>,
-    /// What the volume is being restored from.
-    origin: Option<Arc<SnapshotReader>>,
 }
 
 pub(crate) fn volume_id(text: &str) -> Result<VolumeId, SnapshotError> {
@@ -155,18 +117,17 @@ impl SnapshotRun<'_> {
         check(self.request)?;
         self.progress.begin("cut", 0);
         self.repository.id().await?;
-        let (access, is_fresh) = access::find(self.control, self.repository, self.request).await?;
-        self.control = self.control.filter(|_| is_fresh);
+        let access = self.describe(&self.request.volumes).await?;
         let volumes = access.volumes.iter().map(|volume| volume_id(&volume.id));
         let volumes = volumes.collect::<Result<Vec<_>, _>>()?;
         if !self.is_repeated {
             crate::quota::check(self.repository, &access, self.request).await?;
         }
-        let attempt = rand::random();
-        let mut open = OpenAttempts(Arc::clone(self.repository), volumes.clone(), attempt);
-        let outcome = Box::pin(self.attempt(&access, &volumes, attempt)).await;
-        open.close().await;
         let is_restoring = access.volumes.iter().any(|volume| !volume.restore_source.is_empty());
+        let new = |&volume| UploadAttempt::new(self.repository, volume, self.request.full);
+        let mut attempts: Vec<UploadAttempt> = volumes.iter().map(new).collect();
+        let outcome = Box::pin(self.attempt(access, &volumes, &mut attempts)).await;
+        join_all(attempts.into_iter().map(UploadAttempt::close)).await;
         let ids = outcome.map_err(|error| match error.reason() {
             // Its restore may have ended, and the source be purged. Another run will know.
             ErrorReason::RepositoryDamaged | ErrorReason::SnapshotNotFound if is_restoring => {
@@ -174,24 +135,52 @@ impl SnapshotRun<'_> {
             }
             _ => error,
         })?;
-        let v1::CreateSnapshotRequest { schedule, keep, .. } = self.request;
-        for &volume in volumes.iter().filter(|_| *keep > 0) {
-            self.repository.change(volume, |catalog| catalog.retain(schedule, *keep)).await?;
-        }
+        self.retain(&volumes).await?;
         Ok(ids)
     }
 
+    /// Applies the retention that holds now: the schedule may have been changed or deleted since it started this.
+    async fn retain(&self, group: &[VolumeId]) -> Result<(), SnapshotError> {
+        let (name, mut keep, mut volumes) =
+            (&self.request.schedule, self.request.keep, group.to_vec());
+        if let Some(control) = self.control.filter(|_| self.is_scheduled) {
+            let all = control.call(&v1::ListSnapshotSchedulesRequest::default()).await?.schedules;
+            let schedule = all.into_iter().find(|one| one.name == *name).unwrap_or_default();
+            volumes.retain(|volume| schedule.volumes.contains(&volume.to_string()));
+            keep = schedule.keep;
+        }
+        for volume in volumes.into_iter().filter(|_| keep > 0) {
+            // A volume that was deleted by mistake is of use only with the others at the same moment.
+            let mut listed = Vec::new();
+            for (left, id) in self.repository.catalog(volume).await?.last_partners(name, group) {
+                let is_gone =
+                    |mut catalog: Catalog| !catalog.entry(&id).is_ok_and(|one| one.is_live());
+                if !self.repository.catalog(left).await.is_ok_and(is_gone) {
+                    listed.push(id);
+                }
+            }
+            self.repository.change(volume, |catalog| catalog.retain(name, keep, &listed)).await?;
+        }
+        Ok(())
+    }
+
+    /// The volumes as they are now. A zone that has not answered once is not waited for again.
+    async fn describe(&mut self, volumes: &[String]) -> Result<ZoneAccess, SnapshotError> {
+        let request =
+            v1::CreateSnapshotRequest { volumes: volumes.to_vec(), ..self.request.clone() };
+        let (access, is_fresh) = access::find(self.control, self.repository, &request).await?;
+        self.control = self.control.filter(|_| is_fresh);
+        Ok(access)
+    }
+
     async fn attempt(
-        &self,
-        access: &ZoneAccess,
+        &mut self,
+        mut access: ZoneAccess,
         volumes: &[VolumeId],
-        attempt: u64,
+        attempts: &mut [UploadAttempt],
     ) -> Result<Vec<String>, SnapshotError> {
-        // From here on an earlier run, which may only be paused, cannot publish.
-        let begin = |&id| {
-            self.repository.update(id, |catalog| catalog.begin(attempt, self.owner, unix_millis()))
-        };
-        let parents = try_join_all(volumes.iter().map(begin).collect::<Vec<_>>()).await?;
+        let begun = attempts.iter_mut().map(|attempt| attempt.begin(self.owner));
+        try_join_all(begun.collect::<Vec<_>>()).await?;
         if self.is_repeated {
             if let Some(ids) = published(self.repository, volumes, self.owner).await? {
                 return Ok(ids);
@@ -201,102 +190,64 @@ impl SnapshotRun<'_> {
                 return Err(SnapshotError::Cut(why.to_owned()));
             }
         }
-        let mut members = Vec::new();
-        for ((&id, volume), parent) in volumes.iter().zip(&access.volumes).zip(parents) {
-            members.push(self.member(id, volume, attempt, parent).await?);
-        }
-        let mut recuts = if self.request.recut { RECUTS_MAX } else { 0 };
-        let snapshots = loop {
-            let uploads: Vec<Uploaded> = members.iter().map(|_| Uploaded::default()).collect();
-            let error = match self.cut_and_upload(access, &members, &uploads).await {
+        let mut recuts = RecutBudget::new(self.request.recut);
+        let mut snapshots = loop {
+            let error = match self.cut_and_upload(&access, attempts).await {
                 Ok(snapshots) => break snapshots,
-                Err(error) if recuts == 0 => return Err(error),
                 Err(error) => error,
             };
-            match error {
-                SnapshotError::Damaged(_) => {
-                    members.iter_mut().for_each(GroupMember::forget_parent)
+            let failure = match &error {
+                SnapshotError::Damaged(damage) => {
+                    for &volume in volumes {
+                        self.repository.mark_damage(volume, damage).await?;
+                    }
+                    CutFailure::Damaged
                 }
-                SnapshotError::ViewLost(_) => {
-                    members.iter_mut().zip(&uploads).for_each(|(member, done)| member.keep(done))
-                }
-                SnapshotError::Refused(ErrorReason::SnapshotFailed, _) => {}
-                _ => return Err(error),
+                SnapshotError::ViewLost(_) => CutFailure::ViewLost,
+                SnapshotError::Refused(ErrorReason::SnapshotFailed, _) => CutFailure::Doubtful,
+                _ => CutFailure::Other,
+            };
+            if !recuts.allows(failure) {
+                return Err(error);
             }
             tracing::warn!(owner = self.owner, "cutting again: {error}");
-            recuts -= 1;
+            access = self.describe(&ids_of(&access)).await?;
         };
-        for (member, (snapshot, manifest)) in members.iter().zip(&snapshots) {
-            self.repository
-                .update(member.id, |catalog| catalog.publish(snapshot, *manifest))
-                .await?;
+        for (&volume, (snapshot, manifest)) in volumes.iter().zip(&mut snapshots) {
+            if self.request.temporary {
+                snapshot.purge_unix_millis = crate::unix_millis() + TEMPORARY_MILLIS;
+            }
+            let publish = |catalog: &mut Catalog| catalog.publish(snapshot, *manifest, None);
+            // Another run builds on something else.
+            self.repository.update(volume, publish).await.map_err(|error| match error {
+                SnapshotError::Damaged(_) => SnapshotError::Cut(error.to_string()),
+                _ => error,
+            })?;
         }
         Ok(snapshots.into_iter().map(|(snapshot, _)| snapshot.id).collect())
     }
 
-    async fn member(
-        &self,
-        id: VolumeId,
-        volume: &v1::SnapshotVolume,
-        attempt: u64,
-        parent: Option<CatalogEntry>,
-    ) -> Result<GroupMember, SnapshotError> {
-        if volume.restore_preparing {
-            return Err(SnapshotError::Cut(format!("{id} is still being created")));
-        }
-        if !self.request.name.is_empty() {
-            self.repository.catalog(id).await?.check_name(&self.request.name)?;
-        }
-        if parent.as_ref().is_none_or(|entry| entry.snapshot.volume_name != volume.name) {
-            self.repository.put_name(&volume.name, id).await?;
-        }
-        let last = match &parent {
-            Some(entry) => match SnapshotReader::open(self.repository, id, entry).await {
-                Ok(reader) => Some((Arc::new(reader), entry.snapshot.taken_unix_millis)),
-                Err(SnapshotError::Damaged(_)) => None,
-                Err(error) => return Err(error),
-            },
-            None => None,
-        };
-        let mut origin = None;
-        if !volume.restore_source.is_empty() {
-            let (source, entry) = self.repository.find(&volume.restore_source).await?;
-            origin = Some(Arc::new(SnapshotReader::open(self.repository, source, &entry).await?));
-        }
-        let parent =
-            last.as_ref().filter(|_| !self.request.full).map(|(last, _)| last.manifest.clone());
-        let basis = parent.as_ref().map(|parent| {
-            let is_due =
-                unix_millis().saturating_sub(parent.compared_unix_millis) > COMPARE_EVERY_MILLIS;
-            if is_due || origin.is_some() { Vec::new() } else { parent.basis.clone() }
-        });
-        Ok(GroupMember {
-            id,
-            volume: volume.clone(),
-            attempt,
-            last,
-            parent: parent.unwrap_or_default(),
-            basis,
-            origin,
-        })
-    }
-
     async fn cut_and_upload(
-        &self,
+        &mut self,
         access: &ZoneAccess,
-        members: &[GroupMember],
-        uploads: &[Uploaded],
+        attempts: &mut [UploadAttempt],
     ) -> Result<Vec<(v1::Snapshot, ObjectName)>, SnapshotError> {
         self.progress.begin("cut", 0);
-        let request = |member: &GroupMember| CutRequest {
-            volume: member.id,
-            parent_basis: member.basis.clone(),
-        };
-        let requests: Vec<CutRequest> = members.iter().map(request).collect();
+        let mut members = Vec::new();
+        for (attempt, volume) in attempts.iter_mut().zip(&access.volumes) {
+            members.push(GroupMember::new(attempt, volume, self.request).await?);
+        }
+        let requests: Vec<CutRequest> = members.iter().map(GroupMember::cut_request).collect();
         let mut cut =
             self.cutter.cut(access, self.control.map(ControlCalls::client), &requests).await?;
-        members.iter().zip(&mut cut.volumes).for_each(|(member, cut)| member.add_risks(cut));
-        let doubtful = cut.volumes.iter().find(|volume| volume.grade != SnapshotGrade::Consistent);
+        // A salvage before the cut is in the zone's state by now, however long the cut has waited for it.
+        let after = self.describe(&ids_of(access)).await?;
+        for ((before, after), cut) in
+            access.volumes.iter().zip(&after.volumes).zip(&mut cut.volumes)
+        {
+            volume::add_risks(cut, before.chunks_at_risk.iter().chain(&after.chunks_at_risk));
+        }
+        let doubtful = cut.volumes.iter().find(|one| one.facts.grade() != CutGrade::Consistent);
         if let Some(volume) = doubtful.filter(|_| !self.request.from_any_committed) {
             let why = format!(
                 "{} may lack acknowledged writes (see `ashlar volume show`); --from-any-committed takes what is left",
@@ -306,151 +257,25 @@ impl SnapshotRun<'_> {
         }
         self.progress.begin("upload", cut.volumes.iter().map(|volume| volume.size).sum());
         let tag = rand::random();
-        let ids = members.iter().map(|member| snapshot_id(member.id, tag));
+        let ids: Vec<String> = requests.iter().map(|one| snapshot_id(one.volume, tag)).collect();
         let since = cut.time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let common = v1::Snapshot {
             name: self.request.name.clone(),
             schedule: self.request.schedule.clone(),
-            group: ids.clone().filter(|_| members.len() > 1).collect(),
+            installation: access.installation.clone(),
+            group: if ids.len() > 1 { ids.clone() } else { Vec::new() },
             taken_unix_millis: since.as_millis().try_into().unwrap_or(u64::MAX),
             pause_micros: cut.pause.as_micros().try_into().unwrap_or(u64::MAX),
             ..Default::default()
         };
         let mut work = Vec::new();
-        for (((member, uploaded), volume), id) in
-            members.iter().zip(uploads).zip(cut.volumes).zip(ids)
-        {
-            work.push(self.upload(member, volume, uploaded, v1::Snapshot { id, ..common.clone() }));
+        for ((member, volume), id) in members.iter().zip(cut.volumes).zip(ids) {
+            work.push(member.upload(self, volume, v1::Snapshot { id, ..common.clone() }));
         }
         try_join_all(work).await
     }
-
-    async fn upload(
-        &self,
-        member: &GroupMember,
-        cut: VolumeCut,
-        uploaded: &Uploaded,
-        snapshot: v1::Snapshot,
-    ) -> Result<(v1::Snapshot, ObjectName), SnapshotError> {
-        let mut cut = member.complete(cut, self.control.is_some()).await?;
-        if self.request.from_any_committed {
-            cut.unreadable.allow_below(cut.size);
-        }
-        let (repository, parent, progress) = (&**self.repository, &member.parent, self.progress);
-        let VolumeCut { volume, size, chunk_bytes, .. } = cut;
-        let (attempt, source) = (member.attempt, &*cut.source);
-        Upload { repository, volume, attempt, source, size, chunk_bytes, parent, progress }
-            .run(uploaded)
-            .await?;
-        for doubt in cut.unreadable.doubts() {
-            cut.doubts.push(doubt);
-            cut.grade = SnapshotGrade::Partial;
-        }
-        cut.doubts.sort_by_key(|doubt| doubt.offset);
-        let mut manifest = uploaded.manifest(parent, size);
-        (manifest.basis, manifest.doubts) = (source.basis(), cut.doubts);
-        manifest.compared_unix_millis = if member.is_compared() {
-            snapshot.taken_unix_millis
-        } else {
-            parent.compared_unix_millis
-        };
-        let (changed_bytes, uploaded_bytes) = uploaded.bytes();
-        let snapshot = v1::Snapshot {
-            volume_id: member.volume.id.clone(),
-            volume_name: member.volume.name.clone(),
-            copies: member.volume.copies,
-            encryption_key: member.volume.encryption_key.clone(),
-            size_bytes: size,
-            changed_bytes,
-            uploaded_bytes,
-            grade: cut.grade.into(),
-            ..snapshot
-        };
-        Ok((snapshot, repository.put_manifest(volume, attempt, &manifest).await?))
-    }
 }
 
-impl GroupMember {
-    /// Whether every block is a candidate.
-    fn is_compared(&self) -> bool {
-        self.basis.as_ref().is_none_or(Vec::is_empty)
-    }
-
-    /// Replicas that agree prove nothing about a chunk that a salvage has set back.
-    fn add_risks(&self, cut: &mut VolumeCut) {
-        for &chunk in &self.volume.chunks_at_risk {
-            let offset = u64::from(chunk) * cut.chunk_bytes;
-            let (length, kind) =
-                (cut.chunk_bytes.min(cut.size.saturating_sub(offset)), DoubtKind::Stale.into());
-            cut.doubts.push(v1::DoubtfulRange { offset, length, kind, ..Default::default() });
-            cut.grade = SnapshotGrade::Partial;
-        }
-        cut.doubts.sort_by_key(|doubt| doubt.offset);
-    }
-
-    fn forget_parent(&mut self) {
-        (self.parent, self.basis, self.last) = (Manifest::default(), None, None);
-    }
-
-    /// Builds the next cut on what this one has uploaded. Marks count from the parent, so an increment cannot.
-    fn keep(&mut self, uploaded: &Uploaded) {
-        if self.is_compared() {
-            (self.parent, self.basis) =
-                (uploaded.manifest(&self.parent, u64::MAX), Some(Vec::new()));
-        }
-    }
-
-    /// Fills what the replicas lack: lost chunks from the last snapshot, and absent parts from the restore's source.
-    async fn complete(
-        &self,
-        mut cut: VolumeCut,
-        is_description_fresh: bool,
-    ) -> Result<VolumeCut, SnapshotError> {
-        let span = |doubt: &v1::DoubtfulRange| doubt.offset..doubt.offset + doubt.length;
-        let is_missing = |doubt: &v1::DoubtfulRange| doubt.kind() == DoubtKind::Missing;
-        if let Some((last, taken)) =
-            self.last.as_ref().filter(|_| cut.doubts.iter().any(is_missing))
-        {
-            let mut ranges = Vec::new();
-            for doubt in cut.doubts.iter_mut().filter(|doubt| is_missing(doubt)) {
-                let range = span(doubt);
-                let overlaps = |old: &&v1::DoubtfulRange| {
-                    old.offset < range.end && range.start < span(old).end
-                };
-                let older =
-                    last.manifest.doubts.iter().filter(|old| is_missing(old)).filter(overlaps);
-                doubt.as_of_unix_millis =
-                    older.map(|old| old.as_of_unix_millis).min().unwrap_or(*taken);
-                ranges.push(range);
-            }
-            ranges.sort_by_key(|range| range.start);
-            cut.source = Box::new(OverlaidSource::new(
-                cut.source,
-                cut.chunk_bytes,
-                Arc::clone(last),
-                ranges,
-            ));
-        }
-        let Some(origin) = &self.origin else { return Ok(cut) };
-        if is_description_fresh && cut.size > self.volume.stored_bytes {
-            return Err(SnapshotError::Cut(format!("{} has grown during the cut", self.id)));
-        }
-        cut.size = origin.manifest.size;
-        // A wrong bitmap puts every part in doubt. So does an old description: the volume may have grown over it.
-        let hits_bitmap = |doubt: &v1::DoubtfulRange| {
-            span(doubt).end > cut.size && doubt.kind() != DoubtKind::Uncommitted
-        };
-        let is_unsure = !is_description_fresh || cut.doubts.iter().any(hits_bitmap);
-        cut.doubts.retain(|doubt| doubt.offset < cut.size);
-        if is_unsure {
-            let kind = DoubtKind::Unproven.into();
-            cut.doubts
-                .insert(0, v1::DoubtfulRange { length: cut.size, kind, ..Default::default() });
-            cut.grade = cut.grade.max(SnapshotGrade::Unproven);
-        }
-        cut.source = Box::new(
-            OverlaidSource::restoring(cut.source, cut.chunk_bytes, Arc::clone(origin)).await?,
-        );
-        Ok(cut)
-    }
+fn ids_of(access: &ZoneAccess) -> Vec<String> {
+    access.volumes.iter().map(|volume| volume.id.clone()).collect()
 }

@@ -1,6 +1,7 @@
 //! A worker's state: its repository, and its way to the control plane.
 
 mod chores;
+pub(crate) mod faults;
 pub(crate) mod process;
 
 use crate::repository::reader::{RecentValues, SnapshotReader};
@@ -9,12 +10,14 @@ use crate::{SnapshotError, WorkerSettings};
 use ashlar_client::control::ControlPlane;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
+use ashlar_proto::v1;
 use ashlar_types::VolumeId;
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use faults::KnownFaults;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Snapshots that stay open for restores and exports.
 const READERS_KEPT: usize = 16;
@@ -23,37 +26,53 @@ const CALL_WITHIN: Duration = Duration::from_secs(4);
 
 /// Calls to the control plane.
 #[derive(Clone, Debug)]
-pub(crate) struct ControlCalls(ControlPlane, Duration);
+pub(crate) struct ControlCalls {
+    client: ControlPlane,
+    within: Duration,
+    /// The zones of the region, each with its installation once it has answered.
+    pub(crate) installations: Arc<Mutex<BTreeMap<String, Option<String>>>>,
+}
 
 impl ControlCalls {
+    fn new(client: ControlPlane) -> Self {
+        Self { client, within: CALL_WITHIN, installations: Arc::default() }
+    }
+
     pub(crate) async fn call<R: Rpc>(&self, request: &R) -> Result<R::Reply, SnapshotError> {
-        Ok(self.0.clone().call(self.1, self.1, request).await?)
+        Ok(self.client.clone().call(self.within, self.within, request).await?)
     }
 
     /// The same with a shorter timeout, for a caller that can do without an answer.
     pub(crate) fn impatient(&self, is_impatient: bool) -> Self {
-        Self(self.0.clone(), if is_impatient { self.1 / 2 } else { self.1 })
+        Self { within: if is_impatient { self.within / 2 } else { self.within }, ..self.clone() }
     }
 
     pub(crate) fn client(&self) -> &ControlPlane {
-        &self.0
+        &self.client
     }
 }
 
 /// Takes, serves and collects the snapshots in one repository.
 #[derive(Debug)]
 pub struct SnapshotWorker {
-    pub(crate) settings: WorkerSettings,
+    settings: watch::Receiver<WorkerSettings>,
     /// `None` in a command that works on the repository alone.
     pub(crate) control: Option<ControlCalls>,
     pub(crate) zone: String,
     /// A file that remembers the repository's id.
-    remembered: Option<PathBuf>,
+    pub(crate) remembered: Option<PathBuf>,
+    /// The id that the zone knows, which may be empty; `None` until it has answered.
+    pub(crate) zone_repository: Mutex<Option<String>>,
+    /// What it tells the zone of itself.
+    status: Mutex<v1::WorkerStatus>,
+    pub(crate) faults: KnownFaults,
     /// With its id; `None` until it is open, and after it has failed.
     repository: Mutex<Option<(Arc<Repository>, String)>>,
     pub(crate) readers: RecentValues<String, SnapshotReader>,
     /// An operation may be due.
     pub(crate) has_work: Notify,
+    /// The tokens of the clones that a task finishes.
+    pub(crate) clones: Mutex<BTreeSet<String>>,
     /// Volumes that may have garbage.
     to_collect: Mutex<BTreeSet<VolumeId>>,
 }
@@ -62,21 +81,28 @@ impl SnapshotWorker {
     /// A worker without a zone, for a command that names the repository.
     #[must_use]
     pub fn direct(repository: &str) -> Arc<Self> {
-        Arc::new(Self::new(WorkerSettings {
-            repository: repository.to_owned(),
-            ..Default::default()
-        }))
+        let settings = WorkerSettings { repository: repository.to_owned(), ..Default::default() };
+        Arc::new(Self::new(watch::channel(settings).1))
     }
 
-    fn new(settings: WorkerSettings) -> Self {
+    /// All but the repository may change while the worker runs.
+    pub(crate) fn settings(&self) -> WorkerSettings {
+        self.settings.borrow().clone()
+    }
+
+    fn new(settings: watch::Receiver<WorkerSettings>) -> Self {
         Self {
             settings,
             control: None,
             zone: String::new(),
             remembered: None,
+            zone_repository: Mutex::default(),
+            status: Mutex::default(),
+            faults: KnownFaults::default(),
             repository: Mutex::default(),
             readers: RecentValues::new(READERS_KEPT),
             has_work: Notify::new(),
+            clones: Mutex::default(),
             to_collect: Mutex::default(),
         }
     }
@@ -91,11 +117,8 @@ impl SnapshotWorker {
         if let Some((repository, _)) = &*lock(&self.repository) {
             return Ok(Arc::clone(repository));
         }
-        let repository = Arc::new(Repository::at(&self.settings.repository)?);
-        let id = match &self.remembered {
-            Some(file) => identify(&repository, file).await?,
-            None => repository.id().await?,
-        };
+        let repository = Arc::new(Repository::at(&self.settings().repository)?);
+        let id = self.identify(&repository).await?;
         *lock(&self.repository) = Some((Arc::clone(&repository), id));
         Ok(repository)
     }
@@ -103,56 +126,40 @@ impl SnapshotWorker {
     /// After a failure the repository is opened again, which reads its credentials anew and tells `health`.
     pub(crate) fn note(&self, error: &SnapshotError) {
         if matches!(error.reason(), ErrorReason::RepositoryFailed | ErrorReason::NoRepository) {
-            *lock(&self.repository) = None;
-            self.readers.clear();
+            self.close_repository();
         }
     }
 
-    /// A caller of a zone chooses among the operator's repositories, and cannot make a worker write elsewhere.
-    pub(crate) fn copy_target(&self, name: &str) -> Result<Repository, SnapshotError> {
-        let location = match self.settings.copy_to.get(name) {
-            Some(location) => location,
-            None if self.control.is_none() => name,
-            None => {
-                let known: Vec<&str> = self.settings.copy_to.keys().map(String::as_str).collect();
-                let why = format!(
-                    "`snapshots.copy_to` has no such repository, only {known:?}; with --repository, any location works"
-                );
-                return Err(SnapshotError::invalid(why));
-            }
+    pub(crate) fn close_repository(&self) {
+        *lock(&self.repository) = None;
+        self.readers.clear();
+    }
+
+    /// A claim with the worker's status. It leaves the work to others while only its own way to the repository may be
+    /// broken.
+    pub(crate) fn claim_request(&self) -> v1::ClaimOperationRequest {
+        let status = v1::WorkerStatus {
+            snapshot_faults: self.faults.sentences(),
+            ..lock(&self.status).clone()
         };
-        Repository::at(location)
+        v1::ClaimOperationRequest {
+            busy: !status.error.is_empty(),
+            worker: Some(status),
+            ..Default::default()
+        }
+    }
+
+    pub(crate) async fn claim(
+        &self,
+        control: &ControlCalls,
+        request: &v1::ClaimOperationRequest,
+    ) -> Result<v1::ClaimOperationResponse, SnapshotError> {
+        let answer = control.call(request).await?;
+        *lock(&self.zone_repository) = Some(answer.repository.clone());
+        Ok(answer)
     }
 
     pub(crate) fn collect_soon(&self, volumes: impl IntoIterator<Item = VolumeId>) {
         lock(&self.to_collect).extend(volumes);
     }
-}
-
-/// Returns the repository's id. A location that held a repository must still hold that one: an empty mount point would
-/// otherwise become a second, and its snapshots would vanish with the next mount.
-async fn identify(repository: &Repository, file: &Path) -> Result<String, SnapshotError> {
-    let refuse = |why| SnapshotError::Refused(ErrorReason::NoRepository, why);
-    let remembered = tokio::fs::read_to_string(file).await.unwrap_or_default();
-    let known = remembered.strip_suffix(&format!(" {}\n", repository.location));
-    if let Some(known) = known {
-        let problem = match repository.id().await {
-            Ok(id) if id == known => None,
-            Ok(_) => Some(format!("{} holds another repository than before", repository.location)),
-            Err(SnapshotError::Refused(ErrorReason::NoRepository, why)) => Some(why),
-            Err(error) => return Err(error),
-        };
-        if let Some(problem) = problem {
-            return Err(refuse(format!(
-                "{problem} (to use it as it is, delete {})",
-                file.display()
-            )));
-        }
-    }
-    let id = repository.initialise().await?;
-    if known.is_none() {
-        let written = tokio::fs::write(file, format!("{id} {}\n", repository.location)).await;
-        written.map_err(|error| refuse(format!("cannot write {}: {error}", file.display())))?;
-    }
-    Ok(id)
 }

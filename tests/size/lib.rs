@@ -55,14 +55,26 @@ pub fn skip_until_night() {
     skip("needs ASHLAR_NIGHTLY=1");
 }
 
-/// Prints a benchmark's ratio, which depends less on the host than a rate does.
-///
-/// # Panics
-/// In a nightly run, if it is out of bounds. Only then is a release build measured alone.
-#[track_caller]
-#[allow(clippy::print_stderr, reason = "the verdict is a benchmark's output")]
-pub fn judge(what: &str, ratio: f64, allowed: impl RangeBounds<f64> + Debug) {
-    let verdict = format!("{what}: {ratio:.2}, allowed {allowed:?}");
-    eprintln!("{verdict}");
-    assert!(!is_night() || allowed.contains(&ratio), "{verdict}");
+/// The verdicts of one benchmark. It fails when this is dropped, so that one miss hides no later verdict.
+#[derive(Debug, Default)]
+pub struct Scorecard {
+    missed: Vec<String>,
+}
+
+impl Scorecard {
+    /// Prints a ratio, which depends less on the host than a rate does. Its bounds count only in a nightly run: only
+    /// then is a release build measured alone.
+    #[allow(clippy::print_stderr, reason = "the verdict is a benchmark's output")]
+    pub fn judge(&mut self, what: &str, ratio: f64, allowed: impl RangeBounds<f64> + Debug) {
+        let verdict = format!("{what}: {ratio:.2}, allowed {allowed:?}");
+        eprintln!("{verdict}");
+        self.missed.extend((is_night() && !allowed.contains(&ratio)).then_some(verdict));
+    }
+}
+
+impl Drop for Scorecard {
+    fn drop(&mut self) {
+        let missed = self.missed.join("\n");
+        assert!(missed.is_empty() || std::thread::panicking(), "{missed}");
+    }
 }

@@ -11,6 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use ashlar_chaos::region::backends::ClockControl;
 use ashlar_env::mounts;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::getsockopt;
@@ -275,6 +276,16 @@ impl Cluster {
         wait::until_ok(words, ANSWERS_WITHIN, || self.refusal(line, words));
     }
 
+    /// Waits until `ashlar health` has these words, or until it has answered without them.
+    pub fn await_health(&self, words: &str, is_said: bool) {
+        wait::until_ok(words, ANSWERS_WITHIN, || {
+            let (_, said, error) = self.ashlar(&["health"]);
+            let is_so = said.contains(words) == is_said
+                && (is_said || !(said.is_empty() || said.contains("ZONE_ANSWERS")));
+            if is_so { Ok(()) } else { Err(said + &error) }
+        });
+    }
+
     /// Output of `ashlar status -o json`; `None` while no control plane answers.
     #[must_use]
     pub fn region_status(&self) -> Option<Value> {
@@ -401,6 +412,7 @@ impl Cluster {
         wait::until("every process to be gone", STOP_WITHIN, || {
             pids.iter().all(|pid| !is_alive(*pid)).then_some(())
         });
+        pids.iter().for_each(|pid| ClockControl::clean_up_after(pid.as_raw().cast_unsigned()));
     }
 
     /// Kills the daemons of volumes that the test has attached itself, which outlive `dev`, and the

@@ -10,8 +10,10 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
+use std::process::Command;
 use std::time::Duration;
 
+use ashlar_tests::binary;
 use ashlar_tests::cluster::Cluster;
 
 /// How long a port may take to close a connection that sends garbage, or to answer.
@@ -167,4 +169,48 @@ fn garbage_and_absurd_lengths_close_the_connection_and_nothing_else() {
     }
     cluster.wait_whole(WHOLE_WITHIN);
     cluster.stop();
+}
+
+#[test]
+fn wrong_files_and_addresses_are_refused_with_their_remedy() {
+    let folder = tempfile::tempdir().unwrap();
+    let refused = |line: &str, words: &str| {
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", &format!("ulimit -d 2000000; exec \"$0\" {line} 2>&1")])
+            .arg(binary::ashlar());
+        let done = command.current_dir(&folder).env("ASHLAR_CONFIG", "").output().unwrap();
+        let said = String::from_utf8_lossy(&done.stdout);
+        assert!(!done.status.success() && said.contains(words), "{line}: {said}");
+    };
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    fs::File::create(folder.path().join("image")).unwrap().set_len(8 << 30).unwrap();
+    for file in ["image", "/dev/zero"] {
+        for command in ["node run", "controlplane run", "doctor"] {
+            refused(&format!("{command} --config {file}"), "over the limit of 4 MiB");
+        }
+    }
+    // Nothing answers there.
+    let own = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = own.local_addr().unwrap();
+    write(
+        "member.toml",
+        &format!("zone = 'a'\nmember = 1\ndata_dir = 'm'\nlisten = '{at}'\n[peers]\n1 = '{at}'"),
+    );
+    refused("controlplane restore image --config member.toml", "over the limit of 2 GiB");
+
+    let node = format!(
+        "zone = 'a'\nnode = 1\ndata_dir = 'n'\ncontrol = ['{at}']\nhttp_listen = ''\nstores = ['/dev/null']"
+    );
+    for (addresses, words) in [
+        ("'127.0.0.1:7'", "a second port"),
+        ("'127.0.0.1:7'\nreplication_address = '127.0.0.1:7'", "a second port"),
+        ("'0.0.0.0:7'\nreplication_address = '127.0.0.1:0'", "`primary_advertised`"),
+        ("'192.0.2.1:7'\nreplication_address = '127.0.0.1:0'", "`primary_advertised`"),
+        ("'127.0.0.1:0'\nreplication_address = '127.0.0.1:0'", "needs a file system"),
+    ] {
+        write("node.toml", &format!("{node}\nprimary_address = {addresses}"));
+        refused("node run --config node.toml", words);
+    }
+    refused("doctor --config node.toml", "needs a file system");
 }

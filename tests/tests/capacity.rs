@@ -1,9 +1,9 @@
-//! Reservations, quotas, and questions about losses and networks (docs/capacity.md).
+//! Reservations, quotas, and questions about losses and networks (docs/operate/capacity.md).
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::time::{Duration, Instant};
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::wait;
 use serde_json::Value;
@@ -94,6 +94,23 @@ fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_ar
     for name in ["shop.a", "shop.b"] {
         cluster.line(&format!("volume create {name} --size 2GiB"));
     }
+}
+
+#[test]
+fn space_is_reserved_without_throughput_and_kept_while_a_host_is_down() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    cluster.line("volume delete demo --force");
+    NODES[..3].iter().for_each(|node| cluster.configure(node, "deliverable_iops", 100));
+    cluster.set_capacity(&NODES[..3], 6 * GIB, WITHIN);
+    await_success(&cluster, "capacity reserve shop --size 4GiB");
+    assert_eq!(await_state(&cluster, "provisioned")["throughput_units"], 0);
+    cluster.refuses_soon("capacity whatif --lose 1", "keep all reservations");
+    cluster.line("dev kill node-3");
+    wait::until("two nodes to keep their part", WITHIN, || {
+        (cluster.json("capacity show")["zones"][0]["reserved_bytes"] == 8 * GIB).then_some(())
+    });
+    cluster.refuses("volume create other --size 4GiB --copies 2", "reserved for other projects");
+    cluster.line("volume create shop.db --size 4GiB --copies 2");
 }
 
 #[test]
@@ -192,6 +209,16 @@ fn quotas_refuse_volumes_bytes_and_snapshots_and_peaks_give_an_estimate() {
             .filter(|peak| *peak > 0)
     });
     assert!(cluster.json("capacity estimate shop --times 3")["iops"].as_u64().unwrap() >= 3 * peak);
+    let estimate = |times| {
+        let call = ashlar_proto::v1::EstimateCapacityRequest {
+            project: "shop".into(),
+            times: Some(times),
+            ..Default::default()
+        };
+        crate::region_calls::client(&cluster).ask("estimate", &call)
+    };
+    assert!(estimate(3.0).unwrap().iops >= 3 * peak);
+    assert_eq!(estimate(f64::NAN).unwrap_err().reason(), Some("INVALID_PARAMETER"));
 }
 
 #[test]
@@ -244,6 +271,7 @@ fn network_check_refuses_the_shift_of_april_2011() {
 #[test]
 #[ignore = "slow"]
 fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
+    let mut card = Scorecard::default();
     let cluster = zone(
         "1",
         1024 * GIB,
@@ -278,14 +306,14 @@ fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
         let reserved = (alone / 200.0).floor() * 100.0;
         cluster.line(&format!("capacity reserve shop --iops {reserved}"));
         let (own, rest) = beside(load, true);
-        judge(
+        card.judge(
             &format!(
                 "beside {load}: of {reserved} reserved, {before:.0} without; others have {rest:.0} of {unhindered:.0}"
             ),
             own / reserved,
             0.9..,
         );
-        judge("others beside an idle reservation", beside(load, false).1 / unhindered, 0.8..);
+        card.judge("others beside an idle reservation", beside(load, false).1 / unhindered, 0.8..);
         cluster.line("capacity reset shop");
     }
 }
@@ -293,6 +321,7 @@ fn a_reservation_gets_its_rate_in_a_saturated_zone_and_leaves_the_rest() {
 #[test]
 #[ignore = "slow"]
 fn a_rebuild_takes_about_as_long_as_whatif_says() {
+    let mut card = Scorecard::default();
     let cluster = zone("1", 8 * GIB, &[("readopt_window_seconds", 1)]);
     cluster.line("volume create db --size 2GiB --wait");
     cluster.line("bench db --overwrite --fill --block 1MiB --seconds 2");
@@ -313,7 +342,7 @@ fn a_rebuild_takes_about_as_long_as_whatif_says() {
         };
         cluster.chunks("db").iter().all(is_whole).then_some(())
     });
-    judge(
+    card.judge(
         &format!("the time of a rebuild, to {said} ms"),
         began.elapsed().as_secs_f64() * 1_000.0 / said,
         0.5..2.0,

@@ -1,4 +1,4 @@
-//! The CSI driver and the Docker plugin, over their sockets (docs/containers.md).
+//! The CSI driver and the Docker plugin, over their sockets (docs/use/containers.md).
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
@@ -101,13 +101,18 @@ impl Plugin {
 
     fn stage(&self, id: &str, file_system: &str) -> StageRequest {
         let staging_path = format!("{}.{id}", self.socket.display());
-        StageRequest { volume_id: id.into(), staging_path, capability: Some(access(file_system)) }
+        StageRequest {
+            volume_id: id.into(),
+            staging_path,
+            capability: Some(access(file_system)),
+            ..Default::default()
+        }
     }
 
     fn publish(&self, id: &str, file_system: &str, readonly: bool) -> PathBuf {
         let stage = self.stage(id, file_system);
         self.twice::<Empty>("Node/NodeStageVolume", stage.clone());
-        let StageRequest { volume_id, staging_path, capability } = stage;
+        let StageRequest { volume_id, staging_path, capability, .. } = stage;
         let target_path = format!("{staging_path}.{readonly}");
         let request = PublishRequest { volume_id, staging_path, target_path, capability, readonly };
         self.twice::<Empty>("Node/NodePublishVolume", request.clone());

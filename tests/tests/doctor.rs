@@ -132,3 +132,59 @@ fn what_is_broken_in_a_zone_is_found_with_its_remedy() {
     wait_for(&cluster, 1, &[("REGION_MEMBERS_ANSWER", "failure"), ("CONFIG_FILES", "ok")]);
     cluster.stop();
 }
+
+#[test]
+fn health_fits_a_project_and_an_isolated_zone_and_names_print_as_text() {
+    let cluster = Cluster::start_region(&[
+        "--tls",
+        "--no-mount",
+        "--zones",
+        "2",
+        "--members",
+        "1",
+        "--nodes",
+        "3",
+    ]);
+    let shop = cluster.folder().join("shop").display().to_string();
+    cluster.must(&["cert", "issue", "client/shop/web", &shop]);
+    wait::until_ok("a project to see no failure", WITHIN, || {
+        let (code, said, error) = cluster.ashlar(&["--tls-dir", &shop, "health"]);
+        if code == 0 && error.contains("zone a is not checked") {
+            Ok(())
+        } else {
+            Err(said + &error)
+        }
+    });
+
+    let name = "x\x1b[2J\u{202e}\nforged";
+    cluster.line("volume create db --zone a --size 64MiB --wait");
+    cluster.must(&["attach", "db", "--no-fuse", "--client-name", name]);
+    for line in [
+        "volume list",
+        "volume show db",
+        "volume health db",
+        "volume delete db",
+        "events",
+        "status",
+    ] {
+        let (_, said, error) = cluster.answer(&line.split(' ').collect::<Vec<_>>());
+        let said = said + &error;
+        assert!(
+            !said.contains(['\x1b', '\u{202e}']) && !said.contains("\nforged"),
+            "{line}: {said:?}"
+        );
+    }
+    assert!(cluster.line("volume list").contains(r"x\u001b[2J\u202e\nforged"));
+    assert_eq!(cluster.json("volume show db")["attachment"]["client_name"], name);
+    cluster.line("detach db");
+
+    cluster.line("zone isolate b");
+    wait::until_ok("the advice for an isolated zone", WITHIN, || {
+        let said = cluster.ashlar(&["health"]).1;
+        if said.contains("zone rejoin b") && !said.contains("start a majority") {
+            Ok(())
+        } else {
+            Err(said)
+        }
+    });
+}

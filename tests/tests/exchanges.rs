@@ -35,7 +35,7 @@ const BLOCK_BYTES: u64 = 64 << 10;
 /// Number of byte values that identify writes. Not a multiple of `BLOCKS`, so that successive writes of a block differ.
 const NUMBERS: u64 = 251;
 
-/// The attach daemon as run by a service manager, here this test (the unit in `docs/install.md`).
+/// The attach daemon as run by a service manager, here this test (the unit in `docs/start/install.md`).
 struct Daemon(Child);
 
 impl Daemon {
@@ -63,8 +63,8 @@ impl Daemon {
     }
 }
 
-/// A QEMU process that opens the volume as a virtual machine would, with the options from `docs/nbd.md`. Programs send
-/// their I/O to its own socket. Ended when dropped.
+/// A QEMU process that opens the volume as a virtual machine would, with the options from `docs/use/nbd.md`. Programs
+/// send their I/O to its own socket. Ended when dropped.
 struct Qemu(Child);
 
 impl Qemu {

@@ -75,7 +75,7 @@ fn a_flood_is_shed_while_attaches_and_a_failover_go_on() {
 fn a_stuck_volume_escapes_to_another_zone() {
     let cluster =
         Cluster::start_region(&["--zones", "2", "--nodes", "3", "--members", "1", "--no-mount"]);
-    let text = include_str!("../../chaos/scenarios/escape-from-a-stuck-volume.toml");
+    let text = include_str!("../../tools/chaos/scenarios/escape-from-a-stuck-volume.toml");
     passes(&cluster, &text.replace("region =", "# region ="), |_| true);
 }
 

@@ -166,6 +166,7 @@ fn a_restored_control_plane_decides_nothing_until_it_is_rescued() {
             config.to_str().unwrap(),
         ]);
     });
+    cluster.must(&["controlplane", "resume"]);
     wait_for_output(&cluster, &["status"], "zone a: ok");
     cluster.must(&create);
     let image = data(&cluster, "old.img").display().to_string();

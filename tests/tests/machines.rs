@@ -1,4 +1,5 @@
-//! Virtual machines: vhost-user-blk, and standby attachments (docs/machines.md). `guest/migration.rs` has a real one.
+//! Virtual machines: vhost-user-blk, and standby attachments (docs/use/virtual-machines.md). `guest/migration.rs` has a
+//! real one.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::mem::MaybeUninit;

@@ -1,4 +1,4 @@
-//! Zones of real processes with very many chunks and volumes (docs/performance.md, "Size").
+//! Zones of real processes with very many chunks and volumes (docs/benchmarks/control-plane.md, "Size").
 //!
 //! The zone must be whole in the end. In nightly runs it must also keep its leader, free the memory of deleted objects,
 //! and write at least half as fast beside idle chunks. Other times are only printed.

@@ -152,7 +152,7 @@ impl Zone {
     }
 
     /// Waits until the client's daemon has saved the address of the newest member. Clients poll every ten seconds, so
-    /// replacing all members faster than that strands them (docs/decisions/0007).
+    /// replacing all members faster than that strands them (docs/internals/decisions/0007).
     fn wait_for_client(&self) {
         let map = self.cluster.folder().join("attach/vital/map.json");
         let address = self.added.last().unwrap().address.as_str();

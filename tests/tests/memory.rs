@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::many_chunks::{JOURNAL_BYTES, NODES, empty_zone, set_journal};
 
-/// The limits of `docs/performance.md`, less 16 MiB for the program, which is larger in a debug build.
+/// The limits of `docs/benchmarks/data-path.md`, less 16 MiB for the program, which is larger in a debug build.
 const LOADED_MIB_MAX: u64 = 80 - 16;
 const IDLE_MIB_MAX: u64 = 40 - 16;
 

@@ -1,4 +1,4 @@
-//! The table of `docs/networks.md` on real processes: all 25 cells in nightly runs, otherwise two.
+//! The table of `docs/operate/networks.md` on real processes: all 25 cells in nightly runs, otherwise two.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -36,7 +36,7 @@ enum Outcome {
 impl Outcome {
     /// What the manual specifies for a cell.
     fn stated(primary: &str, replication: &str) -> Self {
-        let page = include_str!("../../docs/networks.md");
+        let page = include_str!("../../docs/operate/networks.md");
         let row = page.lines().find(|line| line.starts_with(&format!("| **{primary}** |")));
         let column = STATES.iter().position(|state| *state == replication).unwrap();
         match row.unwrap().split('|').nth(2 + column).unwrap().trim() {

@@ -11,7 +11,7 @@
 
 use std::time::{Duration, Instant};
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::writer::{self, Writer};
 use ashlar_tests::{needs, sized, wait};
@@ -75,6 +75,7 @@ fn pause(cluster: &Cluster, hurt: Hurt) -> Duration {
 
 /// `goals` are percentiles with their seconds.
 fn pauses(hurt: Hurt, goals: &[(usize, f64)]) {
+    let mut card = Scorecard::default();
     if !needs::has_all("pauses", &[needs::Need::Root, needs::Need::Fuse]) {
         return;
     }
@@ -92,7 +93,7 @@ fn pauses(hurt: Hurt, goals: &[(usize, f64)]) {
         times.last().unwrap()
     );
     for (percent, goal) in goals {
-        judge(&format!("p{percent} / goal"), at(*percent).as_secs_f64() / goal, ..1.5);
+        card.judge(&format!("p{percent} / goal"), at(*percent).as_secs_f64() / goal, ..1.5);
     }
     cluster.must(&["detach", "paused"]);
     cluster.stop();

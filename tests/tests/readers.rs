@@ -1,5 +1,5 @@
-//! Readers alongside the client that has a volume attached (docs/decisions/0021): they see its writes, change nothing,
-//! and keep working whichever client has the volume.
+//! Readers alongside the client that has a volume attached (docs/internals/decisions/0021): they see its writes, change
+//! nothing, and keep working whichever client has the volume.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::load::{self, BLOCK, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
@@ -59,6 +59,7 @@ fn bulk(cluster: &Cluster, depth: u32) -> (f64, f64) {
 #[test]
 #[ignore = "slow"]
 fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
+    let mut card = Scorecard::default();
     if !needs::has_all("real_sizes", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
         return;
     }
@@ -83,7 +84,11 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
         for depth in depths {
             let (speed, wire) = bulk(&cluster, *depth);
             let used = speed * (MIB * CROSSINGS * 8) as f64 / (rate * 1e6);
-            judge(&format!("{rate} Mbit/s, depth {depth}: rate / that of the link"), used, 0.7..);
+            card.judge(
+                &format!("{rate} Mbit/s, depth {depth}: rate / that of the link"),
+                used,
+                0.7..,
+            );
             // Outside nightly runs another test may stall the host for so long that a secondary is removed, and
             // refilled.
             assert!(
@@ -155,6 +160,7 @@ fn discard(file: &File, end: u64, piece: u64) -> Duration {
 #[test]
 #[ignore = "slow"]
 fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
+    let mut card = Scorecard::default();
     const SMALL_MIBS: u64 = 64;
     /// The chunk size of a 16 TiB volume, at every size: a debug build is slow with a thousand smaller chunks.
     const CHUNK: u64 = 16 << 30;
@@ -212,7 +218,7 @@ fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
             piece >> 30,
             longest.unwrap()
         );
-        judge("longest write / limit", write.div_duration_f64(STALL_MAX), ..1.0);
+        card.judge("longest write / limit", write.div_duration_f64(STALL_MAX), ..1.0);
         for mark in marks() {
             let mut byte = [1];
             large.read_exact_at(&mut byte, mark).unwrap();
@@ -260,6 +266,7 @@ fn f06_f07_no_node_ends_when_ten_thousand_writes_lose_their_secondary_at_once() 
 #[test]
 #[ignore = "slow"]
 fn a_second_node_is_killed_while_the_first_one_is_refilled() {
+    let mut card = Scorecard::default();
     let mibs: u64 = sized(128, 8 << 10);
     if !needs::has_all("real_sizes", &[Need::Space(mibs * MIB * 33 / 10)]) {
         return;
@@ -279,7 +286,7 @@ fn a_second_node_is_killed_while_the_first_one_is_refilled() {
             cluster.wait_whole(WITHIN);
         });
         let what = format!("{second} killed {gap:?} after {first} started: longest write / limit");
-        judge(&what, longest.div_duration_f64(STALL_MAX), ..1.0);
+        card.judge(&what, longest.div_duration_f64(STALL_MAX), ..1.0);
     }
     load.assert_content();
 }

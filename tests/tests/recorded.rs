@@ -59,14 +59,23 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("limits report", "tests/tests/capacity.rs"),
     ("network check", "tests/tests/capacity.rs"),
     ("standby", "tests/tests/whole_host/regional.rs"),
+    ("key check", "tests/tests/security/encryption.rs"),
+    ("key rotate", "tests/tests/security/encryption.rs"),
     ("csi", "tests/tests/containers.rs"),
     ("docker-plugin", "tests/tests/containers.rs"),
     ("cluster token", "tests/tests/whole_host/install.rs"),
+    ("cluster retire", "tests/tests/retire.rs"),
     ("cluster secure", "tests/tests/whole_host/install.rs"),
     ("cert issue", "tests/tests/security.rs"),
     ("cert list", "tests/tests/whole_host/install.rs"),
     ("cert revoke", "tests/tests/security.rs"),
     ("cert renew", "tests/tests/whole_host/install.rs"),
+    ("cert rotate", "tests/tests/security/certificates.rs"),
+    ("zone remove", "tests/tests/security/certificates.rs"),
+    ("config get", "tests/tests/settings.rs"),
+    ("config set", "tests/tests/settings.rs"),
+    ("config list", "tests/tests/settings.rs"),
+    ("config history", "tests/tests/settings.rs"),
     ("audit", "tests/tests/security.rs"),
     ("console", "tests/tests/security/roles.rs"),
     ("support dump", "tests/tests/maintenance.rs"),
@@ -74,6 +83,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("node maintenance", "tests/tests/maintenance.rs"),
     ("controlplane backup", "tests/tests/maintenance.rs"),
     ("controlplane restore", "tests/tests/maintenance.rs"),
+    ("controlplane resume", "tests/tests/rescue/old_records.rs"),
+    ("volume adopt", "tests/tests/rescue/old_records.rs"),
     ("controlplane move", "tests/tests/maintenance.rs"),
     ("doctor", "tests/tests/doctor.rs: it depends on the host"),
     ("nbd", "tests/tests/exports.rs: it serves until it is ended"),
@@ -111,6 +122,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("snapshot schedule delete", "tests/tests/snapshots.rs"),
     ("snapshot show", "tests/tests/snapshots/bad_days.rs"),
     ("snapshot copy", "tests/tests/snapshots/s3.rs"),
+    ("snapshot accept-repository", "tests/tests/snapshots/identity.rs"),
     ("operation discard", "tests/tests/snapshots/bad_days.rs"),
     ("operation list", "tests/tests/operations.rs"),
     ("operation show", "tests/tests/operations.rs"),
@@ -120,11 +132,11 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("volume undelete", "tests/tests/operations.rs"),
     ("volume purge", "tests/tests/operations.rs"),
     ("volume recycle-bin", "tests/tests/operations.rs"),
-    ("sim run", "sim/tests"),
-    ("sim sweep", "sim/tests"),
-    ("sim april-2011", "sim/tests"),
-    ("sim scenarios", "sim/tests"),
-    ("sim replay", "sim/tests"),
+    ("sim run", "tools/sim/tests"),
+    ("sim sweep", "tools/sim/tests"),
+    ("sim april-2011", "tools/sim/tests"),
+    ("sim scenarios", "tools/sim/tests"),
+    ("sim replay", "tools/sim/tests"),
     ("bench control", "tests/tests/floods.rs"),
     ("chaos list", "tests/tests/chaos.rs"),
     ("chaos run", "tests/tests/chaos.rs"),
@@ -197,7 +209,7 @@ fn name(command: &str, known: &BTreeSet<String>) -> String {
 
 /// Every command that does something, as listed in the reference.
 fn all_commands() -> BTreeSet<String> {
-    let text = fs::read_to_string(binary::repository().join("docs/cli.md")).unwrap();
+    let text = fs::read_to_string(binary::repository().join("docs/reference/cli.md")).unwrap();
     let heads = text.lines().filter_map(|line| line.strip_prefix("## ashlar "));
     let all: BTreeSet<String> = heads.map(str::to_owned).collect();
     let is_group = |name: &String| {

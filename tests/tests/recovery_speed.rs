@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::load::{self, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
@@ -58,6 +58,7 @@ fn copied(members: &[String]) -> f64 {
 #[test]
 #[ignore = "slow"]
 fn an_idle_zone_copies_as_fast_as_its_network_allows() {
+    let mut card = Scorecard::default();
     const MIBS: u64 = 2 << 10;
     // 1 Gbit/s, 2.5 Gbit/s, and no limit.
     for capacity in [125_000_000, 312_500_000, 0] {
@@ -75,10 +76,10 @@ fn an_idle_zone_copies_as_fast_as_its_network_allows() {
         let (ceiling, disk) = (capacity as f64 * 0.8, disk_rate(&cluster, MIBS));
         eprintln!("{:.0} MB/s", rate / 1e6);
         if capacity > 0 && ceiling < disk {
-            judge("rate / ceiling", rate / ceiling, 0.7..1.1);
+            card.judge("rate / ceiling", rate / ceiling, 0.7..1.1);
         } else {
             // On tmpfs the limit is the CPU, which sender and receiver share.
-            judge("rate / that of the disk alone", rate / disk, 0.2..);
+            card.judge("rate / that of the disk alone", rate / disk, 0.2..);
         }
         cold.assert_content();
     }
@@ -125,13 +126,14 @@ fn fio(socket: &Path, per_second: Option<f64>) -> (f64, f64) {
 #[test]
 #[ignore = "slow"]
 fn clients_come_before_copies_and_a_higher_minimum_copies_faster() {
+    let mut card = Scorecard::default();
     let Some((rate, slowdown)) = copy_beside_clients(|_, _| {}) else { return };
-    judge("p99 beside copies / alone", slowdown, ..2.5);
+    card.judge("p99 beside copies / alone", slowdown, ..2.5);
     let raised = copy_beside_clients(|cluster, node| {
         cluster.configure(node, "copy_bytes_per_second_min", 240 * MIB);
     });
     // A fast host comes near that minimum by itself.
-    judge("rate with a higher minimum / without", raised.unwrap().0 / rate.min(160.0), 1.2..);
+    card.judge("rate with a higher minimum / without", raised.unwrap().0 / rate.min(160.0), 1.2..);
 }
 
 /// Returns the rate of copies while clients write at 70 % of the zone's speed, and by what factor their p99 grows.

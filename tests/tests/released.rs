@@ -34,23 +34,26 @@ struct StoredZone {
     /// be whole.
     stores: [&'static str; 4],
     /// The volumes that have content, and its SHA-256 as it was recorded with the release.
-    contents: [(&'static str, &'static str); 2],
+    contents: &'static [(&'static str, &'static str)],
     chunks: u64,
     /// What `ashlar volume list` reports. It may have more fields.
-    volumes: fn() -> [Value; 3],
+    volumes: fn() -> Vec<Value>,
+    /// Checks what else it has.
+    check_more: fn(&Cluster),
 }
 
 const FIRST: StoredZone = StoredZone {
     commit: "69206d0",
     chunks: 18,
     volumes: first_volumes,
+    check_more: |_| (),
     stores: [
         "eb6062f1fe0e4fd45002cab60fc20a40",
         "bbb7c0bfa18daa196f5ecb85b5edc9b0",
         "2282c159626f94b7f003d2c9fa637457",
         "7c270fd957e8074739553508d02a0ec9",
     ],
-    contents: [
+    contents: &[
         ("kept", "b47902cb2551f8ebb9c61c56a23e9281b9822857c13dfdb7373d637d38a17d82"),
         ("pair", "3a0cc8ce646360ff61768fd6c9ddd756b76686de622b9696fb0972346df7e9ea"),
     ],
@@ -60,25 +63,45 @@ const SECOND: StoredZone = StoredZone {
     commit: "98057294",
     chunks: 19,
     volumes: second_volumes,
+    check_more: |_| (),
     stores: [
         "0a8768ba2fee24e8083fde2d458d7ed2",
         "7e594c8b6d28d144dc8abd00fa48cb65",
         "79f6a3d65db73530824b032ef2f94819",
         "9e9eced3d7338fd4f969c060e50e159b",
     ],
-    contents: [
+    contents: &[
         ("kept", "19f833836be21711058681a66140cad71695de4a1981f9960b70831a223e8d8e"),
         ("pair", "168ab1ac0d318421ccf934d6ae2261a05dd7d9e701175359fff024d545840b8f"),
     ],
 };
+
+const THIRD: StoredZone = StoredZone {
+    commit: "91f60c66",
+    chunks: 22,
+    volumes: third_volumes,
+    check_more: check_third,
+    stores: [
+        "2e9778ed0c01db4aa76bf72013cb9de2",
+        "00aaf6032bce41e38d911df283665d64",
+        "5ff7d3cece20cada9e8e10a1f1f64ddd",
+        "5c14003e9683e4dfcc88a559975f7b72",
+    ],
+    contents: &[("kept", KEPT), ("secret", SECRET), ("restored", KEPT_FIRST)],
+};
+
+const KEPT: &str = "7fadffdec92d972c48de9c6074d5b15fd3dae46cd6a9259e45947e2b1f81bc2e";
+const KEPT_FIRST: &str = "f68ba1a8fc0d4a503e57cdfb2d29a88ead57ed3cbda331694981c1bec32943b1";
+const KEPT_SECOND: &str = "d12d792f83793073ad86f1c9880b548c1d0643c08a036c48ec5d42fe9291ccfd";
+const SECRET: &str = "0b7302a6952ee6662ff0f74418c20027befbac28031590d302d5513367d9f08b";
 
 /// The new write. It begins and ends inside blocks, whose other bytes must stay.
 const WRITE_OFFSET: usize = 512;
 const WRITE_BYTES: usize = 2 << 20;
 const WRITE_PATTERN: u8 = 0xa5;
 
-fn first_volumes() -> [Value; 3] {
-    [
+fn first_volumes() -> Vec<Value> {
+    vec![
         json!({
             "name": "demo", "id": "vol-a-01a29410c5cb7f2d99e228203b3b4d57", "state": "in-use",
             "size_bytes": 1_073_741_824, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
@@ -100,8 +123,8 @@ fn first_volumes() -> [Value; 3] {
     ]
 }
 
-fn second_volumes() -> [Value; 3] {
-    [
+fn second_volumes() -> Vec<Value> {
+    vec![
         json!({
             "name": "demo", "id": "vol-a-01a2c92890d57a8ca8e95ee517a80e64", "state": "in-use",
             "size_bytes": 1_073_741_824, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
@@ -121,6 +144,44 @@ fn second_volumes() -> [Value; 3] {
             "generation": 4, "created_unix_millis": 1_798_671_209_218_u64
         }),
     ]
+}
+
+fn third_volumes() -> Vec<Value> {
+    let volume = |name, id: &str, mebibytes: u64, iops_max, created: u64| {
+        json!({
+            "name": name, "id": format!("vol-a-01a2cf03{id}"), "size_bytes": mebibytes << 20,
+            "chunk_bytes": 67_108_864, "copies_wanted": 3, "copies_min": 2, "iops_max": iops_max,
+            "encrypted": name == "secret", "restore": null, "created_unix_millis": created
+        })
+    };
+    vec![
+        volume("demo", "4ba87727a0c140ea7a7bad4a", 1024, 0, 1_798_769_429_416),
+        volume("kept", "4f297365b0ef803d704cd4e8", 128, 5_000, 1_798_769_430_313),
+        volume("secret", "50c3785a9ce5062770f89567", 16, 0, 1_798_769_430_723),
+        volume("restored", "80a173a5844e5b6e0d05f360", 128, 0, 1_798_769_442_977),
+    ]
+}
+
+/// Its snapshots, schedule and quota. The schedule may have become due since.
+fn check_third(cluster: &Cluster) {
+    let exports = tempfile::tempdir().unwrap();
+    let snapshots = [
+        ("kept@first", KEPT_FIRST),
+        ("kept@second", KEPT_SECOND),
+        ("kept@8da790c1", KEPT),
+        ("secret@first", SECRET),
+    ];
+    for (snapshot, wanted) in snapshots {
+        let file = exports.path().join(snapshot);
+        cluster.line(&format!("snapshot export {snapshot} {}", file.display()));
+        assert_eq!(sha256(cluster, &file), wanted, "the content of {snapshot}");
+    }
+    let schedule = json!({
+        "name": "weekly", "volumes": [third_volumes()[1]["id"]], "interval_millis": 604_800_000, "keep": 4
+    });
+    assert_has(&cluster.json("snapshot schedule list")["schedules"], &[schedule]);
+    let quota = json!({"project": "shop", "volumes_max": 5, "bytes_max": null});
+    assert_has(&cluster.json("quota list")["quotas"], &[quota]);
 }
 
 /// A command for `program` that is killed after [`WITHIN`]: reads and writes of a volume wait without a limit.
@@ -169,12 +230,11 @@ fn wait_whole(cluster: &Cluster, zone: &StoredZone) {
     });
 }
 
-fn check_listed(cluster: &Cluster, zone: &StoredZone) {
-    let list = cluster.must(&["volume", "list", "-o", "json"]);
-    let list: Value = serde_json::from_str(&list).unwrap();
-    let (listed, stored) = (list["volumes"].as_array().unwrap(), (zone.volumes)());
+/// Each entry of the list has the fields of the stored one.
+fn assert_has(list: &Value, stored: &[Value]) {
+    let listed = list.as_array().unwrap();
     assert_eq!(listed.len(), stored.len(), "{list}");
-    for (found, wanted) in listed.iter().zip(&stored) {
+    for (found, wanted) in listed.iter().zip(stored) {
         for (field, value) in wanted.as_object().unwrap() {
             assert_eq!(&found[field.as_str()], value, "{field} of {found}");
         }
@@ -186,6 +246,10 @@ fn export(cluster: &Cluster, volume: &str, file: &Path) -> Value {
     let mut command = bounded(cluster, binary::ashlar());
     command.args(["--timeout", "60", "volume", "export", volume]).arg(file);
     serde_json::from_str(&must(command.args(["--form", "raw", "-o", "json"]))).unwrap()
+}
+
+fn sha256(cluster: &Cluster, file: &Path) -> String {
+    must(bounded(cluster, "sha256sum").arg(file)).split(' ').next().unwrap().to_owned()
 }
 
 /// Does the new write on an NBD socket (`write`), or checks that it is there (`read`).
@@ -205,6 +269,11 @@ fn the_zone_that_98057294_stored_opens_whole_and_keeps_new_writes() {
     opens_whole(&SECOND);
 }
 
+#[test]
+fn the_zone_that_91f60c66_stored_opens_whole_with_its_snapshots_and_keeps_new_writes() {
+    opens_whole(&THIRD);
+}
+
 fn opens_whole(zone: &StoredZone) {
     if !needs::has_all("released", NEEDS) {
         return;
@@ -214,12 +283,12 @@ fn opens_whole(zone: &StoredZone) {
     let mut cluster = Cluster::start_stored(&["--no-mount"], |folder| unpack(zone.commit, folder));
     wait_whole(&cluster, zone);
     // Before the exports: each attaches its volume, which begins a generation.
-    check_listed(&cluster, zone);
+    assert_has(&cluster.json("volume list")["volumes"], &(zone.volumes)());
+    (zone.check_more)(&cluster);
 
-    for (volume, sha256) in zone.contents {
+    for (volume, wanted) in zone.contents {
         export(&cluster, volume, &before(volume));
-        let said = must(bounded(&cluster, "sha256sum").arg(before(volume)));
-        assert_eq!(said.split(' ').next(), Some(sha256), "the content of {volume}");
+        assert_eq!(sha256(&cluster, &before(volume)), *wanted, "the content of {volume}");
     }
     // It was never written.
     let demo = export(&cluster, "demo", &before("demo"));
@@ -245,5 +314,6 @@ fn opens_whole(zone: &StoredZone) {
         assert!(is_same, "{volume} is not what it was with the new write on top");
     }
     pattern(&cluster, "read", &cluster.socket());
+    (zone.check_more)(&cluster);
     cluster.stop();
 }

@@ -2,6 +2,8 @@
 //! third one, while a client still has its volume and its writes wait.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
+mod old_records;
+
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{needs, wait};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::salvage::{is_all, named, read, salvage, write};
 
@@ -102,4 +104,87 @@ fn newer_replicas_outlast_a_rebuild_from_the_old_data_and_another_restart() {
 #[test]
 fn the_chunk_stops_again_after_a_restart_in_a_zone_that_is_not_finalized() {
     restore(0, &["--other-release", ashlar_tests::binary::ashlar().to_str().unwrap()]);
+}
+
+/// Lets a paused process run again, also if the test fails.
+struct PausedDaemon(Pid);
+
+impl Drop for PausedDaemon {
+    fn drop(&mut self) {
+        kill(self.0, Signal::SIGCONT).ok();
+    }
+}
+
+#[test]
+fn a_restored_follower_lets_no_fenced_client_write_through_a_primary_that_slept() {
+    if !needs::has_all("a restored follower", &[needs::Need::Fuse]) {
+        return;
+    }
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    cluster.line("volume create vital --size 4MiB --copies 2 --wait");
+    let first = cluster.json("attach vital");
+    let old_file = cluster.fuse_file("vital");
+    write(&old_file, 0, 0x11);
+    cluster.wait_whole(WITHIN);
+    let members = ["member-1".to_owned()];
+    let chunk = cluster.chunks("vital").remove(0);
+    dev(&cluster, "stop", &members);
+    let primary = chunk["primary"].as_str().unwrap();
+    let follower: Vec<String> =
+        named(&chunk, "in_sync").into_iter().filter(|name| name != primary).collect();
+    let folder = cluster.folder().join("data").join(&follower[0]);
+    let snapshot = cluster.folder().join("snapshot");
+    // After a restart it would ask the primary as a witness, which tells that of its end.
+    cluster.signal(&follower[0], Signal::SIGSTOP);
+    assert!(Command::new("cp").arg("-a").args([&folder, &snapshot]).status().unwrap().success());
+    cluster.signal(&follower[0], Signal::SIGCONT);
+
+    // They sleep without a stream, so that no order waits in their sockets.
+    let daemon = PausedDaemon(Pid::from_raw(first["pid"].as_i64().unwrap().try_into().unwrap()));
+    kill(daemon.0, Signal::SIGSTOP).unwrap();
+    cluster.signal(primary, Signal::SIGSTOP);
+    dev(&cluster, "start", &members);
+    let elsewhere = format!("--state {}/elsewhere", cluster.folder().display());
+    let second = cluster.json(&format!("attach vital --force {elsewhere}"));
+    let new_file = std::path::Path::new(second["fuse_file"].as_str().unwrap());
+    wait::until("the third node to have replaced the primary", WITHIN, || {
+        let chunk = cluster.chunks("vital").remove(0);
+        let [in_sync, stale] = ["in_sync", "stale"].map(|list| named(&chunk, list));
+        let is_gone = in_sync.iter().chain(&stale).all(|name| name != primary);
+        (in_sync.len() == 2 && is_gone).then_some(())
+    });
+    dev(&cluster, "stop", &follower);
+    write(new_file, 0, 0x22);
+    dev(&cluster, "stop", &members);
+    fs::remove_dir_all(&folder).unwrap();
+    fs::rename(&snapshot, &folder).unwrap();
+    dev(&cluster, "start", &follower);
+    let log = cluster.folder().join(format!("log/{}.log", follower[0]));
+    let logged = |words| fs::read_to_string(&log).unwrap().matches(words).count();
+    wait::until("the follower to listen", WITHIN, || (logged("node starting") >= 2).then_some(()));
+    cluster.signal(primary, Signal::SIGCONT);
+    drop(daemon);
+
+    let mut fenced = Command::new("dd")
+        .args(["if=/dev/zero", "bs=4096", "count=1", "oflag=direct", "conv=notrunc", "status=none"])
+        .arg(format!("of={}", old_file.display()))
+        .spawn()
+        .unwrap();
+    wait::until("the restore to be noticed, or the write to end", WITHIN, || {
+        (logged("restored from a snapshot") > 0 || fenced.try_wait().unwrap().is_some())
+            .then_some(())
+    });
+    // Longer than a node waits for its peers.
+    wait::throughout(Duration::from_secs(2), || {
+        let is_done = fenced.try_wait().unwrap().is_some_and(|status| status.success());
+        is_done.then(|| "two clients have had their writes acknowledged".to_owned())
+    });
+    dev(&cluster, "start", &members);
+    assert!(!wait::until("the client to be told", WITHIN, || fenced.try_wait().unwrap()).success());
+    wait::until("two replicas in sync", WITHIN, || {
+        (named(&cluster.chunks("vital")[0], "in_sync").len() == 2).then_some(())
+    });
+    assert!(is_all(&read(new_file, 0), 0x22));
+    cluster.line(&format!("detach vital {elsewhere}"));
+    cluster.line("detach vital");
 }

@@ -1,4 +1,4 @@
-//! `docs/security.md`, on clusters with TLS. `whole_host/install.rs` has tokens and the move to TLS.
+//! `docs/operate/security.md`, on clusters with TLS. `whole_host/install.rs` has tokens and the move to TLS.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -6,6 +6,7 @@
     reason = "tests panic on failure"
 )]
 
+mod certificates;
 mod encryption;
 mod roles;
 mod speed;
@@ -14,7 +15,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ashlar_host::internal::{ZoneClient, runtime};
+use ashlar_admin::connect::{ZoneClient, runtime};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use ashlar_tests::cluster::Cluster;
@@ -53,6 +54,7 @@ fn a_project_sees_and_uses_only_its_own_and_the_audit_log_says_who_tried() {
         "snapshot create shop.db --name ours",
         "detach shop.db",
         "volume create shop.again --from-snapshot shop.db@ours --wait",
+        "volume clone shop.db shop.twin",
         "volume delete shop.again",
     ] {
         cluster.line(&format!("{shop} {line}"));
@@ -75,6 +77,8 @@ fn a_project_sees_and_uses_only_its_own_and_the_audit_log_says_who_tried() {
         format!("snapshot delete {theirs}"),
         format!("snapshot export {theirs} {}", path(&cluster, "stolen")),
         format!("volume create shop.stolen --from-snapshot {theirs}"),
+        format!("volume clone {other} shop.stolen"),
+        "volume clone shop.db gift".to_owned(),
         "volume create gift --from-snapshot shop.db@ours".to_owned(),
         "node list".to_owned(),
         "audit".to_owned(),
@@ -218,4 +222,22 @@ fn an_operator_brings_a_certificate_from_another_authority() {
     });
     cluster.refuses(&format!("{own} volume delete demo"), "PERMISSION_DENIED");
     cluster.refuses(&format!("{own} cert renew"), "cannot be renewed");
+
+    cluster.line("cert revoke viewer/ada");
+    cluster.refuses_soon(&format!("{own} volume list"), "is revoked");
+    let revoked = ashlar_admin::connect::unix_millis();
+    wait::until("the next second", WITHIN, || {
+        (ashlar_admin::connect::unix_millis() > revoked + 1_000).then_some(())
+    });
+    let again = "cd own && openssl req -x509 -days 2 -subj /CN=ada -key tls.key -out tls.crt -CA company.crt \
+        -CAkey company.key -addext subjectAltName=URI:ashlar://viewer/ada -addext basicConstraints=CA:FALSE";
+    assert!(
+        Command::new("sh")
+            .args(["-c", again])
+            .current_dir(cluster.folder())
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.refuses(&format!("{own} volume list"), "is revoked");
 }

@@ -6,7 +6,12 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
-mod bad_days;
+pub(crate) mod bad_days;
+mod damage;
+mod forgotten_finish;
+mod identity;
+mod interrupted;
+mod library;
 mod s3;
 mod speed;
 mod stuck;
@@ -41,7 +46,7 @@ fn take(cluster: &Cluster, arguments: &str) -> Value {
     json(cluster, &format!("snapshot create {arguments}"))["snapshots"][0].clone()
 }
 
-fn listed(cluster: &Cluster, arguments: &str) -> Vec<Value> {
+pub(crate) fn listed(cluster: &Cluster, arguments: &str) -> Vec<Value> {
     json(cluster, format!("snapshot list {arguments}").trim_end())["snapshots"]
         .as_array()
         .unwrap()
@@ -54,7 +59,7 @@ fn volume(cluster: &Cluster, name: &str, size: &str) -> VolumeLoad {
 }
 
 /// The versions that [`VolumeLoad`] has written, by block, in what `export FILE` gives.
-fn versions(cluster: &Cluster, export: &str) -> BTreeMap<u64, u8> {
+pub(crate) fn versions(cluster: &Cluster, export: &str) -> BTreeMap<u64, u8> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("image");
     json(cluster, &format!("{export} {}", file.display()));
@@ -72,7 +77,7 @@ fn versions(cluster: &Cluster, export: &str) -> BTreeMap<u64, u8> {
     versions
 }
 
-fn blocks(mibs: std::ops::Range<u64>, version: u8) -> BTreeMap<u64, u8> {
+pub(crate) fn blocks(mibs: std::ops::Range<u64>, version: u8) -> BTreeMap<u64, u8> {
     (mibs.start * 256..mibs.end * 256).map(|block| (block, version)).collect()
 }
 
@@ -87,10 +92,35 @@ fn beside<T: Send>(write: impl FnOnce() -> T + Send, stop: &AtomicBool, work: im
 }
 
 /// The files that hold packs and manifests.
-fn data_files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
+pub(crate) fn data_files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
     let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let files = paths.flat_map(|path| if path.is_dir() { data_files(&path) } else { vec![path] });
     files.filter(|path| path.to_string_lossy().contains("/data/")).collect()
+}
+
+/// A zone of one member and three nodes.
+fn small_zone() -> Cluster {
+    Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"])
+}
+
+/// The option with which a command works on the zone's repository itself.
+fn direct(cluster: &Cluster) -> String {
+    format!("--repository {}", cluster.folder().join("snapshots").display())
+}
+
+/// Writes a MiB of the volume `db`, takes a snapshot, and returns the pack of that MiB.
+fn snapshot_with_pack(
+    cluster: &Cluster,
+    db: &VolumeLoad,
+    mib: u64,
+    name: &str,
+) -> std::path::PathBuf {
+    let files = || data_files(&cluster.folder().join("snapshots"));
+    let before = files();
+    db.write(whole(mib..mib + 1), 1, 1);
+    take(cluster, &format!("db --name {name}"));
+    let new = files().into_iter().filter(|file| !before.contains(file));
+    new.max_by_key(|file| file.metadata().unwrap().len()).unwrap()
 }
 
 #[test]

@@ -12,7 +12,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::sized;
@@ -26,9 +26,10 @@ fn seconds() -> u64 {
 const LOADS: [(u8, u32); 4] = [(0, 1), (0, 32), (100, 1), (100, 32)];
 
 fn judge_depths(rate_of: impl Fn((u8, u32)) -> f64) {
+    let mut card = Scorecard::default();
     let [write, deep_write, read, deep_read] = LOADS.map(rate_of);
-    judge("writes at depth 32 / at depth 1", deep_write / write, 2.0..);
-    judge("reads at depth 32 / at depth 1", deep_read / read, 2.0..);
+    card.judge("writes at depth 32 / at depth 1", deep_write / write, 2.0..);
+    card.judge("reads at depth 32 / at depth 1", deep_read / read, 2.0..);
 }
 
 fn name(reads: u8) -> &'static str {

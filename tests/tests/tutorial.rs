@@ -134,13 +134,13 @@ fn the_tutorial_is_true_word_by_word() {
     if !needs::has_all("tutorial", &needed) {
         return;
     }
-    follow_page("docs/tutorial.md", 20, &["--no-mount"]).stop();
+    follow_page("docs/start/tutorial.md", 20, &["--no-mount"]).stop();
 }
 
 #[test]
 fn the_escape_from_a_failed_zone_is_true_word_by_word() {
     if needs::has_all("escape", &["bash", "nbdcopy"].map(needs::Need::Tool)) {
-        follow_page("docs/escape.md", 10, &["--no-mount", "--zones", "2", "--nodes", "3"]);
+        follow_page("docs/start/escape.md", 10, &["--no-mount", "--zones", "2", "--nodes", "3"]);
     }
 }
 

@@ -1,5 +1,5 @@
 //! A rolling upgrade from the last release, a rollback, and the end of rollback, all under a verifying writer whose
-//! client stays at that release.
+//! client stays at that release. Each release reads the snapshots that the other has taken.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
@@ -43,49 +43,58 @@ fn a_zone_is_upgraded_rolled_back_and_finalized_under_a_released_client() {
         return;
     }
     let arguments = ["--no-mount", "--other-release", &old];
-    let cluster = Cluster::start_stored(&arguments, |folder| released::unpack("98057294", folder));
+    let cluster = Cluster::start_stored(&arguments, |folder| released::unpack("91f60c66", folder));
     let as_released = |arguments: &[&str]| {
         let mut command = cluster.netns().command(&old);
         let output =
             command.args(arguments).env("ASHLAR_DEV_DIR", cluster.folder()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     };
+    // Beside another release, `dev` configures no repository.
+    for member in SERVERS.iter().filter(|process| process.starts_with("member")) {
+        let file = cluster.folder().join(format!("config/{member}.toml"));
+        let setting = format!("snapshots.repository = {:?}\n", cluster.folder().join("snapshots"));
+        fs::write(&file, setting + &fs::read_to_string(&file).unwrap()).unwrap();
+    }
     SERVERS.iter().for_each(|process| restart(&cluster, process, true));
     cluster.wait_whole(WITHIN);
-    assert!(
-        cluster.answer(&["upgrade", "finalize"]).2.contains("runs a release without this call")
-    );
+    wait_for_output(&cluster, &["upgrade", "finalize", "-o", "json"], r#""feature_level": 3"#);
     as_released(&["attach", "kept"]);
     let file = cluster.fuse_file("kept");
     let writer = Writer::start_apart(&file, 256, 127);
 
     roll(&cluster, &SERVERS, false, &writer);
+    cluster.line("snapshot create kept --name upgraded");
     roll(&cluster, &SERVERS, true, &writer);
+    as_released(&["--timeout", "60", "snapshot", "verify", "kept@upgraded"]);
+    as_released(&["--timeout", "60", "snapshot", "create", "kept", "--name", "rolled-back"]);
+    // These members have no `CloneVolume`.
+    cluster.line("volume create small --size 4MiB --wait");
+    cluster.line("volume clone small twin");
     roll(&cluster, &SERVERS[..6], false, &writer);
-    wait_for_output(
-        &cluster,
-        &["upgrade", "finalize", "--force"],
-        "node-4 runs an earlier release",
-    );
-    wait_for_output(&cluster, &["health"], "an earlier release: a-node-4");
+    wait_for_output(&cluster, &["upgrade", "finalize", "--force"], "node-4 runs 0.1.0 (91f60c66)");
+    wait_for_output(&cluster, &["health"], "(91f60c66): a-node-4");
     roll(&cluster, &["node-4"], false, &writer);
     let version: Value = serde_json::from_str(&cluster.must(&["version", "-o", "json"])).unwrap();
     wait::until_ok("all servers and the client of demo to be listed", WITHIN, || {
         let status: Value =
             serde_json::from_str(&cluster.must(&["upgrade", "status", "-o", "json"])).unwrap();
-        assert_eq!(status["zones"][0]["feature_level"], 1);
+        assert_eq!(status["zones"][0]["feature_level"], 3);
         let is_new = |one: &&Value| {
             one["version"] == version["version"] && one["commit"] == version["commit"]
         };
         let new = status["zones"][0]["processes"].as_array().unwrap().iter().filter(is_new).count();
         if new == SERVERS.len() + 1 { Ok(()) } else { Err(status) }
     });
-    wait_for_output(&cluster, &["upgrade", "finalize"], "is now at feature level");
+    wait_for_output(&cluster, &["upgrade", "finalize"], "is now at feature level 4");
+    cluster.line("snapshot verify kept@rolled-back");
+    cluster.line("snapshot create kept");
 
     restart(&cluster, "node-4", true);
-    wait_for_output(&cluster, &["status"], "upgrade the node");
+    wait_for_log(&cluster, "node-4", "feature level 4: upgrade it");
     restart(&cluster, "member-3", true);
-    wait_for_log(&cluster, "member-3", "this release reads up to");
+    // It stops at the level or at a new command, whichever it meets first.
+    wait_for_log(&cluster, "member-3", "this release");
     roll(&cluster, &["node-4", "member-3"], false, &writer);
     let seen = writer.finish();
     assert_eq!(seen.error, None);

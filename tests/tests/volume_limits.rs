@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ashlar_client::Client;
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{binary, sized, wait};
 use serde_json::Value;
@@ -83,6 +83,7 @@ fn bench(region: &Path, seconds: u64, load: &str) -> (f64, f64) {
 #[test]
 #[ignore = "slow"]
 fn limits_hold_within_a_tenth() {
+    let mut card = Scorecard::default();
     let mut cluster = Cluster::start_measured(&["--no-mount"]);
     run(&cluster, "volume create slow --size 256MiB --iops 500 --bandwidth 20MiB --wait");
     for (load, limit) in [
@@ -92,7 +93,7 @@ fn limits_hold_within_a_tenth() {
         ("--depth 8 --block 1MiB --reads 100 --access sequential", 20.0),
     ] {
         let (rate, _) = bench(&cluster.folder(), sized(10, 30), &format!("slow {load}"));
-        judge(&format!("{load}: rate / limit"), rate / limit, 0.9..1.1);
+        card.judge(&format!("{load}: rate / limit"), rate / limit, 0.9..1.1);
     }
     cluster.stop();
 }
@@ -100,6 +101,7 @@ fn limits_hold_within_a_tenth() {
 #[test]
 #[ignore = "slow"]
 fn a_busy_neighbour_costs_little_more_than_one_in_another_zone() {
+    let mut card = Scorecard::default();
     let mut cluster = Cluster::start_region_alone(&["--no-mount", "--zones", "2"]);
     let region = cluster.folder();
     run(&cluster, "volume create small --size 64MiB --zone a --wait");
@@ -119,8 +121,8 @@ fn a_busy_neighbour_costs_little_more_than_one_in_another_zone() {
         let turns = [(); 3].map(|()| (beside("near"), beside("far")));
         eprintln!("{load}: p99 in ms and the neighbour's MiB/s, near and far: {turns:.1?}");
         let median = |mut ratios: [f64; 3]| *ratios.select_nth_unstable_by(1, f64::total_cmp).1;
-        judge("p99, near / far", median(turns.map(|(near, far)| near.0 / far.0)), ..=2.0);
-        judge(
+        card.judge("p99, near / far", median(turns.map(|(near, far)| near.0 / far.0)), ..=2.0);
+        card.judge(
             "the neighbour's rate, near / far",
             median(turns.map(|(near, far)| near.1 / far.1)),
             0.5..,

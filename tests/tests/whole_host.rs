@@ -8,3 +8,4 @@ mod host_library;
 mod install;
 mod mounts;
 mod regional;
+mod second_day;

@@ -1,22 +1,23 @@
 //! The certificate authority, whose key every member has. It signs certificates and tokens.
 
-use crate::certificate::BACKDATED;
+use crate::certificate::{BACKDATED, common_name};
 use crate::token::{Fingerprint, fingerprint};
 use crate::{CertificateTerms, JoinToken, TlsFile, TlsFolder, TrustPolicy, invalid, now_millis};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SanType, SubjectPublicKeyInfo,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CidrSubnet,
+    DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, NameConstraints, PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use ring::hmac;
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 use std::time::Duration;
 use std::{fmt, io};
+use x509_parser::prelude::{FromDer, X509CertificationRequest};
 
 const AUTHORITY_LIFE: Duration = Duration::from_secs(30 * 365 * 24 * 3_600);
 
-/// Signs with the key of the first certificate in `ca.crt`.
+/// Signs with the key of one certificate in `ca.crt`.
 pub struct CertificateAuthority {
     /// The content of `ca.crt`.
     pub certificates: String,
@@ -44,6 +45,13 @@ fn parameters(name: &str, hosts: Vec<String>, life: Duration) -> io::Result<Cert
     Ok(parameters)
 }
 
+fn of_authority(name: &str) -> io::Result<CertificateParams> {
+    let mut parameters = parameters(name, Vec::new(), AUTHORITY_LIFE)?;
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(parameters)
+}
+
 fn random() -> io::Result<[u8; 16]> {
     Ok(ring::rand::generate(&ring::rand::SystemRandom::new())
         .map_err(|_| invalid("no random numbers"))?
@@ -57,9 +65,7 @@ impl CertificateAuthority {
     /// The host has no random numbers.
     pub fn generate() -> io::Result<Self> {
         let name = format!("Ashlar CA {:032x}", u128::from_le_bytes(random()?));
-        let mut parameters = parameters(&name, Vec::new(), AUTHORITY_LIFE)?;
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let parameters = of_authority(&name)?;
         let key = KeyPair::generate().map_err(invalid)?;
         Self::from_pem(parameters.self_signed(&key).map_err(invalid)?.pem(), key.serialize_pem())
     }
@@ -69,13 +75,15 @@ impl CertificateAuthority {
     /// # Errors
     /// One is malformed, or they do not belong together.
     pub fn from_pem(certificates: String, key: String) -> io::Result<Self> {
-        let own = CertificateDer::from_pem_slice(certificates.as_bytes()).map_err(invalid)?;
         let pair = KeyPair::from_pem(&key).map_err(invalid)?;
-        if x509_parser::parse_x509_certificate(&own).map_err(invalid)?.1.public_key().raw
-            != pair.subject_public_key_info()
-        {
-            return Err(invalid("ca.key is not the key of the first certificate in ca.crt"));
-        }
+        let fits = |der: &CertificateDer<'_>| {
+            x509_parser::parse_x509_certificate(der)
+                .is_ok_and(|(_, one)| one.public_key().raw == pair.subject_public_key_info())
+        };
+        let own = CertificateDer::pem_slice_iter(certificates.as_bytes())
+            .map_while(Result::ok)
+            .find(fits);
+        let own = own.ok_or_else(|| invalid("ca.key is not the key of a certificate in ca.crt"))?;
         Ok(Self {
             issuer: Issuer::from_ca_cert_der(&own, pair).map_err(invalid)?,
             own,
@@ -110,12 +118,39 @@ impl CertificateAuthority {
         folder.write(TlsFile::Authorities, &self.certificates)
     }
 
-    /// A certificate in PEM whose life begins now.
+    /// The authority's certificate for browsers: the same name and key, but only for these hosts and loopback.
+    ///
+    /// # Errors
+    /// A host name is malformed.
+    pub fn constrained_to(&self, hosts: &[String]) -> io::Result<String> {
+        let (_, own) = x509_parser::parse_x509_certificate(&self.own).map_err(invalid)?;
+        let subtree = |host: &str| match host.parse::<std::net::IpAddr>() {
+            Ok(ip) => GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(
+                ip,
+                if ip.is_ipv4() { 32 } else { 128 },
+            )),
+            Err(_) => GeneralSubtree::DnsName(host.to_owned()),
+        };
+        // A kind of name that is not listed would be unconstrained.
+        let hosts: std::collections::BTreeSet<_> =
+            hosts.iter().map(String::as_str).chain(["localhost", "127.0.0.1"]).collect();
+        let permitted_subtrees = hosts.into_iter().map(subtree).collect();
+        let mut parameters = of_authority(&common_name(own.subject()))?;
+        parameters.name_constraints =
+            Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        Ok(parameters.self_signed(self.issuer.key()).map_err(invalid)?.pem())
+    }
+
+    /// A certificate in PEM whose life begins now. A renewal never expires earlier than before, whatever the clock says.
     ///
     /// # Errors
     /// The public key or a host name is malformed.
     pub fn sign(&self, terms: &CertificateTerms) -> io::Result<String> {
         let mut parameters = parameters(terms.subject.name(), terms.hosts.clone(), terms.life)?;
+        parameters.not_after = parameters
+            .not_after
+            .max(rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(terms.expires_millis));
         parameters.subject_alt_names.push(SanType::URI(terms.uri().try_into().map_err(invalid)?));
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.use_authority_key_identifier_extension = true;
@@ -139,6 +174,7 @@ impl CertificateAuthority {
         let request = KeyRequest::generate()?;
         let certificate = self.sign(&CertificateTerms {
             public_key: KeyRequest::public_key(&request.csr)?,
+            since_millis: terms.since_millis.max(policy.after_all()),
             ..terms
         })?;
         folder.install(&self.certificates, policy, &request, &certificate)
@@ -146,12 +182,8 @@ impl CertificateAuthority {
 
     /// Completes a token, and returns its text.
     #[must_use]
-    pub fn sign_token(&self, scope: String, members: Vec<String>, life: Duration) -> String {
-        let since_millis = now_millis();
-        let expires_millis =
-            since_millis.saturating_add(u64::try_from(life.as_millis()).unwrap_or(u64::MAX));
-        JoinToken { authority: self.fingerprint(), scope, members, since_millis, expires_millis }
-            .text(&self.token_key())
+    pub fn sign_token(&self, token: JoinToken) -> String {
+        JoinToken { authority: self.fingerprint(), ..token }.text(&self.token_key())
     }
 
     /// The content of a token that is valid now.
@@ -160,13 +192,12 @@ impl CertificateAuthority {
     /// Why it is not.
     pub fn check_token(&self, text: &str, policy: &TrustPolicy) -> Result<JoinToken, String> {
         let token = JoinToken::verified(text, &self.token_key())
-            .ok_or("the token is not from this installation")?;
-        match token.expires_millis <= now_millis() {
-            true => Err("the token has expired".to_owned()),
-            false if policy.revokes(JoinToken::REVOKED_AS, token.since_millis) => {
-                Err("the token is revoked".to_owned())
-            }
-            false => Ok(token),
+            .ok_or("the token is not from this installation, or its authority was replaced")?;
+        match token.revoked_with(policy) {
+            _ if token.expires_millis <= now_millis() => Err("the token has expired".to_owned()),
+            Some(JoinToken::REVOKED_AS) => Err("the token is revoked".to_owned()),
+            Some(name) => Err(JoinToken::revoked_words(name)),
+            None => Ok(token),
         }
     }
 
@@ -212,9 +243,11 @@ impl KeyRequest {
     /// # Errors
     /// It is malformed.
     pub fn public_key(csr: &str) -> io::Result<Vec<u8>> {
-        Ok(CertificateSigningRequestParams::from_pem(csr)
-            .map_err(invalid)?
-            .public_key
-            .subject_public_key_info())
+        let der = CertificateSigningRequestDer::from_pem_slice(csr.as_bytes())
+            .map_err(|_| invalid("it is no certificate request in PEM"))?;
+        // This checks the signature, but takes the key's curve from the signature's hash.
+        CertificateSigningRequestParams::from_der(&der).map_err(invalid)?;
+        let (_, request) = X509CertificationRequest::from_der(&der).map_err(invalid)?;
+        Ok(request.certification_request_info.subject_pki.raw.to_vec())
     }
 }

@@ -1,9 +1,11 @@
 //! What Ashlar reads from a certificate.
 //!
-//! The holder is named by a URI among the alternative names: `ashlar://NAME`, optionally with `?since=MILLIS` and
-//! `&renews`. Host names are only for other programs; Ashlar checks the role, so addresses may change.
+//! The holder is named by a URI among the alternative names: `ashlar://NAME`, optionally with `?since=MILLIS`,
+//! `&renews` and `&life=MILLIS`. Host names are only for other programs; Ashlar checks the role, so addresses may change.
 
 use crate::{Subject, invalid};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,7 +23,7 @@ const SCHEME: &str = "ashlar://";
 pub struct CertificateTerms {
     /// Its holder.
     pub subject: Subject,
-    /// When the holder was let in, in milliseconds since 1970. Renewals keep it, so a revocation covers them too.
+    /// Revocations from this time on cover it. Renewals keep it. 0 if another authority has left it out.
     pub since_millis: u64,
     /// Whether the holder may renew it.
     pub renews: bool,
@@ -33,6 +35,15 @@ pub struct CertificateTerms {
     pub hosts: Vec<String>,
     /// As `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
+    /// When other programs begin to accept it, in milliseconds since 1970.
+    pub begins_millis: u64,
+    /// The name of the authority that has signed it.
+    pub authority: String,
+}
+
+pub(crate) fn common_name(name: &x509_parser::x509::X509Name<'_>) -> String {
+    let common = name.iter_common_name().find_map(|part| part.as_str().ok());
+    common.map_or_else(|| name.to_string(), str::to_owned)
 }
 
 impl CertificateTerms {
@@ -48,23 +59,40 @@ impl CertificateTerms {
             life: CERTIFICATE_LIFE,
             hosts,
             public_key: Vec::new(),
+            begins_millis: 0,
+            authority: String::new(),
         }
     }
 
     /// Whether the holder should renew it now.
     #[must_use]
     pub fn is_due(&self) -> bool {
-        self.renews
-            && Duration::from_millis(self.expires_millis.saturating_sub(crate::now_millis()))
-                < self.life * 2 / 3
+        let now = crate::now_millis();
+        let left = Duration::from_millis(self.expires_millis.saturating_sub(now));
+        self.renews && (left < self.life * 2 / 3 || now < self.begins_millis)
+    }
+
+    /// Tells the certificates of one name apart. Renewals keep it.
+    #[must_use]
+    pub fn key_id(&self) -> String {
+        crate::short_digest(&self.public_key)
+    }
+
+    /// Reads the first certificate in PEM, without checking its signature.
+    ///
+    /// # Errors
+    /// It is malformed, or not for Ashlar.
+    pub fn from_pem(text: &str) -> io::Result<Self> {
+        Self::read(&CertificateDer::from_pem_slice(text.as_bytes()).map_err(invalid)?)
     }
 
     pub(crate) fn uri(&self) -> String {
         format!(
-            "{SCHEME}{}?since={}{}",
+            "{SCHEME}{}?since={}{}&life={}",
             self.subject,
             self.since_millis,
-            if self.renews { "&renews" } else { "" }
+            if self.renews { "&renews" } else { "" },
+            self.life.as_millis()
         )
     }
 
@@ -100,14 +128,18 @@ impl CertificateTerms {
         };
         let (begins, expires_millis) =
             (millis(certificate.validity().not_before), millis(certificate.validity().not_after));
-        let since = query.split('&').find_map(|part| part.strip_prefix("since=")?.parse().ok());
+        let number = |key| query.split('&').find_map(|part| part.strip_prefix(key)?.parse().ok());
+        let since = number("since=");
+        let valid_for = Duration::from_millis(expires_millis.saturating_sub(begins))
+            .saturating_sub(since.map_or(Duration::ZERO, |_| BACKDATED));
         Ok(Self {
             subject: name.parse().map_err(invalid)?,
-            since_millis: since.unwrap_or(begins),
+            since_millis: since.unwrap_or(0),
             renews: query.split('&').any(|part| part == "renews"),
             expires_millis,
-            life: Duration::from_millis(expires_millis.saturating_sub(begins))
-                .saturating_sub(since.map_or(Duration::ZERO, |_| BACKDATED)),
+            life: number("life=").map_or(valid_for, Duration::from_millis),
+            begins_millis: begins,
+            authority: common_name(certificate.issuer()),
             hosts,
             public_key: certificate.public_key().raw.to_vec(),
         })

@@ -6,10 +6,9 @@
 use crate::handshake::TlsKeys;
 use crate::token::Fingerprint;
 use crate::{
-    CertificateAuthority, CertificateTerms, JoinToken, TlsFile, TlsFolder, TrustPolicy, invalid,
+    AuthorityList, CertificateAuthority, CertificateTerms, JoinToken, TlsFile, TlsFolder,
+    TrustPolicy, invalid,
 };
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -118,15 +117,17 @@ impl Credentials {
         if let TrustState::Ready(_, policy) = self.state() { policy } else { Arc::default() }
     }
 
-    /// Puts a policy in force, and saves it.
+    /// Changes the policy in force, and saves it.
     ///
     /// # Errors
     /// It cannot be saved. It holds nevertheless while the process runs.
-    pub fn adopt(&self, policy: TrustPolicy) -> io::Result<()> {
+    pub fn adopt(&self, change: impl FnOnce(&mut TrustPolicy)) -> io::Result<()> {
         let _no_look = lock(&self.0.seen);
         let (TrustState::Ready(keys, before), Some(folder)) = (self.state(), self.folder()) else {
             return Ok(());
         };
+        let mut policy = TrustPolicy::clone(&before);
+        change(&mut policy);
         if *before == policy {
             return Ok(());
         }
@@ -138,18 +139,56 @@ impl Credentials {
     /// Saves and uses a renewed certificate, unless the folder has got another key meanwhile.
     ///
     /// # Errors
-    /// It is malformed, or cannot be saved.
+    /// It is not valid by this host's clock, or cannot be saved. The present one then stays.
     pub fn take_renewal(&self, certificate: &str) -> io::Result<()> {
-        let Some(folder) = self.folder() else { return Ok(()) };
-        let renewed = CertificateTerms::read(
-            &CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(invalid)?,
-        )?;
+        let (Some(folder), TrustState::Ready(keys, _)) = (self.folder(), self.state()) else {
+            return Ok(());
+        };
+        let renewed = keys.check_own(certificate)?;
+        if renewed.begins_millis > crate::now_millis() {
+            return Err(invalid(
+                "the renewal is not valid yet: the member's clock is ahead of this host's",
+            ));
+        }
         let _turn = folder.lock()?;
         self.reload();
         if self.own()?.is_some_and(|own| own.public_key == renewed.public_key) {
             folder.write(TlsFile::Certificate, certificate)?;
             self.reload();
         }
+        Ok(())
+    }
+
+    /// The authorities that it trusts.
+    #[must_use]
+    pub fn authorities(&self) -> AuthorityList {
+        if let TrustState::Ready(keys, _) = self.state() {
+            keys.authorities.clone()
+        } else {
+            AuthorityList::default()
+        }
+    }
+
+    /// Saves and uses the authorities of a later step. Only a member is given the key that signs in it.
+    ///
+    /// # Errors
+    /// They would not accept the own certificate, or cannot be saved.
+    pub fn take_authorities(&self, certificates: &str, key: Option<&str>) -> io::Result<()> {
+        let Some(folder) = self.folder() else { return Ok(()) };
+        let _turn = folder.lock()?;
+        self.reload();
+        let (new, own) = (AuthorityList::read(certificates), self.authorities());
+        if new.step <= own.step {
+            return Ok(());
+        }
+        let read = |file| folder.read(file).map(Option::unwrap_or_default);
+        let (text, certificate) =
+            (new.with_others_of(own).to_string(), read(TlsFile::Certificate)?);
+        TlsKeys::new(&certificate, &read(TlsFile::Key)?, &text, key)?.check_own(&certificate)?;
+        // The list of the step before has the key's certificate, so a crash in between does no harm.
+        key.map(|key| folder.write(TlsFile::AuthorityKey, key)).transpose()?;
+        folder.write(TlsFile::Authorities, &text)?;
+        self.reload();
         Ok(())
     }
 

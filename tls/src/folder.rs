@@ -2,9 +2,9 @@
 
 use crate::{KeyRequest, TrustPolicy};
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 pub enum TlsFile {
     /// The authorities that are trusted.
     Authorities,
-    /// The key of the first of them; only members have it.
+    /// The key of the one that signs; only members have it.
     AuthorityKey,
     /// The own certificate, then any intermediate ones.
     Certificate,
@@ -64,7 +64,7 @@ impl TlsFolder {
         }
     }
 
-    /// Replaces a file whole or not at all. It belongs to the folder's owner, who alone may read a key.
+    /// Replaces a file whole or not at all. It belongs to the folder's owner, who alone may read a new key.
     ///
     /// # Errors
     /// It cannot be written.
@@ -76,21 +76,22 @@ impl TlsFolder {
             std::process::id(),
             std::thread::current().id()
         ));
-        let written = || {
-            fs::create_dir_all(&self.0)?;
-            fs::remove_file(&draft).ok();
-            let mode =
-                if matches!(file, TlsFile::Key | TlsFile::AuthorityKey) { 0o600 } else { 0o644 };
-            let mut new =
-                OpenOptions::new().write(true).create_new(true).mode(mode).open(&draft)?;
+        let mode = if matches!(file, TlsFile::Key | TlsFile::AuthorityKey) { 0o600 } else { 0o644 };
+        let fill = |new: &mut File| {
             // Only root can, and only root has to.
-            fchown(&new, Some(fs::metadata(&self.0)?.uid()), None).ok();
-            new.write_all(text.as_bytes())?;
-            new.sync_all()?;
-            fs::rename(&draft, &path)?;
-            File::open(&self.0)?.sync_all()
+            fchown(&*new, Some(fs::metadata(&self.0)?.uid()), None).ok();
+            // An operator may have opened it to the group of a service.
+            if let Ok(old) = fs::symlink_metadata(&path)
+                && old.is_file()
+                && fchown(&*new, None, Some(old.gid())).is_ok()
+            {
+                new.set_permissions(fs::Permissions::from_mode(mode | (old.mode() & 0o040)))?;
+            }
+            new.write_all(text.as_bytes())
         };
-        written().inspect_err(|_| drop(fs::remove_file(&draft))).map_err(at(&path))
+        fs::create_dir_all(&self.0)
+            .and_then(|()| ashlar_env::file::replace_through(&draft, &path, mode, fill))
+            .map_err(at(&path))
     }
 
     /// Keeps others from replacing key or certificate until the result is dropped.

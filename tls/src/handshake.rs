@@ -4,11 +4,11 @@
 //! right after it, before any data passes, so that a refused caller can be told why, and be recorded.
 
 use crate::credentials::TrustState;
-use crate::standing::Standing;
+use crate::standing::{PeerProof, Standing};
 use crate::token::fingerprint;
 use crate::{
-    CertificateAuthority, CertificateTerms, Credentials, Principal, SecuredStream, TrustPolicy,
-    invalid,
+    AuthorityList, CertificateAuthority, CertificateTerms, Credentials, Principal, SecuredStream,
+    TrustPolicy, invalid,
 };
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring::cipher_suite};
@@ -46,11 +46,18 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 /// What a complete folder yields.
 pub(crate) struct TlsKeys {
     pub(crate) own: CertificateTerms,
+    pub(crate) authorities: AuthorityList,
     pub(crate) authority: Option<Arc<CertificateAuthority>>,
     roots: Arc<RootCertStore>,
     clients: Arc<dyn ClientCertVerifier>,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
+}
+
+impl std::fmt::Debug for TlsKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("TlsKeys").field(&self.own.subject).finish()
+    }
 }
 
 fn certificates(text: &str, file: &str) -> io::Result<Vec<CertificateDer<'static>>> {
@@ -113,23 +120,53 @@ impl TlsKeys {
             clients,
             client: Arc::new(client),
             server: Arc::new(server),
+            authorities: AuthorityList::read(authorities),
         })
+    }
+
+    /// Whether these authorities would have accepted the chain when it was shown.
+    pub(crate) fn would_trust(&self, proof: &PeerProof) -> bool {
+        let verify = |first: &CertificateDer<'_>, others: &[CertificateDer<'_>], at| match proof
+            .is_dialled
+        {
+            true => verify_server(first, others, &self.roots, at),
+            false => self.clients.verify_client_cert(first, others, at).map(drop),
+        };
+        judge(proof, &TrustPolicy::default(), verify).is_ok()
+    }
+
+    /// Checks a certificate of this process as its peers will.
+    pub(crate) fn check_own(&self, certificate: &str) -> io::Result<Arc<CertificateTerms>> {
+        let proof = PeerProof::new(Some(&certificates(certificate, "tls.crt")?), true);
+        judge(&proof, &TrustPolicy::default(), |first, others, at| {
+            verify_server(first, others, &self.roots, at)
+        })
+        .map_err(invalid)
     }
 }
 
 /// Who has shown this chain. `verify` checks its first certificate against the authorities.
 fn judge(
-    chain: Option<&[CertificateDer<'_>]>,
+    proof: &PeerProof,
     policy: &TrustPolicy,
-    verify: impl FnOnce(&CertificateDer<'_>, &[CertificateDer<'_>]) -> Result<(), Error>,
+    verify: impl FnOnce(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), Error>,
 ) -> Result<Arc<CertificateTerms>, String> {
-    let (first, others) = chain.and_then(<[_]>::split_first).ok_or("no certificate was shown")?;
-    let verified = verify(first, others);
+    let (first, others) = proof.chain.split_first().ok_or("no certificate was shown")?;
     let terms = CertificateTerms::read(first)
         .map_err(|error| format!("the certificate is not for Ashlar: {error}"))?;
-    let fault = match verified {
-        Ok(()) if policy.revokes(terms.subject.name(), terms.since_millis) => {
-            "is revoked".to_owned()
+    // One from the future was signed under a wrong clock. Its holder must get in to renew it.
+    let at = if terms.renews { proof.at_millis.max(terms.begins_millis) } else { proof.at_millis };
+    let is_revoked = policy.revokes(terms.subject.name(), terms.since_millis);
+    let fault = match verify(first, others, UnixTime::since_unix_epoch(Duration::from_millis(at))) {
+        Ok(()) if is_revoked && terms.since_millis == 0 => {
+            format!(
+                "is revoked; a new one needs `?since={}` at the end of its URI",
+                policy.after_all()
+            )
+        }
+        Ok(()) if is_revoked => "is revoked".to_owned(),
+        Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { .. })) => {
+            "is not valid yet: compare the clocks of the hosts".to_owned()
         }
         Ok(()) => return Ok(Arc::new(terms)),
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. })) => {
@@ -147,15 +184,12 @@ fn verify_server(
     first: &CertificateDer<'_>,
     others: &[CertificateDer<'_>],
     roots: &RootCertStore,
+    at: UnixTime,
 ) -> Result<(), Error> {
     let (parsed, algorithms) =
         (ParsedCertificate::try_from(first)?, PROVIDER.signature_verification_algorithms.all);
     rustls::client::verify_server_cert_signed_by_trust_anchor(
-        &parsed,
-        roots,
-        others,
-        UnixTime::now(),
-        algorithms,
+        &parsed, roots, others, at, algorithms,
     )
 }
 
@@ -204,12 +238,12 @@ impl Credentials {
                 .filter(|one| fingerprint(one) == *authority);
             Arc::make_mut(&mut roots).add_parsable_certificates(pinned.cloned());
         }
-        let peer = judge(connection.peer_certificates(), &policy, |first, others| {
-            verify_server(first, others, &roots)
-        });
+        let proof = PeerProof::new(connection.peer_certificates(), true);
+        let peer =
+            judge(&proof, &policy, |first, others, at| verify_server(first, others, &roots, at));
         let peer = Principal::Certified(peer.map_err(invalid)?);
         expect(&peer).map_err(invalid)?;
-        Ok(SecuredStream::tls(standing(peer, tcp), tls.into()))
+        Ok(SecuredStream::tls(standing(peer, tcp).by(proof, &state), tls.into()))
     }
 
     /// Finds out who has connected. `protocol` is the one that ALPN agrees on, if any.
@@ -246,12 +280,13 @@ impl Credentials {
             config.alpn_protocols.extend(protocol.map(Vec::from));
             let tls = TlsAcceptor::from(Arc::new(config)).accept(tcp).await?;
             let (tcp, connection) = tls.get_ref();
-            let peer = judge(connection.peer_certificates(), policy, |first, others| {
-                keys.clients.verify_client_cert(first, others, UnixTime::now()).map(drop)
+            let proof = PeerProof::new(connection.peer_certificates(), false);
+            let peer = judge(&proof, policy, |first, others, at| {
+                keys.clients.verify_client_cert(first, others, at).map(drop)
             });
             let peer =
                 peer.map_or_else(|why| Principal::Stranger(why.into()), Principal::Certified);
-            Ok(SecuredStream::tls(standing(peer, tcp), tls.into()))
+            Ok(SecuredStream::tls(standing(peer, tcp).by(proof, &state), tls.into()))
         };
         tokio::time::timeout(ACCEPT_WITHIN, accept).await?
     }

@@ -163,7 +163,7 @@ impl Principal {
     #[must_use]
     pub fn owns(&self, name: &str) -> bool {
         self.project()
-            .is_none_or(|project| name.split_once('.').is_some_and(|(first, _)| first == project))
+            .is_none_or(|project| ashlar_types::project::project_of(name) == Some(project))
     }
 
     /// Checks a permission.

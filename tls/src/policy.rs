@@ -28,6 +28,12 @@ impl TrustPolicy {
             .any(|name| self.revoked.get(name).is_some_and(|at| since_millis <= *at))
     }
 
+    /// The earliest time that no revocation covers.
+    #[must_use]
+    pub fn after_all(&self) -> u64 {
+        self.revoked.values().max().map_or(1, |at| at.saturating_add(1))
+    }
+
     /// Adds revocations. None is ever dropped, whatever a restored or new control plane knows.
     pub fn revoke(&mut self, revoked: impl IntoIterator<Item = (String, u64)>) {
         for (name, at_millis) in revoked {

@@ -92,7 +92,7 @@ async fn each_side_knows_the_other_or_says_why_not() {
 async fn a_token_trusts_only_a_member_of_its_own_authority() {
     let [ours, foreign] = [(); 2].map(|()| CertificateAuthority::generate().unwrap());
     let pinned = Credentials::pinned(
-        &JoinToken::read(&ours.sign_token(String::new(), vec![], HOUR)).unwrap(),
+        &JoinToken::read(&ours.sign_token(JoinToken::new(String::new(), vec![], HOUR))).unwrap(),
     );
     let [member, impostor] =
         [&ours, &foreign].map(|authority| Party::named(authority, "member/a/1"));
@@ -110,7 +110,8 @@ async fn a_token_trusts_only_a_member_of_its_own_authority() {
 fn a_token_cannot_be_changed_and_ends() {
     let (authority, mut policy) =
         (CertificateAuthority::generate().unwrap(), TrustPolicy::default());
-    let text = authority.sign_token("client/shop/".into(), vec!["a:1".into()], HOUR);
+    let text =
+        authority.sign_token(JoinToken::new("client/shop/".into(), vec!["a:1".into()], HOUR));
     let token = authority.check_token(&text, &policy).unwrap();
     let covers = |name: &str| token.covers(&name.parse().unwrap());
     assert!(covers("client/shop/x") && !covers("client/shop") && !covers("admin/x"));
@@ -126,7 +127,7 @@ fn a_token_cannot_be_changed_and_ends() {
                 && authority.check_token(&text[..at], &policy).is_err()
         );
     }
-    let over = authority.sign_token(String::new(), vec![], Duration::ZERO);
+    let over = authority.sign_token(JoinToken::new(String::new(), vec![], Duration::ZERO));
     assert_eq!(authority.check_token(&over, &policy).unwrap_err(), "the token has expired");
     policy.revoke([(JoinToken::REVOKED_AS.to_owned(), now_millis())]);
     assert_eq!(authority.check_token(&text, &policy).unwrap_err(), "the token is revoked");
@@ -141,7 +142,7 @@ async fn a_revocation_ends_connections_and_covers_renewals_but_not_a_new_enrolme
     let terms = client.1.own().unwrap().unwrap();
     assert_eq!((terms.life, terms.hosts.len(), terms.is_due()), (CERTIFICATE_LIFE, 2, false));
     let revoked = [("client/shop/".to_owned(), terms.since_millis)].into();
-    member.1.adopt(TrustPolicy { revoked, ..Default::default() }).unwrap();
+    member.1.adopt(|policy| policy.revoked = revoked).unwrap();
     assert!(!near.holds());
     client.folder().write(TlsFile::Certificate, &authority.sign(&terms).unwrap()).unwrap();
     let restarted = Credentials::open(member.0.path().into(), true);
@@ -159,7 +160,7 @@ async fn a_plain_connection_ends_at_each_step_to_tls_and_there_is_no_way_back() 
     member.equip(&authority, "member/a/1", true);
     let mut second = connect().await;
     assert!(!first.holds() && second.holds() && member.1.plain_peers().len() == 1);
-    member.1.adopt(TrustPolicy::default()).unwrap();
+    member.1.adopt(|policy| policy.allows_plain = false).unwrap();
     assert!(!second.holds());
     drop(second);
     assert!(member.1.plain_peers().is_empty());
@@ -235,4 +236,67 @@ fn a_renewal_does_not_replace_the_certificate_of_a_newer_key() {
     party.equip(&authority, "client/a", false);
     party.1.take_renewal(&late).unwrap();
     Credentials::open(party.folder().0, true).own().unwrap();
+}
+
+#[test]
+fn a_token_ends_with_whoever_may_have_made_it() {
+    let authority = CertificateAuthority::generate().unwrap();
+    let holds = |scope: &str, bound_to: &str, revoked: &str| {
+        let token =
+            JoinToken { bound_to: bound_to.into(), ..JoinToken::new(scope.into(), vec![], HOUR) };
+        let policy = TrustPolicy {
+            revoked: [(revoked.into(), token.since_millis)].into(),
+            ..Default::default()
+        };
+        authority.check_token(&authority.sign_token(token), &policy).is_ok()
+    };
+    assert!(holds("console", "viewer/ada", "viewer/ad") && holds("", "", "viewer/ada"));
+    assert!(
+        !holds("console", "viewer/ada", "viewer/ada") && !holds("console", "viewer/ada", "viewer/")
+    );
+    assert!(!holds("client/", "", "admin/ada") && !holds("", "a", "member/a/2"));
+}
+
+#[tokio::test]
+async fn a_connection_outlives_a_renewal_but_not_a_new_certificate() {
+    let authority = CertificateAuthority::generate().unwrap();
+    let [member, client] = ["member/a/1", "client/a"].map(|name| Party::named(&authority, name));
+    let mut far = meet(&client.1, &member.1).await.unwrap().0.into_parts().1;
+    let own = client.1.own().unwrap().unwrap();
+    // As a member would sign it whose clock is far behind.
+    let short = authority.sign(&CertificateTerms { life: HOUR, ..own.clone() }).unwrap();
+    client.1.take_renewal(&short).unwrap();
+    assert_eq!(client.1.own().unwrap().unwrap().expires_millis, own.expires_millis);
+    let foreign = CertificateAuthority::generate().unwrap().sign(&own).unwrap();
+    assert!(client.1.take_renewal(&foreign).is_err() && far.holds());
+    client.equip(&authority, "client/a", false);
+    assert!(!far.holds());
+}
+
+#[tokio::test]
+async fn an_authority_is_replaced_step_by_step_and_never_comes_back() {
+    let [old, new, company] = [(); 3].map(|()| CertificateAuthority::generate().unwrap());
+    let [member, client] = ["member/a/1", "client/a"].map(|name| Party::named(&old, name));
+    member
+        .folder()
+        .write(TlsFile::Authorities, &(old.certificates.clone() + &company.certificates))
+        .unwrap();
+    let mut near = meet(&client.1, &member.1).await.unwrap().1.into_parts().1;
+    let trusting = AuthorityList::read(&old.certificates).advanced(&new.certificates);
+    let signing = trusting.clone().advanced("");
+    let [trusting, done, signing] =
+        [trusting, signing.clone().advanced(""), signing].map(|list| list.to_string());
+    for party in [&member, &client] {
+        party.1.take_authorities(&trusting, None).unwrap();
+    }
+    member.1.take_authorities(&signing, Some(&new.key)).unwrap();
+    assert!(member.1.take_authorities(&done, None).is_err(), "it would lock itself out");
+    let renewed = member.1.authority().unwrap().sign(&member.1.own().unwrap().unwrap());
+    member.1.take_renewal(&renewed.unwrap()).unwrap();
+    assert!(near.holds());
+    member.1.take_authorities(&done, None).unwrap();
+    assert!(!near.holds());
+    member.1.take_authorities(&signing, None).unwrap();
+    assert!(refusal(&client.1, &member.1).await.contains("unknown authority"));
+    assert!(member.1.authorities().to_string().contains(&company.certificates));
 }

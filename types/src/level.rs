@@ -29,13 +29,21 @@ pub enum Feature {
     LoadReports,
     /// Nodes hold commits and serve views for a snapshot.
     Snapshots,
+    /// Nodes remember how far the stores of their peers have come.
+    StoreMarks,
+    /// The bitmap of a restore has a header.
+    RestoreHeaders,
+    /// What a peer relays is sealed, and only the holders of a chunk pass on its configurations.
+    DistrustedPeers,
+    /// Projects have ceilings and shares of the zone's tables, and can reserve space without throughput.
+    ProjectCeilings,
 }
 
 impl FeatureLevel {
     /// The level of releases that know no levels, and the lowest that this build supports.
     pub const LOWEST: Self = Self(1);
     /// The highest level that this build supports.
-    pub const HIGHEST: Self = Self(3);
+    pub const HIGHEST: Self = Self(4);
 
     /// Whether every member and node of a zone at this level supports the feature.
     #[must_use]
@@ -47,6 +55,10 @@ impl FeatureLevel {
             | Feature::ContentDigests
             | Feature::RescueAdoption => 2,
             Feature::ManyClientTokens | Feature::LoadReports | Feature::Snapshots => 3,
+            Feature::StoreMarks
+            | Feature::RestoreHeaders
+            | Feature::DistrustedPeers
+            | Feature::ProjectCeilings => 4,
         };
         self.0 >= since
     }

@@ -21,6 +21,8 @@ pub mod limit;
 pub mod message;
 pub mod pace;
 #[doc(hidden)]
+pub mod project;
+#[doc(hidden)]
 pub mod regional;
 #[doc(hidden)]
 pub mod restore;

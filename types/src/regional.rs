@@ -1,4 +1,4 @@
-//! The names by which a regional cell knows where its nodes and clients are (docs/regional.md).
+//! The names by which a regional cell knows where its nodes and clients are (docs/use/regional.md).
 
 use alloc::format;
 use alloc::string::String;

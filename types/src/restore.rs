@@ -2,13 +2,18 @@
 //!
 //! It lies in hidden blocks after the volume's end, as ordinary replicated and fenced data. Part `n` is bit `n % 8` of
 //! byte `n / 8`. Unused bits are 0, so the blocks of a finished restore are zeros, which a growth may expose.
+//!
+//! From feature level 4, one more block follows: the *header*, which names the restore. It is written first, and zeroed
+//! last. So the volume itself tells whether those blocks are a bitmap, whatever a control plane believes.
 
-use crate::{BLOCK_SIZE, Geometry, GeometryError};
+use crate::{BLOCK_SIZE, Geometry, GeometryError, VolumeId, codec};
 use alloc::vec::Vec;
 use core::ops::Range;
 
 /// The unit that is absent or present. A volume's last part may be shorter.
 pub const PART_BYTES: u64 = 1 << 20;
+/// Begins a header, with the format version as its last byte.
+const HEADER_MAGIC: [u8; 8] = *b"ASHRSTR\x01";
 
 /// Which parts of a volume are absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +25,7 @@ pub struct Bitmap {
 
 #[allow(clippy::cast_possible_truncation, reason = "the largest volume has a bitmap of 8 MiB")]
 impl Bitmap {
-    /// Where the bitmap of a volume of this visible size is stored, in bytes. Its end is the stored size.
+    /// Where the bitmap of a volume of this visible size is stored, in bytes.
     #[must_use]
     pub const fn location(size_bytes: u64) -> Range<u64> {
         let len = size_bytes.div_ceil(PART_BYTES).div_ceil(8).next_multiple_of(BLOCK_SIZE as u64);
@@ -33,6 +38,41 @@ impl Bitmap {
     /// That is larger than a volume may be.
     pub fn stored_geometry(visible: Geometry) -> Result<Geometry, GeometryError> {
         Geometry::new(Self::location(visible.size_bytes()).end, visible.chunk_bytes())
+    }
+
+    /// Where its header is stored, if it has one.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn header_location(size_bytes: u64) -> Range<u64> {
+        let start = Self::location(size_bytes).end;
+        start..start.saturating_add(BLOCK_SIZE as u64)
+    }
+
+    /// The size of a volume together with its hidden blocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn stored_bytes(size_bytes: u64, has_header: bool) -> u64 {
+        let header = Self::header_location(size_bytes);
+        if has_header { header.end } else { header.start }
+    }
+
+    /// How the header of a volume's restore begins; zeros follow. Without the volume: how that of any volume does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn header(size_bytes: u64, volume: Option<VolumeId>) -> Vec<u8> {
+        let volume = volume.as_ref().map(codec::encode).unwrap_or_default();
+        [&HEADER_MAGIC[..], &size_bytes.to_le_bytes(), &volume].concat()
+    }
+
+    /// From the hidden blocks, if they still are the bitmap of a restore with this header. Otherwise the restore has
+    /// finished, and they may hold a user's data. Without a header, only unused bits that are set show that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_stored(size_bytes: u64, stored: &[u8], header: Option<&[u8]>) -> Option<Self> {
+        let len = Self::location(size_bytes).end - size_bytes;
+        let (bits, rest) = stored.split_at_checked(len as usize)?;
+        let bitmap = Self::new(size_bytes, bits.to_vec());
+        header.map_or(bitmap.bytes == bits, |header| rest.starts_with(header)).then_some(bitmap)
     }
 
     /// From the bytes at [`Self::location`]. Missing bytes count as zeros.

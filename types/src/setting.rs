@@ -1,4 +1,4 @@
-//! One key of a configuration file, as `docs/configuration.md` shows it.
+//! One key of a configuration file, as `docs/reference/configuration.md` shows it.
 //!
 //! Nodes and members list their keys next to the code that reads the file. The CLI prints the page; its tests detect
 //! missing keys and changed defaults.

@@ -28,10 +28,10 @@ mod table;
 
 /// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
-    FiguresPage { path: "docs/failures.md", command: "cargo xtask chaos --page" };
+    FiguresPage { path: "docs/benchmarks/stalls.md", command: "cargo xtask chaos --page" };
 
 /// The chart next to that page, and the name by which the page links it.
-const DRAWING: &str = "docs/longest-stalls.svg";
+const DRAWING: &str = "docs/benchmarks/longest-stalls.svg";
 const DRAWING_ON_PAGE: &str = "![longest stall of each scenario](longest-stalls.svg)";
 
 /// Average duration of a run.
@@ -48,7 +48,7 @@ pub(crate) struct ChaosOptions {
     /// Keep the result in this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write the table to docs/failures.md.
+    /// Write the table to docs/benchmarks/stalls.md.
     #[arg(long)]
     page: bool,
     /// Run only as many as fit, the next ones each day, without outages.

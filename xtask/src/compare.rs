@@ -28,10 +28,12 @@ pub(crate) mod tools;
 
 /// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
-    FiguresPage { path: "docs/performance.md", command: "cargo xtask compare --page" };
+    FiguresPage { path: "docs/benchmarks/data-path.md", command: "cargo xtask compare --page" };
 
-pub(crate) const DISK_PAGE: FiguresPage =
-    FiguresPage { path: "docs/performance.md", command: "cargo xtask compare --disk --page" };
+pub(crate) const DISK_PAGE: FiguresPage = FiguresPage {
+    path: "docs/benchmarks/data-path.md",
+    command: "cargo xtask compare --disk --page",
+};
 
 /// Default location of the replicas: in memory, so that no disk is measured.
 const PLACE: &str = "/dev/shm";
@@ -53,7 +55,7 @@ pub(crate) struct CompareOptions {
     /// Fail if a ratio is 10 % worse than in such a file.
     #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
-    /// Write the table to docs/performance.md.
+    /// Write the table to docs/benchmarks/data-path.md.
     #[arg(long)]
     page: bool,
     /// Leave out Ceph even if it is installed.
@@ -115,7 +117,7 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     Ok(crate::exit_code(former.is_none_or(|former| is_as_fast(&table, &former))))
 }
 
-/// Builds a program of `bench/` together with the binary's package, so that they share compiled dependencies.
+/// Builds a program of `tools/bench/` together with the binary's package, so that they share compiled dependencies.
 fn build_bench(target: [&str; 2], path: &str) -> anyhow::Result<PathBuf> {
     let mut cargo = programs::cargo();
     cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);

@@ -34,7 +34,7 @@ mod tidy;
 enum XtaskCommand {
     /// Check the repository: imports, file sizes, documents.
     Tidy,
-    /// Write docs/cli.md and docs/configuration.md from their definitions.
+    /// Write docs/reference/cli.md and docs/reference/configuration.md from their definitions.
     Reference,
     /// Build target/dist/ashlar for production, with profile-guided optimisation.
     Dist,

@@ -20,14 +20,20 @@ mod check;
 mod control;
 mod copies;
 pub(crate) mod generated;
+mod keys;
+mod least_power;
+mod old_records;
 mod protocol;
 mod recovery;
 mod region;
 mod regional;
 mod restore;
+mod restored_stores;
 mod snapshots;
+mod standby;
 mod storage;
 mod switched;
+mod trust;
 
 /// A file, a text that occurs once in it, and its replacement while the mutant is enabled. An empty replacement
 /// skips a statement. If the text contains « and », only the expression between them is replaced.
@@ -48,11 +54,17 @@ fn rows() -> Vec<&'static Mutant> {
         protocol::MUTANTS,
         recovery::MUTANTS,
         control::MUTANTS,
+        old_records::MUTANTS,
+        keys::MUTANTS,
+        least_power::MUTANTS,
+        trust::MUTANTS,
         storage::MUTANTS,
         snapshots::MUTANTS,
         copies::MUTANTS,
         regional::MUTANTS,
+        standby::MUTANTS,
         restore::MUTANTS,
+        restored_stores::MUTANTS,
     ];
     tables.into_iter().flatten().collect()
 }
@@ -62,19 +74,23 @@ pub(crate) fn outdated(repository: &Path) -> Vec<String> {
     switched::files(repository, &rows()).1
 }
 
-/// Runs every mutant whose files, rule or checks contain `only`, continuing after failures; returns the problems.
+/// Runs every mutant whose files, rule or checks contain a part of `only` between `|`; returns the problems.
 ///
 /// # Errors
 /// If the table does not match the sources, or they do not compile.
 pub(crate) fn run(repository: &Path, target: &Path, only: &str) -> anyhow::Result<Vec<String>> {
     let all = rows();
-    let holds = |mutant: &Mutant| {
+    let holds = |mutant: &Mutant, only: &str| {
         let files = mutant.changes.iter().any(|(file, ..)| file.contains(only));
         let checks = mutant.noticed_by.iter().any(|check| check.to_string().contains(only));
         files || checks || mutant.rule.contains(only)
     };
-    let chosen: Vec<(usize, &Mutant)> =
-        all.iter().copied().enumerate().filter(|(_, mutant)| holds(mutant)).collect();
+    let chosen: Vec<(usize, &Mutant)> = all
+        .iter()
+        .copied()
+        .enumerate()
+        .filter(|(_, mutant)| only.split('|').any(|part| holds(mutant, part)))
+        .collect();
     if chosen.is_empty() {
         bail!("no file, rule or test in the tables matches `{only}`");
     }

@@ -22,7 +22,7 @@ mod notes;
 mod tests;
 
 /// Default length of a run. The stages' times below are for this length.
-const NIGHT: Duration = Duration::from_secs(6 * 3600);
+const NIGHT: Duration = Duration::from_secs(7 * 3600);
 /// The release build and that of the tests, however short the night is.
 const BUILD: Duration = Duration::from_secs(15 * 60);
 /// The tests that `cargo test` ignores as slow, however short the night is.
@@ -37,7 +37,7 @@ const CHAOS_ARGUMENTS: [&str; 4] = ["chaos", "--backend", "netns", "compose"];
 #[derive(Debug, clap::Args)]
 pub(crate) struct NightlyOptions {
     /// How long the stages may take together.
-    #[arg(long = "hours", value_name = "N", default_value = "6", value_parser = crate::time_in::<3600>)]
+    #[arg(long = "hours", value_name = "N", default_value = "7", value_parser = crate::time_in::<3600>)]
     night: Duration,
     /// Resume the previous run, and ignore the other options.
     #[arg(long)]
@@ -207,6 +207,8 @@ impl Night {
                     "--",
                     "--ignored",
                 ]);
+                let released = crate::chaos::released::program()?;
+                cargo.envs(released.map(|program| ("ASHLAR_RELEASED_BIN", program)));
                 self.passes(cargo.env("ASHLAR_CI", "1"))
             }
             StageWork::Seeds(options, at_a_time) => self.sweep(&[options], at_a_time, stage.time),
@@ -315,7 +317,7 @@ impl Night {
 /// The names of all scenarios, as their files have them.
 fn scenarios() -> anyhow::Result<Vec<String>> {
     let mut names = Vec::new();
-    for file in fs::read_dir(crate::repository().join("sim/scenarios"))? {
+    for file in fs::read_dir(crate::repository().join("tools/sim/scenarios"))? {
         let path = file?.path();
         names.extend(path.file_stem().and_then(|name| name.to_str()).map(str::to_owned));
     }
@@ -371,6 +373,11 @@ mod test {
             assert!(runs.contains(&(name, 1)), "{name}");
         }
         assert!(long_tests(minutes(24 * 60), 0, &[]).iter().all(|(_, part)| *part == 1));
+    }
+
+    #[test]
+    fn the_whole_product_has_its_hour_every_night() {
+        assert!((0..50).all(|day| long_tests(NIGHT, day, &[]).contains(&("whole-product", 1))));
     }
 
     #[test]

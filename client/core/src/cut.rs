@@ -11,6 +11,9 @@
 //!   write, but it serves reads of the writes that were under way.
 
 mod basis;
+mod grade;
+mod recut;
+pub mod retention;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,6 +22,8 @@ use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, ReplicaId, StoreId};
 use core::cmp::Reverse;
 
 pub use basis::{ChunkBasis, CutBasis};
+pub use grade::{CutFacts, CutGrade};
+pub use recut::{CutFailure, RecutBudget};
 
 /// Views kept per chunk: one to read, and one in case that is lost. Each costs its node a copy of what is overwritten.
 const VIEWS_KEPT: usize = 2;

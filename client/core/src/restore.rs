@@ -13,6 +13,7 @@
 //! - An absent part may hold anything, because its writer may have died. So it is always written whole, also with zeros.
 //! - A part has at most one claim, which lasts from the write of its content until its bit is durably cleared.
 //! - Overlapping writes pass in the order of their submission.
+//! - The restore has finished only once the bitmap's header is erased. Without it, nothing is absent or written there.
 
 use crate::narrow::narrow;
 use crate::{Content, Io, OpId, Piece};
@@ -51,7 +52,7 @@ pub enum GateEffect {
 pub enum GateWrite {
     /// The content of the parts from this one on.
     Parts(u64),
-    /// Blocks of the bitmap.
+    /// Blocks of the bitmap, or its header.
     Bitmap,
 }
 
@@ -85,12 +86,20 @@ enum ClaimStep {
     Clearing,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HeaderState {
+    Absent,
+    Written,
+    Erasing,
+}
+
 /// One restoring volume. Call [`Self::advance`] after any inputs.
 #[derive(Debug)]
 pub struct RestoreGate {
     size_bytes: u64,
     /// Bits are cleared here only once that is durable. `None` until it has been read.
     bitmap: Option<Bitmap>,
+    header: HeaderState,
     /// Requests that have not passed yet, in order.
     held: VecDeque<(OpId, GatedRequest)>,
     /// Reads that have passed, and get fetched data laid over their result.
@@ -113,6 +122,7 @@ impl RestoreGate {
         Self {
             size_bytes,
             bitmap: None,
+            header: HeaderState::Absent,
             held: VecDeque::new(),
             overlaid: BTreeMap::new(),
             claims: BTreeMap::new(),
@@ -128,10 +138,22 @@ impl RestoreGate {
         self.bitmap = Some(Bitmap::new(self.size_bytes, bytes));
     }
 
-    /// Bytes that are still absent, once the bitmap has been read.
+    /// The hidden blocks have been read. `header` is that of this restore, if it was begun with one.
+    #[doc(hidden)]
+    pub fn on_hidden_blocks(&mut self, stored: &[u8], header: Option<&[u8]>) {
+        let found = Bitmap::from_stored(self.size_bytes, stored, header);
+        if found.is_some() && header.is_some() {
+            self.header = HeaderState::Written;
+        }
+        self.bitmap = Some(found.unwrap_or_else(|| Bitmap::new(self.size_bytes, Vec::new())));
+    }
+
+    /// Bytes that are still absent, once the bitmap has been read. 0: the restore has finished.
     #[must_use]
     pub fn absent_bytes(&self) -> Option<u64> {
-        self.bitmap.as_ref().map(|bitmap| (bitmap.count_absent() * PART_BYTES).min(self.size_bytes))
+        let absent = self.bitmap.as_ref()?.count_absent() * PART_BYTES;
+        let least = if self.header == HeaderState::Absent { 0 } else { BLOCK_SIZE as u64 };
+        Some(absent.max(least).min(self.size_bytes))
     }
 
     /// The requests that wait for the gate rather than for the volume.
@@ -202,6 +224,9 @@ impl RestoreGate {
                 .into_iter()
                 .for_each(|claim| claim.step = ClaimStep::Stored);
         }
+        if self.header == HeaderState::Erasing {
+            self.header = HeaderState::Absent;
+        }
         for (first, claim) in
             self.claims.extract_if(.., |_, claim| claim.step == ClaimStep::Clearing)
         {
@@ -248,6 +273,15 @@ impl RestoreGate {
         }
         self.clear_bits(out);
         self.fill_background(out);
+        if self.header == HeaderState::Written && self.first_absent(0..u64::MAX).is_none() {
+            self.header = HeaderState::Erasing;
+            // Not a hole, which would look like a volume that was never prepared.
+            let (offset, data) = (
+                Bitmap::header_location(self.size_bytes).start,
+                Bytes::from_static(&[0; BLOCK_SIZE]),
+            );
+            out.push(GateEffect::Store(GateWrite::Bitmap, Io::Write { offset, data }));
+        }
     }
 
     /// Whether a write that the volume's own flush would not cover is unfinished.

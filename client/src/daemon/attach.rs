@@ -227,7 +227,7 @@ impl AttachAttempt<'_> {
 }
 
 /// Adds to a refusal of the control plane what only this host knows.
-fn with_cause(mut error: DaemonError, cause: &str) -> DaemonError {
+pub(super) fn with_cause(mut error: DaemonError, cause: &str) -> DaemonError {
     if let DaemonError::Control(ControlError::Refused(refusal)) = &mut error {
         refusal.message = format!("{}; {cause}", refusal.message);
     }

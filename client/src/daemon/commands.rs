@@ -17,7 +17,7 @@ const STATUS_WITHIN: Duration = Duration::from_secs(5);
 /// Timeout of the liveness probe that precedes a time-limited forced stop.
 const RUNS_WITHIN: Duration = Duration::from_secs(2);
 /// How long [`stop`] waits for a daemon that is shutting down. Flushing mounted file systems can take minutes; its
-/// service has the same timeout (docs/install.md).
+/// service has the same timeout (docs/start/install.md).
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
 /// Whether a daemon has locked this folder, even if it does not answer yet.

@@ -122,27 +122,21 @@ impl PendingCommand {
     }
 }
 
-/// Serves the socket from the first change of `begun`, until the task is aborted.
-pub(super) fn serve_later(
-    socket: std::path::PathBuf,
-    asked: mpsc::Sender<PendingCommand>,
-    copy_starter: watch::Receiver<CopyStarter>,
-    mut begun: watch::Receiver<()>,
-) -> Task<()> {
-    spawn_named("client-control-listen", async move {
-        if begun.changed().await.is_ok()
-            && let Err(error) = serve(&socket, asked, copy_starter).await
-        {
-            tracing::error!(%error, "cannot serve the control socket");
-        }
-    })
-}
-
-async fn serve(
+/// Binds the socket before it returns, and serves it until the task is dropped.
+pub(super) fn start(
     socket: &Path,
     asked: mpsc::Sender<PendingCommand>,
     copy_starter: watch::Receiver<CopyStarter>,
-) -> io::Result<()> {
+) -> Option<Task<()>> {
+    let bound = bind(socket)
+        .inspect_err(|error| tracing::error!(%error, "cannot serve the control socket"));
+    Some(
+        spawn_named("client-control-listen", serve(bound.ok()?, asked, copy_starter))
+            .abort_on_drop(),
+    )
+}
+
+fn bind(socket: &Path) -> io::Result<UnixListener> {
     let beginning = socket.with_extension("new");
     match std::fs::remove_file(&beginning) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -152,6 +146,14 @@ async fn serve(
     std::fs::set_permissions(&beginning, std::fs::Permissions::from_mode(0o600))?;
     // Replace the previous daemon's socket atomically: a missing socket would imply that the volume has no clients.
     std::fs::rename(&beginning, socket)?;
+    Ok(listener)
+}
+
+async fn serve(
+    listener: UnixListener,
+    asked: mpsc::Sender<PendingCommand>,
+    copy_starter: watch::Receiver<CopyStarter>,
+) {
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,

@@ -430,7 +430,7 @@ impl Daemon {
         } else {
             self.fence(&id, generation, &known.members, CLOSE_WITHIN)
                 .await
-                .map_err(|error| format!("stopped, but not detached: {error}"))?;
+                .map_err(|error| format!("{}: {error}", super::LEFT_ATTACHED))?;
         }
         self.state.forget().map_err(|error| error.to_string())
     }

@@ -15,12 +15,28 @@ use tokio_util::sync::CancellationToken;
 /// File name of the socket for `ashlar nbd` in the daemon's folder.
 const FRONT_SOCKET: &str = "front.sock";
 
+/// Checks that an attachment's folder can hold its sockets, of which the control socket has the longest name.
+///
+/// # Errors
+/// Its path is too long.
+pub fn check_folder(folder: &Path) -> Result<(), DaemonError> {
+    let path = folder.join(super::CONTROL_SOCKET);
+    let path = std::path::absolute(&path).unwrap_or(path);
+    let advice = "choose a shorter folder with --state or ASHLAR_ATTACH_DIR";
+    nbd::socket_file::check_length(&path, advice).map_err(|cause| DaemonError::Export {
+        what: "a socket",
+        path,
+        cause,
+    })
+}
+
 /// Frees the configured socket path and listens at the configured address. Called before the volume is attached, because
 /// this may fail.
 pub(super) fn listen(
     config: &DaemonConfig,
     machine: &MachineOptions,
 ) -> Result<Option<Listener>, DaemonError> {
+    check_folder(&config.state_dir)?;
     if let Some(socket) = &machine.vhost_user {
         // Bound once for a trial, so that a wrong path attaches nothing.
         Listener::unix(socket).and_then(Listener::end).map_err(vhost_failed(socket))?;

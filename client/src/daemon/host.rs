@@ -1,6 +1,6 @@
 //! Process settings that prevent a deadlock when the host is short of memory: the kernel frees memory by writing to the
 //! volume, which needs this daemon to make progress. Best effort: without the privileges the daemon runs with the
-//! defaults. See docs/decisions/0020-mounts.md.
+//! defaults. See docs/internals/decisions/0020-mounts.md.
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use std::io;

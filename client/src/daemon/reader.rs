@@ -1,4 +1,4 @@
-//! Read access for a daemon while another client may have the volume attached (docs/decisions/0021).
+//! Read access for a daemon while another client may have the volume attached (docs/internals/decisions/0021).
 //!
 //! The control plane keeps no record of readers, so there is no attachment to resume or to end. The daemon's folder
 //! keeps the token and the map for a start without a control plane.

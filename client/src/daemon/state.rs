@@ -23,7 +23,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -360,16 +360,8 @@ impl StateDir {
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
         let path = self.dir.join(name);
-        let next = self.dir.join(format!("{name}.new"));
-        let error = |what| {
-            let path = next.clone();
-            move |cause| StateError::Io { what, path, cause }
-        };
-        let mut file = File::create(&next).map_err(error("make"))?;
-        file.write_all(bytes).map_err(error("write"))?;
-        file.sync_all().map_err(error("sync"))?;
-        std::fs::rename(&next, &path).map_err(error("rename"))?;
-        self.sync_dir()
+        let written = ashlar_env::file::replace(&path, bytes);
+        written.map_err(|cause| StateError::Io { what: "write", path, cause })
     }
 
     fn sync_dir(&self) -> Result<(), StateError> {

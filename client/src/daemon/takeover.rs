@@ -64,9 +64,14 @@ pub(super) async fn stand_by(
     Ok(Some((attachment, Generation(source.generation))))
 }
 
+/// The generation that the detach of the source gives.
+fn after_detach(now: &v1::Volume, source: u64) -> u64 {
+    now.generation_floor.max(source + 1)
+}
+
 /// Whether more has happened than the detach of the source.
 fn is_overtaken(now: &v1::Volume, source: u64) -> bool {
-    now.generation > source + u64::from(now.attachment.is_none())
+    now.generation > if now.attachment.is_none() { after_detach(now, source) } else { source }
 }
 
 fn overtaken() -> DaemonError {
@@ -173,9 +178,9 @@ impl Takeover {
 
     async fn take_over(mut self) -> Result<(Volume, VolumeMap), DaemonError> {
         let as_reader = self.state.load()?;
-        let mut is_free = false;
+        let mut freed = None;
         loop {
-            match self.attempt(&mut is_free).await {
+            match self.attempt(&mut freed).await {
                 Err(DaemonError::Control(error)) if is_passing(&error) => {
                     tracing::warn!(%error, "the takeover waits for the control plane");
                     tokio::time::sleep(ASK_EVERY).await;
@@ -190,25 +195,32 @@ impl Takeover {
         }
     }
 
-    async fn attempt(&mut self, is_free: &mut bool) -> Result<(Volume, VolumeMap), DaemonError> {
+    /// `freed` is the generation after the detach of the source, once that is done.
+    async fn attempt(
+        &mut self,
+        freed: &mut Option<u64>,
+    ) -> Result<(Volume, VolumeMap), DaemonError> {
         let (volume, source) = self.source;
         let (id, control) = (volume.to_string(), &mut self.control);
-        if !*is_free {
+        if freed.is_none() {
+            // The master key may have been rotated since this standby began.
+            control.check_encrypted(&id, ATTACH_WITHIN).await?;
             control.detach(&id, source, &client_token(), ATTACH_WITHIN).await?;
             let now = control.volume(&id, Generation::READER, ATTACH_WITHIN).await?;
             if is_overtaken(&now, source.0) {
                 return Err(overtaken());
             }
-            *is_free = true;
+            *freed = Some(after_detach(&now, source.0));
         }
         let (attachment, _) = attach::attach(&self.config, &self.state, control).await?;
         let map = attachment.map.clone();
-        if (map.volume, map.generation.0) != (volume, source.0 + 2) {
+        if map.volume != volume || Some(map.generation.0) != freed.map(|freed| freed + 1) {
             control
                 .detach(&map.volume.to_string(), map.generation, &client_token(), ATTACH_WITHIN)
                 .await?;
             return Err(overtaken());
         }
+        control.unlock(&attachment.token).await?;
         Ok((Volume::open(control.clone(), attachment, &self.config.volume_options()), map))
     }
 }

@@ -33,6 +33,8 @@ pub use front::{Offer, serve_front};
 pub use socket::Listener;
 use socket::Socket;
 use starttls::NbdArrival;
+#[doc(hidden)]
+pub use starttls::{allow_only, parse_allowed};
 
 #[doc(hidden)]
 pub use crate::compat::serve_given;

@@ -173,13 +173,14 @@ pub(super) fn mount(
     kind: FileSystem,
     device: &Path,
     dir: &Path,
-    read_only: bool,
+    (read_only, options): (bool, &str),
 ) -> Result<(), MountFailure> {
-    let mut flags = MsFlags::MS_NOATIME;
-    if read_only {
-        flags |= MsFlags::MS_RDONLY;
-    }
-    let mount = |options| nix::mount::mount(Some(device), dir, Some(kind.name()), flags, options);
+    let (mut flags, own) = super::options::split(options);
+    flags.set(MsFlags::MS_RDONLY, read_only);
+    let mount = |more: Option<&str>| {
+        let text = own.iter().copied().chain(more).collect::<Vec<_>>().join(",");
+        nix::mount::mount(Some(device), dir, Some(kind.name()), flags, Some(text.as_str()))
+    };
     let mut mounted = mount(None);
     if let Err(refusal) = mounted {
         for options in kind.next_options(refusal, read_only) {
@@ -191,7 +192,14 @@ pub(super) fn mount(
     }
     mounted.map_err(|errno| {
         let (device, dir) = (device.to_owned(), dir.to_owned());
-        MountFailure::Mount { kind: kind.name(), device, dir, cause: errno.into() }
+        let cause = match errno {
+            Errno::EINVAL if !own.is_empty() => io::Error::other(format!(
+                "it refuses one of the options {}, or is damaged; `dmesg` says which",
+                own.join(",")
+            )),
+            _ => errno.into(),
+        };
+        MountFailure::Mount { kind: kind.name(), device, dir, cause }
     })
 }
 

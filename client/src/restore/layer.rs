@@ -2,7 +2,7 @@
 //!
 //! It takes the place of the volume's channels, so the library and all exports pass through it, and other volumes never
 //! do. It reads the bitmap only after the control plane has confirmed that the restore goes on: a saved token may be
-//! older than a growth that has put data there.
+//! older than a growth that has put data there. So may a control plane that was restored from a backup: the header tells.
 
 use super::source::{RestoreSource, SourceAnswer};
 use crate::control::ControlPlane;
@@ -49,7 +49,9 @@ pub(crate) fn insert(
     let sink = Arc::new(LayerSink::default());
     let layer = RestoreLayer {
         gate: RestoreGate::new(stored.size_bytes()),
-        bitmap: Bitmap::location(stored.size_bytes()),
+        size_bytes: stored.size_bytes(),
+        volume: attached.1,
+        header: None,
         source: RestoreSource::new(attached, cipher),
         phase: RestorePhase::Asking,
         policy,
@@ -116,7 +118,10 @@ struct UserRequest {
 
 struct RestoreLayer {
     gate: RestoreGate,
-    bitmap: std::ops::Range<u64>,
+    /// When the volume was attached.
+    size_bytes: u64,
+    volume: VolumeId,
+    header: Option<Vec<u8>>,
     source: RestoreSource,
     phase: RestorePhase,
     policy: WaitPolicy,
@@ -245,7 +250,9 @@ impl RestoreLayer {
         match (self.own.remove(&tag), result) {
             (None, Ok(content)) => self.gate.on_passed(op, content, &mut self.effects),
             (None, Err(error)) => self.complete(op, Err(error)),
-            (Some((None, _)), Ok(content)) => self.gate.on_bitmap(content.into_bytes().into()),
+            (Some((None, _)), Ok(content)) => {
+                self.gate.on_hidden_blocks(&content.into_bytes(), self.header.as_deref());
+            }
             (Some((Some(write), _)), Ok(_)) => self.gate.on_stored(write, &mut self.effects),
             (Some((write, io)), Err(IoError::TimedOut | IoError::Damaged)) => {
                 self.to_repeat.push((write, io))
@@ -260,19 +267,21 @@ impl RestoreLayer {
                 self.gate.on_fetched(offset, data, &mut self.effects)
             }
             SourceAnswer::Listed(data, end) => self.gate.on_listed(data, end),
-            SourceAnswer::Restoring if self.phase == RestorePhase::Asking => {
+            SourceAnswer::Restoring { has_header } if self.phase == RestorePhase::Asking => {
                 self.phase = RestorePhase::Filling;
-                let len = u32::try_from(self.bitmap.end - self.bitmap.start).unwrap_or(u32::MAX);
-                self.submit_own(None, Io::Read { offset: self.bitmap.start, len });
+                let offset = self.size_bytes;
+                self.header = has_header.then(|| Bitmap::header(offset, Some(self.volume)));
+                let len = Bitmap::stored_bytes(offset, has_header) - offset;
+                self.submit_own(None, Io::Read { offset, len: len.try_into().unwrap_or(u32::MAX) });
             }
             SourceAnswer::Finished => {
                 self.phase = RestorePhase::Finished;
                 self.gate.on_bitmap(Vec::new());
                 // With the new token, a daemon resumes without this layer and without the control plane.
-                self.stored_asks.try_send(TaskRequest::Renew).ok();
+                self.stored_asks.try_send(TaskRequest::Restored).ok();
             }
             SourceAnswer::Ended(error) => self.fail(error),
-            SourceAnswer::Restoring | SourceAnswer::Nothing => {}
+            SourceAnswer::Restoring { .. } | SourceAnswer::Nothing => {}
         }
     }
 

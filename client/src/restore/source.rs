@@ -31,7 +31,7 @@ pub(super) enum SourceAnswer {
     /// Ranges that hold data, up to this offset.
     Listed(Vec<Range<u64>>, u64),
     /// The restore is going on.
-    Restoring,
+    Restoring { has_header: bool },
     /// The control plane knows that it has finished.
     Finished,
     /// The attachment has ended.
@@ -133,7 +133,8 @@ impl RestoreSource {
         let request = v1::ReportRestoreRequest {
             volume,
             generation,
-            prepared: false,
+            // Only a prepared volume is opened, which a control plane may have forgotten.
+            prepared: true,
             absent_bytes,
             waits_for,
         };
@@ -210,7 +211,7 @@ impl RestoreSource {
             Ok(Some(restore)) if !restore.prepared => SourceAnswer::Nothing,
             Ok(Some(restore)) => {
                 self.snapshot = restore.source;
-                SourceAnswer::Restoring
+                SourceAnswer::Restoring { has_header: restore.has_header }
             }
             Err(ControlError::Refused(error)) if error.reason == Reason::Fenced => {
                 let current = error.metadata.get("current").and_then(|text| text.parse().ok());

@@ -26,6 +26,8 @@ pub(super) enum PollUpdate {
     Members(Vec<String>),
     /// The volume has grown. The map has its size and new chunks.
     Larger,
+    /// The control plane believes that the volume is being restored.
+    Restoring,
     /// The process has credentials, which may have changed.
     Credentials,
 }
@@ -53,7 +55,8 @@ pub(super) fn poll_control_plane(
                 .size_of_attached(volume, (generation, Some(report)), MAP_WITHIN)
                 .await
             {
-                Ok(now) if now > *size.borrow() => news.send(PollUpdate::Larger).await,
+                Ok((now, _)) if now > *size.borrow() => news.send(PollUpdate::Larger).await,
+                Ok((_, true)) => news.send(PollUpdate::Restoring).await,
                 Ok(_) => Ok(()),
                 Err(error) => {
                     tracing::debug!(%error, "cannot get the size of the volume");

@@ -1,6 +1,7 @@
 //! The controller's calls for volumes that exist.
 
-use ashlar_host::internal::{client_token, zone_of};
+use ashlar_admin::connect::client_token;
+use ashlar_admin::wait::zone_of;
 use ashlar_proto::v1;
 use ashlar_types::regional::{CELL, client_in};
 use tonic::{Code, Status};
@@ -19,6 +20,11 @@ pub(super) fn shown(volume: &v1::Volume) -> wire::Volume {
     wire::Volume {
         capacity_bytes: size_of(volume),
         volume_id: volume.id.clone(),
+        // The orchestrator keeps it and tells the nodes, so they need not believe the zone.
+        context: (!volume.encryption_key.is_empty())
+            .then(|| ("encrypted".into(), "true".into()))
+            .into_iter()
+            .collect(),
         content_source: None,
         accessible_topology: if zone == CELL { Vec::new() } else { vec![topology(&zone)] },
     }
@@ -126,8 +132,9 @@ impl CsiDriver {
         &self,
         request: wire::ListRequest,
     ) -> Result<wire::VolumeList, Status> {
-        let page = self.volumes.list(page_size(&request, 1_000)?, request.starting_token);
-        let page = page.map_err(as_bad_token)?;
+        let (page_size, page_token) = (page_size(&request, 1_000)?, request.starting_token);
+        let list = v1::ListVolumesRequest { page_size, page_token, ..self.volumes.list_request() };
+        let page = self.volumes.ask("list the volumes", &list).map_err(as_bad_token)?;
         // A short list would read as deleted volumes.
         if let Some(silent) = page.unreachable_zones.first() {
             return Err(Status::unavailable(format!("zone {} does not answer", silent.zone)));

@@ -3,7 +3,8 @@
 
 use std::ops::RangeInclusive;
 
-use ashlar_host::internal::{client_token, zone_of};
+use ashlar_admin::connect::{block_on, client_token};
+use ashlar_admin::wait::zone_of;
 use ashlar_proto::v1;
 use ashlar_types::regional::CELL;
 use tonic::{Code, Status};
@@ -135,10 +136,9 @@ impl CsiDriver {
                 volume: volume.id.clone(),
                 iops: Some(iops),
                 bytes_per_second: Some(bytes_per_second),
-                client_token: client_token(),
                 ..Default::default()
             };
-            self.volumes.ask("limit the volume", &request)?;
+            block_on(self.volumes.control.admin().modify(request)).map_err(status)?;
         }
         if size_of(&volume) < *wanted.sizes.start() {
             // It grows only once it is filled.
@@ -186,6 +186,7 @@ impl CsiDriver {
             zone: wanted.zone.clone(),
             name: wanted.name.clone(),
             copies: wanted.parameters.copies.unwrap_or(3),
+            allow_unpinned: wanted.parameters.unpinned,
             client_token: client_token(),
             ..Default::default()
         };

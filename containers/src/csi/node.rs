@@ -88,6 +88,7 @@ impl CsiDriver {
         let mut options = AttachOptions::new(id);
         options.client_name = client_of(&self.node_info(Empty {})?.node_id);
         options.read_only = access.read_only;
+        options.encrypted = request.context.get("encrypted").is_some_and(|it| it == "true");
         let unpublished = self.volumes.check_unpublished(id, &folder);
         if let Err(refusal) = &unpublished
             && self.volumes.is_fenced(id)

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use ashlar_host::internal::{client_token, from_status, runtime, zone_of};
+use ashlar_admin::connect::{client_token, from_status, runtime};
+use ashlar_admin::wait::zone_of;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use prost::Message;

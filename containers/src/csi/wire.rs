@@ -44,6 +44,7 @@ messages! {
     Volume {
         1 capacity_bytes: u64 [uint64],
         2 volume_id: String [string],
+        3 context: StringMap [btree_map = "string, string"],
         4 content_source: Option<ContentSource> [message, optional],
         5 accessible_topology: Vec<Topology> [message, repeated],
     }
@@ -116,6 +117,7 @@ messages! {
         1 volume_id: String [string],
         3 staging_path: String [string],
         4 capability: Option<VolumeCapability> [message, optional],
+        6 context: StringMap [btree_map = "string, string"],
     }
     PublishRequest {
         1 volume_id: String [string],

@@ -6,6 +6,7 @@ pub mod networks;
 pub mod partitions;
 pub mod quarantine;
 pub mod remirror;
+mod rescue;
 
 use crate::liveness::observe::Observations;
 use crate::liveness::{Verdict, Verdicts};
@@ -63,7 +64,7 @@ pub fn health(
     verdicts: &Verdicts,
 ) -> ChunkHealth {
     if !state.is_settled(config) {
-        return ChunkHealth::Stuck(unsettled(config, state, seen));
+        return ChunkHealth::Stuck(rescue::unsettled(config, state, seen));
     }
     let primary = config.primary;
     let usable = |node: NodeId| verdicts.get(&node).is_some_and(Verdict::is_usable);
@@ -127,19 +128,6 @@ pub fn health(
         ChunkHealth::Degraded
     } else {
         ChunkHealth::Whole
-    }
-}
-
-/// The chunk is not settled yet, so anything that needs a control-plane decision waits.
-fn unsettled(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> StuckReason {
-    let blocked_on = seen.inquiry.waits_for(state, config.chunk).into_iter().collect();
-    StuckReason {
-        cause: "nodes have not reported their replicas since the control plane was rescued".into(),
-        blocked_on,
-        next_action:
-            "bring those nodes back online; if they are permanently lost, rescue the control plane \
-             again with `--fenced` for each"
-                .into(),
     }
 }
 
@@ -207,6 +195,9 @@ fn lost_primary(
     let lost = if state.is_store_gone(config.primary) { "all" } else { "part" };
     let cause = format!("the store of {} has lost {lost} of the chunk", config.primary.node);
     if whole.is_empty() {
+        if let Some(reason) = rescue::erased(config, state, seen) {
+            return reason;
+        }
         return StuckReason {
             cause: format!("{cause}, as have all other in-sync replicas"),
             blocked_on: config.in_sync.iter().map(|replica| replica.node).collect(),
@@ -233,7 +224,7 @@ fn rolled_back(config: &ChunkConfig) -> StuckReason {
         blocked_on: [node].into(),
         next_action: format!(
             "`ashlar volume salvage --from` the node that the log of {node} names as newer; this \
-             drops writes made since the restore (see docs/operate.md)"
+             drops writes made since the restore (see docs/operate/nodes.md)"
         ),
     }
 }

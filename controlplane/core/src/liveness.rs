@@ -29,6 +29,7 @@
 
 pub(crate) mod adoption;
 pub(crate) mod blame;
+pub mod descriptors;
 pub mod inquiry;
 pub mod interruption;
 pub mod observe;
@@ -36,6 +37,7 @@ pub(crate) mod progress;
 pub(crate) mod proposals;
 pub mod removable;
 pub(crate) mod reports;
+pub(crate) mod unknown;
 pub mod votes;
 
 use crate::liveness::observe::{HEARTBEAT_TIMEOUT, Observations, is_down};

@@ -4,6 +4,7 @@
 //! Pure: state and observations in, plan out. Planning is idempotent, since every change is a compare-and-set. Changes
 //! already in flight are left out.
 
+pub mod adopt;
 pub mod balance;
 pub mod copies;
 pub mod drain;

@@ -12,6 +12,7 @@ pub(crate) mod chunk;
 pub mod client_tokens;
 pub mod clock;
 pub mod command;
+pub mod config;
 pub mod deleted_volumes;
 pub(crate) mod draining;
 pub mod events;
@@ -34,6 +35,7 @@ pub mod recycle_bin;
 mod regional;
 pub mod removal;
 pub mod replaced;
+pub mod repository;
 pub mod rescue;
 pub mod restore;
 pub mod salvage;
@@ -42,6 +44,7 @@ pub mod settings;
 pub mod sharing;
 pub(crate) mod stage_counts;
 pub mod throttle;
+pub mod trust;
 pub mod volume_limits;
 pub(crate) mod wire;
 
@@ -383,10 +386,10 @@ impl ZoneState {
         self.is_revoked(node, store) || record.is_some_and(|known| !known.stores.contains(&store))
     }
 
-    /// Whether the node should hold a replica whose store is gone and has not been stated to be fenced.
-    pub(crate) fn has_unfenced_missing_store(&self, node: NodeId) -> bool {
-        let mut stores = self.stores_in_use(node);
-        stores.any(|store| self.is_gone(node, store) && !self.is_revoked(node, store))
+    /// The stores that should hold replicas of the node, are gone, and have not been stated to be fenced.
+    pub(crate) fn unfenced_missing_stores(&self, node: NodeId) -> impl Iterator<Item = StoreId> {
+        let stores = self.stores_in_use(node);
+        stores.filter(move |store| self.is_gone(node, *store) && !self.is_revoked(node, *store))
     }
 
     /// All nodes, in order of number.

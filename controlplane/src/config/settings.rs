@@ -1,4 +1,4 @@
-//! The keys of a member's file for `docs/configuration.md`.
+//! The keys of a member's file for `docs/reference/configuration.md`.
 
 use ashlar_types::setting::Setting;
 
@@ -57,14 +57,14 @@ pub const SETTINGS: &[Setting] = &[
         "\"127.0.0.1:7180\"",
         "host:port",
         "empty: none",
-        "Listener for [metrics and the console](monitoring.md).",
+        "Listener for [metrics and the console](../operate/monitoring.md).",
     ),
     Setting::optional(
         "tls_dir",
         "\"\"",
         "folder",
         "",
-        "Its [certificate](security.md), without which it then does not start. Allows public addresses. Empty: \
+        "Its [certificate](../operate/security.md), without which it then does not start. Allows public addresses. Empty: \
          `tls/member` beside this file, once that has one.",
     ),
     Setting::optional(
@@ -80,7 +80,7 @@ pub const SETTINGS: &[Setting] = &[
         "\"\"",
         "location",
         "",
-        "Where [snapshots](snapshots.md#the-repository) are kept: a folder that all members \
+        "Where [snapshots](../use/snapshots.md#the-repository) are kept: a folder that all members \
          share, or `s3://BUCKET/PREFIX?credentials=FILE`. Must match on all members of all zones.",
     ),
     Setting::optional(
@@ -110,7 +110,7 @@ pub const SETTINGS: &[Setting] = &[
         "nodes",
         "5 to 1024",
         "Soft limit on the number of other nodes that a node shares chunks with \
-         ([reason](decisions/0014-placement.md)). Must match on all members.",
+         ([reason](../internals/decisions/0014-placement.md)). Must match on all members.",
     ),
     Setting::optional(
         "placement.headroom_percent",
@@ -118,7 +118,7 @@ pub const SETTINGS: &[Setting] = &[
         "percent",
         "0 to 50",
         "Maximum share of the zone's capacity reserved for rebuilding replicas ([what is \
-         reserved](design.md#7-rebuilding-replicas)). 0: none. Must match on all members.",
+         reserved](../internals/design.md#7-rebuilding-replicas)). 0: none. Must match on all members.",
     ),
     Setting::optional(
         "timing.raft_heartbeat_millis",

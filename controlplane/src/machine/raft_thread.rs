@@ -1,7 +1,8 @@
 //! The Raft thread: ticks, and messages from and to other members.
 //!
-//! It shares the driver with the member (`member/raft.rs`) and does nothing else, so that the member's work never
-//! delays a heartbeat or a vote. While it is blocked on the disk, another thread sends keep-alives (`keep_alive.rs`).
+//! It shares the driver with the member (`controlplane/member/src/raft.rs`) and does nothing else, so that the member's
+//! work never delays a heartbeat or a vote. While it is blocked on the disk, another thread sends keep-alives
+//! (`keep_alive.rs`).
 
 use crate::member::{MemberAddresses, RaftInput, RaftOutput, SharedRaft, TICK_MILLIS};
 use ashlar_env::clock::{Clock, SystemClock};

@@ -28,7 +28,15 @@ const QUEUED_MAX: usize = 4_096;
 const LISTED_MAX: u32 = 10_000;
 const TEXT_BYTES_MAX: usize = 500;
 /// Secret, or of no use to a reader.
-const OMITTED: [&str; 5] = ["token", "client_token", "csr", "encryption_key", "parameters"];
+const OMITTED: &[&str] = &[
+    "token",
+    "token_secret",
+    "authorities",
+    "client_token",
+    "csr",
+    "encryption_key",
+    "parameters",
+];
 
 /// See `AuditEntry`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,6 +100,9 @@ fn describe(request: &dyn Debug) -> String {
             && !["\"\"", "0", "false", "None", "[]", "Unspecified"].contains(value)
     });
     let shown = set.map(|(name, value)| {
+        // A mistaken location may hold a secret, before the bucket or among the options.
+        let value =
+            if value.contains("://") && value.contains(['?', '@']) { "(a URL)" } else { value };
         format!(
             "{name}={}",
             value.strip_prefix("Some(").and_then(|inner| inner.strip_suffix(')')).unwrap_or(value)

@@ -37,6 +37,7 @@ impl KnownZones {
                 known.retain(|address| !addresses.contains(address));
                 known.extend_from_slice(addresses);
             }
+            all.retain(|zone, _| registered.get(zone).is_none_or(|members| !members.is_empty()));
             let route = |(zone, addresses): (ZoneId, Vec<String>)| {
                 Ok((zone, ZoneRoute::new(zone, &addresses, &*reach, probes)?))
             };

@@ -119,8 +119,10 @@ pub(crate) async fn confine(
             false
         }
         other => {
-            let may_be_gone =
-                matches!(other, Request::DeleteVolume(_) | Request::UndeleteVolume(_));
+            let may_be_gone = matches!(
+                other,
+                Request::DeleteVolume(_) | Request::UndeleteVolume(_) | Request::RewrapVolumeKey(_)
+            );
             let TargetZone::Volume { name, .. } = other.properties().target else {
                 return check(caller, false);
             };

@@ -1,10 +1,9 @@
 //! Watches: streams of changes to volumes and nodes, and of events.
 //!
 //! A watcher gets the newest state of whatever has changed since its last message
-//! (`member/published.rs`), as soon as its buffer has room. Each watcher has a bounded buffer and a
-//! task of its own; one that does not read for a while is disconnected, without effect on others.
-//! `local.rs` and `region.rs` find the member that serves a watch; the members in between pass
-//! messages on.
+//! (`controlplane/member/src/view/published.rs`), as soon as its buffer has room. Each watcher has a bounded buffer and
+//! a task of its own; one that does not read for a while is disconnected, without effect on others. `local.rs` and
+//! `region.rs` find the member that serves a watch; the members in between pass messages on.
 
 use crate::admission::{CallAdmission, CallTurn};
 use crate::errors::api_error;
@@ -16,10 +15,12 @@ use ashlar_proto::reason::ApiError;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use ashlar_tls::Principal;
+use ashlar_types::project::project_of;
 use ashlar_types::{NodeId, VolumeId, ZoneId};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -38,6 +39,8 @@ const BOOKMARK_EVERY: Duration = Duration::from_secs(2);
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
 /// Volumes in one message.
 const PER_MESSAGE: usize = 500;
+/// Most watches of a project at one member. Through nine members they still leave room at a leader.
+const PROJECT_WATCHES_MAX: usize = 24;
 
 /// What a watcher is sent.
 pub(crate) type WatchMessage<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -51,6 +54,45 @@ pub(crate) struct WatchPosition {
     revision: u64,
 }
 
+/// The project of each watch that a client of one has open at this member.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ProjectWatches(Arc<Mutex<Vec<Weak<str>>>>);
+
+/// One of them, until it is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct ProjectWatch {
+    project: Arc<str>,
+    /// The ids of the volumes that it was sent, or has named.
+    known: BTreeSet<String>,
+    is_of_one_volume: bool,
+    /// 0 once it has caught up.
+    resumes_from: u64,
+}
+
+impl ProjectWatches {
+    /// Admits a watch; `None` if the watcher has no project.
+    pub(crate) fn open(
+        &self,
+        watcher: &Principal,
+        watch: &mut impl WatchRequest,
+    ) -> Result<Option<ProjectWatch>, ApiError> {
+        let Some(project) = watcher.project().map(Arc::<str>::from) else { return Ok(None) };
+        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|watch| watch.strong_count() > 0);
+        let own = open.iter().filter_map(Weak::upgrade).filter(|other| *other == project);
+        if own.count() >= PROJECT_WATCHES_MAX {
+            let why = format!(
+                "project {project} has {PROJECT_WATCHES_MAX} watches at this member; close one"
+            );
+            return Err(api_error::jittered(api_error::throttled(&why)));
+        }
+        open.push(Arc::downgrade(&project));
+        let known = BTreeSet::from_iter(watch.volume().cloned());
+        let (is_of_one_volume, resumes_from) = (!known.is_empty(), watch.begins_at());
+        Ok(Some(ProjectWatch { project, known, is_of_one_volume, resumes_from }))
+    }
+}
+
 /// The request message of a watch.
 pub(crate) trait WatchRequest:
     Rpc<Reply = Streaming<Self::WatchMessage>> + DirectCall
@@ -59,7 +101,12 @@ pub(crate) trait WatchRequest:
     type WatchMessage: Send + 'static;
 
     /// Removes what is not in the watcher's project.
-    fn confine(_message: &mut Self::WatchMessage, _watcher: &Principal) {}
+    fn confine(
+        _message: &mut Self::WatchMessage,
+        _watcher: &mut ProjectWatch,
+    ) -> Result<(), ApiError> {
+        Ok(())
+    }
 
     /// The zone; empty: that of the member asked.
     fn zone(&self) -> &str;
@@ -106,8 +153,23 @@ fn changed<'a, T: Clone + 'a>(
 impl WatchRequest for v1::WatchVolumesRequest {
     type WatchMessage = v1::WatchVolumesResponse;
 
-    fn confine(message: &mut Self::WatchMessage, watcher: &Principal) {
-        message.volumes.retain(|volume| watcher.owns(&volume.name));
+    fn confine(
+        message: &mut Self::WatchMessage,
+        watcher: &mut ProjectWatch,
+    ) -> Result<(), ApiError> {
+        message.volumes.retain(|volume| project_of(&volume.name) == Some(&watcher.project));
+        watcher.known.extend(message.volumes.iter().map(|volume| volume.id.clone()));
+        let deleted = message.deleted_volume_ids.len();
+        message.deleted_volume_ids.retain(|id| watcher.known.remove(id));
+        // Nobody knows whose volumes were deleted while the watcher was away, so it must begin anew.
+        if let Some(revision) = &message.revision
+            && let from @ 1.. = std::mem::take(&mut watcher.resumes_from)
+            && message.deleted_volume_ids.len() < deleted
+            && !watcher.is_of_one_volume
+        {
+            return Err(api_error::compacted(from, revision.index));
+        }
+        Ok(())
     }
 
     fn volume(&mut self) -> Option<&mut String> {
@@ -404,6 +466,25 @@ mod tests {
         let only = v1::WatchVolumesRequest { volume: id(2).to_string(), ..all };
         let news = only.news(&now, WatchPosition { published: 0, revision: 0 }, false);
         assert_eq!((names(&news), news[0].deleted_volume_ids.len()), (vec![id(2).to_string()], 0));
+    }
+
+    #[test]
+    fn a_project_is_told_of_the_deletion_of_its_own_volumes_and_misses_none() {
+        let volume =
+            |name: &str| v1::Volume { id: name.into(), name: name.into(), ..Default::default() };
+        let told = |resumes_from| {
+            let mut watcher =
+                ProjectWatch { project: "shop".into(), resumes_from, ..Default::default() };
+            let mut message = v1::WatchVolumesResponse {
+                volumes: vec![volume("shop.db"), volume("bank.db")],
+                deleted_volume_ids: vec!["shop.db".into(), "bank.db".into()],
+                revision: Some(Default::default()),
+            };
+            let confined = v1::WatchVolumesRequest::confine(&mut message, &mut watcher);
+            confined.ok().map(|()| (message.volumes, message.deleted_volume_ids))
+        };
+        assert_eq!(told(0), Some((vec![volume("shop.db")], vec!["shop.db".to_owned()])));
+        assert_eq!(told(7), None);
     }
 
     #[test]

@@ -22,8 +22,8 @@ use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use ashlar_zone_raft::{StartMode, StorageError};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -59,12 +59,7 @@ fn load(folder: &Path) -> io::Result<Option<JoinState>> {
 
 fn save(folder: &Path, text: &str) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    let draft = folder.join("join.new");
-    let mut file = File::create(&draft)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&draft, folder.join(NAME))?;
-    File::open(folder)?.sync_all()
+    ashlar_env::file::replace(&folder.join(NAME), text.as_bytes())
 }
 
 /// The start mode of a member with `join` in its configuration: it joins the first time, once the zone allows it, and

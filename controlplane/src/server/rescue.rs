@@ -1,5 +1,6 @@
 //! `ashlar controlplane rescue`: opens the surviving member's data directory, checks that no other member is running,
-//! and makes this member the zone's only one (`member/rescue.rs`). A restore does the same with a backup.
+//! and makes this member the zone's only one (`controlplane/member/src/rescue.rs`). A restore does the same with a
+//! backup.
 
 use crate::config::{CheckedConfig, MemberSettings};
 use crate::member::{self, RescueError, RescueRequest, RescueResult, ZoneBackup};
@@ -7,8 +8,12 @@ use crate::server::{ServerError, open_disks};
 use anyhow::{Context, ensure};
 use ashlar_env::listener;
 use ashlar_proto::connector::transport;
-use ashlar_tls::{CertificateAuthority, CertificateTerms, Subject, TlsFolder};
+use ashlar_tls::{
+    AuthorityList, CertificateAuthority, CertificateTerms, Credentials, Subject, TlsFolder,
+    TrustPolicy,
+};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 use tokio::time::{sleep, timeout};
@@ -30,7 +35,7 @@ pub fn rescue(
 ) -> Result<RescueResult, ServerError> {
     let checked = config.checked()?;
     crate::server::folder::check(&checked)?;
-    rescue_checked(&checked, request, dry_run)
+    rescue_checked(&checked, request, None, dry_run)
 }
 
 /// Makes a member without data its zone's only one, with the state and the keys in a backup. With `dry_run`, nothing
@@ -60,22 +65,35 @@ pub fn restore(
     );
     crate::server::folder::check(&checked)?;
     let hosts = crate::services::access::hosts_of(address);
-    let ZoneBackup { authorities, authority_key, policy, .. } = backup.clone();
+    let ZoneBackup { authorities, authority_key, policy, position, .. } = backup.clone();
     // A member that starts must never find the state without its rescue, so `log` gets its name last.
     let draft = folder.join("restoring");
     fs::remove_dir_all(&draft).ok();
     (checked.data_dir, checked.member.addresses) = (draft.clone(), backup.members.clone());
     backup.unpack(&checked.member, open_disks(&checked)?)?;
-    let outcome =
-        rescue_checked(&checked, &RescueRequest { rolled_back: true, ..request.clone() }, dry_run);
+    let request = RescueRequest { rolled_back: true, ..request.clone() };
+    let outcome = rescue_checked(&checked, &request, Some(position), dry_run);
     if outcome.is_ok() && !dry_run {
         if !authority_key.is_empty() {
-            let authority = CertificateAuthority::from_pem(authorities, authority_key)?;
+            // What the member has learned since the backup stays.
+            let (present, list) =
+                (Credentials::open(tls.0.clone(), false), AuthorityList::read(&authorities));
+            let mut authority =
+                Arc::new(CertificateAuthority::from_pem(authorities, authority_key)?);
+            let mut policy: TrustPolicy = policy.parse()?;
+            if present.authorities().follows(&list) {
+                authority = present
+                    .authority()
+                    .filter(|_| present.authorities().step >= list.step)
+                    .unwrap_or(authority);
+                policy.revoke(present.policy().revoked.clone());
+                policy.allows_plain &= present.allows_plain();
+            }
             authority.save(tls)?;
             authority.equip(
                 tls,
                 CertificateTerms::new(Subject::member(&config.zone, id), hosts),
-                &policy.parse()?,
+                &policy,
             )?;
         }
         crate::server::join::skip(&folder)?;
@@ -92,6 +110,7 @@ pub fn restore(
 fn rescue_checked(
     checked: &CheckedConfig,
     request: &RescueRequest,
+    backed_up: Option<u64>,
     dry_run: bool,
 ) -> Result<RescueResult, ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -111,7 +130,7 @@ fn rescue_checked(
     if dry_run {
         return Ok(planned);
     }
-    Ok(member::rescue(&checked.member, disks, request, false)?)
+    Ok(member::rescue_as_of(&checked.member, disks, (request, backed_up), false)?)
 }
 
 /// A lost member whose address keeps accepting connections. A killed process's address accepts them only until the

@@ -1,14 +1,17 @@
 //! `AccessService`: certificates, tokens, the audit log and backups. Each member answers for itself.
 
+mod rotation;
+
 use crate::errors::api_error;
 use crate::member::ZoneBackup;
 use crate::pipeline::{CallContext, denied};
 use crate::region::Gateway;
+use ashlar_controlplane_core::state::trust::TOKEN_MILLIS_MAX;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
 use ashlar_tls::{
-    CERTIFICATE_LIFE, CertificateAuthority, CertificateTerms, Credentials, JoinToken, KeyRequest,
-    Permission, Principal, Role, Subject,
+    AuthorityList, CERTIFICATE_LIFE, CertificateAuthority, CertificateTerms, Credentials,
+    JoinToken, KeyRequest, Permission, Principal, Role, Subject,
 };
 use bytes::Bytes;
 use futures::StreamExt;
@@ -17,11 +20,12 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 const DAY_MILLIS: u64 = 24 * 3_600_000;
 const CERTIFICATE_MILLIS: RangeInclusive<u64> = 10_000..=3_653 * DAY_MILLIS;
-const TOKEN_MILLIS: RangeInclusive<u64> = 1..=30 * DAY_MILLIS;
+const TOKEN_MILLIS: RangeInclusive<u64> = 1..=TOKEN_MILLIS_MAX;
 const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 const HOSTS_MAX: usize = 16;
 const BACKUP_PART_BYTES: usize = 1 << 20;
@@ -69,19 +73,42 @@ fn requested(request: &v1::IssueCertificateRequest) -> Result<CertificateTerms, 
     Ok(terms)
 }
 
+/// A certificate in PEM, and what the zone records of it.
+fn signed(
+    authority: &CertificateAuthority,
+    terms: &CertificateTerms,
+) -> std::io::Result<(String, v1::CertificateHolder)> {
+    let certificate = authority.sign(terms)?;
+    let issued = v1::CertificateHolder::of(&CertificateTerms::from_pem(&certificate)?);
+    Ok((certificate, issued))
+}
+
+fn unless_refused(answer: &v1::RecordTrustResponse) -> Result<(), ApiError> {
+    if answer.refusal.is_empty() {
+        Ok(())
+    } else {
+        Err(ErrorReason::PermissionDenied.error(&answer.refusal))
+    }
+}
+
+fn needs_level(zone: ashlar_types::ZoneId) -> ApiError {
+    ErrorReason::UnsupportedVersion
+        .error(format!("this needs feature level 4: run `ashlar upgrade finalize --zone {zone}`"))
+}
+
 /// Serves `AccessService`.
 #[derive(Debug)]
 pub(crate) struct AccessDesk {
     gateway: Gateway,
     credentials: Credentials,
-    console: Option<SocketAddr>,
+    console: watch::Receiver<Option<SocketAddr>>,
 }
 
 impl AccessDesk {
     pub(crate) const fn new(
         gateway: Gateway,
         credentials: Credentials,
-        console: Option<SocketAddr>,
+        console: watch::Receiver<Option<SocketAddr>>,
     ) -> Self {
         Self { gateway, credentials, console }
     }
@@ -102,12 +129,30 @@ impl AccessDesk {
         self.gateway.own().member().members().addresses.values().cloned().collect()
     }
 
-    fn issue(
+    /// Asks all zones for their revocations, which this member may have missed, and checks caller and token against them.
+    /// Returns the `since` of what is issued now, and whether this zone records certificates if it has answered.
+    async fn catch_up(
+        &self,
+        context: &CallContext,
+        request: &v1::RecordTrustRequest,
+    ) -> Result<(u64, Option<bool>), ApiError> {
+        let answers = self.gateway.record_in_all(request).await;
+        self.gateway.check_origin(context)?;
+        answers.values().flatten().try_for_each(unless_refused)?;
+        // Every later revocation has a later time than those known, whatever this member's clock says.
+        let by_clock =
+            if answers.values().all(Result::is_ok) { 0 } else { crate::clock::now().wall_millis };
+        let own = answers.get(&self.gateway.zone()).and_then(|answer| answer.as_ref().ok());
+        Ok((self.credentials.policy().after_all().max(by_clock), own.map(|answer| answer.records)))
+    }
+
+    /// The terms that the caller may have, and its token.
+    fn permitted(
         &self,
         caller: &Principal,
         from: Option<SocketAddr>,
-        request: v1::IssueCertificateRequest,
-    ) -> Result<v1::IssueCertificateResponse, ApiError> {
+        request: &v1::IssueCertificateRequest,
+    ) -> Result<(CertificateTerms, Option<JoinToken>), ApiError> {
         let (authority, policy) = (self.authority(caller)?, self.credentials.policy());
         let token =
             (!request.token.is_empty()).then(|| authority.check_token(&request.token, &policy));
@@ -115,46 +160,90 @@ impl AccessDesk {
         if token.is_none() {
             caller.may(Permission::Administer).map_err(|why| denied(caller, why))?;
         }
-        let mut terms = requested(&request)?;
-        match token {
+        let mut terms = requested(request)?;
+        let asked =
+            life(request.life_millis, CERTIFICATE_MILLIS, CERTIFICATE_LIFE, "10 s to 10 years");
+        terms.life = match token {
+            Some(_) => asked
+                .ok()
+                .filter(|life| request.no_renewal && *life < CERTIFICATE_LIFE)
+                .unwrap_or(CERTIFICATE_LIFE),
+            None => asked?,
+        };
+        match &token {
             Some(token) if !token.covers(&terms.subject) => {
                 return Err(ErrorReason::PermissionDenied.error(format!(
                     "the token is for {}, not for {}",
                     token.scope, terms.subject
                 )));
             }
+            Some(token) if policy.revokes(terms.subject.name(), token.since_millis) => {
+                return Err(ErrorReason::Unauthenticated
+                    .error(JoinToken::revoked_words(terms.subject.name())));
+            }
+            Some(token)
+                if !token.bound_to.is_empty()
+                    && !(16..=64).contains(&request.token_secret.len()) =>
+            {
+                return Err(api_error::invalid(
+                    "token_secret",
+                    "a token for one use needs 16 to 64 random characters",
+                ));
+            }
             // Or a client could pass for a member with programs that check only the host.
             Some(token) if !token.scope.is_empty() => {
                 terms.hosts =
                     from.map(|from| from.ip().to_canonical().to_string()).into_iter().collect()
             }
-            Some(_) => {}
-            None => {
-                terms.life = life(
-                    request.life_millis,
-                    CERTIFICATE_MILLIS,
-                    CERTIFICATE_LIFE,
-                    "10 s to 10 years",
-                )?
-            }
+            _ => {}
         }
-        // A revocation may be newer than this member's clock.
-        let revoked = policy
-            .revoked
-            .iter()
-            .filter(|(name, _)| terms.subject.name().starts_with(*name))
-            .map(|(_, at)| at + 1)
-            .max();
-        terms.since_millis = terms.since_millis.max(revoked.unwrap_or(0));
+        Ok((terms, token))
+    }
+
+    async fn issue(
+        &self,
+        context: &CallContext,
+        from: Option<SocketAddr>,
+        request: v1::IssueCertificateRequest,
+    ) -> Result<v1::IssueCertificateResponse, ApiError> {
+        let caller = &context.principal;
+        let (_, token) = self.permitted(caller, from, &request)?;
+        let once_in = token.as_ref().and_then(|token| token.bound_to.parse().ok());
+        let mut record = v1::RecordTrustRequest {
+            token_id: token.as_ref().map(JoinToken::id).unwrap_or_default(),
+            token_secret: once_in.map(|_| request.token_secret.clone()).unwrap_or_default(),
+            ..Default::default()
+        };
+        let (since_millis, own_records) = self.catch_up(context, &record).await?;
+        let terms = CertificateTerms { since_millis, ..self.permitted(caller, from, &request)?.0 };
+        let (authority, policy) = (self.authority(caller)?, self.credentials.policy());
+        let (certificate, mut issued) = signed(&authority, &terms)
+            .map_err(|error| api_error::invalid("csr", error.to_string()))?;
+        issued.issued_by =
+            caller.subject().filter(|_| token.is_none()).map_or("token", Subject::name).to_owned();
+        issued.authority_step = AuthorityList::read(&authority.certificates).step;
+        record.issued = Some(issued);
+        let answer = match once_in.or(own_records.map(|_| self.gateway.zone())) {
+            Some(zone) => self.gateway.record_in(zone, record.clone()).await.ok(),
+            None => None,
+        };
+        match (answer, once_in) {
+            (Some(answer), _) => unless_refused(&answer)?,
+            (None, Some(zone)) => {
+                return Err(api_error::zone_unreachable(
+                    zone,
+                    "it must record the use of the token",
+                ));
+            }
+            (None, None) => self.gateway.record_later(self.gateway.zone(), record),
+        }
         let revoked = policy
             .revoked
             .iter()
             .map(|(name, at)| v1::Revocation { name: name.clone(), at_unix_millis: *at })
             .collect();
         Ok(v1::IssueCertificateResponse {
-            certificate: authority
-                .sign(&terms)
-                .map_err(|error| api_error::invalid("csr", error.to_string()))?,
+            certificate,
             authorities: authority.certificates.clone(),
             authority_key: if terms.subject.role() == Role::Member {
                 authority.key.clone()
@@ -169,11 +258,12 @@ impl AccessDesk {
         })
     }
 
-    fn token(
+    async fn token(
         &self,
-        caller: &Principal,
+        context: &CallContext,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, ApiError> {
+        let caller = &context.principal;
         let (authority, scope) = (self.authority(caller)?, request.scope);
         caller
             .may(if scope == JoinToken::CONSOLE {
@@ -191,29 +281,56 @@ impl AccessDesk {
                 "empty, `client/`, `client/PROJECT/` or `console`; a PROJECT has up to 64 of a-z A-Z 0-9 _ -",
             ));
         }
-        // A login outlasts the revocation of who has asked for it.
-        let (allowed, words) = if scope == JoinToken::CONSOLE {
+        let is_login = scope == JoinToken::CONSOLE;
+        let (allowed, words) = if is_login {
             (1..=DAY_MILLIS, "at most a day")
         } else {
             (TOKEN_MILLIS, "at most 30 days")
         };
-        let members = if scope == JoinToken::CONSOLE { Vec::new() } else { self.members() };
-        let token = authority.sign_token(
-            scope,
-            members,
-            life(request.life_millis, allowed, TOKEN_LIFE, words)?,
-        );
-        let expires_unix_millis = JoinToken::read(&token).map_or(0, |token| token.expires_millis);
+        let life = life(request.life_millis, allowed, TOKEN_LIFE, words)?;
+        let (since_millis, own_records) = self.catch_up(context, &Default::default()).await?;
+        let bound_to = match (is_login, request.once, own_records) {
+            (true, true, _) => {
+                return Err(api_error::invalid("once", "a login is for any number of pages"));
+            }
+            (true, ..) => caller.subject().map(Subject::to_string).unwrap_or_default(),
+            (_, true, None) => return Err(api_error::no_quorum()),
+            (_, true, Some(false)) => return Err(needs_level(self.gateway.zone())),
+            (_, true, Some(true)) => self.gateway.zone().to_string(),
+            _ => String::new(),
+        };
+        let mut token =
+            JoinToken::new(scope, if is_login { Vec::new() } else { self.members() }, life);
+        (token.since_millis, token.bound_to) = (since_millis, bound_to);
+        let own = self.credentials.own().ok().flatten().map(|own| own.hosts).unwrap_or_default();
+        let console = self.console.borrow().map(|at| {
+            match own.first().filter(|_| at.ip().is_unspecified()) {
+                Some(host) => host.parse().map_or_else(
+                    |_| format!("{host}:{}", at.port()),
+                    |ip| SocketAddr::new(ip, at.port()).to_string(),
+                ),
+                None => at.to_string(),
+            }
+        });
+        let hosts: Vec<_> =
+            self.members().iter().flat_map(|address| hosts_of(address)).chain(own).collect();
+        let console_authority = is_login.then(|| authority.constrained_to(&hosts)).transpose();
         Ok(v1::CreateTokenResponse {
-            token,
-            expires_unix_millis,
-            console_address: self.console.map(|at| at.to_string()).unwrap_or_default(),
+            expires_unix_millis: token.expires_millis,
+            token: authority.sign_token(token),
+            console_address: console.unwrap_or_default(),
+            console_authority: console_authority
+                .map_err(|error| ErrorReason::IncorrectState.error(error.to_string()))?
+                .unwrap_or_default(),
         })
     }
 
-    async fn backup(&self, caller: &Principal) -> Result<Bytes, ApiError> {
+    async fn backup(&self, context: &CallContext) -> Result<Bytes, ApiError> {
         let has_keys = self.credentials.authority().is_some();
-        let authority = has_keys.then(|| self.authority(caller)).transpose()?;
+        let authority = has_keys.then(|| self.authority(&context.principal)).transpose()?;
+        if has_keys {
+            self.catch_up(context, &Default::default()).await?;
+        }
         let (authorities, authority_key) =
             authority.map(|one| (one.certificates.clone(), one.key.clone())).unwrap_or_default();
         let (mut backup, policy): (ZoneBackup, _) =
@@ -233,9 +350,7 @@ impl v1::access_service_server::AccessService for AccessDesk {
     ) -> Result<Response<v1::IssueCertificateResponse>, Status> {
         let from = request.remote_addr();
         self.gateway
-            .answer_here(request, async |context, request| {
-                self.issue(&context.principal, from, request)
-            })
+            .answer_here(request, async |context, request| self.issue(context, from, request).await)
             .await
     }
 
@@ -248,6 +363,7 @@ impl v1::access_service_server::AccessService for AccessDesk {
             principal,
         ) {
             (authority, Principal::Certified(terms)) if terms.renews => {
+                // It is recorded once its holder shows it: the holder may refuse it, or never get it.
                 let certificate = authority
                     .sign(terms)
                     .map_err(|error| ErrorReason::IncorrectState.error(error.to_string()))?;
@@ -263,7 +379,16 @@ impl v1::access_service_server::AccessService for AccessDesk {
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
         self.gateway
-            .answer_here(request, async |context, request| self.token(&context.principal, request))
+            .answer_here(request, async |context, request| self.token(context, request).await)
+            .await
+    }
+
+    async fn rotate_authority(
+        &self,
+        request: Request<v1::RotateAuthorityRequest>,
+    ) -> Result<Response<v1::RotateAuthorityResponse>, Status> {
+        self.gateway
+            .answer_here(request, async |context, request| self.rotate(context, request).await)
             .await
     }
 
@@ -285,7 +410,7 @@ impl v1::access_service_server::AccessService for AccessDesk {
         request: Request<v1::BackUpRequest>,
     ) -> Result<Response<Self::BackUpStream>, Status> {
         let stream = async |context: &CallContext, _| {
-            let file = self.backup(&context.principal).await?;
+            let file = self.backup(context).await?;
             let total = file.len();
             let part = move |at: usize| {
                 Ok(v1::BackUpResponse {

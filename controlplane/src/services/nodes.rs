@@ -1,16 +1,18 @@
 //! Streams of storage nodes, as `ashlar/v1/node.proto` describes them.
 
 use crate::machine::MemberHandle;
-use crate::member::{MemberInput, NODE_QUEUE, NodeDetails, SessionKey};
+use crate::member::{MemberAddresses, MemberInput, NODE_QUEUE, NodeDetails, SessionKey};
 use crate::pipeline::CallContext;
 use crate::pipeline::meter::ZoneIo;
 use crate::region::Gateway;
 use ashlar_env::task::spawn_named;
-use ashlar_proto::convert::NodeMessage;
+use ashlar_proto::convert::{ConvertError, NodeMessage};
 use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::token::RelayKey;
 use ashlar_proto::v1;
 use ashlar_tls::Subject;
-use ashlar_types::message::cluster::Registration;
+use ashlar_types::NodeId;
+use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Registration};
 use futures::StreamExt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -53,6 +55,7 @@ impl v1::node_service_server::NodeService for NodeReceiver {
             &context,
             &Subject::node(registration.zone, registration.node.0),
         )?;
+        let (node, relay_key) = (registration.node, Arc::clone(&self.member.relay_key));
         let (sender, messages) = mpsc::channel(NODE_QUEUE);
         let session = self.member.node_opened(registration, details, sender).await?;
         let (member, stop, io) =
@@ -73,14 +76,47 @@ impl v1::node_service_server::NodeService for NodeReceiver {
             member.of_node(MemberInput::NodeClosed { session }).await;
         });
         drop(task);
-        let messages = ReceiverStream::new(messages);
-        let messages = messages.map(|order| {
-            order.map(|(order, stamp, limited)| v1::NodeDown { stamp, limited, ..(&order).into() })
+        let member = self.member.clone();
+        let messages = ReceiverStream::new(messages).map(move |order| {
+            order.map(|(order, stamp, (limited, descriptors))| v1::NodeDown {
+                config: Some(for_nodes(&member.members())),
+                stamp,
+                limited,
+                descriptors,
+                ..sealed(order, node, relay_key.get())
+            })
         });
+        let messages = with_config_changes(messages, &self.member);
         let last = std::iter::once_with(move || stopped.is_cancelled().then(|| Err(stopping())));
         let messages = messages.take_until(told_left).chain(futures::stream::iter(last.flatten()));
         Ok(Response::new(Box::pin(messages)))
     }
+}
+
+fn for_nodes(zone: &MemberAddresses) -> v1::ConfigValues {
+    let values = zone.config.iter().filter(|(key, _)| key.starts_with("node."));
+    v1::ConfigValues { values: values.map(|(key, value)| (key.clone(), value.clone())).collect() }
+}
+
+/// Adds a message for each change of the nodes' settings, and ends with the orders.
+fn with_config_changes<S: Stream<Item = Result<v1::NodeDown, Status>> + Unpin>(
+    orders: S,
+    member: &MemberHandle,
+) -> impl Stream<Item = S::Item> + use<S> {
+    let first = (orders, member.members_watch(), for_nodes(&member.members()));
+    futures::stream::unfold(first, |(mut orders, mut zone, mut sent)| async move {
+        let change =
+            async { zone.wait_for(|now| for_nodes(now) != sent).await.map(|now| for_nodes(&now)) };
+        let next = tokio::select! {
+            biased;
+            order = orders.next() => order?,
+            Ok(config) = change => Ok(v1::NodeDown { config: Some(config), ..Default::default() }),
+        };
+        if let Ok(v1::NodeDown { config: Some(config), .. }) = &next {
+            sent.clone_from(config);
+        }
+        Some((next, (orders, zone, sent)))
+    })
 }
 
 async fn introduction(
@@ -94,6 +130,35 @@ async fn introduction(
     };
     let registration = Registration::try_from(wire).map_err(|error| wrong(error.to_string()))?;
     Ok((registration, wire.into()))
+}
+
+/// An order as `node` is sent it. With the zone's key, the node gets its own, and what it relays is sealed.
+fn sealed(order: Order, node: NodeId, zone: Option<&RelayKey>) -> v1::NodeDown {
+    match (order, zone) {
+        (Order { term, message: ControlDown::Relay { to, message } }, Some(zone)) => {
+            let sealed = zone.of_node(to).seal_order(&Order { term, message: *message }).0;
+            let relay = Box::new(v1::RelayDown { to: to.0, message: None, sealed });
+            let message = Some(v1::node_down::Message::Relay(relay));
+            v1::NodeDown { term: term.0, message, ..Default::default() }
+        }
+        (order @ Order { message: ControlDown::ZoneKey(_), .. }, Some(zone)) => {
+            v1::NodeDown { relay_key: zone.of_node(node).0.into(), ..(&order).into() }
+        }
+        (order, _) => (&order).into(),
+    }
+}
+
+/// A node's message; `None` if it speaks for another node without that node's seal.
+fn opened(wire: &v1::NodeUp, zone: Option<&RelayKey>) -> Result<Option<NodeMessage>, ConvertError> {
+    match &wire.message {
+        Some(v1::node_up::Message::Relayed(relayed))
+            if zone.is_some() || relayed.message.is_none() =>
+        {
+            let said = zone.and_then(|zone| zone.open_up(NodeId(relayed.node), &relayed.sealed));
+            Ok(said.map(|said| NodeMessage::Up(ControlUp::Relayed(said))))
+        }
+        _plain => NodeMessage::try_from(wire).map(Some),
+    }
 }
 
 /// Passes on the messages of a node until the stream ends or a message is malformed.
@@ -121,9 +186,17 @@ async fn listen(
                 member.of_node(MemberInput::NodeSurveyed { session, survey }).await;
             }
         }
-        let message = match NodeMessage::try_from(&wire) {
-            Ok(NodeMessage::Up(message)) => message,
-            Ok(NodeMessage::Registration(_)) => {
+        if let Some(v1::node_up::Message::Replicas(reports)) = &mut wire.message
+            && !reports.descriptors.is_empty()
+        {
+            let kept = std::mem::take(&mut reports.descriptors);
+            member.of_node(MemberInput::NodeDescribed { session, kept }).await;
+        }
+        let message = match opened(&wire, member.relay_key.get()) {
+            Ok(Some(NodeMessage::Up(message))) => message,
+            // The relay cannot check what it passes on, so it keeps its stream.
+            Ok(None) => continue,
+            Ok(Some(NodeMessage::Registration(_))) => {
                 tracing::warn!("node stream closed: the node registered twice");
                 return;
             }
@@ -155,6 +228,23 @@ fn stopping() -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ashlar_types::StoreId;
+    use ashlar_types::message::cluster::Relayed;
+
+    #[test]
+    fn a_relay_speaks_for_a_node_only_with_that_node_s_seal() {
+        let (zone, message) = (RelayKey([7; 32]), Box::new(ControlUp::Propose(Vec::new())));
+        let said = Relayed { node: NodeId(1), store: StoreId(1), start: None, message };
+        let plain = v1::NodeUp::from(&ControlUp::Relayed(said.clone()));
+        assert!(opened(&plain, None).unwrap().is_some(), "below feature level 4");
+        assert!(opened(&plain, Some(&zone)).unwrap().is_none());
+        for (sealer, node) in [(1, 1), (2, 1), (2, 2)] {
+            let sealed = zone.of_node(NodeId(sealer)).seal_up(said.clone()).0;
+            let relayed = Box::new(v1::RelayedUp { node, sealed, ..Default::default() });
+            let wire = v1::NodeUp { message: Some(v1::node_up::Message::Relayed(relayed)) };
+            assert_eq!(opened(&wire, Some(&zone)).unwrap().is_some(), sealer == 1);
+        }
+    }
 
     #[test]
     fn a_node_that_takes_long_to_register_is_not_refused_for_good() {

@@ -123,6 +123,7 @@ async fn stream(
     let hello = || RaftEnvelope {
         address: pair.address.clone(),
         build: Some(v1::Build::current()),
+        file_config: Some(v1::ConfigValues { values: member.members().file_config.clone() }),
         ..pair.envelope()
     };
     sender.try_send(hello()).ok();
@@ -299,6 +300,11 @@ impl RaftReceiver {
         {
             let build = v1::Build::reported(envelope.build.as_ref());
             self.member.input(MemberInput::PeerRuns { peer, build, is_foreign: foreign.is_some() });
+            if let Some(v1::ConfigValues { values }) =
+                envelope.file_config.clone().filter(|_| foreign.is_none())
+            {
+                self.member.input(MemberInput::PeerConfig { peer, file: values });
+            }
         }
         let Some((theirs, ours)) = foreign else { return Ok(()) };
         let text =

@@ -66,6 +66,7 @@ impl Service<http::Request<Body>> for Routes {
     fn call(&mut self, request: http::Request<Body>) -> RouteFuture {
         let (mut head, body) = request.into_parts();
         if let Some(ConnectedPeer(addresses, principal)) = head.extensions.remove() {
+            self.gateway.note_shown(&principal);
             head.extensions.insert(addresses);
             head.extensions.insert(principal);
         }

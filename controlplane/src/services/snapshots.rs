@@ -16,11 +16,11 @@ use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
-use tokio_stream::{Stream, StreamExt};
+use tokio_stream::StreamExt;
+use tonic::codegen::BoxStream;
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Response, Status};
 
@@ -84,7 +84,7 @@ impl SnapshotProxy {
         &self,
         context: &CallContext,
         snapshot: &str,
-        is_read: bool,
+        (is_read, may_destroy): (bool, bool),
     ) -> Result<(), Status> {
         let caller = &context.principal;
         let Some(project) = caller.project() else { return Ok(()) };
@@ -104,7 +104,8 @@ impl SnapshotProxy {
             .unwrap_or_default();
         projects::check(
             caller,
-            caller.owns(&found.volume_name)
+            // A project of the same name in another installation is a stranger.
+            (caller.owns(&found.volume_name) && !(may_destroy && found.foreign))
                 || (is_read && projects::restores_from(&self.gateway, context, snapshot).await?),
         )?;
         if found.id == snapshot {
@@ -128,11 +129,12 @@ impl SnapshotProxy {
         let call = async {
             let _turn = self.gateway.own().turn::<R>(&context, volumes).await?;
             for volume in named.iter().take(NAMED_MAX) {
-                projects::check_volume(&self.gateway, &context, volume, name == "ListSnapshots")
-                    .await?;
+                let may_be_gone = matches!(name, "ListSnapshots" | "CloneVolume");
+                projects::check_volume(&self.gateway, &context, volume, may_be_gone).await?;
             }
             for snapshot in &snapshots {
-                self.check_project(&context, snapshot, is_read).await?;
+                let may_destroy = matches!(name, "DeleteSnapshot" | "RewrapSnapshotKey");
+                self.check_project(&context, snapshot, (is_read, may_destroy)).await?;
             }
             self.call_worker(&context, request).await
         };
@@ -144,8 +146,12 @@ impl SnapshotProxy {
         context: &CallContext,
         request: R,
     ) -> Result<R::Reply, Status> {
-        let Some(worker) = self.worker.clone() else {
-            let why = "this member has no repository: set `snapshots.repository` on all members, and restart them";
+        let known = self.gateway.own().member().members();
+        let has_repository = [&known.config, &known.file_config]
+            .iter()
+            .any(|values| values.contains_key("snapshots.repository"));
+        let Some(worker) = self.worker.clone().filter(|_| has_repository) else {
+            let why = "this member has no repository: run `ashlar config set snapshots.repository LOCATION`";
             return Err(ErrorReason::NoRepository.error(why).into());
         };
         let left = context.left();
@@ -176,7 +182,7 @@ fn of_worker(status: Status) -> Status {
 /// Each row has the volumes and the snapshots that its request names, and may hide parts of the reply from a project.
 macro_rules! pass {
     (|$request:ident| $($unary:ident($unary_in:ident): $unary_names:expr $(, $confine:ident)?;)*
-     -- $($long:ident($long_in:ident) -> $stream:ident: $long_names:expr;)*) => {
+     -- $($long:ident($long_in:ident) $(-> $stream:ident)?: $long_names:expr;)*) => {
         #[tonic::async_trait]
         impl v1::snapshot_service_server::SnapshotService for SnapshotProxy {
             $(async fn $unary(&self, request: Request<v1::$unary_in>) -> Result<Response<<v1::$unary_in as Rpc>::Reply>, Status> {
@@ -185,15 +191,15 @@ macro_rules! pass {
                 };
                 self.gateway.pipeline().run(CallTerms::of::<v1::$unary_in>(), request, admit_read, route).await
             })*
-            $(type $stream = Pin<Box<dyn Stream<Item = Result<v1::SnapshotProgress, Status>> + Send>>;
-            async fn $long(&self, request: Request<v1::$long_in>) -> Result<Response<Self::$stream>, Status> {
+            $($(type $stream = BoxStream<v1::SnapshotProgress>;)?
+            async fn $long(&self, request: Request<v1::$long_in>) -> Result<Response<BoxStream<v1::SnapshotProgress>>, Status> {
                 let route = |context: CallContext, $request: v1::$long_in| async move {
                     let place = self.stream_place(&context.caller)?;
                     let stream = self.pass(context, $long_names, $request).await?.map(move |message| {
                         let _held = &place;
                         message.map_err(of_worker)
                     });
-                    Ok(Box::pin(stream) as Self::$stream)
+                    Ok(Box::pin(stream) as BoxStream<v1::SnapshotProgress>)
                 };
                 let admit = |metadata: &_, request: &v1::$long_in| admit_call(metadata, Some(&request.client_token), CallClass::Change);
                 self.gateway.pipeline().run(CallTerms::of::<v1::$long_in>(), request, admit, route).await
@@ -237,9 +243,12 @@ pass! { |request|
     undelete_snapshot(UndeleteSnapshotRequest): only(&request.snapshot);
     diff_snapshots(DiffSnapshotsRequest): (Vec::new(), given(&[&request.snapshot, &request.base]));
     read_snapshot(ReadSnapshotRequest): only(&request.snapshot);
+    rewrap_snapshot_key(RewrapSnapshotKeyRequest): only(&request.snapshot);
+    accept_repository(AcceptRepositoryRequest): (Vec::new(), Vec::new());
     --
     create_snapshot(CreateSnapshotRequest) -> CreateSnapshotStream: (request.volumes.clone(), Vec::new());
     verify_snapshot(VerifySnapshotRequest) -> VerifySnapshotStream: only(&request.snapshot);
     copy_snapshot(CopySnapshotRequest) -> CopySnapshotStream: only(&request.snapshot);
+    clone_volume(CloneVolumeRequest): (vec![request.volume.clone(), request.name.clone()], Vec::new());
     restore_snapshot(RestoreSnapshotRequest) -> RestoreSnapshotStream: (vec![request.name.clone()], vec![request.snapshot.clone()]);
 }

@@ -1,5 +1,5 @@
-//! Tests a zone's control plane at its promised size (docs/limits.md): three members in separate processes, and
-//! simulated nodes.
+//! Tests a zone's control plane at its promised size (docs/reference/limits.md): three members in separate processes,
+//! and simulated nodes.
 //!
 //! Volumes with three replicas are created and grown while a member is down, then attached. A node is down until all
 //! its chunks have dropped it, and returns. The leader is killed, the next one is shut down, and both return. The
@@ -33,7 +33,7 @@ use api::Api;
 use ashlar_controlplane_core::state::{CHUNKS_PER_ZONE_MAX, VOLUMES_MAX};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_types::limit::CHUNKS_MAX;
 use futures::StreamExt;
 use futures::stream;
@@ -115,6 +115,7 @@ struct Trial {
     observer: Observer,
     /// When the step began, and in which term of the control plane.
     step_began: (Instant, u64),
+    card: Scorecard,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,7 +142,8 @@ impl Trial {
         let nodes = Nodes::start_all(size.nodes, members.addresses());
         let api = Api::new(&members.addresses());
         let observer = Observer::start(&api, "v1", size.step_timeout());
-        let mut trial = Self { size, members, nodes, api, observer, step_began };
+        let mut trial =
+            Self { size, members, nodes, api, observer, step_began, card: Scorecard::default() };
         trial.observer.until("all nodes are up", |status| size.has_all_nodes(status)).await;
         trial.end_step("members and nodes have started");
         trial
@@ -161,7 +163,11 @@ impl Trial {
             self.step_began.1.saturating_sub(term),
             self.members.memory()
         );
-        judge("slowest call / default deadline", read.max(status).as_secs_f64() / 10.0, ..0.5);
+        self.card.judge(
+            "slowest call / default deadline",
+            read.max(status).as_secs_f64() / 10.0,
+            ..0.5,
+        );
     }
 
     async fn end_a_follower(&mut self) -> u64 {

@@ -247,7 +247,8 @@ impl Replicas {
         {
             reports.extend(self.report_of(chunk));
         }
-        (!reports.is_empty()).then_some(Message::Replicas(v1::ReplicaReports { reports }))
+        (!reports.is_empty())
+            .then_some(Message::Replicas(v1::ReplicaReports { reports, ..Default::default() }))
     }
 
     fn report_of(&self, chunk: Chunk) -> Option<v1::ReplicaReport> {

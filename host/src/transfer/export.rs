@@ -7,6 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ashlar_admin::internal::{quoted, warn};
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::Volume;
 use ashlar_proto::v1;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -26,7 +28,6 @@ use super::{
 };
 use crate::Host;
 use crate::connect::{ZoneClient, client_token};
-use crate::failure::{self, Failure, FailureKind, quoted};
 
 /// Suffix of the state file.
 const NOTES: &str = ".ashlar-export";
@@ -68,7 +69,7 @@ impl Host {
                 .try_next("choose a file, or use a pipe"));
         }
         if let Some(warning) = target::misleading_name(&file, arguments.form) {
-            failure::warn(&warning);
+            warn(&warning);
         }
         let runtime = runtime()?;
         let observer: SharedObserver = Arc::new(observer);

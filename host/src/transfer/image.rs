@@ -5,8 +5,10 @@
 
 use std::path::Path;
 
+use ashlar_admin::internal::quoted;
+use ashlar_admin::{Failure, FailureKind};
+
 use super::FileFormat;
-use crate::failure::{Failure, FailureKind, quoted};
 
 /// Leading bytes needed to recognise a format.
 pub(super) const HEAD_BYTES: usize = 512;

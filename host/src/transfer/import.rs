@@ -5,6 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ashlar_admin::internal::warn;
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::Volume;
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
@@ -23,7 +25,6 @@ use super::{
 };
 use crate::Host;
 use crate::connect::{ZoneClient, client_token};
-use crate::failure::{self, Failure, FailureKind};
 
 /// Sizes of volumes are multiples of this.
 const BLOCK_BYTES: u64 = 4096;
@@ -190,7 +191,7 @@ async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportOptions
         && let Err(failure) = ownership::find(zone, what, volume).await
         && failure.has_reason(Reason::VolumeNotFound)
     {
-        failure::warn(&format!(
+        warn(&format!(
             "starting again: {volume} of the interrupted import was deleted, or is in another installation"
         ));
         state.forget();
@@ -264,7 +265,7 @@ impl ImportPlan<'_> {
         }
         let notes = beside(file, NOTES);
         if !TransferState::can_be_at(&notes) {
-            failure::warn(&format!(
+            warn(&format!(
                 "{} cannot be written, so this import cannot be resumed if it is interrupted",
                 notes.display()
             ));
@@ -302,7 +303,7 @@ impl ImportPlan<'_> {
             error_after_millis: 0,
             limits: None,
             restore_source: String::new(),
-            encryption_key: String::new(),
+            ..Default::default()
         };
         let request = if self.arguments.encrypted {
             zone.encrypted(&self.what, request).await?

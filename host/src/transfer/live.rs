@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+use ashlar_admin::internal::warn;
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon::{self, CopiedRegion, DaemonStatus, VolumeCopy};
 use ashlar_client::mount;
 use ashlar_env::task::spawn_thread;
@@ -30,7 +32,6 @@ use super::{
     piece_count, piece_len, whole_crc,
 };
 use crate::attach::{from_daemon, unserved};
-use crate::failure::{self, Failure, FailureKind};
 
 /// Unit in which the daemon sends: a part of a piece.
 const REGION_BYTES: u64 = VolumeCopy::REGION_BYTES;
@@ -195,7 +196,7 @@ impl LiveExport {
         if let Some(file) = &self.status.fuse_file
             && let Err(error) = mount::try_flush(file)
         {
-            failure::warn(&format!("the export may lack the latest writes: {error}"));
+            warn(&format!("the export may lack the latest writes: {error}"));
         }
     }
 

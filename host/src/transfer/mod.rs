@@ -19,10 +19,10 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::Volume;
 use ashlar_client::device::IoError;
 
-use crate::failure::{Failure, FailureKind};
 use progress::{SharedObserver, StageMeter};
 
 pub(crate) mod export;

@@ -5,6 +5,7 @@
 //! find either its own attachment, left by a killed run, or at most its own detach after the
 //! recorded generation.
 
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::control::ControlPlane;
 use ashlar_client::origin::Provenance;
 use ashlar_client::{Volume, VolumeOptions};
@@ -13,7 +14,6 @@ use ashlar_proto::v1;
 use super::DETACH_WITHIN;
 use super::state::TransferState;
 use crate::connect::{self, ZoneClient};
-use crate::failure::{Failure, FailureKind};
 
 /// Maximum generation increase since the last recorded one: a run detached, and the next run was killed after attaching
 /// but before recording it.
@@ -133,7 +133,7 @@ pub(super) async fn take(
         .await
         .map_err(|error| connect::from_control(what, &error))?;
     let generation = volume.generation().0;
-    if generation != found.generation + 1 {
+    if generation != found.generation_floor.max(found.generation + 1) {
         // Another client attached the volume after the check. Detach on a best-effort basis; the
         // content may have changed.
         drop(volume.detach(DETACH_WITHIN).await);

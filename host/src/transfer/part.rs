@@ -8,12 +8,13 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use ashlar_admin::internal::warn;
+use ashlar_admin::{Failure, FailureKind};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, RenameFlags, renameat2};
 
 use super::export::exists_already;
 use super::{beside, from_file};
-use crate::failure::{self, Failure, FailureKind};
 
 const ENDING: &str = ".ashlar-part";
 
@@ -83,7 +84,7 @@ impl PartFile {
             && error.kind() != io::ErrorKind::InvalidInput
         {
             let file = file.display();
-            failure::warn(&format!("{file} may not survive a power failure: {error}"));
+            warn(&format!("{file} may not survive a power failure: {error}"));
         }
         Ok(())
     }
@@ -125,7 +126,7 @@ pub(super) fn remove(part: &Path) {
     if let Err(error) = std::fs::remove_file(part)
         && error.kind() != io::ErrorKind::NotFound
     {
-        failure::warn(&format!("cannot delete incomplete {}: {error}", part.display()));
+        warn(&format!("cannot delete incomplete {}: {error}", part.display()));
     }
 }
 

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use ashlar_admin::Failure;
 use futures::future::BoxFuture;
-
-use crate::failure::Failure;
 
 /// How far one stage of a transfer is.
 #[derive(Debug, Clone, Copy)]

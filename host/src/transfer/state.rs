@@ -8,10 +8,10 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use ashlar_admin::internal::warn;
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::origin::{Provenance, StateOrigin};
 use serde::{Deserialize, Serialize};
-
-use crate::failure::{self, Failure, FailureKind};
 
 /// Version of the file; any other is refused.
 const VERSION: u32 = 1;
@@ -76,7 +76,9 @@ impl TransferState {
     /// What identifies the transfer whose state file is at `path`, if there is one.
     pub(super) fn subject_at(path: &Path) -> Option<Vec<String>> {
         let mut first = Vec::new();
-        BufReader::new(File::open(path).ok()?).read_until(b'\n', &mut first).ok()?;
+        BufReader::new(io::Read::take(File::open(path).ok()?, LINE_BYTES_MAX))
+            .read_until(b'\n', &mut first)
+            .ok()?;
         match serde_json::from_slice(&first).ok()? {
             StateLine::Begun { what, .. } => Some(what),
             StateLine::Volume(_) | StateLine::Attached(_) | StateLine::Piece { .. } => None,
@@ -228,7 +230,7 @@ impl TransferState {
     pub(super) fn forget(self) {
         let path = self.path.clone();
         if let Err(error) = self.finish() {
-            failure::warn(&format!("cannot delete {}: {error}", path.display()));
+            warn(&format!("cannot delete {}: {error}", path.display()));
         }
     }
 }
@@ -240,12 +242,15 @@ pub(super) fn discard(file: &Path, state: Option<TransferState>, with_notes: boo
     if let Err(error) = std::fs::remove_file(file)
         && error.kind() != io::ErrorKind::NotFound
     {
-        failure::warn(&format!("{} has no content but cannot be removed: {error}", file.display()));
+        warn(&format!("{} has no content but cannot be removed: {error}", file.display()));
     }
     if with_notes {
         state.forget();
     }
 }
+
+/// A longer line is invalid.
+const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads complete lines up to the first invalid one, and truncates the file there.
 fn read(file: &mut File) -> io::Result<Vec<StateLine>> {
@@ -256,7 +261,7 @@ fn read(file: &mut File) -> io::Result<Vec<StateLine>> {
     let mut text = Vec::new();
     loop {
         text.clear();
-        let len = reader.read_until(b'\n', &mut text)?;
+        let len = io::Read::take(&mut reader, LINE_BYTES_MAX).read_until(b'\n', &mut text)?;
         match serde_json::from_slice(&text) {
             Ok(line) if text.ends_with(b"\n") => lines.push(line),
             _ => break,

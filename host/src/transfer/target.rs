@@ -6,9 +6,11 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
+use ashlar_admin::internal::quoted;
+use ashlar_admin::{Failure, FailureKind};
+
 use super::part::folder_of;
 use super::{FileFormat, is_pipe};
-use crate::failure::{Failure, FailureKind, quoted};
 
 /// Other names of standard output.
 const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];

@@ -3,7 +3,7 @@
 //! Two stores can both have a replica of one chunk: one was dropped while its store was offline, or the process died
 //! between creating the new replica and erasing the old one. The later configuration decides. It names at most one
 //! replica per node, so a committed change has dropped the other one, whose incarnation is never reused
-//! (docs/decisions/0004).
+//! (docs/internals/decisions/0004).
 
 use crate::durable::{DurableState, ReplicaDurable};
 use crate::erased::ErasureRecords;

@@ -31,7 +31,7 @@ const VOLUMES_PER_HEARTBEAT_MAX: usize = 256;
 /// Number of ended volumes that remain refused as a whole.
 const ENDED_KEPT: usize = 1 << 16;
 /// How many of these survive a restart.
-const ENDED_STORED: usize = 1 << 12;
+pub(crate) const ENDED_STORED: usize = 1 << 12;
 
 /// Epoch value for chunk 0 that marks the whole volume as ended. Releases that do not know the marker refuse just this
 /// chunk.

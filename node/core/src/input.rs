@@ -10,6 +10,8 @@ use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::Order;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::message::load::{IoLimit, LoadReport};
+use ashlar_types::message::marks::MarkReport;
+use ashlar_types::message::sealed::SealedRelay;
 use ashlar_types::{BlockData, NodeId, StoreId, VolumeId};
 
 /// Everything that the data core reacts to.
@@ -31,6 +33,24 @@ pub enum NodeInput {
         /// The report.
         report: LoadReport,
     },
+    /// A peer's marks of stores arrived.
+    Marks {
+        /// The peer.
+        node: NodeId,
+        /// The report.
+        report: MarkReport,
+    },
+    /// A sealed message arrived. The core ignores it: the shell has the key, and opens it or passes it on.
+    Sealed {
+        /// The peer.
+        node: NodeId,
+        /// Over which network.
+        network: Network,
+        /// The message.
+        sealed: SealedRelay,
+    },
+    /// The nodes of the zone that an earlier process knew. Given before the first tick or frame.
+    KnownPeers(Vec<NodeId>),
     /// An input that concerns snapshots. What follows from it may wait for [`Self::BatchEnd`].
     Snapshot(SnapshotInput),
     /// The limits of some volumes. Those without a replica here are ignored.

@@ -44,6 +44,7 @@ mod search_limiter;
 mod search_times;
 mod shared_chunks;
 mod snapshots;
+mod store_marks;
 mod stores;
 mod tick_schedule;
 mod urgency;

@@ -33,6 +33,8 @@ pub enum LogLine {
     LacksCommitted,
     /// [`Alarm::RolledBack`].
     RolledBack,
+    /// A store is older than a peer remembers it.
+    StoreRestored,
     /// [`Alarm::TailDiscarded`].
     TailDiscarded,
     /// [`Alarm::ConfigRefused`].
@@ -63,9 +65,10 @@ pub enum LogLine {
 
 impl LogLine {
     /// All of them.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::LacksCommitted,
         Self::RolledBack,
+        Self::StoreRestored,
         Self::TailDiscarded,
         Self::ConfigRefused,
         Self::Unreadable,
@@ -85,7 +88,7 @@ impl LogLine {
     #[must_use]
     pub const fn level(self) -> Level {
         match self {
-            Self::Repaired | Self::TailDiscarded => Level::Warn,
+            Self::Repaired | Self::TailDiscarded | Self::StoreRestored => Level::Warn,
             Self::LacksCommitted
             | Self::RolledBack
             | Self::ConfigRefused
@@ -111,6 +114,9 @@ impl LogLine {
             }
             Self::RolledBack => {
                 "another node has newer data, as after a restore; replica taken out of service"
+            }
+            Self::StoreRestored => {
+                "the store was restored from a snapshot; each replica waits for the control plane"
             }
             Self::TailDiscarded => {
                 "discarding a returning replica's last writes; unacknowledged unless a node was restored"
@@ -140,6 +146,7 @@ impl Alarm {
         match self {
             Self::LacksCommitted { .. } => LogLine::LacksCommitted,
             Self::RolledBack { .. } => LogLine::RolledBack,
+            Self::StoreRestored { .. } => LogLine::StoreRestored,
             Self::TailDiscarded { .. } => LogLine::TailDiscarded,
             Self::ConfigRefused { .. } => LogLine::ConfigRefused,
             Self::Unreadable { .. } => LogLine::Unreadable,

@@ -36,6 +36,7 @@ use alloc::vec::Vec;
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Relayed, ReplicaReport};
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
+use ashlar_types::message::marks::MarkedAdoption;
 use ashlar_types::pace::Pace;
 use ashlar_types::{
     ChunkConfig, ChunkId, ControlTerm, Generation, NodeId, SessionId, StoreId, Time, VolumeId,
@@ -56,12 +57,16 @@ mod inspect;
 mod queues;
 mod reads;
 mod replica_lifecycle;
+mod restored;
 mod stats;
+mod strangers;
 mod ticks;
 mod validate;
 
 pub(crate) use inspect::Inspection;
 use replica_lifecycle::ConfigSource;
+use restored::RestoreGuard;
+use strangers::StrangerMessages;
 
 /// The data core. Beats and lease grants are handled by the beat core (`beats.rs`).
 #[derive(Debug)]
@@ -111,6 +116,8 @@ pub struct DataCore {
     control_term: ControlTerm,
     uplink: Uplink,
     snapshots: Snapshots,
+    guard: RestoreGuard,
+    strangers: StrangerMessages,
 }
 
 impl DataCore {
@@ -123,6 +130,7 @@ impl DataCore {
         recovered: impl IntoIterator<Item = (StoreId, DurableState)>,
         out: &mut NodeOutbox,
     ) -> Self {
+        let recovered: Vec<(StoreId, DurableState)> = recovered.into_iter().collect();
         let mut core = Self {
             me,
             level: FeatureLevel::LOWEST,
@@ -156,8 +164,9 @@ impl DataCore {
             control_term: ControlTerm::default(),
             uplink: Uplink::default(),
             snapshots: Snapshots::default(),
+            guard: RestoreGuard::new(now, &recovered),
+            strangers: StrangerMessages::default(),
         };
-        let recovered: Vec<(StoreId, DurableState)> = recovered.into_iter().collect();
         let mut found = FoundReplicas::default();
         for (store, state) in &recovered {
             core.stores.add(now, *store, state.has_gaps());
@@ -284,6 +293,7 @@ impl DataCore {
         if is_tick {
             self.report_limit_use(now, out);
         }
+        self.hold_confirmations(before, out);
         if let Some(store) = self.stores.first() {
             self.uplink.route(before, store, &self.peers, out);
         }
@@ -306,6 +316,9 @@ impl DataCore {
                 self.on_peer(now, node, message, out);
             }
             NodeInput::Load { node, report } => self.queues.on_report(now, node, report),
+            NodeInput::Marks { node, report } => self.on_marks(now, node, &report, out),
+            NodeInput::Sealed { .. } => {}
+            NodeInput::KnownPeers(nodes) => self.guard.known_peers = nodes,
             NodeInput::Snapshot(input) => self.on_snapshot(now, input, out),
             NodeInput::VolumeLimits(limits) => self.on_volume_limits(limits),
             NodeInput::BatchEnd => self.on_batch_end(now, out),
@@ -317,6 +330,7 @@ impl DataCore {
                 let is_other = self.peers.process(node).is_some_and(|former| *former != process);
                 self.peers.linked(now, node, network, process);
                 self.tick_schedule.on_link_up(now);
+                self.send_marks(node, network, out);
                 if network == self.peers.network_in_use(node) {
                     self.on_route(now, RouteChange { node, left: None }, out);
                 } else if self.abandoned_routes.remove(&(node, network)) || is_other {
@@ -404,6 +418,18 @@ impl DataCore {
     #[must_use]
     pub fn report(&self, chunk: ChunkId) -> Option<ReplicaReport> {
         self.replicas.get(&chunk).map(Replica::report)
+    }
+
+    /// This node and its process.
+    #[must_use]
+    pub const fn identity(&self) -> NodeIdentity {
+        self.me
+    }
+
+    /// The network over which this node sends to a peer.
+    #[must_use]
+    pub fn network_to(&self, peer: NodeId) -> Network {
+        self.peers.network_in_use(peer)
     }
 
     /// Chunks that this node is primary of and does not serve yet.
@@ -501,6 +527,9 @@ impl DataCore {
     fn on_peer(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut NodeOutbox) {
         if !self.is_valid_message(&message, out) {
             return;
+        }
+        if self.must_wait(from, &message) {
+            return self.strangers.keep(now, from, message);
         }
         match &message {
             DataMessage::Relay { .. } | DataMessage::Relayed { .. } => {
@@ -612,6 +641,10 @@ impl DataCore {
                         }
                         replica.adopt(&config, context);
                     });
+                    if source == ConfigSource::Stream {
+                        self.end_doubt(now, &config, out);
+                    }
+                    self.hear_strangers(now, config.chunk, out);
                 }
             }
             ControlDown::Erase(orders) => {
@@ -669,6 +702,7 @@ impl DataCore {
         for effect in released.effects {
             out.push(effect);
         }
+        let mut mark = None;
         let (replicas, mut common) = self.split(now, out);
         let mut context = common.at(store);
         for (chunk, ack) in released.acks {
@@ -688,7 +722,15 @@ impl DataCore {
             if let Some(replica) = here {
                 replica.adopted_durably = replica.adopted_durably.max(adopted);
                 context.dirty.insert(chunk);
+                // Another incarnation may have taken its place, and not be durable yet.
+                let (replica, epoch) = (replica.durable.replica, adopted.0);
+                if replica.incarnation.0 <= epoch.0 {
+                    mark = Some(MarkedAdoption { chunk, replica, epoch });
+                }
             }
+        }
+        if mark.is_some() {
+            self.guard.marks.own_mut(store).adopted = mark;
         }
         self.begin_next_first_writes(now, out);
         self.report_changes(out);

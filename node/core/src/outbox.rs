@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlDown, ControlUp};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::message::load::LoadReport;
+use ashlar_types::message::marks::MarkReport;
 use ashlar_types::{BlockRange, ChunkId, Lsn, NodeId, StoreId, VolumeId};
 
 /// Number of a client's connection, given by the shell; never reused in one process.
@@ -44,6 +45,15 @@ pub enum NodeEffect {
         network: Network,
         /// The report.
         report: LoadReport,
+    },
+    /// Send the marks of stores to a peer; drop them if the connection is gone.
+    Marks {
+        /// The peer.
+        node: NodeId,
+        /// Over which network.
+        network: Network,
+        /// The report.
+        report: MarkReport,
     },
     /// Append a record to a store's journal; report [`crate::input::NodeInput::Durable`] when it and all earlier
     /// records of that journal are on stable media.
@@ -100,6 +110,13 @@ pub enum Alarm {
         chunk: ChunkId,
         /// The node of the other replica.
         newer: NodeId,
+    },
+    /// A store lacks an adoption that a peer remembers. Its replicas wait for the control plane.
+    StoreRestored {
+        /// The store.
+        store: StoreId,
+        /// The peer.
+        peer: NodeId,
     },
     /// A returning replica has writes that the restarted one lacked, and nothing shows that they were acknowledged.
     TailDiscarded {

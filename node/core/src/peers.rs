@@ -471,6 +471,11 @@ impl Peers {
         self.route_change_count
     }
 
+    /// All peers.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.keys().copied()
+    }
+
     /// Dialled connections that are up.
     pub fn links(&self) -> impl Iterator<Item = (NodeId, Network)> + '_ {
         self.peers.iter().flat_map(|(node, peer)| {

@@ -1,4 +1,4 @@
-//! A queue per volume in front of this node's primaries (docs/volume-limits.md).
+//! A queue per volume in front of this node's primaries (docs/use/qos.md).
 //!
 //! A request waits first for its volume's limit (`limiter.rs`), then for room in its volume's window (`window.rs`).
 //! Links, journals and disks serve in order of arrival. They need no scheduler, because the windows keep their queues

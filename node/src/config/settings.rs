@@ -1,5 +1,5 @@
 //! The keys of a node's configuration file: one row each, with its type, default, unit, range and meaning. The parser
-//! and `docs/configuration.md` both follow from the rows.
+//! and `docs/reference/configuration.md` both follow from the rows.
 
 use ashlar_types::setting::Setting;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ keys! {
         "0",
         "bytes",
         "from 67108864 (64 MiB), or 0",
-        "Capacity of each store for replicas. Its file system needs [more](disk.md#space). 0: at each start, 90 % of \
+        "Capacity of each store for replicas. Its file system needs [more](../internals/disk.md#space). 0: at each start, 90 % of \
          what the store has taken and could still take of its file system.",
     ),
     primary_address: String = required(
@@ -74,7 +74,7 @@ keys! {
         "\"\"",
         "folder",
         "",
-        "Its [certificate](security.md), without which it then does not start. Allows public addresses. Empty: `tls/node` \
+        "Its [certificate](../operate/security.md), without which it then does not start. Allows public addresses. Empty: `tls/node` \
          beside this file, once that has one.",
     ),
     control: Vec<String> = required(
@@ -88,20 +88,20 @@ keys! {
         "bytes per second",
         "from 1250000 (10 Mbit/s); 0: not known",
         "Bandwidth of this host's primary network, each way: 125000000 for 1 Gbit/s. Data then \
-         [takes at most 80 %](networks.md#ceilings) of it.",
+         [takes at most 80 %](../operate/networks.md#ceilings) of it.",
     ),
     replication_bytes_per_second: u64 = optional(
         "0",
         "bytes per second",
         "from 1250000 (10 Mbit/s); 0: not known",
         "The same for the replication network. If both are known, data may leave a [poor primary \
-         network](networks.md#data-that-leaves-a-poor-primary-network).",
+         network](../operate/networks.md#data-that-leaves-a-poor-primary-network).",
     ),
     deliverable_iops: u64 = optional(
         "0",
         "writes per second",
         "any; 0: the most that it has done",
-        "Writes to replicas that this node can take, for [reservations](capacity.md#reservations).",
+        "Writes to replicas that this node can take, for [reservations](../operate/capacity.md#reservations).",
     ),
     deliverable_bytes_per_second: u64 = optional(
         "0",
@@ -120,7 +120,7 @@ keys! {
         "\"127.0.0.1:7080\"",
         "host:port",
         "empty: none",
-        "Listener for [metrics](monitoring.md).",
+        "Listener for [metrics](../operate/monitoring.md).",
     ),
     insecure: bool = optional(
         "false",
@@ -140,7 +140,7 @@ keys! {
         "33554432",
         "bytes per second",
         "0: copies never wait for clients",
-        "Lowest limit, sent and received, on the rate to [rebuild replicas](operate.md#how-fast-replicas-are-rebuilt) \
+        "Lowest limit, sent and received, on the rate to [rebuild replicas](../operate/rebuilds.md#how-fast-replicas-are-rebuilt) \
          under any load. Nodes copy faster if they are less busy, or have fast networks and disks.",
     ),
     // Opening the stream takes about 20 ms.
@@ -149,7 +149,7 @@ keys! {
         "seconds",
         "at most 60",
         "How long a starting node delays clients while it waits for the control plane, which \
-         may have [revoked](recovery.md#revoked-stores) its stores meanwhile.",
+         may have [revoked](../operate/recovery.md#revoked-stores) its stores meanwhile.",
     ),
     scrub_bytes_per_second: u64 = optional(
         "16777216",
@@ -182,7 +182,7 @@ keys! {
         "25165824",
         "bytes",
         "from 1 MiB",
-        "Journalled data that a store keeps in [memory](performance.md#memory) before a checkpoint. More saves \
+        "Journalled data that a store keeps in [memory](../benchmarks/data-path.md#memory) before a checkpoint. More saves \
          disk writes, up to three eighths of the journal.",
     ),
     io_engine: String = optional(

@@ -9,15 +9,13 @@ use ashlar_env::poller::PolledSource;
 use ashlar_env::tcp;
 use ashlar_monitor::QueueAge;
 use ashlar_proto::frame::{
-    AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_load_report,
-    push_message,
+    AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_message,
 };
 use ashlar_proto::link::{read_through, write_through};
 use ashlar_tls::LinkProtection;
 use ashlar_types::Time;
 use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::DataMessage;
-use ashlar_types::message::load::LoadReport;
 use bytes::BytesMut;
 use std::cell::Cell;
 use std::io::{self, IoSliceMut, Read};
@@ -114,7 +112,7 @@ impl Inbound {
         self.receive_any(socket, |frame| match frame {
             AnyFrame::Frame(Frame::Message(message)) => take(message),
             AnyFrame::Frame(_) => Err(CloseReason::Violation(SECOND_HELLO)),
-            AnyFrame::Load(_) | AnyFrame::Cut(_) => {
+            AnyFrame::Load(_) | AnyFrame::Marks(_) | AnyFrame::Cut(_) | AnyFrame::Sealed(_) => {
                 Err(CloseReason::Violation("a client sent a message reserved for others"))
             }
         })
@@ -239,9 +237,9 @@ impl Outbound {
     }
 
     /// Like [`Self::push`], but drops the report if too much is waiting.
-    pub(crate) fn push_load(&mut self, report: &LoadReport) -> bool {
+    pub(crate) fn push_report(&mut self, push: impl FnOnce(&mut FrameQueue)) -> bool {
         if self.queue.waiting_bytes() <= self.bytes_max {
-            push_load_report(report, &mut self.queue);
+            push(&mut self.queue);
         }
         self.touch()
     }

@@ -19,12 +19,11 @@ use crate::metrics::SendSample;
 use ashlar_env::poller::{ReadySource, Registry};
 use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess, SnapshotInput};
-use ashlar_proto::frame::{AnyFrame, Frame};
+use ashlar_proto::frame::{AnyFrame, Frame, FrameQueue};
 use ashlar_tls::Credentials;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::{DataMessage, Network};
-use ashlar_types::message::load::LoadReport;
 use ashlar_types::{NodeId, Time};
 use socket2::SockRef;
 use std::collections::BTreeMap;
@@ -269,12 +268,14 @@ impl ConnectionTable {
                 SockRef::from(peer.socket.0.get()).set_tcp_quickack(false).ok();
             }
             peer.reads = peer.reads.wrapping_add(1);
-            let node = peer.node;
+            let (node, network) = (peer.node, peer.origin.network);
             let take = |frame| {
                 inputs.push(match frame {
                     AnyFrame::Frame(Frame::Message(message)) => NodeInput::Frame { from, message },
                     AnyFrame::Frame(_) => return Err(CloseReason::Violation(SECOND_HELLO)),
                     AnyFrame::Load(report) => NodeInput::Load { node, report },
+                    AnyFrame::Marks(report) => NodeInput::Marks { node, report },
+                    AnyFrame::Sealed(sealed) => NodeInput::Sealed { node, network, sealed },
                     AnyFrame::Cut(message) => {
                         NodeInput::Snapshot(SnapshotInput::Message { from, message })
                     }
@@ -354,9 +355,14 @@ impl ConnectionTable {
         self.note(to, outcome.unwrap_or(Ok(false)), inputs);
     }
 
-    /// Queues a load report; drops it if the connection is gone.
-    pub(crate) fn send_load(&mut self, node: NodeId, network: Network, report: &LoadReport) {
-        if self.links.get_mut(&(node, network)).is_some_and(|link| link.outbound.push_load(report))
+    /// Queues a report that may be lost; drops it if the connection is gone.
+    pub(crate) fn send_report(
+        &mut self,
+        node: NodeId,
+        network: Network,
+        push: impl FnOnce(&mut FrameQueue),
+    ) {
+        if self.links.get_mut(&(node, network)).is_some_and(|link| link.outbound.push_report(push))
         {
             self.touched.push(Endpoint::Peer(node, network));
         }

@@ -1,7 +1,7 @@
 //! The on-disk structures of a store: superblock, journal group, map page. All numbers are
 //! little-endian.
 //!
-//! `docs/disk.md` shows them with byte offsets; change this file and that page together. This
+//! `docs/internals/disk.md` shows them with byte offsets; change this file and that page together. This
 //! module only encodes and decodes; it does no I/O. Every structure has a magic, a CRC32C, and the
 //! id of the store. Groups lie between the content of volumes, so they also have a secret tag.
 

@@ -26,7 +26,7 @@ use super::map::slots_of;
 use super::shared::LockedState;
 
 /// Smallest size of a large write in blocks (256 KiB; less in tests). Below it a second sync costs
-/// more than writing the data twice, see the measurements in docs/decisions/0001-store.md.
+/// more than writing the data twice, see the measurements in docs/benchmarks/alternatives.md.
 pub(crate) const LARGE_BLOCKS: usize = if cfg!(test) { 16 } else { 64 };
 
 /// Most bytes of large writes that are synced with one group, since none of them is acknowledged

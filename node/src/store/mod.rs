@@ -15,7 +15,7 @@
 //! A store has four threads (journal, apply, read, grow) and starts none per request. If the store
 //! is in memory, its callers write a few records and read a few blocks themselves. From a disk they
 //! may read those through a [`RingReader`]. Results arrive in batches through a callback, which must
-//! not block. For files and formats see `docs/disk.md`.
+//! not block. For files and formats see `docs/internals/disk.md`.
 
 mod apply;
 mod bad_sectors;

@@ -10,8 +10,9 @@ use ashlar_proto::v1;
 use ashlar_types::message::cluster::{
     Change, ControlUp, Heartbeat, HeldConfig, Proposal, Relayed, ReplicaReport,
 };
+use ashlar_types::message::sealed::{SealedBytes, SealedRelay};
 use ashlar_types::{ChunkId, NodeId, ReplicaId, StartNumber, StoreId, VolumeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::task::{Context, Poll, Waker};
 use tokio::sync::mpsc;
@@ -19,12 +20,15 @@ use tokio_util::sync::PollSender;
 
 /// Most reports, proposals or volumes with notes in one message.
 const ITEMS_PER_MESSAGE_MAX: usize = 1_024;
+/// Memory for the sealed messages of peers. They repeat what is dropped.
+const SEALED_BYTES_MAX: usize = 4 << 20;
 
 /// The node's end of the stream.
 #[derive(Debug)]
 pub(super) struct ToControl {
     stream: Option<PollSender<v1::NodeUp>>,
     waiting: PendingReports,
+    sealed: PendingSealed,
     /// Woken when a pending message can be sent: call [`Self::flush`] then.
     waker: Waker,
     /// The requests of clients so far, for heartbeats.
@@ -38,6 +42,7 @@ impl ToControl {
         Self {
             stream: None,
             waiting: PendingReports::default(),
+            sealed: PendingSealed::default(),
             waker,
             io: IoCounts::default(),
             survey: None,
@@ -50,12 +55,14 @@ impl ToControl {
 
     /// Switches to a new stream. What was pending for the previous one is reported afresh.
     pub(super) fn open(&mut self, stream: mpsc::Sender<v1::NodeUp>) {
-        (self.stream, self.waiting) = (Some(PollSender::new(stream)), PendingReports::default());
+        self.close();
+        self.stream = Some(PollSender::new(stream));
     }
 
     /// The stream has ended.
     pub(super) fn close(&mut self) {
         (self.stream, self.waiting) = (None, PendingReports::default());
+        self.sealed = PendingSealed::default();
     }
 
     /// Sends a message, or queues it until the stream has capacity. Without a stream it is dropped: the core resends
@@ -67,10 +74,18 @@ impl ToControl {
         }
     }
 
+    /// The same for a sealed message of a peer.
+    pub(super) fn enqueue_sealed(&mut self, node: NodeId, sealed: SealedRelay) {
+        if self.stream.is_some() {
+            self.sealed.put(node, sealed);
+            self.flush();
+        }
+    }
+
     /// Sends as many pending messages as fit the stream.
     pub(super) fn flush(&mut self) {
         while let Some(stream) = &mut self.stream
-            && !self.waiting.is_empty()
+            && !(self.waiting.is_empty() && self.sealed.is_empty())
         {
             let Poll::Ready(room) = stream.poll_reserve(&mut Context::from_waker(&self.waker))
             else {
@@ -78,6 +93,13 @@ impl ToControl {
             };
             if room.is_err() {
                 return self.close();
+            }
+            self.sealed.has_turn = !self.sealed.has_turn || self.waiting.is_empty();
+            if self.sealed.has_turn
+                && let Some(wire) = self.sealed.take()
+            {
+                drop(stream.send_item(wire));
+                continue;
             }
             match self.waiting.take() {
                 Some(up) => {
@@ -93,6 +115,54 @@ impl ToControl {
                 None => _ = stream.abort_send(),
             }
         }
+    }
+}
+
+/// Sealed messages of peers. They cannot be coalesced, so heartbeats have a queue of their own.
+#[derive(Debug, Default)]
+struct PendingSealed {
+    heartbeats: VecDeque<(NodeId, SealedBytes)>,
+    reports: VecDeque<(NodeId, SealedBytes)>,
+    report_bytes: usize,
+    /// They alternate with this node's own messages.
+    has_turn: bool,
+    /// The last one was a heartbeat.
+    has_beaten: bool,
+}
+
+impl PendingSealed {
+    const ENTRY_BYTES: usize = 64;
+
+    fn is_empty(&self) -> bool {
+        self.heartbeats.is_empty() && self.reports.is_empty()
+    }
+
+    fn put(&mut self, node: NodeId, sealed: SealedRelay) {
+        match sealed {
+            SealedRelay::Heartbeat { bytes } => {
+                match self.heartbeats.iter_mut().find(|(known, _)| *known == node) {
+                    Some((_, older)) => *older = bytes,
+                    None => self.heartbeats.push_back((node, bytes)),
+                }
+            }
+            SealedRelay::Report { bytes } if self.report_bytes < SEALED_BYTES_MAX => {
+                self.report_bytes += Self::ENTRY_BYTES + bytes.0.len();
+                self.reports.push_back((node, bytes));
+            }
+            SealedRelay::Report { .. } | SealedRelay::Order { .. } => {}
+        }
+    }
+
+    fn take(&mut self) -> Option<v1::NodeUp> {
+        self.has_beaten =
+            self.reports.is_empty() || !(self.has_beaten || self.heartbeats.is_empty());
+        let queue = if self.has_beaten { &mut self.heartbeats } else { &mut self.reports };
+        let (NodeId(node), SealedBytes(sealed)) = queue.pop_front()?;
+        if !self.has_beaten {
+            self.report_bytes -= Self::ENTRY_BYTES + sealed.len();
+        }
+        let relayed = Box::new(v1::RelayedUp { node, sealed, ..Default::default() });
+        Some(v1::NodeUp { message: Some(v1::node_up::Message::Relayed(relayed)) })
     }
 }
 
@@ -379,6 +449,21 @@ mod tests {
         }
         let Some(ControlUp::Heartbeat(beat)) = waiting.take() else { panic!("no heartbeat") };
         assert_eq!(beat.noted, [noted(2, 5), noted(1, 1)]);
+    }
+
+    #[test]
+    fn sealed_reports_are_bounded_and_hold_up_no_heartbeat() {
+        let mut waiting = PendingSealed::default();
+        for length in 1..=9 {
+            waiting.put(NodeId(2), SealedRelay::Report { bytes: SealedBytes(vec![0; 2 << 20]) });
+            waiting.put(NodeId(2), SealedRelay::Heartbeat { bytes: SealedBytes(vec![0; length]) });
+        }
+        let lengths = std::iter::from_fn(|| match waiting.take()?.message? {
+            v1::node_up::Message::Relayed(relayed) => Some(relayed.sealed.len()),
+            _other => None,
+        });
+        assert_eq!(lengths.collect::<Vec<_>>(), [9, 2 << 20, 2 << 20]);
+        assert_eq!(waiting.report_bytes, 0);
     }
 
     #[test]

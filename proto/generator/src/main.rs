@@ -15,6 +15,21 @@ use std::path::{Path, PathBuf};
 
 const SCHEMA: &str = "ashlar/v1";
 const PACKAGE: &str = "ashlar.v1";
+/// Calls that were added to a released service, with the message that each streams.
+const LATER: &[(&str, Option<&str>)] = &[
+    ("AcceptRepository", None),
+    ("AdoptVolumes", None),
+    ("ClaimMasterKey", None),
+    ("CloneVolume", Some("SnapshotProgress")),
+    ("EstimateCapacity", None),
+    ("GetConfig", None),
+    ("RecordTrust", None),
+    ("ResumeZone", None),
+    ("RewrapSnapshotKey", None),
+    ("RewrapVolumeKey", None),
+    ("RotateAuthority", None),
+    ("SetConfig", None),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -41,17 +56,40 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".ashlar.v1.MessagePart")
         .bytes(".ashlar.v1.ReadSnapshotResponse")
         .bytes(".ashlar.v1.BackUpResponse")
+        .btree_map(".ashlar.v1.ConfigValues")
         .boxed(".ashlar.v1.GetStatusResponse.capacity")
+        .boxed(".ashlar.v1.GetStatusResponse.rescue")
         .boxed(".ashlar.v1.Heartbeat.survey")
         .compile_fds(descriptors)?;
     let code = out.join(format!("{PACKAGE}.rs"));
-    let text = fs::read_to_string(&code)? + &calls;
+    let text =
+        with_defaults(fs::read_to_string(&code)?).ok_or("a call of LATER is missing")? + &calls;
     let (schema, itself) = (fingerprint_of_files(&schema)?, fingerprint(text.bytes()));
     fs::write(
         code,
         format!("// Schema {schema:016x}, code {itself:016x}: see proto/generator.\n{text}"),
     )?;
     Ok(())
+}
+
+/// Gives the calls of [`LATER`] a default, so that a program's own server keeps compiling. tonic's option for that would
+/// also remove the stream types of released calls.
+fn with_defaults(mut code: String) -> Option<String> {
+    let end = |code: &str, start: usize| Some(start + code[start..].find(';')?);
+    for (call, streamed) in LATER {
+        let at = end(&code, code.find(&format!("request: tonic::Request<super::{call}Request>"))?)?;
+        code.replace_range(at..=at, r#" { Err(tonic::Status::unimplemented("")) }"#);
+        if let Some(message) = streamed {
+            let start =
+                code.find(&format!("/// Server streaming response type for the {call} "))?;
+            code.replace_range(code[..start].trim_end().len()..=end(&code, start)?, "");
+            for owner in ["Self", "T"] {
+                let boxed = format!("BoxStream<super::{message}>");
+                code = code.replace(&format!("{owner}::{call}Stream"), &boxed);
+            }
+        }
+    }
+    Some(code)
 }
 
 /// In the order of their names.

@@ -73,6 +73,7 @@ impl From<&ControlUp> for v1::NodeUp {
             ControlUp::Heartbeat(beat) => Message::Heartbeat(beat.into()),
             ControlUp::Replicas(reports) => Message::Replicas(v1::ReplicaReports {
                 reports: reports.iter().map(Into::into).collect(),
+                descriptors: Vec::new(),
             }),
             ControlUp::Propose(proposals) => Message::Propose(v1::Proposals {
                 proposals: proposals.iter().map(Into::into).collect(),
@@ -82,6 +83,7 @@ impl From<&ControlUp> for v1::NodeUp {
                 store: relayed.store.to_string(),
                 start: relayed.start.map_or(0, |start| start.0),
                 message: Some(Box::new(Self::from(&*relayed.message))),
+                sealed: Vec::new(),
             })),
             ControlUp::Configs(held) => Message::Configs(v1::HeldConfigs {
                 configs: held
@@ -200,6 +202,7 @@ impl From<&ControlDown> for v1::NodeDown {
             ControlDown::Relay { to, message } => Message::Relay(Box::new(v1::RelayDown {
                 to: to.0,
                 message: Some(Box::new((&**message).into())),
+                sealed: Vec::new(),
             })),
             ControlDown::ProposalRefused { chunk, epoch, reason } => {
                 Message::Refused(v1::ProposalRefused {
@@ -209,7 +212,7 @@ impl From<&ControlDown> for v1::NodeDown {
                 })
             }
         };
-        Self { term: 0, stamp: None, limited: Vec::new(), message: Some(message) }
+        Self { message: Some(message), ..Self::default() }
     }
 }
 

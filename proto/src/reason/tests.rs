@@ -70,13 +70,16 @@ fn a_released_program_sees_the_closest_reason() {
 
 #[test]
 fn the_manual_gives_every_reason_its_code_and_a_meaning() {
-    let page = include_str!("../../../docs/limits.md");
+    let page = include_str!("../../../docs/reference/errors.md");
     let rows = page.lines().skip_while(|line| *line != "| reason | gRPC code | meaning |").skip(2);
     let rows: Vec<&str> = rows.take_while(|line| !line.is_empty()).collect();
     for reason in ErrorReason::ALL {
         let head = format!("| `{}` | {:?} |", reason.text(), reason.code());
         let meaning = rows.iter().find_map(|row| row.strip_prefix(&head)).unwrap_or_default();
-        assert!(meaning.contains(char::is_alphabetic), "docs/limits.md lacks the row {head}");
+        assert!(
+            meaning.contains(char::is_alphabetic),
+            "docs/reference/errors.md lacks the row {head}"
+        );
     }
-    assert_eq!(rows.len(), ErrorReason::ALL.len(), "docs/limits.md has a row too many");
+    assert_eq!(rows.len(), ErrorReason::ALL.len(), "docs/reference/errors.md has a row too many");
 }

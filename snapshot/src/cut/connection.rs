@@ -1,12 +1,14 @@
 //! A worker's connection for one node: to that node, or to a peer that relays. Requests are sent in order, several at
 //! a time. It never reconnects (`links.rs` does).
 
+use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::connector::transport;
 use ashlar_proto::frame::{
     AnyFrame, Frame, FrameError, FrameInput, FrameQueue, push_cut_message, push_frame,
 };
 use ashlar_proto::link::DataStream;
+use ashlar_proto::token::RelayKey;
 use ashlar_types::message::cut::{CUT_REQUESTS_MAX, CutBody, CutId, CutMessage, CutRefusal};
 use ashlar_types::message::data::{Hello, HelloRefusal, HelloReply};
 use ashlar_types::{NodeId, RequestId};
@@ -64,11 +66,12 @@ pub(super) struct WorkerConnection {
 }
 
 impl WorkerConnection {
-    /// Connects to `dialled` at its address, for requests to `node`.
+    /// Connects to `dialled` at its address, for requests to `node`. With a key they are sealed.
     pub(super) async fn open(
         (dialled, address): (NodeId, SocketAddr),
         hello: &Hello,
         node: NodeId,
+        key: Option<RelayKey>,
     ) -> Result<Self, NodeCallError> {
         let stream = DataStream::dial(&*transport(), (hello.zone, dialled), address, None).await?;
         let input = FrameInput::new(BytesMut::new(), READ_BYTES, |bytes| vec![0; bytes]);
@@ -85,7 +88,9 @@ impl WorkerConnection {
         let ((calls, queued), broken) = (mpsc::channel(QUEUED_MAX), CancellationToken::new());
         let ended = broken.clone();
         drop(spawn_named("cut-connection", async move {
-            if let Some(Err(error)) = ended.run_until_cancelled(socket.serve(node, queued)).await {
+            if let Some(Err(error)) =
+                ended.run_until_cancelled(socket.serve(node, key, queued)).await
+            {
                 tracing::debug!(%node, %error, "a snapshot's connection has ended");
             }
         }));
@@ -140,6 +145,15 @@ impl WorkerConnection {
     }
 }
 
+/// The message, if it is from `node`. Any peer of the dialled node can send one into this connection.
+fn reply_of(node: NodeId, key: Option<RelayKey>, message: CutMessage) -> Option<CutMessage> {
+    let is_of_relay = message.body == CutBody::Refused { refusal: CutRefusal::Unreachable };
+    match key {
+        Some(key) if !is_of_relay => key.open_cut(&message),
+        _ => (message.node == node).then_some(message),
+    }
+}
+
 struct WorkerSocket {
     stream: DataStream,
     input: FrameInput<Vec<u8>>,
@@ -170,9 +184,11 @@ impl WorkerSocket {
     async fn serve(
         mut self,
         node: NodeId,
+        key: Option<RelayKey>,
         mut queued: mpsc::Receiver<QueuedCutCall>,
     ) -> Result<(), NodeCallError> {
-        let (mut unanswered, mut id) = (BTreeMap::new(), RequestId(0));
+        // A relay must not answer with a reply that it has kept from another connection.
+        let (mut unanswered, mut id) = (BTreeMap::new(), RequestId(SecureRng.next_u64() >> 1));
         let mut is_dropped = false;
         while !is_dropped || !unanswered.is_empty() {
             let has_room = !is_dropped && unanswered.len() < CUT_REQUESTS_MAX;
@@ -182,12 +198,15 @@ impl WorkerSocket {
                     Some((cut, body, answer)) => {
                         id.0 += 1;
                         unanswered.insert(id, answer);
-                        push_cut_message(&CutMessage { node, connection: 0, id, cut, body }, &mut self.output);
+                        let request = CutMessage { node, connection: 0, id, cut, body };
+                        let sealed = key.map(|key| key.seal_cut(&request));
+                        push_cut_message(&sealed.unwrap_or(request), &mut self.output);
                     }
                     None => is_dropped = true,
                 },
                 frame = self.next_frame() => {
                     let AnyFrame::Cut(message) = frame? else { return Err(NodeCallError::Unexpected) };
+                    let Some(message) = reply_of(node, key, *message) else { continue };
                     // Its caller may have stopped waiting.
                     unanswered.remove(&message.id).map(|answer| answer.send(message.body));
                 }
@@ -197,5 +216,25 @@ impl WorkerSocket {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_takes_replies_only_from_the_node_that_it_has_asked() {
+        let (node, key) = (NodeId(1), RelayKey([7; 32]));
+        let done = CutMessage {
+            node,
+            connection: 0,
+            id: RequestId(1),
+            cut: CutId(1),
+            body: CutBody::Done,
+        };
+        assert_eq!(reply_of(NodeId(2), None, done.clone()), None);
+        assert_eq!(reply_of(node, Some(key), done.clone()), None);
+        assert_eq!(reply_of(node, Some(key), key.seal_cut(&done)), Some(done));
     }
 }

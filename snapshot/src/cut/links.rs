@@ -3,6 +3,7 @@
 use super::connection::{NodeCallError, WorkerConnection};
 use crate::SnapshotError;
 use ashlar_env::task::spawn_named;
+use ashlar_proto::token::RelayKey;
 use ashlar_proto::v1;
 use ashlar_types::message::cut::{CUT_PROTOCOL_VERSION, CutBody, CutId, CutRefusal};
 use ashlar_types::message::data::{Hello, HelloRole};
@@ -32,6 +33,8 @@ pub(super) struct ZoneLinks {
 #[derive(Debug)]
 struct WorkerLink {
     address: Option<SocketAddr>,
+    /// Seals what a peer relays, from feature level 4.
+    key: Option<RelayKey>,
     /// Held while connecting.
     turn: tokio::sync::Mutex<()>,
     state: Mutex<WorkerLinkState>,
@@ -67,15 +70,13 @@ impl ZoneLinks {
         let (mut links, mut stores) = (BTreeMap::new(), BTreeMap::new());
         for peer in &access.nodes {
             let address = peer.primary_address.parse().ok();
+            let known = access.stores.iter().find(|known| known.node == peer.node);
+            let key = known.and_then(|known| RelayKey::from_bytes(&known.cut_key));
             links.insert(
                 NodeId(peer.node),
-                WorkerLink { address, turn: Default::default(), state: Mutex::default() },
+                WorkerLink { address, key, turn: Default::default(), state: Mutex::default() },
             );
-            let known = access
-                .stores
-                .iter()
-                .filter(|known| known.node == peer.node)
-                .flat_map(|known| &known.stores);
+            let known = known.into_iter().flat_map(|known| &known.stores);
             stores
                 .insert(NodeId(peer.node), known.filter_map(|store| store.parse().ok()).collect());
         }
@@ -130,7 +131,8 @@ impl ZoneLinks {
     async fn dial(&self, dialled: NodeId, node: NodeId) -> Result<WorkerConnection, NodeCallError> {
         let address =
             self.links.get(&dialled).and_then(|link| link.address).ok_or(NodeCallError::Silent)?;
-        let opened = WorkerConnection::open((dialled, address), &self.hello, node);
+        let key = self.links.get(&node).and_then(|link| link.key).filter(|_| dialled != node);
+        let opened = WorkerConnection::open((dialled, address), &self.hello, node, key);
         timeout(CONNECT_WITHIN, opened).await.unwrap_or(Err(NodeCallError::Silent))
     }
 

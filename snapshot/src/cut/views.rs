@@ -11,7 +11,9 @@ use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::limit::{IO_BLOCKS_MAX, IO_BYTES_MAX};
-use ashlar_types::message::cut::{CUT_EXPIRES_AFTER, CutBody, CutId, CutRefusal, ViewNeed};
+use ashlar_types::message::cut::{
+    CUT_EXPIRES_AFTER, CutBody, CutId, CutRefusal, RELAYED_BLOCKS_MAX, ViewNeed,
+};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, Geometry, NodeId, VolumeId,
 };
@@ -32,10 +34,8 @@ const RENEW_EVERY: Duration = Duration::from_secs(CUT_EXPIRES_AFTER.as_secs() / 
 const READ_WITHIN: Duration = Duration::from_secs(20);
 const BUSY: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_secs(1) };
-/// Most blocks of a relayed read. It shares a connection with mirrored writes, so it is as short as a copy.
-const RELAYED_BLOCKS_MAX: u32 = 64;
 /// Relayed reads in flight.
-const RELAYED_READS_MAX: usize = 4;
+const RELAYED_READS_MAX: usize = 8;
 /// Views in one `Narrow`: it fits a frame, and occupies the node for milliseconds at most.
 const NARROWED_MAX: usize = 128;
 

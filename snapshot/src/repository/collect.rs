@@ -9,22 +9,24 @@ use crate::SnapshotError;
 use ashlar_types::VolumeId;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Repository {
     /// Purges what is due at `now`, and deletes the volume's garbage. Any unreadable record ends it.
     pub(crate) async fn collect(&self, volume: VolumeId, now: u64) -> Result<(), SnapshotError> {
         let data: Path = format!("volumes/{volume}/data").into();
-        let listed = self.store.list(Some(&data)).map_ok(|object| object.location).try_collect();
-        let listed: BTreeSet<Path> = self.request("list", &data, listed).await?.unwrap_or_default();
+        let listed = self.objects(volume).await?;
         let attempts = if self.folder.is_some() { self.children(&data).await? } else { Vec::new() };
         let expire = |catalog: &mut Catalog| {
             catalog.expire(now);
             Ok(catalog.clone())
         };
         let seen = self.update(volume, expire).await?;
+        if seen.damaged().next().is_some() {
+            self.flag_damage(volume).await?;
+        }
         let mut needed = self.needed(volume, &seen).await?;
-        if listed.iter().all(|path| needed.has(path))
+        if listed.keys().all(|path| needed.has(path))
             && attempts.iter().all(|name| needed.attempts.contains(name))
         {
             return Ok(());
@@ -32,20 +34,12 @@ impl Repository {
         if seen == Catalog::default() {
             return Err(super::damaged(&data, "has objects, but no catalog"));
         }
-        if !super::lock(&self.has_no_gap).contains(&volume) {
-            self.check_versions(volume).await?;
-            super::lock(&self.has_no_gap).insert(volume);
-        }
         // A read may come from a cache, as on NFS. Only a successful write proves that the catalog is the present one.
-        let prove = |catalog: &mut Catalog| {
-            catalog.changes.insert(0, 0);
-            Ok(catalog.clone())
-        };
-        let proven = self.update(volume, prove).await?;
+        let proven = self.touch(volume).await?;
         if (&proven.entries, &proven.attempts) != (&seen.entries, &seen.attempts) {
             needed = self.needed(volume, &proven).await?;
         }
-        let garbage: Vec<Path> = listed.into_iter().filter(|path| !needed.has(path)).collect();
+        let garbage: Vec<Path> = listed.into_keys().filter(|path| !needed.has(path)).collect();
         let mut deleted = self.store.delete_stream(stream::iter(garbage).map(Ok).boxed());
         // `None`: another collector was first.
         while self
@@ -62,6 +56,16 @@ impl Repository {
             }
         }
         Ok(())
+    }
+
+    /// The packs and manifests of a volume, with their sizes.
+    pub(super) async fn objects(
+        &self,
+        volume: VolumeId,
+    ) -> Result<BTreeMap<Path, u64>, SnapshotError> {
+        let data: Path = format!("volumes/{volume}/data").into();
+        let listed = self.store.list(Some(&data)).map_ok(|one| (one.location, one.size));
+        Ok(self.request("list", &data, listed.try_collect()).await?.unwrap_or_default())
     }
 
     async fn needed(

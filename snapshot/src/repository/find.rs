@@ -7,7 +7,6 @@ use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
 use futures::{StreamExt, stream};
-use object_store::PutPayload;
 use object_store::path::Path;
 
 /// The label of a volume's newest consistent snapshot.
@@ -37,13 +36,7 @@ impl Repository {
     pub(crate) async fn put_name(&self, name: &str, volume: VolumeId) -> Result<(), SnapshotError> {
         match name {
             "" => Ok(()),
-            name => {
-                self.put(
-                    &name_folder(name).join(volume.to_string()),
-                    PutPayload::from_static(b"\n"),
-                )
-                .await
-            }
+            name => self.put_flag(&name_folder(name).join(volume.to_string())).await,
         }
     }
 
@@ -78,7 +71,7 @@ impl Repository {
             self.children(&"names".into()).await?.iter().filter(|name| name.starts_with(&prefix))
         {
             for volume in self.volumes(&format!("{zone}/{name}")).await? {
-                let entries = self.catalog(volume).await?.entries.into_iter();
+                let entries = self.catalog(volume).await?.into_snapshots();
                 all.extend(
                     entries
                         .filter(|entry| {
@@ -92,11 +85,19 @@ impl Repository {
         Ok(all)
     }
 
-    /// The snapshot with this id, or the one that `<volume>@<label>` means. Live ones come before deleted ones.
+    /// The snapshot with this id, or the one that `<volume>@<label>` means, whoever owns it.
     pub(crate) async fn find(
         &self,
         reference: &str,
     ) -> Result<(VolumeId, CatalogEntry), SnapshotError> {
+        self.one_of(reference, self.candidates(reference).await?).await
+    }
+
+    /// What a reference may mean: at most one snapshot of each volume.
+    pub(crate) async fn candidates(
+        &self,
+        reference: &str,
+    ) -> Result<Vec<(VolumeId, CatalogEntry)>, SnapshotError> {
         let (volumes, label) = match (volume_of(reference), reference.split_once('@')) {
             (Some(volume), _) => (vec![volume], reference),
             (None, Some((volume, label))) if !volume.is_empty() && !label.is_empty() => {
@@ -117,6 +118,15 @@ impl Repository {
             }
             found.extend(labelled(catalog, label).map(|entry| (volume, entry)));
         }
+        Ok(found)
+    }
+
+    /// The only one of these. Live ones come before deleted ones.
+    pub(crate) async fn one_of(
+        &self,
+        reference: &str,
+        mut found: Vec<(VolumeId, CatalogEntry)>,
+    ) -> Result<(VolumeId, CatalogEntry), SnapshotError> {
         if found.iter().any(|(_, entry)| entry.is_live()) {
             found.retain(|(_, entry)| entry.is_live());
         }
@@ -143,7 +153,7 @@ impl Repository {
         let mut volumes = self.volumes(&request.volume).await?;
         volumes.retain(|volume| volume.to_string() > request.page_token);
         let mut left = volumes.len();
-        let read = |volume| async move { (volume, self.listed(volume).await) };
+        let read = |volume| async move { (volume, self.catalog(volume).await) };
         let mut catalogs =
             stream::iter(volumes).take(PAGE_VOLUMES).map(read).buffered(PAGE_VOLUMES).boxed();
         let mut page = v1::ListSnapshotsResponse::default();
@@ -152,27 +162,18 @@ impl Repository {
         {
             match catalog {
                 Ok(catalog) => {
-                    let entries = catalog.entries.into_iter().filter(|e| {
+                    let entries = catalog.into_snapshots().filter(|e| {
                         e.is_live() != request.deleted && was_named(e, &request.volume)
                     });
                     page.snapshots.extend(entries.map(|entry| entry.snapshot));
                 }
-                Err(SnapshotError::Damaged(why)) => page.damaged.push(why),
+                Err(SnapshotError::Damaged(why)) => page.damaged.push(why.to_string()),
                 Err(error) => return Err(error),
             }
             left -= 1;
             page.next_page_token = if left > 0 { volume.to_string() } else { String::new() };
         }
         Ok(page)
-    }
-
-    /// The catalog of a volume that has a folder, where finding none is suspect.
-    async fn listed(&self, volume: VolumeId) -> Result<Catalog, SnapshotError> {
-        let catalog = self.catalog(volume).await?;
-        if catalog == Catalog::default() {
-            self.check_versions(volume).await?;
-        }
-        Ok(catalog)
     }
 }
 
@@ -190,5 +191,5 @@ fn labelled(catalog: Catalog, label: &str) -> Option<CatalogEntry> {
             id == label || name == label || id.rsplit('-').next() == Some(label)
         }
     };
-    catalog.entries.into_iter().filter(fits).max_by_key(CatalogEntry::is_live)
+    catalog.into_snapshots().filter(fits).max_by_key(CatalogEntry::is_live)
 }

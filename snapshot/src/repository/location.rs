@@ -3,19 +3,28 @@
 //! Credentials come only from where that text says. Without them the library would ask a cloud's metadata address, so
 //! no client is built without keys.
 
+mod bucket;
+mod credentials;
+mod folder;
+pub(super) mod retry;
+mod trust;
+
 use crate::SnapshotError;
 use ashlar_proto::reason::ErrorReason;
-use object_store::aws::AmazonS3Builder;
+use bucket::RetryingBucket;
+use credentials::BucketKeys;
+use folder::PrivateFolder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Few retries, so that a command soon names the cause. Operations have their own attempts.
-const RETRIES: usize = 4;
+/// Long enough for two lost packets.
+const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, PartialEq)]
 enum Location<'a> {
@@ -34,6 +43,14 @@ pub fn check(text: &str) -> Result<(), SnapshotError> {
 /// The store, and its folder if it is one.
 pub(super) fn open(text: &str) -> Result<(Arc<dyn ObjectStore>, Option<PathBuf>), SnapshotError> {
     parse(text).and_then(build).map_err(|why| refusal(text, &why))
+}
+
+/// What to ask when a bucket's prefix holds no repository.
+pub(super) async fn what_is_amiss(store: &dyn ObjectStore) -> &'static str {
+    match store.get(&super::MARKER.into()).await {
+        Err(error) if super::cause(&error).contains("NoSuchBucket") => "the bucket does not exist",
+        _ => "is the prefix after the bucket's name right?",
+    }
 }
 
 fn refusal(text: &str, why: &str) -> SnapshotError {
@@ -59,8 +76,8 @@ fn parse(text: &str) -> Result<Location<'_>, String> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     let options: BTreeMap<_, _> =
         pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect();
-    if options.keys().any(|key| !["endpoint", "region", "credentials"].contains(key)) {
-        return Err("its options are endpoint, region and credentials".to_owned());
+    if options.keys().any(|key| !["endpoint", "region", "credentials", "ca"].contains(key)) {
+        return Err("its options are endpoint, region, credentials and ca".to_owned());
     }
     if options.get("credentials").is_none_or(|place| place.is_empty()) {
         return Err("say where the keys are: credentials=FILE, or credentials=env".to_owned());
@@ -72,10 +89,17 @@ fn parse(text: &str) -> Result<Location<'_>, String> {
     if !options.get("endpoint").is_none_or(is_url) {
         return Err("its endpoint must be a URL, such as https://s3.example.org".to_owned());
     }
+    if options.contains_key("ca") && is_plain(&options) {
+        return Err("ca=FILE needs an endpoint that begins with https://".to_owned());
+    }
     if !options.get("region").is_none_or(|name| is_word(name)) {
         return Err("that is no region's name".to_owned());
     }
     Ok(Location::S3 { bucket, prefix, options })
+}
+
+fn is_plain(options: &BTreeMap<&str, &str>) -> bool {
+    options.get("endpoint").is_some_and(|url| url.starts_with("http://"))
 }
 
 /// Whether it can stand in a header and a host name.
@@ -87,65 +111,41 @@ fn build(location: Location<'_>) -> Result<(Arc<dyn ObjectStore>, Option<PathBuf
     let (bucket, prefix, options) = match location {
         Location::S3 { bucket, prefix, options } => (bucket, prefix, options),
         Location::Folder(folder) => {
-            let folder = std::fs::canonicalize(folder).map_err(|error| error.to_string())?;
+            let folder = std::fs::canonicalize(folder).map_err(|error| {
+                format!("{error}; it must be a folder on each member's host that the member's user (`ashlar`) can write")
+            })?;
             let store = LocalFileSystem::new_with_prefix(&folder).map_err(|e| super::cause(&e))?;
-            return Ok((Arc::new(store.with_fsync(true)), Some(folder)));
+            let store = PrivateFolder { inner: store.with_fsync(true), root: folder.clone() };
+            return Ok((Arc::new(store), Some(folder)));
         }
     };
     let option = |name| options.get(name).copied();
-    let keys = keys(option("credentials").unwrap_or_default())?;
-    let key = |name: &str| keys.get(name).filter(|key| !key.is_empty());
-    let (Some(id), Some(secret)) = (key("AWS_ACCESS_KEY_ID"), key("AWS_SECRET_ACCESS_KEY")) else {
-        return Err("its credentials lack AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY".to_owned());
-    };
+    let keys = Arc::new(BucketKeys::at(option("credentials").unwrap_or_default())?);
     install_tls();
-    let is_plain = option("endpoint").is_some_and(|url| url.starts_with("http://"));
+    let is_plain = is_plain(&options);
     // Without TLS the host needs no certificates, which a container may lack.
     let client =
         ClientOptions::new().with_allow_http(is_plain).with_no_system_certificates(is_plain);
-    let retry_timeout = Duration::from_secs(60);
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         .with_region(option("region").unwrap_or("us-east-1"))
-        .with_access_key_id(id)
-        .with_secret_access_key(secret)
-        .with_retry(RetryConfig { max_retries: RETRIES, retry_timeout, ..Default::default() })
-        .with_client_options(client.with_timeout(super::ANSWER_WITHIN));
+        .with_credentials(keys.clone())
+        // Object Lock demands one. The signature needs this digest anyway.
+        .with_checksum_algorithm(Checksum::SHA256)
+        // The library gives up on too many failures, and would repeat a request with its old keys.
+        .with_retry(RetryConfig { max_retries: 0, ..Default::default() })
+        .with_client_options(client.with_timeout_disabled().with_connect_timeout(CONNECT_WITHIN));
     if let Some(endpoint) = option("endpoint") {
         builder = builder.with_endpoint(endpoint);
     }
-    if let Some(token) = key("AWS_SESSION_TOKEN") {
-        builder = builder.with_token(token);
+    if let Some(file) = option("ca") {
+        builder = builder.with_http_connector(trust::TrustingConnector::of(file)?);
     }
-    let store = builder.build().map_err(|error| super::cause(&error))?;
-    Ok((Arc::new(PrefixStore::new(store, prefix)), None))
-}
-
-/// The keys in the environment, or in a file of `name = value` lines: AWS's own file, or systemd's.
-fn keys(place: &str) -> Result<BTreeMap<String, String>, String> {
-    const NAMES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-    let text = match place {
-        "env" => NAMES
-            .map(|name| format!("{name}={}\n", std::env::var(name).unwrap_or_default()))
-            .concat(),
-        file => ashlar_env::text::read(file.as_ref())
-            .map_err(|error| format!("cannot read its credentials: {error}"))?,
-    };
-    let mut keys = BTreeMap::new();
-    for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
-        let name = name.trim().trim_start_matches("export ").to_ascii_uppercase();
-        let value = value.trim().trim_matches(['"', '\'']);
-        if !NAMES.contains(&name.as_str()) {
-            continue;
-        }
-        if !value.bytes().all(|c| c.is_ascii_graphic() || c == b' ') {
-            return Err(format!("{name} has characters that no key has"));
-        }
-        if keys.insert(name, value.to_owned()).is_some() {
-            return Err("its credentials hold several profiles; keep one".to_owned());
-        }
-    }
-    Ok(keys)
+    let store = builder.build().map_err(|error| {
+        let said = super::cause(&error);
+        trust::explain(&said).unwrap_or(said)
+    })?;
+    Ok((Arc::new(RetryingBucket { inner: Arc::new(PrefixStore::new(store, prefix)), keys }), None))
 }
 
 #[expect(deprecated, reason = "ring lacks post-quantum algorithms, but builds in seconds")]
@@ -169,26 +169,11 @@ mod tests {
             (format!("s3://b?{server}&secret=hunter2"), "its options are"),
             (format!("s3://id:hunter2@b?{server}"), "no bucket's name"),
             ("s3://b?credentials=env&endpoint=127.0.0.1:1".to_owned(), "must be a URL"),
+            (format!("s3://b?{server}&credentials=env&ca=/no/file"), "begins with https"),
             ("gs://b".to_owned(), "give a folder"),
         ] {
             let said = open(&text).unwrap_err().to_string();
             assert!(said.contains(wanted) && !said.contains("hunter2"), "{said}");
         }
-    }
-
-    #[test]
-    fn keys_are_read_as_aws_and_shells_write_them() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let read = |text: &str| {
-            std::fs::write(&file, text).unwrap();
-            keys(file.path().to_str().unwrap()).map(|keys| keys.into_values().collect::<Vec<_>>())
-        };
-        let aws = "[default]\r\naws_access_key_id = a\r\naws_secret_access_key = b=\r\n";
-        assert_eq!(read(aws).unwrap(), ["a", "b="]);
-        assert_eq!(
-            read("export AWS_ACCESS_KEY_ID='a'\nAWS_SECRET_ACCESS_KEY=\"b\"").unwrap(),
-            ["a", "b"]
-        );
-        assert!(read(&aws.repeat(2)).unwrap_err().contains("several profiles"));
     }
 }

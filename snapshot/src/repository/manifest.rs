@@ -25,6 +25,8 @@ pub(crate) struct Manifest {
     pub(crate) basis: Vec<u8>,
     /// When the whole volume was last compared with the repository.
     pub(crate) compared_unix_millis: u64,
+    /// Where the next verification on a budget starts.
+    pub(crate) verified_to: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -39,6 +41,8 @@ pub(super) struct ManifestRecord {
     basis: Vec<u8>,
     #[prost(uint64, tag = "5")]
     compared_unix_millis: u64,
+    #[prost(uint64, tag = "6")]
+    verified_to: u64,
 }
 
 impl Manifest {
@@ -56,6 +60,16 @@ impl Manifest {
         self.packs.split_at(self.packs.partition_point(|pack| u64::from(pack.segment) < segment)).1
     }
 
+    /// Cuts off an end that holds no data.
+    pub(crate) fn shorten(&mut self, size: u64) {
+        self.size = size;
+        for doubt in &mut self.doubts {
+            let end = size.min(doubt.offset + doubt.length);
+            doubt.offset = doubt.offset.min(size);
+            doubt.length = end - doubt.offset;
+        }
+    }
+
     fn encode(&self) -> ManifestRecord {
         let mut packs = Vec::with_capacity(self.packs.len() * PACK_REF_BYTES);
         for pack in &self.packs {
@@ -66,12 +80,13 @@ impl Manifest {
             packs.put_u32_le(pack.index_bytes);
         }
         let (doubts, basis) = (self.doubts.clone(), self.basis.clone());
-        let compared_unix_millis = self.compared_unix_millis;
-        ManifestRecord { size: self.size, packs, doubts, basis, compared_unix_millis }
+        let Self { size, compared_unix_millis, verified_to, .. } = *self;
+        ManifestRecord { size, packs, doubts, basis, compared_unix_millis, verified_to }
     }
 
     pub(super) fn decode(record: ManifestRecord) -> Option<Self> {
-        let ManifestRecord { size, packs, doubts, basis, compared_unix_millis } = record;
+        let ManifestRecord { size, packs, doubts, basis, compared_unix_millis, verified_to } =
+            record;
         let rows = packs.chunks_exact(PACK_REF_BYTES);
         let is_whole = rows.remainder().is_empty();
         let read = |mut row: &[u8]| PackRef {
@@ -92,7 +107,7 @@ impl Manifest {
             && packs.iter().all(fits)
             && packs.is_sorted_by_key(|pack| pack.segment)
             && packs.chunk_by(|a, b| a.segment == b.segment).all(|of| of.len() <= PACKS_MAX);
-        is_valid.then_some(Self { size, packs, doubts, basis, compared_unix_millis })
+        is_valid.then_some(Self { size, packs, doubts, basis, compared_unix_millis, verified_to })
     }
 }
 

@@ -39,6 +39,10 @@ impl<K: PartialEq, V> RecentValues<K, V> {
         lock(&self.0).clear();
     }
 
+    pub(crate) fn remove(&self, key: &K) {
+        lock(&self.0).retain(|(other, _)| other != key);
+    }
+
     pub(crate) async fn get(
         &self,
         key: K,
@@ -85,9 +89,12 @@ impl SnapshotReader {
         volume: VolumeId,
         entry: &CatalogEntry,
     ) -> Result<Self, SnapshotError> {
-        let manifest = repository.manifest(volume, entry).await?;
+        Ok(Self::over(repository, volume, repository.manifest(volume, entry).await?))
+    }
+
+    pub(crate) fn over(repository: &Arc<Repository>, volume: VolumeId, manifest: Manifest) -> Self {
         let tables = RecentValues::new(TABLES_KEPT);
-        Ok(Self { repository: Arc::clone(repository), volume, manifest, tables })
+        Self { repository: Arc::clone(repository), volume, manifest, tables }
     }
 
     async fn table(&self, segment: u64) -> Result<Arc<SegmentTable>, SnapshotError> {
@@ -161,6 +168,12 @@ impl SnapshotReader {
         Ok(v1::DiffSnapshotsResponse { ranges, next_offset })
     }
 
+    /// Whether any block from this offset on holds data.
+    pub(crate) async fn has_data_from(&self, offset: u64) -> Result<bool, SnapshotError> {
+        // Every segment with packs has data, so a second page cannot follow an empty one.
+        Ok(!self.diff(None, offset, false).await?.ranges.is_empty())
+    }
+
     /// What an upload must read of a segment to make this snapshot from `base`.
     pub(crate) async fn candidates(
         &self,
@@ -211,7 +224,14 @@ impl SnapshotReader {
     /// Reads and checks every block.
     pub(crate) async fn verify(&self, progress: &WorkProgress) -> Result<(), SnapshotError> {
         self.repository.check_versions(self.volume).await?;
-        let segments: Vec<u64> = self.segments(None, 0).collect();
+        self.verify_segments(&self.segments(None, 0).collect::<Vec<_>>(), progress).await
+    }
+
+    pub(super) async fn verify_segments(
+        &self,
+        segments: &[u64],
+        progress: &WorkProgress,
+    ) -> Result<(), SnapshotError> {
         let range = |n: u64| n * SEGMENT_BYTES..self.manifest.size.min((n + 1) * SEGMENT_BYTES);
         progress.begin("verify", segments.iter().map(|&n| range(n).end - range(n).start).sum());
         let reads = segments.iter().flat_map(|&segment| pieces(range(segment), READ_BYTES_MAX));
@@ -221,6 +241,47 @@ impl SnapshotReader {
             Ok(())
         };
         stream::iter(reads).map(Ok).try_for_each_concurrent(READS_AT_ONCE, check).boxed().await
+    }
+
+    /// Reads and checks about this many bytes of data, going round the volume from where the last snapshot stopped.
+    /// Returns where the next one starts.
+    pub(crate) async fn verify_some(
+        &self,
+        budget: u64,
+        progress: &WorkProgress,
+    ) -> Result<u64, SnapshotError> {
+        let (size, mut left) = (self.manifest.size, budget);
+        let from = self.manifest.verified_to.min(size) / READ_BYTES_MAX * READ_BYTES_MAX;
+        progress.begin("verify", budget.min(size));
+        for part in [from..size, 0..from].into_iter().flat_map(|side| pieces(side, SEGMENT_BYTES)) {
+            if self.manifest.packs_of(part.start / SEGMENT_BYTES).is_empty() {
+                continue;
+            }
+            let (table, mut reads) = (self.table(part.start / SEGMENT_BYTES).await?, Vec::new());
+            let mut next = None;
+            for piece in pieces(part, READ_BYTES_MAX) {
+                if left == 0 {
+                    next = Some(piece.start);
+                    break;
+                }
+                let blocks = block_of(piece.start)..=block_of(piece.end - 1);
+                let bytes =
+                    blocks.filter_map(|block| table.place(block)).count() as u64 * BLOCK_BYTES;
+                left = left.saturating_sub(bytes);
+                reads.extend((bytes > 0).then_some((piece, bytes)));
+            }
+            let check =
+                |(piece, bytes)| async move { self.read(piece).await.map(|_| progress.add(bytes)) };
+            stream::iter(reads)
+                .map(Ok)
+                .try_for_each_concurrent(READS_AT_ONCE, check)
+                .boxed()
+                .await?;
+            if let Some(next) = next {
+                return Ok(next);
+            }
+        }
+        Ok(from)
     }
 }
 

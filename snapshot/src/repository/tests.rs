@@ -1,5 +1,6 @@
 //! The repository and the taking of snapshots, on a store that fails and on volumes in memory.
 
+mod bad_days;
 mod faults;
 mod format;
 mod swarm;
@@ -57,6 +58,7 @@ impl World {
             request,
             owner,
             is_repeated,
+            is_scheduled: false,
             progress,
         }
         .take()
@@ -96,7 +98,7 @@ impl World {
     /// Every listed snapshot, deleted or not, is its volume at its cut.
     async fn check(&self) {
         for number in 0..2 {
-            for entry in self.repository.catalog(volume(number)).await.unwrap().entries {
+            for entry in self.repository.catalog(volume(number)).await.unwrap().into_snapshots() {
                 let content = self.content(&self.repository, &entry.snapshot.id).await.unwrap();
                 assert_eq!(content, self.volumes.at(number, entry.snapshot.taken_unix_millis));
             }
@@ -216,13 +218,17 @@ async fn an_aborted_upload_cannot_publish_and_an_open_one_keeps_its_parent() {
     world.volumes.write(0, [1]);
     let first = world.take().await;
     let (repository, id) = (&world.repository, volume(0));
-    repository.update(id, |catalog| catalog.begin(7, "slow", crate::unix_millis())).await.unwrap();
+    repository
+        .update(id, |catalog| catalog.begin(7, "slow", (false, crate::unix_millis())))
+        .await
+        .unwrap();
     world.purge(&first).await;
     assert!(world.content(repository, &first.id).await.is_ok());
     repository.change(id, |catalog| catalog.abort("slow")).await.unwrap();
     let name = ObjectName { attempt: 7, digest: Digest::default() };
-    let late =
-        repository.update(id, |catalog| catalog.publish(&v1::Snapshot::default(), name)).await;
+    let late = repository
+        .update(id, |catalog| catalog.publish(&v1::Snapshot::default(), name, None))
+        .await;
     assert!(late.unwrap_err().to_string().contains("aborted"));
 }
 
@@ -230,9 +236,10 @@ async fn an_aborted_upload_cannot_publish_and_an_open_one_keeps_its_parent() {
 async fn a_writer_that_paused_after_reading_overwrites_nothing() {
     let world = World::new(5).await;
     let (slow, id) = (world.other(), volume(0));
-    let begin =
-        |attempt: u64| move |catalog: &mut Catalog| catalog.begin(attempt, &attempt.to_string(), 1);
-    world.store.fail_at(1, Fault::Pause);
+    let begin = |attempt: u64| {
+        move |catalog: &mut Catalog| catalog.begin(attempt, &attempt.to_string(), (false, 1))
+    };
+    world.store.fail_at(2, Fault::Pause);
     let others = async {
         tokio::time::sleep(Duration::from_secs(10)).await;
         for attempt in 2..5 {
@@ -249,24 +256,6 @@ async fn a_store_that_ignores_conditions_is_refused() {
     let world = World::new(6).await;
     world.store.ignore_conditions();
     assert!(world.other().initialise().await.unwrap_err().to_string().contains("If-None-Match"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_missing_catalog_version_stops_the_collector() {
-    let world = World::new(7).await;
-    world.volumes.write(0, [1]);
-    world.take().await;
-    let objects = world.data_objects().await;
-    world
-        .store
-        .inner
-        .delete(&format!("volumes/{}/catalog/{:012}", volume(0), 1).into())
-        .await
-        .unwrap();
-    let other = world.other();
-    assert_eq!(other.list(&Default::default()).await.unwrap().damaged.len(), 1);
-    assert!(matches!(other.collect(volume(0), u64::MAX).await, Err(SnapshotError::Damaged(_))));
-    assert_eq!(world.data_objects().await, objects);
 }
 
 #[tokio::test(start_paused = true)]
@@ -379,8 +368,11 @@ async fn a_shorter_snapshot_keeps_nothing_beyond_its_end() {
     world.volumes.write(0, [1, 300]);
     let (_, entry) = world.repository.find(&world.take().await.id).await.unwrap();
     let parent = &world.repository.manifest(volume(0), &entry).await.unwrap();
-    let unchanged =
-        [crate::cut::CutRequest { volume: volume(0), parent_basis: Some(parent.basis.clone()) }];
+    let unchanged = [crate::cut::CutRequest {
+        volume: volume(0),
+        parent_basis: Some(parent.basis.clone()),
+        parent_size: parent.size,
+    }];
     let cut = crate::take::VolumeCutter::cut(&world.volumes, &volumes::access(), None, &unchanged)
         .await
         .unwrap();

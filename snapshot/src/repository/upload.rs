@@ -64,7 +64,13 @@ impl Uploaded {
         let is_inside = |pack: &&PackRef| u64::from(pack.segment) * SEGMENT_BYTES < size;
         let mut packs: Vec<PackRef> = kept.chain(new).filter(is_inside).copied().collect();
         packs.sort_by_key(|pack| pack.segment);
-        Manifest { size, packs, ..Manifest::default() }
+        Manifest { size, packs, verified_to: parent.verified_to, ..Manifest::default() }
+    }
+
+    /// The bytes of the volume that these segments cover.
+    pub(super) fn ranges(&self) -> Vec<Range<u64>> {
+        let bytes = |&n: &u32| u64::from(n) * SEGMENT_BYTES..(u64::from(n) + 1) * SEGMENT_BYTES;
+        lock(&self.segments).keys().map(bytes).collect()
     }
 
     /// Bytes of the blocks that changed, and bytes that were sent.
@@ -105,7 +111,7 @@ impl Upload<'_> {
         for chunk in unit.start / self.chunk_bytes..unit.end.div_ceil(self.chunk_bytes) {
             chunks.insert(chunk, self.source.open(chunk).await?);
         }
-        let finished = loop {
+        loop {
             let mut segments: BTreeMap<u64, Vec<CandidateRange>> = BTreeMap::new();
             for &CandidateRange { ref range, hole } in chunks.values().flatten() {
                 for range in pieces(range.start..range.end.min(self.size), SEGMENT_BYTES) {
@@ -127,20 +133,26 @@ impl Upload<'_> {
             let share = rest / (segments.len() as u64 + 1);
             let rest = rest - share * segments.len() as u64;
             let work = stream::iter(segments).map(|(number, ranges)| self.segment(number, ranges));
-            let work =
-                work.buffer_unordered(SEGMENTS_AT_ONCE).inspect_ok(|_| self.progress.add(share));
-            match work.try_collect::<Vec<_>>().boxed().await {
-                Ok(finished) => {
-                    self.progress.add(rest);
-                    break finished;
-                }
+            let finish = |new: Option<(u32, NewSegment)>| {
+                self.progress.add(share);
+                lock(&uploaded.segments).extend(new);
+            };
+            match work
+                .buffer_unordered(SEGMENTS_AT_ONCE)
+                .map_ok(finish)
+                .try_collect::<()>()
+                .boxed()
+                .await
+            {
+                Ok(()) => break self.progress.add(rest),
                 Err(UploadError(_, Some(lost))) => {
-                    chunks.insert(lost, self.source.open(lost).await?)
+                    chunks.insert(lost, self.source.open(lost).await?);
+                    let is_own = |n: u32| unit.contains(&(u64::from(n) * SEGMENT_BYTES));
+                    lock(&uploaded.segments).retain(|segment, _| !is_own(*segment));
                 }
                 Err(UploadError(error, None)) => return Err(error),
-            };
-        };
-        lock(&uploaded.segments).extend(finished.into_iter().flatten());
+            }
+        }
         chunks.into_keys().for_each(|chunk| self.source.close(chunk));
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Stores a catalog as numbered versions, and changes it by compare-and-set: read N, then create N+1 if it is absent.
 //!
-//! Old versions are emptied, never removed: a writer that paused after reading N must still find N+1 taken.
+//! Old versions are emptied, never removed: a writer that paused after reading N must still find N+1 taken. If a
+//! rule of the bucket or a copy has removed some all the same, a listing finds the last.
 
 use super::catalog::Catalog;
 use super::{Repository, damaged, lock, seal, unseal};
@@ -47,11 +48,19 @@ impl Repository {
                 return Ok(result);
             }
             self.probe().await?;
+            if !lock(&self.has_no_gap).contains(&volume) {
+                self.check_versions(volume).await?;
+            }
             catalog.changes.insert(0, id);
             catalog.changes.truncate(CHANGES_KEPT);
             if self.create(&path(volume, version + 1), seal(&catalog)).await? {
                 lock(&self.newest).insert(volume, version + 1);
-                // Only saves space, so a failure is none of the change.
+                // Neither the spare nor the saved space is part of the change, so their failure is none.
+                if catalog.entries != before.entries {
+                    drop(
+                        self.set(&format!("volumes/{volume}/spare-catalog").into(), &catalog).await,
+                    );
+                }
                 if version > 0 {
                     drop(self.put(&path(volume, version), PutPayload::new()).await);
                 }
@@ -76,6 +85,15 @@ impl Repository {
         self.update(volume, accepted).await
     }
 
+    /// Writes a version that changes nothing. That proves the catalog current, and the repository writable.
+    pub(crate) async fn touch(&self, volume: VolumeId) -> Result<Catalog, SnapshotError> {
+        let touch = |catalog: &mut Catalog| {
+            catalog.changes.insert(0, 0);
+            Ok(catalog.clone())
+        };
+        self.update(volume, touch).await
+    }
+
     /// Closes an attempt if it is still open. If that fails, the attempt expires.
     pub(crate) async fn close(&self, volume: VolumeId, attempt: u64) {
         drop(self.change(volume, |catalog| catalog.close(attempt)).await);
@@ -86,21 +104,48 @@ impl Repository {
         let mut emptied = None;
         for _ in 0..TRIES_MAX {
             version = self.last_version(volume, version).await?;
-            if version == 0 {
-                return Ok((0, Catalog::default()));
-            }
             let path = path(volume, version);
-            match self.get_bytes(&path).await? {
+            let bytes = if version == 0 { None } else { self.get_bytes(&path).await? };
+            match bytes {
                 Some(bytes) if !bytes.is_empty() => {
                     lock(&self.newest).insert(volume, version);
-                    return Ok((version, unseal(&path, &bytes)?));
+                    return match unseal(&path, &bytes) {
+                        Err(SnapshotError::Damaged(_)) => Err(self.unreadable(volume, &path).await),
+                        catalog => Ok((version, catalog?)),
+                    };
                 }
                 // Its successor has just been written.
-                Some(_) if emptied.replace(version) != Some(version) => {}
-                _ => return Err(damaged(&path, "is empty or missing, and has no successor")),
+                Some(_) if emptied.replace(version) != Some(version) => continue,
+                _ => {}
+            }
+            match self.last_listed(volume).await? {
+                0 if version == 0 => {
+                    lock(&self.has_no_gap).insert(volume);
+                    return Ok((0, Catalog::default()));
+                }
+                listed if listed == version => {
+                    return Err(self.unreadable(volume, &path).await);
+                }
+                listed => {
+                    // Fewer than before: the repository was put back in time, unless it is no longer mounted.
+                    if listed < version {
+                        self.id().await?;
+                        lock(&self.newest).remove(&volume);
+                    }
+                    version = listed;
+                }
             }
         }
         Err(self.busy(volume))
+    }
+
+    /// The last version is damaged. Whoever finds that tells `health`.
+    async fn unreadable(&self, volume: VolumeId, path: &Path) -> SnapshotError {
+        drop(Box::pin(self.flag_damage(volume)).await);
+        damaged(
+            path,
+            "is the last version of a catalog, and cannot be read: copy the volume's `spare-catalog` over it, or move the volume's folder out of the repository to start anew",
+        )
     }
 
     /// Versions have no gaps, so doubling and halving finds the last without listing them all.
@@ -123,16 +168,22 @@ impl Repository {
         Ok(self.request("read", &path, self.store.head(&path)).await?.is_some())
     }
 
-    /// Fails if a version is missing, as after a copy that skipped empty files. The search would then take an old
-    /// catalog, or none, for the present one.
+    async fn last_listed(&self, volume: VolumeId) -> Result<u64, SnapshotError> {
+        let names = self.children(&format!("volumes/{volume}/catalog").into()).await?;
+        Ok(names.iter().filter_map(|name| name.parse().ok()).max().unwrap_or(0))
+    }
+
+    /// Fails if the search ends at a catalog, although there is a later one behind a gap. A change would then be lost
+    /// when the versions meet, and a collector would delete what the other one needs.
     pub(super) async fn check_versions(&self, volume: VolumeId) -> Result<(), SnapshotError> {
-        let folder = format!("volumes/{volume}/catalog").into();
-        let names = self.children(&folder).await?;
-        let listed = names.iter().filter_map(|name| name.parse::<u64>().ok()).max().unwrap_or(0);
-        match self.newest(volume).await?.0 {
-            found if found < listed => Err(damaged(&path(volume, found + 1), "is missing")),
-            _ => Ok(()),
+        let listed = self.last_listed(volume).await?;
+        let found = self.newest(volume).await?.0;
+        if found < listed {
+            let problem = "is missing, so the volume has two catalogs: move the versions before or after it away";
+            return Err(damaged(&path(volume, found + 1), problem));
         }
+        lock(&self.has_no_gap).insert(volume);
+        Ok(())
     }
 
     fn busy(&self, volume: VolumeId) -> SnapshotError {

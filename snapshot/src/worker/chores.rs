@@ -1,5 +1,5 @@
 //! What a worker does unasked: watches its repository, saves the zone's access, protects volumes with one replica
-//! left, and collects garbage. Every worker does all of it; none of it needs to be done only once.
+//! left, looks for faults, and collects garbage. Every worker does all of it; none of it needs to be done only once.
 
 use super::{ControlCalls, SnapshotWorker};
 use crate::access::{self, ZoneAccess};
@@ -8,7 +8,6 @@ use crate::repository::lock;
 use crate::{SnapshotError, take, unix_millis};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
-use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,6 +16,8 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between checks of a repository that works, and their timeout.
 const CHECK_EVERY: Duration = Duration::from_secs(20);
+/// Interval between questions to the zones of the region, once all have answered.
+const REGION_EVERY: Duration = Duration::from_secs(60);
 /// Interval between looks at the zone, for each thousand volumes.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// The schedule of protective snapshots, and how many are kept of a volume.
@@ -25,24 +26,36 @@ const PROTECTIVE: (&str, u32) = ("protective", 2);
 const AT_RISK_MAX: usize = 64;
 
 impl SnapshotWorker {
-    pub(super) async fn chores(&self, control: &ControlCalls, status: &Mutex<v1::WorkerStatus>) {
-        tokio::join!(self.watch(status), self.look(control), self.collect());
+    pub(super) async fn chores(&self, control: &ControlCalls) {
+        let region = async {
+            loop {
+                sleep(if control.learn_installations().await { REGION_EVERY } else { LOOK_EVERY })
+                    .await;
+            }
+        };
+        tokio::join!(
+            self.watch(),
+            self.look(control),
+            self.find_faults(control),
+            self.collect(),
+            region
+        );
     }
 
-    async fn watch(&self, status: &Mutex<v1::WorkerStatus>) {
+    async fn watch(&self) {
         let mut checked = Instant::now();
         loop {
             let check = async {
+                let opened = || lock(&self.repository).as_ref().map(|(_, id)| id.clone());
+                let of_zone = lock(&self.zone_repository).clone().filter(|id| !id.is_empty());
+                if of_zone.zip(opened()).is_some_and(|(of_zone, own)| of_zone != own) {
+                    self.close_repository();
+                }
                 let repository = self.repository().await?;
-                let known =
-                    lock(&self.repository).as_ref().map(|(_, id)| id.clone()).unwrap_or_default();
+                let known = opened().unwrap_or_default();
                 if checked.elapsed() >= CHECK_EVERY {
                     checked = Instant::now();
-                    if repository.id().await? != known {
-                        return Err(SnapshotError::Repository(
-                            "the repository was replaced".to_owned(),
-                        ));
-                    }
+                    repository.id().await?;
                 }
                 Ok(known)
             };
@@ -52,12 +65,15 @@ impl SnapshotWorker {
                 )))
             };
             let outcome = timeout(CHECK_EVERY, check).await.unwrap_or_else(slow);
-            let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            // A zone that does not answer has its own check.
+            let error =
+                outcome.as_ref().err().filter(|error| !matches!(error, SnapshotError::Control(_)));
+            let error = error.map(ToString::to_string).unwrap_or_default();
             if outcome.is_err() {
                 *lock(&self.repository) = None;
             }
             {
-                let mut status = lock(status);
+                let mut status = lock(&self.status);
                 if !error.is_empty() && status.error.is_empty() {
                     tracing::warn!("{error}");
                 }
@@ -105,7 +121,7 @@ impl SnapshotWorker {
         control: &ControlCalls,
         mut at_risk: Vec<String>,
     ) -> Result<(), SnapshotError> {
-        let (per_hour, now) = (u64::from(self.settings.protective_per_hour), unix_millis());
+        let (per_hour, now) = (u64::from(self.settings().protective_per_hour), unix_millis());
         if at_risk.is_empty() || per_hour == 0 {
             return Ok(());
         }
@@ -130,7 +146,7 @@ impl SnapshotWorker {
                 catalog.entries.iter().rfind(|entry| entry.is_live()).map(|entry| &entry.snapshot);
             let is_protected = last.is_some_and(|last| {
                 last.schedule == subject
-                    && Duration::from_millis(now.saturating_sub(last.taken_unix_millis)) < HOUR
+                    && Duration::from_millis(now.abs_diff(last.taken_unix_millis)) < HOUR
             });
             // Increments come first: they cost least.
             chosen = chosen.max((!is_protected).then_some((last.is_some(), id)));

@@ -1,9 +1,8 @@
 //! The worker's process: serves its member on a socket, and runs the steps that it claims from the zone.
 
-use super::{CALL_WITHIN, ControlCalls, SnapshotWorker};
+use super::{ControlCalls, SnapshotWorker};
 use crate::operations::failure_text;
 use crate::progress::WorkProgress;
-use crate::repository::lock;
 use crate::service::WorkerService;
 use crate::{SnapshotError, WorkerSettings};
 use ashlar_client::control::ControlPlane;
@@ -31,16 +30,19 @@ const STEPS_AT_ONCE: [(&str, usize); 4] = [("upload", 4), ("copy", 1), ("verify"
 /// # Errors
 /// The socket or the address cannot be used.
 pub async fn run(
-    settings: WorkerSettings,
+    settings: tokio::sync::watch::Receiver<WorkerSettings>,
     (name, address): (String, String),
     folder: &Path,
     listener: std::os::unix::net::UnixListener,
 ) -> Result<(), Box<dyn Error>> {
-    let control = ControlCalls(ControlPlane::new(&[address])?, CALL_WITHIN);
+    let control = ControlCalls::new(ControlPlane::new(&[address])?);
     // Once the member answers, it has checked that the folder is its own.
     let zone = loop {
         match control.call(&v1::ListZonesRequest {}).await {
-            Ok(zones) => break zones.zone,
+            Ok(region) => {
+                control.set_zones(&region.zones);
+                break region.zone;
+            }
             Err(error) => tracing::debug!(%error, "waiting for the member"),
         }
         sleep(CLAIM_EVERY).await;
@@ -50,6 +52,7 @@ pub async fn run(
         control: Some(control.clone()),
         zone,
         remembered,
+        status: Mutex::new(v1::WorkerStatus { name, ..Default::default() }),
         ..SnapshotWorker::new(settings)
     });
     let service = SnapshotServiceServer::new(WorkerService(Arc::clone(&worker)));
@@ -66,23 +69,17 @@ pub async fn run(
     };
     let server =
         tonic::transport::Server::builder().trace_fn(span).serve_with_incoming(service, incoming);
-    let status = Mutex::new(v1::WorkerStatus { name, ..Default::default() });
     tokio::select! {
         served = server => served?,
-        () = claim(&worker, &control, &status) => {}
-        () = worker.chores(&control, &status) => {}
+        () = claim(&worker, &control) => {}
+        () = worker.chores(&control) => {}
     }
     Ok(())
 }
 
-async fn claim(
-    worker: &Arc<SnapshotWorker>,
-    control: &ControlCalls,
-    status: &Mutex<v1::WorkerStatus>,
-) {
+async fn claim(worker: &Arc<SnapshotWorker>, control: &ControlCalls) {
     let (mut running, mut steps) = (FuturesUnordered::new(), Vec::<String>::new());
     loop {
-        let status = lock(status).clone();
         let is_full = |&(step, most): &(&str, usize)| {
             steps.iter().filter(|name| *name == step).count() >= most
         };
@@ -92,17 +89,16 @@ async fn claim(
                 .filter(is_full)
                 .map(|(step, _)| step.to_owned())
                 .collect(),
-            // It leaves the work to others while only its own way to the repository may be broken.
-            busy: !status.error.is_empty(),
-            worker: Some(status),
+            ..worker.claim_request()
         };
         if let Ok(v1::ClaimOperationResponse { operation: Some(operation), attempt, .. }) =
-            control.call(&request).await
+            worker.claim(control, &request).await
         {
             steps.push(operation.step.clone());
             let (worker, control) = (Arc::clone(worker), control.clone());
             running.push(ashlar_env::task::spawn_named("step", async move {
-                attempt_step(&worker, &control, &operation, attempt).await;
+                crate::repository::patiently(attempt_step(&worker, &control, &operation, attempt))
+                    .await;
                 operation.step
             }));
             continue;

@@ -12,5 +12,6 @@ mod readers;
 mod refused;
 mod requests;
 mod restore;
+mod snapshots;
 mod unaligned;
 mod window;

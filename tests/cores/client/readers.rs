@@ -1,4 +1,4 @@
-//! Tests of a reader's core (docs/decisions/0021): it never writes, and attachments do not affect it.
+//! Tests of a reader's core (docs/internals/decisions/0021): it never writes, and attachments do not affect it.
 
 use super::checker::{read, write};
 use crate::zone::client::{ModelZone, config};

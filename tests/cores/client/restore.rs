@@ -321,3 +321,53 @@ fn the_background_makes_way_for_a_long_trim() {
     }
     assert!(fetched <= 8, "{fetched} parts were fetched only to be trimmed");
 }
+
+/// A gate that has read these hidden blocks, and whose snapshot has no data.
+fn gate_over(bits: &[u8], header_block: &[u8], header: Option<&[u8]>) -> RestoreGate {
+    let mut gate = RestoreGate::new(SIZE);
+    gate.on_hidden_blocks(&[bits, header_block].concat(), header);
+    gate.on_listed([], u64::MAX);
+    gate
+}
+
+fn header(volume: u128) -> Vec<u8> {
+    Bitmap::header(SIZE, Some(crate::zone::volume_id(volume)))
+}
+
+/// Carries out the gate's writes. Returns the offset of each, and whether the restore had finished before it.
+fn stores(gate: &mut RestoreGate) -> Vec<(u64, bool)> {
+    let (mut stores, mut out) = (Vec::new(), Vec::new());
+    gate.advance(&mut out);
+    while let Some(GateEffect::Store(write, io)) = out.pop() {
+        stores.push((io.range().unwrap().0, gate.absent_bytes() == Some(0)));
+        gate.on_stored(write, &mut out);
+        gate.advance(&mut out);
+    }
+    stores
+}
+
+#[test]
+fn a_restore_finishes_only_when_its_header_is_erased_after_the_last_bit() {
+    let mut gate = gate_over(Bitmap::all_absent(SIZE).bytes(), &header(1), Some(&header(1)));
+    assert_eq!(stores(&mut gate), [(0, false), (SIZE, false), (SIZE + 4_096, false)]);
+    assert_eq!(gate.absent_bytes(), Some(0));
+}
+
+#[test]
+fn what_a_user_has_written_over_a_finished_bitmap_is_neither_obeyed_nor_changed() {
+    let (absent, own) = (Bitmap::all_absent(SIZE), header(1));
+    for mut gate in [
+        gate_over(absent.bytes(), &[0; 4_096], Some(&own)),
+        gate_over(absent.bytes(), &header(2), Some(&own)),
+        gate_over(&[0x55; 4_096], &[], None),
+    ] {
+        assert_eq!((stores(&mut gate), gate.absent_bytes()), (vec![], Some(0)));
+    }
+}
+
+#[test]
+fn a_restore_that_was_begun_without_a_header_finishes_without_one() {
+    let mut gate = gate_over(Bitmap::all_absent(SIZE).bytes(), &[], None);
+    assert_eq!(stores(&mut gate), [(0, false), (SIZE, false)]);
+    assert_eq!(gate.absent_bytes(), Some(0));
+}

@@ -212,16 +212,13 @@ fn a_throttle_is_written_as_version_16_has_it() {
     );
 }
 
+fn hex(record: &impl ashlar_types::codec::Wire) -> String {
+    ashlar_types::codec::encode(record).iter().skip(4).map(|byte| format!("{byte:02x}")).collect()
+}
+
 #[test]
 fn operations_restores_schedules_and_the_recycle_bin_are_written_as_version_18_has_them() {
     use ashlar_controlplane_core::state::{operation, recycle_bin, restore, schedule};
-    fn hex(record: &impl ashlar_types::codec::Wire) -> String {
-        ashlar_types::codec::encode(record)
-            .iter()
-            .skip(4)
-            .map(|byte| format!("{byte:02x}"))
-            .collect()
-    }
     let text = || String::from("t");
     let change = operation::OperationChange {
         event: 2,
@@ -261,9 +258,18 @@ fn operations_restores_schedules_and_the_recycle_bin_are_written_as_version_18_h
     let fixture = "08011201741a01742201042805320106380440084809520174580b6201746a0174\
                    720d0a017410021a017420042a0174780f800110";
     assert_eq!(hex(&record), fixture);
-    let record =
-        restore::RestoreRecord { source: text(), size_bytes: 2, prepared: true, finished: true };
+    let record = restore::RestoreRecord {
+        source: text(),
+        size_bytes: 2,
+        prepared: true,
+        finished: true,
+        has_header: false,
+    };
     assert_eq!(hex(&record), "0a0174100218012001");
+    assert_eq!(
+        hex(&restore::RestoreRecord { has_header: true, ..record }),
+        "0a01741002180120012801"
+    );
     let record = schedule::ScheduleRecord {
         name: text(),
         volumes: vec![text()],
@@ -317,7 +323,11 @@ fn settings_keys_and_replicas_are_written_as_version_20_has_them() {
     let change = SettingChange {
         revoke: Some(RevocationRecord { name: "n".into(), at_millis: 1 }),
         plain: Some(PlainRecord { is_allowed: true }),
-        other_zone: Some(OtherZoneRecord { zone: "z".into(), members: vec!["m".into()] }),
+        other_zone: Some(OtherZoneRecord {
+            zone: "z".into(),
+            members: vec!["m".into()],
+            is_removed: false,
+        }),
         maintenance: Some(MaintenanceRecord { node: 2, expires_millis: 3, reason: "r".into() }),
         addresses: [(4, "a".into())].into(),
         ..Default::default()
@@ -333,4 +343,102 @@ fn settings_keys_and_replicas_are_written_as_version_20_has_them() {
     };
     let fixture = "110009000000000000001900610000000000000001000000000000000000000000000000070000001a016b20012802";
     holds(fixture, 20, ZoneAction::ModifyVolume { token: None, volume: volume_id(1), change });
+}
+
+#[test]
+fn a_key_change_is_written_as_version_23_has_it() {
+    let change = ashlar_controlplane_core::state::modify::keys::KeyChange {
+        master_key: "m".into(),
+        project: "p".into(),
+        key: "k".into(),
+        key_before: "j".into(),
+        master_key_before: "l".into(),
+    };
+    let fixture = "170009000000000000002a000f0000000a016d1201701a016b22016a2a016c";
+    holds(fixture, 23, ZoneAction::ChangeKey { volume: None, change });
+}
+
+#[test]
+fn the_repository_is_written_as_version_21_has_it() {
+    let repository =
+        ashlar_controlplane_core::state::repository::RepositoryRecord { id: "n".into() };
+    let action = ZoneAction::SetRepository { repository, instead_of: "o".into() };
+    holds("1500090000000000000027030000000a016e010000006f", 21, action);
+}
+
+#[test]
+fn descriptors_and_adoptions_are_written_as_version_22_has_them() {
+    use ashlar_controlplane_core::state::rescue::{adopt::FoundVolume, descriptor::*};
+    let descriptor = VolumeDescriptor {
+        name: "n".into(),
+        size_bytes: 2,
+        growing_to_bytes: 3,
+        chunk_bytes: 4,
+        generation: 5,
+        client_name: Some("c".into()),
+        key: "k".into(),
+        restore: Some(Default::default()),
+        purge_millis: Some(9),
+        limits: Some(Default::default()),
+        error_after_millis: 11,
+        created_millis: 12,
+        revision: 13,
+        master_key: String::new(),
+    };
+    let volume = "610000000000000001000000000000000000000000000000\
+                  1d0000000a016e10021803200428053201633a016b420048095200580b600c680d";
+    let found = [(volume_id(1), descriptor.clone())].into();
+    holds(
+        &format!("160009000000000000002801000000{volume}"),
+        22,
+        ZoneAction::FollowNodes { found },
+    );
+    let place = StoreLocation { node: NodeId(1), store: StoreId(2) };
+    let found = [FoundVolume { id: volume_id(1), descriptor, configs: Vec::new(), place }].into();
+    let rest = "000000000100000002000000000000000000000000000000";
+    let fixture = format!("160009000000000000002901000000{volume}{rest}");
+    holds(&fixture, 22, ZoneAction::AdoptVolumes { found });
+}
+
+#[test]
+fn settings_and_trust_are_written_as_version_24_has_them() {
+    use ashlar_controlplane_core::state::{config::*, settings::RevocationRecord, trust::*};
+    let change = ConfigRecord {
+        key: "k".into(),
+        value: Some("v".into()),
+        set_by: "w".into(),
+        previous: Some("p".into()),
+        at_millis: 5,
+        number: 6,
+    };
+    let fixture = "180009000000000000002b00100000000a016b1201761a017722017028053006";
+    holds(fixture, 24, ZoneAction::SetConfig { token: None, change });
+    let change = TrustChange {
+        certificate: Some(CertificateRecord {
+            name: "n".into(),
+            key_id: "k".into(),
+            hosts: vec!["h".into()],
+            since_millis: 4,
+            expires_millis: 5,
+            life_millis: 6,
+            renews: true,
+            authority: "a".into(),
+            authority_step: 9,
+            issued_by: "b".into(),
+            issued_millis: 11,
+            token_id: "t".into(),
+            token_secret: "s".into(),
+        }),
+        authority: Some(AuthorityRecord {
+            step: 1,
+            certificates: "c".into(),
+            key: "k".into(),
+            next_key: "n".into(),
+        }),
+        revocations: vec![RevocationRecord { name: "r".into(), at_millis: 2 }],
+        requires_tls: true,
+    };
+    let fixture = "180009000000000000002c390000000a210a016e12016b1a016820042805300638014201614809\
+                   520162580b6201746a0173120b08011201631a016b22016e1a050a017210022001";
+    holds(fixture, 24, ZoneAction::ChangeTrust { change });
 }

@@ -1,4 +1,4 @@
-//! Zone limits (docs/limits.md): the largest allowed number works, and one more is rejected.
+//! Zone limits (docs/reference/limits.md): the largest allowed number works, and one more is rejected.
 
 use super::*;
 use ashlar_controlplane_core::liveness::Verdict;

@@ -1,9 +1,15 @@
 //! Rescue from one control-plane member: each rule is tested by a case that only that rule stops.
 
+mod adopt;
+mod follow;
+mod hold;
+mod keys;
+
 use super::*;
 use ashlar_controlplane_core::state::change::ChangeRefusal;
 use ashlar_controlplane_core::state::command::{RemovalEvidence, StoreLocation};
 use ashlar_controlplane_core::state::missed_growth::GrowthObstacle;
+use ashlar_controlplane_core::state::rescue::descriptor::VolumeDescriptor;
 use ashlar_controlplane_core::state::rescue::{RescueDeclaration, SettledChunk};
 use ashlar_types::message::cluster::HeldConfig;
 
@@ -12,14 +18,31 @@ struct Rescued {
     zone: Zone,
     /// Configurations as nodes know them.
     newest: Vec<ChunkConfig>,
+    /// Descriptors as nodes know them.
+    described: Vec<(VolumeId, VolumeDescriptor)>,
 }
 
 impl Rescued {
     /// `behind`: changes that the survivor never received.
     fn new(fenced: &[u32], behind: impl FnOnce(&mut Zone)) -> Self {
+        Self::of(Zone::with_volume(), fenced, behind)
+    }
+
+    /// The same at a feature level, after what the survivor has received too.
+    fn at(level: u32, known: impl FnOnce(&mut Zone), behind: impl FnOnce(&mut Zone)) -> Self {
         let mut zone = Zone::with_volume();
+        zone.apply(ZoneAction::RaiseLevel { to: level.into() });
+        zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
+        known(&mut zone);
+        Self::of(zone, &[], behind)
+    }
+
+    fn of(mut zone: Zone, fenced: &[u32], behind: impl FnOnce(&mut Zone)) -> Self {
         let known = zone.state.clone();
         behind(&mut zone);
+        let kept =
+            |id| (id, VolumeDescriptor { revision: 9, ..zone.state.descriptor(id).unwrap() });
+        let described = zone.state.volumes().map(|volume| kept(volume.id)).collect();
         let newest = zone.state.configs().cloned().collect();
         zone.state = known;
         let places = fenced.iter().flat_map(|node| zone.state.places_of(NodeId(*node)));
@@ -30,9 +53,36 @@ impl Rescued {
             fenced,
             at_millis: 77,
             by: "an operator".into(),
+            revision: 5,
         });
         zone.seen = Observations::new(zone.now);
-        Self { zone, newest }
+        Self { zone, newest, described }
+    }
+
+    /// Returns the descriptors, and commits what follows from them.
+    fn follow(&mut self) {
+        for (id, found) in self.described.clone() {
+            self.zone.seen.descriptors.on_returned(id, found);
+        }
+        for _ in 0..4 {
+            self.zone.now = self.zone.now + std::time::Duration::from_nanos(1);
+            let due = self.zone.seen.descriptors.due(&self.zone.state, self.zone.now.as_nanos());
+            if due.is_empty() {
+                return;
+            }
+            due.into_iter().for_each(|action| drop(self.zone.apply(action).answer.unwrap()));
+        }
+        panic!("the records never stop following");
+    }
+
+    /// All nodes report, and the leader commits all that follows.
+    fn hear_all(&mut self) {
+        (1..=4).for_each(|node| self.says(node));
+        for _ in 0..2 {
+            self.follow();
+            self.settle();
+            (1..=4).for_each(|node| self.answers(node));
+        }
     }
 
     /// A node connects, reports its replicas, and answers all queries.

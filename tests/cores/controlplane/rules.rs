@@ -674,3 +674,16 @@ fn a_clock_that_steps_back_a_little_is_waited_for() {
     assert_eq!(millis(at(1_005), 10_000_000, far + 5_000), far + 5_000);
     assert_eq!(millis(at(1_006), 10_000_000, far + 5_000), far + 5_001);
 }
+
+/// Schedules would otherwise stand still for as long as the clock was fast.
+#[test]
+fn a_clock_that_steps_back_half_an_hour_slows_the_zone_until_it_has_caught_up() {
+    let (mut zone, mut clock) = (Zone::new(), CommandClock::default());
+    let began = zone.state.clock_millis() + HOUR;
+    let mut shown = |minute: u64, ahead: u64| {
+        let (passed, wall_millis) = (minute * MINUTE, began + (minute + ahead) * MINUTE);
+        command_at(&mut zone, &mut clock, passed, wall_millis, nothing()).unwrap();
+        (zone.state.clock_millis() - began) / MINUTE
+    };
+    assert_eq!([shown(0, 30), shown(0, 0), shown(8, 0), shown(240, 0)], [30, 30, 37, 240]);
+}

@@ -235,6 +235,12 @@ fn an_unchanged_chunk_needs_no_view_and_a_restarted_replica_all_of_it() {
     };
     assert_eq!(need(&mut viewed), Some(ViewNeed::Nothing));
     assert_eq!(need(&mut ViewedNode::new(TestNode::new(2, 2, viewed.node.crash()).0)), None);
+    // The volume has grown within the chunk, or only beyond it.
+    for (grown, is_kept) in [(8..16, false), (16..32, true), (8..8, true)] {
+        let mut parent = parent.clone();
+        parent.forget(grown, 16);
+        assert_eq!(parent.chunks.contains_key(&chunk().index), is_kept);
+    }
     let bytes = parent.encode();
     assert!((0..bytes.len()).all(|end| CutBasis::decode(&bytes[..end]).is_none()));
 }

@@ -1,4 +1,4 @@
-//! Fills of learners with reordered messages and restarts in the middle: cases found by `model/`. Each test fails when
+//! Fills of learners with reordered messages and restarts in the middle: cases found by `tools/model/`. Each test fails when
 //! its rule is removed.
 
 use crate::zone::node::{

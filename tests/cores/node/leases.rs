@@ -1,4 +1,4 @@
-//! Read leases, each rule on a single node; `sim/` tests several nodes together.
+//! Read leases, each rule on a single node; `tools/sim/` tests several nodes together.
 
 use crate::zone::node::*;
 use ashlar_node_core::{NodeInput, PeerProcess};

@@ -1,4 +1,5 @@
-//! Readers alongside the attachment (docs/decisions/0021): they see committed data, write nothing, and fence no client.
+//! Readers alongside the attachment (docs/internals/decisions/0021): they see committed data, write nothing, and fence
+//! no client.
 
 use crate::zone::node::{
     TestNode, block, config, is_done, lsn, order, replica, serving, stamp, term, write,

@@ -1,6 +1,6 @@
 //! Each safety rule of replication on a single node: tests feed input and inspect the effects.
 //!
-//! Each test fails when its rule is removed. Rules that need several nodes are tested in `sim/`.
+//! Each test fails when its rule is removed. Rules that need several nodes are tested in `tools/sim/`.
 
 use crate::zone::node::*;
 use ashlar_node_core::Record;

@@ -57,6 +57,26 @@ fn a_node_that_comes_back_lets_the_search_begin_at_once_a_later_epoch_does_not()
     assert_eq!(searches(&node.proposed), 1);
 }
 
+/// Found by seed 109604.
+#[test]
+fn a_search_is_kept_for_the_loss_of_the_learner_that_writes_need() {
+    let mut node = serving(degraded(1));
+    let filling = ChunkConfig { learners: vec![replica(2)], ..degraded(2) };
+    node.feed(order(ControlDown::Configs(vec![filling])));
+    // Each returning node resets the backoff of the search for a third replica.
+    for returned in 4..60 {
+        node.link_up(returned, 2);
+        node.feed(NodeInput::Frame { from: beat_of(2), message: heard() });
+        node.tick_after(TICK);
+    }
+    assert!(searches(&node.proposed) >= 10, "{:?}", node.proposed);
+    node.proposed.clear();
+    node.feed(order(ControlDown::Configs(vec![degraded(3)])));
+    node.sync();
+    node.tick_after(TICK);
+    assert_eq!(searches(&node.proposed), 1);
+}
+
 #[test]
 fn volumes_of_one_chunk_that_lose_a_replica_together_do_not_search_in_step() {
     let mut node = serving(degraded(1));

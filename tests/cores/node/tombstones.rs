@@ -1,4 +1,4 @@
-//! An erased replica keeps refusing the epochs that it refused before. Found by `model/`: otherwise an old primary that
+//! An erased replica keeps refusing the epochs that it refused before. Found by `tools/model/`: otherwise an old primary that
 //! is paused during a retirement finds its secondary empty and willing, and acknowledges writes alongside the new
 //! primary.
 

@@ -13,6 +13,7 @@ use ashlar_types::message::cluster::{
 };
 use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, RequestFence};
 use ashlar_types::message::load::LoadReport;
+use ashlar_types::message::marks::{MarkReport, is_config_request};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ControlTerm, Epoch,
     Generation, Lsn, NodeId, RequestId, SessionId, StartNumber, StoreId, Term, Time,
@@ -90,6 +91,10 @@ pub(crate) struct TestNode {
     /// How often an erasure was confirmed.
     pub(crate) erasures: usize,
     pub(crate) loads: Vec<(NodeId, LoadReport)>,
+    /// The last marks that each peer was sent.
+    pub(crate) marks: BTreeMap<NodeId, MarkReport>,
+    /// Chunks whose configuration was asked for.
+    pub(crate) requested: Vec<ChunkId>,
     /// Each with the number of records before it.
     pub(crate) snapshots: Vec<(usize, SnapshotEffect)>,
     pub(crate) alarms: Vec<Alarm>,
@@ -128,6 +133,8 @@ impl TestNode {
             searched: vec![],
             erasures: 0,
             loads: vec![],
+            marks: BTreeMap::new(),
+            requested: vec![],
             snapshots: vec![],
             alarms: vec![],
             reported: vec![],
@@ -180,6 +187,8 @@ impl TestNode {
                 }
                 NodeEffect::Read { ticket, range, .. } => self.reads.push((ticket, range)),
                 NodeEffect::Control(ControlUp::Propose(proposals)) => {
+                    let requests = proposals.iter().filter(|p| is_config_request(p));
+                    self.requested.extend(requests.map(|p| p.chunk));
                     self.proposals_per_message_max =
                         self.proposals_per_message_max.max(proposals.len());
                     let searches = proposals.iter().filter(|p| p.change == Change::SeekLearner);
@@ -196,6 +205,9 @@ impl TestNode {
                     self.last_heartbeat = beat;
                 }
                 NodeEffect::Load { node, report, .. } => self.loads.push((node, report)),
+                NodeEffect::Marks { node, report, .. } => {
+                    self.marks.insert(node, report);
+                }
                 NodeEffect::Snapshot(effect) => self.snapshots.push((self.journal.len(), effect)),
                 NodeEffect::Control(_) => {}
                 NodeEffect::VolumeLeft(_) | NodeEffect::RelayedOrder(_) => {}

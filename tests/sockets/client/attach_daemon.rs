@@ -38,7 +38,11 @@ async fn start_daemon(
 ) -> (CancellationToken, ashlar_env::task::Task<Result<(), DaemonError>>) {
     let stop = CancellationToken::new();
     let (ready, is_ready) = tokio::sync::oneshot::channel();
-    let run = daemon::run(config, stop.clone(), |_| ready.send(()).unwrap());
+    let socket = config.state_dir.join("control.sock");
+    let run = daemon::run(config, stop.clone(), move |_| {
+        assert!(socket.exists(), "it is ready without its control socket");
+        ready.send(()).unwrap();
+    });
     let task = ashlar_env::task::spawn_named("test-daemon", run);
     // It syncs several files before.
     let waited = tokio::time::timeout(Duration::from_secs(60), is_ready).await.unwrap();

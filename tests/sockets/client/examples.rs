@@ -30,9 +30,10 @@ fn all_code_of_the_guide_is_from_the_examples() {
     let examples = [
         include_str!("../../../client/examples/hello.rs"),
         include_str!("../../../client/examples/takeover.rs"),
+        include_str!("../../../admin/examples/larger_copy.rs"),
     ];
     let blocks: Vec<_> =
-        include_str!("../../../docs/library.md").split("```rust").skip(1).collect();
+        include_str!("../../../docs/use/library.md").split("```rust").skip(1).collect();
     assert_eq!(blocks.len(), examples.len());
     for (block, example) in blocks.iter().zip(examples) {
         let code = block.split_once("```").unwrap().0;

@@ -180,7 +180,7 @@ async fn a_restoring_volume_waits_for_its_repository_by_name_and_keeps_what_is_w
     };
     test.zone.volumes(1).grow_volume(grow).await.unwrap();
     volume.device().size.wait_for(|size| *size == 2 * size_bytes).await.unwrap();
-    assert_eq!(volume.read(size_bytes, 4_096).await.unwrap(), [0; 4_096][..]);
+    assert_eq!(volume.read(size_bytes, 8_192).await.unwrap(), [0; 8_192][..]);
     volume.write(size_bytes, vec![0xff; 4_096].into()).await.unwrap();
     assert!(volume.close(WITHIN).await);
     let saved = Attachment { first_session: SessionId(1 << 32), ..saved };

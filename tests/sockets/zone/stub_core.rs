@@ -117,7 +117,9 @@ impl<'a> StubCore<'a> {
                 };
                 self.report(reports);
             }
-            ControlEvent::KnownPeers(_) | ControlEvent::VolumeLimits(_) => {}
+            ControlEvent::KnownPeers(_)
+            | ControlEvent::VolumeLimits(_)
+            | ControlEvent::ForPeer(..) => {}
         }
     }
 

@@ -1,7 +1,7 @@
 //! The same load through one volume and through many, each with a client and connections of its own.
 
 use ashlar_proto::v1;
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::sized;
 use serde_json::Value;
@@ -28,6 +28,7 @@ fn measure(cluster: &Cluster, volumes: usize, depth: usize, reads: u8) -> (f64, 
 #[test]
 #[ignore = "slow"]
 fn a_load_goes_through_a_thousand_volumes_at_once() {
+    let mut card = Scorecard::default();
     let (cluster, most) = (large_zone(), sized(4, 1_000));
     let members = cluster.members();
     run(async {
@@ -51,7 +52,7 @@ fn a_load_goes_through_a_thousand_volumes_at_once() {
         deepest.extend((depth == 1_024).then_some(writes));
     }
     if let [many, one] = deepest[..] {
-        judge("writes through many volumes / through one", many / one, 0.25..);
+        card.judge("writes through many volumes / through one", many / one, 0.25..);
     }
     let (code, _, error) = cluster.answer(&["bench", "other-0", "none", "--reads", "100"]);
     assert!(code != 0 && error.contains("none"), "{error}");

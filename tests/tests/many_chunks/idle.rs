@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::writer::Writer;
 use ashlar_tests::{is_night, needs, sized, wait};
@@ -46,6 +46,7 @@ fn print_row(what: &str, before: &str, with: &str) {
 #[test]
 #[ignore = "slow"]
 fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
+    let mut card = Scorecard::default();
     if !is_night() {
         return ashlar_test_size::skip_until_night();
     }
@@ -85,7 +86,7 @@ fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
     print_time("until all replicas are created", None, created);
     print_time("from the start of a killed node until all are whole", None, restarted);
     print_time("the same after it was away for 6 s", None, returned);
-    judge("median write with them / before", median.div_duration_f64(median_before), ..2.0);
+    card.judge("median write with them / before", median.div_duration_f64(median_before), ..2.0);
     cluster.wait_whole(within());
     elections.assert_none();
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{is_full_size, sized, wait};
 
@@ -81,6 +81,7 @@ fn restart(
 
 /// Restarts this many nodes, one after the other.
 fn time_restarts(cluster: &Cluster, replicas: u64, count: usize) {
+    let mut card = Scorecard::default();
     let members = cluster.members();
     let restarts = NODES.iter().filter_map(|node| Some((node, restart(cluster, &members, node)?)));
     let restarts: Vec<_> = restarts.take(count).collect();
@@ -91,7 +92,7 @@ fn time_restarts(cluster: &Cluster, replicas: u64, count: usize) {
             eprintln!("{what:30} {:6.2} s", took.as_secs_f64());
         }
         let ([.., (_, served), _], goal) = (times, 1.0 + replicas as f64 / 20_000.0);
-        judge("time until all are served / goal", served.as_secs_f64() / goal, ..1.5);
+        card.judge("time until all are served / goal", served.as_secs_f64() / goal, ..1.5);
     }
 }
 

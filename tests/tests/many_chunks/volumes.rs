@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use ashlar_proto::v1;
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{sized, wait};
 use ashlar_types::limit::CHUNKS_AT_CREATION_MAX;
@@ -57,12 +57,13 @@ fn time_calls(cluster: &Cluster, from: usize, to: usize) -> Duration {
 #[test]
 #[ignore = "slow"]
 fn a_zone_answers_with_as_many_volumes_as_it_may_have() {
+    let mut card = Scorecard::default();
     let cluster = large_zone();
     let volumes = sized(20, VOLUMES_MAX);
     eprintln!(" VOLUMES  CREATES/S    GET P99  1000 LISTED    STATUS  VOLUME LIST");
     let few = time_calls(&cluster, 0, volumes / 10);
     let many = time_calls(&cluster, volumes / 10, volumes);
-    judge("status with ten times the volumes / before", many.div_duration_f64(few), ..15.0);
+    card.judge("status with ten times the volumes / before", many.div_duration_f64(few), ..15.0);
     let (code, _, error) = cluster.answer(&["volume", "create", "more", "--size", "64M"]);
     let is_refused = error.contains("VOLUME_LIMIT_EXCEEDED");
     assert!(if volumes < VOLUMES_MAX { code == 0 } else { is_refused }, "{error}");

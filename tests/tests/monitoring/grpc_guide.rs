@@ -1,4 +1,4 @@
-//! Runs the examples of docs/grpc.md as they are printed, against a zone whose first member is down.
+//! Runs the examples of docs/use/grpc.md as they are printed, against a zone whose first member is down.
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn the_examples_of_the_guide_run() {
     }
     let cluster = Cluster::start(&["--no-mount", "--nodes", "3"]);
     let (members, folder) = (cluster.members(), tempfile::tempdir().unwrap());
-    let guide = fs::read_to_string(binary::repository().join("docs/grpc.md")).unwrap();
+    let guide = fs::read_to_string(binary::repository().join("docs/use/grpc.md")).unwrap();
     let guide = guide.replace("10.1.0.11:7100", &members[0]).replace("10.1.0.12:7100", &members[1]);
     std::os::unix::fs::symlink(binary::repository().join("proto"), folder.path().join("proto"))
         .unwrap();
@@ -47,7 +47,7 @@ fn the_examples_of_the_guide_run() {
 #[test]
 fn the_guide_names_every_call() {
     let read = |path: std::path::PathBuf| fs::read_to_string(path).unwrap();
-    let guide = read(binary::repository().join("docs/grpc.md"));
+    let guide = read(binary::repository().join("docs/use/grpc.md"));
     for file in ["volume", "cluster", "snapshot", "region"] {
         let schema = read(binary::repository().join(format!("proto/ashlar/v1/{file}.proto")));
         for call in

@@ -111,11 +111,16 @@ fn each_rule_has_a_test_and_a_section_of_the_manual() {
             .args(["test", "rules", "monitor/alerts.test.yml"])
             .current_dir(binary::repository()),
     );
+    output_of(
+        Command::new("promtool")
+            .args(["check", "config", "--syntax-only", "packaging/prometheus.yml"])
+            .current_dir(binary::repository()),
+    );
     for rule in read("monitor/alerts.yml").split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap();
         assert!(
             read("monitor/alerts.test.yml").contains(name)
-                && read("docs/monitoring.md").contains(name),
+                && read("docs/operate/monitoring.md").contains(name),
             "{name}"
         );
         let link = rule.split_once("runbook: ").unwrap().1.lines().next().unwrap();

@@ -1,13 +1,19 @@
 //! Encrypted volumes: who can read them, and that everything else works as with others.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Child, Command};
 
 use ashlar_client::{Client, ErrorReason};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_tests::cluster::Cluster;
+use ashlar_tests::needs::{self, Need};
+use ashlar_tests::wait;
+use ashlar_tests::writer::{self, Writer};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
-use super::{SMALL, WITHIN, path};
+use super::{SMALL, WITHIN, issue, path};
+use crate::settings::soon;
 
 const MIB: usize = 1 << 20;
 
@@ -29,6 +35,16 @@ fn is_in(cluster: &Cluster, folder: &str, text: &str) -> bool {
         .success()
 }
 
+/// As on a host that has not got the key.
+fn without_key<T>(cluster: &Cluster, work: impl FnOnce() -> T) -> T {
+    let (key, away) = (path(cluster, "volume.key"), path(cluster, "away"));
+    fs::rename(&key, &away).unwrap();
+    let result = work();
+    assert!(!fs::exists(&key).unwrap(), "a second key was made");
+    fs::rename(away, key).unwrap();
+    result
+}
+
 #[test]
 fn nodes_and_repository_hold_no_plaintext_and_only_the_master_key_restores_it_in_another_zone() {
     let cluster = Cluster::start_region(&[&["--zones", "2", "--small"][..], &SMALL].concat());
@@ -43,6 +59,12 @@ fn nodes_and_repository_hold_no_plaintext_and_only_the_master_key_restores_it_in
         cluster.line(&format!("snapshot create {name} --name first"));
     }
     assert_eq!(cluster.json("volume show vault")["encrypted"], true);
+    without_key(&cluster, || {
+        cluster.refuses(
+            &format!("volume import {image} --name more --zone b --encrypted"),
+            "a/vault uses the master key",
+        );
+    });
     for folder in ["data", "snapshots"] {
         assert!(
             is_in(&cluster, folder, "well known") && !is_in(&cluster, folder, "top secret"),
@@ -84,7 +106,7 @@ fn nodes_and_repository_hold_no_plaintext_and_only_the_master_key_restores_it_in
         &member,
         &mut secret,
     ));
-    ashlar_tests::wait::until("the restore to end", WITHIN, || {
+    wait::until("the restore to end", WITHIN, || {
         cluster.json(&format!("{in_b} volume show b/used"))["restore"].is_null().then_some(())
     });
     // Where the bitmap of the restore was.
@@ -116,4 +138,173 @@ async fn use_by_library(cluster: &Cluster, member: &str, secret: &mut [u8]) {
     secret[8000..17_000].fill(0);
     assert!(volume.read(0, 7 << 20).await.unwrap() == *secret);
     volume.detach(WITHIN).await.unwrap();
+}
+
+#[test]
+fn no_second_master_key_is_made_and_after_a_rotation_under_a_writer_the_new_one_opens_everything() {
+    if !needs::has_all("key rotation", needs::MOUNT) {
+        return;
+    }
+    let cluster = Cluster::start(&SMALL);
+    let [key, old_key, offsite, copy] =
+        ["volume.key", "retired", "offsite", "copy"].map(|name| path(&cluster, name));
+    let create = |name: &str| format!("volume create shop.{name} --size 4MiB --encrypted");
+    let shop = format!("--tls-dir {}", issue(&cluster, "client/shop/web"));
+    // One host has made its key, and no volume yet.
+    cluster.line(&format!("{shop} {} --dry-run", create("db")));
+    without_key(&cluster, || cluster.refuses(&create("db"), "exists already"));
+    cluster.line("volume recycle-bin 1h");
+    for name in ["db", "binned", "gone"] {
+        cluster.line(&format!("{} --wait", create(name)));
+    }
+    cluster.line("snapshot create shop.gone --name last");
+    fs::create_dir(&offsite).unwrap();
+    let own = path(&cluster, "snapshots");
+    cluster.line(&format!("snapshot copy shop.gone@last --repository {own} --to {offsite}"));
+    cluster.line("snapshot delete shop.gone@last");
+    cluster.line("volume delete shop.gone --purge --force");
+    cluster.line("volume delete shop.binned");
+    let needed = || cluster.json("volume show shop.db")["master_key"].as_str().unwrap().to_owned();
+    let old = needed();
+    without_key(&cluster, || cluster.refuses("attach shop.db", &old));
+
+    cluster.line("attach shop.db");
+    let writer = Writer::start(&cluster.fuse_file("shop.db"), 256);
+    let new = cluster.json("key rotate --prepare")["fingerprint"].as_str().unwrap().to_owned();
+    assert_eq!(cluster.json(&format!("{shop} key rotate"))["rewrapped"], 3);
+    assert_eq!(cluster.json("key rotate")["rewrapped"], 0);
+    assert_eq!(cluster.json(&format!("key rotate --repository {offsite}"))["rewrapped"], 1);
+    assert_eq!(needed(), new);
+    let audit = cluster.line("audit Rewrap");
+    assert!(audit.contains(&new) && !audit.contains("proof"), "{audit}");
+    assert!(cluster.line("events").contains(&new));
+    let before = writer.count();
+    wait::until("more writes", WITHIN, || (writer.count() > before + 20).then_some(()));
+    let written = writer.finish();
+
+    fs::rename(format!("{key}.old-{old}"), &old_key).unwrap();
+    cluster.refuses(
+        &format!("--key-file {old_key} key check"),
+        &format!("{new}, but {old_key} has {old}"),
+    );
+    let mut check = cluster.command();
+    check.env("ASHLAR_DEV_DIR", cluster.folder()).env("ASHLAR_KEY_COMMAND", "seq 30");
+    assert!(
+        check
+            .args(["--key-file", &key, "--timeout", "60", "key", "check"])
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.line(&format!("snapshot --repository {offsite} export shop.gone@last {copy}"));
+    cluster.line("detach shop.db");
+    cluster.line("attach shop.db");
+    writer::assert_there(&cluster.fuse_file("shop.db"), &written);
+    let (code, _, said) =
+        cluster.answer(&["--key-file", &old_key, "volume", "clone", "shop.db", "twin"]);
+    assert!(code == 0 && said.contains("will not be able to open"), "{said}");
+}
+
+struct Standby(Child);
+
+impl Drop for Standby {
+    fn drop(&mut self) {
+        kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM).ok();
+        self.0.wait().ok();
+    }
+}
+
+#[test]
+fn a_host_insists_on_encryption_on_its_mount_options_and_on_its_nbd_clients() {
+    let tools = ["nbdinfo", "findmnt", "mkfs.ext4"].map(Need::Tool);
+    if !needs::has_all("a host that insists", &[needs::MOUNT, &tools].concat()) {
+        return;
+    }
+    let cluster = Cluster::start(&SMALL);
+    let folder = path(&cluster, "place");
+    cluster.line("volume create e --size 16MiB --encrypted --wait");
+    let [host, listed, other] =
+        ["client/host", "client/vm", "client/vm2"].map(|name| issue(&cluster, name));
+    let attached = cluster
+        .json(&format!("--tls-dir {host} attach e --nbd-listen 127.0.0.1:0 --nbd-allow client/vm"));
+    let address = attached["nbd_listen"].as_str().unwrap();
+    for (client, is_served) in [(listed, true), (other, false)] {
+        let uri = format!("nbds://{address}/e/ro?tls-certificates={client}");
+        let asked = Command::new("nbdinfo").args(["--size", &uri]).output().unwrap();
+        assert_eq!(asked.status.success(), is_served, "{asked:?}");
+    }
+    // No remount changes `data`.
+    cluster.line(&format!(
+        "mount e {folder} --mkfs ext4 --options encrypted,nosuid,_netdev,data=writeback"
+    ));
+    let shown = Command::new("findmnt").args(["-no", "OPTIONS", &folder]).output().unwrap();
+    let shown = String::from_utf8_lossy(&shown.stdout);
+    assert!(shown.contains("nosuid") && shown.contains("data=writeback"), "{shown}");
+    cluster.line(&format!("umount {folder}"));
+    cluster.refuses(&format!("mount e {folder} --options nonsense"), "options nonsense");
+    cluster.line("detach e");
+    standby_is_unfit_until_it_has_key_and_folder(&cluster);
+
+    cluster.line("volume delete e --force");
+    cluster.line("volume create e --size 16MiB --wait");
+    cluster.refuses("attach e", "attach/e/encrypted");
+    fs::remove_file(path(&cluster, "attach/e/encrypted")).unwrap();
+    let generation = cluster.json("attach e")["generation"].clone();
+    cluster.refuses(&format!("mount e {folder} --encrypted"), "NOT_ENCRYPTED");
+    cluster.refuses(&format!("attach e --force --encrypted --state {folder}.2"), "NOT_ENCRYPTED");
+    cluster.refuses(
+        &format!("attach e --force --state {folder}{}", "x".repeat(100)),
+        "a shorter folder",
+    );
+    assert_eq!(cluster.json("volume show e")["generation"], generation, "nobody is fenced");
+}
+
+fn standby_is_unfit_until_it_has_key_and_folder(cluster: &Cluster) {
+    let folder = path(cluster, "service");
+    let state = || cluster.json("standby e --status")["hosts"][0]["state"].clone();
+    let is_unfit = |cause: &str| {
+        wait::until(cause, WITHIN, || {
+            let (_, said, _) = cluster.answer(&["health", "-o", "json"]);
+            (said.contains("ZONE_STANDBYS") && said.contains(cause) && state() == "unfit")
+                .then_some(())
+        });
+    };
+    fs::write(&folder, "").unwrap();
+    let _standby = without_key(cluster, || {
+        let mut command = cluster.command();
+        command.args(["--timeout", "60", "standby", "e", "--mount", &folder, "--", "sleep", "1d"]);
+        let standby = Standby(command.env("ASHLAR_DEV_DIR", cluster.folder()).spawn().unwrap());
+        is_unfit("KEY_NEEDED");
+        standby
+    });
+    is_unfit("cannot mount on");
+    fs::remove_file(&folder).unwrap();
+    wait::until("the takeover", WITHIN, || (state() == "active").then_some(()));
+}
+
+#[test]
+fn a_rotation_misses_no_repository_and_no_late_host_undoes_it() {
+    let cluster = Cluster::start_region(&[&SMALL[..], &["--zones", "2"]].concat());
+    let [key, vault, late, own, empty] =
+        ["volume.key", "vault", "late", "of-b", "empty"].map(|name| path(&cluster, name));
+    [&own, &empty].into_iter().try_for_each(fs::create_dir).unwrap();
+    cluster.line("volume create db --size 4MiB --zone b --encrypted --wait");
+    cluster.line(&format!("config set snapshots.repository {own} --zone b"));
+    wait::until("the new repository", WITHIN, || {
+        soon(&cluster, "snapshot accept-repository --zone b").contains(&own).then_some(())
+    });
+    soon(&cluster, "snapshot create b/db");
+    fs::copy(&key, &late).and_then(|_| fs::rename(&key, &vault)).unwrap();
+    std::os::unix::fs::symlink(&vault, &key).unwrap();
+    cluster.line("key rotate --prepare");
+    assert!(cluster.line("key rotate").contains("copies and backups are not counted"));
+    assert_eq!(cluster.json(&format!("key check --repository {own}"))["keys"][0]["snapshots"], 1);
+    assert_ne!(fs::read(&vault).unwrap(), fs::read(&late).unwrap());
+    fs::copy(&key, format!("{late}.old-other")).unwrap();
+    cluster.refuses(&format!("--key-file {late} key rotate"), "is retired");
+    cluster.line(&format!("--key-file {late} key rotate --prepare"));
+    cluster.line(&format!("--key-file {late} volume create late --size 4MiB --zone a --encrypted"));
+    cluster.refuses(&format!("--key-file {late} key rotate"), "a key of its own");
+    crate::snapshots::bad_days::exchange(&own, &empty);
+    cluster.refuses_soon("key check", "NO_REPOSITORY");
 }

@@ -1,5 +1,8 @@
 //! The manual's table of roles, for every call of the schema and every listener.
 
+mod node;
+mod project;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::process::Command;
@@ -49,12 +52,18 @@ impl Caller {
     }
 }
 
+/// Connects with a new certificate of this name.
+fn reach_as(cluster: &Cluster, name: &str) -> Transport {
+    transport_with(Credentials::open(issue(cluster, name).into(), true))
+}
+
 /// The manual's first column, by each name in its second.
 struct RoleTable(BTreeMap<String, String>);
 
 impl RoleTable {
     fn read() -> Self {
-        let page = std::fs::read_to_string(binary::repository().join("docs/security.md")).unwrap();
+        let page =
+            std::fs::read_to_string(binary::repository().join("docs/operate/security.md")).unwrap();
         let rows = page
             .lines()
             .skip_while(|line| *line != "| who | may use |")
@@ -73,7 +82,7 @@ impl RoleTable {
         let who = self
             .0
             .get(name)
-            .unwrap_or_else(|| panic!("docs/security.md does not say who may use {name}"));
+            .unwrap_or_else(|| panic!("docs/operate/security.md does not say who may use {name}"));
         match name {
             "Session" | "mirroring" => caller.kind == "node",
             _ => caller.kind == "member" || who.split(", ").any(|role| role == caller.kind),

@@ -1,6 +1,6 @@
-//! What TLS and encryption cost (docs/performance.md): ratios to a plain volume within one run.
+//! What TLS and encryption cost (docs/benchmarks/data-path.md): ratios to a plain volume within one run.
 
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::cluster::Cluster;
 
 const TURNS: usize = 5;
@@ -17,6 +17,7 @@ const LOADS: [(&str, f64, f64); 6] = [
 #[test]
 #[ignore = "slow"]
 fn tls_and_encryption_against_a_plain_volume() {
+    let mut card = Scorecard::default();
     let [plain, tls] =
         [&[][..], &["--tls"]].map(|option| Cluster::start(&[option, &super::SMALL[1..]].concat()));
     let volumes = [(&plain, "plain", ""), (&tls, "plain", ""), (&plain, "secret", "--encrypted")];
@@ -36,7 +37,7 @@ fn tls_and_encryption_against_a_plain_volume() {
         for (what, at, least) in [("TLS", 1, tls_min), ("encryption", 2, encrypted_min)] {
             let mut ratios: Vec<f64> = turns.iter().map(|turn| turn[at] / turn[0]).collect();
             ratios.sort_by(f64::total_cmp);
-            judge(
+            card.judge(
                 &format!("{what}, {load}, {ratios:.2?} of {:.0}/s", turns[0][0]),
                 ratios[TURNS / 2],
                 least..,

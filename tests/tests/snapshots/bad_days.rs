@@ -1,17 +1,25 @@
 //! A repository that is damaged or gone, and a worker that dies.
 
 use super::*;
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::path::Path;
 
 /// The member's only child.
-pub(super) fn worker(cluster: &Cluster, member: &str) -> Pid {
+pub(crate) fn worker(cluster: &Cluster, member: &str) -> Pid {
     wait::until("the worker to run", WITHIN, || {
         let threads = fs::read_dir(format!("/proc/{}/task", cluster.pid(member)?)).ok()?.flatten();
         let mut children =
             threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
         children.find_map(|child| child.trim().parse().ok()).map(Pid::from_raw)
     })
+}
+
+/// Swaps two paths at one stroke, as mounting and unmounting do.
+pub(crate) fn exchange(one: impl AsRef<Path>, other: impl AsRef<Path>) {
+    renameat2(AT_FDCWD, one.as_ref(), AT_FDCWD, other.as_ref(), RenameFlags::RENAME_EXCHANGE)
+        .unwrap();
 }
 
 pub(super) fn await_health(cluster: &Cluster, text: &str, is_there: bool) {
@@ -49,17 +57,35 @@ fn each_failure_of_a_folder_is_named_and_fails_no_write() {
 
     // As if a mount were missing, also when the worker starts.
     let away = cluster.folder().join("away");
-    fs::rename(&repository, &away).unwrap();
-    fs::create_dir(&repository).unwrap();
+    fs::create_dir(&away).unwrap();
+    exchange(&repository, &away);
     assert!(refused(&cluster, "snapshot create db", 4).contains("is a mount missing"));
     kill(worker(&cluster, "member-1"), Signal::SIGKILL).unwrap();
     assert!(refused(&cluster, "snapshot list", 4).contains("is a mount missing"));
     await_health(&cluster, "is a mount missing", true);
     db.write(whole(0..1), 1, 2);
-    fs::rename(&away, &repository).unwrap();
+    exchange(&repository, &away);
     assert_eq!(take(&cluster, "db")["changed_bytes"], MIB);
     await_health(&cluster, "is a mount missing", false);
     db.assert_content();
+}
+
+#[test]
+fn a_share_that_goes_away_under_a_worker_is_neither_written_nor_taken_for_empty() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    let [repository, away] = ["snapshots", "away"].map(|name| cluster.folder().join(name));
+    take(&cluster, "demo");
+    fs::create_dir(&away).unwrap();
+    exchange(&repository, &away);
+    assert!(refused(&cluster, "snapshot list", 4).contains("is a mount missing"));
+    exchange(&repository, &away);
+    assert_eq!(listed(&cluster, "demo").len(), 1);
+    await_health(&cluster, "is a mount missing", false);
+    exchange(&repository, &away);
+    // The worker saves the list of volumes when that changes.
+    json(&cluster, "volume create new --size 8MiB");
+    await_health(&cluster, "is a mount missing", true);
+    assert_eq!(fs::read_dir(&repository).unwrap().count(), 0);
 }
 
 #[test]

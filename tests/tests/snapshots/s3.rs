@@ -1,12 +1,17 @@
 //! A repository in a real MinIO.
 
+mod proxy;
+
 use super::bad_days::await_health;
 use super::*;
 use ashlar_tests::needs::{self, Need};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use proxy::{Fault, Proxy};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::AtomicUsize;
 
 pub(super) const KEYS: [&str; 2] = ["ashlar", "ashlar-secret"];
 
@@ -19,12 +24,26 @@ pub(super) struct Minio {
 
 impl Minio {
     pub(super) fn start() -> Self {
+        Self::start_with(None)
+    }
+
+    /// With TLS, if it gets the folder of [`certificates`] and one of their names.
+    fn start_with(certificate: Option<(&Path, &str)>) -> Self {
         let folder = tempfile::tempdir().unwrap();
+        let mut endpoint = "endpoint=http".to_owned();
+        if let Some((from, name)) = certificate {
+            let to = folder.path().join(".minio/certs");
+            fs::create_dir_all(&to).unwrap();
+            fs::copy(from.join(format!("{name}.crt")), to.join("public.crt")).unwrap();
+            fs::copy(from.join(format!("{name}.key")), to.join("private.key")).unwrap();
+            endpoint = format!("ca={}/public.crt&endpoint=https", to.display());
+        }
         fs::create_dir_all(folder.path().join("disk/backups")).unwrap();
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let server = Command::new("minio")
             .args(["server", "--quiet", "--address", &address])
-            .arg(folder.path().join("disk"))
+            .arg("--certs-dir")
+            .args([".minio/certs", "disk"].map(|name| folder.path().join(name)))
             .env_clear()
             .envs([("PATH", std::env::var_os("PATH").unwrap()), ("HOME", folder.path().into())])
             .envs([
@@ -46,7 +65,7 @@ impl Minio {
                 "snapshot",
                 "list",
                 "--repository",
-                &minio.location("none"),
+                &minio.location_by("none", &format!("{endpoint}://{}", minio.address)),
             ])
             .stderr;
             String::from_utf8_lossy(&said).contains("holds no repository").then_some(())
@@ -60,11 +79,27 @@ impl Minio {
     }
 
     pub(super) fn location(&self, prefix: &str) -> String {
-        format!(
-            "s3://backups/{prefix}?endpoint=http://{}&credentials={}/keys",
-            self.address,
-            self.folder.path().display()
-        )
+        self.location_by(prefix, &format!("endpoint=http://{}", self.address))
+    }
+
+    fn location_by(&self, prefix: &str, options: &str) -> String {
+        format!("s3://backups/{prefix}?{options}&credentials={}/keys", self.folder.path().display())
+    }
+
+    /// Gets temporary keys. Returns their token, and the text of their file.
+    fn session(&self) -> (String, String) {
+        let asked = Command::new("curl")
+            .args(["--silent", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:sts"])
+            .args(["--user", &KEYS.join(":"), "--data", "Action=AssumeRole&Version=2011-06-15"])
+            .arg(format!("http://{}/", self.address))
+            .output();
+        let answer = String::from_utf8(asked.unwrap().stdout).unwrap();
+        let [id, secret, token] = ["<AccessKeyId>", "<SecretAccessKey>", "<SessionToken>"]
+            .map(|tag| answer.split_once(tag).unwrap().1.split_once('<').unwrap().0);
+        let keys = format!(
+            "aws_access_key_id = {id}\naws_secret_access_key = {secret}\naws_session_token = {token}\n"
+        );
+        (token.to_owned(), keys)
     }
 
     fn signal(&self, signal: Signal) {
@@ -86,18 +121,7 @@ fn a_new_installation_restores_from_a_bucket_and_its_bad_days_are_named() {
     }
     let minio = Minio::start();
     let (first, second) = (minio.location("first"), minio.location("second"));
-    let start = |repository| {
-        Cluster::start(&[
-            "--no-mount",
-            "--members",
-            "1",
-            "--nodes",
-            "3",
-            "--repository",
-            repository,
-        ])
-    };
-    let cluster = start(&first);
+    let cluster = start_zone(&first);
     let db = volume(&cluster, "db", "128MiB");
     db.write(whole(63..65), 2, 1);
     take(&cluster, "db --name old");
@@ -119,10 +143,188 @@ fn a_new_installation_restores_from_a_bucket_and_its_bad_days_are_named() {
     minio.signal(Signal::SIGCONT);
     drop((db, cluster));
 
-    let cluster = start(&second);
+    let cluster = start_zone(&second);
     json(&cluster, "volume create db --from-snapshot db@latest --wait");
     assert_eq!(versions(&cluster, "volume export db"), blocks(63..65, 2));
     minio.signal(Signal::SIGKILL);
     assert!(refused(&cluster, "snapshot create db", 4).contains("Connection refused"));
     await_health(&cluster, "Connection refused", true);
+}
+
+fn start_zone(repository: &str) -> Cluster {
+    Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3", "--repository", repository])
+}
+
+/// The error of `snapshot list` on a host that trusts only the authorities in this file.
+fn listing_error(location: &str, authorities: &Path) -> String {
+    let mut list = Command::new(ashlar_tests::binary::ashlar());
+    list.args(["snapshot", "list", "--repository", location]);
+    list.env("SSL_CERT_FILE", authorities).env_remove("SSL_CERT_DIR");
+    String::from_utf8(list.output().unwrap().stderr).unwrap()
+}
+
+#[test]
+fn a_failing_server_costs_an_upload_a_pause_and_no_second_attempt() {
+    if !needs::has_all("s3", &[Need::Tool("minio")]) {
+        return;
+    }
+    let minio = Minio::start();
+    let (proxy, packs, catalogs) =
+        (Proxy::before(&minio.address), AtomicUsize::new(0), AtomicUsize::new(0));
+    let cluster = start_zone(&minio.location_by("p", &proxy.endpoint()));
+    volume(&cluster, "db", "8MiB").write(whole(0..2), 2, 1);
+    proxy.decide(move |head| {
+        let next = |count: &AtomicUsize| count.fetch_add(1, Ordering::SeqCst);
+        if head.starts_with("PUT") && !head.contains("x-amz-checksum-sha256") {
+            Some(Fault::Answer(400, "ObjectLockNeedsAChecksum"))
+        } else if head.starts_with("PUT") && head.contains("/data/") {
+            (next(&packs) < 6).then_some(Fault::Answer(503, "SlowDown"))
+        } else if head.starts_with("PUT")
+            && head.contains("/catalog/")
+            && head.contains("if-none-match")
+        {
+            let faults = [Fault::Answer(400, "RequestTimeout"), Fault::Reset, Fault::LoseReply];
+            faults.get(next(&catalogs) % 4).copied()
+        } else {
+            None
+        }
+    });
+    take(&cluster, "db --no-recut");
+    assert_eq!(listed(&cluster, "db").len(), 1);
+
+    let reads = AtomicUsize::new(0);
+    proxy.decide(move |head| {
+        let is_read = head.starts_with("GET") && head.contains("/data/");
+        (is_read && reads.fetch_add(1, Ordering::SeqCst) < 2).then_some(Fault::CutReply)
+    });
+    let direct = format!("--repository {}", minio.location_by("p", &proxy.endpoint()));
+    assert_eq!(versions(&cluster, &format!("snapshot {direct} export db@latest")), blocks(0..2, 1));
+    for place in ["", &direct] {
+        let reads = AtomicUsize::new(0);
+        proxy.decide(move |head| {
+            let is_refused = head.contains("range: ") && reads.fetch_add(1, Ordering::SeqCst) < 12;
+            is_refused.then_some(Fault::Answer(503, "SlowDown"))
+        });
+        let export = format!("snapshot export db@latest {place}");
+        assert_eq!(versions(&cluster, export.trim_end()), blocks(0..2, 1));
+    }
+    proxy.decide(|_| Some(Fault::Answer(503, "SlowDown")));
+    assert!(refused(&cluster, &format!("snapshot {direct} list"), 4).contains("SlowDown"));
+    await_health(&cluster, "SlowDown", true);
+}
+
+#[test]
+fn an_upload_outlasts_its_session_token() {
+    if !needs::has_all("s3", &[Need::Tool("minio"), Need::Tool("curl")]) {
+        return;
+    }
+    let minio = Minio::start();
+    let ((old_token, old), (_, renewed)) = (minio.session(), minio.session());
+    let (proxy, file) = (Proxy::before(&minio.address), minio.folder.path().join("keys"));
+    fs::write(&file, old).unwrap();
+    let cluster = start_zone(&minio.location_by("p", &proxy.endpoint()));
+    volume(&cluster, "db", "8MiB").write(whole(0..2), 2, 1);
+    let refusals = AtomicUsize::new(0);
+    proxy.decide(move |head| {
+        let has_expired = head.contains("/data/") && head.contains(&old_token);
+        // The new keys come late.
+        if has_expired && refusals.fetch_add(1, Ordering::SeqCst) == 2 {
+            fs::write(&file, &renewed).unwrap();
+        }
+        has_expired.then_some(Fault::Answer(400, "ExpiredToken"))
+    });
+    take(&cluster, "db --no-recut");
+    assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..2, 1));
+}
+
+/// Makes `authority`, `signed` by it, and `own`, which is self-signed as by the usual recipe.
+fn certificates() -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let signed = "-CA authority.crt -CAkey authority.key -addext basicConstraints=CA:FALSE \
+                  -addext subjectAltName=IP:127.0.0.1";
+    for (name, more) in [("authority", ""), ("own", ""), ("signed", signed)] {
+        let line = format!(
+            "req -config /etc/ssl/openssl.cnf -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+             -keyout {name}.key -out {name}.crt {more}"
+        );
+        let made =
+            Command::new("openssl").args(line.split_whitespace()).current_dir(&folder).output();
+        assert!(made.as_ref().unwrap().status.success(), "{made:?}");
+    }
+    folder
+}
+
+#[test]
+fn https_works_with_the_hosts_authorities_an_own_one_and_a_pinned_certificate() {
+    if !needs::has_all("s3", &[Need::Tool("minio"), Need::Tool("openssl")]) {
+        return;
+    }
+    let made = certificates();
+    let [authority, own, key] =
+        ["authority.crt", "own.crt", "own.key"].map(|name| made.path().join(name));
+    let [signed, pinned] =
+        ["signed", "own"].map(|name| Minio::start_with(Some((made.path(), name))));
+    let at = |minio: &Minio, ca: Option<&Path>| {
+        let ca = ca.map(|file| format!("&ca={}", file.display())).unwrap_or_default();
+        minio.location_by("p", &format!("endpoint=https://{}{ca}", minio.address))
+    };
+    let by_name = at(&signed, Some(&authority)).replace("127.0.0.1", "localhost");
+    for (location, host_trusts, wanted) in [
+        (at(&signed, None), &authority, "holds no repository"),
+        (at(&signed, None), &own, "unknown authority; add ca=FILE"),
+        (at(&signed, None), &key, "install the package ca-certificates"),
+        (at(&signed, Some(&own)), &authority, "unknown authority"),
+        (at(&signed, Some(&key)), &authority, "holds no certificate"),
+        (by_name, &own, "for another name"),
+        (at(&pinned, None), &own, "self-signed; add ca=FILE"),
+        (at(&pinned, Some(&authority)), &own, "self-signed"),
+        (signed.location("p"), &own, "begin the endpoint with https://"),
+    ] {
+        let said = listing_error(&location, host_trusts);
+        assert!(said.contains(wanted), "{location}: {said}");
+    }
+
+    let (first, second) = (at(&signed, Some(&authority)), at(&pinned, Some(&own)));
+    let cluster = start_zone(&first);
+    volume(&cluster, "db", "8MiB").write(whole(0..2), 2, 1);
+    take(&cluster, "db");
+    json(&cluster, &format!("snapshot copy db@latest --repository {first} --to {second}"));
+    let export = format!("snapshot --repository {second} export db@latest");
+    assert_eq!(versions(&cluster, &export), blocks(0..2, 1));
+}
+
+#[test]
+fn mistakes_in_a_location_are_named() {
+    if !needs::has_all("s3", &[Need::Tool("minio")]) {
+        return;
+    }
+    let minio = Minio::start();
+    minio.set_secret(&format!("{}  # rotated in May", KEYS[1]));
+    let (location, public) = (minio.location("p"), Path::new("/etc/ssl/certs/ca-certificates.crt"));
+    for (location, wanted) in [
+        (location.clone(), "is the prefix"),
+        (location.replace("backups", "backup"), "the bucket does not exist"),
+        (location.replace("http:", "https:"), "begin the endpoint with http://"),
+    ] {
+        let said = listing_error(&location, public);
+        assert!(said.contains(wanted), "{location}: {said}");
+    }
+}
+
+#[test]
+fn others_can_read_nothing_in_a_folder_and_its_owner_everything() {
+    if !needs::has_all("a folder of another user", &[Need::Root]) {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::chown(&folder, Some(4_242), Some(4_242)).unwrap();
+    let cluster = start_zone(folder.path().to_str().unwrap());
+    volume(&cluster, "db", "8MiB").write(whole(0..1), 1, 1);
+    take(&cluster, "db");
+    // The worker may be writing a file.
+    wait::until_ok("all files to be closed", WITHIN, || {
+        let wrong = "-mindepth 1 ( -perm /007 -o ! -uid 4242 )".split(' ');
+        let found = Command::new("find").arg(folder.path()).args(wrong).output().unwrap().stdout;
+        if found.is_empty() { Ok(()) } else { Err(String::from_utf8(found).unwrap()) }
+    });
 }

@@ -1,9 +1,9 @@
-//! The benchmark of snapshots (docs/snapshots.md): ratios within one run, on a real MinIO.
+//! The benchmark of snapshots (docs/use/snapshots.md): ratios within one run, on a real MinIO.
 
 use super::s3::{KEYS, Minio};
 use super::*;
 use ashlar_client::{Volume, VolumeOptions};
-use ashlar_test_size::judge;
+use ashlar_test_size::Scorecard;
 use ashlar_tests::needs::{self, Need};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -87,6 +87,7 @@ fn rate_during(load: &VolumeLoad, blocks: u64, work: impl FnOnce()) -> f64 {
 #[test]
 #[ignore = "slow"]
 fn snapshots_cost_little() {
+    let mut card = Scorecard::default();
     if !needs::has_all("snapshot speed", &[Need::Tool("minio"), Need::Tool("restic")]) {
         return;
     }
@@ -109,17 +110,18 @@ fn snapshots_cost_little() {
     restic(&minio, &["init"]);
     let before = requests(&minio);
     let (backup, first) = seconds(|| take(&cluster, "small"));
-    judge("S3 requests per GiB", (requests(&minio) - before) * 1_024.0 / mibs as f64, 1.0..=50.0);
-    judge("backup time against restic", backup / restic(&minio, &["backup", &image]), ..1.0);
+    let per_gib = (requests(&minio) - before) * 1_024.0 / mibs as f64;
+    card.judge("S3 requests per GiB", per_gib, 1.0..=50.0);
+    card.judge("backup time against restic", backup / restic(&minio, &["backup", &image]), ..1.0);
     let (export, _) = seconds(|| json(&cluster, &format!("snapshot export small@latest {out}")));
     let theirs = restic(&minio, &["restore", "latest", "--target", &format!("{out}-restic")]);
-    judge("export time against restic's restore", export / theirs, ..1.0);
+    card.judge("export time against restic's restore", export / theirs, ..1.0);
     let (restore, _) =
         seconds(|| json(&cluster, "volume create full --from-snapshot small@latest --wait"));
     eprintln!(
         "{mibs} MiB: backup {backup:.2} s, export {export:.2} s, restore to three replicas {restore:.2} s, restic's {theirs:.2} s"
     );
-    judge(
+    card.judge(
         "first upload against its data, half of it zeros",
         first["uploaded_bytes"].as_f64().unwrap() / (mibs * MIB) as f64,
         ..0.55,
@@ -129,8 +131,8 @@ fn snapshots_cost_little() {
     let loads = ["small", "large"].map(|name| (name, VolumeLoad::attach(&cluster, name)));
     loads[1].1.write(whole(0..mibs), 4, 7);
     take(&cluster, "large");
-    judge("seconds to the first read", first_read(&cluster, "small@latest"), ..1.0);
-    judge("the same at 1 TiB", first_read(&cluster, "large@latest"), ..1.0);
+    card.judge("seconds to the first read", first_read(&cluster, "small@latest"), ..1.0);
+    card.judge("the same at 1 TiB", first_read(&cluster, "large@latest"), ..1.0);
     let [small, large] = loads.each_ref().map(|(name, load)| {
         let increment = |version| {
             load.write(last_blocks(0..mibs), 8, version);
@@ -141,7 +143,7 @@ fn snapshots_cost_little() {
         median((1..6).map(increment).collect())
     });
     eprintln!("an increment of {mibs} scattered blocks: {small:.2} s");
-    judge("the same in 1 TiB", large / small, ..2.0);
+    card.judge("the same in 1 TiB", large / small, ..2.0);
 
     let (load, mut pauses) = (&loads[0].1, Vec::new());
     let rates = (0..3).map(|_| {
@@ -151,11 +153,11 @@ fn snapshots_cost_little() {
         }) / alone
     });
     let kept = median(rates.collect());
-    judge("pause in ms", median(pauses) / 1e3, ..50.0);
+    card.judge("pause in ms", median(pauses) / 1e3, ..50.0);
     let status =
         fs::read_to_string(format!("/proc/{}/status", bad_days::worker(&cluster, "member-1")))
             .unwrap();
     let peak = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
-    judge("the worker's peak memory in MiB", peak.parse::<f64>().unwrap() / 1_024.0, ..256.0);
-    judge("writes during an upload against before", kept, 0.7..);
+    card.judge("the worker's peak memory in MiB", peak.parse::<f64>().unwrap() / 1_024.0, ..256.0);
+    card.judge("writes during an upload against before", kept, 0.7..);
 }

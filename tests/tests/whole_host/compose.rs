@@ -1,4 +1,4 @@
-//! `docker-compose.yml` as the README promises it: a zone in containers, and a client that mounts.
+//! `docker-compose.yml` as docs/start/compose.md promises it: a zone in containers, and a client that mounts.
 //!
 //! A slow test that needs a Docker engine and `docker-compose`; without them it prints SKIP. Builds its image from this
 //! host (`docker/offline.sh`), so it needs no network.

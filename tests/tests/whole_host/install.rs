@@ -1,4 +1,4 @@
-//! `docs/install.md`, followed command by command on three hosts, from the package to a mount as at boot.
+//! `docs/start/install.md`, followed command by command on three hosts, from the package to a mount as at boot.
 //!
 //! The hosts are namespaces on this one (`install/host.sh`), with networks, folders and units of their own. There is
 //! no systemd in them: the programs are taken out of the units.
@@ -163,7 +163,7 @@ fn await_health(host: &Host) {
 
 /// Runs the commands of the page, each `cluster` command twice. Returns the token.
 fn follow_page([one, two, three, client]: &[Host; 4]) -> String {
-    let page = fs::read_to_string(binary::repository().join("docs/install.md")).unwrap();
+    let page = fs::read_to_string(binary::repository().join("docs/start/install.md")).unwrap();
     let (mut said, mut token) = (String::new(), String::new());
     for (prompt, command) in page.lines().filter_map(|line| line.split_once("# ")) {
         let on: &[&Host] = match prompt {
@@ -237,6 +237,13 @@ fn three_hosts_are_installed_as_the_page_says() {
     two.must("sed -i 's/^control = .*/control = [\"10.1.0.99:7100\"]/' /etc/ashlar/node.toml && ashlar cluster join 10.1.0.13");
     assert!(two.must("cat /etc/ashlar/node.toml").contains("10.1.0.13:7100"));
     one.must("ashlar umount /srv/photos");
+    let as_node = "setpriv --reuid=ashlar-node --regid=ashlar-node --clear-groups test";
+    one.must(&format!("cd /etc/ashlar/tls && {as_node} -r node/tls.key -a ! -r member/ca.key"));
+    one.must(r#"sed -i '/^endpoint/s/"$/,10.1.0.11:7"/' /etc/ashlar/config.toml"#);
+    one.must("ashlar controlplane remove $(ashlar controlplane members | sed -n 's/^member-\\([0-9]*\\) *10.1.0.13:.*/\\1/p')");
+    let files =
+        one.must("ashlar cluster refresh && cat /etc/ashlar/config.toml /etc/ashlar/node.toml");
+    assert!(!files.contains("10.1.0.13") && files.contains("10.1.0.11:7\""), "{files}");
     three.must("apt purge ashlar && test ! -e /usr/bin/ashlar");
     three.must("ls /etc/ashlar/node.toml /etc/ashlar/tls/member/ca.key /var/lib/ashlar/member/* /srv/disk-1/store/*");
 }
@@ -275,7 +282,11 @@ fn one_host_without_tls_grows_to_three_with_it_and_gets_a_second_zone_under_a_wr
     await_health(three);
 
     let second = format!("ashlar cluster join {token} --zone b --store /srv/disk-1");
-    assert_eq!(four.must(&second), four.must(&second));
+    let first = four.must(&format!("{second} 2>&1"));
+    assert!(
+        first.contains("starting the new zone b") && first.ends_with(&four.must(&second)),
+        "{first}"
+    );
     one.must("ashlar volume create far --zone b --size 1MiB --copies 1 --wait");
     assert!(four.must("ashlar volume list").contains("vol-a-"));
     let before = writer.count();

@@ -1,4 +1,4 @@
-//! PostgreSQL under `ashlar standby` on a regional volume, through the faults of a whole zone (docs/regional.md).
+//! PostgreSQL under `ashlar standby` on a regional volume, through the faults of a whole zone (docs/use/regional.md).
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

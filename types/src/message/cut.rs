@@ -14,6 +14,7 @@ use crate::codec::{BufMut, CodecError, Reader, Wire};
 use crate::config::ChunkConfig;
 use crate::epoch::{Epoch, Lsn};
 use crate::id::{ChunkId, ChunkIndex, NodeId, ReplicaId, RequestId, StoreId, VolumeId};
+use crate::message::sealed::SealedBytes;
 use alloc::vec::Vec;
 use core::time::Duration;
 use thiserror::Error;
@@ -29,6 +30,8 @@ pub const CUT_EXPIRES_AFTER: Duration = Duration::from_secs(60);
 pub const CUT_VOLUMES_MAX: usize = 256;
 /// Most unanswered requests on a worker's connection.
 pub const CUT_REQUESTS_MAX: usize = 32;
+/// Most blocks of a relayed read. It shares a connection with mirrored writes, and when sealed it fits a frame's body.
+pub const RELAYED_BLOCKS_MAX: u32 = 32;
 
 /// Identifies one attempt at a cut. Random, and never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,6 +96,11 @@ pub enum CutBody {
     Renew,
     /// Ends the cut with its hold and its views. Change marks stay.
     End,
+    /// Any of these on its way through a relay.
+    SealedRequest {
+        /// The whole message.
+        bytes: SealedBytes,
+    },
 
     /// The request was carried out.
     Done,
@@ -122,6 +130,11 @@ pub enum CutBody {
         /// The reason.
         refusal: CutRefusal,
     },
+    /// Any of these on its way through a relay.
+    SealedReply {
+        /// The whole message.
+        bytes: SealedBytes,
+    },
 }
 
 impl CutBody {
@@ -135,6 +148,7 @@ impl CutBody {
                 | Self::Listed { .. }
                 | Self::Content { .. }
                 | Self::Refused { .. }
+                | Self::SealedReply { .. }
         )
     }
 }
@@ -246,6 +260,7 @@ macro_rules! wire_enum {
         }
     )*};
 }
+pub(super) use wire_enum;
 
 wire_enum! {
     CutBody {
@@ -257,11 +272,13 @@ wire_enum! {
         5 Read { chunk, range }
         6 Renew {}
         7 End {}
+        8 SealedRequest { bytes }
         64 Done {}
         65 Described { node, replicas, next }
         66 Listed { runs, next }
         67 Content { data }
         68 Refused { refusal }
+        69 SealedReply { bytes }
     }
     ViewNeed {
         0 Nothing {}

@@ -7,3 +7,7 @@ pub mod cut;
 pub mod data;
 #[doc(hidden)]
 pub mod load;
+#[doc(hidden)]
+pub mod marks;
+#[doc(hidden)]
+pub mod sealed;

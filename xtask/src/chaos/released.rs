@@ -1,15 +1,20 @@
 //! The binary of the last release, for mixed-version scenarios.
 //!
-//! It is built once, from the repository's history, with the fastest-building profile.
+//! It is built once, from the repository's history, without optimisation and with the dependencies that the tests have
+//! compiled.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
 /// The last release: `CHANGELOG.md` is about upgrades from it.
-const COMMIT: &str = "98057294";
+const COMMIT: &str = "91f60c66";
+
+/// The release's own crates that its manifest optimises.
+const OPTIMISED: [&str; 8] =
+    ["client-core", "controlplane-core", "env", "log", "node-core", "sim", "types", "zone-raft"];
 
 /// Builds the binary if necessary and returns its path. `None` if the repository lacks that commit.
 ///
@@ -34,13 +39,31 @@ pub(crate) fn program() -> anyhow::Result<Option<PathBuf>> {
     fs::create_dir_all(&sources)?;
     let archive = sources.join("sources.tar");
     run(git().args(["archive", COMMIT, "--output"]).arg(&archive))?;
-    run(Command::new("tar").current_dir(&sources).arg("-xf").arg(&archive))?;
-    let mut cargo = crate::programs::cargo();
-    cargo.current_dir(&sources).args(["build", "--locked", "--target-dir", "target"]);
-    run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))?;
+    // With new times, or cargo would take the crates of the release before for fresh.
+    run(Command::new("tar").current_dir(&sources).args(["--touch", "-xf"]).arg(&archive))?;
+    run(&mut build(&sources))?;
     fs::rename(sources.join("target/debug/ashlar"), &program).context("move the binary")?;
     fs::remove_dir_all(&sources).context("delete its sources")?;
     Ok(Some(program))
+}
+
+fn build(sources: &Path) -> Command {
+    let mut cargo = crate::programs::cargo();
+    // Only the programs go to a folder of their own.
+    cargo.current_dir(sources).env("CARGO_BUILD_BUILD_DIR", crate::target_folder());
+    cargo.args(["build", "--locked", "--target-dir", "target"]);
+    // Selecting an example gives the dependencies the features that they have in tests.
+    cargo.args(["--workspace", "--bin", "ashlar", "--example", "hello"]);
+    // Cargo names what it compiles by version and profile. These set the release's crates and build scripts apart from
+    // today's; the manifest overrides them for all dependencies.
+    for profile in ["dev", "dev.build-override"] {
+        cargo.arg(format!("--config=profile.{profile}.codegen-units=15"));
+    }
+    for name in OPTIMISED {
+        cargo.arg(format!("--config=profile.dev.package.ashlar-{name}.opt-level=0"));
+    }
+    cargo.env("CARGO_INCREMENTAL", "0").env("ASHLAR_COMMIT", COMMIT);
+    cargo
 }
 
 fn run(command: &mut Command) -> anyhow::Result<()> {

@@ -1,6 +1,6 @@
 //! `cargo xtask floor`: how fast three copies over TCP can be on this host, at best.
 //!
-//! Alternates a bare replicator (`bench/src/bin/bare/`) with nbdkit and a whole zone.
+//! Alternates a bare replicator (`tools/bench/src/bin/bare/`) with nbdkit and a whole zone.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::{host, programs};
 
 /// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
-    FiguresPage { path: "docs/performance.md", command: "cargo xtask floor --page" };
+    FiguresPage { path: "docs/benchmarks/data-path.md", command: "cargo xtask floor --page" };
 
 /// Space for three copies of 1 GiB, and the journals.
 const ROOM_MIB: u64 = 3_300;

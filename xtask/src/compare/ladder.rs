@@ -1,6 +1,6 @@
 //! `cargo xtask ladder`: where the CPU time of a write goes.
 //!
-//! Runs each stage in isolation (`bench/examples/ladder/`), alternating with nbdkit and a whole zone.
+//! Runs each stage in isolation (`tools/bench/examples/ladder/`), alternating with nbdkit and a whole zone.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

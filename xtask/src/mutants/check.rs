@@ -179,7 +179,7 @@ impl BuildCache {
             MutantCheck::Scenario(name) => {
                 let _shared = self.share_cores();
                 // Load the scenario from its file, so that changing it needs no rebuild.
-                let file = format!("sim/scenarios/{name}.toml");
+                let file = format!("tools/sim/scenarios/{name}.toml");
                 self.simulation_notices(&["--scenario", &file], SEEDS_OF_SCENARIO, mutant)
             }
         }

@@ -6,8 +6,8 @@ use super::check::MutantCheck;
 const CORE: MutantCheck =
     MutantCheck::Cores { folder: "controlplane/core", name: "controlplane::" };
 const RAFT: MutantCheck = MutantCheck::package("controlplane/raft");
-const MEMBER: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "rescue" };
-const THREADS: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "threads" };
+const MEMBER: MutantCheck = MutantCheck::Unit { folder: "controlplane/member", name: "rescue" };
+const THREADS: MutantCheck = MutantCheck::Unit { folder: "controlplane/member", name: "threads" };
 const CUTS: MutantCheck =
     MutantCheck::Swarm(&["--faults", "pause-node,isolate,cut-nodes,turn-away,crash-node"]);
 const CHANGE: &str = "controlplane/core/src/state/change.rs";
@@ -110,7 +110,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "decisions of a member's earlier term are not proposed",
         changes: &[(
-            "controlplane/src/member/raft.rs",
+            "controlplane/member/src/raft.rs",
             "self.driver.term() == self.known.term",
             "true",
         )],
@@ -198,12 +198,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a node's report does not cover a store that it lacks",
-        changes: &[(INQUIRY, "state.has_unfenced_missing_store(record.node)", "false")],
+        changes: &[(
+            INQUIRY,
+            "state.unfenced_missing_stores(record.node).next().is_some()",
+            "false",
+        )],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-disk-is-missing")],
     },
     Mutant {
         rule: "a rescue needs every other member to be stated as lost",
-        changes: &[("controlplane/src/member/rescue.rs", "_ if «!others.is_empty()» =>", "false")],
+        changes: &[("controlplane/member/src/rescue.rs", "_ if «!others.is_empty()» =>", "false")],
         noticed_by: &[MEMBER, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
@@ -247,19 +251,22 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "messages relayed for a directly connected node are ignored",
         changes: &[(
-            "controlplane/src/member/relay.rs",
+            "controlplane/member/src/nodes/relay.rs",
             "liveness::is_fresh(now.time, node, &lead.seen)",
             "false",
         )],
         noticed_by: &[
-            MutantCheck::Unit { folder: "controlplane", name: "what_a_peer_relays" },
+            MutantCheck::Unit { folder: "controlplane/member", name: "what_a_peer_relays" },
             MutantCheck::Scenario("relayed-late-beside-a-stream"),
         ],
     },
     Mutant {
         rule: "relayed messages of an earlier process are ignored",
-        changes: &[("controlplane/src/member/relay.rs", "start < *last", "false")],
-        noticed_by: &[MutantCheck::Unit { folder: "controlplane", name: "what_a_peer_relays" }],
+        changes: &[("controlplane/member/src/nodes/relay.rs", "start < *last", "false")],
+        noticed_by: &[MutantCheck::Unit {
+            folder: "controlplane/member",
+            name: "what_a_peer_relays",
+        }],
     },
     Mutant {
         rule: "a chunk that lacks a replica does not wait for its turn among thousands of idle ones",

@@ -15,7 +15,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a write to some of an absent part waits until the part is present",
-        changes: &[(GATE, "must_wait = true;", "")],
+        changes: &[(GATE, "«must_wait = true»;", "")],
         noticed_by: &[CRASHES],
     },
     Mutant {
@@ -45,6 +45,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a flush waits for the writes that the gate holds",
         changes: &[(GATE, "Io::Flush if «self.has_writes_before(op)»", "false")],
+        noticed_by: &[CRASHES],
+    },
+    Mutant {
+        rule: "hidden blocks without the restore's header are no bitmap",
+        changes: &[("types/src/restore.rs", "|header| «rest.starts_with(header)»", "true")],
+        noticed_by: &[CRASHES],
+    },
+    Mutant {
+        rule: "a restore finishes only once its header is erased",
+        changes: &[(GATE, "if «found.is_some()» && header.is_some()", "false")],
         noticed_by: &[CRASHES],
     },
 ];

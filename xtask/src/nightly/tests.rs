@@ -60,8 +60,9 @@ const fn test(
 const LIVE: TestProgram = program("tests", "live");
 const SOCKETS: TestProgram = program("tests", "sockets");
 
-/// `CONTRIBUTING.md` says what each is about.
+/// `docs/internals/nightly.md` says what each is about.
 const TESTS: &[LongTest] = &[
+    test("whole-product", 60, LIVE, "whole_product::"),
     test("kills", 100, LIVE, "histories::kills"),
     test("flips", 3, SOCKETS, "node::flips::"),
     test("store-crash-points", 60, units("node"), "store::"),
@@ -98,13 +99,13 @@ const TESTS: &[LongTest] = &[
     test("fault-injection", 5, LIVE, "chaos::"),
     test("compose", 10, LIVE, "compose::"),
     test("mounts", 3, SOCKETS, "client::mount::"),
-    test("simulation", 25, program("sim", "simulation"), ""),
+    test("simulation", 25, program("tools/sim", "simulation"), ""),
     test("simulated-grpc", 15, SOCKETS, "simulated::"),
-    test("model", 20, program("model", "model"), "scenes::"),
+    test("model", 20, program("tools/model", "model"), "scenes::"),
     test("store-races", 15, program("node", "races"), ""),
     test("member-races", 15, program("controlplane", "races"), ""),
     test("log-damage", 5, units("controlplane/raft"), "damage::"),
-    test("member-damage", 5, units("controlplane"), "damage::"),
+    test("member-damage", 5, units("controlplane/member"), "damage::"),
     test("hostile", 20, LIVE, "hostile::"),
     // Optimised: otherwise the messages of a million chunks take most of the time.
     test("scale", 20, TestProgram::Release { package: "ashlar-controlplane", target: "scale" }, ""),
@@ -129,10 +130,11 @@ pub(super) fn named(time: Duration, names: &[String]) -> Vec<Stage> {
     stages
 }
 
-/// All tests, beginning with another one each day.
+/// All tests: that of the whole product, and then the others, beginning with another one each day.
 pub(super) fn of_the_day(day: u64) -> Vec<&'static LongTest> {
-    let first = usize::try_from(day).unwrap_or_default() % TESTS.len();
-    TESTS.iter().cycle().skip(first).take(TESTS.len()).collect()
+    let (always, others) = TESTS.split_at(1);
+    let first = usize::try_from(day).unwrap_or_default() % others.len();
+    always.iter().chain(others.iter().cycle().skip(first).take(others.len())).collect()
 }
 
 /// Stages for these tests. Each divisible one runs at least at its smallest size, because some run nowhere else; the

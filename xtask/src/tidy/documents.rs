@@ -1,6 +1,6 @@
 //! Checks documents against the tree: one title per page, and no link or reference to a missing file.
 //!
-//! `ARCHITECTURE.md`, `README.md` and `CONTRIBUTING.md` name files in backticks; each must exist, and a
+//! The pages in `TRUE_TO_THE_TREE` name files in backticks; each must exist, and a
 //! test named `path.rs::test_name` must be in that file. No test that `ARCHITECTURE.md` cites may be ignored.
 //! Other pages are only checked for their links.
 
@@ -9,7 +9,8 @@ use std::path::Path;
 use super::{SourceFile, TidyReport};
 
 /// Documents whose backticked paths must exist.
-const TRUE_TO_THE_TREE: &[&str] = &["ARCHITECTURE.md", "README.md", "CONTRIBUTING.md"];
+const TRUE_TO_THE_TREE: &[&str] =
+    &["ARCHITECTURE.md", "README.md", "CONTRIBUTING.md", "docs/internals/nightly.md"];
 
 /// Maximum length of `ARCHITECTURE.md`, so that it can be read in one sitting.
 const ARCHITECTURE_LINES_MAX: usize = 400;
@@ -138,7 +139,10 @@ mod tests {
 
     #[test]
     fn a_link_to_nothing_is_refused() {
-        assert!(problems_of("docs/x.md", "# X\n[a](design.md#words) [b](https://x)\n").is_empty());
+        assert!(
+            problems_of("docs/x.md", "# X\n[a](internals/design.md#words) [b](https://x)\n")
+                .is_empty()
+        );
         assert_eq!(problems_of("docs/x.md", "# X\n[a](no-such-page.md)\n").len(), 1);
     }
 

@@ -30,6 +30,19 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "ashlar-controlplane-member",
+        &[
+            "ashlar-types",
+            "ashlar-tls",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-log",
+            "ashlar-monitor",
+            "ashlar-controlplane-core",
+            "ashlar-zone-raft",
+        ],
+    ),
+    (
         "ashlar-controlplane",
         &[
             "ashlar-types",
@@ -40,6 +53,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-monitor",
             "ashlar-controlplane-core",
             "ashlar-zone-raft",
+            "ashlar-controlplane-member",
         ],
     ),
     (
@@ -53,10 +67,75 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-client-core",
         ],
     ),
-    ("ashlar-host", &["ashlar-types", "ashlar-tls", "ashlar-proto", "ashlar-env", "ashlar-client"]),
+    (
+        "ashlar-admin",
+        &["ashlar-types", "ashlar-tls", "ashlar-proto", "ashlar-env", "ashlar-client"],
+    ),
+    (
+        "ashlar-host",
+        &[
+            "ashlar-types",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-client",
+            "ashlar-admin",
+            "ashlar-host-core",
+        ],
+    ),
     (
         "ashlar-containers",
-        &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client", "ashlar-host"],
+        &[
+            "ashlar-types",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-client",
+            "ashlar-admin",
+            "ashlar-host",
+        ],
+    ),
+    ("ashlar-host-core", &["ashlar-types"]),
+    (
+        "ashlar-install",
+        &[
+            "ashlar-types",
+            "ashlar-tls",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-node",
+            "ashlar-controlplane",
+            "ashlar-admin",
+            "ashlar-host",
+        ],
+    ),
+    (
+        "ashlar-doctor",
+        &[
+            "ashlar-types",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-node",
+            "ashlar-controlplane",
+            "ashlar-client",
+            "ashlar-admin",
+            "ashlar-host",
+        ],
+    ),
+    (
+        "ashlar-dev",
+        &[
+            "ashlar-types",
+            "ashlar-tls",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-monitor",
+            "ashlar-node",
+            "ashlar-controlplane",
+            "ashlar-client",
+            "ashlar-admin",
+            "ashlar-host",
+            "ashlar-snapshot",
+            "ashlar-chaos",
+        ],
     ),
     // The client's core judges cuts, so that the simulation can too.
     (
@@ -99,7 +178,43 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Checks a running region from outside: its API, and volumes through the client library.
     (
         "ashlar-chaos",
-        &["ashlar-proto", "ashlar-env", "ashlar-client", "ashlar-bench", "ashlar-plot"],
+        &[
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-client",
+            "ashlar-admin",
+            "ashlar-bench",
+            "ashlar-plot",
+        ],
+    ),
+    (
+        "ashlar-cli-base",
+        &[
+            "ashlar-types",
+            "ashlar-tls",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-controlplane",
+            "ashlar-client",
+            "ashlar-admin",
+            "ashlar-host",
+            "ashlar-dev",
+        ],
+    ),
+    (
+        "ashlar-tool-commands",
+        &[
+            "ashlar-env",
+            "ashlar-client",
+            "ashlar-admin",
+            "ashlar-host",
+            "ashlar-dev",
+            "ashlar-sim",
+            "ashlar-bench",
+            "ashlar-chaos",
+            "ashlar-plot",
+            "ashlar-cli-base",
+        ],
     ),
     (
         "ashlar-cli",
@@ -112,13 +227,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-node",
             "ashlar-controlplane",
             "ashlar-client",
+            "ashlar-admin",
             "ashlar-host",
+            "ashlar-install",
+            "ashlar-doctor",
+            "ashlar-dev",
             "ashlar-containers",
             "ashlar-snapshot",
-            "ashlar-sim",
-            "ashlar-bench",
-            "ashlar-chaos",
-            "ashlar-plot",
+            "ashlar-cli-base",
+            "ashlar-tool-commands",
         ],
     ),
     // Shares histories and their checker with `ashlar chaos`. `sockets` and `power_cut` run members and nodes
@@ -138,6 +255,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-controlplane",
             "ashlar-client-core",
             "ashlar-client",
+            "ashlar-admin",
             "ashlar-host",
             "ashlar-containers",
             "ashlar-chaos",
@@ -153,8 +271,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const FOR_ALL_TESTS: &str = "ashlar-test-size";
 
 /// Crates without I/O. They may link only `no_std` crates without side effects.
-const PURE: &[&str] =
-    &["ashlar-types", "ashlar-node-core", "ashlar-controlplane-core", "ashlar-client-core"];
+const PURE: &[&str] = &[
+    "ashlar-types",
+    "ashlar-node-core",
+    "ashlar-controlplane-core",
+    "ashlar-client-core",
+    "ashlar-host-core",
+];
 
 /// The third-party crates a pure crate may link.
 const PURE_MAY_LINK: &[&str] = &["bytes", "prost", "smallvec", "thiserror", "tracing"];

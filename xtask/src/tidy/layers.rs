@@ -3,13 +3,20 @@
 
 use super::{SourceFile, TidyReport};
 
-/// Source folders and their modules. A module may import only those before it.
+/// Source folders and their modules. A module may import only those before it. `*` is one layer of all other modules
+/// and the crate's root.
 const LAYERS: &[(&str, &str)] = &[
-    ("chaos/src/", "history region scenario verdict report load run series drill"),
+    (
+        "cli/base/src/",
+        "size duration output_file logging colours render settings global connect secrets completion",
+    ),
+    ("cli/src/", "output commands *"),
+    ("tools/chaos/src/", "history region scenario verdict report load run series drill"),
     ("controlplane/core/src/", "testing state liveness place plan describe region admission"),
+    ("controlplane/member/src/", "errors admission methods health *"),
     (
         "controlplane/src/",
-        "sync clock errors admission methods health member config machine pipeline region services metrics console server",
+        "errors methods health member sync clock admission config machine pipeline region services metrics console server",
     ),
 ];
 
@@ -34,7 +41,7 @@ fn problem(path: &str, text: &str, layers: &str) -> Option<String> {
     }
     let rank = |path: &str| {
         let first = path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next();
-        layers.split(' ').position(|layer| Some(layer) == first)
+        layers.split(' ').position(|layer| Some(layer) == first || layer == "*")
     };
     let Some(own) = rank(path) else { return Some("is in no layer".to_owned()) };
     let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
@@ -71,5 +78,11 @@ mod tests {
         ] {
             assert_eq!(problem(path, text, "low high").is_none(), is_allowed, "{path}: {text}");
         }
+    }
+
+    #[test]
+    fn a_star_puts_all_other_modules_into_one_layer() {
+        assert!(problem("other.rs", "use crate::{Root, another, low};", "low *").is_none());
+        assert!(problem("low.rs", "use crate::Root;", "low *").is_some());
     }
 }

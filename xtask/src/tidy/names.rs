@@ -29,7 +29,7 @@ pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
 fn is_checked(path: &str) -> bool {
     let is_test =
         path.starts_with("tests/cores/") || path.contains("/tests/") || path.ends_with("/tests.rs");
-    path.ends_with(".rs") && !is_test && !path.starts_with("model/")
+    path.ends_with(".rs") && !is_test && !path.starts_with("tools/model/")
 }
 
 /// The type that a line defines. Indented definitions are local to a function or an inline module.
@@ -70,6 +70,6 @@ mod tests {
     fn tests_local_types_and_the_model_may_repeat_a_name() {
         assert_eq!(problems("node/tests/b.rs", "struct Step;\n"), 0);
         assert_eq!(problems("cli/src/b.rs", "    struct Step;\n"), 0);
-        assert_eq!(problems("model/src/b.rs", "struct Step;\n"), 0);
+        assert_eq!(problems("tools/model/src/b.rs", "struct Step;\n"), 0);
     }
 }

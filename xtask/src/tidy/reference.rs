@@ -1,4 +1,4 @@
-//! Checks that `docs/cli.md` and `docs/configuration.md` match the program.
+//! Checks that `docs/reference/cli.md` and `docs/reference/configuration.md` match the program.
 //!
 //! The binary prints these pages, so this check builds it. That is quick after a workspace build, and no other check
 //! compiles anything. `cargo xtask reference` uses the same build to regenerate the pages.
@@ -12,7 +12,7 @@ use super::{SourceFile, TidyReport};
 
 /// The pages, each with the name under which the binary prints it.
 pub(crate) const PAGES: [(&str, &str); 2] =
-    [("docs/cli.md", "cli"), ("docs/configuration.md", "configuration")];
+    [("docs/reference/cli.md", "cli"), ("docs/reference/configuration.md", "configuration")];
 
 /// Compares the pages with the binary's output.
 ///
@@ -78,10 +78,11 @@ mod tests {
     use super::*;
 
     fn problems_of(page: Option<&str>) -> Vec<String> {
-        let file = |text: &str| SourceFile { path: "docs/cli.md".into(), text: text.into() };
+        let file =
+            |text: &str| SourceFile { path: "docs/reference/cli.md".into(), text: text.into() };
         let files: Vec<SourceFile> = page.map(file).into_iter().collect();
         let mut report = TidyReport::default();
-        compare("docs/cli.md", "one\ntwo\n", &files, &mut report);
+        compare("docs/reference/cli.md", "one\ntwo\n", &files, &mut report);
         report.problems
     }
 

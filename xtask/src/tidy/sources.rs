@@ -15,8 +15,13 @@ const LINES_MAX: usize = 1000;
 const LINES_TYPICAL: usize = 500;
 
 /// The crates whose assertions are counted, by the folder of their sources.
-const CORES: &[&str] =
-    &["types/src/", "node/core/src/", "controlplane/core/src/", "client/core/src/"];
+const CORES: &[&str] = &[
+    "types/src/",
+    "node/core/src/",
+    "controlplane/core/src/",
+    "client/core/src/",
+    "host/core/src/",
+];
 
 /// Folders of the machine a file was written on; split so that this file does not name them.
 const MACHINE_PATHS: &[&str] = &[concat!("/wo", "rk/"), concat!("/ro", "ot/")];

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use ashlar_types::codec::{decode, encode};
 use ashlar_types::message::cut::{CutId, ViewNeed, ViewState};
 use ashlar_types::{BlockRange, ChunkIndex, NodeId, wire_struct};
+use core::ops::Range;
 
 /// Version of the encoding.
 const VERSION: u8 = 1;
@@ -53,6 +54,15 @@ impl CutBasis {
         let is_valid = version == VERSION
             && chunks.iter().all(|(_, chunk)| chunk.uncommitted.len() <= RANGES_MAX);
         is_valid.then(|| Self { cut, chunks: chunks.into_iter().collect() })
+    }
+
+    /// Has the chunks that hold these bytes compared in full, because marks do not tell how they differ from the
+    /// snapshot: it ends within them, or a later upload has replaced some of it.
+    pub fn forget(&mut self, bytes: Range<u64>, chunk_bytes: u64) {
+        let chunks = bytes.start / chunk_bytes..bytes.end.div_ceil(chunk_bytes);
+        for index in chunks.filter(|_| !bytes.is_empty()).map_while(|at| at.try_into().ok()) {
+            self.chunks.remove(&ChunkIndex(index));
+        }
     }
 }
 

@@ -61,6 +61,13 @@ impl Listener {
                        loopback or private address, or pass --insecure to allow this";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
+        if !super::starttls::allowed().is_empty()
+            && ashlar_proto::connector::credentials().is_plain()
+        {
+            let why =
+                "a list of allowed clients needs TLS, and this host has no certificate (--tls-dir)";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         Ok(Self::Tcp(TcpListener::from_std(listener)?))

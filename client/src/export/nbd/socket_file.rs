@@ -13,12 +13,29 @@ use std::time::{Duration, Instant};
 const FREE_WITHIN: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
+/// The longest path of a socket: see unix(7).
+const PATH_BYTES_MAX: usize = 107;
+
+/// Refuses a path that is too long for a socket, with this advice.
+pub(crate) fn check_length(path: &Path, advice: &str) -> io::Result<()> {
+    match path.as_os_str().len() {
+        ..=PATH_BYTES_MAX => Ok(()),
+        bytes => {
+            let why = format!(
+                "the path has {bytes} bytes, and that of a socket at most {PATH_BYTES_MAX}; {advice}"
+            );
+            Err(io::Error::new(ErrorKind::InvalidInput, why))
+        }
+    }
+}
+
 /// Removes a stale socket. Keep the result until the new one listens: it locks the folder, so that of two processes
 /// neither removes the other's socket.
 ///
 /// # Errors
 /// `AlreadyExists` if something else is at the path, `AddrInUse` if a process listens there.
 pub(crate) fn free_socket_path(path: &Path) -> io::Result<Option<File>> {
+    check_length(path, "choose a shorter one")?;
     let (path_from_root, until) = (std::path::absolute(path)?, Instant::now() + FREE_WITHIN);
     loop {
         let is_last = Instant::now() >= until;

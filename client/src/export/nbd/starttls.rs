@@ -5,12 +5,38 @@
 use super::{ConnectionError, READ_BYTES, Socket};
 use ashlar_client_core::nbd_wire::{Handshake, deny_options, starts_tls};
 use ashlar_env::task::spawn_named;
-use ashlar_tls::{Credentials, Permission, Principal};
+use ashlar_tls::{Credentials, Permission, Principal, Subject};
 use bytes::BytesMut;
+use std::sync::OnceLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 const FLAGS_BYTES: usize = 4;
+
+static ALLOWED: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Lets only these certificates use the TCP listeners of this process. Empty: all whose role may.
+pub fn allow_only(names: &[String]) {
+    ALLOWED.get_or_init(|| names.to_vec());
+}
+
+/// An entry of that list: a certificate's name, or its start up to a slash.
+///
+/// # Errors
+/// It would match no certificate.
+pub fn parse_allowed(text: &str) -> Result<String, String> {
+    let whole = if text.ends_with('/') { format!("{text}1") } else { text.to_owned() };
+    whole.parse::<Subject>().map(|_| text.to_owned())
+}
+
+pub(super) fn allowed() -> &'static [String] {
+    ALLOWED.get().map_or(&[], Vec::as_slice)
+}
+
+fn is_listed(name: &str, list: &[String]) -> bool {
+    let fits = |entry: &String| name == entry || (entry.ends_with('/') && name.starts_with(entry));
+    list.is_empty() || list.iter().any(fits)
+}
 
 /// A client, and what it has sent if it has been greeted.
 pub(super) struct NbdArrival {
@@ -40,7 +66,7 @@ pub(super) async fn secure(
     credentials: &Credentials,
 ) -> Result<Option<NbdArrival>, ConnectionError> {
     let mut tcp = match client {
-        Socket::Tcp(tcp) if !credentials.is_plain() => tcp,
+        Socket::Tcp(tcp) if !credentials.is_plain() || !allowed().is_empty() => tcp,
         client => return Ok(Some(NbdArrival { client, heard: None })),
     };
     let (mut input, mut out, mut heard) =
@@ -52,7 +78,8 @@ pub(super) async fn secure(
         if tcp.read_buf(&mut input).await? == 0 {
             return Ok(None);
         }
-        let starts = starts_tls(&mut input, &mut out, !credentials.allows_plain())?;
+        let needs_tls = !credentials.allows_plain() || !allowed().is_empty();
+        let starts = starts_tls(&mut input, &mut out, needs_tls)?;
         tcp.write_all_buf(&mut out).await?;
         match starts {
             Some(true) => break,
@@ -89,11 +116,28 @@ pub(super) async fn secure(
 /// The client of a project may use only a host of that project, whose volumes are all the project's.
 fn may_use(peer: &Principal, credentials: &Credentials) -> Result<(), String> {
     peer.may(Permission::Attach)?;
+    let name = peer.subject().map_or("a client without a certificate", Subject::name);
+    if !is_listed(name, allowed()) {
+        return Err(format!("{name} is not among the clients that this address allows"));
+    }
     let own = credentials.own().ok().flatten();
     match peer.project() {
         Some(project) if own.is_none_or(|own| own.subject.project() != Some(project)) => {
             Err(format!("this host does not belong to project {project}"))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_allows_whole_names_and_what_is_below_a_slash() {
+        let list = ["client/vm", "client/shop/"].map(|text| parse_allowed(text).unwrap());
+        assert!(is_listed("client/vm", &list) && is_listed("client/shop/a", &list));
+        assert!(!is_listed("client/vm2", &list) && !is_listed("admin/a", &list));
+        assert!(is_listed("admin/a", &[]) && parse_allowed("vm").is_err());
     }
 }

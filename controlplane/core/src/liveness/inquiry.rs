@@ -6,13 +6,15 @@
 //! Volatile, like all of a leader's observations: a new leader asks again. The cost is proportional to the number of
 //! unsettled chunks.
 
+use crate::liveness::unknown::UnknownChunks;
+use crate::state::index::chunks_of;
 use crate::state::missed_growth::{GrowthObstacle, MissedChunks};
 use crate::state::rescue::SettledChunk;
 use crate::state::{VolumeRecord, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{HeldConfig, ReplicaReport, ReplicaState};
-use ashlar_types::{ChunkConfig, ChunkId, Geometry, NodeId, ReplicaId, Time};
+use ashlar_types::{ChunkConfig, ChunkId, Geometry, NodeId, ReplicaId, Time, VolumeId};
 use core::time::Duration;
 
 /// Most chunks in one question: as many configurations as a message has elsewhere.
@@ -39,6 +41,7 @@ pub struct RescueQueries {
     /// Per chunk: nodes whose replica is suspect.
     suspect: BTreeMap<ChunkId, BTreeSet<NodeId>>,
     missed: MissedChunks,
+    pub(crate) unknown: UnknownChunks,
     spoken: BTreeSet<NodeId>,
     /// Configurations newer than the committed ones.
     newest: BTreeMap<ChunkId, ChunkConfig>,
@@ -46,6 +49,11 @@ pub struct RescueQueries {
     found: BTreeSet<ChunkId>,
     /// Chunks with new information since they were last checked.
     touched: BTreeSet<ChunkId>,
+    /// Chunks that no known node has as they were last. Nodes that were added after the zone's last record may, and
+    /// settling would discard their replicas. So these wait for the end of the hold.
+    pub(crate) vanished: BTreeSet<ChunkId>,
+    /// Volumes that an operator deletes or salvages, whose chunks do not wait for that.
+    given_up: BTreeSet<VolumeId>,
 }
 
 impl RescueQueries {
@@ -61,10 +69,13 @@ impl RescueQueries {
             erased: BTreeMap::new(),
             suspect: BTreeMap::new(),
             missed: MissedChunks::new(),
+            unknown: UnknownChunks(BTreeMap::new()),
             spoken: BTreeSet::new(),
             newest: BTreeMap::new(),
             found: BTreeSet::new(),
             touched: BTreeSet::new(),
+            vanished: BTreeSet::new(),
+            given_up: BTreeSet::new(),
         }
     }
 
@@ -135,6 +146,7 @@ impl RescueQueries {
                 withheld.remove(&chunk);
             }
             config.iter().for_each(|config| self.missed.on_config(config));
+            config.iter().for_each(|config| self.unknown.on_config(state, config));
             let Some(known) = self.newest(state, chunk).filter(|known| !state.is_settled(known))
             else {
                 continue;
@@ -178,6 +190,7 @@ impl RescueQueries {
             Some(known) if known >= state.floor() => return,
             Some(known) => report.adopted > known,
             None if self.missed.on_report(state, node, report) => true,
+            None if report.replica.node == node && self.unknown.on_report(state, report) => true,
             None => return,
         };
         // A damaged store can answer once it has created a learner anew.
@@ -196,8 +209,13 @@ impl RescueQueries {
         self.missed.first(volume.id).is_some()
     }
 
-    /// Begins to settle a chunk of a missed growth once the zone has it.
+    /// Begins to settle a chunk of a missed growth or of an adopted volume once the zone has it.
     pub(crate) fn on_applied(&mut self, config: &ChunkConfig) {
+        // Chunks that the adoption had no room for return like those of a growth.
+        for (index, chunk) in self.unknown.0.remove(&config.chunk.volume).unwrap_or_default() {
+            let holders = chunk.replicas.iter().map(|replica| replica.node).collect();
+            self.missed.insert(config.chunk.volume, index, holders, chunk.config);
+        }
         let Some(holders) = self.missed.remove(config.chunk) else { return };
         for node in holders {
             self.due.entry(node).or_default().insert(config.chunk);
@@ -231,6 +249,17 @@ impl RescueQueries {
         }
     }
 
+    /// Whether the zone may still need the descriptors that a node has, so that they must not be replaced.
+    #[must_use]
+    pub fn awaits_descriptors(&self, state: &ZoneState, node: NodeId) -> bool {
+        state.rescued().is_some() && !self.spoken.contains(&node)
+    }
+
+    /// Whether a node has yet to answer a query.
+    pub(crate) fn awaits_answer(&self, node: NodeId) -> bool {
+        !self.spoken.contains(&node) || self.due.contains_key(&node)
+    }
+
     fn is_suspect(&self, chunk: ChunkId, node: NodeId) -> bool {
         self.suspect.get(&chunk).is_some_and(|nodes| nodes.contains(&node))
     }
@@ -252,12 +281,15 @@ impl RescueQueries {
         }
         if state.unsettled().len() == 0 {
             // Drop all inquiry state, except what growths are checked against.
-            if self.begun && self.missed.is_empty() {
+            if self.begun && self.missed.is_empty() && self.unknown.0.is_empty() {
                 *self = Self { spoken: core::mem::take(&mut self.spoken), ..Self::default() };
             }
             return Vec::new();
         }
         self.begin(state);
+        if !state.is_on_hold() {
+            self.touched.append(&mut self.vanished);
+        }
         if self.touched.is_empty() {
             return Vec::new();
         }
@@ -268,12 +300,33 @@ impl RescueQueries {
                 break;
             }
             looked.push(*chunk);
-            settled.extend(self.settled_chunk(state, *chunk, silent.is_empty()));
+            self.vanished.remove(chunk);
+            let may_wait = state.is_on_hold() && !self.given_up.contains(&chunk.volume);
+            match self.settled_chunk(state, *chunk, silent.is_empty()) {
+                Some((_, has_vanished)) if has_vanished && may_wait => {
+                    self.vanished.extend([*chunk])
+                }
+                found => settled.extend(found.map(|(one, _)| one)),
+            }
         }
         for chunk in looked {
             self.touched.remove(&chunk);
         }
         settled
+    }
+
+    /// The volumes with chunks that wait for nodes which the zone may not know.
+    #[must_use]
+    pub fn vanished_volumes(&self) -> BTreeSet<VolumeId> {
+        self.vanished.iter().map(|chunk| chunk.volume).collect()
+    }
+
+    /// Ends that wait for a volume.
+    pub fn give_up(&mut self, volume: VolumeId) {
+        for chunk in self.vanished.range(chunks_of(volume)) {
+            self.given_up.insert(volume);
+            self.touched.insert(*chunk);
+        }
     }
 
     /// Newer configurations of chunks that are not settled yet: committed, so that their nodes are known
@@ -293,12 +346,13 @@ impl RescueQueries {
         self.found.extend(found);
     }
 
+    /// With whether it has vanished.
     fn settled_chunk(
         &self,
         state: &ZoneState,
         chunk: ChunkId,
         all_spoken: bool,
-    ) -> Option<SettledChunk> {
+    ) -> Option<(SettledChunk, bool)> {
         let newest = self.newest(state, chunk).filter(|known| !state.is_settled(known))?;
         let (fenced, silent) = self.fenced_and_unanswered(state, newest);
         let is_heard = || all_spoken && self.nodes_yet_to_reply(state, chunk).next().is_none();
@@ -312,7 +366,10 @@ impl RescueQueries {
         let mut unfenced = newest.in_sync.iter().filter(|replica| !fenced.contains(replica));
         let erased = self.erased.get(&chunk);
         let is_outdated = erased.is_some_and(|nodes| unfenced.any(|r| nodes.contains(&r.node)));
-        is_sure.then(|| SettledChunk { config: newest.clone(), at_risk: at_risk || is_outdated })
+        let has_vanished =
+            is_outdated || newest.in_sync.iter().all(|r| state.is_revoked(r.node, r.store));
+        let settled = || SettledChunk { config: newest.clone(), at_risk: at_risk || is_outdated };
+        is_sure.then(|| (settled(), has_vanished))
     }
 
     /// Whether a later configuration may exist that none of the queried nodes knows.
@@ -349,11 +406,11 @@ impl RescueQueries {
     }
 
     /// Nodes that may hold replicas unknown here: they have not spoken, or not for all their stores.
-    fn silent_nodes(&self, state: &ZoneState) -> BTreeSet<NodeId> {
+    pub(crate) fn silent_nodes(&self, state: &ZoneState) -> BTreeSet<NodeId> {
         let is_silent = |record: &&crate::state::command::NodeRecord| {
             state.check_revoked(record).is_ok()
                 && (!self.spoken.contains(&record.node)
-                    || state.has_unfenced_missing_store(record.node))
+                    || state.unfenced_missing_stores(record.node).next().is_some())
         };
         state.nodes().filter(is_silent).map(|record| record.node).collect()
     }

@@ -5,6 +5,7 @@
 //! it does not contain. Per-node observations are in `observe/node.rs`.
 
 use crate::liveness::adoption::Adoption;
+use crate::liveness::descriptors::ReturnedDescriptors;
 use crate::liveness::has_vote;
 use crate::liveness::inquiry::RescueQueries;
 use crate::liveness::progress::RemirrorProgress;
@@ -117,6 +118,8 @@ pub struct Observations {
     asked_for: BTreeMap<VolumeId, Time>,
     /// What nodes are asked after a rescue.
     pub inquiry: RescueQueries,
+    /// What they have kept of their volumes.
+    pub descriptors: ReturnedDescriptors,
     /// Where the next plan begins to look at new volumes and growths.
     pub unserved: BTreeMap<VolumeId, ChunkIndex>,
 }
@@ -153,6 +156,7 @@ impl Observations {
             clients: BTreeMap::new(),
             asked_for: BTreeMap::new(),
             inquiry: RescueQueries::new(),
+            descriptors: ReturnedDescriptors::new(),
             unserved: BTreeMap::new(),
         }
     }
@@ -365,6 +369,12 @@ impl Observations {
     pub fn is_awaited(&self, now: Time, node: NodeId) -> bool {
         let came = self.nodes.get(&node).is_some_and(|view| view.last_contact.is_some());
         !came && now.since(self.leads_since) < HEARTBEAT_TIMEOUT
+    }
+
+    /// Whether a running node that the zone does not know may still be looking for this leader.
+    #[must_use]
+    pub fn awaits_unknown_nodes(&self, now: Time) -> bool {
+        now.since(self.leads_since) < 3 * HEARTBEAT_TIMEOUT
     }
 
     /// The observations of a node.

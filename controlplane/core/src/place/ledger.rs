@@ -60,10 +60,11 @@ impl ZoneSpace<'_> {
         whole_chunks((0..).zip((1..=UNIT_COPIES).rev()).map(without_largest).min().unwrap_or(0))
     }
 
-    /// The space that is left while such volumes of this total size still fit.
+    /// The space that is left while such volumes of this total size still fit. If they do not, each node keeps what it
+    /// can of one replica, so that they fit again when the missing nodes return.
     #[must_use]
     pub fn holding(mut self, bytes: u64) -> Self {
-        let each = bytes.min(self.holdable()).div_ceil(CHUNK_BYTES_MIN);
+        let each = bytes.div_ceil(CHUNK_BYTES_MIN);
         let above = |host: &NodeSpace, level: u64| {
             (host.holdable() / CHUNK_BYTES_MIN).saturating_sub(level).min(each)
         };

@@ -131,13 +131,14 @@ impl<'a> ProposalValidator<'a> {
     /// chunks that cannot move now do not starve the rest.
     fn due_to_move(&self) -> Vec<(ChunkId, Option<NodeId>)> {
         let state = self.state;
+        let draining = || state.draining().filter(|record| !state.holds_drain(record));
         let all = || {
-            let drained = state.draining().flat_map(|record| {
+            let drained = draining().flat_map(|record| {
                 state.chunks_of_node(record.node).map(|chunk| (chunk, Some(record.node)))
             });
             drained.chain(state.crowded().iter().map(|chunk| (*chunk, None)))
         };
-        let drained: usize = state.draining().map(|record| state.replicas_on(record.node)).sum();
+        let drained: usize = draining().map(|record| state.replicas_on(record.node)).sum();
         let count = drained + state.crowded().len();
         if count <= TRIES_PER_PLAN {
             return all().collect();

@@ -18,18 +18,24 @@ use crate::state::apply::{ChangeOutcome, CommandRefusal, CommandResult};
 use crate::state::command::{
     ChunkChange, ChunkSalvage, ErrorAfter, NodeRecord, Placement, StoreLocation, TokenUse,
 };
+use crate::state::config::ConfigRecord;
 use crate::state::events::EventRecord;
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
 use crate::state::modify::VolumeChange;
+use crate::state::modify::keys::KeyChange;
 use crate::state::mutes::MuteRecord;
 use crate::state::operation::OperationChange;
 use crate::state::recycle_bin::RecycleBinRecord;
+use crate::state::repository::RepositoryRecord;
 use crate::state::rescue::SettledChunk;
+use crate::state::rescue::adopt::FoundVolume;
+use crate::state::rescue::descriptor::VolumeDescriptor;
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
 use crate::state::settings::SettingChange;
 use crate::state::throttle::ThrottleRecord;
+use crate::state::trust::TrustChange;
 use crate::state::wire::wire_enum;
 use crate::state::{Key, ZoneState};
 use Reserved::{Growth, Learners, Nothing, Volume};
@@ -602,6 +608,80 @@ commands! { |action, state, changed, outcomes|
     }
     version: 20, level: 3, token: Urgent(token), reserves: Nothing, in_rescue: Kept, quota: FREE,
     apply: Ok(state.configure(change, changed));
+
+    /// Records the zone's snapshot repository: see [`crate::state::repository`].
+    39 => SetRepository {
+        /// It replaces the present one.
+        repository: RepositoryRecord,
+        /// Nothing changes unless this is the present id; empty: none.
+        instead_of: String,
+    }
+    version: 21, level: 4, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: {
+        if state.repository() == instead_of {
+            state.put_record(&[], repository.clone(), changed);
+        }
+        DONE
+    };
+
+    /// The records of volumes follow what nodes have kept: see [`crate::state::rescue::descriptor`].
+    40 => FollowNodes {
+        /// The newest descriptor of each.
+        found: Vec<(VolumeId, VolumeDescriptor)>,
+    }
+    version: 22, level: 4, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: {
+        found.iter().for_each(|(id, descriptor)| state.follow(*id, descriptor, changed));
+        DONE
+    };
+
+    /// Takes in volumes that only nodes knew: see [`crate::state::rescue::adopt`]. They exist, so no quota stops them.
+    41 => AdoptVolumes {
+        /// In order, up to the first that is refused.
+        found: Vec<FoundVolume>,
+    }
+    version: 22, level: 4, token: Untracked, reserves: Nothing, in_rescue: Kept, quota: FREE,
+    apply: found.iter().try_for_each(|one| state.adopt(one, changed)).and(DONE);
+
+    /// Rewraps a volume's key, or claims a project's first master key: see [`crate::state::modify::keys`].
+    42 => ChangeKey {
+        /// Absent for a claim.
+        volume: Option<VolumeId>,
+        /// The change.
+        change: KeyChange,
+    }
+    version: 23, level: 4, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: {
+        match volume {
+            Some(id) => state.check_settled(*id).map(|()| state.rewrap(*id, change, changed))?,
+            None => state.claim_master_key(change, changed),
+        }
+        DONE
+    };
+
+    /// Changes a setting for all hosts: see [`crate::state::config`].
+    43 => SetConfig {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The change.
+        change: ConfigRecord,
+    }
+    version: 24, level: 4, token: Urgent(token), reserves: Nothing, in_rescue: Kept, quota: FREE,
+    apply: {
+        state.set_config(change, changed);
+        DONE
+    };
+
+    /// Records certificates, authorities and missed revocations: see [`crate::state::trust`].
+    44 => ChangeTrust {
+        /// The change.
+        change: TrustChange,
+    }
+    version: 24, level: 4, token: Untracked, reserves: Nothing, in_rescue: Kept, quota: FREE,
+    apply: {
+        state.change_trust(change, changed);
+        DONE
+    };
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

@@ -11,6 +11,7 @@ use crate::state::command::{
 use crate::state::grow::GrowthRefusal;
 use crate::state::operation::OperationRefusal;
 use crate::state::removal::RemovalObstacle;
+use crate::state::rescue::descriptor::FollowedRecord;
 use crate::state::restore::RestoreRefusal;
 use crate::state::salvage::SalvageRefusal;
 use crate::state::wire::wire_enum;
@@ -314,6 +315,7 @@ impl ZoneState {
             return Err(CommandRefusal::TooManyTokens);
         }
         action.check_quota(self)?;
+        self.check_ceilings(action)?;
         let answer = action.apply(self, &mut applied.changed, &mut applied.outcomes)?;
         self.remember(token, &answer, &mut applied.changed);
         Ok(answer)
@@ -545,6 +547,7 @@ impl ZoneState {
         self.forget_modifications(id, changed);
         self.forget_restore(id, changed);
         self.forget_schedules_of(id, changed);
+        self.remove_record::<FollowedRecord>(&codec::encode(&id), changed);
         changed.insert(Key::Volume(id));
         Ok(CommandResult::Deleted { volume: id })
     }

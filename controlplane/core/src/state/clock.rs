@@ -10,12 +10,16 @@
 //! - no token would expire for years afterwards, until there are so many that every call is rejected. So if the zone
 //!   clock is far ahead of the leader's, the leader advances it from there at the rate of real time.
 //!
+//! Schedules and retries also wait by the zone clock. So while it is a little ahead, it slows down instead of stopping.
+//!
 //! This is decided here, not where commands are applied, so that members of every release apply them identically.
 
 use crate::state::{TOKEN_LIFE_MILLIS, ZoneState};
 use ashlar_types::Time;
 use core::time::Duration;
 
+/// How far the zone clock may be ahead and stand still.
+const STANDS_STILL_MAX_MILLIS: u64 = 60 * 1_000;
 /// How far the zone clock may be ahead before the leader stops waiting for its own to catch up: clock corrections step
 /// back by less. Tokens live longer by up to this much.
 const AHEAD_MAX_MILLIS: u64 = 60 * 60 * 1_000;
@@ -44,14 +48,18 @@ impl CommandClock {
     pub fn millis(&mut self, now: Time, wall_millis: u64, state: &ZoneState) -> u64 {
         let zone_millis = state.clock_millis();
         let wall_millis = self.trusted_wall_clock(now, wall_millis, state);
-        if zone_millis <= wall_millis.saturating_add(AHEAD_MAX_MILLIS) {
+        if zone_millis <= wall_millis.saturating_add(STANDS_STILL_MAX_MILLIS) {
             self.ahead = None;
             return wall_millis;
         }
+        let waits = zone_millis <= wall_millis.saturating_add(AHEAD_MAX_MILLIS);
         // The zone clock can be later than that if entries of a former leader were applied meanwhile.
-        let on = |ahead| extrapolate(now, ahead);
+        let on = |ahead: (Time, u64)| {
+            let millis = extrapolate(now, ahead);
+            if waits { millis - (millis - ahead.1) / 8 } else { millis }
+        };
         if let Some(millis) = self.ahead.map(on).filter(|millis| *millis >= zone_millis) {
-            return millis;
+            return millis.max(wall_millis);
         }
         self.ahead = Some((now, zone_millis));
         zone_millis

@@ -237,7 +237,7 @@ impl ZoneState {
     }
 
     /// Sets the volume's new size, which is visible to clients from now on.
-    fn resize(
+    pub(super) fn resize(
         &mut self,
         volume: VolumeRecord,
         to: Geometry,

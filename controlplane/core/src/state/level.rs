@@ -13,6 +13,10 @@ pub struct LevelRecord {
     /// The level.
     #[prost(uint32, tag = "1")]
     pub level: u32,
+    /// While the zone is on hold (`rescue/hold.rs`): its last operation before the rescue. It is here because a release
+    /// of level 3 ignores a new field, but refuses a new kind of record.
+    #[prost(uint64, optional, tag = "2")]
+    pub(super) held_through: Option<u64>,
 }
 
 impl LevelRecord {
@@ -37,7 +41,11 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> CommandResult {
         if to.level > self.level().0 {
-            self.put_record(&[], to, changed);
+            let held_through = self.records.level.values().next().and_then(|it| it.held_through);
+            self.put_record(&[], LevelRecord { held_through, ..to }, changed);
+            // What a rescue at a lower level has left.
+            let volumes = self.volumes().filter(|_| self.rescued().is_some()).map(|one| one.id);
+            volumes.collect::<Vec<_>>().into_iter().for_each(|id| self.follow_copies(id, changed));
         }
         CommandResult::Done {}
     }
@@ -45,6 +53,6 @@ impl ZoneState {
 
 impl From<u32> for LevelRecord {
     fn from(level: u32) -> Self {
-        Self { level }
+        Self { level, held_through: None }
     }
 }

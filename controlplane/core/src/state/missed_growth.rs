@@ -2,7 +2,7 @@
 //!
 //! Their chunks exist on nodes, and clients may have written to them. Growing the volume again would create empty
 //! chunks under the same ids. So the reported ones return to their volume, and are then settled like all others
-//! (`inquiry.rs`). The size that was asked for is lost: it is rounded up to whole chunks.
+//! (`inquiry.rs`). The size is rounded up to whole chunks, until a descriptor corrects it (`rescue/descriptor.rs`).
 
 use crate::state::grow::GrowthRecord;
 use crate::state::{Chunk, Key, ZoneState};
@@ -71,6 +71,17 @@ impl MissedChunks {
             self.0.entry(volume).or_default().entry(index.0).or_default().holders.insert(node);
         }
         is_missed
+    }
+
+    /// Adds a chunk that was reported before its volume was known.
+    pub(crate) fn insert(
+        &mut self,
+        volume: VolumeId,
+        index: u32,
+        holders: BTreeSet<NodeId>,
+        config: Option<ChunkConfig>,
+    ) {
+        self.0.entry(volume).or_default().insert(index, MissedChunk { holders, config });
     }
 
     /// Records a node's configuration of such a chunk, and ignores all others.

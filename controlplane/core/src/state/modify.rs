@@ -6,7 +6,10 @@
 //! - down: first two are wanted and needed, until no other replica exists. So no replica is left that believes in a
 //!   minimum of two while a single one acknowledges writes: snapshots and rescues rely on that.
 
+pub mod keys;
+
 use crate::state::apply::{CommandRefusal, CommandResult};
+use crate::state::rescue::FOLLOWS_NODES;
 use crate::state::volume_limits::VolumeLimitRecord;
 use crate::state::{Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
@@ -32,6 +35,9 @@ pub struct VolumeChange {
     /// The leader has seen every replica adopt the first step. Only if the volume's first chunk still has this epoch.
     #[prost(uint64, optional, tag = "5")]
     pub second_step_at: Option<u64>,
+    /// The fingerprint of the master key that wraps `key`. From feature level 4.
+    #[prost(string, tag = "6")]
+    pub master_key: String,
 }
 
 impl From<VolumeLimitRecord> for VolumeChange {
@@ -55,6 +61,12 @@ impl VolumeChange {
 pub struct VolumeKeyRecord {
     #[prost(string, tag = "1")]
     wrapped: String,
+    /// Its fingerprint; empty if that is not known.
+    #[prost(string, tag = "2")]
+    master_key: String,
+    /// The last ones before it.
+    #[prost(string, repeated, tag = "3")]
+    retired: Vec<String>,
 }
 
 /// A change of replicas that awaits its second step. Its id is its volume's.
@@ -62,6 +74,9 @@ pub struct VolumeKeyRecord {
 pub struct CopiesRecord {
     #[prost(uint32, tag = "1")]
     target: u32,
+    /// It is from before a rescue and removes a replica, so it waits for the end of the hold.
+    #[prost(bool, tag = "2")]
+    is_held: bool,
 }
 
 impl ZoneState {
@@ -85,7 +100,33 @@ impl ZoneState {
             .copies
             .keys()
             .filter_map(|id| codec::decode(id).ok())
-            .filter(|id| self.allows_second_step(*id))
+            .filter(|id| self.allows_second_step(*id) && !self.holds_reduction(*id))
+    }
+
+    fn holds_reduction(&self, id: VolumeId) -> bool {
+        self.is_on_hold()
+            && self.records.copies.get(&codec::encode(&id)).is_some_and(|record| record.is_held)
+    }
+
+    pub(super) fn hold_reductions(&mut self) {
+        self.records.copies.values_mut().for_each(|record| record.is_held = record.target == 1);
+    }
+
+    pub(super) fn held_reductions(&self) -> impl Iterator<Item = &VolumeRecord> {
+        let ids = self.records.copies.keys().filter_map(|id| codec::decode(id).ok());
+        ids.filter(|id| self.holds_reduction(*id)).filter_map(|id| self.volume(id))
+    }
+
+    /// Once a volume has settled after a rescue, gives it the number of replicas that its chunks have. If they differ,
+    /// the highest.
+    pub(super) fn follow_copies(&mut self, id: VolumeId, changed: &mut BTreeSet<Key>) {
+        let is_due = self.level() >= FOLLOWS_NODES && self.check_settled(id).is_ok();
+        let Some(volume) = self.volume(id).filter(|_| is_due) else { return };
+        let of_chunks = || self.volume_configs(id).map(|it| (it.copies_wanted, it.copies_min));
+        if of_chunks().any(|copies| copies != (volume.copies_wanted, volume.copies_min)) {
+            let copies = of_chunks().map(|(wanted, _)| wanted.into()).max();
+            self.modify(id, &VolumeChange { copies, ..VolumeChange::default() }, changed).ok();
+        }
     }
 
     fn allows_second_step(&self, id: VolumeId) -> bool {
@@ -121,7 +162,7 @@ impl ZoneState {
             );
             match needs_two == (target > 2) {
                 true => self.remove_record::<CopiesRecord>(&record, changed),
-                false => self.put_record(&record, CopiesRecord { target }, changed),
+                false => self.put_record(&record, CopiesRecord { target, is_held: false }, changed),
             }
         } else if let (Some(target), Some(epoch)) = (self.copies_target(id), change.second_step_at)
             && self.volume_configs(id).next().is_some_and(|first| first.epoch.0 == epoch)
@@ -135,7 +176,7 @@ impl ZoneState {
             self.remove_record::<CopiesRecord>(&record, changed);
         }
         if !change.key.is_empty() {
-            self.put_record(&record, VolumeKeyRecord { wrapped: change.key.clone() }, changed);
+            self.put_key(id, &change.key, &change.master_key, changed);
         }
         change.limits().map(|limits| self.limit_volume(id, limits, changed)).transpose()?;
         Ok(CommandResult::Volume { volume: found(self)? })

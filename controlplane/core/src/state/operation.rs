@@ -344,6 +344,8 @@ pub enum OperationWait {
     Behind(u64),
     /// As many as allowed run its step.
     Limit,
+    /// It is from before a rescue, and the zone is on hold.
+    Hold,
 }
 
 impl ZoneState {
@@ -365,17 +367,24 @@ impl ZoneState {
     ) -> impl Iterator<Item = (&OperationRecord, Option<OperationWait>)> {
         let at = |stage| self.operations().filter(move |one| one.stage() == stage);
         let mut first: BTreeMap<(&str, &str), u64> = BTreeMap::new();
-        let mut running: BTreeMap<(&str, Option<&str>), usize> = BTreeMap::new();
+        let mut running: BTreeMap<(&str, Option<&str>), Vec<Option<&str>>> = BTreeMap::new();
         for one in at(OperationStage::Running) {
             first.insert((&one.kind, &one.subject), one.number);
-            *running.entry((&one.kind, one.step().map(|step| step.name))).or_default() += 1;
+            let projects = running.entry((&one.kind, one.step().map(|step| step.name)));
+            projects.or_default().push(self.project_of_subject(&one.subject));
         }
         at(OperationStage::Pending).map(move |one| {
+            if self.holds_operation(one) {
+                return (one, Some(OperationWait::Hold));
+            }
             let first = *first.entry((&one.kind, &one.subject)).or_insert(one.number);
             let has_room = one.step().is_some_and(|step| {
-                running
-                    .get(&(&one.kind, Some(step.name)))
-                    .is_none_or(|count| *count < step.running_max)
+                running.get(&(&one.kind, Some(step.name))).is_none_or(|projects| {
+                    // A project can make its steps last for ever, so it leaves the last place to others.
+                    let project = self.project_of_subject(&one.subject);
+                    let has_place = project.is_some() && projects.contains(&project);
+                    projects.len() + usize::from(has_place) < step.running_max
+                })
             });
             let wait = if first != one.number {
                 Some(OperationWait::Behind(first))
@@ -386,6 +395,22 @@ impl ZoneState {
             };
             (one, wait)
         })
+    }
+
+    /// The operation that a worker gets next: the oldest of the project that runs fewest.
+    pub fn next_operation(
+        &self,
+        at_millis: u64,
+        is_wanted: impl Fn(&OperationRecord) -> bool,
+    ) -> Option<&OperationRecord> {
+        let mut running = BTreeMap::<_, usize>::new();
+        for one in self.operations().filter(|one| one.stage() == OperationStage::Running) {
+            *running.entry(self.project_of_subject(&one.subject)).or_default() += 1;
+        }
+        let pending = self.pending_operations(at_millis);
+        let due =
+            pending.filter_map(|(one, wait)| (wait.is_none() && is_wanted(one)).then_some(one));
+        due.min_by_key(|one| running.get(&self.project_of_subject(&one.subject)).copied())
     }
 
     /// Whether another operation may be started.

@@ -1,4 +1,6 @@
-//! What a zone keeps about projects: reservations, quotas and a week of usage (docs/capacity.md).
+//! What a zone keeps about projects: reservations, quotas and a week of usage (docs/operate/capacity.md).
+
+mod ceilings;
 
 use crate::state::apply::CommandRefusal;
 use crate::state::records::TaggedRecord;
@@ -9,6 +11,7 @@ use alloc::vec::Vec;
 use ashlar_types::VolumeId;
 use ashlar_types::level::Feature;
 use ashlar_types::message::load::IoLimit;
+pub use ashlar_types::project::project_of;
 
 /// The span of a usage record.
 pub const HOUR_MILLIS: u64 = 3_600_000;
@@ -29,6 +32,18 @@ pub struct QuotaRecord {
     /// Snapshot workers enforce it.
     #[prost(uint64, optional, tag = "3")]
     pub snapshots: Option<u64>,
+    /// This and the next fields exist from feature level 4 (`projects/ceilings.rs`).
+    #[prost(uint64, optional, tag = "4")]
+    pub schedules: Option<u64>,
+    /// Replicas of each volume.
+    #[prost(uint64, optional, tag = "5")]
+    pub copies: Option<u64>,
+    /// Requests per second of each volume.
+    #[prost(uint64, optional, tag = "6")]
+    pub iops: Option<u64>,
+    /// Bytes per second of each volume.
+    #[prost(uint64, optional, tag = "7")]
+    pub bytes_per_second: Option<u64>,
 }
 
 /// Its id is its name.
@@ -60,9 +75,33 @@ pub struct ProjectRecord {
     /// See there.
     #[prost(message, required, tag = "9")]
     pub quota: QuotaRecord,
+    /// How many of `units` have no throughput. 0 below feature level 4.
+    #[prost(uint32, tag = "10")]
+    pub space_units: u32,
+    /// The same of `provisioned`.
+    #[prost(uint32, tag = "11")]
+    provisioned_space_units: u32,
 }
 
 impl ProjectRecord {
+    /// The units of throughput that are wanted.
+    #[must_use]
+    pub const fn throughput(&self) -> u32 {
+        self.units.saturating_sub(self.space_units)
+    }
+
+    /// Those that are promised.
+    #[must_use]
+    pub const fn provisioned_throughput(&self) -> u32 {
+        self.provisioned.saturating_sub(self.provisioned_space_units)
+    }
+
+    /// Whether it wants more than it is promised.
+    #[must_use]
+    pub const fn is_pending(&self) -> bool {
+        self.units > self.provisioned || self.throughput() > self.provisioned_throughput()
+    }
+
     /// How often its promise may still be lowered.
     #[must_use]
     pub fn decreases_left(&self, at_millis: u64) -> usize {
@@ -80,9 +119,10 @@ impl ProjectRecord {
 
     /// Whether it would be promised less, or end sooner.
     #[must_use]
-    pub fn is_lowered_by(&self, units: u32, expires_millis: u64) -> bool {
+    pub fn is_lowered_by(&self, units: u32, space_units: u32, expires_millis: u64) -> bool {
         let end = |millis| if millis == 0 { u64::MAX } else { millis };
         units < self.provisioned
+            || units.saturating_sub(space_units) < self.provisioned_throughput()
             || (self.provisioned > 0 && end(expires_millis) < end(self.expires_millis))
     }
 
@@ -124,6 +164,9 @@ pub struct ProjectChange {
     /// See there.
     #[prost(message, optional, tag = "5")]
     pub quota: Option<QuotaRecord>,
+    /// How many of `units` have no throughput. 0 below feature level 4.
+    #[prost(uint32, tag = "6")]
+    pub space_units: u32,
 }
 
 /// The peaks of a project in one hour. Its id is the hour and the name.
@@ -183,12 +226,6 @@ pub struct ProjectVolumes {
     pub bytes: u64,
     /// The same for all replicas.
     pub allocated_bytes: u64,
-}
-
-/// The project in the name of a volume.
-#[must_use]
-pub fn project_of(name: &str) -> Option<&str> {
-    name.split_once('.').map(|(project, _)| project).filter(|project| !project.is_empty())
 }
 
 impl ZoneState {
@@ -272,7 +309,7 @@ impl ZoneState {
         let Some(name) = project.filter(|_| self.level().allows(Feature::LoadReports)) else {
             return limits;
         };
-        let reserved_units = self.project(name).map_or(0, |project| project.provisioned);
+        let reserved_units = self.project(name).map_or(0, ProjectRecord::provisioned_throughput);
         // FNV-1a.
         let number = name.bytes().fold(0xcbf2_9ce4_8422_2325, |sum: u64, byte| {
             (sum ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
@@ -331,24 +368,32 @@ impl ZoneState {
         let (now, name) = (self.clock_millis, change.name.clone());
         let mut record =
             self.project(&name).cloned().unwrap_or(ProjectRecord { name, ..Default::default() });
-        let is_meant =
-            (change.units, change.expires_millis) == (Some(record.units), record.expires_millis);
+        let is_meant = (change.units, change.expires_millis)
+            == (Some(record.units), record.expires_millis)
+            && change.space_units == record.space_units;
         record.decreases.retain(|at| at + DAY_MILLIS > now);
         record.quota = change.quota.unwrap_or(record.quota);
         match (change.step(), change.units) {
             (ReservationStep::None, Some(units)) => {
-                record
-                    .decreases
-                    .extend(record.is_lowered_by(units, change.expires_millis).then_some(now));
-                (record.units, record.provisioned) = (units, units.min(record.provisioned));
+                record.decreases.extend(
+                    record
+                        .is_lowered_by(units, change.space_units, change.expires_millis)
+                        .then_some(now),
+                );
+                (record.units, record.space_units) = (units, change.space_units);
+                let throughput = record.provisioned_throughput().min(record.throughput());
+                record.provisioned = units.min(record.provisioned);
+                record.provisioned_space_units = record.provisioned - throughput;
                 (record.expires_millis, record.modified_millis, record.is_reminded) =
                     (change.expires_millis, now, false);
             }
             (ReservationStep::Provision, _) if is_meant => {
+                record.provisioned_space_units = record.space_units;
                 (record.provisioned, record.provisioned_millis) = (record.units, now)
             }
             (ReservationStep::Remind, _) if is_meant => record.is_reminded = true,
             (ReservationStep::Expire, _) if is_meant => {
+                (record.space_units, record.provisioned_space_units) = (0, 0);
                 (record.units, record.provisioned, record.expires_millis) = (0, 0, 0)
             }
             _ => {}

@@ -3,20 +3,25 @@
 //! A record is a protobuf message, so it can gain fields. Its key is 15, the number of its row, and an id of its own
 //! choice. Storing, loading and snapshots follow from the row.
 
+use crate::state::config::ConfigRecord;
 use crate::state::events::EventRecord;
 use crate::state::level::LevelRecord;
+use crate::state::modify::keys::{KeyChange, MasterKeyRecord};
 use crate::state::modify::{CopiesRecord, VolumeChange, VolumeKeyRecord};
 use crate::state::mutes::MuteRecord;
 use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::pauses::PauseRecord;
 use crate::state::projects::{ProjectRecord, SurvivalRecord, UsageRecord};
 use crate::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
+use crate::state::repository::RepositoryRecord;
+use crate::state::rescue::descriptor::{FollowedRecord, VolumeDescriptor};
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
 use crate::state::settings::{
     MaintenanceRecord, OtherZoneRecord, PlainRecord, RevocationRecord, SettingChange,
 };
 use crate::state::throttle::ThrottleRecord;
+use crate::state::trust::{AuthorityRecord, CertificateRecord, TrustChange};
 use crate::state::volume_limits::VolumeLimitRecord;
 use crate::state::{Key, ZoneState, ZoneStateError};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -70,7 +75,15 @@ macro_rules! tagged_wire {
 }
 
 // Commands carry these, but they are not stored.
-tagged_wire!(OperationChange, RestoreChange, SettingChange, VolumeChange);
+tagged_wire!(
+    KeyChange,
+    OperationChange,
+    RestoreChange,
+    SettingChange,
+    TrustChange,
+    VolumeChange,
+    VolumeDescriptor
+);
 
 macro_rules! records {
     ($($kind:literal => $field:ident: $record:ty,)*) => {
@@ -134,4 +147,10 @@ records! {
     19 => projects: ProjectRecord,
     20 => usage: UsageRecord,
     21 => survival: SurvivalRecord,
+    22 => repository: RepositoryRecord,
+    23 => followed: FollowedRecord,
+    24 => master_keys: MasterKeyRecord,
+    26 => config: ConfigRecord,
+    27 => certificates: CertificateRecord,
+    28 => authority: AuthorityRecord,
 }

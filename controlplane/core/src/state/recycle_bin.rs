@@ -7,6 +7,7 @@ use crate::state::apply::{CommandRefusal, CommandResult, refuse_attached};
 use crate::state::{Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+use ashlar_types::project::project_of;
 use ashlar_types::{VolumeId, codec};
 
 /// The setting. Its id is empty.
@@ -101,9 +102,17 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.undeleted(id, name)?;
-        let project = |name: &str| name.split_once('.').map(|(project, _)| String::from(project));
-        if self.recycled(id).is_some_and(|old| project(&old.name) != project(&volume.name)) {
+        if self.recycled(id).is_some_and(|old| project_of(&old.name) != project_of(&volume.name)) {
             self.forget_schedules_of(id, changed);
+        }
+        let has_ceiling = |name| self.below_ceiling(name, Default::default()) != Default::default();
+        if has_ceiling(name) || self.recycled(id).is_some_and(|old| has_ceiling(&old.name)) {
+            // Its nodes are then told the limits that hold under this name.
+            self.limit_volume(id, Default::default(), changed)?;
+        }
+        if self.check_settled(id).is_err() {
+            // Nodes that have yet to report have it in the bin.
+            self.ignore_descriptors(id, u64::MAX, changed);
         }
         self.remove_record::<RecycledRecord>(&codec::encode(&id), changed);
         self.put_volume(volume.clone());

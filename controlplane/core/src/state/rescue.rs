@@ -12,6 +12,10 @@
 //! - a settled chunk continues under an epoch above any that the lost members can have issued. Incarnations derive from
 //!   epochs, so none of theirs is reused either.
 
+pub mod adopt;
+pub mod descriptor;
+mod hold;
+
 use crate::state::apply::CommandRefusal;
 use crate::state::change;
 use crate::state::command::{StoreLocation, ZoneAction, ZoneCommand};
@@ -21,11 +25,13 @@ use crate::state::{AttachmentRecord, Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
-use ashlar_types::level::Feature;
+use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::{
     ChunkConfig, ChunkId, Epoch, Generation, ReplicaId, StaleInfo, StoreId, VolumeId, wire_struct,
 };
 
+/// The feature level from which the records of volumes follow the nodes, and unknown volumes can be adopted.
+pub const FOLLOWS_NODES: FeatureLevel = FeatureLevel(4);
 /// How far epochs jump: a chunk that changes a hundred times a second needs more than a year to get there.
 const EPOCHS_SKIPPED: u64 = 1 << 32;
 /// How far the generation jumps for a volume that may have lost writes: beyond any attachment known only to fenced
@@ -72,6 +78,8 @@ pub struct RescueDeclaration {
     pub at_millis: u64,
     /// Operator name.
     pub by: String,
+    /// The revision up to which the survivor has every change.
+    pub revision: u64,
 }
 
 impl ZoneState {
@@ -104,9 +112,18 @@ impl ZoneState {
         self.rescued.as_ref().map_or(Epoch(1), |record| record.floor)
     }
 
+    /// Whether a floor is that of another rescue of this zone, which this state does not descend from. Those of its
+    /// own rescues are a whole jump apart.
+    #[must_use]
+    pub fn is_rival_floor(&self, floor: Epoch) -> bool {
+        self.rescued.is_some()
+            && (1..EPOCHS_SKIPPED / 2).contains(&self.floor().0.abs_diff(floor.0))
+    }
+
     /// The least generation that is issued. The lost members may have given a client one that no node reports: the
     /// attach did not wait for nodes, or only a fenced node had adopted it.
-    pub(crate) fn generation_floor(&self, id: VolumeId) -> Generation {
+    #[must_use]
+    pub fn generation_floor(&self, id: VolumeId) -> Generation {
         let both = self.volume(id).zip(self.rescued());
         let is_newer =
             both.is_some_and(|(volume, rescue)| volume.created_millis > rescue.at_millis);
@@ -143,6 +160,10 @@ impl ZoneState {
             let action = ZoneAction::RemoveMember { token: None, member: *member, before };
             self.apply(&ZoneCommand { at_millis: said.at_millis, action });
         }
+        let settled = self.volumes().map(|one| one.id).filter(|id| self.check_settled(*id).is_ok());
+        for id in settled.collect::<Vec<_>>() {
+            self.ignore_descriptors(id, said.revision, &mut BTreeSet::new());
+        }
         let highest = self.configs().map(|config| config.epoch).max().unwrap_or_default();
         let floor = Epoch(highest.max(self.floor()).0 + EPOCHS_SKIPPED);
         self.revoked.extend(&said.fenced);
@@ -150,6 +171,7 @@ impl ZoneState {
         // Not before any known volume's creation, whatever this host's clock says.
         let (at_millis, by) = (said.at_millis.max(self.clock_millis), said.by.clone());
         self.put_rescue(RescueRecord { floor, at_millis, by });
+        self.begin_hold();
     }
 
     pub(crate) fn put_rescue(&mut self, record: RescueRecord) {
@@ -202,6 +224,7 @@ impl ZoneState {
         let volumes: BTreeSet<VolumeId> =
             chunks.iter().map(|chunk| chunk.config.chunk.volume).collect();
         for id in volumes {
+            self.follow_copies(id, changed);
             let floor = self.generation_floor(id);
             let is_due = self.volume(id).is_some_and(|volume| {
                 volume.attachment.is_none() && volume.generation.next() < floor

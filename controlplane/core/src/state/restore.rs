@@ -9,6 +9,7 @@ use crate::state::apply::{CommandRefusal, CommandResult, refuse_attached};
 use crate::state::{Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+use ashlar_types::restore::Bitmap;
 use ashlar_types::{ChunkIndex, Geometry, VolumeId, codec};
 use thiserror::Error;
 
@@ -27,6 +28,9 @@ pub struct RestoreRecord {
     /// No part is absent.
     #[prost(bool, tag = "4")]
     pub finished: bool,
+    /// A header follows the bitmap.
+    #[prost(bool, tag = "5")]
+    pub has_header: bool,
 }
 
 /// The bitmap is written, and perhaps empty by now.
@@ -83,7 +87,7 @@ impl ZoneState {
         let visible = self.restore_record(volume.id).and_then(|restore| {
             let visible = Geometry::new(restore.size_bytes, volume.geometry.chunk_bytes()).ok()?;
             // A dry run shows a volume as it would be after a growth.
-            let stored = ashlar_types::restore::Bitmap::location(restore.size_bytes).end;
+            let stored = Bitmap::stored_bytes(restore.size_bytes, restore.has_header);
             (stored == volume.geometry.size_bytes()).then_some(visible)
         });
         visible.unwrap_or(volume.geometry)

@@ -1,7 +1,7 @@
 //! Snapshot schedules. Each starts one operation when it is due; the worker applies the retention.
 //!
 //! Nothing piles up: a schedule waits for its last operation, does not make up for missed times, and discards its older
-//! dead letters.
+//! dead letters. The newest is redriven until the next snapshot is due.
 
 use crate::state::apply::{CommandRefusal, CommandResult};
 use crate::state::operation::kinds::SNAPSHOT_CREATE;
@@ -17,6 +17,10 @@ use ashlar_types::VolumeId;
 
 /// Most schedules of a zone. They leave room for other operations even if each has two.
 pub const SCHEDULES_MAX: usize = 256;
+/// The first and the longest wait before a schedule's dead letter is redriven.
+const REDRIVE_AFTER_MILLIS: [u64; 2] = [10_000, 600_000];
+/// A schedule is overdue once its last success is this much older than two intervals.
+const OVERDUE_AFTER_MILLIS: u64 = 60_000;
 
 /// Its id is its name.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -75,6 +79,28 @@ impl ZoneState {
                 && self.has_room_for_operation()
                 && self.scheduled_volumes(schedule).next().is_some()
         })
+    }
+
+    /// The dead letters that their schedules try again at this time. The wait doubles with every fifth attempt.
+    pub fn due_redrives(&self, at_millis: u64) -> impl Iterator<Item = &OperationRecord> {
+        let [first, longest] = REDRIVE_AFTER_MILLIS;
+        let waiting = self.schedules().filter(move |schedule| {
+            at_millis < schedule.next_millis() && self.scheduled_volumes(schedule).next().is_some()
+        });
+        waiting.filter_map(|schedule| self.operation(schedule.last_operation)).filter(move |last| {
+            let wait = first << (last.attempt / 5).saturating_sub(1).min(16);
+            last.stage() == OperationStage::DeadLetter
+                && last.ending.is_none()
+                && last.updated_millis + wait.min(longest) <= at_millis
+        })
+    }
+
+    /// The age of a schedule's last success, if its volumes should have a newer snapshot.
+    #[must_use]
+    pub fn overdue_millis(&self, schedule: &ScheduleRecord, at_millis: u64) -> Option<u64> {
+        let age = at_millis.saturating_sub(schedule.succeeded_millis);
+        let is_overdue = age > 2 * schedule.interval_millis + OVERDUE_AFTER_MILLIS;
+        (is_overdue && self.scheduled_volumes(schedule).next().is_some()).then_some(age)
     }
 
     /// Those that are not in the recycle bin.

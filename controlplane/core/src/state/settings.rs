@@ -2,6 +2,7 @@
 
 use crate::state::apply::CommandResult;
 use crate::state::chunk::is_urgent;
+use crate::state::config::ConfigRecord;
 use crate::state::projects::{ProjectChange, SurvivalRecord, UsageRecord};
 use crate::state::records::TaggedRecord;
 use crate::state::{Key, ZoneState};
@@ -38,6 +39,9 @@ pub struct OtherZoneRecord {
     /// In a command, none removes the record.
     #[prost(string, repeated, tag = "2")]
     pub members: Vec<String>,
+    /// From feature level 4: it is kept without members, so that members' files no longer count.
+    #[prost(bool, tag = "3")]
+    pub is_removed: bool,
 }
 
 /// Its id is its node's number, little-endian. It holds until the leader removes it.
@@ -81,13 +85,19 @@ pub struct SettingChange {
     /// See there.
     #[prost(message, optional, tag = "8")]
     pub survival: Option<SurvivalRecord>,
+    /// Ends the hold after a rescue.
+    #[prost(bool, tag = "9")]
+    pub resume: bool,
 }
 
 impl SettingChange {
     /// Whether a gateway needs to know of a change of this entry.
     #[must_use]
     pub const fn is_for_gateways(key: &Key) -> bool {
-        matches!(key, Key::Record(OtherZoneRecord::KIND | SurvivalRecord::KIND, _))
+        matches!(
+            key,
+            Key::Record(OtherZoneRecord::KIND | SurvivalRecord::KIND | ConfigRecord::KIND, _)
+        )
     }
 }
 
@@ -147,22 +157,18 @@ impl ZoneState {
             project,
             usage,
             survival,
+            resume,
         } = change.clone();
+        if resume {
+            self.end_hold(changed);
+        }
         project.iter().for_each(|project| self.change_project(project, changed));
         usage.into_iter().for_each(|usage| self.record_usage(usage, changed));
         survival.into_iter().for_each(|loss| self.put_record(&[], loss, changed));
-        if let Some(RevocationRecord { name, at_millis }) = revoke {
-            let before =
-                self.records.revocations.get(name.as_bytes()).map_or(0, |before| before.at_millis);
-            self.put_record(
-                name.as_bytes(),
-                RevocationRecord { name: name.clone(), at_millis: at_millis.max(before) },
-                changed,
-            );
-        }
+        revoke.into_iter().for_each(|one| self.revoke_name(one, changed));
         plain.into_iter().for_each(|plain| self.put_record(&[], plain, changed));
         match other_zone {
-            Some(other) if other.members.is_empty() => {
+            Some(other) if other.members.is_empty() && !other.is_removed => {
                 self.remove_record::<OtherZoneRecord>(other.zone.as_bytes(), changed)
             }
             Some(other) => self.put_record(other.zone.clone().as_bytes(), other, changed),

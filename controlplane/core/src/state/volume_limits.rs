@@ -41,9 +41,17 @@ impl VolumeLimitRecord {
 }
 
 impl ZoneState {
-    /// The limits of a volume; `None` if it never had any.
+    /// The limits that hold for a volume; `None` if it never had any, and its project has no ceiling.
     #[must_use]
     pub fn volume_limits(&self, volume: VolumeId) -> Option<IoLimit> {
+        let own = self.own_limits(volume);
+        let limits = self.below_ceiling(&self.volume(volume)?.name, own.unwrap_or_default());
+        (own.is_some() || limits != IoLimit::default()).then_some(limits)
+    }
+
+    /// Those that were set for the volume itself.
+    #[must_use]
+    pub fn own_limits(&self, volume: VolumeId) -> Option<IoLimit> {
         let all = Some(&self.records.volume_limits).filter(|all| !all.is_empty())?;
         Some(all.get(&codec::encode(&volume))?.applied_to(None))
     }
@@ -55,7 +63,7 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.volume(id).ok_or(CommandRefusal::VolumeNotFound(id))?.clone();
-        let IoLimit { iops, bytes_per_second, .. } = change.applied_to(self.volume_limits(id));
+        let IoLimit { iops, bytes_per_second, .. } = change.applied_to(self.own_limits(id));
         let record =
             VolumeLimitRecord { iops: Some(iops), bytes_per_second: Some(bytes_per_second) };
         self.put_record(&codec::encode(&id), record, changed);

@@ -57,6 +57,8 @@ impl DataCore {
     pub(super) fn accepts(&mut self, now: Time, io: &QueuedIo, out: &mut NodeOutbox) -> bool {
         let refusal = if !self.replicas.contains(&io.stamp.chunk) {
             Some(Refusal::UnknownChunk)
+        } else if self.may_be_outdated(io.stamp.chunk) && self.is_primary_of(io.stamp.chunk) {
+            Some(Refusal::NotReady(NotReady::OpeningTerm))
         } else if io.stamp.generation.is_readers() {
             // A reader has no session, and does not end another client's.
             io.is_write().then_some(Refusal::BadRequest)

@@ -98,6 +98,7 @@ impl DataCore {
         };
         self.tick_schedule.wake(&mut replica);
         self.replicas.insert(chunk, replica);
+        self.doubt_if_restored(chunk, named.store);
         self.dirty.insert(chunk);
     }
 
@@ -244,6 +245,7 @@ impl DataCore {
         let upto = ended.durable.highest_refused_incarnation();
         self.erased.note(now, chunk, upto, &self.timing);
         self.dirty.remove(&chunk);
+        self.guard.doubted.remove(&chunk);
         self.searches.times.forget(chunk);
         self.snapshots.forget(chunk, out);
         let volume = chunk.volume;

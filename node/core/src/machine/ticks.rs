@@ -34,6 +34,8 @@ impl DataCore {
             // Send a heartbeat at once, so that the control plane knows that this node is alive.
             self.last_heartbeat = Time::ZERO;
         }
+        self.tick_guard(now, out);
+        self.tick_strangers(now, out);
         self.begin_next_first_writes(now, out);
         self.tick_cuts(now, out);
         self.continue_copies(now, out);

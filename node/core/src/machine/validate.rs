@@ -1,6 +1,6 @@
 //! Drops messages that no correct peer or control plane sends, before they can reach a journal or an assertion.
 //!
-//! This is no defence against a peer that lies consistently: a later configuration is believed, whoever passes it on.
+//! This is no defence against a holder of the chunk that lies consistently. For other peers, see `strangers.rs`.
 
 use super::DataCore;
 use crate::durable::ReplicaDurable;

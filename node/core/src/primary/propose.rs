@@ -237,8 +237,8 @@ impl Primary {
 
     /// Handles the control plane's request to hand over to another primary and stay as a secondary. Agreeing commits
     /// this replica to nothing: it remains primary until a later epoch is adopted, and every in-sync replica has the
-    /// writes that it acknowledges meanwhile (docs/decisions/0003). It agrees only if it reaches all secondaries over
-    /// either network. Otherwise writes would wait for it afterwards.
+    /// writes that it acknowledges meanwhile (docs/internals/decisions/0003). It agrees only if it reaches all
+    /// secondaries over either network. Otherwise writes would wait for it afterwards.
     pub(crate) fn on_handover_request(
         &mut self,
         epoch: Epoch,
@@ -410,7 +410,7 @@ impl Primary {
         let none_returns = !config.stale.iter().any(|(replica, _)| may_return(*replica, context));
         let wanted = urgency.is_urgent()
             || (!self.proposals.all_missing_were_slow(config, context) && (waited || none_returns));
-        let may = || self.proposals.search.may(now) && context.searches.may(now, urgency);
+        let may = || self.proposals.search.may(now, config) && context.searches.may(now, urgency);
         // A replica with a full store cannot be filled now, and an abandoned one was silent or slow: they are
         // re-adopted if no other placement is available.
         if wanted && may() { Some(Change::SeekLearner) } else { readopt }

@@ -1,8 +1,8 @@
 //! Backoff between a chunk's unsuccessful searches (design.md section 7).
 
 use alloc::collections::VecDeque;
-use ashlar_types::Time;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
+use ashlar_types::{ChunkConfig, Time};
 use core::time::Duration;
 
 const BACKOFF: BackoffPolicy =
@@ -11,6 +11,8 @@ const BACKOFF: BackoffPolicy =
 /// writes would wait many seconds after a few premature searches.
 const SEARCHES_MAX: usize = 12;
 const SEARCHES_WITHIN: Duration = Duration::from_secs(60);
+/// Searches that are not spent on a further replica while writes depend on a learner, which may yet be lost.
+const KEPT_FOR_WRITES: usize = 2;
 
 /// A chunk's search backoff.
 #[derive(Debug)]
@@ -41,10 +43,12 @@ impl SearchBackoff {
     }
 
     /// Whether the chunk may search now.
-    pub(super) fn may(&self, now: Time) -> bool {
-        let used_up = self.searches.len() >= SEARCHES_MAX
-            && self.searches.front().is_some_and(|at| now.since(*at) <= SEARCHES_WITHIN);
-        now >= self.until && !used_up
+    pub(super) fn may(&self, now: Time, config: &ChunkConfig) -> bool {
+        let coming = config.in_sync.len() + config.learners.len();
+        let depends = !config.may_acknowledge() && coming >= usize::from(config.copies_min);
+        let allowed = SEARCHES_MAX - if depends { KEPT_FOR_WRITES } else { 0 };
+        let recent = self.searches.iter().filter(|at| now.since(**at) <= SEARCHES_WITHIN);
+        now >= self.until && recent.count() < allowed
     }
 
     /// Records a search. No reply is expected before `retry`.

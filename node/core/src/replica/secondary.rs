@@ -86,6 +86,7 @@ impl Replica {
             DataMessage::Mirror { epoch, lsn, committed, data, .. } => {
                 self.on_mirror(from, epoch, lsn, committed, data, context)
             }
+            DataMessage::Committed { .. } if from != self.durable.config.primary.node => Ok(()),
             DataMessage::Committed { epoch, lsn, .. } => {
                 if epoch == self.durable.config.epoch && lsn.term == self.durable.term {
                     self.note_committed(lsn, context);
@@ -146,7 +147,10 @@ impl Replica {
     ) -> Result<(), PeerRefusal> {
         self.adopt(config, context);
         let (chunk, epoch) = (config.chunk, config.epoch);
-        if epoch == self.durable.config.epoch && config.is_sound_stale(self.durable.replica) {
+        let held = &self.durable.config;
+        if (epoch, from) == (held.epoch, held.primary.node)
+            && config.is_sound_stale(self.durable.replica)
+        {
             // It is asked as a witness (`primary/witnesses.rs`), and promises nothing.
             let history = self.durable.history();
             context.send_ungated(from, DataMessage::Collected { chunk, epoch, term, history });

@@ -1,4 +1,4 @@
-//! Gives projects their reserved rates (docs/capacity.md).
+//! Gives projects their reserved rates (docs/operate/capacity.md).
 //!
 //! Nodes tell each other what they have served of a project, so each knows whether it is short: below its rate although
 //! its requests wait. While one is, all other volumes of this node share one window, in turns. That window shrinks until

@@ -7,7 +7,7 @@ use ashlar_env::poller::Poller;
 use ashlar_proto::frame::{FrameQueue, push_load_report, push_message};
 use ashlar_proto::token::Rights;
 use ashlar_types::message::data::{Lane, NotReady, Refusal, RequestFence};
-use ashlar_types::message::load::{BucketUse, THROTTLED, VolumeUse};
+use ashlar_types::message::load::{BucketUse, LoadReport, THROTTLED, VolumeUse};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkId, ChunkIndex, Epoch, Generation,
     RequestId, SessionId, StartNumber, StoreId, VolumeId,

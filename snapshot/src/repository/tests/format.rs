@@ -34,7 +34,9 @@ async fn damage_to_any_object_is_named_and_yields_no_wrong_data() {
                 }
             }
         }
-        assert!(noticed > whole.len() / 4, "{path}");
+        // Only an operator reads the spare.
+        let is_spare = path.filename() == Some("spare-catalog");
+        assert!(if is_spare { noticed == 0 } else { noticed > whole.len() / 4 }, "{path}");
         world.store.inner.put(path, whole.into()).await.unwrap();
     }
 }

@@ -73,7 +73,7 @@ async fn restore(world: &World, mut rng: SmallRng) {
         sleep(Duration::from_millis(rng.random_range(0..3_000))).await;
         let (repository, number) = (world.other(), rng.random_range(0..2));
         let pin = |catalog: &mut Catalog| {
-            let oldest = catalog.entries.first().map(|entry| entry.snapshot.clone());
+            let oldest = catalog.clone().into_snapshots().next().map(|entry| entry.snapshot);
             oldest.map(|oldest| catalog.pin(&oldest.id, "restore").map(|()| oldest)).transpose()
         };
         if let Ok(Some(pinned)) = repository.update(volume(number), pin).await {

@@ -7,7 +7,8 @@ use crate::repository::{BLOCK, BLOCK_BYTES, lock};
 use crate::source::{CandidateRange, UploadSource};
 use crate::take::VolumeCutter;
 use ashlar_client::control::ControlPlane;
-use ashlar_proto::v1::{self, DoubtKind, SnapshotGrade};
+use ashlar_client_core::cut::{ChunkGrade, CutFacts};
+use ashlar_proto::v1::{self, DoubtKind};
 use ashlar_types::VolumeId;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -58,6 +59,7 @@ struct State {
     /// A block, and how many of its reads lose their view.
     fragile: (u64, usize),
     lost_chunk: Option<u64>,
+    stalled: Option<u64>,
 }
 
 impl Volumes {
@@ -85,6 +87,11 @@ impl Volumes {
 
     pub(super) fn lose_views(&self, block: u64, views: usize) {
         lock(&self.0).fragile = (block, views);
+    }
+
+    /// Reads of this block take ten minutes.
+    pub(super) fn stall(&self, block: Option<u64>) {
+        lock(&self.0).stalled = block;
     }
 
     pub(super) fn lose_chunk(&self, block: u64) {
@@ -131,9 +138,15 @@ impl VolumeCutter for Volumes {
                 size: SIZE,
                 chunk_bytes,
                 unreadable: Default::default(),
-                grade: state
-                    .lost_chunk
-                    .map_or(SnapshotGrade::Consistent, |_| SnapshotGrade::Partial),
+                least_size: SIZE,
+                facts: CutFacts {
+                    worst_chunk: state
+                        .lost_chunk
+                        .map_or(ChunkGrade::Proven, |_| ChunkGrade::Missing),
+                    is_extent_proven: true,
+                    is_at_risk: false,
+                    has_lost_blocks: false,
+                },
                 doubts: state.lost_chunk.map(missing).into_iter().collect(),
                 source: Box::new(source),
             }
@@ -196,6 +209,9 @@ impl UploadSource for View {
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, SnapshotError>> {
         Box::pin(async move {
             let blocks = range.start / BLOCK_BYTES..range.end / BLOCK_BYTES;
+            if lock(&self.state).stalled.is_some_and(|block| blocks.contains(&block)) {
+                tokio::time::sleep(Duration::from_secs(600)).await;
+            }
             if blocks.contains(&lock(&self.state).fragile.0) {
                 // Other chunks finish meanwhile.
                 tokio::time::sleep(Duration::from_secs(1)).await;

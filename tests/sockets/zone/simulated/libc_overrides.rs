@@ -3,7 +3,7 @@
 //! Our services, tokio, hyper and the standard library read clocks and random numbers in a hundred places. Instead of a
 //! seam in each, this program defines its own `clock_gettime` and `getrandom`, which the linker prefers to those of the C
 //! library. On a thread that runs a world they answer from its time and seed; on other threads they call the kernel. So
-//! the production code runs unchanged, and the same seed gives the same run (docs/testing.md).
+//! the production code runs unchanged, and the same seed gives the same run (docs/internals/testing.md).
 
 #![allow(unsafe_code, reason = "libc functions cannot be overridden in safe code")]
 

@@ -1,6 +1,6 @@
 //! A zone on a simulated network, in virtual time: real members, scripted nodes, and the faults that a test can inject.
 //!
-//! The test runs on a host of its own. See "The gRPC layer" in docs/testing.md.
+//! The test runs on a host of its own. See "The gRPC layer" in docs/internals/testing.md.
 
 use super::ZoneCalls;
 use ashlar_client::control::ControlPlane;

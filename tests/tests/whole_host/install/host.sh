@@ -1,5 +1,5 @@
 #!/bin/sh
-# A host in namespaces, for the test of docs/install.md: it has folders of its own wherever the page writes, and a
+# A host in namespaces, for the test of docs/start/install.md: it has folders of its own wherever the page writes, and a
 # `systemctl` that starts the programs of units. All that runs in it ends with this process.
 #
 #   unshare --mount --pid --net --uts --fork --kill-child --mount-proc host.sh FOLDER
@@ -27,6 +27,7 @@ start() {
   mkdir "/var/lib/$1.started" 2>/dev/null || return 0
   program="$(sed -n 's/^ExecStart=//p' "$file" | sed "s/%i/${1#*@}/g")"
   user="$(sed -n 's/^User=//p' "$file")"
+  USER="$user" sh -c "$(sed -n 's/^ExecStartPre=-+//p' "$file")"
   # Without the rights of root, as systemd does it.
   if [ -n "$user" ]; then program="setpriv --reuid=$user --regid=$user --init-groups $program"; fi
   setsid sh -c "while :; do $program; sleep 1; done" </dev/null >"/var/lib/$1.log" 2>&1 &

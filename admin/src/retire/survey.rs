@@ -1,0 +1,283 @@
+//! Finds what belongs to a host. A zone knows no hosts, only addresses and names.
+//!
+//! The holder of a token chooses the names and addresses in its certificate. So a certificate never leads to a node or
+//! member: only the operator's word and the resolver do.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ashlar_tls::Subject;
+use ashlar_types::regional::STANDBY_PREFIX;
+
+use super::{RetiredHost, RetiredServer, refusal};
+use crate::{Admin, Failure, FailureKind, v1};
+
+/// A client calls every 5 s.
+const CLIENT_SILENT_MILLIS: u64 = 15_000;
+/// With fewer, a zone survives the loss of none.
+const MEMBERS_WANTED: usize = 3;
+/// Every certificate of a host has these.
+const OF_EVERY_HOST: [&str; 2] = ["localhost", "127.0.0.1"];
+
+/// Names and addresses of one host.
+type HostAliases = BTreeSet<String>;
+
+async fn aliases(host: &str) -> HostAliases {
+    let found = tokio::net::lookup_host((host, 0)).await.into_iter().flatten();
+    found.map(|found| found.ip().to_string()).chain([host.to_ascii_lowercase()]).collect()
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// `cluster join` names the certificate of a host's commands after the host.
+fn host_named_by(certificate: &str) -> Option<&str> {
+    certificate.strip_prefix("admin/").or(certificate.strip_prefix("client/"))?.rsplit('/').next()
+}
+
+/// Whether the certificate has the name of this host, of which `cluster join` replaces some characters.
+fn is_named_after(certificate: &str, host: &str) -> bool {
+    let plain =
+        |name: &str| name.replace(|one: char| !one.is_ascii_alphanumeric() && one != '.', "-");
+    host_named_by(certificate).is_some_and(|name| plain(name) == plain(host))
+}
+
+/// The region, divided into the host and the rest.
+#[derive(Default)]
+struct HostSurvey {
+    plan: RetiredHost,
+    aliases: HostAliases,
+    /// Those of hosts with the nodes and members that stay.
+    others: HostAliases,
+    /// The certificates of these nodes and members.
+    staying: BTreeSet<String>,
+    leaving: BTreeSet<String>,
+}
+
+impl HostSurvey {
+    /// Returns whether the node or member is on the host.
+    fn add_server(&mut self, subject: &Subject, at: HostAliases) -> bool {
+        let is_here = !at.is_disjoint(&self.aliases);
+        if is_here {
+            self.leaving.insert(subject.to_string());
+            self.aliases.extend(at);
+        } else {
+            self.staying.insert(subject.to_string());
+            self.others.extend(at);
+        }
+        is_here
+    }
+
+    fn add_certificates(
+        &mut self,
+        holders: Vec<v1::CertificateHolder>,
+        own: &str,
+    ) -> Result<(), Failure> {
+        let (host, mut namesakes) = (&self.plan.host, BTreeSet::new());
+        let unclear =
+            |why| refusal(FailureKind::Conflict, host, why).try_next("give the host's address");
+        for v1::CertificateHolder { name, mut hosts, .. } in holders {
+            hosts.retain(|one| !OF_EVERY_HOST.contains(&one.as_str()));
+            if hosts.iter().any(|one| self.aliases.contains(&one.to_ascii_lowercase())) {
+                // A node that has moved keeps its certificate.
+                self.leaving.extend((!self.staying.contains(&name)).then_some(name));
+            } else if is_named_after(&name, host) {
+                if let Some(other) = hosts.iter().find(|one| self.others.contains(*one)) {
+                    return Err(unclear(format!(
+                        "{name} is for {other}, which has a node or member, but {host} does not resolve to that"
+                    )));
+                }
+                namesakes.extend(hosts.into_iter().next());
+                self.leaving.insert(name);
+            }
+        }
+        if namesakes.len() > 1 {
+            return Err(unclear(format!("several hosts have that name: {namesakes:?}")));
+        }
+        if self.leaving.contains(own) {
+            return Err(refusal(
+                FailureKind::Conflict,
+                host,
+                format!("this command would revoke its own certificate, {own}"),
+            )
+            .try_next("run it on another host with a member, or with another admin's --tls-dir"));
+        }
+        if self.leaving.iter().all(|name| host_named_by(name).is_none()) {
+            self.plan.next.push(
+                "no certificate of its commands is listed; if it has one, run `ashlar cert revoke admin/HOSTNAME` \
+                 or `client/HOSTNAME`".to_owned(),
+            );
+        }
+        if self.leaving.iter().any(|name| name.starts_with("member/")) {
+            self.plan
+                .next
+                .push("its disk has the key of the authority: run `ashlar cert rotate`".to_owned());
+        }
+        self.plan.certificates = self.leaving.iter().cloned().collect();
+        Ok(())
+    }
+
+    /// A revoked client would lose the writes that it has not flushed.
+    fn check_attachments(&mut self, volumes: Vec<v1::Volume>) -> Result<(), Failure> {
+        for v1::Volume { id, name, attachment, .. } in volumes {
+            let Some(attachment) = attachment else { continue };
+            let client = attachment.client_name.trim_start_matches(STANDBY_PREFIX);
+            let client = client.split(' ').next().unwrap_or_default();
+            if !self.leaving.iter().any(|name| is_named_after(name, client)) {
+                continue;
+            }
+            let volume = if name.is_empty() { &id } else { &name };
+            if attachment.heard_millis_ago.unwrap_or(attachment.unheard_millis)
+                < CLIENT_SILENT_MILLIS
+            {
+                return Err(refusal(
+                    FailureKind::Conflict,
+                    &self.plan.host,
+                    format!("volume {volume} is attached there"),
+                )
+                .try_next(format!(
+                    "unmount and detach it there, or run `ashlar detach {id} --force`"
+                )));
+            }
+            self.plan
+                .next
+                .push(format!("release volume {volume} with `ashlar detach {id} --force`"));
+        }
+        Ok(())
+    }
+}
+
+impl Admin {
+    pub(super) async fn nodes_of(&self, zone: &str) -> Result<Vec<v1::Node>, Failure> {
+        let request = v1::ListNodesRequest { zone: zone.to_owned(), ..Default::default() };
+        Ok(self.control.request(&format!("list the nodes of zone {zone}"), &request).await?.nodes)
+    }
+
+    pub(super) async fn members_of(&self, zone: &str) -> Result<Vec<v1::Member>, Failure> {
+        let request = v1::ListMembersRequest { zone: zone.to_owned(), ..Default::default() };
+        Ok(self
+            .control
+            .request(&format!("list the members of zone {zone}"), &request)
+            .await?
+            .members)
+    }
+
+    pub(super) async fn plan_retirement(
+        &self,
+        host: &str,
+        zones: &[String],
+    ) -> Result<RetiredHost, Failure> {
+        if host.parse::<IpAddr>().is_err()
+            && !ashlar_env::address::is_host_and_port(&format!("{host}:1"))
+        {
+            return Err(refusal(
+                FailureKind::Usage,
+                host,
+                "give its name or address, without a port",
+            ));
+        }
+        let mut survey = HostSurvey { aliases: aliases(host).await, ..Default::default() };
+        survey.plan.host = host.to_owned();
+        for zone in zones {
+            self.survey_servers(zone, &mut survey).await?;
+        }
+        if let Some(own) = self.control.own_name() {
+            let (mut holders, mut volumes) = (Vec::new(), Vec::new());
+            for zone in zones.iter().cloned() {
+                let request = v1::GetTrustRequest { zone: zone.clone(), ..Default::default() };
+                let trust = self.control.request("list certificates", &request).await?;
+                // A name whose certificate is revoked may belong to another host by now.
+                let is_held = |one: &v1::CertificateHolder| {
+                    !matches!(
+                        one.state(),
+                        v1::CertificateState::Revoked | v1::CertificateState::Temporary
+                    )
+                };
+                holders.extend(trust.issued.into_iter().chain(trust.holders).filter(is_held));
+                let filter = "attached=true".to_owned();
+                volumes.extend(
+                    self.volumes(v1::ListVolumesRequest { zone, filter, ..Default::default() })
+                        .await?
+                        .volumes,
+                );
+            }
+            survey.add_certificates(holders, &own)?;
+            survey.check_attachments(volumes)?;
+        }
+        if survey.leaving.is_empty() {
+            return Err(refusal(
+                FailureKind::NotFound,
+                host,
+                "no node, member or certificate has that host name or primary address; it may be retired already",
+            )
+            .try_next("`ashlar status` and `ashlar cert list` show the hosts"));
+        }
+        Ok(survey.plan)
+    }
+
+    async fn survey_servers(&self, zone: &str, survey: &mut HostSurvey) -> Result<(), Failure> {
+        let members = self.members_of(zone).await?;
+        let mut left = members.len();
+        for member in &members {
+            let at = aliases(host_of(&member.address)).await;
+            if survey.add_server(&Subject::member(zone, member.id), at) {
+                survey
+                    .plan
+                    .members
+                    .push(RetiredServer { zone: zone.to_owned(), number: member.id });
+                left -= 1;
+            }
+        }
+        if left < members.len().min(MEMBERS_WANTED) {
+            survey.plan.next.push(format!(
+                "zone {zone} needs another member: run `ashlar cluster join TOKEN` on a host with a node and no member"
+            ));
+        }
+        for node in self.nodes_of(zone).await? {
+            let at = [host_of(&node.primary_address).to_owned()].into();
+            if survey.add_server(&Subject::node(zone, node.id), at) {
+                survey.plan.nodes.push(RetiredServer { zone: zone.to_owned(), number: node.id });
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What is revoked with this host, in a zone with nodes at 10.0.0.1 and 10.0.0.2.
+    fn revoked(host: &str, holders: &[(&str, &str)]) -> Option<String> {
+        let mut survey = HostSurvey { aliases: [host.to_owned()].into(), ..Default::default() };
+        survey.plan.host = host.to_owned();
+        for number in [1, 2] {
+            survey.add_server(&Subject::node("a", number), [format!("10.0.0.{number}")].into());
+        }
+        let holders = holders.iter().map(|(name, at)| v1::CertificateHolder {
+            name: (*name).to_owned(),
+            hosts: vec![(*at).to_owned(), "localhost".to_owned()],
+            ..Default::default()
+        });
+        survey.add_certificates(holders.collect(), "admin/me").ok()?;
+        Some(survey.plan.certificates.join(" "))
+    }
+
+    #[test]
+    fn only_the_certificates_of_that_host_are_revoked() {
+        let holders = [
+            ("admin/one", "10.0.0.1"),
+            ("node/a/2", "10.0.0.1"),
+            ("client/shop/web", "10.0.0.7"),
+            ("client/blog/web", "10.0.0.8"),
+            ("client/shop/db", "10.0.0.9"),
+            ("operator/db", "10.0.0.10"),
+        ];
+        assert_eq!(revoked("10.0.0.1", &holders).unwrap(), "admin/one node/a/1");
+        assert_eq!(revoked("db", &holders).unwrap(), "client/shop/db");
+        assert_eq!(revoked("localhost", &holders).unwrap(), "");
+        assert_eq!(revoked("web", &holders), None, "two hosts");
+        assert_eq!(revoked("one", &holders), None, "only a certificate says that it has a node");
+    }
+}

@@ -1,0 +1,31 @@
+//! The arguments and views of the product's commands, one file per noun. Those of tools are in `tools/commands/`.
+
+pub(crate) mod access;
+pub(crate) mod attach;
+pub(crate) mod capacity;
+pub(crate) mod cluster;
+pub(crate) mod config;
+pub(crate) mod containers;
+pub(crate) mod controlplane;
+pub(crate) mod detach;
+pub(crate) mod dev;
+pub(crate) mod doctor;
+pub(crate) mod events;
+pub(crate) mod hold;
+pub(crate) mod key;
+pub(crate) mod metrics;
+pub(crate) mod mount;
+pub(crate) mod nbd;
+pub(crate) mod node;
+pub(crate) mod operation;
+pub(crate) mod place;
+pub(crate) mod remirror;
+pub(crate) mod snapshot;
+pub(crate) mod standby;
+pub(crate) mod status;
+pub(crate) mod support;
+pub(crate) mod throttle;
+pub(crate) mod transfer;
+pub(crate) mod upgrade;
+pub(crate) mod volume;
+pub(crate) mod zone;

@@ -1,0 +1,222 @@
+//! `ashlar cluster`: the arguments and output of the installer (`host/install/`).
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ashlar_admin::{Failure, RetiredHost};
+use ashlar_cli_base::global::GlobalArgs;
+use ashlar_cli_base::render::{Format, Renderer, Show};
+use ashlar_cli_base::{connect, duration};
+use ashlar_install::{HostOptions, JoinedView, init, join, join_cell, refresh, secure};
+use ashlar_types::ZoneId;
+use serde::Serialize;
+
+use crate::commands::access;
+use crate::output::ViewOf;
+
+/// Commands that set up a host. They need root and the package.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Start a new installation on this host: an authority, a member and a node. Prints the command for other hosts.
+    Init {
+        /// Name of the zone.
+        #[arg(long, default_value = "a")]
+        zone: ZoneId,
+        #[command(flatten)]
+        host: HostArgs,
+    },
+    /// Add this host to a zone: as a node with --store, otherwise as a client.
+    ///
+    /// A host with stores also runs a member, until the zone has three. Repeat the command to refresh the host's list of
+    /// members; with a token, also its certificates.
+    Join {
+        /// From `cluster init` or `cluster token`. A host that has a certificate, or uses --no-tls, may give the name or
+        /// address of a member instead.
+        #[arg(value_name = "TOKEN")]
+        member: String,
+        /// Join this zone of the region; it is started here if it does not exist (default: the token's).
+        #[arg(long)]
+        zone: Option<ZoneId>,
+        /// Give this host to the regional cell instead. --zone says where it stands; the first of each zone runs a member.
+        #[arg(long, requires_all = ["zone", "stores"], conflicts_with = "rack")]
+        regional: bool,
+        #[command(flatten)]
+        host: HostArgs,
+    },
+    /// Tell this host of members that have joined or left. `ashlar-renew.timer` runs it.
+    Refresh,
+    /// Take another host out for good: drain and remove its node, remove its member, and revoke its certificates.
+    ///
+    /// The host may be dead, or only a client. Refuses if a replica has no other place, a zone would lose its quorum, or
+    /// a volume is in use there. Repeat the command after an interruption.
+    Retire {
+        /// Its address on the primary network, or its name.
+        host: String,
+        /// Check and list the steps, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Print a token for `cluster join`. Without --client or --project its holder can become an admin.
+    Token {
+        /// Only for hosts that use volumes.
+        #[arg(long)]
+        client: bool,
+        /// Only for hosts that use this project's volumes.
+        #[arg(long, value_name = "NAME")]
+        project: Option<String>,
+        /// How long it is valid, up to 30 days.
+        #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration::parse_span)]
+        life: u64,
+        /// Only one host can join with it.
+        #[arg(long)]
+        once: bool,
+    },
+    /// Move a running region to TLS, without unmounting.
+    ///
+    /// Run it on one host with a member, then the `cluster join` that it prints on every other host, then --finish.
+    Secure {
+        /// Require TLS from now on. Refuses while a node, member or client would be cut off.
+        #[arg(long)]
+        finish: bool,
+        /// Finish although some would.
+        #[arg(long, requires = "finish")]
+        force: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HostArgs {
+    /// Where a disk is mounted; repeat for each. The store is its folder `store`, with 90 % of the disk's free space.
+    #[arg(long = "store", value_name = "DIR")]
+    stores: Vec<PathBuf>,
+    /// This host's name or address on the primary network (default: the address that reaches the member, or its only
+    /// private one).
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// Its name or address on the replication network (default: it has only the primary one).
+    #[arg(long, value_name = "HOST")]
+    replication_address: Option<String>,
+    /// Rack label. Replicas of a chunk are placed in different racks if possible.
+    #[arg(long, value_name = "LABEL")]
+    rack: Option<String>,
+    /// The zone's repository for snapshots, if it has none and this host runs a member. Later hosts need not name it.
+    #[arg(long, value_name = "LOCATION")]
+    repository: Option<String>,
+    /// Encrypt and authenticate nothing: whoever reaches a member can delete every volume.
+    #[arg(long)]
+    no_tls: bool,
+}
+
+impl HostArgs {
+    fn options(&self) -> HostOptions {
+        HostOptions {
+            stores: self.stores.clone(),
+            address: self.address.clone(),
+            replication_address: self.replication_address.clone(),
+            rack: self.rack.clone(),
+            repository: self.repository.clone(),
+            no_tls: self.no_tls,
+        }
+    }
+}
+
+impl Show for ViewOf<JoinedView> {
+    fn table(&self) -> String {
+        let runs = [
+            self.0.member.map(|id| format!("member-{id}")),
+            self.0.node.map(|id| format!("node-{id}")),
+        ];
+        let runs = runs.into_iter().flatten().collect::<Vec<_>>().join(" and ");
+        let next = self
+            .0
+            .token
+            .as_ref()
+            .map(|token| format!("\nadd a host with: ashlar cluster join {token} --store DIR"));
+        format!(
+            "this host is {} of zone {}{}",
+            if runs.is_empty() { "a client" } else { &runs },
+            self.0.zone,
+            next.unwrap_or_default()
+        )
+    }
+}
+
+impl Show for ViewOf<RetiredHost> {
+    fn table(&self) -> String {
+        let RetiredHost { host, nodes, members, certificates, next, dry_run, .. } = &self.0;
+        let mut lines = vec![match dry_run {
+            true => format!("dry run: {host} would be retired"),
+            false => format!("{host} is retired"),
+        }];
+        lines.extend(
+            nodes.iter().map(|one| {
+                format!("  drained and removed: node-{} of zone {}", one.number, one.zone)
+            }),
+        );
+        lines.extend(
+            members
+                .iter()
+                .map(|one| format!("  removed: member-{} of zone {}", one.number, one.zone)),
+        );
+        lines.extend(certificates.iter().map(|name| format!("  revoked: {name}")));
+        lines.extend(next.iter().map(|step| format!("next: {step}")));
+        lines.join("\n")
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct SecuredView {
+    zones: Vec<String>,
+}
+
+impl Show for SecuredView {
+    fn table(&self) -> String {
+        format!("TLS is required in zone {}", self.zones.join(", "))
+    }
+}
+
+pub(crate) fn run(
+    command: &ClusterCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let within = Duration::from_secs(global.timeout);
+    match command {
+        ClusterCommand::Init { zone, host } => {
+            output.show(&ViewOf(init(*zone, &host.options(), within)?))
+        }
+        ClusterCommand::Join { member, zone: Some(zone), regional: true, host } => {
+            output.show(&ViewOf(join_cell(member, *zone, &host.options(), within)?))
+        }
+        ClusterCommand::Join { member, zone, host, .. } => {
+            output.show(&ViewOf(join(member, *zone, &host.options(), within)?))
+        }
+        ClusterCommand::Refresh => refresh(within),
+        ClusterCommand::Retire { host, dry_run } => {
+            let progress = |news: &str| {
+                if output.format() == Format::Table {
+                    writeln!(io::stderr(), "{news}").ok();
+                }
+            };
+            let admin = connect::find(global)?.admin();
+            output.show(&ViewOf(connect::block_on(admin.retire(host, *dry_run, progress))?))
+        }
+        ClusterCommand::Secure { finish: false, .. } => {
+            output.show(&ViewOf(secure::begin(within)?))
+        }
+        ClusterCommand::Secure { force, .. } => {
+            output.show(&SecuredView { zones: secure::finish(&connect::find(global)?, *force)? })
+        }
+        ClusterCommand::Token { client, project, life, once } => {
+            let of_project = project.as_ref().map(|project| format!("client/{project}/"));
+            let scope = of_project.as_deref().unwrap_or(if *client { "client/" } else { "" });
+            let request = ashlar_proto::v1::CreateTokenRequest {
+                scope: scope.into(),
+                life_millis: *life,
+                once: *once,
+            };
+            output.show(&access::token(&connect::find(global)?, &request)?)
+        }
+    }
+}

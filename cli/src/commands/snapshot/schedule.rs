@@ -1,0 +1,234 @@
+//! `ashlar snapshot schedule`: sets, lists and deletes the schedules of zones.
+
+use ashlar_admin::Failure;
+use ashlar_cli_base::connect::{self, ZoneClient, client_token};
+use ashlar_cli_base::global::GlobalArgs;
+use ashlar_cli_base::render::{Renderer, Show, columns, date};
+use ashlar_cli_base::{completion, duration, size};
+use ashlar_proto::v1;
+use clap::Subcommand;
+use serde::Serialize;
+
+use crate::commands::operation::ask_zones;
+use crate::output::failure;
+
+/// Commands for schedules.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ScheduleCommand {
+    /// Take snapshots at intervals. A new schedule begins now; one of the same name is replaced, and keeps its rhythm.
+    Set {
+        /// Its name, unique in the zone.
+        name: String,
+        /// Volumes of one zone, by id or name. Each snapshot takes all of them at one moment.
+        #[arg(required = true, add = completion::volumes())]
+        volumes: Vec<String>,
+        /// Time between snapshots, for example 15m, 6h or 1d.
+        #[arg(long, value_name = "TIME", value_parser = interval)]
+        every: u64,
+        /// Number of snapshots to keep; older ones of this schedule are deleted.
+        #[arg(long)]
+        keep: u32,
+        /// Read and check this much of each snapshot before it is listed, going round the volume, for example 10GiB.
+        #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+        verify: Option<u64>,
+        /// Zone of the volumes (default: that of the first).
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// List the schedules of all zones.
+    #[command(alias = "ls")]
+    List {
+        /// List only this zone.
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+    },
+    /// Delete a schedule. Its snapshots stay.
+    #[command(alias = "rm")]
+    Delete {
+        /// Its name.
+        name: String,
+        /// Zone, if the region has several.
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+fn interval(text: &str) -> Result<u64, String> {
+    duration::parse_any(text)?
+        .ok_or_else(|| "use a time such as 6h, or delete the schedule".to_owned())
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the control plane rejects the call.
+pub(crate) fn run(
+    command: ScheduleCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let (control, client_token) = (connect::find(global)?, client_token());
+    match command {
+        ScheduleCommand::Set { name, volumes, every, keep, verify, zone, dry_run } => {
+            let what = format!("set schedule {name}");
+            let zone = zone.map_or_else(|| zone_of(&control, &what, &volumes), Ok)?;
+            let schedule = v1::SnapshotSchedule {
+                name,
+                volumes,
+                interval_millis: every,
+                keep,
+                verify_bytes: verify.unwrap_or(0),
+                ..Default::default()
+            };
+            let request = v1::SetSnapshotScheduleRequest {
+                zone,
+                schedule: Some(schedule),
+                client_token,
+                dry_run,
+            };
+            let answer = control.ask(&what, &request)?;
+            if answer.schedule.as_ref().is_some_and(|set| set.verify_bytes != verify.unwrap_or(0)) {
+                failure::warn(
+                    "the zone's release ignores --verify: upgrade it, and set the schedule again",
+                );
+            }
+            output
+                .show(&ScheduleList { schedules: views(answer.schedule, answer.revision), dry_run })
+        }
+        ScheduleCommand::List { zone } => {
+            let request = |zone| v1::ListSnapshotSchedulesRequest { zone };
+            let answers = ask_zones(&control, "list the schedules", zone, request)?.into_iter();
+            let schedules =
+                answers.flat_map(|answer| views(answer.schedules, answer.revision)).collect();
+            output.show(&ScheduleList { schedules, dry_run: false })
+        }
+        ScheduleCommand::Delete { name, zone, dry_run } => {
+            let zone =
+                zone.unwrap_or_else(|| control.default_zone().unwrap_or_default().to_owned());
+            let request = v1::DeleteSnapshotScheduleRequest {
+                zone,
+                name: name.clone(),
+                client_token,
+                dry_run,
+            };
+            control.ask(&format!("delete schedule {name}"), &request)?;
+            output.show(&DeletedSchedule { name, dry_run })
+        }
+    }
+}
+
+fn zone_of(control: &ZoneClient, what: &str, volumes: &[String]) -> Result<String, Failure> {
+    if let Some(zone) = control.default_zone() {
+        return Ok(zone.to_owned());
+    }
+    let request = v1::GetVolumeRequest {
+        volume: volumes.first().cloned().unwrap_or_default(),
+        ..Default::default()
+    };
+    Ok(control.ask(what, &request)?.revision.unwrap_or_default().zone)
+}
+
+#[derive(Debug, Serialize)]
+struct ScheduleView {
+    zone: String,
+    name: String,
+    volumes: Vec<String>,
+    interval_millis: u64,
+    keep: u32,
+    next_unix_millis: u64,
+    succeeded_unix_millis: u64,
+    last_operation: String,
+    verify_bytes: u64,
+    /// Why its last snapshot keeps failing.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    error: String,
+}
+
+fn views(
+    schedules: impl IntoIterator<Item = v1::SnapshotSchedule>,
+    at: Option<v1::Revision>,
+) -> Vec<ScheduleView> {
+    let zone = at.unwrap_or_default().zone;
+    let view = |v1::SnapshotSchedule {
+                    name,
+                    volumes,
+                    interval_millis,
+                    keep,
+                    next_unix_millis,
+                    succeeded_unix_millis,
+                    last_operation,
+                    verify_bytes,
+                    error,
+                    ..
+                }| {
+        ScheduleView {
+            zone: zone.clone(),
+            name,
+            volumes,
+            interval_millis,
+            keep,
+            next_unix_millis,
+            succeeded_unix_millis,
+            last_operation,
+            verify_bytes,
+            error,
+        }
+    };
+    schedules.into_iter().map(view).collect()
+}
+
+#[derive(Debug, Serialize)]
+struct ScheduleList {
+    schedules: Vec<ScheduleView>,
+    dry_run: bool,
+}
+
+impl Show for ScheduleList {
+    fn table(&self) -> String {
+        if self.schedules.is_empty() {
+            return "no schedules".to_owned();
+        }
+        let row = |one: &ScheduleView| {
+            let (every, next) = (duration::age(one.interval_millis), date(one.next_unix_millis));
+            [
+                &one.zone,
+                &one.name,
+                &every,
+                &one.keep.to_string(),
+                &if one.verify_bytes == 0 { "-".to_owned() } else { size::show(one.verify_bytes) },
+                &next,
+                &one.last_operation,
+                &one.volumes.join(" "),
+            ]
+            .map(String::clone)
+        };
+        let header =
+            ["ZONE", "NAME", "EVERY", "KEEP", "VERIFY", "NEXT", "LAST OPERATION", "VOLUMES"];
+        let failing = self.schedules.iter().filter(|one| !one.error.is_empty());
+        let table = failing.fold(columns(header, self.schedules.iter().map(row)), |text, one| {
+            format!("{text}\n{} fails: {}", one.name, one.error)
+        });
+        if self.dry_run { format!("dry run: this would be set\n{table}") } else { table }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct DeletedSchedule {
+    name: String,
+    dry_run: bool,
+}
+
+impl Show for DeletedSchedule {
+    fn table(&self) -> String {
+        match self.dry_run {
+            true => format!("dry run: schedule {} would be deleted", self.name),
+            false => format!("deleted schedule {}", self.name),
+        }
+    }
+}

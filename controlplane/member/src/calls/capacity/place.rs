@@ -1,0 +1,70 @@
+//! `ExplainPlacement`: why each node holds a replica, would get the next one, or would not.
+//!
+//! `controlplane/core/src/place/explain.rs` has the reasons.
+
+use crate::calls::volumes::{copies_wanted, geometry};
+use crate::errors::api_error;
+use crate::{CallStep, Member, Now, Reply};
+use ashlar_controlplane_core::liveness;
+use ashlar_controlplane_core::place::explain::{
+    Explanation, NodeExplanation, NodeOutcome, explain_chunk, explain_volume,
+};
+use ashlar_proto::reason::ApiError;
+use ashlar_proto::v1;
+use ashlar_types::{ChunkId, ChunkIndex};
+
+impl Member {
+    pub(crate) fn explain_placement(
+        &mut self,
+        now: Now,
+        request: &v1::ExplainPlacementRequest,
+    ) -> Result<CallStep, ApiError> {
+        let explanation = self.explain(now, request)?;
+        let reply = v1::ExplainPlacementResponse {
+            nodes: explanation.nodes.into_iter().map(|node| self.explained(node)).collect(),
+            problem: explanation.problem,
+            copy_bytes: explanation.bytes,
+            revision: None,
+        };
+        Ok(CallStep::Done(Reply::ExplainPlacement(reply)))
+    }
+
+    fn explain(
+        &self,
+        now: Now,
+        request: &v1::ExplainPlacementRequest,
+    ) -> Result<Explanation, ApiError> {
+        let Some(lead) = &self.lead else { return Err(self.not_leader()) };
+        if !lead.seen.is_grace_period_over(now.time) {
+            return Err(api_error::just_elected());
+        }
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
+        if request.volume.is_empty() {
+            let geometry = geometry(request.size_bytes, 0, self.options.small_chunks)?;
+            let copies = usize::from(copies_wanted(request.copies)?);
+            let (space, _held) = self.space_for(lead, &verdicts, "");
+            return Ok(explain_volume(geometry, copies, space));
+        }
+        let volume = self.find(&request.volume)?;
+        let chunk = ChunkId { volume: volume.id, index: ChunkIndex(request.chunk) };
+        let config = self.state.config(chunk).ok_or_else(|| {
+            let chunks = volume.geometry.chunk_count();
+            let problem = format!("the volume has {chunks} chunks, counted from 0");
+            api_error::invalid("chunk", problem)
+        })?;
+        let space = lead.space(&self.state, &verdicts, self.options.peers_per_node_max);
+        Ok(explain_chunk(config, &lead.seen, space))
+    }
+
+    fn explained(&self, explained: NodeExplanation) -> v1::ExplainedNode {
+        let NodeExplanation { node, outcome, why, free_bytes, copies } = explained;
+        let outcome = match outcome {
+            NodeOutcome::Holds => v1::PlacementOutcome::Holds,
+            NodeOutcome::Chosen => v1::PlacementOutcome::Chosen,
+            NodeOutcome::Possible => v1::PlacementOutcome::Possible,
+            NodeOutcome::Refused => v1::PlacementOutcome::Refused,
+        };
+        let rack = self.state.node(node).map(|record| record.rack.clone()).unwrap_or_default();
+        v1::ExplainedNode { node: node.0, outcome: outcome.into(), why, rack, free_bytes, copies }
+    }
+}

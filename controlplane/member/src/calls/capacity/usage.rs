@@ -1,0 +1,189 @@
+//! What nodes report about capacity, and the peaks of projects until they are committed.
+
+use super::reservations::PROJECTS_MAX;
+use crate::leader::leading;
+use crate::{Member, Now, SessionKey};
+use ashlar_controlplane_core::liveness::Verdicts;
+use ashlar_controlplane_core::liveness::observe::Observations;
+use ashlar_controlplane_core::state::ZoneState;
+use ashlar_controlplane_core::state::projects::{HOUR_MILLIS, UsageRecord, project_of};
+use ashlar_controlplane_core::state::settings::SettingChange;
+use ashlar_proto::v1;
+use ashlar_types::level::Feature;
+use ashlar_types::message::load::{UNIT_BYTES_PER_SECOND, UNIT_COPIES, UNIT_IOPS, units_for};
+use ashlar_types::{NodeId, Time};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// Nodes send a survey every second; those of earlier releases never do.
+const SURVEYED_WITHIN: Duration = Duration::from_secs(2);
+const MINUTE: Duration = Duration::from_secs(60);
+const ALLOCATIONS_KEPT: usize = 24 * 60;
+/// The share of what nodes deliver that can be reserved.
+const RESERVABLE_PERCENT: u64 = 80;
+/// A lower rate shows only how little there was to copy.
+const REBUILD_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// Of each list and text in a survey.
+const ITEMS_MAX: usize = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct CapacityWatch {
+    surveys: BTreeMap<NodeId, (Time, v1::NodeSurvey)>,
+    /// By node and project, requests and bytes per second.
+    rates: BTreeMap<NodeId, BTreeMap<String, (u64, u64)>>,
+    peaks: BTreeMap<String, UsageRecord>,
+    /// The bytes allocated at each minute.
+    allocations: VecDeque<(Time, u64)>,
+    pub(super) survival: Option<v1::SurvivalSummary>,
+}
+
+impl CapacityWatch {
+    pub(super) fn survey(&self, node: NodeId) -> Option<&v1::NodeSurvey> {
+        self.surveys.get(&node).map(|(_, survey)| survey)
+    }
+
+    /// False while a new leader awaits surveys: it would take every reservation for degraded.
+    pub(super) fn has_heard_all(&self, now: Time, seen: &Observations, state: &ZoneState) -> bool {
+        now.since(seen.leads_since()) > SURVEYED_WITHIN * 2
+            || state.nodes().all(|record| self.surveys.contains_key(&record.node))
+    }
+
+    /// Over the nodes that work.
+    pub(super) fn sum(&self, verdicts: &Verdicts, of: fn(&v1::NodeSurvey) -> u64) -> u64 {
+        let working = verdicts.iter().filter(|(_, verdict)| verdict.can_follow());
+        working.filter_map(|(node, _)| self.survey(*node)).map(of).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn throughput_units(&self, verdicts: &Verdicts) -> u64 {
+        let units = |of, per_unit| {
+            self.sum(verdicts, of).saturating_mul(RESERVABLE_PERCENT) / 100 / UNIT_COPIES / per_unit
+        };
+        if (verdicts.values().filter(|verdict| verdict.can_follow()).count() as u64) < UNIT_COPIES {
+            return 0;
+        }
+        units(|survey| survey.deliverable_iops, UNIT_IOPS)
+            .min(units(|survey| survey.deliverable_bytes_per_second, UNIT_BYTES_PER_SECOND))
+    }
+
+    pub(super) fn full_in_millis(&self, now: Time, allocated: u64, free: u64) -> Option<u64> {
+        // One volume in a minute is no trend.
+        let (then, before) = self.allocations.front().filter(|_| self.allocations.len() > 10)?;
+        let millis = (u128::from(free) * now.since(*then).as_millis())
+            .checked_div(allocated.saturating_sub(*before).into())?;
+        u64::try_from(millis).ok()
+    }
+
+    pub(super) fn usage_of(&self, state: &ZoneState, project: &str) -> Vec<v1::ProjectUsage> {
+        let mut hours = BTreeMap::<u64, UsageRecord>::new();
+        let latest = self.peaks.get(project).map(|peak| UsageRecord {
+            units: state.project(project).map_or(0, |one| one.provisioned),
+            allocated_bytes: state
+                .project_volumes()
+                .get(project)
+                .map_or(0, |volumes| volumes.allocated_bytes),
+            ..peak.clone()
+        });
+        for record in state.usage().filter(|one| one.name == project).chain(&latest) {
+            hours.entry(record.at_millis).or_default().merge(record);
+        }
+        let shown = |(
+            at_unix_millis,
+            UsageRecord { iops, bytes_per_second, allocated_bytes, units, .. },
+        )| v1::ProjectUsage {
+            at_unix_millis,
+            peak_iops: iops,
+            peak_bytes_per_second: bytes_per_second,
+            allocated_bytes,
+            reserved_units: units,
+            used_units: units_for(allocated_bytes / UNIT_COPIES, iops, bytes_per_second),
+        };
+        hours.into_iter().map(shown).collect()
+    }
+
+    fn note_peak(&mut self, record: UsageRecord) {
+        if self.peaks.len() < PROJECTS_MAX || self.peaks.contains_key(&record.name) {
+            self.peaks
+                .entry(record.name.clone())
+                .and_modify(|peak| peak.merge(&record))
+                .or_insert(record);
+        }
+    }
+}
+
+impl Member {
+    pub(crate) fn on_survey(&mut self, now: Now, session: SessionKey, mut survey: v1::NodeSurvey) {
+        let Some(lead) = &mut self.lead else { return };
+        let Some(node) = lead
+            .sessions
+            .get(&session)
+            .filter(|session| session.active)
+            .map(|session| session.node())
+        else {
+            return;
+        };
+        let mut rates = BTreeMap::<String, (u64, u64)>::new();
+        for load in std::mem::take(&mut survey.volumes).into_iter().take(PROJECTS_MAX) {
+            let volume = load.volume.parse().ok().and_then(|id| self.state.volume(id));
+            if let Some(project) = volume.and_then(|volume| project_of(&volume.name)) {
+                let sum = rates.entry(project.to_owned()).or_default();
+                *sum =
+                    (sum.0.saturating_add(load.iops), sum.1.saturating_add(load.bytes_per_second));
+            }
+        }
+        let tidy = |text: &mut String| {
+            *text = text.chars().filter(|letter| !letter.is_control()).take(ITEMS_MAX).collect()
+        };
+        if survey.rebuild_bytes_per_second < REBUILD_BYTES_PER_SECOND_MIN {
+            survey.rebuild_bytes_per_second = 0;
+        }
+        survey.limits.truncate(ITEMS_MAX);
+        survey.limits.iter_mut().for_each(|limit| tidy(&mut limit.what));
+        survey.networks.truncate(2);
+        for network in &mut survey.networks {
+            network.routes.truncate(ITEMS_MAX);
+            network.routes.iter_mut().chain([&mut network.interface]).for_each(tidy);
+        }
+        lead.capacity.rates.insert(node, rates);
+        lead.capacity.surveys.insert(node, (now.time, survey));
+    }
+
+    /// Follows the peaks of projects. Once a minute, returns those that have risen.
+    pub(crate) fn usage_step(&mut self, now: Now) -> Option<SettingChange> {
+        let (promised, watch) = (self.promised_bytes(), &mut leading(&mut self.lead).capacity);
+        let at_millis = self.state.clock_millis().max(now.wall_millis) / HOUR_MILLIS * HOUR_MILLIS;
+        watch.surveys.retain(|node, _| self.state.node(*node).is_some());
+        watch.rates.retain(|node, _| {
+            watch.surveys.get(node).is_some_and(|(at, _)| now.time.since(*at) < SURVEYED_WITHIN)
+        });
+        let mut sums = BTreeMap::<String, UsageRecord>::new();
+        for (name, (iops, bytes_per_second)) in watch.rates.values().flatten() {
+            let sum = sums.entry(name.clone()).or_default();
+            (sum.iops, sum.bytes_per_second) = (
+                sum.iops.saturating_add(*iops),
+                sum.bytes_per_second.saturating_add(*bytes_per_second),
+            );
+        }
+        let is_due = watch.allocations.back().is_none_or(|(at, _)| now.time.since(*at) >= MINUTE);
+        if is_due {
+            self.state
+                .projects()
+                .filter(|one| one.provisioned > 0)
+                .for_each(|one| sums.entry(one.name.clone()).or_default().units = one.provisioned);
+        }
+        sums.into_iter()
+            .for_each(|(name, sum)| watch.note_peak(UsageRecord { name, at_millis, ..sum }));
+        if !is_due {
+            return None;
+        }
+        watch.allocations.push_back((now.time, promised));
+        watch.allocations.drain(..watch.allocations.len().saturating_sub(ALLOCATIONS_KEPT));
+        let volumes = (!watch.peaks.is_empty()).then(|| self.state.project_volumes())?;
+        let allocated = |name: &str| volumes.get(name).map_or(0, |volumes| volumes.allocated_bytes);
+        let peaks = std::mem::take(&mut watch.peaks)
+            .into_values()
+            .map(|peak| UsageRecord { allocated_bytes: allocated(&peak.name), ..peak });
+        let usage: Vec<_> = peaks.filter(|peak| self.state.is_new_usage(peak)).collect();
+        (!usage.is_empty() && self.state.level().allows(Feature::LoadReports))
+            .then(|| SettingChange { usage, ..Default::default() })
+    }
+}

@@ -1,0 +1,15 @@
+//! The calls by which operators run a zone: members, nodes, rebuilds, throttles, health, trust and upgrades.
+
+pub(crate) mod addresses;
+mod certificates;
+pub(crate) mod config;
+mod drain;
+pub(crate) mod health;
+mod limit;
+mod maintenance;
+pub(crate) mod members;
+pub(crate) mod remirror;
+mod removal;
+pub(crate) mod throttles;
+pub(crate) mod trust;
+pub(crate) mod upgrade;

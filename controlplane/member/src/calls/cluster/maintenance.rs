@@ -1,0 +1,119 @@
+//! `CheckStop` and `SetMaintenance`.
+
+use super::throttles::check_lines;
+use crate::calls::CallStep;
+use crate::errors::api_error;
+use crate::methods::TokenNumber;
+use crate::{Member, Now, Reply};
+use ashlar_controlplane_core::liveness;
+use ashlar_controlplane_core::plan::maintenance::blocked_without;
+use ashlar_controlplane_core::state::command::ZoneAction;
+use ashlar_controlplane_core::state::settings::{MaintenanceRecord, SettingChange};
+use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
+use ashlar_types::NodeId;
+use std::collections::BTreeSet;
+
+const MAINTENANCE_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
+const VOLUMES_NAMED_MAX: usize = 10;
+
+impl Member {
+    pub(crate) fn check_stop(
+        &mut self,
+        now: Now,
+        request: &v1::CheckStopRequest,
+    ) -> Result<CallStep, ApiError> {
+        let problems = self.problems_without(now, &request.nodes, &request.members)?;
+        Ok(CallStep::Done(Reply::CheckStop(v1::CheckStopResponse { problems, revision: None })))
+    }
+
+    fn problems_without(
+        &self,
+        now: Now,
+        nodes: &[u32],
+        members: &[u64],
+    ) -> Result<Vec<String>, ApiError> {
+        let nodes: BTreeSet<NodeId> = nodes.iter().copied().map(NodeId).collect();
+        if let Some(unknown) = nodes.iter().find(|node| self.state.node(**node).is_none()) {
+            return Err(api_error::node_not_found(*unknown));
+        }
+        let lead = self.lead_for_leaving(now, nodes.first().copied().unwrap_or(NodeId(0)))?;
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let blocked = blocked_without(&nodes, &self.state, &lead.seen, &verdicts);
+        let volumes =
+            blocked.iter().filter_map(|id| self.state.volume(*id)).take(VOLUMES_NAMED_MAX);
+        let names: Vec<String> = volumes
+            .map(|one| if one.name.is_empty() { one.id.to_string() } else { one.name.clone() })
+            .collect();
+        let mut problems = Vec::new();
+        if !names.is_empty() {
+            let more = if blocked.len() > names.len() {
+                format!(" and {} more", blocked.len() - names.len())
+            } else {
+                String::new()
+            };
+            problems.push(format!(
+                "too few replicas would be left to write {}{more}",
+                names.join(", ")
+            ));
+        }
+        let voters: Vec<_> = self
+            .member_views()
+            .into_iter()
+            .filter(|one| one.role() == v1::MemberRole::Voter)
+            .collect();
+        let left = voters
+            .iter()
+            .filter(|one| (one.reachable || one.leader) && !members.contains(&one.id))
+            .count();
+        if left <= voters.len() / 2 {
+            problems.push(format!(
+                "{left} of {} members would be left, which is no majority",
+                voters.len()
+            ));
+        }
+        Ok(problems)
+    }
+
+    pub(crate) fn set_maintenance(
+        &mut self,
+        now: Now,
+        request: &v1::SetMaintenanceRequest,
+    ) -> Result<CallStep, ApiError> {
+        let (node, at_millis) = (request.node, self.command_millis(now));
+        let call = (TokenNumber::SetMaintenance, request.client_token.as_str(), request.dry_run);
+        self.configure(now, call, (request, Reply::SetMaintenance(Default::default())), || {
+            let v1::Maintenance { left_millis, reason } =
+                request.maintenance.clone().unwrap_or_default();
+            check_lines([("reason", &reason)])?;
+            self.state.node(NodeId(node)).ok_or_else(|| api_error::node_not_found(NodeId(node)))?;
+            if left_millis > MAINTENANCE_MILLIS_MAX {
+                return Err(api_error::invalid(
+                    "left_millis",
+                    "a maintenance lasts at most a week; drain the node instead",
+                ));
+            }
+            if left_millis > 0 && !request.force && self.state.maintenance(NodeId(node)).is_none() {
+                let problems = self.problems_without(now, &[node], &request.members)?;
+                if !problems.is_empty() {
+                    return Err(ApiError::new(Reason::CopiesAtRisk, problems.join("; ")));
+                }
+            }
+            let expires_millis = if left_millis == 0 { 0 } else { at_millis + left_millis };
+            Ok(SettingChange {
+                maintenance: Some(MaintenanceRecord { node, expires_millis, reason }),
+                ..Default::default()
+            })
+        })
+    }
+
+    /// The command that ends a maintenance whose time is up.
+    pub(crate) fn expired_maintenance(&self, at_millis: u64) -> Option<ZoneAction> {
+        let node = self.state.maintenances().find(|one| one.expires_millis <= at_millis)?.node;
+        let maintenance = Some(MaintenanceRecord { node, ..Default::default() });
+        Some(ZoneAction::Configure {
+            token: None,
+            change: SettingChange { maintenance, ..Default::default() },
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! Calls that set, list and delete snapshot schedules. `workers.rs` runs them.
+
+use crate::calls::volumes;
+use crate::calls::{self, CallStep};
+use crate::errors::{self, api_error};
+use crate::methods::TokenNumber;
+use crate::{Member, Now, Reply};
+use ashlar_controlplane_core::state::command::ZoneAction;
+use ashlar_controlplane_core::state::schedule::ScheduleRecord;
+use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
+use ashlar_types::VolumeId;
+use ashlar_types::level::FeatureLevel;
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+/// The volumes of a group.
+const VOLUMES: RangeInclusive<usize> = 1..=32;
+/// A second to a year.
+const INTERVAL_MILLIS: RangeInclusive<u64> = 1_000..=366 * 24 * 60 * 60 * 1_000;
+/// The level from which every worker verifies as it goes.
+const VERIFIES_SINCE: FeatureLevel = FeatureLevel(4);
+/// Failed attempts from which a schedule shows its error: those of a dead letter.
+const FAILING_AFTER: usize = 5;
+
+impl Member {
+    pub(crate) fn set_snapshot_schedule(
+        &mut self,
+        now: Now,
+        request: &v1::SetSnapshotScheduleRequest,
+    ) -> Result<CallStep, ApiError> {
+        let wire = request.schedule.as_ref();
+        let wire = wire.ok_or_else(|| api_error::invalid("schedule", "it is required"))?;
+        let call = TokenNumber::SetSnapshotSchedule;
+        let token = calls::token(&request.client_token, call, &[&wire.encode_to_vec()])?;
+        let is_repeated = self.replayed(token.as_ref())?.is_some();
+        let schedule = self.read_schedule(wire)?;
+        let name = schedule.name.clone();
+        self.state
+            .check_schedule(&name, true)
+            .map_err(|refusal| errors::refusal(&refusal, None))?;
+        let action = ZoneAction::Schedule { token, name, set: Some(schedule.clone()) };
+        self.check_level(now, &action, false)?;
+        self.check_ceilings(&action)?;
+        let reply = |schedule| {
+            let reply =
+                v1::SetSnapshotScheduleResponse { schedule: Some(schedule), revision: None };
+            Reply::SetSnapshotSchedule(reply)
+        };
+        if request.dry_run || is_repeated {
+            return Ok(CallStep::Done(reply(self.shown_schedule(&schedule))));
+        }
+        Ok(CallStep::commit(action, move |member, _now, _done| {
+            reply(member.shown_schedule(member.state.schedule(&schedule.name).unwrap_or(&schedule)))
+        }))
+    }
+
+    pub(crate) fn delete_snapshot_schedule(
+        &mut self,
+        _now: Now,
+        request: &v1::DeleteSnapshotScheduleRequest,
+    ) -> Result<CallStep, ApiError> {
+        let (name, call) = (request.name.clone(), TokenNumber::DeleteSnapshotSchedule);
+        let token = calls::token(&request.client_token, call, &[name.as_bytes()])?;
+        let reply = Reply::DeleteSnapshotSchedule(Default::default());
+        if self.replayed(token.as_ref())?.is_some() {
+            return Ok(CallStep::Done(reply));
+        }
+        self.state
+            .check_schedule(&name, false)
+            .map_err(|refusal| errors::refusal(&refusal, None))?;
+        if request.dry_run {
+            return Ok(CallStep::Done(reply));
+        }
+        Ok(CallStep::commit(ZoneAction::Schedule { token, name, set: None }, |_, _, _| reply))
+    }
+
+    pub(crate) fn list_snapshot_schedules(
+        &mut self,
+        _now: Now,
+        _request: &v1::ListSnapshotSchedulesRequest,
+    ) -> Result<CallStep, ApiError> {
+        let schedules = self.state.schedules().map(|one| self.shown_schedule(one)).collect();
+        let reply = v1::ListSnapshotSchedulesResponse { schedules, revision: None };
+        Ok(CallStep::Done(Reply::ListSnapshotSchedules(reply)))
+    }
+
+    fn read_schedule(&self, wire: &v1::SnapshotSchedule) -> Result<ScheduleRecord, ApiError> {
+        volumes::check_name(&wire.name)?;
+        for (is_good, field, problem) in [
+            (!wire.name.is_empty(), "name", "it is required"),
+            (VOLUMES.contains(&wire.volumes.len()), "volumes", "1 to 32"),
+            (
+                INTERVAL_MILLIS.contains(&wire.interval_millis),
+                "interval_millis",
+                "a second to a year",
+            ),
+            (
+                (1..=900).contains(&wire.keep),
+                "keep",
+                "1 to 900: a volume has at most 1,000 snapshots",
+            ),
+        ] {
+            if !is_good {
+                return Err(api_error::invalid(field, problem));
+            }
+        }
+        if wire.verify_bytes > 0 && self.state.level() < VERIFIES_SINCE {
+            let why = "verifying needs feature level 4: run `ashlar upgrade finalize`";
+            return Err(ApiError::new(Reason::UnsupportedVersion, why));
+        }
+        let ids =
+            wire.volumes.iter().map(|name| self.find(name).map(|volume| volume.id.to_string()));
+        let volumes: Vec<String> = ids.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
+        let (name, keep) = (wire.name.clone(), wire.keep);
+        let create = v1::CreateSnapshotRequest {
+            schedule: name.clone(),
+            keep,
+            recut: true,
+            verify_bytes: wire.verify_bytes,
+            ..Default::default()
+        };
+        let (interval_millis, parameters) = (wire.interval_millis, create.encode_to_vec());
+        Ok(ScheduleRecord {
+            name,
+            volumes,
+            interval_millis,
+            keep,
+            parameters,
+            ..Default::default()
+        })
+    }
+
+    /// The names of the schedules of each volume that is in any.
+    pub(crate) fn schedules_by_volume(&self) -> BTreeMap<VolumeId, Vec<String>> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for schedule in self.state.schedules() {
+            for volume in schedule.volumes.iter().filter_map(|id| id.parse().ok()) {
+                all.entry(volume).or_default().push(schedule.name.clone());
+            }
+        }
+        all
+    }
+
+    fn shown_schedule(&self, schedule: &ScheduleRecord) -> v1::SnapshotSchedule {
+        v1::SnapshotSchedule { volumes: schedule.volumes.clone(), ..self.brief_schedule(schedule) }
+    }
+
+    pub(super) fn brief_schedule(&self, schedule: &ScheduleRecord) -> v1::SnapshotSchedule {
+        let last = Some(schedule.last_operation).filter(|number| *number > 0);
+        let create = v1::CreateSnapshotRequest::decode(schedule.parameters.as_slice());
+        let failing = self.state.operation(schedule.last_operation);
+        let failing =
+            failing.filter(|last| !last.is_finished() && last.history.len() >= FAILING_AFTER);
+        v1::SnapshotSchedule {
+            verify_bytes: create.unwrap_or_default().verify_bytes,
+            overdue_millis: 0,
+            error: failing.map(|last| last.error.clone()).unwrap_or_default(),
+            name: schedule.name.clone(),
+            volumes: Vec::new(),
+            succeeded_unix_millis: schedule.succeeded_millis,
+            interval_millis: schedule.interval_millis,
+            keep: schedule.keep,
+            next_unix_millis: schedule.next_millis().max(self.state.clock_millis()),
+            last_operation: last.map(|number| self.operation_id(number)).unwrap_or_default(),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Calls that read volumes and nodes. `view.rs` renders them; `reads.rs` decides when the reply may be sent.
+
+use crate::errors::api_error;
+use crate::view::maps::ReplyRest;
+use crate::{CallStep, Member, MemberReply, Now, Reply};
+use ashlar_controlplane_core::describe::filter::Filter;
+use ashlar_proto::reason::ApiError;
+use ashlar_proto::v1;
+
+/// Default page size, in volumes.
+const PAGE_DEFAULT: usize = 100;
+/// Most volumes in a page.
+const PAGE_MAX: u32 = 1_000;
+
+impl Member {
+    pub(crate) fn get_volume(
+        &mut self,
+        now: Now,
+        request: &v1::GetVolumeRequest,
+    ) -> Result<CallStep, ApiError> {
+        let known = self.find(&request.volume)?;
+        let (id, generation) = (known.id, known.generation);
+        let is_attached = known.attachment.is_some() && generation.0 == request.attached_generation;
+        if let Some(lead) = self.lead.as_mut().filter(|_| is_attached) {
+            lead.seen.on_client(now.time, id, generation);
+            lead.clients.on_report(now.time, (id, generation), request.attached_report.as_ref());
+            lead.processes.on_client(id, v1::Build::reported(request.attached_build.as_ref()));
+        }
+        let volume = Some(self.view(now).whole_volume(self.find(&request.volume)?));
+        let reply = v1::GetVolumeResponse { volume, ..Default::default() };
+        Ok(CallStep::Done(Reply::GetVolume(reply)))
+    }
+
+    pub(crate) fn get_volume_map(
+        &mut self,
+        now: Now,
+        request: &v1::GetVolumeMapRequest,
+    ) -> Result<CallStep, ApiError> {
+        let volume = match request.token.is_empty() {
+            true => self.find(&request.volume)?,
+            false => self.find_attached(&request.volume)?,
+        };
+        let (map, chunks) = self.view(now).map(volume);
+        let id = volume.id;
+        // Renew a token only if the attachment is known to be the current one.
+        let stale = request.consistency() == v1::Consistency::Stale;
+        let is_restored = self.proves_restored(volume, &request.token);
+        let token =
+            if stale || is_restored { None } else { self.renewed(now, volume, &request.token) };
+        let token = token.unwrap_or_default();
+        if let Some(lead) = &mut self.lead {
+            lead.seen.on_map_lookup(now.time, id);
+            if is_restored {
+                lead.seen.descriptors.on_restored(id);
+            }
+        }
+        let reply = v1::GetVolumeMapResponse { map: Some(map), token, revision: None };
+        Ok(CallStep::DoneInPart(MemberReply {
+            reply: Reply::GetVolumeMap(reply),
+            rest: ReplyRest::Chunks(chunks),
+        }))
+    }
+
+    pub(crate) fn list_nodes(
+        &mut self,
+        now: Now,
+        _request: &v1::ListNodesRequest,
+    ) -> Result<CallStep, ApiError> {
+        let nodes = self.view(now).nodes();
+        let reply = v1::ListNodesResponse { nodes, ..Default::default() };
+        Ok(CallStep::Done(Reply::ListNodes(reply)))
+    }
+
+    pub(crate) fn list_volumes(
+        &mut self,
+        now: Now,
+        request: &v1::ListVolumesRequest,
+    ) -> Result<CallStep, ApiError> {
+        let size = match request.page_size {
+            0 => PAGE_DEFAULT,
+            size if size <= PAGE_MAX => size as usize,
+            _ => return Err(api_error::invalid("page_size", format!("at most {PAGE_MAX}"))),
+        };
+        let after = match request.page_token.as_str() {
+            "" => None,
+            text => Some(
+                text.parse().map_err(|_| api_error::invalid("page_token", "invalid page token"))?,
+            ),
+        };
+        let filter = Filter::parse(&request.filter)
+            .map_err(|error| api_error::invalid("filter", error.to_string()))?;
+        if filter.needs_counts() && self.lead.is_none() {
+            let problem =
+                "only the leader knows the state of chunks: retry without CONSISTENCY_STALE";
+            return Err(api_error::invalid("filter", problem));
+        }
+        let rest = self.catalogue(now).select(filter, after, size);
+        Ok(CallStep::DoneInPart(MemberReply {
+            reply: Reply::ListVolumes(Default::default()),
+            rest,
+        }))
+    }
+}

@@ -1,0 +1,327 @@
+//! `SalvageVolume` and `AcknowledgeRisk`: an operator accepts the loss of writes (decisions/0011).
+//!
+//! `controlplane/core` decides what is allowed: `salvage_plan.rs` from this leader's observations, `salvage.rs` from
+//! the committed state. This file parses the request and builds the reply. A retry with the same token gets the
+//! recorded result, not the plan of the first call.
+
+use crate::calls::{self, CallStep, volume_of};
+use crate::errors::{self, api_error};
+use crate::leader::LeaderState;
+use crate::methods::TokenNumber;
+use crate::{Member, Now, Reply};
+use ashlar_controlplane_core::liveness::{self, Verdicts};
+use ashlar_controlplane_core::plan::salvage_plan::{
+    self, ChunkPlan, SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason,
+};
+use ashlar_controlplane_core::state::apply::CommandResult;
+use ashlar_controlplane_core::state::command::{
+    CHANGES_PER_COMMAND_MAX, StoreLocation, TokenUse, ZoneAction,
+};
+use ashlar_controlplane_core::state::salvage::AtRisk;
+use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
+use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
+use ashlar_types::{ChunkIndex, IdError, NodeId, StoreId};
+use std::collections::BTreeSet;
+
+/// Longest name of an operator, in bytes.
+const OPERATOR_BYTES_MAX: usize = 128;
+/// Most nodes, stores and chunks that a call names: as many chunks as a volume has.
+const NAMED_MAX: usize = 65_536;
+
+impl Member {
+    pub(crate) fn salvage_volume(
+        &mut self,
+        now: Now,
+        request: &v1::SalvageVolumeRequest,
+    ) -> Result<CallStep, ApiError> {
+        let token = token_of(request)?;
+        if let Some(answer) = self.replayed(token.as_ref())? {
+            let nothing_planned = v1::SalvageVolumeResponse::default();
+            return Ok(CallStep::Done(self.salvaged(now, answer, nothing_planned)));
+        }
+        let wanted = salvage_request_of(request)?;
+        let by = request.operator.clone();
+        if by.is_empty() || by.len() > OPERATOR_BYTES_MAX {
+            let problem = format!(
+                "specify the operator's name, which is recorded: 1 to {OPERATOR_BYTES_MAX} bytes"
+            );
+            return Err(api_error::invalid("operator", problem));
+        }
+        let volume = self.find(&request.volume)?;
+        let Some(lead) = &self.lead else { return Err(self.not_leader()) };
+        if !lead.seen.is_grace_period_over(now.time) {
+            return Err(api_error::just_elected());
+        }
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let plan = salvage_plan::plan_salvage(volume, &wanted, &self.state, &lead.seen, &verdicts)
+            .map_err(|refusal| match &refusal {
+                SalvageRequestError::NodeLives { node, .. }
+                    if liveness::is_undecided(now.time, *node, &lead.seen, &verdicts) =>
+                {
+                    api_error::nodes_undecided(&[*node])
+                }
+                _clear => errors::salvage(&refusal),
+            })?;
+        let planned = self.planned_salvage(now, volume, &plan);
+        if request.dry_run {
+            let reply = v1::SalvageVolumeResponse { dry_run: true, ..planned };
+            return Ok(CallStep::Done(Reply::SalvageVolume(reply)));
+        }
+        if let Some(blocked) = plan.blocked() {
+            check_decided(now, lead, &verdicts, [blocked])?;
+            return Err(errors::not_salvaged(blocked));
+        }
+        let chunks = plan.salvages();
+        if chunks.is_empty() {
+            check_decided(now, lead, &verdicts, &plan.chunks)?;
+            let text = format!(
+                "no requested chunk of {} needs a salvage: each has a live in-sync replica, which \
+                 a dry run shows",
+                volume.id
+            );
+            return Err(ApiError::new(Reason::NothingToSalvage, text));
+        }
+        check_count(chunks.len())?;
+        let (volume, fenced) = (volume.id, plan.revoked.into_iter().collect());
+        tracing::warn!(%volume, chunks = chunks.len(), operator = %by, "proposed a salvage");
+        self.give_up_waiting(volume);
+        let action = ZoneAction::Salvage { token, volume, chunks, fenced, by };
+        Ok(CallStep::commit(action, |member, now, answer| member.salvaged(now, answer, planned)))
+    }
+
+    fn planned_salvage(
+        &self,
+        now: Now,
+        volume: &VolumeRecord,
+        plan: &SalvagePlan,
+    ) -> v1::SalvageVolumeResponse {
+        v1::SalvageVolumeResponse {
+            volume: Some(self.view(now).whole_volume(volume)),
+            chunks: plan.chunks.iter().map(|one| chunk_of(volume, one, &self.state)).collect(),
+            revoked: plan.revoked.iter().copied().map(revoked_store).collect(),
+            ..Default::default()
+        }
+    }
+
+    /// The reply once the salvage is committed. `planned` is empty if an earlier call committed it.
+    fn salvaged(
+        &self,
+        now: Now,
+        answer: CommandResult,
+        mut planned: v1::SalvageVolumeResponse,
+    ) -> Reply {
+        let volume = self.newest(answer);
+        if planned.chunks.is_empty() {
+            planned.chunks = at_risk(&volume, &self.state).into_iter().map(from_record).collect();
+        }
+        planned.volume = Some(self.view(now).whole_volume(&volume));
+        Reply::SalvageVolume(planned)
+    }
+
+    pub(crate) fn acknowledge_risk(
+        &mut self,
+        now: Now,
+        request: &v1::AcknowledgeRiskRequest,
+    ) -> Result<CallStep, ApiError> {
+        let token = calls::token(
+            &request.client_token,
+            TokenNumber::AcknowledgeRisk,
+            &[request.volume.as_bytes()],
+        )?;
+        if let Some(answer) = self.replayed(token.as_ref())? {
+            return Ok(CallStep::Done(self.acknowledged(now, answer, Vec::new())));
+        }
+        let volume = self.find(&request.volume)?;
+        let risks = at_risk(volume, &self.state);
+        if request.dry_run {
+            let volume = Some(self.view(now).whole_volume(volume));
+            let reply = v1::AcknowledgeRiskResponse {
+                volume,
+                acknowledged: risks,
+                dry_run: true,
+                revision: None,
+            };
+            return Ok(CallStep::Done(Reply::AcknowledgeRisk(reply)));
+        }
+        let action = ZoneAction::AcknowledgeSalvage { token, volume: volume.id };
+        Ok(CallStep::commit(action, |member, now, answer| member.acknowledged(now, answer, risks)))
+    }
+
+    fn acknowledged(
+        &self,
+        now: Now,
+        answer: CommandResult,
+        acknowledged: Vec<v1::ChunkAtRisk>,
+    ) -> Reply {
+        let volume = Some(self.view(now).whole_volume(&self.newest(answer)));
+        let reply = v1::AcknowledgeRiskResponse { volume, acknowledged, ..Default::default() };
+        Reply::AcknowledgeRisk(reply)
+    }
+
+    /// The current record of a result's volume, or the record in the result if the volume has since been deleted.
+    fn newest(&self, answer: CommandResult) -> VolumeRecord {
+        let then = volume_of(answer);
+        self.state.volume(then.id).cloned().unwrap_or(then)
+    }
+}
+
+/// Checks that liveness is decided for the nodes that block the salvage of these chunks. Other nodes are ignored: a
+/// crash-looping node must not keep a chunk lost.
+///
+/// # Errors
+/// It is not decided yet.
+fn check_decided<'a>(
+    now: Now,
+    lead: &LeaderState,
+    verdicts: &Verdicts,
+    chunks: impl IntoIterator<Item = &'a ChunkPlan>,
+) -> Result<(), ApiError> {
+    let is_away = |why: &UnusableReason| {
+        matches!(why, UnusableReason::NodeDown(_) | UnusableReason::StoreUnheard)
+    };
+    let mut nodes = BTreeSet::new();
+    for chunk in chunks {
+        match &chunk.step {
+            SalvageStep::LeftAlone { lives } => nodes.extend([lives.node]),
+            SalvageStep::NoCandidate { unusable } => {
+                let away = unusable.iter().filter(|(_, why)| is_away(why));
+                nodes.extend(away.map(|(replica, _)| replica.node));
+            }
+            SalvageStep::TakesOver { .. } | SalvageStep::NotFenced { .. } => {}
+        }
+    }
+    nodes.retain(|node| liveness::is_undecided(now.time, *node, &lead.seen, verdicts));
+    let nodes: Vec<NodeId> = nodes.into_iter().collect();
+    if nodes.is_empty() { Ok(()) } else { Err(api_error::nodes_undecided(&nodes)) }
+}
+
+/// What salvages of a volume may have lost, in order of chunk.
+pub(crate) fn at_risk(volume: &VolumeRecord, state: &ZoneState) -> Vec<v1::ChunkAtRisk> {
+    let record = |index: ChunkIndex, risk: &AtRisk| {
+        let (offset_bytes, length_bytes) = range_of(volume, index, state);
+        v1::ChunkAtRisk {
+            index: index.0,
+            offset_bytes,
+            length_bytes,
+            complete_to: risk.complete_to.0,
+            epoch: risk.epoch.0,
+            primary: Some(risk.primary.into()),
+            at_unix_millis: risk.at_millis,
+            by: risk.by.clone(),
+        }
+    };
+    state.at_risk(volume.id).map(|(chunk, risk)| record(chunk.index, risk)).collect()
+}
+
+/// Offset and length of a chunk in its volume, in bytes: the last one may be shorter.
+/// With the bitmap of a restore, all of the volume is at risk.
+fn range_of(volume: &VolumeRecord, index: ChunkIndex, state: &ZoneState) -> (u64, u64) {
+    let (size, chunk) =
+        (state.visible_geometry(volume).size_bytes(), volume.geometry.chunk_bytes());
+    if state.holds_bitmap(volume, index) {
+        return (0, size);
+    }
+    let offset = u64::from(index.0).saturating_mul(chunk);
+    (offset, size.saturating_sub(offset).min(chunk))
+}
+
+fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan, state: &ZoneState) -> v1::ChunkSalvage {
+    let mut chunk = v1::ChunkSalvage { index: one.chunk.index.0, ..Default::default() };
+    match &one.step {
+        SalvageStep::TakesOver { primary, complete_to, .. } => {
+            chunk.set_step(v1::SalvageStep::TakesOver);
+            chunk.replica = Some((*primary).into());
+            chunk.complete_to = complete_to.0;
+            (chunk.offset_bytes, chunk.length_bytes) = range_of(volume, one.chunk.index, state);
+            chunk.cause = format!(
+                "{} takes over; writes acknowledged after epoch {complete_to} may be lost",
+                primary.node
+            );
+        }
+        SalvageStep::LeftAlone { lives } => {
+            chunk.set_step(v1::SalvageStep::LeftAlone);
+            chunk.replica = Some((*lives).into());
+            chunk.cause = format!("{} is in sync and not declared dead", lives.node);
+        }
+        SalvageStep::NotFenced { away } => {
+            chunk.set_step(v1::SalvageStep::NotFenced);
+            chunk.blocked_on = away.iter().map(|replica| (*replica).into()).collect();
+            chunk.cause = errors::not_salvaged(one).message;
+        }
+        SalvageStep::NoCandidate { .. } => {
+            chunk.set_step(v1::SalvageStep::NoCandidate);
+            chunk.cause = errors::not_salvaged(one).message;
+        }
+    }
+    chunk
+}
+
+/// A chunk that was salvaged before, from the record.
+fn from_record(risk: v1::ChunkAtRisk) -> v1::ChunkSalvage {
+    v1::ChunkSalvage {
+        index: risk.index,
+        step: v1::SalvageStep::TakesOver.into(),
+        replica: risk.primary,
+        complete_to: risk.complete_to,
+        offset_bytes: risk.offset_bytes,
+        length_bytes: risk.length_bytes,
+        blocked_on: Vec::new(),
+        cause: "an earlier call with the same client token salvaged it".to_owned(),
+    }
+}
+
+/// Whether one call may salvage so many chunks.
+pub(crate) fn check_count(chunks: usize) -> Result<(), ApiError> {
+    if chunks > CHANGES_PER_COMMAND_MAX {
+        let problem = format!("at most {CHANGES_PER_COMMAND_MAX} at a time: specify a subset");
+        return Err(api_error::invalid("chunks", problem));
+    }
+    Ok(())
+}
+
+fn revoked_store(place: StoreLocation) -> v1::RevokedStore {
+    v1::RevokedStore { node: place.node.0, store: place.store.to_string() }
+}
+
+fn token_of(request: &v1::SalvageVolumeRequest) -> Result<Option<TokenUse>, ApiError> {
+    let numbers = |numbers: &[u32]| -> Vec<u8> {
+        numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
+    };
+    calls::token(
+        &request.client_token,
+        TokenNumber::SalvageVolume,
+        &[
+            request.volume.as_bytes(),
+            &numbers(&request.chunks),
+            &numbers(&request.fenced_nodes),
+            request.fenced_stores.join(",").as_bytes(),
+            &request.from_node.to_le_bytes(),
+            request.operator.as_bytes(),
+        ],
+    )
+}
+
+fn salvage_request_of(request: &v1::SalvageVolumeRequest) -> Result<SalvageRequest, ApiError> {
+    for (field, count) in [
+        ("chunks", request.chunks.len()),
+        ("fenced_nodes", request.fenced_nodes.len()),
+        ("fenced_stores", request.fenced_stores.len()),
+    ] {
+        if count > NAMED_MAX {
+            return Err(api_error::invalid(field, format!("at most {NAMED_MAX} of them")));
+        }
+    }
+    if request.fenced_nodes.contains(&0) {
+        return Err(api_error::invalid("fenced_nodes", "0 is not a valid node number"));
+    }
+    let stores = request.fenced_stores.iter().map(|store| store.parse());
+    let stores: Result<BTreeSet<StoreId>, IdError> = stores.collect();
+    Ok(SalvageRequest {
+        chunks: request.chunks.iter().copied().map(ChunkIndex).collect(),
+        fenced_nodes: request.fenced_nodes.iter().copied().map(NodeId).collect(),
+        fenced_stores: stores
+            .map_err(|error| api_error::invalid("fenced_stores", error.to_string()))?,
+        from: (request.from_node != 0).then_some(NodeId(request.from_node)),
+    })
+}

@@ -1,0 +1,87 @@
+//! The checks of reservations, and of the loss that a zone must survive.
+
+use super::words::{age, counted};
+use super::{check, ok, risk, warning};
+use ashlar_controlplane_core::state::projects::SurvivalRecord;
+use ashlar_proto::v1;
+
+/// A reservation that ends sooner is shown.
+const REMINDER_MILLIS: u64 = 24 * 3_600_000;
+
+/// The loss that a zone must survive, as the API names it.
+pub fn loss_of(record: SurvivalRecord) -> v1::CapacityLoss {
+    v1::CapacityLoss { any_nodes: record.nodes, any_rack: record.rack, ..Default::default() }
+}
+
+/// A loss that can be required, in words.
+#[must_use]
+pub fn loss_words(loss: &v1::CapacityLoss) -> String {
+    if loss.any_rack {
+        "any rack".to_owned()
+    } else {
+        format!("any {}", counted(loss.any_nodes, "node", "nodes"))
+    }
+}
+
+/// The parts that add up to a zone's physical space.
+pub const fn parts(ledger: &v1::CapacityLedger) -> [(&'static str, u64); 5] {
+    [
+        ("allocated", ledger.allocated),
+        ("reserved", ledger.reserved),
+        ("headroom", ledger.headroom),
+        ("quarantined", ledger.quarantined),
+        ("free", ledger.free),
+    ]
+}
+
+pub(super) fn checks(capacity: &v1::CapacitySummary) -> Vec<v1::HealthCheck> {
+    let reserving = || capacity.projects.iter().filter(|one| one.units > 0);
+    let short = reserving().filter(|one| !one.lacks.is_empty());
+    let short: Vec<_> = short
+        .map(|one| {
+            format!(
+                "{} has {} of {} units, and lacks {}",
+                one.project, one.effective_units, one.units, one.lacks
+            )
+        })
+        .collect();
+    let ending = reserving().filter_map(|one| {
+        Some(format!(
+            "the reservation of {} ends in {}",
+            one.project,
+            age(one.left_millis.filter(|left| *left < REMINDER_MILLIS)?)
+        ))
+    });
+    let ending: Vec<_> = ending.collect();
+    let mut checks = Vec::new();
+    if reserving().next().is_some() {
+        checks.push(check(
+            "ZONE_RESERVATIONS",
+            &short,
+            "all reservations are kept",
+            "bring back or add what it lacks, or `ashlar capacity reserve` less",
+        ));
+        checks.push(risk(check(
+            "ZONE_RESERVATIONS_END",
+            &ending,
+            "none ends within a day",
+            "`ashlar capacity reserve` again, or let it end",
+        )));
+    }
+    if let Some(survival) =
+        capacity.survival.as_ref().filter(|one| one.verdict() != v1::SurvivalVerdict::Unspecified)
+    {
+        let found = format!(
+            "for the loss of {}: {}",
+            loss_words(&survival.loss.clone().unwrap_or_default()),
+            survival.finding
+        );
+        let problem = warning("ZONE_SURVIVAL", &found, "`ashlar capacity whatif` has the details");
+        checks.push(match survival.verdict() {
+            v1::SurvivalVerdict::No => problem,
+            v1::SurvivalVerdict::Unproven => risk(problem),
+            _ => ok("ZONE_SURVIVAL", found),
+        });
+    }
+    checks
+}

@@ -1,0 +1,151 @@
+//! Checks of a zone's operations, snapshot workers and restores. They appear only if something is wrong, because a zone
+//! need not use snapshots.
+
+use std::collections::BTreeSet;
+
+use ashlar_proto::v1;
+
+use super::warning;
+use super::words::{age, counted};
+
+/// A worker calls twice a second.
+const SILENT_AFTER_MILLIS: u64 = 5_000;
+/// Most schedules, and most faults that workers have found, in one check.
+const NAMED_MAX: usize = 8;
+
+pub(super) fn checks(status: &v1::GetStatusResponse) -> Vec<v1::HealthCheck> {
+    let Some(summary) = &status.operations else { return Vec::new() };
+    let v1::OperationSummary { pending, dead_letters, workers, .. } = summary;
+    let mut checks = Vec::new();
+    let mut warn = |code, faults: Vec<String>, remedy: &str| {
+        checks.extend((!faults.is_empty()).then(|| warning(code, faults.join("; "), remedy)));
+    };
+    let dead = counted(*dead_letters, "operation has used up its", "operations have used up their");
+    let remedy = "see `ashlar operation list --dead-letters`; `redrive` or `discard` each";
+    warn(
+        "ZONE_DEAD_LETTERS",
+        (*dead_letters > 0).then(|| format!("{dead} attempts")).into_iter().collect(),
+        remedy,
+    );
+    let (workers, silent): (Vec<_>, Vec<_>) =
+        workers.iter().partition(|worker| worker.heard_millis_ago < SILENT_AFTER_MILLIS);
+    let broken = workers.iter().filter(|worker| !worker.error.is_empty());
+    let mut faults: Vec<String> =
+        broken.map(|worker| format!("{}: {}", worker.name, worker.error)).collect();
+    // A member that is down has its own check.
+    let has_member = |worker: &&v1::WorkerStatus| {
+        status
+            .members
+            .iter()
+            .any(|member| member.reachable && worker.name == format!("member-{}", member.id))
+    };
+    let words = |worker: &v1::WorkerStatus| {
+        format!(
+            "the worker of {} has been silent for {}",
+            worker.name,
+            age(worker.heard_millis_ago)
+        )
+    };
+    faults.extend(silent.into_iter().filter(has_member).map(words));
+    let opened = || workers.iter().filter(|worker| !worker.repository.is_empty());
+    if opened().map(|worker| &worker.repository).collect::<BTreeSet<_>>().len() > 1 {
+        let each: Vec<String> =
+            opened().map(|worker| format!("{} has {}", worker.name, worker.repository)).collect();
+        faults.push(format!("the workers use different repositories: {}", each.join(", ")));
+    }
+    // Only the leader hears from workers.
+    if *pending > 0 && workers.is_empty() && super::knows_nodes(status) {
+        faults.push(format!(
+            "{} for a worker, but none calls",
+            counted(*pending, "operation waits", "operations wait")
+        ));
+    }
+    warn(
+        "ZONE_REPOSITORY",
+        faults,
+        "see `ashlar config get snapshots.repository`, and check the repository itself from each member's host",
+    );
+    warn(
+        "ZONE_SNAPSHOTS",
+        snapshot_faults(summary),
+        "see `ashlar snapshot list` and `ashlar snapshot schedule list`",
+    );
+    let waiting = status.volumes.iter().filter_map(|volume| {
+        let cause = Some(&volume.restore.as_ref()?.waits_for).filter(|cause| !cause.is_empty())?;
+        Some(format!("the restore of {} waits: {cause}", volume.id))
+    });
+    warn(
+        "ZONE_RESTORES",
+        waiting.take(3).collect(),
+        "requests for absent data wait until the cause is removed",
+    );
+    checks
+}
+
+/// Schedules that fail or are late, and what workers have found in the repository.
+fn snapshot_faults(summary: &v1::OperationSummary) -> Vec<String> {
+    let schedules = summary.schedules.iter().filter_map(|schedule| {
+        let v1::SnapshotSchedule { name, error, overdue_millis, .. } = schedule;
+        match (error.is_empty(), *overdue_millis) {
+            (true, 0) => None,
+            (true, old) => Some(format!("schedule {name} has had no success for {}", age(old))),
+            (false, _) => Some(format!("schedule {name} fails, and is tried again: {error}")),
+        }
+    });
+    let running = summary.workers.iter().filter(|one| one.heard_millis_ago < SILENT_AFTER_MILLIS);
+    let found: BTreeSet<&String> = running.flat_map(|worker| &worker.snapshot_faults).collect();
+    schedules.take(NAMED_MAX).chain(found.into_iter().take(NAMED_MAX).cloned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_letters_and_broken_differing_or_missing_workers_are_named() {
+        let codes = |pending, dead_letters, workers: &[(&str, &str)]| {
+            let worker = |(repository, error): &(&str, &str)| v1::WorkerStatus {
+                name: "w".into(),
+                repository: (*repository).into(),
+                error: (*error).into(),
+                ..Default::default()
+            };
+            let workers = workers.iter().map(worker).collect();
+            let operations =
+                Some(v1::OperationSummary { pending, dead_letters, workers, ..Default::default() });
+            let status = v1::GetStatusResponse {
+                operations,
+                chunks: Some(Default::default()),
+                ..Default::default()
+            };
+            checks(&status).into_iter().map(|check| check.code).collect::<Vec<_>>()
+        };
+        assert!(
+            codes(0, 0, &[]).is_empty()
+                && codes(1, 0, &[("r", ""), ("r", ""), ("", "")]).is_empty()
+        );
+        assert_eq!(codes(0, 1, &[]), ["ZONE_DEAD_LETTERS"]);
+        for workers in [&[][..], &[("r", ""), ("s", "")], &[("", "denied")]] {
+            assert_eq!(codes(1, 0, workers), ["ZONE_REPOSITORY"]);
+        }
+    }
+
+    #[test]
+    fn a_silent_worker_is_named_if_its_member_runs() {
+        let workers = vec![v1::WorkerStatus {
+            name: "member-1".into(),
+            heard_millis_ago: 6_000,
+            ..Default::default()
+        }];
+        let operations = Some(v1::OperationSummary { workers, ..Default::default() });
+        for reachable in [false, true] {
+            let members = vec![v1::Member { id: 1, reachable, ..Default::default() }];
+            let status = v1::GetStatusResponse {
+                members,
+                operations: operations.clone(),
+                ..Default::default()
+            };
+            assert_eq!(checks(&status).len(), usize::from(reachable));
+        }
+    }
+}

@@ -1,0 +1,522 @@
+//! The state as operators see it: volumes, maps, nodes, status.
+
+pub(crate) mod catalogue;
+pub(crate) mod maps;
+pub(crate) mod published;
+
+use super::calls::volumes::restore::{self, RestoreProgress};
+use super::calls::volumes::salvage;
+use super::leader::LeaderState;
+use super::nodes::processes::KnownProcesses;
+use super::nodes::sessions;
+use super::{CallStep, Member, MemberOptions, MemberReply, Now, Reply};
+use ashlar_controlplane_core::describe::filter::Filter;
+use ashlar_controlplane_core::describe::filter::VolumeState;
+use ashlar_controlplane_core::describe::networks::{self, PoorNetwork};
+use ashlar_controlplane_core::describe::partitions::partitioned_pairs;
+use ashlar_controlplane_core::describe::quarantine::quarantine;
+use ashlar_controlplane_core::describe::remirror::RemirrorContext;
+use ashlar_controlplane_core::describe::{self, HealthCounts};
+use ashlar_controlplane_core::liveness::observe::Observations;
+use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
+use ashlar_controlplane_core::place::ZoneSpace;
+use ashlar_controlplane_core::plan::balance::{self, NodeBalance};
+use ashlar_controlplane_core::plan::drain;
+use ashlar_controlplane_core::state::command::NodeRecord;
+use ashlar_controlplane_core::state::{AttachmentRecord, VolumeRecord, ZoneState};
+use ashlar_proto::reason::ApiError;
+use ashlar_proto::v1;
+use ashlar_types::message::cluster::SearchBudget;
+use ashlar_types::message::data::Network;
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, VolumeId, ZoneId};
+use maps::ReplyRest;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Most partitioned pairs of nodes in a status.
+const PAIRS_LISTED_MAX: usize = 100;
+
+/// Most stuck chunks that are listed.
+const STUCK_LISTED_MAX: usize = 100;
+
+/// The cause of a node that is up and has lost the network that carries mirroring when the primary one fails.
+pub const NO_REPLICATION: &str = "most of its peers cannot reach it over the replication network";
+
+/// Without this hint, an operator would restart the node unchanged, and it would be rejected.
+const FENCED: &str = "it is fenced, and can start only after its revoked disks are wiped";
+
+/// The state at one moment, with the leader's observations and verdicts.
+pub(super) struct View<'a> {
+    now: Now,
+    /// The zone's clock, which timestamps volumes and attachments. It may be years ahead.
+    zone_millis: u64,
+    zone: ZoneId,
+    state: &'a ZoneState,
+    seen: Option<&'a Observations>,
+    processes: Option<&'a KnownProcesses>,
+    restores: Option<&'a BTreeMap<VolumeId, RestoreProgress>>,
+    verdicts: Verdicts,
+    /// All stuck chunks, precomputed when many volumes are shown.
+    pub(super) stuck: Option<Arc<BTreeSet<ChunkId>>>,
+    /// `ip:port` of the members of the control plane.
+    members: Vec<String>,
+    headroom_percent: u8,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn new(now: Now, member: &'a Member) -> Self {
+        let seen = member.lead.as_ref().map(|lead| &lead.seen);
+        let state = &member.state;
+        let verdicts =
+            seen.map(|seen| liveness::evaluate_nodes(now.time, state, seen)).unwrap_or_default();
+        let members = member.members().addresses.into_values().collect();
+        let MemberOptions { zone, headroom_percent, .. } = member.options;
+        let zone_millis = { member.clock }.millis(now.time, now.wall_millis, state);
+        Self {
+            now,
+            zone_millis,
+            zone,
+            state,
+            seen,
+            processes: member.lead.as_ref().map(|lead| &lead.processes),
+            restores: member.lead.as_ref().map(|lead| &lead.restores),
+            verdicts,
+            stuck: None,
+            members,
+            headroom_percent,
+        }
+    }
+
+    /// A view of many volumes, which avoids scanning them chunk by chunk.
+    pub(super) fn of_many(now: Now, member: &'a Member) -> Self {
+        let view = Self::new(now, member);
+        let stuck = |seen| describe::stuck_chunks(view.state, seen, &view.verdicts);
+        Self { stuck: view.seen.map(stuck).map(Arc::new), ..view }
+    }
+
+    pub(super) fn counts(&self, volume: &VolumeRecord) -> HealthCounts {
+        if let Some(stuck) = &self.stuck {
+            return describe::volume_counts_by(volume.id, self.state, stuck);
+        }
+        self.seen
+            .map(|seen| describe::volume_counts(volume.id, self.state, seen, &self.verdicts))
+            .unwrap_or_default()
+    }
+
+    pub(super) fn volume(&self, volume: &VolumeRecord) -> v1::Volume {
+        let (heard_millis_ago, unheard_millis) = self.client_silence(volume);
+        let state = match VolumeState::of(volume) {
+            VolumeState::InUse => v1::VolumeState::InUse,
+            VolumeState::Available => v1::VolumeState::Available,
+            VolumeState::Creating => v1::VolumeState::Creating,
+        };
+        v1::Volume {
+            id: volume.id.to_string(),
+            name: volume.name.clone(),
+            geometry: Some(self.state.visible_geometry(volume).into()),
+            copies_wanted: volume.copies_wanted.into(),
+            copies_min: volume.copies_min.into(),
+            state: state.into(),
+            generation: volume.generation.0,
+            attachment: volume.attachment.as_ref().map(|attachment| v1::Attachment {
+                client_name: attachment.client_name.clone(),
+                generation: volume.generation.0,
+                since_unix_millis: attachment.since_millis,
+                waits: self.attach_waits(volume, attachment),
+                old_client_fenced_by: self
+                    .state
+                    .fenced(volume.id)
+                    .map_or_else(String::new, |said| said.by.clone()),
+                heard_millis_ago,
+                unheard_millis,
+                build: heard_millis_ago
+                    .and(self.processes)
+                    .and_then(|known| known.client_build(volume.id).cloned()),
+            }),
+            chunks: self.seen.map(|_| wire_counts(self.counts(volume))),
+            created_unix_millis: volume.created_millis,
+            chunks_at_risk: u32::try_from(self.state.at_risk(volume.id).count())
+                .unwrap_or(u32::MAX),
+            at_risk: Vec::new(),
+            error_after_millis: self.state.error_after_millis(volume.id),
+            growing_to_bytes: self.state.grows_to(volume.id).unwrap_or(0),
+            limits: self
+                .state
+                .volume_limits(volume.id)
+                .and_then(super::calls::volumes::volume_limits::shown),
+            restore: restore::shown(volume, self.state, self.restores),
+            encryption_key: self.state.volume_key(volume.id).to_owned(),
+            master_key: self.state.master_key(volume.id).to_owned(),
+            copies_target: self.state.copies_target(volume.id).unwrap_or(0),
+            generation_floor: self.state.generation_floor(volume.id).0,
+        }
+    }
+
+    /// Whether a chunk of a volume is stuck, or its attachment waits.
+    pub(super) fn is_waiting(&self, volume: &VolumeRecord) -> bool {
+        let waits = |made| self.attach_waits(volume, made).is_some();
+        self.counts(volume).stuck > 0 || volume.attachment.as_ref().is_some_and(waits)
+    }
+
+    /// Time since an attachment's client last called, or for which it could have called and did not.
+    fn client_silence(&self, volume: &VolumeRecord) -> (Option<u64>, u64) {
+        let (Some(seen), Some(made)) = (self.seen, &volume.attachment) else { return (None, 0) };
+        if let Some(at) = seen.client_last_seen(volume.id, volume.generation) {
+            return (Some(self.millis_since(at)), 0);
+        }
+        let attached = self.zone_millis.saturating_sub(made.since_millis);
+        (None, self.millis_since(seen.leads_since()).min(attached).max(1))
+    }
+
+    /// Why an attach call waits, or would. A leader that was just elected does not know.
+    fn attach_waits(
+        &self,
+        volume: &VolumeRecord,
+        made: &AttachmentRecord,
+    ) -> Option<v1::AttachmentWaits> {
+        let seen = self.seen.filter(|seen| seen.is_grace_period_over(self.now.time))?;
+        let stuck = describe::attach_stuck(volume, self.state, seen)?;
+        Some(v1::AttachmentWaits {
+            cause: stuck.cause,
+            since_millis: self.zone_millis.saturating_sub(made.since_millis),
+            blocked_on: stuck.blocked_on.iter().map(|node| node.0).collect(),
+            next_action: stuck.next_action,
+        })
+    }
+
+    /// A volume, including the chunks in which salvages may have lost writes.
+    pub(super) fn whole_volume(&self, volume: &VolumeRecord) -> v1::Volume {
+        v1::Volume { at_risk: salvage::at_risk(volume, self.state), ..self.volume(volume) }
+    }
+
+    /// The map of a volume, and the chunks that belong into it (`maps.rs`).
+    pub(super) fn map(&self, volume: &VolumeRecord) -> (v1::VolumeMap, Vec<ChunkConfig>) {
+        let map = v1::VolumeMap {
+            volume: Some(self.whole_volume(volume)),
+            generation: volume.generation.0,
+            geometry: Some(self.state.visible_geometry(volume).into()),
+            chunks: Vec::new(),
+            nodes: sessions::peers(self.state).iter().map(Into::into).collect(),
+            members: self.members.clone(),
+        };
+        // Chunks of a growth are shown once the new size is.
+        (map, self.state.client_visible_configs(volume).cloned().collect())
+    }
+
+    pub(super) fn nodes(&self) -> Vec<v1::Node> {
+        let shares =
+            self.seen.map(|seen| balance::shares(self.now.time, self.state, seen, &self.verdicts));
+        let cut = self
+            .seen
+            .map(|seen| {
+                liveness::nodes_without_replication_network(self.now.time, self.state, seen)
+            })
+            .unwrap_or_default();
+        let share = |node| shares.as_ref().and_then(|shares| shares.get(&node)).copied();
+        let space = self.seen.map(|seen| {
+            ZoneSpace::of(self.state, seen, &self.verdicts).without_headroom(self.headroom_percent)
+        });
+        let headroom = |node| space.as_ref().map_or(0, |space| space.headroom_on(node));
+        self.state
+            .nodes()
+            .map(|record| {
+                let verdict = self.verdicts.get(&record.node);
+                let state = node_state(verdict);
+                let seen = self.seen.and_then(|seen| seen.node(record.node));
+                let beat = seen.and_then(|view| view.last_beat);
+                let space = seen.map_or((0, 0), |view| view.space());
+                let [primary_use, replication_use] =
+                    seen.map_or([None; 2], |view| view.network_use);
+                v1::Node {
+                    id: record.node.0,
+                    store: record.first_store().to_string(),
+                    state: state.into(),
+                    cause: match verdict.map_or("", Verdict::cause) {
+                        "" if cut.contains(&record.node) => NO_REPLICATION.to_owned(),
+                        cause if state == v1::NodeState::Dead && self.is_fenced(record) => {
+                            format!("{cause}; {FENCED}")
+                        }
+                        cause => cause.to_owned(),
+                    },
+                    primary_address: record.primary_address.clone(),
+                    replication_address: record.replication_address.clone(),
+                    capacity_bytes: space.0,
+                    used_bytes: space.1,
+                    heartbeat_millis_ago: beat.map_or(0, |at| self.millis_since(at)),
+                    start: record.start.0,
+                    replicas: u32::try_from(self.state.replicas_on(record.node))
+                        .unwrap_or(u32::MAX),
+                    primaries: self.state.primaries_on(record.node),
+                    zone: self.zone.to_string(),
+                    stores: record.stores.iter().map(|id| self.store(record.node, *id)).collect(),
+                    drain: self.drain(record.node),
+                    rack: record.rack.clone(),
+                    peers: u32::try_from(self.state.peers_of(record.node)).unwrap_or(u32::MAX),
+                    promised_bytes: self.promised_on(record),
+                    balance: share(record.node).map(wire_share),
+                    headroom_bytes: headroom(record.node),
+                    readopt_window_millis: seen.map_or(0, |view| {
+                        u64::try_from(view.readopt_window.as_millis()).unwrap_or(u64::MAX)
+                    }),
+                    searches: seen.map_or(0, |view| view.searches),
+                    copied_bytes: seen.map_or(0, |view| view.copied_bytes),
+                    primary_use: primary_use.map(Into::into),
+                    replication_use: replication_use.map(Into::into),
+                    quarantine: self.quarantine(record.node),
+                    maintenance: self.maintenance(record.node),
+                    ..Default::default()
+                }
+            })
+            .map(|node| self.with_process(node))
+            .collect()
+    }
+
+    fn maintenance(&self, node: NodeId) -> Option<v1::Maintenance> {
+        self.state.maintenance(node).map(|one| v1::Maintenance {
+            left_millis: one
+                .expires_millis
+                .saturating_sub(self.zone_millis)
+                .next_multiple_of(60_000),
+            reason: one.reason.clone(),
+        })
+    }
+
+    fn with_process(&self, mut node: v1::Node) -> v1::Node {
+        if let Some(known) = self.processes {
+            known.describe(&mut node);
+        }
+        node
+    }
+
+    fn is_fenced(&self, record: &NodeRecord) -> bool {
+        record.stores.iter().any(|store| self.state.is_revoked(record.node, *store))
+    }
+
+    /// Bytes that replicas may take on a node's stores.
+    fn promised_on(&self, record: &NodeRecord) -> u64 {
+        record.stores.iter().map(|store| self.state.allocated_on(record.node, *store)).sum()
+    }
+
+    /// The quarantine of a node that has failed.
+    fn quarantine(&self, node: NodeId) -> Option<v1::Quarantine> {
+        let found = self.seen.and_then(|_| quarantine(node, self.state, &self.verdicts))?;
+        Some(v1::Quarantine {
+            chunks: u32::try_from(found.chunks).unwrap_or(u32::MAX),
+            first_chunks: found.named.into_iter().map(Into::into).collect(),
+        })
+    }
+
+    /// The progress of a node's drain, if any.
+    pub(super) fn drain(&self, node: NodeId) -> Option<v1::Drain> {
+        let record = self.state.draining().find(|record| record.node == node)?;
+        let seen = self.seen?;
+        let progress = drain::progress(node, self.state, seen, &self.verdicts);
+        let blocked = progress
+            .named
+            .into_iter()
+            .map(|one| v1::BlockedCopy { chunk: Some(one.chunk.into()), cause: one.cause });
+        Some(v1::Drain {
+            since_unix_millis: record.since_millis,
+            replicas: progress.replicas,
+            moving: progress.moving,
+            blocked: progress.blocked,
+            erasing: progress.erasing,
+            first_blocked: blocked.collect(),
+        })
+    }
+
+    fn store(&self, node: NodeId, store: StoreId) -> v1::Store {
+        let seen = self.seen.and_then(|seen| seen.node(node));
+        let told = seen.and_then(|view| view.store(store)).map(v1::Store::from);
+        let replicas = self.state.replicas_on_store(node, store);
+        v1::Store {
+            id: store.to_string(),
+            replicas: u32::try_from(replicas).unwrap_or(u32::MAX),
+            ..told.unwrap_or_default()
+        }
+    }
+
+    /// Networks that are slow or lossy.
+    pub(super) fn poor_networks(&self) -> Vec<v1::PoorNetwork> {
+        let found = self.seen.map(|seen| networks::poor_networks(self.now.time, self.state, seen));
+        found.unwrap_or_default().into_iter().map(wire_network).collect()
+    }
+
+    /// Pairs of nodes that cannot reach each other.
+    fn partitioned_pairs(&self) -> Vec<v1::PartitionedPair> {
+        let found = self.seen.map(|seen| partitioned_pairs(self.now.time, seen, &self.verdicts));
+        let pairs = found.unwrap_or_default().into_iter().take(PAIRS_LISTED_MAX);
+        pairs.map(|(node, peer)| v1::PartitionedPair { node: node.0, peer: peer.0 }).collect()
+    }
+
+    fn millis_since(&self, at: ashlar_types::Time) -> u64 {
+        u64::try_from(self.now.time.since(at).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Stuck chunks, longest stuck first. New ones may not be recorded yet.
+    pub(super) fn longest_stuck(&self) -> Vec<v1::StuckChunk> {
+        let Some(seen) = self.seen else { return Vec::new() };
+        let since = |chunk: &ChunkId| {
+            let since = seen.stuck_since(*chunk);
+            (since.is_none(), since, *chunk)
+        };
+        let mut longest: Vec<_> = self.stuck.as_deref().into_iter().flatten().map(since).collect();
+        // There may be a hundred thousand: sort only those that are listed.
+        if longest.len() > STUCK_LISTED_MAX {
+            longest.select_nth_unstable(STUCK_LISTED_MAX);
+            longest.truncate(STUCK_LISTED_MAX);
+        }
+        longest.sort_unstable();
+        let (state, verdicts) = (self.state, &self.verdicts);
+        let space = &ZoneSpace::of(state, seen, verdicts);
+        // Stuck chunks are exempt from the search limits.
+        let (now, search, interrupted_for) = (self.now.time, SearchBudget::FULL, None);
+        let known = RemirrorContext { now, state, seen, verdicts, space, search, interrupted_for };
+        longest
+            .into_iter()
+            .filter_map(|(_, _, chunk)| self.state.config(chunk))
+            .filter_map(|config| {
+                let stuck = known.stuck(config)?;
+                let since = seen.stuck_since(config.chunk);
+                Some(v1::StuckChunk {
+                    chunk: Some(config.chunk.into()),
+                    cause: stuck.cause,
+                    since_millis: since.map_or(0, |since| self.millis_since(since)),
+                    blocked_on: stuck.blocked_on.iter().map(|node| node.0).collect(),
+                    next_action: stuck.next_action,
+                })
+            })
+            .collect()
+    }
+}
+
+fn interruption(now: Now, lead: &LeaderState) -> Option<v1::Interruption> {
+    let budget = lead.interruption.budget(now.time);
+    let on = lead.interruption.is_on();
+    (budget != SearchBudget::FULL).then(|| v1::Interruption {
+        on: on.is_some(),
+        since_millis: on.map_or(0, |(since, _)| {
+            u64::try_from(now.time.since(since).as_millis()).unwrap_or(u64::MAX)
+        }),
+        lost: on.map_or(0, |(_, lost)| u32::try_from(lost).unwrap_or(u32::MAX)),
+        searches_per_second: budget.per_second,
+    })
+}
+
+fn wire_network(poor: PoorNetwork) -> v1::PoorNetwork {
+    let network = match poor.network {
+        Network::Primary => v1::Network::Primary,
+        Network::Replication => v1::Network::Replication,
+    };
+    v1::PoorNetwork {
+        network: network.into(),
+        node: poor.node.map_or(0, |node| node.0),
+        round_trip_millis: poor.path.round_trip_millis,
+        lost_permille: poor.path.lost_permille,
+        since_millis: poor.path.since_millis,
+    }
+}
+
+const fn node_state(verdict: Option<&Verdict>) -> v1::NodeState {
+    match verdict {
+        Some(Verdict::Up { .. } | Verdict::Hidden { fresh: true } | Verdict::Relayed { .. }) => {
+            v1::NodeState::Up
+        }
+        Some(Verdict::Dead { .. }) => v1::NodeState::Dead,
+        Some(Verdict::Unknown { .. } | Verdict::Hidden { fresh: false }) | None => {
+            v1::NodeState::Unknown
+        }
+    }
+}
+
+const fn wire_share(share: NodeBalance) -> v1::Balance {
+    let NodeBalance { leaving, coming, due_out, due_in } = share;
+    v1::Balance { leaving, coming, due_out, due_in }
+}
+
+/// The combined chunk health of these volumes.
+pub(super) fn sum_of<'a>(volumes: impl Iterator<Item = &'a v1::Volume>) -> v1::ChunkCounts {
+    let mut sum = v1::ChunkCounts::default();
+    for counts in volumes.filter_map(|volume| volume.chunks.as_ref()) {
+        sum.total += counts.total;
+        sum.whole += counts.whole;
+        sum.degraded += counts.degraded;
+        sum.stuck += counts.stuck;
+    }
+    sum
+}
+
+fn wire_counts(counts: HealthCounts) -> v1::ChunkCounts {
+    v1::ChunkCounts {
+        total: counts.total,
+        whole: counts.whole,
+        degraded: counts.degraded,
+        stuck: counts.stuck,
+    }
+}
+
+impl Member {
+    /// Everything on one screen.
+    pub(crate) fn get_status(
+        &mut self,
+        now: Now,
+        _request: &v1::GetStatusRequest,
+    ) -> Result<CallStep, ApiError> {
+        let (status, rest) = self.status(now);
+        Ok(CallStep::DoneInPart(MemberReply { reply: Reply::GetStatus(status), rest }))
+    }
+
+    /// The status without its volumes and checks, which another thread adds.
+    pub(super) fn status(&mut self, now: Now) -> (v1::GetStatusResponse, ReplyRest) {
+        let health = Some(v1::ZoneHealth {
+            mutes: self.mutes(now),
+            unfit_standbys: self.unfit_standbys(now),
+            mixed_master_keys: self.mixed_master_keys(),
+            ..Default::default()
+        });
+        let catalogue = self.catalogue(now);
+        let rest = catalogue.select(Filter::default(), None, usize::MAX);
+        let (stuck, missed_growths) =
+            (catalogue.longest_stuck.clone(), catalogue.missed_growths.clone());
+        let load = Some(self.load(now));
+        let mut operations = self.operation_summary(now);
+        operations.workers.retain(|worker| !self.has_ended_worker(&worker.name));
+        let operations = Some(operations);
+        let rescue = self.rescue_summary(now).map(Box::new);
+        let (view, raft) = (self.view(now), self.raft.status());
+        let status = v1::GetStatusResponse {
+            health,
+            trust: self.trust_summary(now),
+            config: self.settings(false),
+            capacity: self.capacity_summary(now).map(Box::new),
+            troubled_clients: self.troubled_clients(now),
+            zone: self.options.zone.to_string(),
+            leader: raft.leader.unwrap_or(0),
+            term: raft.term,
+            applied_index: self.applied.0,
+            members: self.member_views(),
+            nodes: view.nodes(),
+            chunks: view.seen.map(|_| v1::ChunkCounts::default()),
+            volumes: Vec::new(),
+            stuck,
+            erasing_replicas: u32::try_from(self.state.awaited_erasure_count()).unwrap_or(u32::MAX),
+            interruption: self.lead.as_ref().and_then(|lead| interruption(now, lead)),
+            erasing_stalled_millis: self
+                .lead
+                .as_ref()
+                .map(|lead| lead.erasing.stalled_millis(now.time)),
+            poor_networks: view.poor_networks(),
+            partitioned_pairs: view.partitioned_pairs(),
+            remirror_budget: self.remirror_budget(now),
+            feature_level: self.state.level().0,
+            installation: self.installation().map(|id| id.to_string()).unwrap_or_default(),
+            missed_growths,
+            rescue,
+            load,
+            operations,
+            rolled_back: self.rolled_back().unwrap_or_default(),
+            revision: None,
+        };
+        (status, rest)
+    }
+}

@@ -1,0 +1,208 @@
+//! The certificates of an installed host: one for its member, one for its node, and one for its commands and clients.
+
+use std::path::Path;
+use std::time::Duration;
+
+use ashlar_admin::connect::ZoneClient;
+use ashlar_admin::{Failure, FailureKind};
+use ashlar_proto::connector::transport_with;
+use ashlar_proto::v1;
+use ashlar_tls::{
+    CertificateAuthority, CertificateTerms, Credentials, JoinToken, Role, Subject, TlsFile,
+    TlsFolder, TrustPolicy,
+};
+
+use super::files::{self, at};
+use super::{refusal, trust};
+
+/// The life of the certificate that a join uses for its own calls.
+const BORROWED_MILLIS: u64 = 6 * 3_600_000;
+
+pub(super) fn folder(role: Role) -> TlsFolder {
+    let name = match role {
+        Role::Member => "member",
+        Role::Node => "node",
+        Role::Viewer | Role::Client | Role::Operator | Role::Admin => "client",
+    };
+    TlsFolder(Path::new("/etc/ashlar/tls").join(name))
+}
+
+pub(super) fn has_authority() -> bool {
+    folder(Role::Member).0.join(TlsFile::AuthorityKey.name()).exists()
+}
+
+/// The subject of this host that begins with `scope`.
+fn of_host(scope: &str) -> Result<Subject, Failure> {
+    let name: String = ashlar_host::internal::client_name()
+        .chars()
+        .map(|one| if one.is_ascii_alphanumeric() || one == '.' { one } else { '-' })
+        .collect();
+    format!("{scope}{name}").parse().map_err(|why| refusal(FailureKind::Usage, why))
+}
+
+/// Shows that this is the host that has used a token for one use. It is kept until the next boot, so that a join can be
+/// repeated.
+fn token_secret() -> Result<String, Failure> {
+    let file = Path::new("/run/ashlar-join");
+    let new = || {
+        let secret = ashlar_admin::connect::client_token();
+        let fill = |draft: &mut std::fs::File| std::io::Write::write_all(draft, secret.as_bytes());
+        ashlar_env::file::replace_through(&file.with_extension("new"), file, 0o600, fill)
+            .map(|()| secret)
+    };
+    ashlar_env::text::read(file).or_else(|_| new()).map_err(at(file))
+}
+
+enum CertificateSigner {
+    /// The zone has no TLS.
+    Nobody,
+    /// The authority on this host.
+    Own(Box<CertificateAuthority>, TrustPolicy),
+    /// The members, and the token if one was given.
+    Members(ZoneClient, String),
+}
+
+/// Gets this host its certificates, and its command the right to call.
+pub(super) struct Enrolment {
+    signer: CertificateSigner,
+    /// How the names begin that it may ask for.
+    scope: String,
+    credentials: Credentials,
+    within: Duration,
+    /// Holds the admin's certificate of this command, which the host does not keep.
+    _scratch: Option<tempfile::TempDir>,
+}
+
+impl Enrolment {
+    /// With the certificate that this host has, if any. `member` signs further ones.
+    pub(super) fn as_before(member: &str, within: Duration) -> Result<Self, Failure> {
+        let credentials = Credentials::open(folder(Role::Client).0, false);
+        let mut enrolment = Self {
+            signer: CertificateSigner::Nobody,
+            scope: String::new(),
+            credentials,
+            within,
+            _scratch: None,
+        };
+        if !enrolment.credentials.is_plain() {
+            enrolment.signer =
+                CertificateSigner::Members(enrolment.control(member)?, String::new());
+        }
+        Ok(enrolment)
+    }
+
+    /// With this host's authority, which is created if there is none.
+    pub(super) fn founding(policy: TrustPolicy, within: Duration) -> Result<Self, Failure> {
+        let home = folder(Role::Member);
+        files::give_to_user(&home.0)?;
+        let authority = CertificateAuthority::found(&home).map_err(at(&home.0))?;
+        let (signer, credentials) = (
+            CertificateSigner::Own(Box::new(authority), policy),
+            Credentials::open(folder(Role::Admin).0, true),
+        );
+        Ok(Self { signer, scope: String::new(), credentials, within, _scratch: None })
+    }
+
+    /// With a token. Returns the members that it names too.
+    pub(super) fn by_token(text: &str, within: Duration) -> Result<(Self, String), Failure> {
+        let token = JoinToken::read(text).filter(|token| token.scope != JoinToken::CONSOLE);
+        let token = token.ok_or_else(|| {
+            refusal(FailureKind::Usage, "the token is incomplete, or is for the console")
+        })?;
+        let members = token.members.join(",");
+        let pinned = ZoneClient::from_addresses(&members, within)?
+            .over(transport_with(Credentials::pinned(&token)));
+        let scratch = tempfile::tempdir().map_err(at("a temporary folder"))?;
+        let (borrowed, name) = (
+            TlsFolder(scratch.path().into()),
+            of_host(if token.scope.is_empty() { "admin/" } else { &token.scope })?,
+        );
+        // So that `issue` refuses a token of another installation before anything is changed.
+        if let Ok(Some(known)) = folder(Role::Client).read(TlsFile::Authorities) {
+            borrowed.write(TlsFile::Authorities, &known).map_err(at(&borrowed.0))?;
+        }
+        let request = v1::IssueCertificateRequest {
+            name: name.to_string(),
+            token: text.to_owned(),
+            token_secret: token_secret()?,
+            life_millis: BORROWED_MILLIS,
+            no_renewal: true,
+            ..Default::default()
+        };
+        trust::issue(&pinned, &borrowed, request).map_err(|failure| {
+            match failure.kind() == FailureKind::Conflict && failure.reason().is_none() {
+                true => refusal(
+                    FailureKind::Conflict,
+                    format!("{} belongs to another installation", folder(Role::Client)),
+                ),
+                false => failure,
+            }
+        })?;
+        let (signer, credentials) = (
+            CertificateSigner::Members(pinned, text.to_owned()),
+            Credentials::open(borrowed.0, true),
+        );
+        Ok((
+            Self { signer, scope: token.scope, credentials, within, _scratch: Some(scratch) },
+            members,
+        ))
+    }
+
+    pub(super) const fn has_tls(&self) -> bool {
+        !matches!(self.signer, CertificateSigner::Nobody)
+    }
+
+    pub(super) fn is_for_clients(&self) -> bool {
+        !self.scope.is_empty()
+    }
+
+    pub(super) fn control(&self, members: &str) -> Result<ZoneClient, Failure> {
+        Ok(ZoneClient::from_addresses(members, self.within)?
+            .over(transport_with(self.credentials.clone())))
+    }
+
+    /// The certificate of commands and clients. That of a member's host is an admin's: its root has the authority's key.
+    pub(super) fn provide_for_host(&self, has_member: bool, address: &str) -> Result<(), Failure> {
+        let scope = if self.is_for_clients() {
+            &self.scope
+        } else if has_member {
+            "admin/"
+        } else {
+            "client/"
+        };
+        self.provide(of_host(scope)?, address)
+    }
+
+    /// Makes sure of a certificate for the process at this address. A token replaces the present one, which may have
+    /// expired or been revoked.
+    pub(super) fn provide(&self, subject: Subject, address: &str) -> Result<(), Failure> {
+        let (folder, hosts) = (folder(subject.role()), ashlar_controlplane::hosts_of(address));
+        let is_server = matches!(subject.role(), Role::Member | Role::Node);
+        let present = Credentials::open(folder.0.clone(), false).own().ok().flatten();
+        let is_missing = present.is_none_or(|own| is_server && own.subject != subject);
+        if is_server && self.has_tls() {
+            let is_node = subject.role() == Role::Node;
+            if is_node { files::give_to_node(&folder.0) } else { files::give_to_user(&folder.0) }?;
+        }
+        match &self.signer {
+            CertificateSigner::Own(authority, policy) if is_missing => authority
+                .equip(&folder, CertificateTerms::new(subject, hosts), policy)
+                .map_err(at(&folder.0)),
+            CertificateSigner::Members(control, token) if is_missing || !token.is_empty() => {
+                let (name, token) = (subject.to_string(), token.clone());
+                trust::issue(
+                    control,
+                    &folder,
+                    v1::IssueCertificateRequest {
+                        name,
+                        hosts,
+                        token,
+                        token_secret: token_secret()?,
+                        ..Default::default()
+                    },
+                )
+            }
+            _ => Ok(()),
+        }
+    }
+}

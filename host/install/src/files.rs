@@ -1,0 +1,337 @@
+//! The files and services of an installed host. A member's or node's file that exists is the operator's.
+
+use std::fs;
+use std::io::{self, Write};
+use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, fchown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ashlar_admin::{Failure, FailureKind};
+use ashlar_controlplane::MemberSettings;
+use ashlar_env::mounts;
+use ashlar_node::NodeSettings;
+use ashlar_proto::address::Address;
+use ashlar_proto::v1;
+use ashlar_tls::Role;
+use nix::unistd::User;
+use toml::{Table, Value, toml};
+
+use super::{HostOptions, addresses, certificates, refusal};
+
+const MEMBER: &str = "/etc/ashlar/member.toml";
+const NODE: &str = "/etc/ashlar/node.toml";
+const CLIENT: &str = "/etc/ashlar/config.toml";
+/// By zone, its members when this host last asked. It tells a removed member from an endpoint that an operator gave.
+const KNOWN_MEMBERS: &str = "/etc/ashlar/known-members";
+/// Only until the zone has formed: later it would let a member whose folder is lost start a second zone.
+const BOOTSTRAP: &str = "bootstrap = true\n";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum HostService {
+    Member,
+    Node,
+    /// Of the certificate and the members that commands use.
+    Renewal,
+}
+
+impl HostService {
+    pub(super) const fn unit(self) -> &'static str {
+        match self {
+            Self::Member => "ashlar-member",
+            Self::Node => "ashlar-node",
+            Self::Renewal => "ashlar-renew.timer",
+        }
+    }
+
+    pub(super) fn start(self) -> Result<(), Failure> {
+        for arguments in [&["daemon-reload"][..], &["enable", "--now", self.unit()]] {
+            let done =
+                Command::new("systemctl").args(arguments).output().map_err(at("systemctl"))?;
+            if !done.status.success() {
+                return Err(refusal(
+                    FailureKind::Error,
+                    String::from_utf8_lossy(&done.stderr).trim(),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn at<E: std::fmt::Display>(path: impl AsRef<Path>) -> impl FnOnce(E) -> Failure {
+    move |error| refusal(FailureKind::Error, format!("{}: {error}", path.as_ref().display()))
+}
+
+/// What this host is configured to run.
+#[derive(Debug)]
+pub(super) struct HostFiles {
+    pub(super) member: Option<MemberSettings>,
+    pub(super) node: Option<NodeSettings>,
+}
+
+impl HostFiles {
+    pub(super) fn read() -> Result<Self, Failure> {
+        if !nix::unistd::geteuid().is_root() {
+            return Err(refusal(FailureKind::Usage, "that needs root"));
+        }
+        let present = |path| Some(Path::new(path)).filter(|path| path.exists());
+        Ok(Self {
+            member: present(MEMBER).map(MemberSettings::load).transpose().map_err(at(MEMBER))?,
+            node: present(NODE).map(NodeSettings::load).transpose().map_err(at(NODE))?,
+        })
+    }
+
+    /// Refuses if the files are for another zone than the one with this name, these members and these nodes.
+    pub(super) fn check_zone(
+        &self,
+        zone: &str,
+        members: &[String],
+        nodes: &[v1::Node],
+    ) -> Result<(), Failure> {
+        let knows = |control: &String| {
+            members.iter().any(|member| control.strip_prefix("http://") == Some(member))
+        };
+        // All members that its file names may have been replaced.
+        let is_listed = |own: &NodeSettings| {
+            nodes.iter().any(|node| {
+                node.id == own.node.0 && node.primary_address == own.primary_address.to_string()
+            })
+        };
+        let has_other_node = self.node.as_ref().is_some_and(|node| {
+            node.zone.to_string() != zone || !(node.control.iter().any(knows) || is_listed(node))
+        });
+        let has_other_member = self
+            .member
+            .as_ref()
+            .is_some_and(|own| own.zone != zone || !members.contains(&own.listen));
+        if has_other_node || has_other_member {
+            let file = if has_other_node { NODE } else { MEMBER };
+            return Err(refusal(
+                FailureKind::Conflict,
+                format!("{file} does not belong to this zone"),
+            )
+            .try_next("if it was removed from the zone, stop its service and delete that file and the folders it names"));
+        }
+        Ok(())
+    }
+}
+
+fn read(path: &str) -> Result<String, Failure> {
+    ashlar_env::text::read(path.as_ref()).map_err(at(path))
+}
+
+/// Sets one key of a file, which need not exist.
+fn write_key(path: &str, key: &str, value: Value) -> Result<(), Failure> {
+    let text = if Path::new(path).exists() { read(path)? } else { String::new() };
+    let mut table: Table = text.parse().map_err(at(path))?;
+    if table.insert(key.into(), value.clone()) == Some(value) {
+        return Ok(());
+    }
+    write(path, &table.to_string())
+}
+
+/// Replaces a file whole or not at all.
+fn write(path: &str, text: &str) -> Result<(), Failure> {
+    let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
+    let written = || -> io::Result<()> {
+        fs::create_dir_all(folder)?;
+        let (draft, old) = (format!("{path}.{}", std::process::id()), fs::metadata(path).ok());
+        ashlar_env::file::replace_through(draft.as_ref(), path.as_ref(), 0o600, |file| {
+            fchown(&*file, old.as_ref().map(MetadataExt::uid), old.as_ref().map(MetadataExt::gid))?;
+            file.set_permissions(
+                old.map_or_else(|| fs::Permissions::from_mode(0o644), |old| old.permissions()),
+            )?;
+            file.write_all(text.as_bytes())
+        })
+    };
+    written().map_err(at(path))
+}
+
+/// The configuration of a member that joins `others`, or founds the zone if there are none.
+pub(super) fn write_member(
+    zone: &str,
+    (id, listen): (u64, &str),
+    others: &[String],
+    (host, has_tls): (&HostOptions, bool),
+) -> Result<(), Failure> {
+    let (id, listen) = (i64::try_from(id).unwrap_or(0), listen.to_owned());
+    let mut table = toml! { zone = zone  member = id  data_dir = "/var/lib/ashlar/member"  listen = (listen.clone()) };
+    if others.is_empty() {
+        table.extend(toml! { bootstrap = true  [peers] "1" = listen });
+    } else {
+        table.insert("join".into(), others.to_vec().into());
+    }
+    if let Some(repository) = host.repository.clone() {
+        table.extend(toml! { [snapshots] repository = repository });
+    }
+    table.extend(has_tls.then(|| tls_key(Role::Member)));
+    write(MEMBER, &table.to_string())
+}
+
+fn tls_key(role: Role) -> (String, Value) {
+    ("tls_dir".to_owned(), certificates::folder(role).to_string().into())
+}
+
+/// Makes a member or node that was installed without TLS refuse to start without its certificate.
+pub(super) fn require_certificate(role: Role) -> Result<(), Failure> {
+    let (file, (key, value)) = (if role == Role::Member { MEMBER } else { NODE }, tls_key(role));
+    let text = read(file)?;
+    if text.parse::<Table>().map_err(at(file))?.contains_key(&key) {
+        Ok(())
+    } else {
+        write(file, &format!("{key} = {value}\n{text}"))
+    }
+}
+
+/// Creates a folder for the user that the node runs as: after an upgrade, that changes only with its next start.
+pub(super) fn give_to_node(folder: &Path) -> Result<(), Failure> {
+    let used = HostFiles::read()?.node.and_then(|node| node.data_dir.metadata().ok());
+    match used.filter(|used| used.uid() != 0) {
+        Some(used) => create_for(folder, used.uid(), used.gid()),
+        None => give_to_user(folder),
+    }
+}
+
+/// Creates a folder for the member's user. The node's unit takes over its own when it starts (`packaging/prepare-node`).
+pub(super) fn give_to_user(folder: &Path) -> Result<(), Failure> {
+    let user = User::from_name("ashlar").ok().flatten();
+    let user = user.ok_or_else(|| {
+        refusal(FailureKind::Usage, "there is no user `ashlar`").try_next("install the package")
+    })?;
+    create_for(folder, user.uid.as_raw(), user.gid.as_raw())
+}
+
+fn create_for(folder: &Path, user: u32, group: u32) -> Result<(), Failure> {
+    // Whatever the umask is, that user must get there.
+    let missing: Vec<_> = folder.ancestors().take_while(|above| !above.exists()).collect();
+    fs::create_dir_all(folder).map_err(at(folder))?;
+    missing
+        .into_iter()
+        .try_for_each(|made| fs::set_permissions(made, fs::Permissions::from_mode(0o755)))
+        .map_err(at(folder))?;
+    chown(folder, Some(user), Some(group)).map_err(at(folder))
+}
+
+pub(super) fn end_bootstrap() -> Result<(), Failure> {
+    let text = read(MEMBER)?;
+    if text.contains(BOOTSTRAP) { write(MEMBER, &text.replace(BOOTSTRAP, "")) } else { Ok(()) }
+}
+
+/// A checked configuration for a node. Changes nothing.
+pub(super) fn node_text(
+    zone: &str,
+    (number, own): (u32, &str),
+    members: &[String],
+    (host, has_tls): (&HostOptions, bool),
+) -> Result<String, Failure> {
+    let (mut stores, mut devices) = (Vec::new(), Vec::new());
+    for disk in &host.stores {
+        let unmounted = mounts::missing_mount(disk, None)
+            .map(|point| format!("{} is in /etc/fstab, but not mounted", point.display()));
+        if let Some(why) = mounts::why_no_folder(disk).or(unmounted) {
+            return Err(refusal(FailureKind::Usage, why));
+        }
+        let disk = disk.canonicalize().map_err(at(disk))?;
+        let (device, store) = (fs::metadata(&disk).map_err(at(&disk))?.dev(), disk.join("store"));
+        if devices.contains(&device)
+            || store.read_dir().is_ok_and(|mut files| files.next().is_some())
+        {
+            let why = format!(
+                "{} must be a folder on a file system of its own, without a `store`",
+                disk.display()
+            );
+            return Err(refusal(FailureKind::Usage, why));
+        }
+        devices.push(device);
+        stores.push(store.display().to_string());
+    }
+    let replication = host
+        .replication_address
+        .as_deref()
+        .filter(|other| *other != own)
+        .map_or((own, 7001), |other| (other, 7000));
+    let [primary, replication] =
+        [(own, 7000), replication].map(|(host, port)| addresses::with_port(host, port));
+    for address in [&primary, &replication] {
+        let listener =
+            ashlar_env::address::resolve(address).and_then(TcpListener::bind).map_err(|error| {
+                at(address)(error).try_next(
+                    "give an address of this host (`ip address`) on which that port is free",
+                )
+            })?;
+        // Debian maps a host's own name to 127.0.1.1.
+        if listener
+            .local_addr()
+            .is_ok_and(|found| found.ip().is_loopback() && found.to_string() != *address)
+        {
+            return Err(refusal(
+                FailureKind::Usage,
+                format!("{address} is a loopback address here"),
+            )
+            .try_next("correct /etc/hosts, or give the address"));
+        }
+    }
+    let mut table = toml! {
+        zone = zone
+        node = number
+        data_dir = "/var/lib/ashlar/node"
+        stores = stores
+        primary_address = primary
+        replication_address = replication
+        control = (members.to_vec())
+    };
+    table.extend(host.rack.clone().map(|rack| ("rack".to_owned(), Value::from(rack))));
+    table.extend(has_tls.then(|| tls_key(Role::Node)));
+    let text = table.to_string();
+    text.parse::<NodeSettings>().map_err(|error| refusal(FailureKind::Usage, error))?;
+    Ok(text)
+}
+
+/// Creates the folders of the stores, and writes the configuration last.
+pub(super) fn write_node(text: &str) -> Result<(), Failure> {
+    let stores: Vec<PathBuf> = text.parse::<NodeSettings>().map_err(at(NODE))?.stores;
+    stores.iter().try_for_each(|store| give_to_user(store))?;
+    write(NODE, text)
+}
+
+/// Points the node at these members, if its file has them on one line, as `cluster` writes them.
+pub(super) fn write_control(members: &[String]) -> Result<(), Failure> {
+    let text = read(NODE)?;
+    match text.lines().find(|line| line.starts_with("control = [") && line.ends_with(']')) {
+        Some(line) => write(
+            NODE,
+            &text.replacen(line, &format!("control = {}", Value::from(members.to_vec())), 1),
+        ),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn write_zone(zone: &str) -> Result<(), Failure> {
+    write(ashlar_host::internal::ZONE_FILE, &format!("{zone}\n"))
+}
+
+/// The members that this host's commands know.
+pub(super) fn endpoints() -> Result<Vec<String>, Failure> {
+    let table: Table = read(CLIENT)?.parse().map_err(at(CLIENT))?;
+    let list = table.get("endpoint").and_then(Value::as_str).unwrap_or_default();
+    let short = |one: Address<'_>| {
+        if one.is_plain() { one.authority().to_owned() } else { one.to_string() }
+    };
+    Ok(Address::list(list).map(short).collect())
+}
+
+/// Points this host's commands and clients at these members. Other keys stay.
+pub(super) fn write_endpoints(members: &[String]) -> Result<(), Failure> {
+    write_key(CLIENT, "endpoint", members.join(",").into())
+}
+
+/// None if an earlier release has installed this host, or the file is damaged: then no endpoint is dropped.
+pub(super) fn known_members(zone: &str) -> Vec<String> {
+    let table = read(KNOWN_MEMBERS).ok().and_then(|text| text.parse::<Table>().ok());
+    table.and_then(|mut table| table.remove(zone)?.try_into().ok()).unwrap_or_default()
+}
+
+pub(super) fn write_known_members(zone: &str, members: &[String]) -> Result<(), Failure> {
+    write_key(KNOWN_MEMBERS, zone, members.to_vec().into())
+}

@@ -1,0 +1,60 @@
+//! Gives a zone the settings that its later hosts need not be told.
+
+use std::collections::BTreeMap;
+
+use ashlar_admin::Failure;
+use ashlar_admin::connect::{ZoneClient, block_on};
+use ashlar_admin::internal::warn;
+use ashlar_proto::v1;
+
+use super::{HostSetup, JoinedView};
+
+const REPOSITORY: &str = "snapshots.repository";
+
+/// The values in the zone of these members, or else in their files. None with an earlier release.
+fn values_of(control: &ZoneClient, with_files: bool) -> Result<BTreeMap<String, String>, Failure> {
+    let status = control.ask("get the settings", &v1::GetStatusRequest::default())?;
+    let value = |one: v1::ConfigSetting| {
+        let in_file = one.files.into_iter().find_map(|file| file.value).filter(|_| with_files);
+        Some((one.key, one.value.or(in_file)?))
+    };
+    Ok(status.config.into_iter().filter_map(value).collect())
+}
+
+impl HostSetup<'_> {
+    /// Makes `--repository` the zone's, unless that has one. A new zone takes the settings of the `region` too.
+    pub(super) fn share_settings(
+        &self,
+        joined: &JoinedView,
+        region: Option<&ZoneClient>,
+    ) -> Result<(), Failure> {
+        let mut wanted =
+            region.map(|region| values_of(region, false)).transpose()?.unwrap_or_default();
+        wanted
+            .extend(self.host.repository.clone().map(|location| (REPOSITORY.to_owned(), location)));
+        if region.is_some() && !wanted.contains_key(REPOSITORY) {
+            warn(
+                "the new zone takes no snapshots until `ashlar config set snapshots.repository LOCATION`",
+            );
+        }
+        let control = self.enrolment.control(&joined.members.join(","))?;
+        for (key, value) in wanted {
+            // Below that level only the member's file counts, and the leader may not know the call.
+            if control.ask("get the status", &v1::GetStatusRequest::default())?.feature_level < 4 {
+                break;
+            }
+            if values_of(&control, true)?.get(&key).is_some_and(|present| *present != value) {
+                warn(&format!("the zone has another {key}: see `ashlar config list`"));
+                continue;
+            }
+            let request = v1::SetConfigRequest {
+                zone: joined.zone.clone(),
+                key,
+                value: Some(value),
+                ..Default::default()
+            };
+            block_on(control.admin().set_config(request))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,252 @@
+//! The steps that make this host a member, a node or a client of a zone.
+
+use std::time::{Duration, Instant};
+
+use ashlar_admin::connect::{ZoneClient, client_token};
+use ashlar_admin::{Failure, FailureKind};
+use ashlar_proto::reason::ErrorReason;
+use ashlar_proto::v1;
+use ashlar_tls::Subject;
+use ashlar_types::ZoneId;
+use ashlar_types::regional::{CELL, zone_of_rack};
+
+use super::certificates::Enrolment;
+use super::files::{self, HostFiles, HostService};
+use super::{CHECK_EVERY, HostOptions, JoinedView, MEMBER_PORT, addresses, refusal};
+
+/// Hosts with disks also run a member until the zone has this many.
+const MEMBERS_WANTED: usize = 3;
+/// A node allocates its journals before it registers.
+const STARTED_WITHIN: Duration = Duration::from_secs(120);
+
+pub(super) struct HostSetup<'a> {
+    pub(super) enrolment: Enrolment,
+    pub(super) host: &'a HostOptions,
+    /// Its name or address on the primary network.
+    pub(super) own: String,
+}
+
+/// Checks that this host can start the zone, or has begun to. Changes nothing.
+pub(super) fn check_founder(
+    zone: ZoneId,
+    own: &str,
+    host: &HostOptions,
+    files: &HostFiles,
+    has_tls: bool,
+) -> Result<(), Failure> {
+    match &files.member {
+        Some(member) if member.zone != zone.to_string() || !member.join.is_empty() => Err(refusal(
+            FailureKind::Conflict,
+            format!("it already runs a member of zone {}", member.zone),
+        )),
+        Some(_) => Ok(()),
+        None if files.node.is_some() || host.stores.is_empty() => Err(refusal(
+            FailureKind::Usage,
+            format!("the new zone {zone} needs --store, and a host without a node"),
+        )),
+        None => files::node_text(
+            &zone.to_string(),
+            (1, own),
+            &[addresses::with_port(own, MEMBER_PORT)],
+            (host, has_tls),
+        )
+        .map(drop),
+    }
+}
+
+pub(super) fn members_of(control: &ZoneClient, zone: &str) -> Result<Vec<String>, Failure> {
+    let list = control.ask(
+        "list the members",
+        &v1::ListMembersRequest { zone: zone.to_owned(), ..Default::default() },
+    )?;
+    Ok(list.members.into_iter().map(|member| member.address).collect())
+}
+
+impl HostSetup<'_> {
+    fn listen(&self) -> String {
+        addresses::with_port(&self.own, MEMBER_PORT)
+    }
+
+    /// Starts a zone whose first member is here.
+    pub(super) fn found(&self, zone: ZoneId) -> Result<JoinedView, Failure> {
+        let known = HostFiles::read()?.member.map(|member| member.listen);
+        let listen = known.clone().unwrap_or_else(|| self.listen());
+        if known.is_none() {
+            self.enrolment.provide_for_host(true, &listen)?;
+            self.enrolment.provide(Subject::member(zone, 1), &listen)?;
+            files::write_member(
+                &zone.to_string(),
+                (1, &listen),
+                &[],
+                (self.host, self.enrolment.has_tls()),
+            )?;
+        }
+        HostService::Member.start()?;
+        let control = self.enrolment.control(&listen)?;
+        await_that("its member leads", HostService::Member, || members_of(&control, "").is_ok())?;
+        files::end_bootstrap()?;
+        self.join(&listen)
+    }
+
+    /// Joins the zone of these members.
+    pub(super) fn join(&self, members: &str) -> Result<JoinedView, Failure> {
+        let (control, files, options) = (
+            self.enrolment.control(members)?,
+            HostFiles::read()?,
+            (self.host, self.enrolment.has_tls()),
+        );
+        let members = || control.ask("list the members", &v1::ListMembersRequest::default());
+        let (zone, others, listen) = (members()?.zone, members_of(&control, "")?, self.listen());
+        let nodes = || {
+            control.ask(
+                "list the nodes",
+                &v1::ListNodesRequest { zone: zone.clone(), ..Default::default() },
+            )
+        };
+        let listed = files.node.as_ref().map(|_| nodes()).transpose()?.unwrap_or_default();
+        files.check_zone(&zone, &others, &listed.nodes)?;
+        let mut node = files.node.as_ref().map(|node| node.node.0);
+        if node.is_none() && !self.host.stores.is_empty() {
+            let number =
+                addresses::node_number(addresses::of_member(&listen)?.ip(), &nodes()?.nodes)?;
+            files::write_node(&files::node_text(&zone, (number, &self.own), &others, options)?)?;
+            node = Some(number);
+        }
+        let mut member = files.member.as_ref().map(|member| member.member);
+        let place = self.host.rack.as_deref().and_then(zone_of_rack).filter(|_| zone == CELL);
+        let is_beside =
+            |other: &v1::Node| Some(other.id) != node && zone_of_rack(&other.rack) == place;
+        // Two members of a cell in one zone would be lost together.
+        if member.is_none()
+            && node.is_some()
+            && !(place.is_some() && nodes()?.nodes.iter().any(is_beside))
+        {
+            member = add_member(&control, &zone, &listen)?;
+            let others: Vec<_> = others.into_iter().filter(|other| *other != listen).collect();
+            member
+                .map(|id| files::write_member(&zone, (id, &listen), &others, options))
+                .transpose()?;
+        }
+        self.enrolment.provide_for_host(member.is_some(), &listen)?;
+        if let Some(id) = member {
+            self.start(HostService::Member, Subject::member(&zone, id))?;
+            let votes = |one: &v1::Member| one.id == id && one.role() != v1::MemberRole::Learner;
+            await_that("its member votes", HostService::Member, || {
+                members().is_ok_and(|list| list.members.iter().any(votes))
+            })?;
+        }
+        if let Some(id) = node {
+            self.start(HostService::Node, Subject::node(&zone, id))?;
+            let is_up = |one: &v1::Node| {
+                one.id == id && one.state() == v1::NodeState::Up && one.capacity_bytes > 0
+            };
+            await_that("its node is up", HostService::Node, || {
+                nodes().is_ok_and(|list| list.nodes.iter().any(is_up))
+            })?;
+        }
+        let members = members_of(&control, "")?;
+        files::write_endpoints(&members)?;
+        files::write_known_members(&zone, &members)?;
+        place.or((zone != CELL).then_some(zone.as_str())).map(files::write_zone).transpose()?;
+        node.map(|_| files::write_control(&members)).transpose()?;
+        HostService::Renewal.start()?;
+        Ok(JoinedView { zone, member, node, members, token: None })
+    }
+
+    fn start(&self, service: HostService, subject: Subject) -> Result<(), Failure> {
+        let role = subject.role();
+        self.enrolment.provide(subject, &self.listen())?;
+        self.enrolment.has_tls().then(|| files::require_certificate(role)).transpose()?;
+        service.start()
+    }
+
+    /// Adds what other hosts join with.
+    pub(super) fn invite(&self, joined: JoinedView) -> Result<JoinedView, Failure> {
+        let mut token = Ok(format!("{} --no-tls", self.own));
+        if self.enrolment.has_tls() {
+            // A running member takes up its first certificate within a second.
+            let control = self.enrolment.control(&self.listen())?;
+            await_that("its member has a certificate", HostService::Member, || {
+                let made = control.ask("make a token", &v1::CreateTokenRequest::default());
+                token = made.map(|made| made.token);
+                let reason =
+                    token.as_ref().err().and_then(Failure::reason).and_then(ErrorReason::from_text);
+                !matches!(reason, Some(ErrorReason::IncorrectState | ErrorReason::Unauthenticated))
+            })?;
+        }
+        Ok(JoinedView { token: Some(token?), ..joined })
+    }
+
+    /// Tells this zone and each other where the other's members are.
+    pub(super) fn introduce(
+        &self,
+        joined: &JoinedView,
+        region: &ZoneClient,
+        zones: &[String],
+    ) -> Result<(), Failure> {
+        let register =
+            |control: &ZoneClient, zone: &String, other: &String, members: Vec<String>| {
+                let (what, client_token) =
+                    (format!("tell zone {zone} of zone {other}"), client_token());
+                control.ask(
+                    &what,
+                    &v1::RegisterZoneRequest {
+                        zone: zone.clone(),
+                        other: other.clone(),
+                        members,
+                        client_token,
+                        ..Default::default()
+                    },
+                )
+            };
+        let own = self.enrolment.control(&joined.members.join(","))?;
+        for other in zones.iter().filter(|other| **other != joined.zone) {
+            register(&own, &joined.zone, other, members_of(region, other)?)?;
+            register(region, other, &joined.zone, joined.members.clone())?;
+        }
+        Ok(())
+    }
+}
+
+/// The number of this host's member; `None` if the zone has enough.
+fn add_member(control: &ZoneClient, zone: &str, listen: &str) -> Result<Option<u64>, Failure> {
+    let members = control.ask("list the members", &v1::ListMembersRequest::default())?.members;
+    match members.iter().find(|member| member.address == listen) {
+        // An interrupted command has added it.
+        Some(own) if own.role() == v1::MemberRole::Learner => return Ok(Some(own.id)),
+        Some(own) => {
+            let why = format!("member-{} had this address, and its files are gone", own.id);
+            return Err(refusal(FailureKind::Conflict, why)
+                .try_next(format!("`ashlar controlplane remove {}` first", own.id)));
+        }
+        None if members.len() >= MEMBERS_WANTED => return Ok(None),
+        None => {}
+    }
+    let request = v1::AddMemberRequest {
+        address: listen.to_owned(),
+        client_token: client_token(),
+        zone: zone.to_owned(),
+        dry_run: false,
+    };
+    Ok(Some(control.ask("add a member", &request)?.member))
+}
+
+fn await_that(
+    what: &str,
+    service: HostService,
+    mut is_so: impl FnMut() -> bool,
+) -> Result<(), Failure> {
+    let (began, mut has_told) = (Instant::now(), false);
+    while !is_so() {
+        if began.elapsed() > STARTED_WITHIN {
+            let next = format!("see `journalctl -u {}`, then repeat this command", service.unit());
+            return Err(refusal(FailureKind::Timeout, format!("waited in vain until {what}"))
+                .try_next(next));
+        }
+        if began.elapsed() > Duration::from_secs(3) && !std::mem::replace(&mut has_told, true) {
+            ashlar_admin::internal::warn(&format!("waiting until {what}"));
+        }
+        std::thread::sleep(CHECK_EVERY);
+    }
+    Ok(())
+}

@@ -1,0 +1,26 @@
+//! The package on hosts with real systemd, from the last release on. `second_day/run.sh` has the steps, and runs without
+//! this file too.
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
+
+use std::process::Command;
+
+use ashlar_tests::binary;
+use ashlar_tests::needs::{self, Need};
+use ashlar_tests::permit::ClusterPermit;
+
+#[test]
+#[ignore = "slow"]
+fn installed_hosts_are_upgraded_lose_a_disk_and_are_replaced() {
+    let Ok(old) = std::env::var("ASHLAR_RELEASED_BIN") else {
+        return needs::skip("second day", "set ASHLAR_RELEASED_BIN=$(cargo xtask released)");
+    };
+    let tools = ["debootstrap", "systemd-nspawn", "lintian", "dpkg-shlibdeps", "ip", "pgrep"];
+    if !needs::has_all("second day", &[needs::MOUNT, &tools.map(Need::Tool)].concat()) {
+        return;
+    }
+    let _turn = ClusterPermit::alone();
+    let mut run =
+        Command::new(binary::repository().join("tests/tests/whole_host/second_day/run.sh"));
+    run.arg(old).arg(binary::ashlar()).arg(env!("CARGO_TARGET_TMPDIR"));
+    assert!(run.status().unwrap().success());
+}
