@@ -9,6 +9,8 @@ use ashlar_tests::wait;
 use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(120);
+/// A node that was slow for a moment takes no part in balancing for five minutes.
+const BALANCED_WITHIN: Duration = Duration::from_secs(300 + 120);
 const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
 const GIB: u64 = 1 << 30;
 
@@ -90,10 +92,32 @@ fn a_reservation_keeps_its_space_in_a_full_zone_over_a_new_leader_until_nodes_ar
     await_output(&cluster, "health", "ZONE_RESERVATIONS");
     cluster.line("dev start node-3 node-4");
     cluster.wait_whole(WITHIN);
-    await_state(&cluster, "provisioned");
+    // Rebuilds have filled the other two nodes, so it fits again only once some replicas have moved back.
+    wait::until("the reservation to fit again", BALANCED_WITHIN, || {
+        (cluster.json("capacity list")["reservations"][0]["state"] == "provisioned").then_some(())
+    });
     for name in ["shop.a", "shop.b"] {
         cluster.line(&format!("volume create {name} --size 2GiB"));
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn replicas_that_move_take_no_space_from_volumes_or_reservations() {
+    let cluster = zone("1", 8 * GIB, &[]);
+    cluster.line("node drain node-4 --wait");
+    cluster.line("volume create other --size 2GiB --wait");
+    cluster.line("node drain node-4 --cancel");
+    let mut free = std::collections::BTreeSet::new();
+    wait::until("the empty node to be filled", BALANCED_WITHIN, || {
+        let ledger = &cluster.json("capacity show")["zones"][0];
+        // On a busy host a node may be silent for a moment.
+        free.extend(ledger["free_bytes"].as_u64().filter(|_| ledger["quarantined_bytes"] == 0));
+        let has_moved = |chunk: &&Value| chunk["in_sync"].to_string().contains("node-4");
+        (cluster.chunks("other").iter().filter(has_moved).count() >= 12).then_some(())
+    });
+    let at_rest = 4 * (8 * GIB - 8 * GIB / 5) - 3 * 2 * GIB;
+    assert!(free.first() >= Some(&at_rest), "{free:?}, and {at_rest} at rest");
 }
 
 #[test]

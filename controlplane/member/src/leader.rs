@@ -22,6 +22,7 @@ use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::place::search_gate::SearchGate;
 use ashlar_controlplane_core::place::{self, ZoneSpace};
+use ashlar_controlplane_core::plan::balance::FillLevels;
 use ashlar_controlplane_core::plan::copies::second_step;
 use ashlar_controlplane_core::plan::elect::{Elections, elections};
 use ashlar_controlplane_core::plan::idle_window::IdleElectionWindow;
@@ -235,7 +236,10 @@ impl LeaderState {
         options: &MemberOptions,
     ) -> ZoneSpace<'a> {
         let space = self.space(state, verdicts, options.peers_per_node_max);
-        space.without_headroom(options.headroom_percent).with_replicas_max(REPLICAS_PER_NODE_MAX)
+        space
+            .without_headroom(options.headroom_percent)
+            .with_moves_in_headroom(FillLevels::of(state, &self.seen).leaving(state))
+            .with_replicas_max(REPLICAS_PER_NODE_MAX)
     }
 
     /// Whether a node's previous process is still alive. A recent exit may not have been noticed yet, so only a message

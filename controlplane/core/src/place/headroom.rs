@@ -13,7 +13,7 @@
 //!   do not matter: a replica is rebuilt in a shared rack rather than not at all.
 
 use super::{NoPlacement, NodeSpace, ZoneSpace};
-use crate::state::command::Placement;
+use crate::state::command::{Placement, StoreLocation};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -37,6 +37,29 @@ impl ZoneSpace<'_> {
                 room.headroom = share(room.capacity, kept, capacity);
             }
             host.update_best_store();
+        }
+        self
+    }
+
+    /// Counts the second copies of moving replicas against the headroom: these, which are about to leave, and those whose
+    /// command is in flight. Otherwise every move would take space from volumes for a while, also reserved space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_moves_in_headroom(
+        mut self,
+        leaving: impl Iterator<Item = (StoreLocation, u64)>,
+    ) -> Self {
+        let learners = self.placing.iter().filter(|one| !one.holders.is_empty());
+        let proposed: Vec<_> =
+            learners.flat_map(|one| one.places.iter().map(|place| (*place, one.bytes))).collect();
+        for (place, bytes) in leaving.chain(proposed) {
+            let at = self.position(place.node);
+            if let Some(host) = at.and_then(|at| self.hosts.get_mut(at)) {
+                for room in host.stores.iter_mut().filter(|room| room.store == place.store) {
+                    room.headroom = room.headroom.saturating_sub(bytes);
+                }
+                host.update_best_store();
+            }
         }
         self
     }

@@ -25,7 +25,7 @@ use crate::place::targets;
 use crate::plan::moves::MOVES_PER_NODE_MAX;
 use crate::plan::{LeaderPlan, ProposalValidator};
 use crate::state::ZoneState;
-use crate::state::command::{CHANGES_PER_COMMAND_MAX, ChangeKind};
+use crate::state::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, StoreLocation};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::SearchBudget;
@@ -103,20 +103,25 @@ impl FillLevels {
     #[must_use]
     pub fn expected(&self, state: &ZoneState) -> Self {
         let mut after = self.clone();
-        for config in state.configs_with_surplus() {
-            if let Some(node) = replica_to_release(config, None, state, self) {
-                after.take_away(node, state.bytes_of(config.chunk));
-            }
-        }
+        self.leaving(state).for_each(|(place, bytes)| after.take_away(place.node, bytes));
+        after
+    }
+
+    /// The places and sizes of the replicas that are gone by then.
+    #[doc(hidden)]
+    pub fn leaving(&self, state: &ZoneState) -> impl Iterator<Item = (StoreLocation, u64)> {
+        let released = state.configs_with_surplus().filter_map(|config| {
+            let node = replica_to_release(config, None, state, self)?;
+            Some((config.chunk, *config.in_sync.iter().find(|replica| replica.node == node)?))
+        });
         // Whole chunks only: the others keep their stale replicas until they are whole.
         let at_rest = state.at_rest_with_stale().iter().filter_map(|chunk| state.config(*chunk));
         let is_filled = |config: &&ChunkConfig| config.is_whole() && !config.learners.is_empty();
-        for config in at_rest.chain(state.configs_with_surplus().filter(is_filled)) {
-            for (replica, _) in config.stale.iter().filter(|(r, _)| !state.is_store_gone(*r)) {
-                after.take_away(replica.node, state.bytes_of(config.chunk));
-            }
-        }
-        after
+        let stale = at_rest
+            .chain(state.configs_with_surplus().filter(is_filled))
+            .flat_map(|config| config.stale.iter().map(|(replica, _)| (config.chunk, *replica)))
+            .filter(|(_, replica)| !state.is_store_gone(*replica));
+        released.chain(stale).map(|(chunk, one)| (StoreLocation::of(one), state.bytes_of(chunk)))
     }
 
     /// How full a node is.
