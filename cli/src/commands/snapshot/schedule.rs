@@ -194,9 +194,9 @@ impl Show for ScheduleList {
         if self.schedules.is_empty() {
             return "no schedules".to_owned();
         }
-        let row = |one: &ScheduleView| {
+        let rows = |one: &ScheduleView| {
             let (every, next) = (duration::age(one.interval_millis), date(one.next_unix_millis));
-            [
+            let first = [
                 &one.zone,
                 &one.name,
                 &every,
@@ -204,16 +204,21 @@ impl Show for ScheduleList {
                 &if one.verify_bytes == 0 { "-".to_owned() } else { size::show(one.verify_bytes) },
                 &next,
                 &one.last_operation,
-                &one.volumes.join(" "),
+                &one.volumes.first().cloned().unwrap_or_default(),
             ]
-            .map(String::clone)
+            .map(String::clone);
+            // A cell has one line, so each further volume has a row.
+            let others = one.volumes.iter().skip(1);
+            let others = others.map(|id| ["", "", "", "", "", "", "", id].map(str::to_owned));
+            std::iter::once(first).chain(others).collect::<Vec<_>>()
         };
         let header =
             ["ZONE", "NAME", "EVERY", "KEEP", "VERIFY", "NEXT", "LAST OPERATION", "VOLUMES"];
         let failing = self.schedules.iter().filter(|one| !one.error.is_empty());
-        let table = failing.fold(columns(header, self.schedules.iter().map(row)), |text, one| {
-            format!("{text}\n{} fails: {}", one.name, one.error)
-        });
+        let table = failing
+            .fold(columns(header, self.schedules.iter().flat_map(rows)), |text, one| {
+                format!("{text}\n{} fails: {}", one.name, one.error)
+            });
         if self.dry_run { format!("dry run: this would be set\n{table}") } else { table }
     }
 }
