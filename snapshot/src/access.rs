@@ -13,6 +13,8 @@ pub(crate) type ZoneAccess = v1::GetSnapshotAccessResponse;
 
 /// Most volumes of a group.
 const GROUP_MAX: usize = 32;
+/// The feature level from which every leader names the schedules of a volume.
+const NAMES_SCHEDULES_SINCE: u32 = 4;
 
 pub(crate) fn path(access: &ZoneAccess) -> Path {
     Path::from_iter(["zones", &format!("{}-{}", access.zone, access.installation)])
@@ -137,4 +139,17 @@ fn zone_of(ids: &[String]) -> Result<String, SnapshotError> {
         }
         _ => Err(SnapshotError::invalid("a group has different volumes of one zone")),
     }
+}
+
+/// Refuses a volume that is no longer in this schedule like a deleted one: it may belong to another project by now, and
+/// no retention would remove its snapshot.
+pub(crate) fn check_scheduled(access: &ZoneAccess, schedule: &str) -> Result<(), SnapshotError> {
+    let has_left = |volume: &&v1::SnapshotVolume| {
+        access.feature_level >= NAMES_SCHEDULES_SINCE
+            && volume.schedules.iter().all(|name| name != schedule)
+    };
+    access.volumes.iter().find(has_left).map_or(Ok(()), |volume| {
+        let why = format!("{} is no longer in schedule {schedule}", volume.id);
+        Err(SnapshotError::Refused(ErrorReason::VolumeNotFound, why))
+    })
 }

@@ -6,7 +6,7 @@ use crate::repository::find::volume_of;
 use crate::service::ProgressStream;
 use crate::take::{self, SnapshotRun};
 use crate::worker::ControlCalls;
-use crate::{SnapshotError, SnapshotWorker, copy, restore};
+use crate::{SnapshotError, SnapshotWorker, access, copy, restore};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1::{self, OperationState};
 use ashlar_types::VolumeId;
@@ -344,7 +344,7 @@ impl SnapshotWorker {
             (self.control.as_ref(), !operation.history.is_empty(), &take::NodeCutter);
         let is_scheduled = operation.subject == format!("schedule/{}", request.schedule);
         if let Some(control) = control.filter(|_| is_scheduled && is_repeated) {
-            leave_out_deleted(control, &mut request.volumes).await;
+            leave_out_departed(control, &request.schedule, &mut request.volumes).await;
         }
         let request = &request;
         let run = SnapshotRun {
@@ -403,10 +403,15 @@ impl SnapshotWorker {
     }
 }
 
-/// Keeps the last one, whose absence then ends the operation.
-async fn leave_out_deleted(control: &ControlCalls, volumes: &mut Vec<String>) {
+/// Leaves out the volumes that are deleted or have left the schedule. Keeps the last one, whose absence then ends the
+/// operation.
+async fn leave_out_departed(control: &ControlCalls, schedule: &str, volumes: &mut Vec<String>) {
     for volume in volumes.clone() {
-        if volumes.len() > 1 && control.has_volume(&volume).await == Some(false) {
+        let found = access::fetch(&control.impatient(true), std::slice::from_ref(&volume)).await;
+        let checked = found.and_then(|found| access::check_scheduled(&found, schedule));
+        if volumes.len() > 1
+            && checked.is_err_and(|error| error.reason() == ErrorReason::VolumeNotFound)
+        {
             volumes.retain(|other| *other != volume);
         }
     }

@@ -54,7 +54,11 @@ pub(crate) async fn step(
     let (holder, volume) = (&operation.id, volume_of(operation));
     let pin = || repository.update(source, |catalog| catalog.pin(&request.snapshot, holder));
     let unpin = || repository.change(source, |catalog| catalog.unpin(holder));
-    let failed = |error: restore::RestoreError| SnapshotError::Cut(error.to_string());
+    let failed = |error: restore::RestoreError| match error.reason() {
+        // No further attempt would find it.
+        Some(gone @ ErrorReason::VolumeNotFound) => SnapshotError::Refused(gone, error.to_string()),
+        _ => SnapshotError::Cut(error.to_string()),
+    };
     let fill = |volume: String| async move {
         let report = |done, total, waits_for: &str| {
             progress.set(if waits_for.is_empty() { "fill" } else { waits_for }, done, total);

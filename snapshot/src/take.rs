@@ -170,6 +170,9 @@ impl SnapshotRun<'_> {
             v1::CreateSnapshotRequest { volumes: volumes.to_vec(), ..self.request.clone() };
         let (access, is_fresh) = access::find(self.control, self.repository, &request).await?;
         self.control = self.control.filter(|_| is_fresh);
+        if self.is_scheduled {
+            access::check_scheduled(&access, &request.schedule)?;
+        }
         Ok(access)
     }
 

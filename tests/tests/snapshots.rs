@@ -222,10 +222,12 @@ fn a_schedule_takes_snapshots_and_keeps_the_newest() {
     json(&cluster, "volume delete demo --force");
     let mut seen = std::collections::BTreeSet::new();
     wait::until("four scheduled snapshots, of which two are left", WITHIN, || {
-        let all = listed(&cluster, "db");
+        // If a run came before the deletion, the last whole group stays too.
+        let (all, groups): (Vec<_>, Vec<_>) =
+            listed(&cluster, "db").into_iter().partition(|one| one["group"][0].is_null());
         assert_eq!(all[0]["name"], "by-hand");
         seen.extend(all.iter().map(|one| one["id"].to_string()));
-        (seen.len() >= 5 && all.len() == 3).then_some(())
+        (seen.len() >= 5 && all.len() == 3 && groups.len() <= 1).then_some(())
     });
     assert!(cluster.must(&["snapshot", "schedule", "list"]).contains("often"));
     json(&cluster, "snapshot schedule delete often");
@@ -249,7 +251,7 @@ fn a_volume_that_is_still_being_restored_has_snapshots_too() {
     let copy = VolumeLoad::attach(&cluster, "copy");
     copy.write(whole(1..2), 1, 2);
     copy.discard(101..102);
-    bad_days::await_health(&cluster, "is missing", true);
+    cluster.await_health("is missing", true);
     // It stays attached to a client that is gone, so nobody fills it.
     drop(copy);
     hidden.iter().for_each(|(file, bytes)| fs::write(file, bytes).unwrap());
@@ -263,18 +265,40 @@ fn a_volume_that_is_still_being_restored_has_snapshots_too() {
 #[test]
 fn a_volume_undeleted_into_another_project_has_snapshots_by_each_name_and_no_schedule() {
     let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
-    for line in [
+    let run = |lines: &[&str]| lines.iter().for_each(|line| drop(cluster.line(line)));
+    run(&[
         "volume recycle-bin 1h",
         "volume create shop.db --size 8MiB --wait",
+        "volume create shop.wal --size 8MiB --wait",
         "snapshot create shop.db --name one",
+    ]);
+    // The first runs of the schedules wait until the volume has moved.
+    let worker = bad_days::worker(&cluster, "member-1");
+    nix::sys::signal::kill(worker, nix::sys::signal::SIGSTOP).unwrap();
+    run(&[
         "snapshot schedule set shop.daily shop.db --every 1d --keep 2",
-        "volume delete shop.db",
-        "volume undelete shop.db --name bank.db",
-        "snapshot create bank.db --name two",
-    ] {
-        cluster.line(line);
+        "snapshot schedule set shop.both shop.db shop.wal --every 1d --keep 2",
+    ]);
+    let table = cluster.line("snapshot schedule list");
+    await_operations(&cluster, 2);
+    run(&["volume delete shop.db", "volume undelete shop.db --name bank.db"]);
+    nix::sys::signal::kill(worker, nix::sys::signal::SIGCONT).unwrap();
+    take(&cluster, "bank.db --name two");
+    await_operations(&cluster, 0);
+    for (volume, name) in [("bank.db", "two"), ("shop.db", "one")] {
+        let all = listed(&cluster, volume);
+        assert_eq!(all.len(), 1, "{all:?}");
+        assert_eq!(json(&cluster, &format!("snapshot show {volume}@latest"))["name"], name);
     }
-    assert!(cluster.line("snapshot show bank.db@latest").contains("two"));
-    assert!(!cluster.line("snapshot list shop.db").contains("two"));
+    assert_eq!(listed(&cluster, "shop.wal").len(), 1);
     assert!(!cluster.line("snapshot schedule list").contains("shop.daily"));
+    assert_eq!(table.lines().filter(|line| line.contains("vol-a-")).count(), 3, "{table}");
+}
+
+/// Waits until this many are unfinished.
+fn await_operations(cluster: &Cluster, count: usize) {
+    wait::until_ok(&format!("{count} operations"), WITHIN, || {
+        let all = json(cluster, "operation list")["operations"].take();
+        if all.as_array().unwrap().len() == count { Ok(()) } else { Err(all) }
+    });
 }

@@ -22,12 +22,6 @@ pub(crate) fn exchange(one: impl AsRef<Path>, other: impl AsRef<Path>) {
         .unwrap();
 }
 
-pub(super) fn await_health(cluster: &Cluster, text: &str, is_there: bool) {
-    wait::until(&format!("health to say {text}: {is_there}"), WITHIN, || {
-        (cluster.ashlar(&["health"]).1.contains(text) == is_there).then_some(())
-    });
-}
-
 #[test]
 fn each_failure_of_a_folder_is_named_and_fails_no_write() {
     let cluster = Cluster::start(&["--no-mount", "--members", "1"]);
@@ -62,11 +56,11 @@ fn each_failure_of_a_folder_is_named_and_fails_no_write() {
     assert!(refused(&cluster, "snapshot create db", 4).contains("is a mount missing"));
     kill(worker(&cluster, "member-1"), Signal::SIGKILL).unwrap();
     assert!(refused(&cluster, "snapshot list", 4).contains("is a mount missing"));
-    await_health(&cluster, "is a mount missing", true);
+    cluster.await_health("is a mount missing", true);
     db.write(whole(0..1), 1, 2);
     exchange(&repository, &away);
     assert_eq!(take(&cluster, "db")["changed_bytes"], MIB);
-    await_health(&cluster, "is a mount missing", false);
+    cluster.await_health("is a mount missing", false);
     db.assert_content();
 }
 
@@ -80,11 +74,11 @@ fn a_share_that_goes_away_under_a_worker_is_neither_written_nor_taken_for_empty(
     assert!(refused(&cluster, "snapshot list", 4).contains("is a mount missing"));
     exchange(&repository, &away);
     assert_eq!(listed(&cluster, "demo").len(), 1);
-    await_health(&cluster, "is a mount missing", false);
+    cluster.await_health("is a mount missing", false);
     exchange(&repository, &away);
     // The worker saves the list of volumes when that changes.
     json(&cluster, "volume create new --size 8MiB");
-    await_health(&cluster, "is a mount missing", true);
+    cluster.await_health("is a mount missing", true);
     assert_eq!(fs::read_dir(&repository).unwrap().count(), 0);
 }
 
@@ -117,10 +111,10 @@ fn a_full_repository_is_still_restored_from_and_a_lost_upload_is_a_dead_letter()
     full.set_len(full.metadata().unwrap().len() - 32 * 1024).unwrap();
     db.write(whole(0..32), 4, 2);
     assert!(refused(&cluster, "snapshot create db --no-recut", 4).contains("No space left"));
-    await_health(&cluster, "ZONE_DEAD_LETTERS", true);
+    cluster.await_health("ZONE_DEAD_LETTERS", true);
     let dead = json(&cluster, "operation list --dead-letters")["operations"][0]["id"].clone();
     json(&cluster, &format!("operation discard {}", dead.as_str().unwrap()));
-    await_health(&cluster, "ZONE_DEAD_LETTERS", false);
+    cluster.await_health("ZONE_DEAD_LETTERS", false);
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Objects that expire or rot: nothing builds on them, `health` tells, and a copy mends them.
 
-use super::bad_days::await_health;
 use super::*;
 
 fn rot(pack: &std::path::Path) {
@@ -17,9 +16,9 @@ fn a_snapshot_after_packs_and_catalog_versions_have_expired_restores() {
     snapshot_with_pack(&cluster, &db, 0, "second");
     let wanted: BTreeMap<_, _> = blocks(0..1, 1).into_iter().chain(blocks(64..65, 1)).collect();
     assert_eq!(versions(&cluster, "snapshot export db@latest"), wanted);
-    await_health(&cluster, "of db is damaged", true);
+    cluster.await_health("of db is damaged", true);
     json(&cluster, "snapshot delete db@first");
-    await_health(&cluster, "ZONE_SNAPSHOTS", false);
+    cluster.await_health("ZONE_SNAPSHOTS", false);
 }
 
 #[test]
@@ -50,7 +49,7 @@ fn a_copy_that_comes_back_mends_damage_and_replaces_what_was_purged() {
     refused(&cluster, "snapshot export db@first -", 1);
     bring_back();
     assert_eq!(versions(&cluster, "snapshot export db@first"), blocks(0..1, 1));
-    await_health(&cluster, "ZONE_SNAPSHOTS", false);
+    cluster.await_health("ZONE_SNAPSHOTS", false);
 
     json(&cluster, "snapshot delete db@first --purge");
     wait::until("the space to be freed", WITHIN, || data_files(&own).is_empty().then_some(()));
@@ -63,17 +62,17 @@ fn health_tells_of_damage_that_a_read_has_met_and_of_a_schedule_without_a_snapsh
     let cluster = small_zone();
     rot(&snapshot_with_pack(&cluster, &volume(&cluster, "db", "8MiB"), 0, "first"));
     refused(&cluster, "snapshot export db@first -", 1);
-    await_health(&cluster, "of db is damaged", true);
+    cluster.await_health("of db is damaged", true);
     json(&cluster, "snapshot delete db@first --purge");
-    await_health(&cluster, "ZONE_SNAPSHOTS", false);
+    cluster.await_health("ZONE_SNAPSHOTS", false);
 
     take(&cluster, "db --name earlier");
     json(&cluster, "snapshot schedule set daily db --every 1d --keep 1");
     wait::until("its snapshot", WITHIN, || (listed(&cluster, "db").len() == 2).then_some(()));
     json(&cluster, "snapshot delete db@latest");
-    await_health(&cluster, "has no good snapshot", true);
+    cluster.await_health("has no good snapshot", true);
     take(&cluster, "db");
-    await_health(&cluster, "ZONE_SNAPSHOTS", false);
+    cluster.await_health("ZONE_SNAPSHOTS", false);
 }
 
 #[test]
@@ -83,7 +82,7 @@ fn a_schedule_that_verifies_lists_nothing_that_has_rotted() {
     json(&cluster, "snapshot schedule set daily db --every 1d --keep 1 --verify 1GiB");
     wait::until("its snapshot", WITHIN, || (listed(&cluster, "db").len() == 2).then_some(()));
     assert_eq!(versions(&cluster, "snapshot export db@latest"), blocks(0..1, 1));
-    await_health(&cluster, "of db is damaged", true);
+    cluster.await_health("of db is damaged", true);
 }
 
 #[test]
@@ -95,17 +94,17 @@ fn a_catalog_that_cannot_be_read_fails_a_snapshot_at_once_and_is_a_warning() {
     let last = versions.map(|version| version.path()).max().unwrap();
     fs::write(&last, "rot").unwrap();
     refused(&cluster, "snapshot verify demo@latest", 1);
-    await_health(&cluster, "spare-catalog", true);
+    cluster.await_health("spare-catalog", true);
     fs::copy(folder.join("spare-catalog"), &last).unwrap();
     json(&cluster, "snapshot verify demo@latest");
-    await_health(&cluster, "ZONE_SNAPSHOTS", false);
+    cluster.await_health("ZONE_SNAPSHOTS", false);
 
     fs::write(last, "").unwrap();
     assert!(!refused(&cluster, "snapshot create demo", 1).contains("redrive"));
-    await_health(&cluster, "out of the repository", true);
+    cluster.await_health("out of the repository", true);
     fs::remove_dir_all(folder).unwrap();
     take(&cluster, "demo");
-    await_health(&cluster, "ZONE_SNAPSHOTS", false);
+    cluster.await_health("ZONE_SNAPSHOTS", false);
 }
 
 #[test]

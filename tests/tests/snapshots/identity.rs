@@ -1,6 +1,6 @@
 //! Which snapshot a name means, which repository a location is, and what a restored volume inherits.
 
-use super::bad_days::{await_health, worker};
+use super::bad_days::worker;
 use super::*;
 use ashlar_tests::needs::{self, Need};
 use nix::sys::signal::{Signal, kill};
@@ -57,7 +57,7 @@ fn a_name_reaches_another_installations_snapshot_only_to_read_and_only_if_it_is_
     let of_it = own.join("volumes").join(listed(&staging, "db")[0]["volume_id"].as_str().unwrap());
     data_files(&of_it).into_iter().for_each(|file| fs::remove_file(file).unwrap());
     refused(&staging, &format!("snapshot verify {id}"), 1);
-    await_health(&staging, "another installation", true);
+    staging.await_health("another installation", true);
     snapshot_with_pack(&staging, &db, 1, "first");
     assert_eq!(versions(&staging, "snapshot export db@first"), blocks(1..2, 1));
     json(&staging, "snapshot delete db@latest --purge");
@@ -116,15 +116,14 @@ fn a_member_that_has_never_seen_the_repository_starts_no_second_one_until_that_i
     fs::remove_file(cluster.folder().join("data/member-1/repository")).unwrap();
     cluster.line("dev start member-1");
     cluster.refuses_soon("snapshot list", "accept-repository");
-    await_health(&cluster, "is a mount missing", true);
+    cluster.await_health("is a mount missing", true);
     assert!(!repository.join("repository").exists());
     cluster.line("snapshot accept-repository");
     take(&cluster, "demo");
-    await_health(&cluster, "ZONE_REPOSITORY", false);
+    cluster.await_health("ZONE_REPOSITORY", false);
 
     // Now the old one is the stranger.
-    fs::remove_dir_all(&repository).unwrap();
-    fs::rename(&away, &repository).unwrap();
+    bad_days::exchange(&repository, &away);
     kill(worker(&cluster, "member-1"), Signal::SIGKILL).unwrap();
     cluster.refuses_soon("snapshot create demo", "another repository than before");
 }
@@ -181,9 +180,9 @@ fn a_restore_that_cannot_pin_its_snapshot_needs_a_flag_and_is_a_warning() {
     mount("bind,ro");
     cluster.refuses("volume create again --from-snapshot db@first", "--allow-unpinned");
     cluster.line("volume create again --from-snapshot db@first --allow-unpinned");
-    await_health(&cluster, "is not pinned", true);
+    cluster.await_health("is not pinned", true);
     mount("remount,bind,rw");
-    await_health(&cluster, "is not pinned", false);
+    cluster.await_health("is not pinned", false);
     assert_eq!(listed(&cluster, "db")[0]["used_by"].as_array().unwrap().len(), 1);
 }
 

@@ -1,6 +1,6 @@
 //! Uploads that hang, are killed, or fail for a while.
 
-use super::bad_days::{await_health, worker};
+use super::bad_days::worker;
 use super::*;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
@@ -73,9 +73,31 @@ fn a_scheduled_snapshot_that_has_failed_is_tried_again_with_the_retention_of_now
     let names = cluster.folder().join("snapshots/names/db");
     fs::remove_dir_all(&names).and_then(|()| fs::write(&names, "")).unwrap();
     json(&cluster, "snapshot schedule set daily db --every 1d --keep 1");
-    await_health(&cluster, "cannot write names/db", true);
+    cluster.await_health("cannot write names/db", true);
     json(&cluster, "snapshot schedule set daily db --every 1d --keep 5");
     fs::remove_file(&names).unwrap();
-    await_health(&cluster, "ZONE_SNAPSHOTS", false);
+    cluster.await_health("ZONE_SNAPSHOTS", false);
     assert_eq!(listed(&cluster, "db").len(), 2);
+}
+
+#[test]
+fn a_restore_ends_when_its_volume_is_deleted_before_it_is_prepared() {
+    let cluster = small_zone();
+    json(&cluster, "volume create db --size 8MiB --wait");
+    take(&cluster, "db");
+    cluster.line("throttle set --api AttachVolume --rate 0 --for 10m");
+    let request = ashlar_proto::v1::RestoreSnapshotRequest {
+        snapshot: "db@latest".into(),
+        name: "copy".into(),
+        client_token: "once".into(),
+        ..Default::default()
+    };
+    drop(crate::region_calls::client(&cluster).ask("restore", &request).unwrap());
+    wait::until("the volume", WITHIN, || {
+        (json(&cluster, "operation list")["operations"][0]["step"] == "prepare").then_some(())
+    });
+    cluster.line("volume delete copy");
+    cluster.line("throttle clear api=AttachVolume");
+    await_operations(&cluster, 0);
+    assert!(listed(&cluster, "db")[0]["used_by"][0].is_null(), "it is still pinned");
 }

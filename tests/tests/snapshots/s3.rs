@@ -2,7 +2,6 @@
 
 mod proxy;
 
-use super::bad_days::await_health;
 use super::*;
 use ashlar_tests::needs::{self, Need};
 use nix::sys::signal::{Signal, kill};
@@ -88,12 +87,15 @@ impl Minio {
 
     /// Gets temporary keys. Returns their token, and the text of their file.
     fn session(&self) -> (String, String) {
-        let asked = Command::new("curl")
-            .args(["--silent", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:sts"])
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:sts"])
             .args(["--user", &KEYS.join(":"), "--data", "Action=AssumeRole&Version=2011-06-15"])
-            .arg(format!("http://{}/", self.address))
-            .output();
-        let answer = String::from_utf8(asked.unwrap().stdout).unwrap();
+            .arg(format!("http://{}/", self.address));
+        // MinIO serves objects before it has loaded its users.
+        let answer = wait::until_ok("temporary keys", WITHIN, || {
+            let answer = String::from_utf8(curl.output().unwrap().stdout).unwrap();
+            if answer.contains("<SessionToken>") { Ok(answer) } else { Err(answer) }
+        });
         let [id, secret, token] = ["<AccessKeyId>", "<SecretAccessKey>", "<SessionToken>"]
             .map(|tag| answer.split_once(tag).unwrap().1.split_once('<').unwrap().0);
         let keys = format!(
@@ -148,7 +150,7 @@ fn a_new_installation_restores_from_a_bucket_and_its_bad_days_are_named() {
     assert_eq!(versions(&cluster, "volume export db"), blocks(63..65, 2));
     minio.signal(Signal::SIGKILL);
     assert!(refused(&cluster, "snapshot create db", 4).contains("Connection refused"));
-    await_health(&cluster, "Connection refused", true);
+    cluster.await_health("Connection refused", true);
 }
 
 fn start_zone(repository: &str) -> Cluster {
@@ -210,7 +212,7 @@ fn a_failing_server_costs_an_upload_a_pause_and_no_second_attempt() {
     }
     proxy.decide(|_| Some(Fault::Answer(503, "SlowDown")));
     assert!(refused(&cluster, &format!("snapshot {direct} list"), 4).contains("SlowDown"));
-    await_health(&cluster, "SlowDown", true);
+    cluster.await_health("SlowDown", true);
 }
 
 #[test]
