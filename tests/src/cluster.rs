@@ -239,10 +239,22 @@ impl Cluster {
         self.ashlar(&[&["--timeout", COMMAND_SECONDS], arguments].concat())
     }
 
-    /// Runs a command that must succeed; returns its output.
+    /// Runs a command that must succeed; returns its output. `dev stop` and `dev kill` only send a signal, so this also
+    /// waits until their processes have ended: until then they may answer calls and write files.
     pub fn must(&self, arguments: &[&str]) -> String {
+        let ending: Vec<_> = match arguments {
+            ["dev", "stop" | "kill", names @ ..] => {
+                names.iter().filter_map(|name| Some((name, self.pid(name)?))).collect()
+            }
+            _ => Vec::new(),
+        };
         let (code, output, error) = self.answer(arguments);
         assert_eq!(code, 0, "ashlar {}: {error}", arguments.join(" "));
+        for (name, pid) in ending {
+            wait::until(&format!("{name} to have ended"), STOP_WITHIN, || {
+                (self.pid(name) != Some(pid)).then_some(())
+            });
+        }
         output
     }
 
@@ -278,7 +290,7 @@ impl Cluster {
 
     /// Waits until `ashlar health` has these words, or until it has answered without them.
     pub fn await_health(&self, words: &str, is_said: bool) {
-        wait::until_ok(words, ANSWERS_WITHIN, || {
+        wait::until_ok(words, 2 * ANSWERS_WITHIN, || {
             let (_, said, error) = self.ashlar(&["health"]);
             let is_so = said.contains(words) == is_said
                 && (is_said || !(said.is_empty() || said.contains("ZONE_ANSWERS")));

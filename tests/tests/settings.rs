@@ -59,7 +59,7 @@ fn the_zone_gives_every_host_its_settings_without_a_restart() {
     }
     assert_eq!(cluster.json("config history")["changes"].as_array().unwrap().len(), 2);
     // The throttle keeps the restore from its end.
-    cluster.line("throttle set --api ReportRestore --rate 0 --for 10m");
+    cluster.line("throttle set --api AttachVolume --rate 0 --for 10m");
     let (snapshot, client_token) = ("db@latest".into(), "again".into());
     let restore =
         ashlar_proto::v1::RestoreSnapshotRequest { snapshot, client_token, ..Default::default() };

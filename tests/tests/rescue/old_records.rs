@@ -57,13 +57,6 @@ fn health(cluster: &Cluster) -> String {
     cluster.answer(&["health"]).1
 }
 
-fn await_health(cluster: &Cluster, words: &str, is_there: bool) {
-    wait::until_ok(words, WITHIN, || {
-        let found = health(cluster);
-        if found.contains(words) == is_there { Ok(()) } else { Err(found) }
-    });
-}
-
 fn await_field(cluster: &Cluster, volume: &str, field: &str, wanted: u64) {
     wait::until_ok(field, WITHIN / 3, || {
         let (_, shown, error) = cluster.answer(&["volume", "show", volume, "-o", "json"]);
@@ -77,7 +70,8 @@ fn an_old_recycle_bin_purges_nothing_unasked_and_never_a_volume_in_use() {
     let cluster = start(&[
         "volume create used --size 8MiB --wait",
         "volume create unused --size 8MiB --wait",
-        "volume recycle-bin 10s",
+        // It must outlast the steps until the member stops, also on a busy host.
+        "volume recycle-bin 30s",
         "volume delete used",
         "volume delete unused",
     ]);
@@ -94,13 +88,13 @@ fn an_old_recycle_bin_purges_nothing_unasked_and_never_a_volume_in_use() {
     await_field(&cluster, "used", "size_bytes", 8 * MIB);
     used.write(whole(2..3), 1, 2);
     used.assert_content();
-    await_health(&cluster, "ashlar controlplane resume --zone a", true);
+    cluster.await_health("ashlar controlplane resume --zone a", true);
     let planned = cluster.line("controlplane resume --dry-run");
     assert!(planned.contains("volume unused") && !planned.contains("volume used"), "{planned}");
     assert_eq!(bin().len(), 1);
     cluster.line("controlplane resume");
     wait::until("the bin to be emptied", WITHIN, || bin().is_empty().then_some(()));
-    await_health(&cluster, "ZONE_ON_HOLD", false);
+    cluster.await_health("ZONE_ON_HOLD", false);
     assert!(cluster.line("controlplane resume").contains("is not on hold"));
     used.assert_content();
 }
@@ -224,13 +218,13 @@ fn volumes_from_after_the_backup_are_named_by_health_and_adopted_as_they_were() 
     db.write(whole(62..66), 2, 1);
     let id = cluster.json("volume show db")["id"].as_str().unwrap().to_owned();
     restore(&cluster);
-    await_health(&cluster, &format!("{id} db"), true);
+    cluster.await_health(&format!("{id} db"), true);
 
     // The nodes read what they know from their disks, and tell it to another leader.
     let all = ["member-1", "node-1", "node-2", "node-3", "node-4"];
     all.iter().for_each(|process| stop(&cluster, process));
     cluster.line(&format!("dev start {}", all.join(" ")));
-    await_health(&cluster, "3 volumes of which the zone has no record", true);
+    cluster.await_health("3 volumes of which the zone has no record", true);
     cluster.wait_whole(WITHIN);
     cluster.line("volume create taken --size 1MiB --wait");
     assert!(cluster.line("volume adopt --dry-run").contains("would adopt 3 volumes"));
@@ -292,7 +286,7 @@ fn a_volume_that_has_replaced_another_gets_its_name_back_and_its_restore_goes_on
     fs::rename(path(&cluster, "aside"), pack).unwrap();
     // The chunk of the old one is gone, so the zone is never whole.
     start_restored(&cluster);
-    await_health(&cluster, "ZONE_UNKNOWN_VOLUMES", true);
+    cluster.await_health("ZONE_UNKNOWN_VOLUMES", true);
     cluster.line("volume adopt");
     wait::until("the restore to end unasked", WITHIN, || {
         let shown = cluster.json("volume show db");
@@ -324,7 +318,7 @@ fn a_member_whose_folder_went_back_empties_no_bin_before_a_node_has_stopped_it()
         Some(cluster.line("volume list --deleted")).filter(|bin| !bin.contains("db "))
     });
     cluster.line(&format!("dev start {nodes}"));
-    await_health(&cluster, "ZONE_ROLLED_BACK", true);
+    cluster.await_health("ZONE_ROLLED_BACK", true);
 }
 
 /// Waits for `health` to quote something that begins like this.
@@ -393,10 +387,10 @@ fn a_chunk_that_has_moved_to_a_node_from_after_the_backup_waits_for_that_node() 
     });
     stop(&cluster, "node-2");
     start_restored(&cluster);
-    await_health(&cluster, "volume delete", true);
+    cluster.await_health("volume delete", true);
     let preview = cluster.line("controlplane resume --dry-run");
     cluster.line("dev start node-2");
-    await_health(&cluster, "ZONE_CHUNKS_STUCK", false);
+    cluster.await_health("ZONE_CHUNKS_STUCK", false);
     assert_eq!(versions(&cluster, "volume export db"), blocks(0..1, 1));
     assert!(preview.contains("volume db loses"), "{preview}");
 }
@@ -413,7 +407,7 @@ fn a_newer_backup_after_an_older_one_is_a_rollback() {
     restore(&cluster);
     fs::rename(path(&cluster, "newer"), path(&cluster, "backup")).unwrap();
     start_restored(&cluster);
-    await_health(&cluster, "ZONE_ROLLED_BACK", true);
+    cluster.await_health("ZONE_ROLLED_BACK", true);
 }
 
 #[test]
