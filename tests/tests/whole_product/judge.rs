@@ -47,6 +47,7 @@ pub(super) fn judge(world: &mut World) -> Option<()> {
     for volume in &mut world.volumes {
         (volume.settled, volume.keep_min, volume.damage) = (volume.now(), volume.keep, None);
         volume.replicas.drain(..volume.replicas.len() - 1);
+        volume.was_detached = false;
     }
     Some(())
 }

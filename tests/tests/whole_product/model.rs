@@ -83,6 +83,8 @@ pub(super) struct Volume {
     /// The numbers of replicas that it was to have since the last judgement.
     pub(super) replicas: Vec<u64>,
     pub(super) client: Option<Client>,
+    /// It was detached since the last judgement. A detach does not wait for nodes, so a rescue may lose it.
+    pub(super) was_detached: bool,
     /// How many snapshots its schedule keeps.
     pub(super) keep: Option<usize>,
     /// The lowest `keep` since the last judgement.

@@ -19,6 +19,9 @@ const ADVICE: &[(&str, Remedy)] = &[
     ("damage", mend_snapshots),
     // The judge does check the volumes.
     ("ZONE_WRITES_DISCARDED", |world| act(world, "health mute ZONE_WRITES_DISCARDED --for 1d")),
+    // Only a busy host causes these, for as long as it is busy. The zone must be right all the same.
+    ("network slow", mute_networks),
+    ("network lossy", mute_networks),
 ];
 
 /// What `health` says, unless that is `ok`.
@@ -43,6 +46,10 @@ pub(super) fn attend(world: &mut World) -> Result<(), String> {
 fn act(world: &mut World, line: &str) -> Result<(), String> {
     eprintln!("  operator: ashlar {line}");
     world.ask(line).map(drop)
+}
+
+fn mute_networks(world: &mut World) -> Result<(), String> {
+    act(world, "health mute ZONE_NETWORKS --for 10m")
 }
 
 fn known_volumes(world: &mut World) -> Result<[Vec<String>; 2], String> {
@@ -92,12 +99,19 @@ fn repeat_deletions(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Repeats what only the control plane knew: deletions, the recycle bin, schedules, settings and drains.
+/// Repeats what only the control plane knew: deletions, the recycle bin, detaches, schedules, settings and drains.
 pub(super) fn repeat_changes(world: &mut World) -> Result<(), String> {
     repeat_deletions(world)?;
     let [_, in_bin] = known_volumes(world)?;
     for index in world.volumes_that(|it| it.state == State::Live && in_bin.contains(&it.id)) {
         act(world, &format!("volume undelete {}", world.volumes[index].id))?;
+    }
+    for shown in world.list("volume list", "volumes")? {
+        let detached =
+            world.volumes_that(|it| it.id == shown["id"] && it.was_detached && it.client.is_none());
+        if !detached.is_empty() && shown["attachment"].is_object() {
+            act(world, &format!("detach {} --force", text(&shown["id"])))?;
+        }
     }
     for schedule in world.list("snapshot schedule list", "schedules")? {
         act(world, &format!("snapshot schedule delete {}", text(&schedule["name"])))?;

@@ -64,6 +64,7 @@ fn client(world: &mut World, index: usize) -> Client {
 
 pub(super) fn release(world: &mut World, index: usize) {
     if let Some(Client { host, .. }) = world.volumes[index].client.take() {
+        world.volumes[index].was_detached = true;
         let line = format!("detach {} --state {host}", world.volumes[index].name);
         world.must_unless(&line, &["is not attached"]);
     }
@@ -74,7 +75,11 @@ pub(super) fn read(world: &mut World, index: usize) -> Result<Image, String> {
         Some(client) => {
             Ok(Image::of(&world.run(Command::new("nbdcopy").args([&client.uri, "-"]))?))
         }
-        None => world.export(&format!("volume export {}", world.volumes[index].id)),
+        None => {
+            let image = world.export(&format!("volume export {}", world.volumes[index].id))?;
+            world.volumes[index].was_detached = true;
+            Ok(image)
+        }
     }
 }
 
