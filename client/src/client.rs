@@ -323,12 +323,28 @@ pub struct VolumeInfo {
     pub bandwidth: Option<u64>,
     /// Whether its clients encrypt it.
     pub encrypted: bool,
+    /// The names of up to 64 readers that were heard in the last 15 s. Only from [`Client::volume`].
+    pub readers: Vec<String>,
+    /// Likewise its standby attachments, and the hosts of `ashlar standby` that do not have it.
+    pub standbys: Vec<String>,
 }
 
 impl VolumeInfo {
     fn read(wire: Option<v1::Volume>) -> Result<Self, ControlError> {
         let wire = wire.ok_or(ConvertError::Missing("volume"))?;
+        let names = |is_standby: bool| {
+            let some = wire
+                .readers
+                .iter()
+                .filter(move |it| (it.standby_for_generation != 0) == is_standby);
+            some.map(|reader| reader.client_name.clone())
+        };
+        let active = wire.attachment.as_ref().map(|attachment| &attachment.client_name);
+        let hosts =
+            wire.standby_hosts.iter().map(|host| &host.name).filter(|it| Some(*it) != active);
         Ok(Self {
+            readers: names(false).collect(),
+            standbys: names(true).chain(hosts.cloned()).collect(),
             encrypted: !wire.encryption_key.is_empty(),
             id: wire.id,
             name: wire.name,

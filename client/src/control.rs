@@ -135,6 +135,8 @@ pub struct ControlPlane {
     pub(crate) keys: Keyring,
     /// Encrypted volumes are attached without their key.
     is_for_ciphertext: bool,
+    /// Sent with the polls of a reader.
+    reader: Option<Arc<v1::VolumeReader>>,
 }
 
 impl ControlPlane {
@@ -166,12 +168,25 @@ impl ControlPlane {
             named,
             keys: Keyring::default(),
             is_for_ciphertext: false,
+            reader: None,
         })
     }
 
     /// For a caller that opens no volume.
     pub(crate) fn for_ciphertext(self) -> Self {
         Self { is_for_ciphertext: true, ..self }
+    }
+
+    /// Has its polls list this client among the volume's readers, or as the standby of `source`. The first call counts.
+    pub(crate) fn poll_as_reader(&mut self, client_name: &str, source: Option<Generation>) {
+        self.reader.get_or_insert_with(|| {
+            Arc::new(v1::VolumeReader {
+                client_name: client_name.to_owned(),
+                process: SeededRng::system().next_u64(),
+                standby_for_generation: source.map_or(0, |source| source.0),
+                heard_millis_ago: 0,
+            })
+        });
     }
 
     /// Checks the master key, if the token is of an encrypted volume.
@@ -401,8 +416,12 @@ impl ControlPlane {
         (generation, attached_report): (Generation, Option<v1::ClientReport>),
         within: Duration,
     ) -> Result<(u64, bool), ControlError> {
-        let request =
-            v1::GetVolumeRequest { attached_report, ..lookup(&volume.to_string(), generation) };
+        let reader = self.reader.as_deref().filter(|_| generation.is_readers()).cloned();
+        let request = v1::GetVolumeRequest {
+            attached_report,
+            reader,
+            ..lookup(&volume.to_string(), generation)
+        };
         let answer = self.call(within, per_member_timeout(within), &request).await?;
         let v1::Volume { geometry, restore, .. } = answer.volume.unwrap_or_default();
         Ok((

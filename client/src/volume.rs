@@ -165,6 +165,9 @@ impl Volume {
         let map = attachment.map;
         let read_only = options.read_only || map.generation.is_readers();
         control.learn(&map.members);
+        if map.generation.is_readers() {
+            control.poll_as_reader(&options.client_name, None);
+        }
         let settings = VolumeSettings {
             volume: map.volume,
             geometry: stored,

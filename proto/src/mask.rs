@@ -33,7 +33,8 @@ masked! {
     Volume {
         id, name, geometry, copies_wanted, copies_min, state, generation, attachment, chunks,
         created_unix_millis, chunks_at_risk, at_risk, error_after_millis, growing_to_bytes, limits,
-        restore, encryption_key, copies_target, generation_floor, master_key,
+        restore, encryption_key, copies_target, generation_floor, master_key, readers,
+        standby_hosts,
     }
     Node {
         id, store, state, cause, primary_address, replication_address, capacity_bytes, used_bytes,

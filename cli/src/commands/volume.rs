@@ -29,6 +29,7 @@ mod create;
 mod grow;
 mod health;
 mod limits;
+mod others;
 mod recycle_bin;
 mod restore;
 mod salvage;
@@ -292,6 +293,8 @@ pub(crate) struct VolumeView {
     master_key: String,
     generation: u64,
     attachment: Option<AttachmentView>,
+    #[serde(flatten)]
+    others: others::OtherClients,
     chunks: ChunksView,
     created_unix_millis: u64,
     /// Time after which blocked requests fail; 0: they wait for ever.
@@ -422,6 +425,7 @@ impl From<&v1::Volume> for VolumeView {
             master_key: volume.master_key.clone(),
             generation: volume.generation,
             attachment: volume.attachment.as_ref().map(AttachmentView::from),
+            others: volume.into(),
             chunks: volume.chunks.as_ref().map(ChunksView::from).unwrap_or_default(),
             created_unix_millis: volume.created_unix_millis,
             error_after_millis: volume.error_after_millis,
@@ -563,7 +567,9 @@ impl Show for VolumeView {
                         (true, key) => format!("yes, with the master key {key}"),
                     },
                 ),
-            ],
+            ]
+            .into_iter()
+            .chain(self.others.rows()),
         );
         let name = if self.name.is_empty() { &self.id } else { &self.name };
         let client = self.attachment.as_ref().and_then(|made| client::sentence(name, made));

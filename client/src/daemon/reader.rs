@@ -1,6 +1,6 @@
 //! Read access for a daemon while another client may have the volume attached (docs/internals/decisions/0021).
 //!
-//! The control plane keeps no record of readers, so there is no attachment to resume or to end. The daemon's folder
+//! The control plane commits nothing for readers, so there is no attachment to resume or to end. The daemon's folder
 //! keeps the token and the map for a start without a control plane.
 
 use super::state::{KeptAttachment, SavedAttach, StateDir};

@@ -164,6 +164,7 @@ pub(super) struct LeaderState {
     pub(super) erasing: ErasureWatch,
     pub(super) events: LeaderEvents,
     pub(super) clients: ClientReports,
+    pub(super) readers: super::calls::volumes::readers::HeardReaders,
     pub(super) standbys: super::calls::volumes::standby::StandbyGroups,
     pub(super) holders: super::calls::cluster::trust::KnownHolders,
     pub(super) capacity: super::calls::capacity::CapacityWatch,
@@ -181,6 +182,7 @@ impl LeaderState {
             processes: KnownProcesses::default(),
             load: LeaderLoad::default(),
             capacity: Default::default(),
+            readers: Default::default(),
             standbys: Default::default(),
             workers: KnownWorkers::default(),
             restores: BTreeMap::new(),
@@ -618,6 +620,7 @@ impl Member {
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
             lead.clients.forget_silent(now.time);
+            lead.readers.forget_silent(now.time);
             lead.standbys.forget_silent(now.time);
             let is_awaited = |(chunk, replica): &(ChunkId, ReplicaId)| {
                 self.state.has_erase_order(*chunk, *replica) && !self.state.is_store_gone(*replica)

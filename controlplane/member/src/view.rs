@@ -149,6 +149,8 @@ impl<'a> View<'a> {
             master_key: self.state.master_key(volume.id).to_owned(),
             copies_target: self.state.copies_target(volume.id).unwrap_or(0),
             generation_floor: self.state.generation_floor(volume.id).0,
+            readers: Vec::new(),
+            standby_hosts: Vec::new(),
         }
     }
 

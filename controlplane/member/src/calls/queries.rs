@@ -26,8 +26,17 @@ impl Member {
             lead.clients.on_report(now.time, (id, generation), request.attached_report.as_ref());
             lead.processes.on_client(id, v1::Build::reported(request.attached_build.as_ref()));
         }
-        let volume = Some(self.view(now).whole_volume(self.find(&request.volume)?));
-        let reply = v1::GetVolumeResponse { volume, ..Default::default() };
+        let mut volume = self.view(now).whole_volume(self.find(&request.volume)?);
+        match (&mut self.lead, &request.reader) {
+            (Some(lead), Some(reader)) => lead.readers.on_poll(now.time, id, reader),
+            // The polls of clients need no lists.
+            (Some(lead), None) if request.attached_report.is_none() => {
+                volume.readers = lead.readers.of(now.time, id, &volume);
+                volume.standby_hosts = lead.standbys.heard_lately(now.time, id);
+            }
+            _ => {}
+        }
+        let reply = v1::GetVolumeResponse { volume: Some(volume), ..Default::default() };
         Ok(CallStep::Done(Reply::GetVolume(reply)))
     }
 

@@ -4,6 +4,7 @@ mod attachments;
 mod grow;
 pub(crate) mod key;
 mod master_keys;
+pub(crate) mod readers;
 mod recycle_bin;
 pub(crate) mod restore;
 pub(crate) mod salvage;

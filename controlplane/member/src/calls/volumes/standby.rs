@@ -34,6 +34,11 @@ struct StandbyGroup {
 pub(crate) struct StandbyGroups(BTreeMap<VolumeId, StandbyGroup>);
 
 impl StandbyGroups {
+    pub(crate) fn heard_lately(&self, now: Time, id: VolumeId) -> Vec<v1::StandbyHost> {
+        let hosts = self.0.get(&id).into_iter().flat_map(|group| group.shown(now));
+        hosts.filter(|host| host.heard_millis_ago < millis(CLIENT_SILENT_AFTER)).collect()
+    }
+
     pub(crate) fn forget_silent(&mut self, now: Time) {
         self.0.retain(|_, group| {
             group.hosts.retain(|_, (heard, _)| now.since(*heard) < FORGOTTEN_AFTER);
@@ -44,6 +49,13 @@ impl StandbyGroups {
 }
 
 impl StandbyGroup {
+    fn shown(&self, now: Time) -> impl Iterator<Item = v1::StandbyHost> {
+        self.hosts.values().map(move |(heard, host)| v1::StandbyHost {
+            heard_millis_ago: millis(now.since(*heard)),
+            ..host.clone()
+        })
+    }
+
     fn on_report(
         &mut self,
         now: Time,
@@ -119,12 +131,8 @@ impl Member {
             }
             group.switch_to = Some((now.time, request.switch_to.clone()));
         }
-        let hosts = group.hosts.values().map(|(heard, host)| v1::StandbyHost {
-            heard_millis_ago: millis(now.time.since(*heard)),
-            ..host.clone()
-        });
         Ok(CallStep::Done(Reply::ReportStandby(v1::ReportStandbyResponse {
-            hosts: hosts.collect(),
+            hosts: group.shown(now.time).collect(),
             switch_to: group.switch_to.clone().map(|(_, name)| name).unwrap_or_default(),
             watched_millis: millis(now.time.since(group.watched_since)),
             attached_to,
