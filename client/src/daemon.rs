@@ -29,6 +29,7 @@ mod takeover;
 mod ublk;
 
 use crate::control::{ControlError, ControlPlane, VolumeMap};
+use crate::device::BlockDevice;
 use crate::export::fuse;
 use crate::export::fuse::FuseFile;
 use crate::export::nbd::{Clients, Listener};
@@ -417,7 +418,7 @@ struct Daemon {
     keeping: Option<Task<()>>,
     vhost_user: Option<PathBuf>,
     ublk: ublk::UblkState,
-    /// Present while it is a standby, which has no file and saves no map.
+    /// Present until a standby has taken over, or has failed to.
     takeover: Option<oneshot::Receiver<TakenOver>>,
     /// Why the standby could not take over.
     not_taken_over: Option<String>,
@@ -465,7 +466,7 @@ impl Daemon {
             fuse: None,
             holder: None,
             holder_due: Instant::now() + held::HOLDER_AGAIN,
-            nbd: listeners.serve(device, &nbd_clients, &stop_exports, begun),
+            nbd: listeners.serve(device.clone(), &nbd_clients, &stop_exports, begun),
             nbd_socket,
             nbd_clients,
             stop_exports,
@@ -480,8 +481,8 @@ impl Daemon {
             not_taken_over: None,
             takeover_began,
         };
-        if daemon.takeover.is_none() {
-            daemon.present_file()?;
+        daemon.present_file(device).inspect_err(|_| daemon.stop_exports.cancel())?;
+        if !daemon.is_standby() {
             daemon.save_map_on_change();
         }
         daemon._control = control_socket::start(&socket, ask, daemon.copy_starter.subscribe());
@@ -489,14 +490,20 @@ impl Daemon {
         Ok(daemon)
     }
 
-    fn present_file(&mut self) -> Result<(), DaemonError> {
+    /// Whether it has not taken over, even if it never can. It has no holder then, and saves no map.
+    fn is_standby(&self) -> bool {
+        self.takeover.is_some() || self.not_taken_over.is_some()
+    }
+
+    fn present_file(&mut self, device: BlockDevice) -> Result<(), DaemonError> {
         let (Some(dir), Some(volume)) = (self.config.fuse_dir.clone(), &self.volume) else {
             // Its file system must not come back over what clients write meanwhile.
             ublk::end_of_folder(&self.config.state_dir);
             return Ok(());
         };
         let failed = |cause| DaemonError::Export { what: "FUSE", path: dir.clone(), cause };
-        let (file, holder) = held::present(volume, &self.config, &dir).map_err(failed)?;
+        let (file, holder) = held::present((volume, device), &self.config, &dir, self.is_standby())
+            .map_err(failed)?;
         (self.fuse, self.holder) = (Some(file), holder);
         // The canonical path. Resolved now, because later this could hang if the volume is stuck.
         let dir = dir.canonicalize().map_err(failed)?;
@@ -507,12 +514,12 @@ impl Daemon {
     }
 
     /// From now on this is a daemon like any other.
-    fn on_taken_over(&mut self, outcome: TakenOver) {
+    async fn on_taken_over(&mut self, outcome: TakenOver) {
         let (volume, map) = match outcome {
             Ok(taken) => taken,
             Err(why) => {
                 tracing::error!(why, "cannot take over the volume; its requests fail");
-                (self.not_taken_over, self.config.fuse_dir) = (Some(why), None);
+                self.not_taken_over = Some(why);
                 return;
             }
         };
@@ -523,10 +530,7 @@ impl Daemon {
             spawn_named("client-close-reader", reader.close(Duration::MAX));
         }
         self.save_map_on_change();
-        if let Err(error) = self.present_file() {
-            tracing::warn!(%error, "the volume has no file, and no holder that restarts this daemon");
-            self.config.fuse_dir = None;
-        }
+        self.restart_holder().await;
     }
 
     /// Saves the map whenever it changes.
@@ -574,7 +578,7 @@ impl Daemon {
                 () = shutdown.orderly.cancelled() => return self.leave(&shutdown.immediate).await,
                 Some(Ok(outcome)) = OptionFuture::from(self.takeover.as_mut()) => {
                     self.takeover = None;
-                    self.on_taken_over(outcome);
+                    self.on_taken_over(outcome).await;
                 }
                 Ok(()) = self.size.changed() => self.on_grown(),
                 () = Self::wait_holder_exit_or_retry(self.holder.as_ref(), next_holder) => {
@@ -698,7 +702,7 @@ impl Daemon {
     }
 
     fn machine(&self) -> ControlReply {
-        let (vhost_user, standby) = (self.vhost_user.clone(), self.takeover.is_some());
+        let (vhost_user, standby) = (self.vhost_user.clone(), self.is_standby());
         ControlReply::Machine(MachineOptions { vhost_user, standby, ..Default::default() })
     }
 
@@ -709,12 +713,6 @@ impl Daemon {
     }
 
     fn fuse_file(&self) -> Option<PathBuf> {
-        Some(
-            self.config
-                .fuse_dir
-                .as_ref()
-                .filter(|_| self.takeover.is_none())?
-                .join(fuse::FILE_NAME),
-        )
+        Some(self.config.fuse_dir.as_ref()?.join(fuse::FILE_NAME))
     }
 }

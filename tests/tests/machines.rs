@@ -2,6 +2,8 @@
 //! real one.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
+mod standby_file;
+
 use std::mem::MaybeUninit;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -170,7 +172,7 @@ fn a_standby_follows_growth_and_notices_a_third_client_also_after_a_crash() {
     // The machine comes back to its first host.
     attach(&cluster, "one", " --standby");
     assert!(Driver::connect(&cluster, "one").unwrap().write(0, 1, 4096));
-    for host in ["one", "two", "three"] {
+    for host in ["one", "two", "three", "crashed"] {
         cluster.line(&format!("detach disk --force {}", on(&cluster, host)));
     }
 }
@@ -190,4 +192,21 @@ fn a_forced_detach_during_a_takeover_leaves_no_attachment() {
         cluster.line(&format!("detach disk --force {}", on(&cluster, "one")));
         assert!(!cluster.line("volume show disk").contains("in-use"), "round {round}");
     }
+}
+
+#[test]
+fn volume_show_lists_readers_and_standbys_until_they_take_over() {
+    let cluster = zone();
+    attach(&cluster, "one", " --no-fuse");
+    attach(&cluster, "reader", " --no-fuse --read-only --client-name backup");
+    attach(&cluster, "two", " --no-fuse --standby --client-name target");
+    wait::until_ok("both", WITHIN, || {
+        let shown = cluster.line("volume show disk");
+        let has = |kind, name| shown.lines().any(|it| it.starts_with(kind) && it.contains(name));
+        (has("reader", "backup") && has("standby attachment", "target")).then_some(()).ok_or(shown)
+    });
+    assert!(Driver::connect(&cluster, "two").unwrap().write(0, 1, 4096));
+    let shown = cluster.json("volume show disk");
+    assert_eq!(shown["attachment"]["client_name"], "target");
+    assert!(shown["standby_attachments"].is_null(), "{shown}");
 }

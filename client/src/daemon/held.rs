@@ -5,6 +5,7 @@
 //! one whose attachment has ended, and programs that use it get errors.
 
 use super::{Daemon, DaemonConfig, DaemonError, HeldBy};
+use crate::device::BlockDevice;
 use crate::export::fuse::{self, Connection, FuseFile};
 use crate::holder::{self, HeldConnection, HolderConnection};
 use crate::mount::outside;
@@ -24,10 +25,12 @@ pub(super) type HeldFuseFile = (FuseFile, Option<HolderConnection>);
 type StartHolder = Box<dyn FnOnce() -> io::Result<HolderConnection> + Send>;
 
 /// Serves the volume's file in `dir`: the existing one, if a holder kept it for this attachment, or a new one.
+/// A standby gets its holder at the takeover, when it has an attachment that the next daemon can resume.
 pub(super) fn present(
-    volume: &Volume,
+    (volume, device): (&Volume, BlockDevice),
     config: &DaemonConfig,
     dir: &Path,
+    is_standby: bool,
 ) -> io::Result<HeldFuseFile> {
     let again = config.holder.as_ref().map(holder::HolderCommand::again).unwrap_or_default();
     if let Some((link, held, kernel)) = HolderConnection::take(&config.state_dir, again)? {
@@ -45,7 +48,7 @@ pub(super) fn present(
                     if held.read_only { "read-only" } else { "for reading and writing" }
                 )));
             }
-            let file = fuse::take_over(volume.device(), dir, connection)?;
+            let file = fuse::take_over(device, dir, connection)?;
             tracing::info!(dir = %dir.display(), "took over the volume's file; programs that use it continue");
             return Ok((file, Some(link)));
         }
@@ -54,8 +57,9 @@ pub(super) fn present(
     }
     let place = dir.to_owned();
     outside(move || prepare(&place))?;
-    let file = fuse::mount(volume.device(), dir)?;
-    let link = start_for(&file, volume, config).and_then(|start| started(start()));
+    let file = fuse::mount(device, dir)?;
+    let link =
+        start_for(&file, volume, config).filter(|_| !is_standby).and_then(|start| started(start()));
     Ok((file, link))
 }
 
@@ -117,7 +121,8 @@ pub(super) fn give_up(state_dir: &Path) -> Result<(), DaemonError> {
 impl Daemon {
     /// When to start the next holder, if the file needs one.
     pub(super) fn next_holder(&self) -> Option<Instant> {
-        (self.fuse.is_some() && self.config.holder.is_some()).then_some(self.holder_due)
+        (self.fuse.is_some() && self.config.holder.is_some() && !self.is_standby())
+            .then_some(self.holder_due)
     }
 
     /// Returns when the holder has exited or, if there is none, when the next one is due.

@@ -26,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// A reader learns of growth some seconds after the source.
 const GROWN_WITHIN: Duration = Duration::from_secs(10);
+/// A standby whose source has left takes over within this time, if it has a machine.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(15);
 
 /// The volume for writing, or why there is none.
 pub(super) type TakenOver = Result<(Volume, VolumeMap), String>;
@@ -51,7 +53,7 @@ pub(super) async fn stand_by(
         }
         state.forget()?;
     }
-    let volume = control.volume(&config.volume, Generation::READER, ATTACH_WITHIN).await?;
+    let volume = after_arrivals(control, &config.volume).await?;
     // After a crash, the machine reconnects with what it has cached.
     if kept.and_then(|kept| kept.beside).is_some_and(|source| is_overtaken(&volume, source)) {
         return Err(overtaken());
@@ -60,8 +62,28 @@ pub(super) async fn stand_by(
     let new =
         SavedAttach { beside: Some(source.generation), ..SavedAttach::new(&config.volume, true) };
     let (kept, map) = reader::attach(config, state, control, Some(new)).await?;
+    control.poll_as_reader(&config.client_name, Some(Generation(source.generation)));
+    // A migration may be over before the first regular poll.
+    control.size(map.volume, CONFIRM_WITHIN).await.ok();
     let attachment = Attachment { map, token: kept.token(), first_session: state.next_sessions()? };
     Ok(Some((attachment, Generation(source.generation))))
+}
+
+/// The volume, once the standby of the previous migration has taken over. It is free for a moment before that, and an
+/// attach would take it from a running guest.
+async fn after_arrivals(
+    control: &mut ControlPlane,
+    volume: &str,
+) -> Result<v1::Volume, ControlError> {
+    let until = tokio::time::Instant::now() + ARRIVES_WITHIN;
+    loop {
+        let now = control.volume(volume, Generation::READER, ATTACH_WITHIN).await?;
+        let has_standby = now.readers.iter().any(|reader| reader.standby_for_generation != 0);
+        if now.attachment.is_some() || !has_standby || tokio::time::Instant::now() >= until {
+            return Ok(now);
+        }
+        tokio::time::sleep(ASK_EVERY / 4).await;
+    }
 }
 
 /// The generation that the detach of the source gives.
@@ -169,11 +191,15 @@ impl Takeover {
             tokio::time::sleep(ASK_EVERY).await;
             if let Ok(now) = control.volume(&id, Generation::READER, CONFIRM_WITHIN).await
                 && (is_overtaken(&now, self.source.1.0)
-                    || (now.attachment.is_none() && self.clients.writers() > 0))
+                    || (now.attachment.is_none() && self.has_writer().await))
             {
                 return;
             }
         }
+    }
+
+    async fn has_writer(&self) -> bool {
+        self.clients.writers() > 0 || self.clients.is_written_as_file().await == Some(true)
     }
 
     async fn take_over(mut self) -> Result<(Volume, VolumeMap), DaemonError> {
