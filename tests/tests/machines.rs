@@ -2,6 +2,7 @@
 //! real one.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
+mod front_end;
 mod standby_file;
 
 use std::mem::MaybeUninit;

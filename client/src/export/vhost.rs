@@ -4,6 +4,7 @@
 //! the volume's own thread. A front end that reconnects, also to the next daemon, brings along which requests were
 //! unanswered (`queue.rs`).
 
+mod mapping;
 mod memory;
 mod messages;
 mod queue;
@@ -14,7 +15,7 @@ use super::nbd::{Clients, Listener};
 use crate::device::BlockDevice;
 use crate::fd_passing;
 use crate::mount::name_of_process;
-use ashlar_env::task::spawn_thread;
+use ashlar_env::task::{spawn_named, spawn_thread};
 use messages::VhostMessages;
 use nix::sys::socket::{MsgFlags, recv};
 use session::VhostSession;
@@ -97,14 +98,12 @@ async fn serve_one(
     let messages = VhostMessages::new(session.clone());
     let of_thread = session.clone();
     spawn_thread("client-vhost", move || drop(say.send(answer(stream, messages, &of_thread))))?;
-    let mut size = device.size.clone();
-    size.mark_unchanged();
+    let _sizes = spawn_named("client-vhost-size", session.announce_sizes()).abort_on_drop();
     loop {
         tokio::select! {
             ended = &mut ended => return ended.map_err(io::Error::other)?,
             // The thread may be waiting for a stuck volume.
             is_closed = session::is_closed_next(&watched) => if is_closed? { return Ok(()) },
-            Ok(()) = size.changed() => session.announce_size(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Answers the messages of a front end (<https://www.qemu.org/docs/master/interop/vhost-user.html>).
 
-use super::memory::map;
+use super::mapping::GuardedMapping;
 use super::queue::SIZE_MAX;
 use super::request::{self, QUEUES_MAX};
 use super::session::{VhostSession, VhostState};
@@ -8,7 +8,6 @@ use ashlar_env::task::spawn_named;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::fs::File;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
 use vhost::VhostUserMemoryRegionBase;
 use vhost::vhost_user::message::{
@@ -20,25 +19,20 @@ use vhost::vhost_user::{
     Error, GpuBackend, Result, VhostUserBackendReqHandlerMut,
     VhostUserProtocolFeatures as Protocol, VhostUserVirtioFeatures as Virtio,
 };
-use vm_memory::MmapRegion;
 
 const UNSUPPORTED: Error = Error::InvalidOperation("not supported");
-/// Some versions of QEMU cannot take a message of ours while they restart the device.
-const RESUMED_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct VhostMessages {
     session: Arc<VhostSession>,
     runtime: Handle,
     /// The table of unanswered requests, and the marks that it has for each queue.
-    marks: Option<(Arc<MmapRegion>, u16)>,
-    /// The front end has asked this session for a table, so it is not one that reconnects.
-    is_new: bool,
+    marks: Option<(Arc<GuardedMapping>, u16)>,
 }
 
 impl VhostMessages {
     pub(super) fn new(session: Arc<VhostSession>) -> Self {
-        Self { session, runtime: Handle::current(), marks: None, is_new: false }
+        Self { session, runtime: Handle::current(), marks: None }
     }
 
     fn change(&self, change: impl FnOnce(&mut VhostState) -> std::io::Result<()>) -> Result<()> {
@@ -61,7 +55,10 @@ impl VhostUserBackendReqHandlerMut for VhostMessages {
     }
 
     fn set_features(&mut self, features: u64) -> Result<()> {
-        self.session.lock().ram.is_logging = features & Virtio::LOG_ALL.bits() != 0;
+        let mut state = self.session.lock();
+        state.ram.is_logging = features & Virtio::LOG_ALL.bits() != 0;
+        state.needs_enabling = features & Virtio::PROTOCOL_FEATURES.bits() != 0;
+        self.session.may_take.notify_waiters();
         Ok(())
     }
 
@@ -83,6 +80,9 @@ impl VhostUserBackendReqHandlerMut for VhostMessages {
     }
 
     fn get_config(&mut self, offset: u32, size: u32, _: VhostUserConfigFlags) -> Result<Vec<u8>> {
+        if offset == 0 {
+            self.session.lock().known_size = self.session.device.size_bytes();
+        }
         let whole =
             request::configuration(&self.session.device).into_iter().chain(std::iter::repeat(0));
         Ok(whole.skip(offset as usize).take(size as usize).collect())
@@ -115,7 +115,8 @@ impl VhostUserBackendReqHandlerMut for VhostMessages {
     }
 
     fn set_log_base(&mut self, log: &VhostUserLog, file: File) -> Result<()> {
-        let log = map(file, log.mmap_offset, log.mmap_size).map_err(Error::ReqHandlerError)?;
+        let log = GuardedMapping::new(file, log.mmap_offset, log.mmap_size)
+            .map_err(Error::ReqHandlerError)?;
         self.session.lock().ram.log = Some(log);
         Ok(())
     }
@@ -125,22 +126,13 @@ impl VhostUserBackendReqHandlerMut for VhostMessages {
         let file = memfd_create("ashlar-inflight", MFdFlags::MFD_CLOEXEC);
         let file = File::from(file.map_err(|_| Error::MemFdCreateError)?);
         file.set_len(bytes).map_err(Error::ReqHandlerError)?;
-        self.is_new = true;
         Ok((VhostUserInflight::new(bytes, 0, wanted.num_queues, wanted.queue_size), file))
     }
 
     fn set_inflight_fd(&mut self, table: &VhostUserInflight, file: File) -> Result<()> {
-        let marks =
-            map(file, table.mmap_offset, table.mmap_size).map_err(Error::ReqHandlerError)?;
+        let marks = GuardedMapping::new(file, table.mmap_offset, table.mmap_size)
+            .map_err(Error::ReqHandlerError)?;
         self.marks = Some((Arc::new(marks), table.queue_size));
-        if !std::mem::replace(&mut self.is_new, true) {
-            // The volume may have grown while no daemon ran.
-            let (session, _entered) = (self.session.clone(), self.runtime.enter());
-            spawn_named("client-vhost-size", async move {
-                tokio::time::sleep(RESUMED_WITHIN).await;
-                session.announce_size();
-            });
-        }
         Ok(())
     }
 
@@ -152,22 +144,27 @@ impl VhostUserBackendReqHandlerMut for VhostMessages {
         Ok(())
     }
 
-    /// Comes again while the queue runs, when a migration begins. The used ring is logged at its own address.
+    /// Comes again while the queue runs, when a migration begins.
     fn set_vring_addr(
         &mut self,
         index: u32,
-        _: VhostUserVringAddrFlags,
+        flags: VhostUserVringAddrFlags,
         descriptors: u64,
         used: u64,
         available: u64,
-        _: u64,
+        log: u64,
     ) -> Result<()> {
+        let log = flags.contains(VhostUserVringAddrFlags::VHOST_VRING_F_LOG).then_some(log);
+        if log.is_some_and(|at| at >= 1 << 63) {
+            return Err(Error::InvalidParam);
+        }
         let VhostState { ram, queues, .. } = &mut *self.session.lock();
         let ring = &mut queues.entry(narrow(index)?).or_default().ring;
         let at =
             |address| ram.translate(address).filter(|at| *at < 1 << 63).ok_or(Error::InvalidParam);
         (ring.descriptors, ring.used, ring.available) =
             (at(descriptors)?, at(used)?, at(available)?);
+        ring.used_log = log;
         Ok(())
     }
 
@@ -194,6 +191,7 @@ impl VhostUserBackendReqHandlerMut for VhostMessages {
             queue.ring.start(ram, marks).ok_or(Error::InvalidParam)?;
             // The previous daemon may have died between an answer and its interrupt.
             queue.interrupt();
+            self.session.started.notify_one();
         }
         let (session, _entered) = (self.session.clone(), self.runtime.enter());
         let logged = async move {
@@ -217,8 +215,9 @@ impl VhostUserBackendReqHandlerMut for VhostMessages {
         Ok(())
     }
 
-    /// Front ends disable a block queue only just before they stop it.
-    fn set_vring_enable(&mut self, _: u32, _: bool) -> Result<()> {
+    fn set_vring_enable(&mut self, index: u32, is_enabled: bool) -> Result<()> {
+        self.session.lock().queues.entry(narrow(index)?).or_default().is_enabled = is_enabled;
+        self.session.may_take.notify_waiters();
         Ok(())
     }
 

@@ -4,11 +4,12 @@
 //! keeps a shared table for us, with a mark for each descriptor that heads a request. `virtio-queue` cannot take a
 //! request by its head, which that needs.
 
+use super::mapping::GuardedMapping;
 use super::memory::GuestRam;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
-use vm_memory::{MmapRegion, VolatileMemory};
+use vm_memory::VolatileMemory;
 
 pub(super) const SIZE_MAX: u16 = 1024;
 
@@ -31,10 +32,12 @@ pub(super) struct VirtQueue {
     pub(super) descriptors: u64,
     pub(super) available: u64,
     pub(super) used: u64,
+    /// The address at which the front end wants the used ring logged, if it has named one.
+    pub(super) used_log: Option<u64>,
     pub(super) next_available: u16,
     next_used: u16,
     /// The table, and the index of this queue's first mark.
-    marks: Option<(Arc<MmapRegion>, usize)>,
+    marks: Option<(Arc<GuardedMapping>, usize)>,
     /// Requests that an earlier session has left unanswered.
     left: Vec<u16>,
 }
@@ -43,7 +46,7 @@ impl VirtQueue {
     pub(super) fn start(
         &mut self,
         ram: &GuestRam,
-        marks: Option<(Arc<MmapRegion>, usize)>,
+        marks: Option<(Arc<GuardedMapping>, usize)>,
     ) -> Option<()> {
         (self.next_used, self.marks) = (ram.load(self.used + 2)?, marks);
         self.left.clear();
@@ -62,7 +65,7 @@ impl VirtQueue {
 
     fn mark(&self, head: u16) -> Option<&AtomicU32> {
         let (table, first) = self.marks.as_ref()?;
-        table.get_atomic_ref((first + usize::from(head)) * 4).ok()
+        table.region.get_atomic_ref((first + usize::from(head)) * 4).ok()
     }
 
     fn set_mark(&self, head: u16, mark: u32) {
@@ -116,13 +119,12 @@ impl VirtQueue {
 
     pub(super) fn answer(&mut self, ram: &GuestRam, head: u16, written: u32) -> Option<()> {
         let element = u64::from(head) | u64::from(written) << 32;
-        ram.write(
-            &element.to_le_bytes(),
-            self.used + 4 + 8 * u64::from(self.next_used % self.size),
-        )?;
+        let (place, log) =
+            (4 + 8 * u64::from(self.next_used % self.size), self.used_log.unwrap_or(self.used));
+        ram.write_logged_at(&element.to_le_bytes(), self.used + place, log + place)?;
         self.set_mark(head, ANSWERING | u32::from(self.next_used));
         self.next_used = self.next_used.wrapping_add(1);
-        ram.store(self.next_used, self.used + 2)?;
+        ram.store_logged_at(self.next_used, self.used + 2, log + 2)?;
         self.set_mark(head, 0);
         Some(())
     }
@@ -139,20 +141,26 @@ mod tests {
     use super::*;
     use vm_memory::{GuestAddress, GuestMemoryMmap};
 
-    fn started(ram: &GuestRam, marks: &Arc<MmapRegion>) -> VirtQueue {
+    fn page() -> GuardedMapping {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(4096).unwrap();
+        GuardedMapping::new(file, 0, 4096).unwrap()
+    }
+
+    fn started(ram: &GuestRam, marks: &Arc<GuardedMapping>) -> VirtQueue {
         let mut queue = VirtQueue { size: 8, available: 1024, used: 4096, ..VirtQueue::default() };
         queue.start(ram, Some((marks.clone(), 8))).unwrap();
         queue
     }
 
-    fn offering(heads: &[u16]) -> (GuestRam, Arc<MmapRegion>) {
+    fn offering(heads: &[u16]) -> (GuestRam, Arc<GuardedMapping>) {
         let mut ram = GuestRam::default();
         ram.mapped = GuestMemoryMmap::from_ranges(&[(GuestAddress(0), 1 << 16)]).unwrap();
         for (head, place) in heads.iter().zip(1..) {
-            ram.store(*head, 1026 + 2 * u64::from(place));
-            ram.store(place, 1026);
+            ram.store_logged_at(*head, 1026 + 2 * u64::from(place), 0);
+            ram.store_logged_at(place, 1026, 0);
         }
-        (ram, Arc::new(MmapRegion::new(4096).unwrap()))
+        (ram, Arc::new(page()))
     }
 
     #[test]
@@ -177,9 +185,9 @@ mod tests {
         let (ram, marks) = offering(&[0, 8]);
         let mut queue = started(&ram, &marks);
         assert_eq!([queue.take(&ram), queue.take(&ram)], [Some(Some(0)), None]);
-        ram.store(16, 8);
+        ram.store_logged_at(16, 8, 0);
         for flags in [NEXT, INDIRECT] {
-            ram.store(flags, 12);
+            ram.store_logged_at(flags, 12, 0);
             assert_eq!(queue.buffers(&ram, 0), None);
         }
     }
@@ -187,9 +195,9 @@ mod tests {
     #[test]
     fn answers_are_logged_for_a_migration() {
         let (mut ram, marks) = offering(&[0]);
-        (ram.log, ram.is_logging) = (Some(MmapRegion::new(4096).unwrap()), true);
+        (ram.log, ram.is_logging) = (Some(page()), true);
         started(&ram, &marks).answer(&ram, 0, 0).unwrap();
         ram.write(&[1; 2], 4 * 4096 - 1).unwrap();
-        assert_eq!(ram.log.unwrap().get_ref::<u8>(0).unwrap().load(), 0b1_1010);
+        assert_eq!(ram.log.unwrap().region.get_ref::<u8>(0).unwrap().load(), 0b1_1010);
     }
 }

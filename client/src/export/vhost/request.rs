@@ -113,10 +113,15 @@ fn understand(
         kind @ (11 | 13) => {
             let mut range = [0; 16];
             consume(ram, readable, &mut range).filter(|()| total(readable) == 0)?;
-            let [sector @ .., a, b, c, d, may_unmap, _, _, _] = range;
+            let [sector @ .., a, b, c, d, e, f, g, h] = range;
+            // The only flag is `unmap`, and only of write-zeroes.
+            let flags = u32::from_le_bytes([e, f, g, h]);
+            if flags > u32::from(kind == 13) {
+                return Some(GuestRequest::Answer(UNSUPPORTED, Vec::new()));
+            }
             let offset = u64::from_le_bytes(sector).checked_mul(SECTOR)?;
             let len = u64::from(u32::from_le_bytes([a, b, c, d])) * SECTOR;
-            GuestRequest::Submit(Io::Zero { offset, len }, kind == 13 && may_unmap & 1 == 0)
+            GuestRequest::Submit(Io::Zero { offset, len }, kind == 13 && flags == 0)
         }
         _ => GuestRequest::Answer(UNSUPPORTED, Vec::new()),
     })

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
@@ -21,6 +22,8 @@ const BYTES_MAX: u64 = 272 << 20;
 const BATCH_BYTES: u64 = 256 << 10;
 /// A tag is the queue and the head of its request, and this bit for zeroes that take space.
 const TAKES_SPACE: u64 = 1 << 63;
+/// Some versions of QEMU cannot take a message of ours while they start the device.
+const STARTED_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct VhostSession {
@@ -28,7 +31,10 @@ pub(super) struct VhostSession {
     state: Mutex<VhostState>,
     /// Notified when a stopping queue has answered everything, and at the end.
     drained: Condvar,
-    has_room: Notify,
+    /// Notified when there is room again, or a queue is enabled.
+    pub(super) may_take: Notify,
+    /// Notified when a queue starts.
+    pub(super) started: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +43,10 @@ pub(super) struct VhostState {
     pub(super) queues: BTreeMap<u8, ServedQueue>,
     /// For messages to the front end.
     pub(super) channel: Option<OwnedFd>,
+    /// The size that the front end has read last. One that reconnects has read none.
+    pub(super) known_size: u64,
+    /// Queues start disabled, because the front end can enable them.
+    pub(super) needs_enabling: bool,
     bytes: u64,
     /// The guest's memory is no longer touched: another session may be serving it.
     pub(super) is_over: bool,
@@ -51,10 +61,23 @@ pub(super) struct ServedQueue {
     /// Present while the queue is started.
     pub(super) task: Option<Task<()>>,
     pub(super) pending: BTreeMap<u16, GuestReply>,
+    pub(super) is_enabled: bool,
     has_answers: bool,
 }
 
+impl VhostState {
+    fn must_wait(&self, index: u8) -> bool {
+        self.bytes >= BYTES_MAX
+            || self.queues.get(&index).is_some_and(|it| !it.is_open(self.needs_enabling))
+    }
+}
+
 impl ServedQueue {
+    /// A disabled queue only finishes the requests of an earlier session.
+    fn is_open(&self, needs_enabling: bool) -> bool {
+        self.is_enabled || !needs_enabling || self.ring.has_left()
+    }
+
     fn answer(&mut self, ram: &GuestRam, head: u16, written: u32) {
         self.has_answers |= self.ring.answer(ram, head, written).is_some();
     }
@@ -91,7 +114,13 @@ pub(super) async fn is_closed_next(watched: &AsyncFd<OwnedFd>) -> io::Result<boo
 
 impl VhostSession {
     pub(super) fn new(device: BlockDevice) -> Self {
-        Self { device, state: Mutex::default(), drained: Condvar::new(), has_room: Notify::new() }
+        Self {
+            device,
+            state: Mutex::default(),
+            drained: Condvar::new(),
+            may_take: Notify::new(),
+            started: Notify::new(),
+        }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, VhostState> {
@@ -103,11 +132,27 @@ impl VhostSession {
         self.drained.notify_all();
     }
 
+    /// A device whose queues are all stopped must send nothing, so growth during a pause waits for the next start.
+    pub(super) async fn announce_sizes(self: Arc<Self>) {
+        let mut size = self.device.size.clone();
+        loop {
+            tokio::select! {
+                Ok(()) = size.changed() => {}
+                () = self.started.notified() => {}
+            }
+            while tokio::time::timeout(STARTED_WITHIN, self.started.notified()).await.is_ok() {}
+            self.announce_size();
+        }
+    }
+
     /// `VHOST_USER_BACKEND_CONFIG_CHANGE_MSG`, version 1, without a payload.
-    pub(super) fn announce_size(&self) {
+    fn announce_size(&self) {
         let message = [2, 1, 0].map(u32::to_ne_bytes);
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        if let Some(channel) = &self.lock().channel
+        let state = self.lock();
+        if state.known_size != self.device.size_bytes()
+            && state.queues.values().any(|queue| queue.task.is_some())
+            && let Some(channel) = &state.channel
             && let Err(error) = send(channel.as_raw_fd(), message.as_flattened(), flags)
         {
             tracing::warn!(%error, "cannot tell the virtual machine the volume's size");
@@ -133,8 +178,8 @@ impl VhostSession {
         let kick = watch(kick.into())?;
         loop {
             loop {
-                let room = self.has_room.notified();
-                if self.lock().bytes >= BYTES_MAX {
+                let room = self.may_take.notified();
+                if self.lock().must_wait(index) {
                     room.await;
                     continue;
                 }
@@ -144,7 +189,8 @@ impl VhostSession {
                 if !commands.is_empty() {
                     place.send(Submission { commands, sink: self.clone() });
                 }
-                if !has_more.ok_or_else(|| io::Error::other("the guest has broken the queue"))? {
+                let why = "the guest has broken the queue, or its memory is truncated";
+                if !has_more.ok_or_else(|| io::Error::other(why))? {
                     break;
                 }
                 tokio::task::yield_now().await;
@@ -157,12 +203,13 @@ impl VhostSession {
 
     /// Takes a batch. Returns whether more requests may be waiting.
     fn take(&self, index: u8, commands: &mut Vec<Command>) -> Option<bool> {
-        let VhostState { ram, queues, bytes, .. } = &mut *self.lock();
+        let VhostState { ram, queues, bytes, needs_enabling, .. } = &mut *self.lock();
         let Some(queue) = queues.get_mut(&index).filter(|queue| queue.task.is_some()) else {
             return Some(false);
         };
         let (mut taken, had_left) = (0, queue.ring.has_left());
         while taken < BATCH_BYTES
+            && queue.is_open(*needs_enabling)
             && let Some(head) = queue.ring.take(ram)?
         {
             let buffers =
@@ -186,7 +233,7 @@ impl VhostSession {
         if had_left {
             self.drained.notify_all();
         }
-        Some(taken >= BATCH_BYTES)
+        Some(taken >= BATCH_BYTES || !queue.is_open(*needs_enabling))
     }
 }
 
@@ -214,7 +261,7 @@ impl Sink for VhostSession {
         }
         queues.values_mut().for_each(|queue| queue.announce_answers(ram));
         if was_full {
-            self.has_room.notify_waiters();
+            self.may_take.notify_waiters();
         }
     }
 
