@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 mod front_end;
+mod hook;
 mod standby_file;
 
 use std::mem::MaybeUninit;
