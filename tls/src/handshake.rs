@@ -145,6 +145,23 @@ impl TlsKeys {
     }
 }
 
+/// Who has dialled this process.
+fn caller(keys: &TlsKeys, proof: &PeerProof, policy: &TrustPolicy) -> Principal {
+    let judged = |proof: &PeerProof| {
+        judge(proof, policy, |first, others, at| {
+            keys.clients.verify_client_cert(first, others, at).map(drop)
+        })
+    };
+    // Dates are checked before the signature, so a forged certificate can have "expired" too.
+    let expired = || {
+        let end = CertificateTerms::read(proof.chain.first()?).ok()?.expires_millis;
+        let at_millis = Some(end).filter(|end| *end < proof.at_millis)?;
+        judged(&PeerProof { chain: proof.chain.clone(), at_millis, is_dialled: false }).ok()
+    };
+    judged(proof)
+        .map_or_else(|why| Principal::Stranger(why.into(), expired()), Principal::Certified)
+}
+
 /// Who has shown this chain. `verify` checks its first certificate against the authorities.
 fn judge(
     proof: &PeerProof,
@@ -272,7 +289,7 @@ impl Credentials {
                 let peer = if policy.allows_plain {
                     Principal::Anybody
                 } else {
-                    Principal::Stranger("TLS is required".into())
+                    Principal::Stranger("TLS is required".into(), None)
                 };
                 return Ok(SecuredStream::plain(standing(peer, &tcp), tcp));
             }
@@ -281,11 +298,7 @@ impl Credentials {
             let tls = TlsAcceptor::from(Arc::new(config)).accept(tcp).await?;
             let (tcp, connection) = tls.get_ref();
             let proof = PeerProof::new(connection.peer_certificates(), false);
-            let peer = judge(&proof, policy, |first, others, at| {
-                keys.clients.verify_client_cert(first, others, at).map(drop)
-            });
-            let peer =
-                peer.map_or_else(|why| Principal::Stranger(why.into()), Principal::Certified);
+            let peer = caller(keys, &proof, policy);
             Ok(SecuredStream::tls(standing(peer, tcp).by(proof, &state), tls.into()))
         };
         tokio::time::timeout(ACCEPT_WITHIN, accept).await?

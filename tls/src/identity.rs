@@ -142,8 +142,8 @@ pub enum Principal {
     Anybody,
     /// The holder of a valid certificate.
     Certified(Arc<CertificateTerms>),
-    /// Nobody who is trusted, for this reason.
-    Stranger(Arc<str>),
+    /// Nobody who is trusted, for this reason. With its certificate, if that has merely expired.
+    Stranger(Arc<str>, Option<Arc<CertificateTerms>>),
 }
 
 impl Principal {
@@ -193,7 +193,7 @@ impl Principal {
         otherwise: impl fmt::Display,
     ) -> Result<(), String> {
         match self {
-            Self::Stranger(why) if !is_open => Err(why.to_string()),
+            Self::Stranger(why, _) if !is_open => Err(why.to_string()),
             Self::Certified(terms) if !holds(&terms.subject) => {
                 Err(format!("{} {otherwise}", terms.subject))
             }

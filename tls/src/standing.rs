@@ -99,7 +99,7 @@ impl Standing {
             Principal::Certified(terms) => {
                 !self.credentials.policy().revokes(terms.subject.name(), terms.since_millis)
             }
-            Principal::Anybody | Principal::Stranger(_) => {
+            Principal::Anybody | Principal::Stranger(..) => {
                 allows_plain(&self.credentials.state()) == self.allowed_plain
             }
         };

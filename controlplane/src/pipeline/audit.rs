@@ -148,7 +148,7 @@ impl AuditLog {
             Principal::Anybody if context.hop.is_some() => "forwarded".to_owned(),
             Principal::Anybody => "anybody".to_owned(),
             Principal::Certified(terms) => terms.subject.to_string(),
-            Principal::Stranger(_) => "stranger".to_owned(),
+            Principal::Stranger(..) => "stranger".to_owned(),
         };
         let may_be_recorded = if matches!(context.principal, Principal::Anybody) {
             is_change
@@ -313,7 +313,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let log = AuditLog::start(folder.path().join("audit")).unwrap();
         let context = CallContext {
-            principal: Principal::Stranger("".into()),
+            principal: Principal::Stranger("".into(), None),
             ..CallContext::own(Duration::ZERO)
         };
         drop(log.begin("DeleteVolume", &context, true, None));

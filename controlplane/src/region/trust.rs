@@ -150,6 +150,11 @@ impl Gateway {
 
     /// Tells this zone of a caller's certificate, and all others that know its name. Members and nodes report their own.
     pub(crate) fn note_shown(&self, caller: &Principal) {
+        // Its holder can no longer report, and must not vanish from `health` for that.
+        if let Principal::Stranger(_, Some(expired)) = caller {
+            let issued = Some(v1::CertificateHolder::of(expired));
+            self.record_later(self.zone, v1::RecordTrustRequest { issued, ..Default::default() });
+        }
         let Principal::Certified(terms) = caller else { return };
         let is_new = || {
             let shown = &mut self.unrecorded.lock().shown;

@@ -72,7 +72,7 @@ impl Service<http::Request<Body>> for Routes {
         }
         let method = head.uri.path().split('/').nth(2).unwrap_or_default();
         let bodiless = tonic::Request::from_http(http::Request::from_parts(head.clone(), ()));
-        if let Some(Principal::Stranger(why)) = head.extensions.get()
+        if let Some(Principal::Stranger(why, _)) = head.extensions.get()
             && !OPEN_TO_STRANGERS.contains(&head.uri.path())
         {
             let refusal = self.gateway.pipeline().deny(

@@ -312,3 +312,53 @@ fn a_replacement_of_the_authority_outlives_a_restore_and_lists_whom_it_locks_out
     assert_eq!(viewers.map(|one| &one["state"]).collect::<Vec<_>>(), ["revoked"; 2]);
     cluster.wait_whole(WITHIN);
 }
+
+/// As the keeper of that folder does, if it can write nothing there.
+fn report(cluster: &Cluster, folder: &str) -> Result<(), String> {
+    let holder = client(cluster, Credentials::open(folder.into(), true));
+    let answer = holder.ask("report", &v1::ReportCertificateRequest::default());
+    answer.map(drop).map_err(|failure| failure.summary())
+}
+
+#[test]
+fn a_newer_certificate_of_the_same_name_hides_no_holder_from_health() {
+    if !needs::has_all("late holders", &[Need::Tool("faketime")]) {
+        return;
+    }
+    let cluster = Cluster::start(&[&SMALL[..], &["--clocks"]].concat());
+    for (name, life) in [("expires", "90d"), ("expired", "69d")] {
+        cluster.line(&format!("cert issue client/{name} {} --for {life}", path(&cluster, name)));
+        let newer = path(&cluster, &format!("{name}-newer"));
+        cluster.line(&format!("cert issue client/{name} {newer} --for 900d"));
+    }
+    assert!(shell(&cluster, "echo +$((70 * 86400)) >clock && mv clock clocks/member-1"));
+    for name in ["expires", "expired"] {
+        wait::until_ok("a warning", WITHIN, || {
+            drop(report(&cluster, &path(&cluster, name)));
+            report(&cluster, &path(&cluster, &format!("{name}-newer")))?;
+            let said = cluster.ashlar(&["health"]).1;
+            if said.contains(&format!("client/{name} {name} at")) { Ok(()) } else { Err(said) }
+        });
+        soon(&cluster, &format!("cert revoke client/{name}"));
+        cluster.await_health(&format!("client/{name}"), false);
+    }
+}
+
+#[test]
+fn a_new_authority_waits_for_every_copy_of_a_clients_folder() {
+    let cluster = Cluster::start(&SMALL);
+    let node = issue(&cluster, "client/kubernetes");
+    assert!(shell(&cluster, "cp -r client-kubernetes secret"));
+    let step = |from_step| {
+        let request = v1::RotateAuthorityRequest { from_step, force: false };
+        admin(&cluster).ask("rotate", &request).map_err(|failure| failure.summary())
+    };
+    wait::until_ok("the first step", WITHIN, || step(Some(0)));
+    wait::until_ok("a wait for the secret alone", WITHIN, || {
+        report(&cluster, &path(&cluster, "secret"))?;
+        cluster.line("cert renew --if-due");
+        cluster.line(&format!("--tls-dir {node} cert renew --if-due"));
+        let waits_for = step(None)?.waits_for;
+        if waits_for == ["client/kubernetes"] { Ok(()) } else { Err(format!("{waits_for:?}")) }
+    });
+}

@@ -5,6 +5,7 @@ mod certificates;
 pub(crate) mod config;
 mod drain;
 pub(crate) mod health;
+mod lagging;
 mod limit;
 mod maintenance;
 pub(crate) mod members;

@@ -55,8 +55,13 @@ fn behind(zones: &[v1::GetTrustResponse], list: &AuthorityList, force: bool) -> 
         !ready.contains(name)
             && (!force || name.starts_with("member/") || name.starts_with("node/"))
     });
+    // Another copy of its folder may be ready.
+    let is_late_copy =
+        |one: &&v1::CertificateHolder| !force && one.name.starts_with("client/") && !follows(one);
     let running = heard
-        .filter(|one| !ready_keys.contains(&one.key_id) && (one.renews || !force))
+        .filter(|one| {
+            (!ready_keys.contains(&one.key_id) && (one.renews || !force)) || is_late_copy(one)
+        })
         .map(|one| &one.name);
     known.chain(running).collect::<BTreeSet<_>>().into_iter().cloned().collect()
 }

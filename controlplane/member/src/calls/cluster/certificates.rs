@@ -1,6 +1,7 @@
 //! The certificates of a zone: what members and holders report of them, and which need attention.
 
-use super::trust::REVOCATIONS_MAX;
+use super::lagging::LaggingHolders;
+use super::trust::{KnownHolders, REVOCATIONS_MAX};
 use crate::calls::CallStep;
 use crate::leader::leading;
 use crate::{Member, Now, Reply};
@@ -40,6 +41,10 @@ fn record_of(holder: &v1::CertificateHolder) -> CertificateRecord {
         issued_by: one.issued_by,
         ..Default::default()
     }
+}
+
+fn is_expiring(now: Now, expires_millis: u64, life_millis: u64) -> bool {
+    expires_millis.saturating_sub(now.wall_millis) < EXPIRING_MILLIS.min(life_millis / 3)
 }
 
 impl Member {
@@ -116,12 +121,48 @@ impl Member {
         [heard.collect(), issued.collect()]
     }
 
+    /// Whether it is depended on, and by no member or node: those share no name.
+    fn may_lag(&self, holder: &v1::CertificateHolder) -> bool {
+        !holder.key_id.is_empty()
+            && self.state_of(&record_of(holder), &BTreeSet::new()) == CertificateState::Current
+    }
+
+    pub(super) fn lagging(
+        &self,
+        now: Now,
+        kind: fn(&KnownHolders) -> &LaggingHolders,
+    ) -> Vec<v1::CertificateHolder> {
+        let recent = self.lead.iter().flat_map(|lead| kind(&lead.holders).recent(now.time));
+        let state = CertificateState::Current.into();
+        recent
+            .filter(|one| self.may_lag(one))
+            .map(|one| v1::CertificateHolder { state, ..one })
+            .collect()
+    }
+
+    fn note_if_expiring(&mut self, now: Now, holder: &v1::CertificateHolder) {
+        if is_expiring(now, holder.expires_unix_millis, holder.life_millis) && self.may_lag(holder)
+        {
+            leading(&mut self.lead).holders.expiring.note(now.time, holder);
+        }
+    }
+
+    fn note_if_behind(&mut self, now: Now, holder: &v1::CertificateHolder) {
+        let is_behind = self.state.authority().is_some_and(|latest| {
+            holder.authority_step < latest.step
+                || AuthorityList::replaces(&latest.certificates, &holder.authority)
+        });
+        if is_behind && holder.name.starts_with("client/") && self.may_lag(holder) {
+            leading(&mut self.lead).holders.behind.note(now.time, holder);
+        }
+    }
+
     pub(crate) fn trust_summary(&self, now: Now) -> Option<v1::TrustSummary> {
-        let is_expiring = |expires: u64, life: u64| {
-            expires.saturating_sub(now.wall_millis) < EXPIRING_MILLIS.min(life / 3)
-        };
         let (mut expiring, mut names) =
-            (self.certificates(now, is_expiring).concat(), BTreeSet::new());
+            (self.lagging(now, |known| &known.expiring), BTreeSet::new());
+        // The clock may have been corrected.
+        expiring.retain(|one| is_expiring(now, one.expires_unix_millis, one.life_millis));
+        expiring.extend(self.certificates(now, |end, life| is_expiring(now, end, life)).concat());
         expiring.retain(|one| {
             one.state() == CertificateState::Current && names.insert(one.name.clone())
         });
@@ -178,16 +219,21 @@ impl Member {
 
     pub(crate) fn record_trust(
         &mut self,
-        _now: Now,
+        now: Now,
         request: &v1::RecordTrustRequest,
     ) -> Result<CallStep, ApiError> {
         let v1::RecordTrustRequest {
             issued, only_known, token_id, token_secret, authorities, ..
         } = request.clone();
-        let new =
-            CertificateRecord { token_id, token_secret, ..record_of(&issued.unwrap_or_default()) };
+        let issued = issued.unwrap_or_default();
+        let is_shown = issued.issued_by.is_empty();
+        if is_shown && !only_known {
+            self.note_if_expiring(now, &issued);
+        }
+        let new = CertificateRecord { token_id, token_secret, ..record_of(&issued) };
+        let is_expired = is_shown && new.expires_millis < now.wall_millis;
         let change = TrustChange {
-            certificate: Some(new.clone()).filter(|new| {
+            certificate: (!is_expired).then(|| new.clone()).filter(|new| {
                 !only_known || self.state.certificates(&format!("{} ", new.name)).next().is_some()
             }),
             authority: authorities.map(|v1::Authorities { step, certificates, key, next_key }| {
@@ -220,8 +266,10 @@ impl Member {
         now: Now,
         request: &v1::ReportCertificateRequest,
     ) -> Result<CallStep, ApiError> {
-        let (known, holder) =
-            (&mut leading(&mut self.lead).holders, request.holder.clone().unwrap_or_default());
+        let holder = request.holder.clone().unwrap_or_default();
+        self.note_if_expiring(now, &holder);
+        self.note_if_behind(now, &holder);
+        let known = &mut leading(&mut self.lead).holders;
         if known.by_name.len() >= HOLDERS_MAX {
             known
                 .by_name

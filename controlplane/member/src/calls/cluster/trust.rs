@@ -1,6 +1,7 @@
 //! The calls about whom a zone trusts. The log has the decisions; each process enforces them from its own copy
 //! (`proto/src/keeper.rs`).
 
+use super::lagging::LaggingHolders;
 use crate::calls::CallStep;
 use crate::errors::api_error;
 use crate::methods::TokenNumber;
@@ -20,6 +21,10 @@ pub(super) const REVOCATIONS_MAX: usize = 4_096;
 pub(crate) struct KnownHolders {
     /// The last report, and when it came.
     pub(super) by_name: BTreeMap<String, (Time, v1::CertificateHolder)>,
+    /// Those whose certificate is about to expire, or has.
+    pub(super) expiring: LaggingHolders,
+    /// Clients that have not taken the last step towards a new authority.
+    pub(super) behind: LaggingHolders,
     /// See `TrustSummary`.
     pub(crate) zones_behind: Vec<String>,
     /// When the hold after a rescue was ended.
@@ -115,6 +120,7 @@ impl Member {
         let mut reply = v1::GetTrustResponse { trust, revoked_digest, ..Default::default() };
         if request.revoked_digest.is_none() {
             [reply.holders, reply.issued] = self.certificates(now, |_, _| true);
+            reply.holders = [self.lagging(now, |known| &known.behind), reply.holders].concat();
             reply.servers = self.servers().into_iter().collect();
         }
         Ok(CallStep::Done(Reply::GetTrust(reply)))
