@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-const ARGUMENTS: [&str; 7] = [
+const ARGUMENTS: [&str; 9] = [
     "--scope",
     "--quiet",
     "--collect",
     "--description=Ashlar attach daemon",
     "--property=After=network-online.target ashlar-member.service ashlar-node.service",
+    // That unit stops only when the users of all volumes have ended (`packaging/stop-users`).
+    "--property=Wants=ashlar-shutdown.service",
+    "--property=Before=ashlar-shutdown.service",
     "--property=TimeoutStopSec=10min",
     "--",
 ];

@@ -1,5 +1,4 @@
-//! The package on hosts with real systemd, from the last release on. `second_day/run.sh` has the steps, and runs without
-//! this file too.
+//! The package on hosts with real systemd. The scripts in `second_day/` have the steps, and run without this file too.
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::process::Command;
@@ -23,4 +22,17 @@ fn installed_hosts_are_upgraded_lose_a_disk_and_are_replaced() {
         Command::new(binary::repository().join("tests/tests/whole_host/second_day/run.sh"));
     run.arg(old).arg(binary::ashlar()).arg(env!("CARGO_TARGET_TMPDIR"));
     assert!(run.status().unwrap().success());
+}
+
+#[test]
+#[ignore = "slow"]
+fn containers_and_services_write_through_a_shutdown() {
+    let tools = ["debootstrap", "systemd-nspawn", "dpkg-shlibdeps", "ip", "pgrep"];
+    if !needs::has_all("shutdown", &[needs::MOUNT, &tools.map(Need::Tool)].concat()) {
+        return;
+    }
+    let _turn = ClusterPermit::alone();
+    let mut run =
+        Command::new(binary::repository().join("tests/tests/whole_host/second_day/shutdown.sh"));
+    assert!(run.arg(binary::ashlar()).arg(env!("CARGO_TARGET_TMPDIR")).status().unwrap().success());
 }

@@ -1,18 +1,18 @@
 # shellcheck shell=bash
-# Debian hosts with real systemd, for run.sh: containers of systemd-nspawn on one bridge. Host N is `hN` at 10.1.0.N.
+# Debian hosts with real systemd: containers of systemd-nspawn on one bridge. Host N is `hN` at 10.1.0.N.
 # The caller has mount, network and process namespaces of its own, and sets `work` and `base`.
 : "${work:?}" "${base:?}"
 declare -A containers
 # Where `on` notes its commands.
 exec 3>/dev/null
 
-# The root that all hosts begin with. It is downloaded once.
+# The root that all hosts begin with. It is downloaded once, and also has the packages in `more_packages`.
 make_base() {
   [[ ! -d $base ]] || return 0
   rm -rf --one-file-system "$base.part"
   mkdir -p "$base.part"
   unshare --mount debootstrap --variant=minbase \
-    --include=systemd,systemd-sysv,dbus,iproute2,ca-certificates,xfsprogs,fuse3 \
+    --include="systemd,systemd-sysv,dbus,iproute2,ca-certificates,xfsprogs,fuse3${more_packages:+,$more_packages}" \
     bookworm "$base.part" "${DEBIAN_MIRROR:-http://deb.debian.org/debian}" >/dev/null
   mv "$base.part" "$base"
 }
@@ -78,7 +78,8 @@ boot() {
     echo "$BASHPID" >"$group/cgroup.procs"
     SYSTEMD_SECCOMP=0 exec nsenter --net="/run/netns/h$1" systemd-nspawn --boot --quiet --register=no --keep-unit \
       --machine "h$1" --directory "$own/system" --console=read-only --resolv-conf=off --link-journal=no \
-      --capability=CAP_IPC_LOCK --bind "$own/disks:/disks" --bind "$work/shared:/shared" "${devices[@]/#/--bind=}"
+      --capability=CAP_IPC_LOCK,CAP_NET_ADMIN \
+      --bind "$own/disks:/disks" --bind "$work/shared:/shared" "${devices[@]/#/--bind=}"
   ) </dev/null &>"$own/console" &
   containers[$1]=$!
   until_so on "$1" 'systemctl is-active multi-user.target'
