@@ -6,6 +6,7 @@ mod bad_input;
 mod balance;
 mod capacity;
 mod chaos;
+mod chart;
 mod clones;
 mod command_line;
 mod containers;

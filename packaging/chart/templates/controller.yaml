@@ -1,4 +1,5 @@
 {{- $name := printf "%s-controller" .Release.Name }}
+{{- $pull := .Values.imagePullPolicy | default "IfNotPresent" }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -17,6 +18,7 @@ spec:
       imagePullSecrets: [{{ range . }}{name: {{ quote . }}}, {{ end }}]
       {{- end }}
       priorityClassName: system-cluster-critical
+      nodeSelector: {{ toJson (.Values.controllerNodeSelector | default dict) }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -31,6 +33,7 @@ spec:
       containers:
         - name: driver
           image: {{ required "image is required" .Values.image }}
+          imagePullPolicy: {{ $pull }}
           command:
             - /usr/bin/ashlar
             - csi
@@ -50,11 +53,53 @@ spec:
             {{- if .Values.secret }}
             - {name: secret, mountPath: /secret, readOnly: true}
             {{- end }}
+        {{- if include "ashlar.renews" . }}
+        # The driver reads the secret itself, and no copy. So `health` and `cert rotate` see what a new pod would get.
+        - name: renewer
+          image: {{ .Values.image }}
+          imagePullPolicy: {{ $pull }}
+          command:
+            - /bin/sh
+            - -c
+            - trap exit TERM; while :; do sh -c "$0"; sleep 20 & wait; done
+            - |
+              {{- .Files.Get "renew.sh" | trim | nindent 14 }}
+          env:
+            - {name: ASHLAR_ENDPOINT, value: {{ quote .Values.endpoint }}}
+            - {name: SECRET, value: "namespaces/{{ .Release.Namespace }}/secrets/{{ .Values.secret }}"}
+            - {name: SECRET_DIR, value: /secret}
+            - {name: ACCOUNT_DIR, value: /var/run/secrets/kubernetes.io/serviceaccount}
+          securityContext: *confined
+          volumeMounts:
+            - {name: secret, mountPath: /secret, readOnly: true}
+            - {name: scratch, mountPath: /tmp}
+        {{- end }}
         {{- range $sidecar, $image := .Values.sidecars }}
         {{- if or (ne $sidecar "snapshotter") $.Values.snapshots }}
         - name: {{ $sidecar }}
           image: {{ $image }}
-          args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=60s]
+          imagePullPolicy: {{ $pull }}
+          args:
+            - --csi-address=/csi/csi.sock
+            - --leader-election
+            - --timeout=60s
+            {{- if and (eq $sidecar "provisioner") (include "ashlar.capacity" $) }}
+            - --enable-capacity
+            - --capacity-ownerref-level=2
+            {{- end }}
+            {{- if and (eq $sidecar "resizer") (semverCompare "<1.32.0-0" $.Capabilities.KubeVersion.Version) }}
+            # Such an API server drops the fields that this feature needs, and expansions would hang.
+            - --feature-gates=RecoverVolumeExpansionFailure=false
+            {{- end }}
+            {{- if and (eq $sidecar "snapshotter") $.Values.groupSnapshots }}
+            - --feature-gates=CSIVolumeGroupSnapshot=true
+            {{- end }}
+            {{- range get ($.Values.sidecarArgs | default dict) $sidecar | default list }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - {name: NAMESPACE, value: {{ quote $.Release.Namespace }}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           securityContext: *confined
           volumeMounts:
             - {name: socket, mountPath: /csi}
@@ -63,6 +108,7 @@ spec:
       volumes:
         - {name: socket, emptyDir: {}}
         {{- if .Values.secret }}
+        - {name: scratch, emptyDir: {medium: Memory}}
         - name: secret
           secret: {secretName: {{ .Values.secret }}, defaultMode: 0440}
         {{- end }}

@@ -6,17 +6,26 @@ spec:
   # Detaching is what fences a dead node.
   attachRequired: true
   fsGroupPolicy: File
-{{- range $name, $parameters := .Values.storageClasses }}
+  storageCapacity: {{ include "ashlar.capacity" . | default "false" }}
+{{- range $name, $given := .Values.storageClasses }}
+{{- $class := $given | default dict }}
 ---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: {{ $name }}
+  {{- if eq (toString $class.default) "true" }}
+  annotations: {storageclass.kubernetes.io/is-default-class: "true"}
+  {{- end }}
 provisioner: csi.ashlar.dev
+reclaimPolicy: {{ $class.reclaimPolicy | default "Delete" }}
+{{- with $class.mountOptions }}
+mountOptions: {{ kindIs "string" . | ternary (splitList "," (toString .)) . | toJson }}
+{{- end }}
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 parameters:
-  {{- range $key, $value := $parameters }}
+  {{- range $key, $value := omit $class "default" "reclaimPolicy" "mountOptions" }}
   {{ $key }}: {{ toJson $value | trimAll "\"" | quote }}
   {{- end }}
 {{- end }}
@@ -24,6 +33,16 @@ parameters:
 ---
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
+metadata:
+  name: ashlar
+driver: csi.ashlar.dev
+deletionPolicy: Delete
+{{- end }}
+{{- if .Values.groupSnapshots }}
+{{- if not .Values.snapshots }}{{ fail "groupSnapshots needs snapshots=true" }}{{ end }}
+---
+apiVersion: groupsnapshot.storage.k8s.io/v1beta2
+kind: VolumeGroupSnapshotClass
 metadata:
   name: ashlar
 driver: csi.ashlar.dev

@@ -1,4 +1,5 @@
 {{- $name := printf "%s-node" .Release.Name }}
+{{- $pull := .Values.imagePullPolicy | default "IfNotPresent" }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -20,21 +21,35 @@ spec:
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations:
         - operator: Exists
+      initContainers:
+        - name: wait-for-package
+          image: {{ .Values.image }}
+          imagePullPolicy: {{ $pull }}
+          securityContext: {privileged: true}
+          command:
+            - /bin/sh
+            - -c
+            - |
+              ready() { nsenter --target 1 --mount -- test -x /usr/bin/ashlar -a -d /run/systemd/system; }
+              ready || echo "this node lacks Ashlar's package or systemd: install it, or set the chart's nodeSelector"
+              until ready; do sleep 5; done
       containers:
         - name: driver
           image: {{ .Values.image }}
+          imagePullPolicy: {{ $pull }}
           securityContext: {privileged: true}
           env:
+            # For the programs of the host, wherever the image has its own.
+            - {name: PATH, value: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
             - name: NODE
               valueFrom:
                 fieldRef: {fieldPath: spec.nodeName}
           # Attach daemons must outlive this pod. So the driver is the host's program, in the host's namespaces, and
-          # gives each a scope of the host's systemd. They renew a copy of the secret, which only a new secret replaces.
+          # gives each a scope of the host's systemd. They renew a copy of the secret, which only a changed secret replaces.
           command:
             - /bin/sh
             - -ec
             - |
-              nsenter --target 1 --mount -- test -d /run/systemd/system || { echo "this node has no systemd" >&2; exit 1; }
               {{- if .Values.secret }}
               umask 077
               sum=$(cat /secret/* | sha256sum)
@@ -52,9 +67,13 @@ spec:
           {{- end }}
         - name: registrar
           image: {{ .Values.registrar }}
+          imagePullPolicy: {{ $pull }}
           args:
             - --csi-address=/csi/csi.sock
             - --kubelet-registration-path={{ .Values.kubeletDir }}/plugins/csi.ashlar.dev/csi.sock
+            {{- range get (.Values.sidecarArgs | default dict) "registrar" | default list }}
+            - {{ quote . }}
+            {{- end }}
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

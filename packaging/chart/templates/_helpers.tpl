@@ -1,0 +1,6 @@
+{{/* Each gives "true" or nothing. After `helm upgrade --reuse-values`, values that are new in this chart are missing. */}}
+
+{{/* A project sees no capacity, and the scheduler would wait for it for ever. */}}
+{{- define "ashlar.capacity" }}{{ if and .Values.capacity (not .Values.project) }}true{{ end }}{{ end }}
+
+{{- define "ashlar.renews" }}{{ if and .Values.secret (ne (toString .Values.renewSecret) "false") }}true{{ end }}{{ end }}
