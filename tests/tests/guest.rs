@@ -10,6 +10,7 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
+mod gateways;
 mod image;
 mod machine;
 mod migration;
@@ -115,7 +116,7 @@ fn add_modules(image: &mut Image, packages: &Packages, modules: &[&str]) {
         // A driver that is built into the kernel has no module file.
         if let Some(found) = found.iter().find(|path| path.exists()) {
             let plain = Command::new("xz").arg("-dcf").arg(found).output().unwrap().stdout;
-            image.file(&format!("modules/{number}-{name}.ko"), &plain);
+            image.file(&format!("modules/{number:02}-{name}.ko"), &plain);
         }
     }
 }

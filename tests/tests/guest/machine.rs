@@ -1,4 +1,4 @@
-//! An emulated machine without a network: it has a processor, memory, and a serial line.
+//! An emulated machine: a processor, memory, a serial line, and the devices that its test adds.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -29,19 +29,22 @@ impl Drop for Machine {
 impl Machine {
     pub(crate) fn start(kernel: &Path, image: &Path, more: &[&str]) -> Self {
         // A killed test run leaves no machine behind, and other work on this host has priority.
-        let mut process = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL", "nice", "-n", "10", "qemu-system-x86_64"])
-            .args(["-accel", "tcg,thread=multi", "-cpu", PROCESSOR, "-smp", "2"])
-            .args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"])
-            .args(["-serial", "stdio", "-append", KERNEL_ARGUMENTS, "-kernel"])
-            .arg(kernel)
-            .arg("-initrd")
-            .arg(image)
-            .args(more)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        Self::of(
+            Command::new("setpriv")
+                .args(["--pdeathsig", "KILL", "nice", "-n", "10", "qemu-system-x86_64"])
+                .args(["-accel", "tcg,thread=multi", "-cpu", PROCESSOR, "-smp", "2"])
+                .args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"])
+                .args(["-serial", "stdio", "-append", KERNEL_ARGUMENTS, "-kernel"])
+                .arg(kernel)
+                .arg("-initrd")
+                .arg(image)
+                .args(more),
+        )
+    }
+
+    /// A process that plays a machine.
+    pub(crate) fn of(command: &mut Command) -> Self {
+        let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let serial = BufReader::new(process.stdout.take().unwrap());
         let (sender, lines) = channel();
         std::thread::spawn(move || {
@@ -60,6 +63,11 @@ impl Machine {
         let line = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now()));
         assert_ne!(line, Err(RecvTimeoutError::Timeout), "the guest took too long");
         line.ok().inspect(|line| eprintln!("guest: {line}"))
+    }
+
+    /// The lines that have not been read yet.
+    pub(crate) fn lines_so_far(&self) -> Vec<String> {
+        self.lines.try_iter().inspect(|line| eprintln!("guest: {line}")).collect()
     }
 
     /// Whether it reports one more success in time.

@@ -7,8 +7,23 @@ use std::process::Command;
 
 /// Depends on the package of the newest kernel of its kind, the one for virtual machines. Debian 12's usual one lacks ublk.
 const KERNEL: &str = "linux-image-6.12-cloud-amd64";
-/// `busybox` starts the guest, `nbd-client` speaks to the kernel, through a library that few hosts have.
-const PROGRAMS: &[&str] = &["busybox-static", "nbd-client", "libnl-genl-3-200"];
+/// `busybox` starts the guest. The others are clients and targets, with the libraries that few hosts have.
+const PROGRAMS: &[&str] = &[
+    "busybox-static",
+    "iputils-arping",
+    "libibverbs1",
+    "libisns0",
+    "libnl-3-200",
+    "libnl-genl-3-200",
+    "libnl-route-3-200",
+    "libnvme1",
+    "libopeniscsiusr",
+    "librdmacm1",
+    "nbd-client",
+    "nvme-cli",
+    "open-iscsi",
+    "tgt",
+];
 
 /// The packages' files.
 pub(crate) struct Packages(PathBuf);
@@ -16,12 +31,14 @@ pub(crate) struct Packages(PathBuf);
 impl Packages {
     /// The files from an earlier run, or fresh ones; otherwise the reason why there are none.
     pub(crate) fn get() -> Result<Self, String> {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(KERNEL);
+        let name = format!("{KERNEL}-{:08x}", crc32c::crc32c(PROGRAMS.concat().as_bytes()));
+        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         if !folder.exists() {
             // Renamed only once it is complete.
             let begun = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
             unpack(begun.path())?;
-            fs::rename(begun.keep(), &folder).unwrap();
+            // Another test may have been quicker.
+            assert!(fs::rename(begun.path(), &folder).is_ok() || folder.exists());
         }
         Ok(Self(folder))
     }
