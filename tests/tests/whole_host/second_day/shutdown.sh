@@ -60,7 +60,7 @@ on 11 "systemctl start srv-fstab.mount
   with_folder unscoped
   with_folder fstab
   ashlar attach $own-raw
-  device=\$(losetup --find --show /var/lib/ashlar/attach/$own-raw/fuse/volume)
+  device=\$(losetup --find --show /var/lib/ashlar/attach/$own-raw/fuse/volume | tee /shared/device)
   run raw \$device --device \$device
   systemd-run --quiet /shared/write service /srv/service/file
   systemd-run --quiet --property KillMode=mixed --property 'After=ashlar-member.service ashlar-node.service' \
@@ -70,7 +70,7 @@ for writer in "${writers[@]}"; do until_so test -e "$work/shared/$writer.runs"; 
 began=$SECONDS
 stop 11 RTMIN+4
 echo "the shutdown took $((SECONDS - began)) s"
-free_loops
+losetup --detach "$(cat "$work/shared/device")"
 boot 11
 failed=()
 for writer in "${writers[@]}"; do
