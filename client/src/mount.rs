@@ -4,6 +4,7 @@
 //! [`mount`] and [`umount`] are blocking functions for commands. Each step is undone if a later one fails. No state is
 //! stored: mounts are read from the kernel's tables.
 
+mod check;
 mod clients;
 mod content;
 mod elsewhere;
@@ -32,9 +33,13 @@ use std::time::{Duration, Instant};
 use ublk::UblkNote;
 
 pub use elsewhere::ForeignMount;
+#[doc(hidden)]
+pub use elsewhere::devices_bound_from;
 pub use error::MountError;
 pub use failure::MountFailure;
 pub use filesystem::FileSystem;
+#[doc(hidden)]
+pub use filesystem::find_program;
 pub use format::MkfsOptions;
 pub(crate) use image::FILES as FORMAT_FILES;
 #[doc(hidden)]
@@ -75,6 +80,14 @@ impl Mounted {
     #[must_use]
     pub fn skips_journal(&self) -> bool {
         filesystem::skips_journal(&self.dir)
+    }
+
+    /// The bytes of its volume behind the end of the file system. A recent growth of that may not count yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unused_bytes(&self) -> Option<u64> {
+        let used = superblock::size_bytes(&self.file, self.file_system)?;
+        Some(loopdev::size_bytes(&self.device)?.saturating_sub(used))
     }
 }
 
@@ -203,7 +216,9 @@ pub fn mount_part(
     match make {
         Some(_) if read_only => return Err(MountFailure::ReadOnlyFormat(file_system)),
         Some(make) => format::format(&file, &turn, &device, make)?,
-        None => {}
+        None if read_only || file_system != FileSystem::Ext4 => {}
+        None if is_shared || !mounts_elsewhere(&file).is_empty() => {}
+        None => check::preen(&device, superblock::has_errors(&file, part.offset).map_err(opened)?)?,
     }
     // The volume has the whole file system: the image that a format left on the host is no longer needed.
     if !read_only && let Err(error) = image::remove(attachment_of(&file)) {

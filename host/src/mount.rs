@@ -14,6 +14,7 @@ use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure, Mounted,
 use ashlar_client::{daemon, holder};
 use ashlar_env::mounts;
 use ashlar_env::task::PARENT_VARIABLE;
+use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::attach::{self, AttachOptions};
@@ -131,9 +132,10 @@ pub fn mount_anew(
     let (report, has_started) = attach::find_or_start(&attach, host)
         .inspect_err(|_| made.remove_folder(&arguments.folder))?;
     made.attachment &= has_started;
-    let Some(file) = report.status.fuse_file else {
-        let why = match daemon::machine(&attach::folder(host, &arguments.volume)?).standby {
-            true => "it is a standby, which has no file until it takes over",
+    let is_standby = daemon::machine(&attach::folder(host, &arguments.volume)?).standby;
+    let Some(file) = report.status.fuse_file.filter(|_| !is_standby) else {
+        let why = match is_standby {
+            true => "it is a standby: a mount would take the volume from its client",
             false => "it is attached without a FUSE file (--no-fuse), which a mount needs",
         };
         let failure = Failure::new(FailureKind::Conflict, what())
@@ -156,6 +158,9 @@ pub fn mount_anew(
     });
     let mounted = mounted.map_err(|error| {
         let failure = name_users(from_mount(&what(), &error), &error);
+        if let Some(repair) = repair(&error, &arguments.volume, (&file, partition)) {
+            return made.roll_back(arguments, host, failure.because(repair), false);
+        }
         let has_begun = make.is_some() && !matches!(error, MountFailure::HasContent { .. });
         advise(made.roll_back(arguments, host, failure, has_begun), &error, arguments)
     })?;
@@ -237,6 +242,32 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
             .because("its attach daemon has died, and the mount is no longer writable")
             .try_next(format!("ashlar umount --force {}, then mount it again", place.display()))),
     }
+}
+
+/// The commands that repair a damaged file system. They count as a cause, so that plugins and standbys pass them on.
+fn repair(
+    error: &MountFailure,
+    volume: &str,
+    (file, partition): (&Path, Option<u32>),
+) -> Option<String> {
+    let is_damage = |cause: &io::Error| {
+        matches!(cause.raw_os_error().map(Errno::from_raw), Some(Errno::EUCLEAN | Errno::EBADMSG))
+    };
+    let program = match error {
+        MountFailure::Mount { cause, .. } if !is_damage(cause) => return None,
+        MountFailure::Mount { kind: "xfs", .. } => "xfs_repair",
+        MountFailure::Mount { .. } | MountFailure::Program { program: "e2fsck", .. } => "e2fsck",
+        _ => return None,
+    };
+    let file = quoted(&file.to_string_lossy());
+    let run = match partition {
+        None => format!("`{program} -f {file}`"),
+        Some(number) => format!("{program} on partition {number} of `losetup --show -fP {file}`"),
+    };
+    Some(format!(
+        "its file system is damaged, and a repair may remove files: stop its workload, and on this host run `ashlar \
+         snapshot create {volume}`, `ashlar attach {volume}`, {run} and `ashlar detach {volume}`"
+    ))
 }
 
 /// Adds the next step to the error of a failed mount.

@@ -43,7 +43,7 @@ pub(super) fn mounts_of(device: &Path) -> Vec<ForeignMount> {
 }
 
 /// The same for any mounts.
-pub(super) fn matching(is_wanted: impl Fn(&MountEntry) -> bool) -> Vec<ForeignMount> {
+pub(super) fn matching(mut is_wanted: impl FnMut(&MountEntry) -> bool) -> Vec<ForeignMount> {
     let namespace = |process: &Path| std::fs::read_link(process.join("ns/mnt")).ok();
     let mut seen: BTreeSet<_> = namespace(Path::new("/proc/self")).into_iter().collect();
     let mut found = Vec::new();
@@ -62,10 +62,21 @@ pub(super) fn matching(is_wanted: impl Fn(&MountEntry) -> bool) -> Vec<ForeignMo
             continue;
         }
         seen.insert(namespace);
-        let mounts = table.into_iter().filter(&is_wanted);
+        let mounts = table.into_iter().filter(&mut is_wanted);
         let name =
             std::fs::read_to_string(process.join("comm")).unwrap_or_default().trim().to_owned();
         found.extend(mounts.map(|mount| ForeignMount { dir: mount.dir, pid, name: name.clone() }));
     }
     found
+}
+
+/// The devices of which this folder, or something in it, is bound in any mount namespace.
+#[doc(hidden)]
+#[must_use]
+pub fn devices_bound_from(folder: &Path) -> BTreeSet<PathBuf> {
+    let is_bind = |mount: &MountEntry| mount.root.starts_with(folder);
+    let here = ashlar_env::mounts::of_process("/proc/self").into_iter().filter(is_bind);
+    let mut devices: BTreeSet<_> = here.map(|mount| mount.source).collect();
+    matching(|mount| is_bind(mount) && devices.insert(mount.source.clone()));
+    devices
 }

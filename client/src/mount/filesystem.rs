@@ -5,15 +5,19 @@ use super::loopdev::HeldLoopDevice;
 use ashlar_env::mounts::{self, MountEntry};
 use ashlar_env::syscall::retry_on_eintr;
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, fallocate};
+use nix::fcntl::{FallocateFlags, OFlag, fallocate};
 use nix::mount::{MntFlags, MsFlags};
+use nix::sys::stat::Mode;
 use std::fmt;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// How long a busy host may take to start a program.
+const FREE_WITHIN: Duration = Duration::from_secs(5);
 
 /// File systems that can be created and mounted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,15 +156,39 @@ pub(super) fn skips_journal(dir: &Path) -> bool {
 /// Discards the whole device and its page cache: it reads as zero. Refused while another process, `mkfs` included,
 /// has the device open exclusively.
 pub(super) fn wipe(device: &Path) -> io::Result<()> {
-    let opened = File::options().write(true).custom_flags(libc::O_EXCL).open(device)?;
+    let opened = open_exclusively(device)?;
     let bytes = super::loopdev::size_bytes(device).ok_or(io::ErrorKind::NotFound)?;
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     retry_on_eintr(|| Ok(fallocate(&opened, flags, 0, bytes)?))
 }
 
+pub(super) fn open_exclusively(device: &Path) -> io::Result<File> {
+    let flags = OFlag::O_WRONLY | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+    Ok(when_free(device, || nix::fcntl::open(device, flags, Mode::empty()))?.into())
+}
+
+/// Repeats a claim of a device that is busy but not mounted. A child that another thread has forked shares an
+/// earlier claim until it executes its program.
+fn when_free<T>(device: &Path, claim: impl Fn() -> nix::Result<T>) -> nix::Result<T> {
+    let mut outcome = claim();
+    let is_busy = |outcome: &nix::Result<T>| matches!(outcome, Err(Errno::EBUSY));
+    if is_busy(&outcome) && super::elsewhere::mounts_of(device).is_empty() {
+        let began = Instant::now();
+        while is_busy(&outcome) && began.elapsed() < FREE_WITHIN {
+            std::thread::sleep(super::CHECK_EVERY);
+            outcome = claim();
+        }
+    }
+    outcome
+}
+
 /// Finds a program in PATH, or in /usr/sbin, /sbin and /usr/bin, which the PATH of some users lacks.
-fn find_program(name: &str) -> io::Result<PathBuf> {
+///
+/// # Errors
+/// It is in none of them.
+#[doc(hidden)]
+pub fn find_program(name: &str) -> io::Result<PathBuf> {
     let searched = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&searched)
         .chain(["/usr/sbin".into(), "/sbin".into(), "/usr/bin".into()])
@@ -179,7 +207,9 @@ pub(super) fn mount(
     flags.set(MsFlags::MS_RDONLY, read_only);
     let mount = |more: Option<&str>| {
         let text = own.iter().copied().chain(more).collect::<Vec<_>>().join(",");
-        nix::mount::mount(Some(device), dir, Some(kind.name()), flags, Some(text.as_str()))
+        when_free(device, || {
+            nix::mount::mount(Some(device), dir, Some(kind.name()), flags, Some(text.as_str()))
+        })
     };
     let mut mounted = mount(None);
     if let Err(refusal) = mounted {

@@ -108,8 +108,7 @@ impl Image {
         look_again: impl FnOnce() -> Result<(), MountFailure>,
     ) -> Result<(), MountFailure> {
         let write_out = |cause| MountFailure::WriteOut { device: device.to_owned(), cause };
-        let to = File::options().write(true).custom_flags(libc::O_EXCL).open(device);
-        let to = to.map_err(write_out)?;
+        let to = filesystem::open_exclusively(device).map_err(write_out)?;
         let there = File::open(volume).map_err(not_seen)?;
         let mut at = 0;
         while let Some(data) = self.next_data(at).map_err(write_out)? {

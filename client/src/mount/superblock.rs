@@ -28,6 +28,13 @@ const SECTOR_BYTES_MIN: u32 = 512;
 
 /// `s_log_block_size` of the superblock: the size of a block is 1024 shifted by it.
 const EXT4_LOG_BLOCK_SIZE: usize = 1048;
+/// `s_blocks_count_lo`, `s_blocks_count_hi` and `s_state`.
+const EXT4_BLOCKS_LOW: usize = 1028;
+const EXT4_BLOCKS_HIGH: usize = 1360;
+const EXT4_STATE: usize = 1082;
+/// `sb_blocksize` and `sb_dblocks`.
+const XFS_BLOCK_SIZE: usize = 4;
+const XFS_BLOCKS: usize = 8;
 /// `sb_sectsize` of the superblock, in big endian.
 const XFS_SECTOR_SIZE: usize = 102;
 
@@ -40,6 +47,28 @@ pub(super) fn probe(path: &Path, offset: u64) -> io::Result<DeviceContent> {
 /// system whose own units are smaller than a sector, as in images made for other disks.
 pub(super) fn sector_bytes(path: &Path, offset: u64) -> io::Result<u32> {
     Ok(sector_bytes_of(&read(path, offset)?))
+}
+
+/// Whether the ext4 at `offset` is marked as damaged.
+pub(super) fn has_errors(path: &Path, offset: u64) -> io::Result<bool> {
+    Ok(read(path, offset)?.get(EXT4_STATE).is_some_and(|state| state & 2 != 0))
+}
+
+/// The size of the file system at the start of a volume.
+pub(super) fn size_bytes(path: &Path, kind: FileSystem) -> Option<u64> {
+    let start = read(path, 0).ok()?;
+    let little = |at| number_at(&start, at).map(u32::from_le_bytes);
+    let (blocks, block_bytes) = match kind {
+        FileSystem::Ext4 => (
+            u64::from(little(EXT4_BLOCKS_HIGH)?) << 32 | u64::from(little(EXT4_BLOCKS_LOW)?),
+            1024_u32.checked_shl(little(EXT4_LOG_BLOCK_SIZE)?)?,
+        ),
+        FileSystem::Xfs => (
+            u64::from_be_bytes(number_at(&start, XFS_BLOCKS)?),
+            u32::from_be_bytes(number_at(&start, XFS_BLOCK_SIZE)?),
+        ),
+    };
+    blocks.checked_mul(block_bytes.into())
 }
 
 fn sector_bytes_of(start: &[u8]) -> u32 {
