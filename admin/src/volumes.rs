@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ashlar_types::limit::{CHUNKS_MAX, GROWTH_CHUNKS_MAX, VOLUME_BYTES_MAX};
+
 use crate::connect::{client_token, ensure_token};
 use crate::{Admin, Failure, FailureKind, v1, wait};
 
@@ -45,17 +47,18 @@ impl Admin {
     /// Grows a volume to at least `size_bytes`, and waits until it has that size. It may be in use.
     ///
     /// # Errors
-    /// If the zone lacks space, or the volume is being restored. After a timeout the volume keeps growing.
+    /// If the zone lacks space, or the volume is being restored. After a timeout the volume keeps growing. A large
+    /// growth takes steps, and those before an error stay.
     pub async fn grow(&self, volume: &str, size_bytes: u64) -> Result<v1::Volume, Failure> {
         let (zone, what) = (&self.control, format!("grow volume {volume}"));
         let size_of = |volume: &v1::Volume| volume.geometry.unwrap_or_default().size_bytes;
         let now = wait::get(zone, volume).await?;
         let mut volume =
             wait::watch_growth(zone, &what, (now.volume.unwrap_or_default(), now.revision)).await?;
-        if size_of(&volume) < size_bytes {
+        while size_of(&volume) < size_bytes {
             let request = v1::GrowVolumeRequest {
+                size_bytes: next_size(volume.geometry.unwrap_or_default(), size_bytes),
                 volume: volume.id,
-                size_bytes,
                 client_token: client_token(),
                 dry_run: false,
             };
@@ -92,6 +95,20 @@ impl Admin {
         Ok(answer)
     }
 
+    /// For the CSI driver. Returns false if the members are of a release without this call.
+    ///
+    /// # Errors
+    /// If other clients have the volume.
+    #[doc(hidden)]
+    pub async fn publish(&self, mut request: v1::PublishVolumeRequest) -> Result<bool, Failure> {
+        ensure_token(&mut request.client_token);
+        let verb = if request.withdraw { "unpublish" } else { "publish" };
+        match self.control.request(&format!("{verb} volume {}", request.volume), &request).await {
+            Err(failure) if failure.is_unknown_call => Ok(false),
+            answer => answer.map(|_| true),
+        }
+    }
+
     /// Whether a volume is impaired, and why.
     ///
     /// # Errors
@@ -102,5 +119,14 @@ impl Admin {
     ) -> Result<v1::GetVolumeHealthResponse, Failure> {
         let request = v1::GetVolumeHealthRequest { volume: volume.to_owned() };
         self.control.request(&format!("check volume {volume}"), &request).await
+    }
+}
+
+/// The size to ask for next. One that no steps reach is asked for at once, so that the zone says why.
+fn next_size(now: v1::Geometry, wanted: u64) -> u64 {
+    let chunks = |count| now.chunk_bytes.saturating_mul(count);
+    match wanted <= chunks(CHUNKS_MAX).min(VOLUME_BYTES_MAX) {
+        true => wanted.min(now.size_bytes + chunks(GROWTH_CHUNKS_MAX)),
+        false => wanted,
     }
 }

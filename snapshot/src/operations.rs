@@ -59,12 +59,13 @@ fn pause(began: Instant) -> Duration {
 }
 
 fn message(operation: &str, progress: v1::OperationProgress) -> v1::SnapshotProgress {
-    let v1::OperationProgress { phase, done, total } = progress;
+    let v1::OperationProgress { phase, done, total, taken_unix_millis } = progress;
     v1::SnapshotProgress {
         operation: operation.to_owned(),
         phase,
         done,
         total,
+        taken_unix_millis,
         ..Default::default()
     }
 }

@@ -13,7 +13,13 @@ impl WorkProgress {
     }
 
     pub(crate) fn set(&self, phase: &str, done: u64, total: u64) {
-        *lock(&self.0) = v1::OperationProgress { phase: phase.to_owned(), done, total };
+        *lock(&self.0) =
+            v1::OperationProgress { phase: phase.to_owned(), done, total, ..Default::default() };
+    }
+
+    pub(crate) fn begin_upload(&self, total: u64, taken_unix_millis: u64) {
+        let phase = "upload".to_owned();
+        *lock(&self.0) = v1::OperationProgress { phase, done: 0, total, taken_unix_millis };
     }
 
     /// Work that is done again counts again, so the sum is capped.

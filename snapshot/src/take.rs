@@ -258,7 +258,6 @@ impl SnapshotRun<'_> {
             );
             return Err(SnapshotError::Refused(ErrorReason::SnapshotFailed, why));
         }
-        self.progress.begin("upload", cut.volumes.iter().map(|volume| volume.size).sum());
         let tag = rand::random();
         let ids: Vec<String> = requests.iter().map(|one| snapshot_id(one.volume, tag)).collect();
         let since = cut.time.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -271,6 +270,8 @@ impl SnapshotRun<'_> {
             pause_micros: cut.pause.as_micros().try_into().unwrap_or(u64::MAX),
             ..Default::default()
         };
+        let total = cut.volumes.iter().map(|volume| volume.size).sum();
+        self.progress.begin_upload(total, common.taken_unix_millis);
         let mut work = Vec::new();
         for ((member, volume), id) in members.iter().zip(cut.volumes).zip(ids) {
             work.push(member.upload(self, volume, v1::Snapshot { id, ..common.clone() }));

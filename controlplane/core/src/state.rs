@@ -29,6 +29,7 @@ pub mod operation;
 mod pauses;
 pub(crate) mod pending;
 pub mod projects;
+pub mod publication;
 pub mod raft_snapshot;
 pub(crate) mod records;
 pub mod recycle_bin;

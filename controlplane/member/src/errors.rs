@@ -293,6 +293,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
                 .with("client_name", client_name.clone())
                 .with("generation", generation.to_string())
         }
+        CommandRefusal::Published { .. } => ApiError::new(Reason::VolumeInUse, text),
         CommandRefusal::NotAttached | CommandRefusal::Restore(RestoreRefusal::Finished) => {
             ApiError::new(Reason::IncorrectState, text)
         }

@@ -266,6 +266,13 @@ calls! {
             class: Change, cost: 1, permission: Provision,
             revision_field: revision,
         }
+        publish_volume: PublishVolume(request: PublishVolumeRequest) -> PublishVolumeResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 41,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Attach, cost: 1, permission: Attach,
+            revision_field: revision,
+        }
         claim_master_key: ClaimMasterKey(request: ClaimMasterKeyRequest) -> ClaimMasterKeyResponse {
             kind: CallKind::Change(&request.client_token),
             target: TargetZone::Volume { name: &request.volume, irreversible: false },

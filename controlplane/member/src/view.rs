@@ -134,6 +134,10 @@ impl<'a> View<'a> {
                     .and_then(|known| known.client_build(volume.id).cloned()),
             }),
             chunks: self.seen.map(|_| wire_counts(self.counts(volume))),
+            publication: self
+                .state
+                .publication(volume.id)
+                .map(|known| v1::Publication { client_names: known.client_names.clone() }),
             created_unix_millis: volume.created_millis,
             chunks_at_risk: u32::try_from(self.state.at_risk(volume.id).count())
                 .unwrap_or(u32::MAX),

@@ -23,6 +23,7 @@ const LATER: &[(&str, Option<&str>)] = &[
     ("CloneVolume", Some("SnapshotProgress")),
     ("EstimateCapacity", None),
     ("GetConfig", None),
+    ("PublishVolume", None),
     ("RecordTrust", None),
     ("ResumeZone", None),
     ("RewrapSnapshotKey", None),

@@ -346,6 +346,17 @@ fn settings_keys_and_replicas_are_written_as_version_20_has_them() {
 }
 
 #[test]
+fn a_publication_is_written_as_version_25_has_it() {
+    let change = ashlar_controlplane_core::state::publication::PublicationChange {
+        client_name: "n".into(),
+        withdraw: true,
+        migratable: true,
+    };
+    let fixture = "190009000000000000002d00610000000000000001000000000000000000000000000000070000000a016e10011801";
+    holds(fixture, 25, ZoneAction::Publish { token: None, volume: volume_id(1), change });
+}
+
+#[test]
 fn a_key_change_is_written_as_version_23_has_it() {
     let change = ashlar_controlplane_core::state::modify::keys::KeyChange {
         master_key: "m".into(),

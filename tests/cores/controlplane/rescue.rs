@@ -4,6 +4,7 @@ mod adopt;
 mod follow;
 mod hold;
 mod keys;
+mod publication;
 
 use super::*;
 use ashlar_controlplane_core::state::change::ChangeRefusal;

@@ -61,7 +61,8 @@ impl From<v1::Operation> for OperationView {
             v1::OperationState::Cancelled => "cancelled",
             v1::OperationState::DeadLetter => "dead-letter",
         };
-        let v1::OperationProgress { phase, done, total } = operation.progress.unwrap_or_default();
+        let v1::OperationProgress { phase, done, total, .. } =
+            operation.progress.unwrap_or_default();
         let step = |step| {
             let v1::OperationStep {
                 name,

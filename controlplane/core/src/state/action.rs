@@ -26,6 +26,7 @@ use crate::state::modify::VolumeChange;
 use crate::state::modify::keys::KeyChange;
 use crate::state::mutes::MuteRecord;
 use crate::state::operation::OperationChange;
+use crate::state::publication::PublicationChange;
 use crate::state::recycle_bin::RecycleBinRecord;
 use crate::state::repository::RepositoryRecord;
 use crate::state::rescue::SettledChunk;
@@ -682,6 +683,18 @@ commands! { |action, state, changed, outcomes|
         state.change_trust(change, changed);
         DONE
     };
+
+    /// Gives a volume to a client, or withdraws it: see [`crate::state::publication`].
+    45 => Publish {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// The change.
+        change: PublicationChange,
+    }
+    version: 25, level: 4, token: Urgent(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: state.settled(*volume)?.publish(*volume, change, changed);
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

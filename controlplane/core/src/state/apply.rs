@@ -107,6 +107,12 @@ pub enum CommandRefusal {
         /// Its generation.
         generation: Generation,
     },
+    /// An orchestrator has given it to others.
+    #[error("the volume is published to {client_names}")]
+    Published {
+        /// Those clients.
+        client_names: String,
+    },
     /// Not attached.
     #[error("the volume is not attached")]
     NotAttached,
@@ -546,6 +552,7 @@ impl ZoneState {
         self.forget_volume_limits(id, changed);
         self.forget_modifications(id, changed);
         self.forget_restore(id, changed);
+        self.forget_publication(id, changed);
         self.forget_schedules_of(id, changed);
         self.remove_record::<FollowedRecord>(&codec::encode(&id), changed);
         changed.insert(Key::Volume(id));
@@ -574,6 +581,11 @@ impl ZoneState {
         force: bool,
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
+        // The way out when the orchestrator is gone.
+        if force && generation == Generation(0) && self.publication(id).is_some() {
+            self.forget_publication(id, changed);
+            return self.raise_generation(id, None, changed);
+        }
         let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         let Some(attachment) = &volume.attachment else { return Err(CommandRefusal::NotAttached) };
         if generation != Generation(0) && generation != volume.generation {

@@ -12,6 +12,7 @@ use crate::state::mutes::MuteRecord;
 use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::pauses::PauseRecord;
 use crate::state::projects::{ProjectRecord, SurvivalRecord, UsageRecord};
+use crate::state::publication::{PublicationChange, PublicationRecord};
 use crate::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
 use crate::state::repository::RepositoryRecord;
 use crate::state::rescue::descriptor::{FollowedRecord, VolumeDescriptor};
@@ -78,6 +79,7 @@ macro_rules! tagged_wire {
 tagged_wire!(
     KeyChange,
     OperationChange,
+    PublicationChange,
     RestoreChange,
     SettingChange,
     TrustChange,
@@ -153,4 +155,5 @@ records! {
     26 => config: ConfigRecord,
     27 => certificates: CertificateRecord,
     28 => authority: AuthorityRecord,
+    29 => publications: PublicationRecord,
 }

@@ -89,6 +89,7 @@ impl ZoneState {
             .map(|volume| core::mem::take(&mut volume.name))
             .unwrap_or_default();
         self.names.remove(&name);
+        self.forget_publication(id, changed);
         let purge_millis = self.clock_millis + self.recycle_millis();
         self.put_record(&codec::encode(&id), RecycledRecord { name, purge_millis }, changed);
         changed.insert(Key::Volume(id));

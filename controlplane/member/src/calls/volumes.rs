@@ -5,6 +5,7 @@ mod grow;
 pub(crate) mod key;
 mod master_keys;
 pub(crate) mod readers;
+mod publication;
 mod recycle_bin;
 pub(crate) mod restore;
 pub(crate) mod salvage;

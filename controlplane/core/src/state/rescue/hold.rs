@@ -57,6 +57,8 @@ impl ZoneState {
         self.hold_reductions();
         // They may have been ended, and would hide what the operator has to see now.
         self.records.mutes.clear();
+        // Workloads may have moved since, and would be locked out.
+        self.records.publications.clear();
         let last = self.operations().next_back().map_or(0, |last| last.number);
         self.set_hold(Some(last), changed);
     }

@@ -19,7 +19,7 @@ use ashlar_types::{Generation, Time};
 use std::time::Duration;
 
 /// Longest name of a client, in bytes.
-const CLIENT_NAME_BYTES_MAX: usize = 128;
+pub(super) const CLIENT_NAME_BYTES_MAX: usize = 128;
 
 impl Member {
     pub(crate) fn attach_volume(
@@ -146,11 +146,13 @@ impl Member {
         }
         let volume = self.find(&request.volume)?;
         let generation = Generation(request.generation);
-        let Some(attachment) = &volume.attachment else {
-            return Err(errors::refusal(&CommandRefusal::NotAttached, Some(volume.id)));
-        };
-        if generation == Generation(0) && !request.force {
-            return Err(attached(volume, &attachment.client_name));
+        match (&volume.attachment, generation == Generation(0), request.force) {
+            (None, true, true) if self.state.publication(volume.id).is_some() => {}
+            (None, ..) => {
+                return Err(errors::refusal(&CommandRefusal::NotAttached, Some(volume.id)));
+            }
+            (Some(other), true, false) => return Err(attached(volume, &other.client_name)),
+            (Some(_), ..) => {}
         }
         if generation != Generation(0) && generation != volume.generation {
             let refusal = CommandRefusal::OtherGeneration { current: volume.generation };
