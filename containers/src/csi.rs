@@ -1,13 +1,15 @@
-//! The CSI driver: one socket with the identity, controller and node services.
+//! The CSI driver: one socket with the identity, controller, group controller and node services.
 //!
-//! Only a node attaches a volume. Publishing by the controller just checks that no other node has it, and unpublishing
-//! ends that node's attachment at the control plane, which fences it.
+//! Only a node attaches a volume. Publishing by the controller records in the zone which node is to, and unpublishing
+//! withdraws that and ends the node's attachment, which fences it.
 
 mod access;
 mod controller;
 mod create;
+mod groups;
 mod node;
 mod snapshots;
+mod stage;
 pub mod wire;
 
 use std::convert::Infallible;
@@ -84,6 +86,10 @@ async fn route(driver: Arc<CsiDriver>, request: Request<Body>) -> Response<Body>
         "Controller/CreateSnapshot" => CsiDriver::create_snapshot,
         "Controller/DeleteSnapshot" => CsiDriver::delete_snapshot,
         "Controller/ListSnapshots" => CsiDriver::list_snapshots,
+        "GroupController/GroupControllerGetCapabilities" => |_, Empty {}| Ok(listed(groups::CAPABILITIES)),
+        "GroupController/CreateVolumeGroupSnapshot" => CsiDriver::create_group,
+        "GroupController/GetVolumeGroupSnapshot" => CsiDriver::get_group,
+        "GroupController/DeleteVolumeGroupSnapshot" => CsiDriver::delete_group,
         "Node/NodeGetCapabilities" => |_, Empty {}| Ok(listed(node::CAPABILITIES)),
         "Node/NodeGetInfo" => CsiDriver::node_info,
         "Node/NodeStageVolume" => CsiDriver::stage,
@@ -131,8 +137,8 @@ impl CsiDriver {
     }
 
     fn capabilities(&self, _: Empty) -> Result<Capabilities, Status> {
-        let (controller, topology, online) = (1, 2, 1);
-        let mut all = listed(&[controller, topology]);
+        let (controller, topology, groups, online) = (1, 2, 3, 1);
+        let mut all = listed(&[controller, topology, groups]);
         all.capabilities
             .push(Capability { service: None, expansion: Some(Kind { value: online }) });
         Ok(all)
@@ -146,6 +152,11 @@ fn own_name(prefix: &str, given: &str) -> String {
         return format!("{prefix}{given}");
     }
     format!("{prefix}hash.{:.24}", blake3::hash(given.as_bytes()).to_hex().as_str())
+}
+
+/// Kubernetes puts a UUID into each name, so no other request has had it.
+fn is_unique(name: &str) -> bool {
+    name.split_once('-').is_some_and(|(_, id)| id.parse::<uuid::Uuid>().is_ok())
 }
 
 fn required<'a>(field: &str, value: &'a str) -> Result<&'a str, Status> {

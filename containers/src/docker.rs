@@ -1,12 +1,18 @@
 //! The Docker volume plugin: JSON over HTTP on a Unix socket.
 //!
-//! A volume is mounted at `FOLDER/NAME/mount` while it has users, each a file in `FOLDER/NAME/users`. Containers get its
-//! subfolder `data`: databases refuse a folder with `lost+found`.
+//! A volume is mounted at `FOLDER/NAME/mount` while it has users. Containers get its subfolder `data`: databases refuse
+//! a folder with `lost+found`.
 
+mod names;
+mod users;
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ashlar_admin::connect::block_on;
 use ashlar_client::mount;
@@ -20,22 +26,29 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::local::{at_path, bytes_min, file_system};
-use crate::parameters::VolumeParameters;
+use crate::parameters::{MIGRATABLE, VolumeParameters};
 use crate::volumes::{
     DEFAULT_BYTES, ManagedVolumes, NAME_BYTES_MAX, differs, is_usable, size_of, status,
 };
 use crate::wire::StringMap;
+use names::KnownNames;
+use users::{MountUsers, is_engine};
 
 const REQUEST_BYTES_MAX: usize = 64 << 10;
+/// How long a volume stays locked after its engine or its containers have gone without a word.
+const RELEASE_EVERY: Duration = Duration::from_secs(5);
+/// Each host lists all volumes this often.
+const LIST_EVERY: Duration = Duration::from_secs(60);
 
 /// The settings of a plugin.
 #[derive(Debug)]
 pub struct DockerPlugin {
     volumes: ManagedVolumes,
     folder: PathBuf,
+    names: KnownNames,
     /// Docker does not repeat a call that is refused as concurrent, so calls wait. Volumes share these by a hash.
     turns: [Mutex<()>; 256],
 }
@@ -46,24 +59,43 @@ pub struct DockerPlugin {
 /// If the socket fails.
 pub async fn serve_docker(plugin: DockerPlugin, listener: UnixListener) -> std::io::Result<()> {
     let plugin = Arc::new(plugin);
+    spawn_named(
+        "docker-release",
+        repeat(plugin.clone(), RELEASE_EVERY, DockerPlugin::release_unused),
+    );
+    spawn_named("docker-names", repeat(plugin.clone(), LIST_EVERY, |plugin| drop(plugin.list())));
     loop {
-        let (stream, plugin) = (TokioIo::new(listener.accept().await?.0), plugin.clone());
-        let service = hyper::service::service_fn(move |request| answer(plugin.clone(), request));
+        let (stream, plugin) = (listener.accept().await?.0, plugin.clone());
+        let caller = stream.peer_cred().ok().and_then(|peer| Some(peer.pid()?.to_string()));
+        let (engine, stream) =
+            (caller.filter(|pid| is_engine(pid)).unwrap_or_default(), TokioIo::new(stream));
+        let service = hyper::service::service_fn(move |request| {
+            answer(plugin.clone(), engine.clone(), request)
+        });
         let connection =
             hyper::server::conn::http1::Builder::new().serve_connection(stream, service);
         spawn_named("docker-connection", connection);
     }
 }
 
+async fn repeat(plugin: Arc<DockerPlugin>, every: Duration, work: fn(&DockerPlugin)) {
+    loop {
+        let plugin = plugin.clone();
+        drop(tokio::task::spawn_blocking(move || work(&plugin)).await);
+        tokio::time::sleep(every).await;
+    }
+}
+
 async fn answer(
     plugin: Arc<DockerPlugin>,
+    engine: String,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let call = request.uri().path().to_owned();
     let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;
     let body = body.ok().and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
     let outcome =
-        tokio::task::spawn_blocking(move || plugin.call(&call, &body.unwrap_or_default()));
+        tokio::task::spawn_blocking(move || plugin.call(&call, &engine, &body.unwrap_or_default()));
     let (code, body) =
         match outcome.await.unwrap_or_else(|error| Err(Status::from_error(error.into()))) {
             Ok(body) => (StatusCode::OK, body),
@@ -87,10 +119,25 @@ fn word<'a>(request: &'a Value, field: &str) -> Result<&'a str, Status> {
 impl DockerPlugin {
     /// Volumes are mounted below `folder`, which is given by its real path.
     pub fn new(volumes: ManagedVolumes, folder: PathBuf) -> Self {
-        Self { volumes, folder, turns: std::array::from_fn(|_| Mutex::default()) }
+        Self {
+            volumes,
+            names: KnownNames::below(&folder),
+            folder,
+            turns: std::array::from_fn(|_| Mutex::default()),
+        }
     }
 
-    fn call(&self, call: &str, request: &Value) -> Result<Value, Status> {
+    fn turn(&self, name: &str) -> Option<MutexGuard<'_, ()>> {
+        let [hash, ..] = *blake3::hash(name.as_bytes()).as_bytes();
+        Some(self.turns.get(usize::from(hash))?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The volume and the folder for a name of Docker.
+    fn locate(&self, name: &str) -> (String, PathBuf) {
+        (format!("{}{name}", self.volumes.prefix), self.folder.join(name))
+    }
+
+    fn call(&self, call: &str, engine: &str, request: &Value) -> Result<Value, Status> {
         let name = match call {
             "/Plugin.Activate" => return Ok(json!({ "Implements": ["VolumeDriver"] })),
             "/VolumeDriver.Capabilities" => {
@@ -99,34 +146,32 @@ impl DockerPlugin {
             "/VolumeDriver.List" => return self.list(),
             _ => word(request, "Name")?,
         };
-        let volume = format!("{}{name}", self.volumes.prefix);
-        let (home, [hash, ..]) =
-            (self.folder.join(name), *blake3::hash(name.as_bytes()).as_bytes());
+        let (volume, home) = self.locate(name);
         match call {
-            "/VolumeDriver.Get" => {
-                return Ok(json!({ "Volume": self.shown(&self.volumes.get(&volume)?) }));
-            }
+            "/VolumeDriver.Get" => return Ok(json!({ "Volume": self.get(name)? })),
             "/VolumeDriver.Path" => return Ok(json!({ "Mountpoint": data_in(&home) })),
             _ => {}
         }
-        let turn = self.turns.get(usize::from(hash));
-        let _turn = turn.map(|turn| turn.lock().unwrap_or_else(PoisonError::into_inner));
-        let user = || Ok::<_, Status>(home.join("users").join(word(request, "ID")?));
+        let (_turn, users) = (self.turn(name), MountUsers::of(&home));
         match call {
-            "/VolumeDriver.Create" => self.create(&volume, &home, request.get("Opts"))?,
+            "/VolumeDriver.Create" => {
+                self.create(&volume, &home, request.get("Opts"))?;
+                self.names.set(name, true);
+            }
             "/VolumeDriver.Remove" => {
                 self.release_if_unused(&volume, &home)?;
-                self.volumes.delete(&volume)?;
+                self.volumes.delete(&volume, false)?;
+                self.names.set(name, false);
                 self.volumes.expect_encrypted(&volume, false)?;
             }
             "/VolumeDriver.Mount" => {
-                let user = user()?;
+                let user = word(request, "ID")?;
                 self.mount(&volume, &home, None)?;
-                fs::write(&user, "").map_err(at_path(&user))?;
+                users.add(user, engine).map_err(at_path(&home))?;
                 return Ok(json!({ "Mountpoint": data_in(&home) }));
             }
             "/VolumeDriver.Unmount" => {
-                fs::remove_file(user()?).ok();
+                users.remove(word(request, "ID")?).map_err(at_path(&home))?;
                 self.release_if_unused(&volume, &home)?;
             }
             _ => return Err(Status::unimplemented(format!("the plugin has no call {call}"))),
@@ -151,6 +196,13 @@ impl DockerPlugin {
             let least = bytes_min(file_system) >> 20;
             return Err(Status::invalid_argument(format!("the file system needs {least} MiB")));
         }
+        if let Some(key) =
+            options.keys().find(|key| *key == MIGRATABLE || key.eq_ignore_ascii_case("fstype"))
+        {
+            return Err(Status::invalid_argument(format!(
+                "parameter {key}: it is for CSI; the file system is fs"
+            )));
+        }
         let parameters = VolumeParameters::parse(&options, self.volumes.parse_size)?;
         let volume = match self.volumes.find(name)? {
             // It may have grown since.
@@ -171,37 +223,80 @@ impl DockerPlugin {
             self.volumes.expect_encrypted(name, true)?;
         }
         if file_system.is_some() && volume.generation == 0 {
-            self.mount(name, home, file_system).inspect_err(|_| drop(self.volumes.delete(name)))?;
+            self.mount(name, home, file_system).inspect_err(|error| {
+                // A conflict means that another host has made or used it at the same time.
+                if error.code() != Code::FailedPrecondition {
+                    drop(self.volumes.delete(name, false));
+                }
+            })?;
             self.release_if_unused(name, home)?;
         }
         Ok(())
     }
 
     fn mount(&self, volume: &str, home: &Path, format: Option<FileSystem>) -> Result<(), Status> {
-        let (folder, users) = (home.join("mount"), home.join("users"));
-        self.volumes.attach(volume, &AttachOptions::new(volume))?;
-        if mount::find(&folder).is_none() {
-            // Those of before a reboot, or of a fenced attachment.
-            fs::remove_dir_all(&users).ok();
-        }
-        let mounted = self.volumes.mount(volume, &folder, (format, false)).and_then(|()| {
-            let folders = [users, folder.join("data")];
-            folders.iter().try_for_each(|one| fs::create_dir_all(one).map_err(at_path(one)))
-        });
-        mounted.inspect_err(|_| drop(self.release_if_unused(volume, home)))
+        let (folder, users) = (home.join("mount"), MountUsers::of(home));
+        let steps = || {
+            fs::create_dir_all(&users.0).map_err(at_path(home))?;
+            self.volumes.attach(volume, &AttachOptions::new(volume))?;
+            if mount::find(&folder).is_none() {
+                // Those of before a reboot, or of a fenced attachment.
+                users.clear().map_err(at_path(home))?;
+            }
+            self.volumes.mount(volume, &folder, (format, false), "")?;
+            fs::create_dir_all(folder.join("data")).map_err(at_path(&folder))
+        };
+        steps().inspect_err(|_| drop(self.release_if_unused(volume, home)))
     }
 
     fn release_if_unused(&self, volume: &str, home: &Path) -> Result<(), Status> {
-        let (folder, users) = (home.join("mount"), home.join("users"));
-        let has_users = fs::read_dir(&users).is_ok_and(|mut all| all.next().is_some());
-        if has_users && mount::find(&folder).is_some() {
+        let (folder, users) = (home.join("mount"), MountUsers::of(home));
+        if !users.0.exists() || is_used(home, &in_containers()) {
             return Ok(());
         }
-        self.volumes.release(volume, &folder)?;
-        fs::remove_dir_all(users).ok();
+        // An operator may have mounted it somewhere else.
+        if mount::find(&folder).is_some() || self.volumes.check_unpublished(volume, &folder).is_ok()
+        {
+            self.volumes.release(volume, &folder)?;
+        }
+        fs::remove_dir_all(users.0).ok();
         // Only if they are empty.
-        fs::remove_dir(folder).and_then(|()| fs::remove_dir(home)).ok();
+        fs::remove_dir(folder).ok();
+        fs::remove_dir(home).ok();
         Ok(())
+    }
+
+    /// Releases what a reboot, a killed engine or a failed `Unmount` has left.
+    fn release_unused(&self) {
+        let bound = in_containers();
+        for name in names_in(&self.folder).filter(|name| !name.starts_with('.')) {
+            let (volume, home) = self.locate(&name);
+            // Without a control plane the detach would fail, and a container can still resume the attachment.
+            if is_used(&home, &bound) || self.volumes.glance(&volume).is_err() {
+                continue;
+            }
+            let _turn = self.turn(&name);
+            if let Err(error) = self.release_if_unused(&volume, &home) {
+                tracing::warn!(volume, "cannot release it: {}", error.message());
+            }
+        }
+    }
+
+    fn get(&self, name: &str) -> Result<Value, Status> {
+        let (volume, home) = self.locate(name);
+        let is_known = self.names.has(name) || home.exists();
+        match if is_known { self.volumes.glance(&volume) } else { self.volumes.find(&volume) } {
+            Err(error) if is_known => Ok(json!({
+                "Name": name,
+                "Mountpoint": data_in(&home),
+                "Status": { "error": error.message() },
+            })),
+            found => {
+                let found = found?.map(|found| self.shown(&found));
+                self.names.set(name, found.is_some());
+                found.ok_or_else(|| Status::not_found(format!("there is no volume {volume}")))
+            }
+        }
     }
 
     fn shown(&self, volume: &v1::Volume) -> Value {
@@ -216,9 +311,40 @@ impl DockerPlugin {
 
     fn list(&self) -> Result<Value, Status> {
         let admin = self.volumes.control.admin();
-        let all = block_on(admin.volumes(self.volumes.list_request())).map_err(status)?.volumes;
-        Ok(json!({ "Volumes": Vec::from_iter(all.iter().map(|volume| self.shown(volume))) }))
+        let mut gone = self.names.all();
+        let all = block_on(admin.volumes(self.volumes.list_request())).map_err(status)?;
+        for name in all.volumes.iter().filter_map(|one| one.name.strip_prefix(&self.volumes.prefix))
+        {
+            if !gone.remove(name) {
+                self.names.set(name, true);
+            }
+        }
+        if all.unreachable_zones.is_empty() {
+            gone.iter().for_each(|name| self.names.set(name, false));
+        }
+        Ok(
+            json!({ "Volumes": Vec::from_iter(all.volumes.iter().map(|volume| self.shown(volume))) }),
+        )
     }
+}
+
+fn names_in(folder: &Path) -> impl Iterator<Item = String> {
+    fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it.ok()?.file_name().into_string().ok())
+}
+
+/// The devices whose data containers have mounted.
+fn in_containers() -> LazyCell<BTreeSet<PathBuf>> {
+    LazyCell::new(|| mount::devices_bound_from(Path::new("/data")))
+}
+
+fn is_used(home: &Path, bound: &LazyCell<BTreeSet<PathBuf>>) -> bool {
+    // In this order: an engine may start its container and die in between.
+    ashlar_env::mounts::at(&home.join("mount")).is_some_and(|mounted| {
+        MountUsers::of(home).may_be_starting() || bound.contains(&mounted.source)
+    })
 }
 
 /// Empty while the volume is not mounted.

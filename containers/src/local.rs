@@ -10,7 +10,7 @@ use ashlar_host::internal::{folder, mount_anew};
 use ashlar_host::{AttachOptions, FailureKind, FileSystem, MountOptions};
 use tonic::Status;
 
-use crate::volumes::{ManagedVolumes, status};
+use crate::volumes::{ManagedVolumes, in_use, status};
 
 impl ManagedVolumes {
     /// None if no daemon answers for the volume.
@@ -24,7 +24,7 @@ impl ManagedVolumes {
             let has_ended = |now: Option<ashlar_proto::v1::Volume>| {
                 now.is_none_or(|now| here.generation != 0 && now.generation > here.generation)
             };
-            here.fenced.is_some() || self.find(&here.volume).is_ok_and(has_ended)
+            here.fenced.is_some() || self.glance(&here.volume).is_ok_and(has_ended)
         })
     }
 
@@ -38,7 +38,9 @@ impl ManagedVolumes {
         let file = home.join("fuse").join(ashlar_client::export::fuse::FILE_NAME);
         let places = [mount::mounts_of(&file), mount::device_binds_of(&file)].concat();
         // A shared mount can show `own` under a second path.
-        match places.iter().find(|place| place.file_name() != own.file_name()) {
+        let entry =
+            |path: &Path| (path.parent().and_then(identity), path.file_name().map(OsStr::to_owned));
+        match places.iter().find(|place| entry(place) != entry(own)) {
             None => Ok(()),
             Some(place) => Err(Status::failed_precondition(format!(
                 "{volume} must first be unpublished from {}",
@@ -61,7 +63,7 @@ impl ManagedVolumes {
         if self.is_fenced(volume) {
             self.host.detach(volume, true).map_err(status)?;
         }
-        Ok(self.host.attach(options).map_err(status)?.status)
+        Ok(self.host.attach(options).map_err(in_use(volume))?.status)
     }
 
     /// A blank volume gets the file system, or ext4. Without one, any that the volume has is mounted.
@@ -70,8 +72,9 @@ impl ManagedVolumes {
         volume: &str,
         folder: &Path,
         (file_system, read_only): (Option<FileSystem>, bool),
+        flags: &str,
     ) -> Result<(), Status> {
-        let mut options = MountOptions::new(volume, folder);
+        let mut options = MountOptions::new(volume, folder).options(flags);
         (options.format_if_blank, options.read_only) = (file_system, read_only);
         let file = self.attachment(volume).and_then(|here| here.fuse_file);
         if !read_only
@@ -127,12 +130,19 @@ pub(crate) fn file_system(name: &str) -> Result<Option<FileSystem>, Status> {
 }
 
 pub(crate) fn run(program: &str, arguments: &[&dyn AsRef<OsStr>]) -> Result<(), Status> {
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
+    let mut command = Command::new(mount::find_program(program).unwrap_or_else(|_| program.into()));
+    // No pipe for its progress: if this process is killed, the program must still finish.
+    let output = command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).output();
     let output = output.map_err(|error| Status::internal(format!("run {program}: {error}")))?;
     if output.status.success() {
         return Ok(());
     }
     Err(Status::internal(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())))
+}
+
+/// The same for all paths to one file.
+pub(crate) fn identity(path: &Path) -> Option<(u64, u64)> {
+    nix::sys::stat::stat(path).map(|it| (it.st_dev, it.st_ino)).ok()
 }
 
 pub(crate) fn at_path(path: &Path) -> impl Fn(std::io::Error) -> Status {

@@ -4,6 +4,11 @@ use ashlar_proto::v1;
 use ashlar_types::regional::CELL;
 use tonic::Status;
 
+use crate::local::file_system;
+
+/// Also a key of a volume's context.
+pub(crate) const MIGRATABLE: &str = "migratable";
+
 pub(crate) type SizeParser = fn(&str) -> Result<u64, String>;
 
 #[derive(Debug, Default)]
@@ -13,6 +18,8 @@ pub(crate) struct VolumeParameters {
     pub(crate) encrypted: bool,
     /// It may be restored from a repository that takes no writes.
     pub(crate) unpinned: bool,
+    /// As a raw block volume, it may move between nodes while it is in use.
+    pub(crate) migratable: bool,
     /// The regional cell counts as a zone.
     pub(crate) zone: Option<String>,
 }
@@ -37,13 +44,16 @@ impl VolumeParameters {
                 }
                 "encrypted" => parsed.encrypted = flag()?,
                 "unpinned" => parsed.unpinned = flag()?,
+                MIGRATABLE => parsed.migratable = flag()?,
+                // The provisioner also puts it into the volume's capability.
+                _ if key.eq_ignore_ascii_case("fstype") => file_system(value).map(drop)?,
                 "regional" => regional = flag()?,
                 "zone" => parsed.zone = Some(value.clone()),
                 _ if is_of_kubernetes(key) => {}
                 _ => {
                     return Err(wrong(
-                        "unknown; there are copies, iops, bandwidth, encrypted, unpinned, regional and zone, and for \
-                         Docker size and fs",
+                        "unknown; there are copies, iops, bandwidth, encrypted, unpinned, regional and zone, for CSI \
+                         migratable and csi.storage.k8s.io/fstype, and for Docker size and fs",
                     ));
                 }
             }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use ashlar_admin::connect::{ZoneClient, block_on, client_token};
 use ashlar_admin::wait::until_volume;
@@ -18,6 +19,8 @@ use crate::parameters::{SizeParser, VolumeParameters};
 
 pub(crate) const NAME_BYTES_MAX: usize = 64;
 pub(crate) const DEFAULT_BYTES: u64 = 1 << 30;
+/// Longer than an election.
+const GLANCE_WITHIN: Duration = Duration::from_secs(5);
 
 /// What both adapters work with.
 #[derive(Debug)]
@@ -61,8 +64,12 @@ impl ManagedVolumes {
     }
 
     pub(crate) fn find(&self, volume: &str) -> Result<Option<v1::Volume>, Status> {
-        let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
-        Ok(unless_missing(self.ask("find the volume", &request))?.and_then(|found| found.volume))
+        find_with(&self.control, volume)
+    }
+
+    /// For work that goes on without a control plane.
+    pub(crate) fn glance(&self, volume: &str) -> Result<Option<v1::Volume>, Status> {
+        find_with(&self.control.clone().with_timeout(GLANCE_WITHIN), volume)
     }
 
     /// All but the regional cell.
@@ -86,15 +93,7 @@ impl ManagedVolumes {
         parameters: &VolumeParameters,
     ) -> Result<v1::Volume, Status> {
         let what = format!("create volume {name}");
-        let mut request = v1::CreateVolumeRequest {
-            name: name.to_owned(),
-            zone: zone.to_owned(),
-            size_bytes,
-            copies: parameters.copies.unwrap_or(0),
-            limits: Some(parameters.limits).filter(|limits| *limits != Default::default()),
-            client_token: client_token(),
-            ..Default::default()
-        };
+        let mut request = creation((zone, name), size_bytes, parameters);
         if parameters.encrypted {
             let encrypted = self.control.encrypted(&what, request);
             request = block_on(encrypted).map_err(status)?;
@@ -115,18 +114,53 @@ impl ManagedVolumes {
             .ok_or(pending)
     }
 
-    pub(crate) fn delete(&self, volume: &str) -> Result<(), Status> {
+    /// A volume that is being restored or grown can grow later. FAILED_PRECONDITION would tell the resizer to wait until
+    /// no pod uses it.
+    pub(crate) fn grow(&self, volume: &str, size_bytes: u64) -> Result<u64, Status> {
+        self.host.grow(volume, size_bytes).map_err(status).map_err(|error| match error.code() {
+            Code::FailedPrecondition => Status::aborted(error.message()),
+            _ => error,
+        })
+    }
+
+    /// With `purge`, it bypasses the recycle bin.
+    pub(crate) fn delete(&self, volume: &str, purge: bool) -> Result<(), Status> {
         let Some(v1::Volume { id, .. }) = self.find(volume)? else { return Ok(()) };
         let request = v1::DeleteVolumeRequest {
             volume: id,
+            purge,
             client_token: client_token(),
             ..Default::default()
         };
-        unless_missing(self.ask("delete the volume", &request)).map(drop)
+        unless_missing(self.control.ask("delete the volume", &request).map_err(in_use(volume)))
+            .map(drop)
     }
 
     pub(crate) fn list_request(&self) -> v1::ListVolumesRequest {
         v1::ListVolumesRequest { filter: format!("name={}*", self.prefix), ..Default::default() }
+    }
+}
+
+fn find_with(control: &ZoneClient, volume: &str) -> Result<Option<v1::Volume>, Status> {
+    let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
+    let found = unless_missing(control.ask("find the volume", &request).map_err(status))?;
+    Ok(found.and_then(|found| found.volume))
+}
+
+/// Without its key.
+pub(crate) fn creation(
+    (zone, name): (&str, &str),
+    size_bytes: u64,
+    parameters: &VolumeParameters,
+) -> v1::CreateVolumeRequest {
+    v1::CreateVolumeRequest {
+        name: name.to_owned(),
+        zone: zone.to_owned(),
+        size_bytes,
+        copies: parameters.copies.unwrap_or(0),
+        limits: Some(parameters.limits).filter(|limits| *limits != Default::default()),
+        client_token: client_token(),
+        ..Default::default()
     }
 }
 
@@ -149,6 +183,16 @@ pub(crate) fn unless_missing<T>(outcome: Result<T, Status>) -> Result<Option<T>,
     match outcome {
         Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
         other => other.map(Some),
+    }
+}
+
+/// As [`status`], with the way on if another host has the volume.
+pub(crate) fn in_use(volume: &str) -> impl Fn(Failure) -> Status {
+    move |failure| match failure.exact_reason() {
+        Some(ErrorReason::VolumeInUse) => status(failure.because(format!(
+            "if that host is dead or no longer needs it, run `ashlar detach {volume} --force`"
+        ))),
+        _ => status(failure),
     }
 }
 

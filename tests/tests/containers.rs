@@ -1,5 +1,16 @@
 //! The CSI driver and the Docker plugin, over their sockets (docs/use/containers.md).
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::cast_possible_truncation,
+    reason = "tests panic on failure"
+)]
+
+mod docker;
+mod file_systems;
+mod migration;
+mod orders;
+mod sources;
 
 use std::fs;
 use std::io::{Seek, SeekFrom};
@@ -11,13 +22,12 @@ use std::time::Duration;
 use ashlar_containers::wire::*;
 use ashlar_tests::cluster::{Cluster, is_mounted};
 use ashlar_tests::{needs, wait};
-use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 const WITHIN: Duration = Duration::from_secs(120);
 const MIB: i64 = 1 << 20;
 
-struct Plugin {
+pub(crate) struct Plugin {
     process: Child,
     socket: PathBuf,
 }
@@ -41,6 +51,10 @@ impl Plugin {
             .arg("--state")
             .arg(cluster.folder().join(name))
             .env("ASHLAR_DEV_DIR", cluster.folder());
+        Self::spawn(command, socket)
+    }
+
+    pub(crate) fn spawn(mut command: Command, socket: PathBuf) -> Self {
         let plugin = Self { process: command.spawn().unwrap(), socket };
         wait::until("the plugin", WITHIN, || {
             std::os::unix::net::UnixStream::connect(&plugin.socket).ok()
@@ -99,7 +113,7 @@ impl Plugin {
         self.twice::<VolumeEntry>("Controller/CreateVolume", request).volume.unwrap()
     }
 
-    fn stage(&self, id: &str, file_system: &str) -> StageRequest {
+    pub(crate) fn stage(&self, id: &str, file_system: &str) -> StageRequest {
         let staging_path = format!("{}.{id}", self.socket.display());
         StageRequest {
             volume_id: id.into(),
@@ -110,13 +124,50 @@ impl Plugin {
     }
 
     fn publish(&self, id: &str, file_system: &str, readonly: bool) -> PathBuf {
-        let stage = self.stage(id, file_system);
+        self.publish_as(self.stage(id, file_system), readonly)
+    }
+
+    fn publish_as(&self, stage: StageRequest, readonly: bool) -> PathBuf {
         self.twice::<Empty>("Node/NodeStageVolume", stage.clone());
-        let StageRequest { volume_id, staging_path, capability, .. } = stage;
-        let target_path = format!("{staging_path}.{readonly}");
-        let request = PublishRequest { volume_id, staging_path, target_path, capability, readonly };
+        let request = publication(stage, readonly);
         self.twice::<Empty>("Node/NodePublishVolume", request.clone());
         request.target_path.into()
+    }
+
+    pub(crate) fn allow(&self, node: &str, stage: StageRequest) -> Result<Empty, Status> {
+        let StageRequest { volume_id, capability, context, .. } = stage;
+        let request = ControllerPublishRequest {
+            volume_id,
+            node_id: format!("{node}@a"),
+            capability,
+            context,
+        };
+        self.call("Controller/ControllerPublishVolume", request)
+    }
+
+    pub(crate) fn fence(&self, node: &str, id: &str) -> Result<Empty, Status> {
+        let request =
+            ControllerUnpublishRequest { volume_id: id.into(), node_id: format!("{node}@a") };
+        self.call("Controller/ControllerUnpublishVolume", request)
+    }
+
+    fn snapshot(&self, id: &str) -> Option<ContentSource> {
+        let take = CreateSnapshotRequest {
+            source_volume_id: id.into(),
+            name: id.into(),
+            ..Default::default()
+        };
+        let taken = wait::until("the snapshot", WITHIN, || {
+            let taken: SnapshotEntry =
+                self.call("Controller/CreateSnapshot", take.clone()).unwrap();
+            taken.snapshot.filter(|snapshot| snapshot.ready_to_use)
+        });
+        from_snapshot(&taken)
+    }
+
+    fn statistics(&self, id: &str, path: &Path) -> Statistics {
+        let at = VolumeAtPath { volume_id: id.into(), path: path.display().to_string() };
+        self.call("Node/NodeGetVolumeStats", at).unwrap()
     }
 
     fn unpublish(&self, id: &str) {
@@ -128,14 +179,46 @@ impl Plugin {
         self.twice::<Empty>("Node/NodeUnstageVolume", at(staged.clone()));
         assert!(!is_mounted(Path::new(&staged)));
     }
+}
 
-    fn docker(&self, call: &str, request: &Value) -> Value {
-        wait::for_started_programs();
-        let mut curl = Command::new("curl");
-        curl.arg("--unix-socket").arg(&self.socket).args(["-s", "-d", &request.to_string()]);
-        let output = curl.arg(format!("http://plugin/VolumeDriver.{call}")).output().unwrap();
-        serde_json::from_slice(&output.stdout).unwrap()
+fn publication(stage: StageRequest, readonly: bool) -> PublishRequest {
+    let StageRequest { volume_id, staging_path, capability, context } = stage;
+    let target_path = format!("{staging_path}.{readonly}");
+    PublishRequest { volume_id, staging_path, target_path, capability, readonly, context }
+}
+
+fn from_snapshot(taken: &Snapshot) -> Option<ContentSource> {
+    Some(ContentSource { snapshot: Some(Id { id: taken.snapshot_id.clone() }), volume: None })
+}
+
+/// What a power cut leaves of an attachment: its folder.
+fn cut_power(home: &Path) {
+    let Ok(daemon) = ashlar_client::daemon::status(home) else { return };
+    let signal =
+        |name: &str| Command::new("kill").args([name, &daemon.pid.to_string()]).status().unwrap();
+    let file = home.join("fuse/volume");
+    for bind in ashlar_client::mount::device_binds_of(&file) {
+        nix::mount::umount2(&bind, nix::mount::MntFlags::MNT_DETACH).unwrap();
     }
+    signal("-STOP");
+    ashlar_client::holder::let_go(home).unwrap();
+    signal("-KILL");
+    wait::until("its end", WITHIN, || (!ashlar_client::daemon::is_locked(home)).then_some(()));
+    drop(ashlar_client::mount::abandon(&file));
+}
+
+fn is_attached(cluster: &Cluster, volume: &str) -> bool {
+    cluster.json(&format!("volume show {volume}"))["attachment"].is_object()
+}
+
+/// The seeds of a test against a model.
+fn seeds() -> std::ops::Range<u64> {
+    let first = std::env::var("ASHLAR_SEED").map_or(1, |seed| seed.parse().unwrap());
+    first..first + ashlar_tests::sized(2, 40)
+}
+
+fn in_mode(file_system: &str, value: i32) -> VolumeCapability {
+    VolumeCapability { access_mode: Some(Kind { value }), ..access(file_system) }
 }
 
 fn access(file_system: &str) -> VolumeCapability {
@@ -295,6 +378,7 @@ fn unpublishing_fences_a_csi_node_that_does_nothing_and_a_killed_stage_is_finish
         volume_id: id.clone(),
         node_id: "two@a".into(),
         capability: Some(access("")),
+        ..Default::default()
     };
     let fence = |node: &str| {
         let request = ControllerUnpublishRequest { volume_id: id.clone(), node_id: node.into() };
@@ -408,35 +492,4 @@ fn a_format_that_a_dead_csi_node_began_is_done_again_by_another() {
     write(&two.publish(&id, "", false).join("file"), "new").unwrap();
     two.unpublish(&id);
     Plugin::csi(&cluster, "one").unpublish(&id);
-}
-
-#[test]
-fn a_docker_volume_stays_mounted_for_its_last_user_and_keeps_its_data() {
-    let Some(cluster) = zone() else { return };
-    let arguments = format!("docker-plugin --mounts {}/mounts", cluster.folder().display());
-    let plugin = Plugin::start(&cluster, "docker", &arguments);
-    let create = |name, options| plugin.docker("Create", &json!({ "Name": name, "Opts": options }));
-    assert!(create("db", json!({ "sise": "1GiB" }))["Err"].as_str().unwrap().contains("sise"));
-    assert!(create("../db", Value::Null)["Err"].is_string());
-    assert_eq!(create("db", json!({ "size": "64MiB", "fs": "ext4" })), json!({}));
-    assert!(
-        create("db", json!({ "encrypted": "true" }))["Err"].as_str().unwrap().contains("exists")
-    );
-    assert_eq!(plugin.docker("List", &json!({}))["Volumes"].as_array().unwrap().len(), 1);
-    let by = |user| json!({ "Name": "db", "ID": user });
-    let file =
-        Path::new(plugin.docker("Mount", &by("a"))["Mountpoint"].as_str().unwrap()).join("file");
-    plugin.docker("Mount", &by("b"));
-    drop(plugin);
-    let plugin = Plugin::start(&cluster, "docker", &arguments);
-    assert_eq!(plugin.docker("Unmount", &by("a")), json!({}));
-    write(&file, "kept").unwrap();
-    assert!(plugin.docker("Remove", &by("a"))["Err"].is_string());
-    assert_eq!(plugin.docker("Unmount", &by("b")), json!({}));
-    assert!(!file.exists());
-    plugin.docker("Mount", &by("c"));
-    assert_eq!(fs::read_to_string(&file).unwrap(), "kept");
-    plugin.docker("Unmount", &by("c"));
-    assert_eq!(plugin.docker("Remove", &by("c")), json!({}));
-    assert!(plugin.docker("Get", &by("c"))["Err"].is_string());
 }

@@ -11,6 +11,7 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
+mod containers;
 mod disasters;
 mod faults;
 mod judge;

@@ -1,6 +1,6 @@
 //! The controller's calls for volumes that exist.
 
-use ashlar_admin::connect::client_token;
+use ashlar_admin::connect::{block_on, client_token};
 use ashlar_admin::wait::zone_of;
 use ashlar_proto::v1;
 use ashlar_types::regional::{CELL, client_in};
@@ -10,7 +10,7 @@ use super::access::{VolumeAccess, sizes};
 use super::wire::{self, Empty};
 use super::{CsiDriver, ZONE_KEY, missing, required, topology};
 use crate::parameters::VolumeParameters;
-use crate::volumes::{size_of, status, unless_missing};
+use crate::volumes::{in_use, size_of, unless_missing};
 
 /// Create, publish, list, capacity, snapshot, list snapshots, clone, expand, condition, get.
 pub(super) const CAPABILITIES: &[i32] = &[1, 2, 3, 4, 5, 6, 7, 9, 11, 12];
@@ -68,7 +68,7 @@ pub(super) fn as_bad_token(status: Status) -> Status {
 
 impl CsiDriver {
     pub(super) fn delete_volume(&self, request: wire::Id) -> Result<Empty, Status> {
-        self.volumes.delete(required("the volume", &request.id)?).map(|()| Empty {})
+        self.volumes.delete(required("the volume", &request.id)?, false).map(|()| Empty {})
     }
 
     pub(super) fn allow_node(
@@ -77,10 +77,19 @@ impl CsiDriver {
     ) -> Result<Empty, Status> {
         let (id, node) =
             (required("the volume", &request.volume_id)?, required("the node", &request.node_id)?);
-        VolumeAccess::of(request.capability.as_ref())?;
+        let access = VolumeAccess::of(request.capability.as_ref(), &request.context)?;
         let volume = self.volumes.get(id)?;
         let client =
             client_of(node).ok_or_else(|| Status::not_found(format!("there is no node {node}")))?;
+        let publish = v1::PublishVolumeRequest {
+            volume: volume.id,
+            client_name: client.clone(),
+            migratable: access.migrates,
+            ..Default::default()
+        };
+        if !access.read_only && self.record(publish)? {
+            return Ok(Empty {});
+        }
         match volume.attachment {
             Some(other) if other.client_name != client => Err(Status::failed_precondition(
                 format!("{id} is attached to {}", other.client_name),
@@ -89,17 +98,29 @@ impl CsiDriver {
         }
     }
 
+    fn record(&self, request: v1::PublishVolumeRequest) -> Result<bool, Status> {
+        let volume = request.volume.clone();
+        block_on(self.volumes.control.admin().publish(request)).map_err(in_use(&volume))
+    }
+
     pub(super) fn fence_node(
         &self,
         request: wire::ControllerUnpublishRequest,
     ) -> Result<Empty, Status> {
-        let Some(volume) = self.volumes.find(required("the volume", &request.volume_id)?)? else {
-            return Ok(Empty {});
+        let id = required("the volume", &request.volume_id)?;
+        let client = match client_of(&request.node_id) {
+            None if !request.node_id.is_empty() => return Ok(Empty {}),
+            client => client,
         };
-        let is_meant = |attachment: &v1::Attachment| {
-            request.node_id.is_empty()
-                || client_of(&request.node_id).as_ref() == Some(&attachment.client_name)
-        };
+        // First: a node that attaches after the look below then finds that it is withdrawn.
+        unless_missing(self.record(v1::PublishVolumeRequest {
+            volume: id.to_owned(),
+            client_name: client.clone().unwrap_or_default(),
+            withdraw: true,
+            ..Default::default()
+        }))?;
+        let Some(volume) = self.volumes.find(id)? else { return Ok(Empty {}) };
+        let is_meant = |it: &v1::Attachment| client.is_none_or(|client| client == it.client_name);
         if let Some(attachment) = volume.attachment.filter(is_meant) {
             // Only this generation: another node may have attached it since.
             let request = v1::DetachVolumeRequest {
@@ -121,7 +142,7 @@ impl CsiDriver {
             (required("the volume", &request.volume_id)?, request.capabilities);
         capabilities.first().ok_or_else(|| missing("the volume capability"))?;
         self.volumes.get(id)?;
-        let refusal = VolumeAccess::check_all(&capabilities).err();
+        let refusal = VolumeAccess::check_all(&capabilities, &request.context).err();
         Ok(wire::ValidateResponse {
             confirmed: refusal.is_none().then_some(wire::Confirmed { capabilities }),
             message: refusal.map(|status| status.message().to_owned()).unwrap_or_default(),
@@ -165,7 +186,9 @@ impl CsiDriver {
         let ledger =
             ledger.ok_or_else(|| Status::permission_denied("a project sees no capacity"))?;
         let copies = u64::from(parameters.copies.unwrap_or(3));
-        Ok(wire::Capacity { bytes: ledger.fits.saturating_mul(3) / copies })
+        // `fits` is 0 with fewer than three nodes, and Kubernetes would schedule no pod.
+        let room = if copies < 3 { ledger.free } else { ledger.fits.saturating_mul(3) };
+        Ok(wire::Capacity { bytes: room / copies })
     }
 
     pub(super) fn grow_volume(
@@ -178,7 +201,7 @@ impl CsiDriver {
         if size_of(&volume) > *sizes.end() {
             return Err(Status::out_of_range("a volume cannot shrink"));
         }
-        let capacity_bytes = self.volumes.host.grow(&volume.id, *sizes.start()).map_err(status)?;
+        let capacity_bytes = self.volumes.grow(&volume.id, *sizes.start())?;
         Ok(wire::ExpandResponse { capacity_bytes, node_expansion_required: true })
     }
 }

@@ -7,13 +7,17 @@ use ashlar_admin::connect::{block_on, client_token};
 use ashlar_admin::wait::zone_of;
 use ashlar_proto::v1;
 use ashlar_types::regional::CELL;
+use ashlar_types::restore::Bitmap;
+use ashlar_types::{BLOCK_SIZE, Geometry};
 use tonic::{Code, Status};
 
 use super::access::{VolumeAccess, sizes};
-use super::{CsiDriver, ZONE_KEY, controller, own_name, required, wire};
+use super::{CsiDriver, ZONE_KEY, controller, is_unique, own_name, required, wire};
 use crate::local::bytes_min;
-use crate::parameters::VolumeParameters;
-use crate::volumes::{DEFAULT_BYTES, differs, is_usable, size_of, status, unless_missing};
+use crate::parameters::{MIGRATABLE, VolumeParameters};
+use crate::volumes::{
+    DEFAULT_BYTES, creation, differs, is_usable, size_of, status, unless_missing,
+};
 
 /// Between the clocks of two zones.
 const SKEW_MILLIS: u64 = 1_000;
@@ -23,6 +27,10 @@ struct VolumeClaim {
     name: String,
     sizes: RangeInclusive<u64>,
     parameters: VolumeParameters,
+    /// A volume of this name can only come from an earlier try of this request.
+    is_unique: bool,
+    /// Readers cannot attach a volume before it is filled.
+    is_for_readers: bool,
 }
 
 impl CsiDriver {
@@ -31,7 +39,7 @@ impl CsiDriver {
         request: wire::CreateVolumeRequest,
     ) -> Result<wire::VolumeEntry, Status> {
         let name = own_name(&self.volumes.prefix, required("the name", &request.name)?);
-        let access = VolumeAccess::check_all(&request.capabilities)?;
+        let access = VolumeAccess::check_all(&request.capabilities, &request.parameters)?;
         if !request.mutable_parameters.is_empty() {
             return Err(Status::invalid_argument("there are no mutable parameters"));
         }
@@ -47,7 +55,9 @@ impl CsiDriver {
             others.find_map(|other| self.volumes.find(&format!("{other}/{name}")).ok().flatten())
         });
         let zone = found.as_ref().map_or(zone, |found| zone_of(&found.id));
-        let wanted = VolumeClaim { zone, name, sizes, parameters };
+        let (is_unique, is_for_readers) =
+            (is_unique(&request.name), access.iter().all(|one| one.read_only));
+        let wanted = VolumeClaim { zone, name, sizes, parameters, is_unique, is_for_readers };
         let volume = match (&request.source, found) {
             (Some(source), found) => self.create_from(source, &wanted, found)?,
             (None, Some(found)) => {
@@ -72,7 +82,11 @@ impl CsiDriver {
                 self.volumes.create((&wanted.zone, &wanted.name), size, &wanted.parameters)?
             }
         };
-        let volume = wire::Volume { content_source: request.source, ..controller::shown(&volume) };
+        let mut volume =
+            wire::Volume { content_source: request.source, ..controller::shown(&volume) };
+        volume
+            .context
+            .extend(wanted.parameters.migratable.then(|| (MIGRATABLE.into(), "true".into())));
         Ok(wire::VolumeEntry { volume: Some(volume), status: None })
     }
 
@@ -105,17 +119,12 @@ impl CsiDriver {
             (_, Some(volume)) => format!("{}@{label}", required("the source", &volume.id)?),
             _ => return Err(super::missing("the source")),
         };
-        if let Some(found) = found {
-            self.check_origin(&found, source, wanted)?;
-        } else {
-            if let Some(volume) = &source.volume {
-                let volume = self.volumes.get(&volume.id)?;
-                check_source(wanted, size_of(&volume), &volume.encryption_key)?;
-                if !self.take_snapshot(&volume, &label)?.ready_to_use {
-                    return Err(Status::aborted("the source is being uploaded"));
-                }
-            }
-            self.restore(&snapshot, wanted)?;
+        match (found, &source.volume) {
+            // Its source may have been deleted since.
+            (Some(_), _) if wanted.is_unique => {}
+            (Some(found), _) => self.check_origin(&found, source, wanted)?,
+            (None, Some(origin)) => self.clone_volume(&origin.id, (&label, &snapshot), wanted)?,
+            (None, None) => self.restore(&snapshot, wanted)?,
         }
         let volume = self.volumes.get(&format!("{}/{}", wanted.zone, wanted.name))?;
         let mut volume = self.volumes.wait((volume, None), is_usable)?;
@@ -127,8 +136,7 @@ impl CsiDriver {
             && let Some(taken) = self.find_snapshot(&snapshot)?
             && (!taken.used_by.is_empty() || volume.restore.is_none())
         {
-            let purge = v1::DeleteSnapshotRequest { snapshot: taken.id, purge: true, force: false };
-            unless_missing(self.volumes.ask("purge the clone's snapshot", &purge))?;
+            self.purge_snapshot(taken)?;
         }
         let v1::VolumeLimits { iops, bytes_per_second } = wanted.parameters.limits;
         if volume.limits.unwrap_or_default() != wanted.parameters.limits {
@@ -140,13 +148,60 @@ impl CsiDriver {
             };
             block_on(self.volumes.control.admin().modify(request)).map_err(status)?;
         }
-        if size_of(&volume) < *wanted.sizes.start() {
-            // It grows only once it is filled.
+        let is_small = size_of(&volume) < *wanted.sizes.start();
+        if is_small || wanted.is_for_readers {
             volume = self.volumes.wait((volume, None), |now| now.restore.is_none())?;
-            self.volumes.host.grow(&volume.id, *wanted.sizes.start()).map_err(status)?;
-            volume = self.volumes.get(&volume.id)?;
         }
-        Ok(volume)
+        if is_small { self.grow_restored(&volume, wanted) } else { Ok(volume) }
+    }
+
+    fn grow_restored(
+        &self,
+        volume: &v1::Volume,
+        wanted: &VolumeClaim,
+    ) -> Result<v1::Volume, Status> {
+        // It cannot end within the bitmap of its restore.
+        let past_bitmap = Bitmap::stored_bytes(size_of(volume), true) + BLOCK_SIZE as u64;
+        let size = past_bitmap.clamp(*wanted.sizes.start(), *wanted.sizes.end());
+        let is_unused = wanted.is_unique && volume.publication.is_none();
+        match self.volumes.grow(&volume.id, size) {
+            Ok(_) => self.volumes.get(&volume.id),
+            Err(error) if is_final(&error) && is_unused => {
+                self.volumes.delete(&volume.id, true).and(Err(error))
+            }
+            // Only so does the caller come back for the id.
+            Err(error) => Err(Status::aborted(format!(
+                "{} is restored, but {}",
+                volume.name,
+                error.message()
+            ))),
+        }
+    }
+
+    fn clone_volume(
+        &self,
+        origin: &str,
+        (label, snapshot): (&str, &str),
+        wanted: &VolumeClaim,
+    ) -> Result<(), Status> {
+        let origin = self.volumes.get(origin)?;
+        if self.begun_snapshot(&origin, label)?.is_none() && self.find_snapshot(snapshot)?.is_none()
+        {
+            self.check_source(wanted, size_of(&origin), &origin.encryption_key)?;
+        }
+        if !self.take_snapshots(&[origin], label)?.iter().all(|one| one.ready_to_use) {
+            return Err(Status::aborted("the source is being uploaded"));
+        }
+        let restored = self.restore(snapshot, wanted);
+        if restored.as_ref().is_err_and(is_final) {
+            self.find_snapshot(snapshot)?.map_or(Ok(()), |taken| self.purge_snapshot(taken))?;
+        }
+        restored
+    }
+
+    fn purge_snapshot(&self, taken: v1::Snapshot) -> Result<(), Status> {
+        let purge = v1::DeleteSnapshotRequest { snapshot: taken.id, purge: true, force: false };
+        unless_missing(self.volumes.ask("purge the clone's snapshot", &purge)).map(drop)
     }
 
     /// Refuses a volume that no earlier call with this source can have made. A filled one does not record its source.
@@ -180,8 +235,11 @@ impl CsiDriver {
     fn restore(&self, snapshot: &str, wanted: &VolumeClaim) -> Result<(), Status> {
         let missing = || Status::not_found(format!("there is no snapshot {snapshot}"));
         let snapshot = self.find_snapshot(snapshot)?.ok_or_else(missing)?;
-        check_source(wanted, snapshot.size_bytes, &snapshot.encryption_key)?;
+        self.check_source(wanted, snapshot.size_bytes, &snapshot.encryption_key)?;
+        // The source's chunks may be too small to reach the claim's size.
+        let new = Geometry::for_new_volume(snapshot.size_bytes.max(*wanted.sizes.start()));
         let request = v1::RestoreSnapshotRequest {
+            chunk_bytes: new.map_or(0, |new| new.chunk_bytes().max(snapshot.chunk_bytes)),
             snapshot: snapshot.id,
             zone: wanted.zone.clone(),
             name: wanted.name.clone(),
@@ -191,21 +249,38 @@ impl CsiDriver {
             ..Default::default()
         };
         match self.follow("restore the snapshot", &request) {
-            Ok(phase) if phase == "done" => Ok(()),
-            Ok(phase) => Err(Status::aborted(format!("the restore is under way: {phase}"))),
+            Ok(last) if last.phase == "done" => Ok(()),
+            Ok(last) => Err(Status::aborted(format!("the restore is under way: {}", last.phase))),
             // By the restore of an earlier call.
             Err(status) if status.code() == Code::AlreadyExists => Ok(()),
             Err(status) => Err(status),
         }
     }
+
+    /// Refuses before anything is made what would be refused at the end.
+    fn check_source(&self, wanted: &VolumeClaim, size_bytes: u64, key: &str) -> Result<(), Status> {
+        let VolumeClaim { zone, name, sizes, parameters, .. } = wanted;
+        if size_bytes > *sizes.end() {
+            return Err(Status::out_of_range(format!("the source has {size_bytes} bytes")));
+        }
+        if parameters.encrypted == key.is_empty() {
+            return Err(Status::invalid_argument(
+                "parameter encrypted: it must be as in the source",
+            ));
+        }
+        let whole = creation((zone, name), size_bytes.max(*sizes.start()), parameters);
+        let trial = v1::CreateVolumeRequest { dry_run: true, ..whole };
+        match self.volumes.ask(&format!("create volume {name}"), &trial) {
+            Err(error) if error.code() != Code::AlreadyExists => Err(error),
+            _ => Ok(()),
+        }
+    }
 }
 
-fn check_source(wanted: &VolumeClaim, size_bytes: u64, key: &str) -> Result<(), Status> {
-    if size_bytes > *wanted.sizes.end() {
-        return Err(Status::out_of_range(format!("the source has {size_bytes} bytes")));
-    }
-    if wanted.parameters.encrypted == key.is_empty() {
-        return Err(Status::invalid_argument("parameter encrypted: it must be as in the source"));
-    }
-    Ok(())
+/// Whether the provisioner concludes that nothing was made.
+fn is_final(error: &Status) -> bool {
+    !matches!(
+        error.code(),
+        Code::Aborted | Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled
+    )
 }

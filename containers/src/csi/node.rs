@@ -1,5 +1,4 @@
-//! The node's calls. Staging attaches a volume and mounts its file system; publishing is a bind mount of that, or of
-//! the device of a raw block volume.
+//! The node's calls for a staged volume. Publishing is a bind mount of its file system, or of its device.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -8,16 +7,14 @@ use std::path::{Path, PathBuf};
 use ashlar_client::daemon::DaemonStatus;
 use ashlar_client::mount::{self, Mounted};
 use ashlar_env::mounts;
-use ashlar_host::{AttachOptions, FileSystem};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use tonic::Status;
 
 use super::access::{VolumeAccess, sizes};
-use super::controller::client_of;
+use super::stage::{enlarge, lacks_journal};
 use super::wire::{self, Empty};
 use super::{CsiDriver, required, topology};
-use crate::local::{at_path, run};
-use crate::volumes::status;
+use crate::local::{at_path, identity, run};
 
 /// Stage, statistics, expand, condition.
 pub(super) const CAPABILITIES: &[i32] = &[1, 2, 3, 4];
@@ -26,41 +23,23 @@ pub(super) const CAPABILITIES: &[i32] = &[1, 2, 3, 4];
 const ABNORMAL_WAIT_MILLIS: u64 = 10_000;
 
 /// As in the mount table. Only the parent is resolved, because the mount itself may be dead.
-fn full_path(field: &str, path: &str) -> Result<PathBuf, Status> {
+pub(super) fn full_path(field: &str, path: &str) -> Result<PathBuf, Status> {
     let path = Path::new(required(field, path)?);
     let resolved = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
     Ok(resolved().unwrap_or_else(|| path.to_owned()))
 }
 
-fn enlarge(mounted: &Mounted) -> Result<(), Status> {
-    match mounted.file_system {
-        FileSystem::Ext4 => run("resize2fs", &[&mounted.device]),
-        FileSystem::Xfs => run("xfs_growfs", &[&"-d", &mounted.device]),
-    }
-}
-
-/// Mounts it again, because a remount refuses or ignores many options.
-fn apply_flags(mounted: &Mounted, access: &VolumeAccess) -> Result<(), Status> {
-    // `ro` is for the bind mount: here it would make the next call find another kind of mount.
-    let mut flags: Vec<_> =
-        access.mount_flags.iter().map(String::as_str).filter(|it| *it != "ro").collect();
-    if flags.is_empty() {
-        return Ok(());
-    }
-    if !flags.iter().any(|flag| flag.contains("atime")) {
-        flags.push("noatime");
-    }
-    if mounted.file_system == FileSystem::Xfs {
-        // A clone may be mounted beside its source.
-        flags.push("nouuid");
-    }
-    flags.push(if access.read_only { "ro,norecovery" } else { "rw" });
-    let Mounted { device, dir, file_system, .. } = mounted;
-    // The kernel would free the device with its mount.
-    let _held = fs::File::open(device).map_err(at_path(device))?;
-    nix::mount::umount(dir).map_err(|errno| at_path(dir)(errno.into()))?;
-    run("mount", &[&"-t", &file_system.name(), &"-o", &flags.join(","), device, dir])
-        .map_err(|error| Status::invalid_argument(format!("mount options: {}", error.message())))
+/// What the kernel knows to be wrong with a mounted file system.
+fn damage(mounted: &Mounted) -> Option<String> {
+    let counter = Path::new("/sys/fs/ext4").join(mounted.device.file_name()?).join("errors_count");
+    let what = if mounted.skips_journal() {
+        "is mounted without its journal, so files may be missing"
+    } else if fs::read_to_string(counter).is_ok_and(|count| count.trim() != "0") {
+        "has errors; stop its workload for a moment, so that it is checked"
+    } else {
+        mounted.dir.metadata().err().map(|_| "has shut down; `dmesg` says why")?
+    };
+    Some(format!("its file system {what}"))
 }
 
 impl CsiDriver {
@@ -80,70 +59,34 @@ impl CsiDriver {
         Ok(wire::NodeInfo { node_id, topology: Some(topology(&zone)) })
     }
 
-    pub(super) fn stage(&self, request: wire::StageRequest) -> Result<Empty, Status> {
-        let id = required("the volume", &request.volume_id)?;
-        let folder = full_path("the staging path", &request.staging_path)?;
-        let access = VolumeAccess::of(request.capability.as_ref())?;
-        let _turn = self.volumes.turn(id)?;
-        let mut options = AttachOptions::new(id);
-        options.client_name = client_of(&self.node_info(Empty {})?.node_id);
-        options.read_only = access.read_only;
-        options.encrypted = request.context.get("encrypted").is_some_and(|it| it == "true");
-        let unpublished = self.volumes.check_unpublished(id, &folder);
-        if let Err(refusal) = &unpublished
-            && self.volumes.is_fenced(id)
-        {
-            return Err(Status::failed_precondition(format!(
-                "this node was fenced; {}",
-                refusal.message()
-            )));
+    /// The staged folder or device. The kubelet does not stage again after a crash of the host, so this does.
+    fn staged(&self, id: &str, folder: &Path, access: &VolumeAccess) -> Result<PathBuf, Status> {
+        let is_staged = match access.is_block {
+            true => self.attached(id).is_ok(),
+            false => self.mounted(id, folder).is_ok_and(|it| !lacks_journal(&it, access)),
+        };
+        if !is_staged || self.volumes.is_fenced(id) {
+            // The kubelet removes it once it has unstaged the volume.
+            if mounts::at(folder).is_none() && !folder.exists() {
+                return Err(Status::failed_precondition(format!("{id} is not staged")));
+            }
+            self.stage_in_turn(id, folder, access)?;
         }
-        let attached = self.volumes.attach(id, &options)?;
-        if access.is_block {
-            return device_of(&attached).map(|_| Empty {});
-        }
-        self.volumes.mount(id, &folder, (access.file_system, access.read_only))?;
-        let mounted = self.mounted(id, &folder)?;
-        if unpublished.is_ok() {
-            apply_flags(&mounted, &access)
-                .inspect_err(|_| drop(self.volumes.release(id, &folder)))?;
-        }
-        // It may have been restored into a larger volume.
-        if !access.read_only
-            && let Err(error) = enlarge(&mounted)
-        {
-            tracing::warn!(volume = id, "cannot enlarge the file system: {}", error.message());
-        }
-        Ok(Empty {})
-    }
-
-    pub(super) fn unstage(&self, request: wire::VolumeAtPath) -> Result<Empty, Status> {
-        let id = required("the volume", &request.volume_id)?;
-        let folder = full_path("the staging path", &request.path)?;
-        let _turn = self.volumes.turn(id)?;
-        self.volumes.check_unpublished(id, &folder)?;
-        self.volumes.release(id, &folder)?;
-        mount::free_abandoned();
-        Ok(Empty {})
+        if access.is_block { device_of(&self.attached(id)?) } else { Ok(folder.to_owned()) }
     }
 
     pub(super) fn publish(&self, request: wire::PublishRequest) -> Result<Empty, Status> {
         let id = required("the volume", &request.volume_id)?;
         let target = full_path("the target path", &request.target_path)?;
-        let access = VolumeAccess::of(request.capability.as_ref())?;
+        let access = VolumeAccess::of(request.capability.as_ref(), &request.context)?;
         let staged = full_path("the staging path", &request.staging_path)?;
-        let read_only = request.readonly || access.mount_flags.iter().any(|flag| flag == "ro");
+        let read_only = request.readonly || access.read_only || access.has_flag("ro");
+        if access.is_block && read_only && !access.read_only {
+            let why = "a raw block volume is read-only only with an access mode for readers";
+            return Err(Status::invalid_argument(why));
+        }
         let _turn = self.volumes.turn(id)?;
-        let not_staged = |_| Status::failed_precondition(format!("{id} is not staged"));
-        let source = if access.is_block {
-            if read_only && !access.read_only {
-                let why = "a raw block volume is read-only only with an access mode for readers";
-                return Err(Status::invalid_argument(why));
-            }
-            device_of(&self.attached(id).map_err(not_staged)?)?
-        } else {
-            self.mounted(id, &staged).map_err(not_staged)?.dir
-        };
+        let source = self.staged(id, &staged, &access)?;
         if mounts::at(&target).is_none() {
             let made = match access.is_block {
                 true => fs::File::options().create(true).append(true).open(&target).map(drop),
@@ -152,12 +95,11 @@ impl CsiDriver {
             made.map_err(at_path(&target))?;
             run("mount", &[&"--bind", &source, &target])?;
         }
-        let identity = |path| nix::sys::stat::stat(path).map(|it| (it.st_dev, it.st_ino)).ok();
         let is_read_only = statvfs(&target).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY));
-        if identity(&source) != identity(&target)
-            || (is_read_only && !read_only && !access.read_only)
-        {
-            return Err(Status::already_exists(format!("{} has another mount", target.display())));
+        if identity(&source) != identity(&target) || (is_read_only && !read_only) {
+            let why =
+                format!("{} has another mount; delete the pod or allocation", target.display());
+            return Err(Status::already_exists(why));
         }
         // Also after a driver that was killed between the two steps.
         if read_only && !is_read_only {
@@ -199,6 +141,7 @@ impl CsiDriver {
             }
             Some(here) => here.fenced.as_ref().map(|why| format!("fenced: {why}")),
         };
+        let problem = problem.or_else(|| damage(&mount::find(&path)?));
         let usage = |unit, [total, free, available]: [u64; 3]| wire::Usage {
             available,
             total,
@@ -232,7 +175,7 @@ impl CsiDriver {
         let least = *sizes(request.capacity_range.as_ref())?.start();
         let _turn = self.volumes.turn(id)?;
         let read_only = self.attached(id)?.read_only;
-        let bytes = self.volumes.host.grow(id, least).map_err(status)?;
+        let bytes = self.volumes.grow(id, least)?;
         let path = full_path("the volume path", &request.path)?;
         if !read_only && mount::find(&path).is_some() {
             enlarge(&self.mounted(id, &path)?)?;
@@ -245,7 +188,7 @@ impl CsiDriver {
         self.volumes.attachment(id).ok_or_else(missing)
     }
 
-    fn mounted(&self, id: &str, folder: &Path) -> Result<Mounted, Status> {
+    pub(super) fn mounted(&self, id: &str, folder: &Path) -> Result<Mounted, Status> {
         let file = self.attached(id)?.fuse_file;
         let mounted = mount::find(folder).filter(|mounted| Some(&mounted.file) == file.as_ref());
         mounted.ok_or_else(|| Status::not_found(format!("{id} is not at {}", folder.display())))
@@ -260,7 +203,7 @@ fn published(path: &str) -> Result<PathBuf, Status> {
     }
 }
 
-fn device_of(attached: &DaemonStatus) -> Result<PathBuf, Status> {
+pub(super) fn device_of(attached: &DaemonStatus) -> Result<PathBuf, Status> {
     let file = attached.fuse_file.as_ref();
     let file = file.ok_or_else(|| Status::failed_precondition("this host has no FUSE"))?;
     mount::block_device(file, attached.read_only)

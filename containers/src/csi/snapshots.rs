@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use ashlar_admin::connect::{client_token, from_status, runtime};
+use ashlar_admin::connect::{client_token, from_status, runtime, unix_millis};
 use ashlar_admin::wait::zone_of;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
@@ -10,15 +10,16 @@ use prost::Message;
 use tonic::{Status, Streaming};
 
 use super::controller::{as_bad_token, page_size};
+use super::groups::GROUP_PREFIX;
 use super::wire::{self, Empty};
-use super::{CsiDriver, own_name, required};
+use super::{CsiDriver, is_unique, missing, own_name, required};
 use crate::parameters::is_of_kubernetes;
 use crate::volumes::{size_of, status, unless_missing};
 
 /// Saves a small snapshot a second call. Its caller may keep an application frozen meanwhile.
 const UPLOAD_WAIT: Duration = Duration::from_secs(2);
 
-fn shown(snapshot: &v1::Snapshot) -> wire::Snapshot {
+pub(super) fn shown(snapshot: &v1::Snapshot) -> wire::Snapshot {
     let v1::Snapshot { id, name, volume_id, .. } = snapshot;
     let taken = SystemTime::UNIX_EPOCH + Duration::from_millis(snapshot.taken_unix_millis);
     wire::Snapshot {
@@ -27,7 +28,12 @@ fn shown(snapshot: &v1::Snapshot) -> wire::Snapshot {
         source_volume_id: volume_id.clone(),
         creation_time: Some(taken.into()),
         ready_to_use: true,
+        group_id: if name.starts_with(GROUP_PREFIX) { name.clone() } else { String::new() },
     }
+}
+
+fn of_others(name: &str) -> Status {
+    Status::already_exists(format!("{name} is of other volumes"))
 }
 
 impl CsiDriver {
@@ -35,63 +41,109 @@ impl CsiDriver {
         &self,
         request: wire::CreateSnapshotRequest,
     ) -> Result<wire::SnapshotEntry, Status> {
-        let name = own_name("csi-", required("the name", &request.name)?);
-        let source = required("the source", &request.source_volume_id)?;
-        if let Some(key) = request.parameters.keys().find(|key| !is_of_kubernetes(key)) {
+        let sources = [required("the source", &request.source_volume_id)?.to_owned()];
+        let mut taken =
+            self.create_snapshots(("csi-", &request.name), &sources, &request.parameters)?;
+        Ok(wire::SnapshotEntry { snapshot: taken.pop() })
+    }
+
+    /// One of each source, at one moment.
+    pub(super) fn create_snapshots(
+        &self,
+        (prefix, given): (&str, &str),
+        sources: &[String],
+        parameters: &wire::StringMap,
+    ) -> Result<Vec<wire::Snapshot>, Status> {
+        let name = own_name(prefix, required("the name", given)?);
+        if let Some(key) = parameters.keys().find(|key| !is_of_kubernetes(key)) {
             return Err(Status::invalid_argument(format!("parameter {key}: snapshots have none")));
         }
         let _turn = self.volumes.turn(&format!("snapshot {name}"))?;
-        // The source may be deleted by now.
-        if let Some(found) = self.find_snapshot(&format!("{source}@{name}"))? {
-            return Ok(wire::SnapshotEntry { snapshot: Some(shown(&found)) });
+        // The sources may be deleted by now.
+        if let Some(found) = self.finished(sources, &name)? {
+            return Ok(found);
         }
-        let volume = self.volumes.get(source)?;
-        // Our names are unique only within a volume. Kubernetes uses a UUID, which saves the search.
-        let is_unique = request.name.trim_start_matches("snapshot-").parse::<uuid::Uuid>().is_ok();
-        let mut page = (!is_unique).then(String::new);
-        while let Some(token) = page {
-            let list = self.snapshot_page("", token)?;
-            if list.snapshots.iter().any(|one| one.name == name && one.volume_id != volume.id) {
-                return Err(Status::already_exists(format!("{name} is of another volume")));
-            }
-            page = Some(list.next_page_token).filter(|token| !token.is_empty());
+        let volumes =
+            sources.iter().map(|id| self.volumes.get(id)).collect::<Result<Vec<_>, _>>()?;
+        // Our names are unique only within a volume.
+        let is_foreign = |one: &v1::Snapshot| volumes.iter().all(|it| it.id != one.volume_id);
+        if !is_unique(given) && self.snapshots_named(&name)?.iter().any(is_foreign) {
+            return Err(of_others(&name));
         }
-        Ok(wire::SnapshotEntry { snapshot: Some(self.take_snapshot(&volume, &name)?) })
+        self.take_snapshots(&volumes, &name)
     }
 
-    /// Returns once the snapshot's moment has passed.
-    pub(super) fn take_snapshot(
+    pub(super) fn snapshots_named(&self, name: &str) -> Result<Vec<v1::Snapshot>, Status> {
+        let (mut found, mut page) = (Vec::new(), Some(String::new()));
+        while let Some(token) = page {
+            let list = self.snapshot_page("", token)?;
+            found.extend(list.snapshots.into_iter().filter(|one| one.name == name && !one.foreign));
+            page = Some(list.next_page_token).filter(|token| !token.is_empty());
+        }
+        Ok(found)
+    }
+
+    /// The snapshots of this name, once all sources have theirs.
+    fn finished(
         &self,
-        volume: &v1::Volume,
+        sources: &[String],
         name: &str,
-    ) -> Result<wire::Snapshot, Status> {
+    ) -> Result<Option<Vec<wire::Snapshot>>, Status> {
+        let mut found = Vec::new();
+        for source in sources {
+            found.extend(self.find_snapshot(&format!("{source}@{name}"))?);
+        }
+        if found.iter().any(|one| one.group.len().max(1) != sources.len()) {
+            return Err(of_others(name));
+        }
+        Ok((found.len() == sources.len()).then(|| found.iter().map(shown).collect()))
+    }
+
+    /// Returns once their moment has passed.
+    pub(super) fn take_snapshots(
+        &self,
+        volumes: &[v1::Volume],
+        name: &str,
+    ) -> Result<Vec<wire::Snapshot>, Status> {
+        let ids: Vec<String> = volumes.iter().map(|volume| volume.id.clone()).collect();
         // In this order: an upload that ends in between is then found as a snapshot.
-        let begun = self.begun_snapshot(volume, name)?;
-        let snapshot_id = format!("{}@{name}", volume.id);
-        if let Some(found) = self.find_snapshot(&snapshot_id)? {
-            return Ok(shown(&found));
+        let begun =
+            self.begun_snapshot(volumes.first().ok_or_else(|| missing("the source"))?, name)?;
+        if let Some(found) = self.finished(&ids, name)? {
+            return Ok(found);
         }
         let request = begun.unwrap_or_else(|| v1::CreateSnapshotRequest {
-            volumes: vec![volume.id.clone()],
+            volumes: ids.clone(),
             name: name.to_owned(),
             client_token: client_token(),
             ..Default::default()
         });
-        match (self.follow("take the snapshot", &request)?, self.find_snapshot(&snapshot_id)?) {
-            (_, Some(found)) => Ok(shown(&found)),
-            (phase, None) if phase == "upload" => Ok(wire::Snapshot {
+        if request.volumes != ids {
+            return Err(of_others(name));
+        }
+        let last = self.follow("take the snapshot", &request)?;
+        let uploading = |volume: &v1::Volume| wire::Snapshot {
+            ready_to_use: false,
+            ..shown(&v1::Snapshot {
+                name: name.to_owned(),
+                volume_id: volume.id.clone(),
                 size_bytes: size_of(volume),
-                snapshot_id,
-                source_volume_id: volume.id.clone(),
-                creation_time: Some(SystemTime::now().into()),
-                ready_to_use: false,
-            }),
-            (phase, None) => Err(Status::aborted(format!("the snapshot is not cut yet: {phase}"))),
+                // Members of an earlier release do not tell.
+                taken_unix_millis: Some(last.taken_unix_millis)
+                    .filter(|at| *at > 0)
+                    .unwrap_or_else(unix_millis),
+                ..Default::default()
+            })
+        };
+        match self.finished(&ids, name)? {
+            Some(found) => Ok(found),
+            None if last.phase == "upload" => Ok(volumes.iter().map(uploading).collect()),
+            None => Err(Status::aborted(format!("the snapshot is not cut yet: {}", last.phase))),
         }
     }
 
     /// The request of an earlier call whose operation still runs. Its token leads to that operation.
-    fn begun_snapshot(
+    pub(super) fn begun_snapshot(
         &self,
         volume: &v1::Volume,
         name: &str,
@@ -114,25 +166,26 @@ impl CsiDriver {
         Ok(None)
     }
 
-    /// Starts long work and follows it for a while. Returns its last phase.
-    pub(super) fn follow<R>(&self, what: &str, request: &R) -> Result<String, Status>
+    /// Starts long work and follows it for a while. Returns its last message.
+    pub(super) fn follow<R>(&self, what: &str, request: &R) -> Result<v1::SnapshotProgress, Status>
     where
         R: Rpc<Reply = Streaming<v1::SnapshotProgress>>,
     {
         let control = &self.volumes.control;
         runtime().map_err(status)?.block_on(async {
             let mut stream = control.call(what, control.within(), request).await.map_err(status)?;
-            let (mut until, mut phase) = (Instant::now() + control.within(), String::new());
+            let (mut until, mut last) =
+                (Instant::now() + control.within(), v1::SnapshotProgress::default());
             while let Ok(next) = tokio::time::timeout_at(until.into(), stream.message()).await {
                 let Some(now) = next.map_err(|error| status(from_status(what, &error)))? else {
                     break;
                 };
-                phase = now.phase;
-                if phase == "upload" {
+                last = now;
+                if last.phase == "upload" {
                     until = until.min(Instant::now() + UPLOAD_WAIT);
                 }
             }
-            Ok(phase)
+            Ok(last)
         })
     }
 
@@ -144,17 +197,27 @@ impl CsiDriver {
 
     pub(super) fn delete_snapshot(&self, request: wire::Id) -> Result<Empty, Status> {
         let id = required("the snapshot", &request.id)?;
+        if id.split_once('@').is_some_and(|(_, name)| name.starts_with(GROUP_PREFIX)) {
+            return Err(Status::invalid_argument(format!("{id} is deleted with its group")));
+        }
+        self.check_uploaded(id)?;
+        self.find_snapshot(id)?.map_or(Ok(()), |found| self.remove_snapshot(found))?;
+        Ok(Empty {})
+    }
+
+    pub(super) fn check_uploaded(&self, id: &str) -> Result<(), Status> {
         if let Some((volume, name)) = id.split_once('@')
             && let Ok(Some(volume)) = self.volumes.find(volume)
             && self.begun_snapshot(&volume, name)?.is_some()
         {
             return Err(Status::aborted("the snapshot is still being uploaded"));
         }
-        if let Some(found) = self.find_snapshot(id)? {
-            let request = v1::DeleteSnapshotRequest { snapshot: found.id, ..Default::default() };
-            unless_missing(self.volumes.ask("delete the snapshot", &request))?;
-        }
-        Ok(Empty {})
+        Ok(())
+    }
+
+    pub(super) fn remove_snapshot(&self, found: v1::Snapshot) -> Result<(), Status> {
+        let request = v1::DeleteSnapshotRequest { snapshot: found.id, ..Default::default() };
+        unless_missing(self.volumes.ask("delete the snapshot", &request)).map(drop)
     }
 
     fn snapshot_page(

@@ -67,10 +67,12 @@ messages! {
         1 volume_id: String [string],
         2 node_id: String [string],
         3 capability: Option<VolumeCapability> [message, optional],
+        6 context: StringMap [btree_map = "string, string"],
     }
     ControllerUnpublishRequest { 1 volume_id: String [string], 2 node_id: String [string] }
     ValidateRequest {
         1 volume_id: String [string],
+        2 context: StringMap [btree_map = "string, string"],
         3 capabilities: Vec<VolumeCapability> [message, repeated],
     }
     Confirmed { 2 capabilities: Vec<VolumeCapability> [message, repeated] }
@@ -106,12 +108,26 @@ messages! {
         3 source_volume_id: String [string],
         4 creation_time: Option<Timestamp> [message, optional],
         5 ready_to_use: bool [bool],
+        6 group_id: String [string],
     }
     SnapshotEntry { 1 snapshot: Option<Snapshot> [message, optional] }
     SnapshotList {
         1 entries: Vec<SnapshotEntry> [message, repeated],
         2 next_token: String [string],
     }
+    CreateGroupRequest {
+        1 name: String [string],
+        2 source_volume_ids: Vec<String> [string, repeated],
+        4 parameters: StringMap [btree_map = "string, string"],
+    }
+    GroupRequest { 1 group_id: String [string], 2 snapshot_ids: Vec<String> [string, repeated] }
+    GroupSnapshot {
+        1 group_id: String [string],
+        2 snapshots: Vec<Snapshot> [message, repeated],
+        3 creation_time: Option<Timestamp> [message, optional],
+        4 ready_to_use: bool [bool],
+    }
+    GroupEntry { 1 group: Option<GroupSnapshot> [message, optional] }
     NodeInfo { 1 node_id: String [string], 3 topology: Option<Topology> [message, optional] }
     StageRequest {
         1 volume_id: String [string],
@@ -125,6 +141,7 @@ messages! {
         4 target_path: String [string],
         5 capability: Option<VolumeCapability> [message, optional],
         6 readonly: bool [bool],
+        8 context: StringMap [btree_map = "string, string"],
     }
     VolumeAtPath { 1 volume_id: String [string], 2 path: String [string] }
     NodeExpandRequest {

@@ -199,6 +199,7 @@ pub(super) fn undelete(world: &mut World) -> Option<()> {
 pub(super) fn detach(world: &mut World) -> Option<()> {
     let index = world.pick(&world.volumes_that(|volume| volume.client.is_some()))?;
     release(world, index);
+    super::containers::move_pod(world, index);
     Some(())
 }
 

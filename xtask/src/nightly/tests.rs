@@ -72,6 +72,7 @@ const TESTS: &[LongTest] = &[
     test("member-crash-points", 60, units("controlplane/raft"), "points::"),
     test("databases", 60, LIVE, "databases::"),
     test("guest", 10, LIVE, "guest::").indivisible(),
+    test("containers", 15, LIVE, "calls_in_any_order"),
     test("failures", 8, LIVE, "failures::"),
     test("daemon-restarts", 8, LIVE, "daemon_restarts::"),
     test("exchanges", 4, LIVE, "exchanges::"),

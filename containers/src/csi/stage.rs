@@ -1,0 +1,181 @@
+//! Staging: attaches a volume, and mounts its file system whole: with its journal replayed, at the volume's size.
+
+use std::path::Path;
+
+use ashlar_client::mount::{self, Mounted};
+use ashlar_host::{AttachOptions, FileSystem, MountOptions};
+use tonic::{Code, Status};
+
+use super::access::VolumeAccess;
+use super::controller::client_of;
+use super::node::{device_of, full_path};
+use super::wire::{self, Empty};
+use super::{CsiDriver, required};
+use crate::local::run;
+use crate::volumes::status;
+
+/// A file system may leave out a shorter end of its volume.
+const UNUSED_BYTES_MIN: u64 = 4 << 20;
+
+pub(super) fn enlarge(mounted: &Mounted) -> Result<(), Status> {
+    match mounted.file_system {
+        FileSystem::Ext4 => run("resize2fs", &[&mounted.device]),
+        FileSystem::Xfs => run("xfs_growfs", &[&"-d", &mounted.device]),
+    }
+}
+
+/// Whether the mount may lack files that were synced, and the user has not asked for that.
+pub(super) fn lacks_journal(mounted: &Mounted, access: &VolumeAccess) -> bool {
+    mounted.skips_journal() && !access.has_flag("norecovery") && !access.has_flag("noload")
+}
+
+impl CsiDriver {
+    pub(super) fn stage(&self, request: wire::StageRequest) -> Result<Empty, Status> {
+        let id = required("the volume", &request.volume_id)?;
+        let folder = full_path("the staging path", &request.staging_path)?;
+        let access = VolumeAccess::of(request.capability.as_ref(), &request.context)?;
+        let _turn = self.volumes.turn(id)?;
+        self.stage_in_turn(id, &folder, &access).map(|()| Empty {})
+    }
+
+    pub(super) fn stage_in_turn(
+        &self,
+        id: &str,
+        folder: &Path,
+        access: &VolumeAccess,
+    ) -> Result<(), Status> {
+        let client = client_of(&self.node_info(Empty {})?.node_id).unwrap_or_default();
+        let is_unused = match self.volumes.check_unpublished(id, folder) {
+            Err(refusal) if self.volumes.is_fenced(id) => {
+                let why = format!("this node was fenced; {}", refusal.message());
+                return Err(Status::failed_precondition(why));
+            }
+            unpublished => unpublished.is_ok(),
+        };
+        let staging = VolumeStaging { driver: self, id, folder, access, client, is_unused };
+        let staged = if access.read_only { staging.for_readers() } else { staging.for_writers() };
+        // The kubelet does not unstage what was refused.
+        if staged.is_err() && is_unused {
+            drop(staging.release());
+        }
+        staged
+    }
+
+    pub(super) fn unstage(&self, request: wire::VolumeAtPath) -> Result<Empty, Status> {
+        let id = required("the volume", &request.volume_id)?;
+        let folder = full_path("the staging path", &request.path)?;
+        let _turn = self.volumes.turn(id)?;
+        self.volumes.check_unpublished(id, &folder)?;
+        self.volumes.release(id, &folder)?;
+        mount::free_abandoned();
+        Ok(Empty {})
+    }
+}
+
+struct VolumeStaging<'a> {
+    driver: &'a CsiDriver,
+    id: &'a str,
+    folder: &'a Path,
+    access: &'a VolumeAccess,
+    client: String,
+    /// No workload of this node has it, so it may be unmounted.
+    is_unused: bool,
+}
+
+impl VolumeStaging<'_> {
+    fn for_writers(&self) -> Result<(), Status> {
+        self.check_published()?;
+        self.attach(false)?;
+        // The controller may have withdrawn it meanwhile, and found nothing to fence.
+        self.check_published()?;
+        if self.access.is_block {
+            return Ok(());
+        }
+        let mounted = self.mount()?;
+        // It may have been restored into a larger volume.
+        if !self.is_unused || mounted.unused_bytes().is_some_and(|bytes| bytes < UNUSED_BYTES_MIN) {
+            return Ok(());
+        }
+        match enlarge(&mounted) {
+            // A mounted ext4 grows only with CAP_SYS_RESOURCE.
+            Err(error) if mounted.file_system == FileSystem::Ext4 => {
+                tracing::info!(volume = self.id, "enlarging it unmounted: {}", error.message());
+                self.driver.volumes.host.unmount(self.folder, false).map_err(status)?;
+                // resize2fs judges the outcome: it refuses what was not checked, or still has errors.
+                drop(run("e2fsck", &[&"-fp", &mounted.file]));
+                run("resize2fs", &[&mounted.file])?;
+                self.mount().map(drop)
+            }
+            enlarged => enlarged,
+        }
+    }
+
+    fn for_readers(&self) -> Result<(), Status> {
+        if self.access.is_block {
+            return self.attach(true);
+        }
+        // A driver may have been killed during a replay.
+        if self.is_unused
+            && self.driver.volumes.attachment(self.id).is_none_or(|it| it.generation != 0)
+        {
+            self.release()?;
+        }
+        self.attach(true)?;
+        let refused = |why: &str| {
+            Status::failed_precondition(format!(
+                "{} may lack files that were synced until its journal is replayed, which needs a moment as its only \
+                 user; to read a volume that is being written, clone it: {why}",
+                self.id
+            ))
+        };
+        match self.mount() {
+            Ok(mounted) if !lacks_journal(&mounted, self.access) => return Ok(()),
+            Ok(_) if !self.is_unused => return Err(refused("it is in use on this node")),
+            // Without its journal, the kernel may not mount it at all.
+            Err(error) if !self.is_unused || error.code() != Code::Internal => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+        self.release()?;
+        self.attach(false).map_err(|error| refused(error.message()))?;
+        self.driver.volumes.host.mount(&MountOptions::new(self.id, self.folder)).map_err(status)?;
+        self.release()?;
+        self.attach(true)?;
+        match lacks_journal(&self.mount()?, self.access) {
+            true => Err(refused("another host has mounted it since")),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses a call that has outlived its ControllerPublishVolume. Without a control plane, only an attachment that
+    /// this node has already can go on.
+    fn check_published(&self) -> Result<(), Status> {
+        let known =
+            self.driver.volumes.glance(self.id).ok().flatten().and_then(|it| it.publication);
+        if known.is_some_and(|known| !known.client_names.contains(&self.client)) {
+            let why = format!("{} is not published to this node", self.id);
+            return Err(Status::failed_precondition(why));
+        }
+        Ok(())
+    }
+
+    fn attach(&self, read_only: bool) -> Result<(), Status> {
+        let mut options = AttachOptions::new(self.id);
+        options.client_name = Some(self.client.clone());
+        options.read_only = read_only;
+        options.encrypted = self.access.encrypted;
+        options.standby = self.access.migrates;
+        let attached = self.driver.volumes.attach(self.id, &options)?;
+        if self.access.is_block { device_of(&attached).map(drop) } else { Ok(()) }
+    }
+
+    fn mount(&self) -> Result<Mounted, Status> {
+        let VolumeAccess { file_system, read_only, mount_flags, .. } = self.access;
+        let how = (*file_system, *read_only);
+        self.driver.volumes.mount(self.id, self.folder, how, &mount_flags.join(","))?;
+        self.driver.mounted(self.id, self.folder)
+    }
+
+    fn release(&self) -> Result<(), Status> {
+        self.driver.volumes.release(self.id, self.folder)
+    }
+}
