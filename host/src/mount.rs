@@ -132,7 +132,7 @@ pub fn mount_anew(
     let (report, has_started) = attach::find_or_start(&attach, host)
         .inspect_err(|_| made.remove_folder(&arguments.folder))?;
     made.attachment &= has_started;
-    let is_standby = daemon::machine(&attach::folder(host, &arguments.volume)?).standby;
+    let is_standby = report.status.generation == 0 && !report.status.read_only;
     let Some(file) = report.status.fuse_file.filter(|_| !is_standby) else {
         let why = match is_standby {
             true => "it is a standby: a mount would take the volume from its client",
