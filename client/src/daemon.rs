@@ -39,7 +39,6 @@ use crate::task::CopyStarter;
 use crate::volume::{Volume, VolumeOptions};
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::task::{Task, spawn_named};
-use ashlar_types::Generation;
 use control_socket::{ControlReply, ControlRequest, PendingCommand};
 use exports::NbdListeners;
 use futures::future::OptionFuture;
@@ -431,7 +430,7 @@ impl Daemon {
         state: StateDir,
         (volume, map): (Volume, VolumeMap),
         address: Option<Listener>,
-        standby: Option<(ControlPlane, Generation)>,
+        standby: Option<(ControlPlane, takeover::StandbyStart)>,
     ) -> Result<Self, DaemonError> {
         let nbd_socket =
             config.nbd_socket.clone().unwrap_or_else(|| config.state_dir.join(NBD_SOCKET));

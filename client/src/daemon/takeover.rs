@@ -32,12 +32,21 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(15);
 /// The volume for writing, or why there is none.
 pub(super) type TakenOver = Result<(Volume, VolumeMap), String>;
 
-/// The reader's attachment and the generation to replace. None if the volume is this folder's already, or nobody's.
+/// What a standby has found at its start.
+#[derive(Clone, Copy)]
+pub(super) struct StandbyStart {
+    /// The generation to replace.
+    source: Generation,
+    /// An orchestrator had given the volume to this client.
+    was_published: bool,
+}
+
+/// The reader's attachment. None if the volume is this folder's already, or nobody's.
 pub(super) async fn stand_by(
     config: &DaemonConfig,
     state: &StateDir,
     control: &mut ControlPlane,
-) -> Result<Option<(Attachment, Generation)>, DaemonError> {
+) -> Result<Option<(Attachment, StandbyStart)>, DaemonError> {
     let kept = state.load()?;
     let is_writers =
         |kept: &&SavedAttach| !kept.attached.as_ref().is_some_and(KeptAttachment::is_readers);
@@ -58,6 +67,7 @@ pub(super) async fn stand_by(
     if kept.and_then(|kept| kept.beside).is_some_and(|source| is_overtaken(&volume, source)) {
         return Err(overtaken());
     }
+    let was_published = is_published(&volume, config) == Some(true);
     let Some(source) = volume.attachment else { return Ok(None) };
     let new =
         SavedAttach { beside: Some(source.generation), ..SavedAttach::new(&config.volume, true) };
@@ -66,7 +76,11 @@ pub(super) async fn stand_by(
     // A migration may be over before the first regular poll.
     control.size(map.volume, CONFIRM_WITHIN).await.ok();
     let attachment = Attachment { map, token: kept.token(), first_session: state.next_sessions()? };
-    Ok(Some((attachment, Generation(source.generation))))
+    Ok(Some((attachment, StandbyStart { source: Generation(source.generation), was_published })))
+}
+
+fn is_published(volume: &v1::Volume, config: &DaemonConfig) -> Option<bool> {
+    Some(volume.publication.as_ref()?.client_names.contains(&config.client_name))
 }
 
 /// The volume, once the standby of the previous migration has taken over. It is free for a moment before that, and an
@@ -128,7 +142,7 @@ pub(super) struct Takeover {
     pub(super) config: DaemonConfig,
     pub(super) state: Arc<StateDir>,
     pub(super) control: ControlPlane,
-    pub(super) source: (VolumeId, Generation),
+    pub(super) source: (VolumeId, StandbyStart),
     pub(super) clients: Clients,
     pub(super) stop: CancellationToken,
     pub(super) policy: WaitPolicy,
@@ -190,7 +204,7 @@ impl Takeover {
         loop {
             tokio::time::sleep(ASK_EVERY).await;
             if let Ok(now) = control.volume(&id, Generation::READER, CONFIRM_WITHIN).await
-                && (is_overtaken(&now, self.source.1.0)
+                && (is_overtaken(&now, self.source.1.source.0)
                     || (now.attachment.is_none() && self.has_writer().await))
             {
                 return;
@@ -226,11 +240,20 @@ impl Takeover {
         &mut self,
         freed: &mut Option<u64>,
     ) -> Result<(Volume, VolumeMap), DaemonError> {
-        let (volume, source) = self.source;
+        let (volume, StandbyStart { source, was_published }) = self.source;
         let (id, control) = (volume.to_string(), &mut self.control);
         if freed.is_none() {
             // The master key may have been rotated since this standby began.
             control.check_encrypted(&id, ATTACH_WITHIN).await?;
+            // The node of a failed migration may never be told to stop.
+            if was_published {
+                let now = control.volume(&id, Generation::READER, ATTACH_WITHIN).await?;
+                if is_published(&now, &self.config) == Some(false) {
+                    return Err(DaemonError::Refused(
+                        "it is no longer published to this node".into(),
+                    ));
+                }
+            }
             control.detach(&id, source, &client_token(), ATTACH_WITHIN).await?;
             let now = control.volume(&id, Generation::READER, ATTACH_WITHIN).await?;
             if is_overtaken(&now, source.0) {

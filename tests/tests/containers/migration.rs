@@ -43,6 +43,8 @@ fn a_raw_block_volume_migrates_there_and_back_with_one_writer_at_a_time() {
     let (source, target) = (start(0), start(1));
     assert_eq!(nodes[0].allow("three", stage(0)).unwrap_err().code(), Code::FailedPrecondition);
     assert!(io(&source, "write -P 1 0 4k") && io(&target, "read -P 1 0 4k"));
+    nodes[0].fence("two", &id).unwrap();
+    assert!(!io(&target, "write -P 9 0 4k"), "it is withdrawn");
     end(1);
     assert!(io(&source, "write -P 2 0 4k"), "a failed migration costs the source nothing");
     assert!(io(&start(1), "write -P 3 4k 4k") && !io(&source, "write -P 9 0 4k"));
