@@ -41,6 +41,8 @@ pub use filesystem::FileSystem;
 #[doc(hidden)]
 pub use filesystem::find_program;
 pub use format::MkfsOptions;
+#[doc(hidden)]
+pub use format::UNKNOWN_CONTENT;
 pub(crate) use image::FILES as FORMAT_FILES;
 #[doc(hidden)]
 pub use image::is_half_formatted;
@@ -82,12 +84,38 @@ impl Mounted {
         filesystem::skips_journal(&self.dir)
     }
 
+    /// Whether it is an ext4 that is marked as damaged. Reads the volume.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_errors(&self) -> bool {
+        self.file_system == FileSystem::Ext4
+            && superblock::has_errors(&self.file, 0).unwrap_or(false)
+    }
+
+    /// Whether it is an ext4 with nothing in its journal. Reads the volume.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_clean_ext4(&self) -> bool {
+        self.file_system == FileSystem::Ext4
+            && matches!(superblock::needs_recovery(&self.file), Ok(false))
+    }
+
     /// The bytes of its volume behind the end of the file system. A recent growth of that may not count yet.
     #[doc(hidden)]
     #[must_use]
     pub fn unused_bytes(&self) -> Option<u64> {
         let used = superblock::size_bytes(&self.file, self.file_system)?;
         Some(loopdev::size_bytes(&self.device)?.saturating_sub(used))
+    }
+
+    /// Whether `resize2fs` can fill the volume without a mount, and without moving blocks. When it has to move them, an
+    /// interruption damages the file system, and version 1.47.0 may do so even without one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_grow_unmounted(&self) -> bool {
+        let sizes =
+            loopdev::size_bytes(&self.device).zip(superblock::reserved_size_bytes(&self.file));
+        self.file_system == FileSystem::Ext4 && sizes.is_some_and(|(wanted, most)| wanted <= most)
     }
 }
 

@@ -18,6 +18,11 @@ impl ManagedVolumes {
         daemon::status(&folder(&self.host, volume).ok()?).ok()
     }
 
+    /// Also one whose daemon has ended with its host.
+    pub(crate) fn has_saved_attachment(&self, volume: &str) -> bool {
+        folder(&self.host, volume).ok().and_then(|it| daemon::find(it.parent()?, volume)).is_some()
+    }
+
     /// Whether another host may have the volume. An idle daemon does not notice that.
     pub(crate) fn is_fenced(&self, volume: &str) -> bool {
         self.attachment(volume).is_some_and(|here| {
@@ -108,8 +113,13 @@ impl ManagedVolumes {
         let file = self.attachment(volume).and_then(|here| here.fuse_file);
         if let Some(file) = file.filter(|file| mount::mounts_of(file).is_empty()) {
             // The device of a raw block volume.
-            mount::release(&file)
-                .map_err(|error| Status::failed_precondition(error.to_string()))?;
+            mount::release(&file).map_err(|error| {
+                let others = mount::mounts_elsewhere(&file).into_iter();
+                Status::failed_precondition(
+                    others
+                        .fold(error.to_string(), |why, it| format!("{why}; it is mounted on {it}")),
+                )
+            })?;
         }
         self.host.detach(volume, false).map(drop).map_err(status)
     }

@@ -158,10 +158,10 @@ pub fn mount_anew(
     });
     let mounted = mounted.map_err(|error| {
         let failure = name_users(from_mount(&what(), &error), &error);
-        if let Some(repair) = repair(&error, &arguments.volume, (&file, partition)) {
-            return made.roll_back(arguments, host, failure.because(repair), false);
-        }
-        let has_begun = make.is_some() && !matches!(error, MountFailure::HasContent { .. });
+        let repair = repair(&error, &arguments.volume, (&file, partition));
+        let has_begun =
+            make.is_some() && repair.is_none() && !matches!(error, MountFailure::HasContent { .. });
+        let failure = repair.into_iter().fold(failure, Failure::because);
         advise(made.roll_back(arguments, host, failure, has_begun), &error, arguments)
     })?;
     Ok(MountedVolume::of(&arguments.volume, mounted))
@@ -253,10 +253,19 @@ fn repair(
     let is_damage = |cause: &io::Error| {
         matches!(cause.raw_os_error().map(Errno::from_raw), Some(Errno::EUCLEAN | Errno::EBADMSG))
     };
-    let program = match error {
+    let (state, program, more) = match error {
         MountFailure::Mount { cause, .. } if !is_damage(cause) => return None,
-        MountFailure::Mount { kind: "xfs", .. } => "xfs_repair",
-        MountFailure::Mount { .. } | MountFailure::Program { program: "e2fsck", .. } => "e2fsck",
+        MountFailure::Mount { kind: "xfs", .. } => (
+            "is",
+            "xfs_repair",
+            "; if the log cannot be replayed, `xfs_repair -L` discards it, and the last writes",
+        ),
+        MountFailure::Mount { .. } | MountFailure::Program { program: "e2fsck", .. } => {
+            ("is", "e2fsck", "")
+        }
+        MountFailure::HasContent { what: mount::UNKNOWN_CONTENT, .. } => {
+            ("(if it had one) is", "e2fsck", "; an XFS needs `xfs_repair -f` instead")
+        }
         _ => return None,
     };
     let file = quoted(&file.to_string_lossy());
@@ -265,8 +274,8 @@ fn repair(
         Some(number) => format!("{program} on partition {number} of `losetup --show -fP {file}`"),
     };
     Some(format!(
-        "its file system is damaged, and a repair may remove files: stop its workload, and on this host run `ashlar \
-         snapshot create {volume}`, `ashlar attach {volume}`, {run} and `ashlar detach {volume}`"
+        "its file system {state} damaged, and a repair may remove files: stop its workload, and on this host run \
+         `ashlar snapshot create {volume}`, `ashlar attach {volume}`, {run} and `ashlar detach {volume}`{more}"
     ))
 }
 

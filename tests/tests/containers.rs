@@ -193,7 +193,12 @@ fn from_snapshot(taken: &Snapshot) -> Option<ContentSource> {
 
 /// What a power cut leaves of an attachment: its folder.
 fn cut_power(home: &Path) {
-    let Ok(daemon) = ashlar_client::daemon::status(home) else { return };
+    let daemon = wait::until_ok("the daemon", WITHIN, || {
+        ashlar_client::daemon::is_locked(home)
+            .then(|| ashlar_client::daemon::status(home))
+            .transpose()
+    });
+    let Some(daemon) = daemon else { return };
     let signal =
         |name: &str| Command::new("kill").args([name, &daemon.pid.to_string()]).status().unwrap();
     let file = home.join("fuse/volume");

@@ -3,6 +3,7 @@
 use super::loopdev::HeldLoopDevice;
 use super::{MountFailure, filesystem};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 const PROGRAM: &str = "e2fsck";
@@ -12,6 +13,16 @@ const LINES_MAX: usize = 6;
 /// Replays the journal, and repairs what needs no decision. `has_errors` is what the superblock says.
 pub(super) fn preen(device: &HeldLoopDevice, has_errors: bool) -> Result<(), MountFailure> {
     let place = device.as_ref().to_owned();
+    if has_lost_journal(&place) {
+        let said =
+            "the journal has synced writes but cannot be read; a repair discards them".to_owned();
+        return Err(MountFailure::Program {
+            program: PROGRAM,
+            place,
+            status: "not started".into(),
+            said,
+        });
+    }
     let output = filesystem::find_program(PROGRAM).and_then(|program| {
         // Its input keeps the device's name from going to another volume, even if this process is killed.
         Command::new(program)
@@ -43,4 +54,14 @@ pub(super) fn preen(device: &HeldLoopDevice, has_errors: bool) -> Result<(), Mou
         _ => return Err(MountFailure::Program { program: PROGRAM, place, status, said }),
     }
     Ok(())
+}
+
+/// `e2fsck -p` would discard such a journal, and report success.
+fn has_lost_journal(device: &Path) -> bool {
+    let dump = |program| Command::new(program).arg("-h").arg(device).env("LC_ALL", "C").output();
+    filesystem::find_program("dumpe2fs").and_then(dump).is_ok_and(|output| {
+        let header = String::from_utf8_lossy(&output.stdout);
+        ["needs_recovery", "\nJournal inode:"].iter().all(|words| header.contains(words))
+            && !header.contains("\nJournal start:")
+    })
 }

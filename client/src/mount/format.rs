@@ -8,6 +8,10 @@ use super::{MountFailure, attachment_of, clients, content, elsewhere};
 use std::fs::File;
 use std::path::Path;
 
+/// Content without a magic number.
+#[doc(hidden)]
+pub const UNKNOWN_CONTENT: &str = "data of an unknown kind, or of an interrupted format";
+
 /// The file system that a volume is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MkfsOptions {
@@ -109,9 +113,6 @@ fn refuse_content(file: &Path, ours: Option<&Image>) -> Result<(), MountFailure>
     };
     match foreign {
         None => Ok(()),
-        Some(at) => Err(MountFailure::HasContent {
-            what: "data of an unknown kind, or of an interrupted format",
-            at,
-        }),
+        Some(at) => Err(MountFailure::HasContent { what: UNKNOWN_CONTENT, at }),
     }
 }

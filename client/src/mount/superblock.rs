@@ -32,6 +32,12 @@ const EXT4_LOG_BLOCK_SIZE: usize = 1048;
 const EXT4_BLOCKS_LOW: usize = 1028;
 const EXT4_BLOCKS_HIGH: usize = 1360;
 const EXT4_STATE: usize = 1082;
+/// `s_blocks_per_group`, `s_reserved_gdt_blocks` and `s_desc_size`.
+const EXT4_GROUP_BLOCKS: usize = 1056;
+const EXT4_RESERVED_DESCRIPTORS: usize = 1230;
+const EXT4_DESCRIPTOR_SIZE: usize = 1278;
+/// `s_feature_incompat`.
+const EXT4_FEATURES: usize = 1120;
 /// `sb_blocksize` and `sb_dblocks`.
 const XFS_BLOCK_SIZE: usize = 4;
 const XFS_BLOCKS: usize = 8;
@@ -54,6 +60,11 @@ pub(super) fn has_errors(path: &Path, offset: u64) -> io::Result<bool> {
     Ok(read(path, offset)?.get(EXT4_STATE).is_some_and(|state| state & 2 != 0))
 }
 
+/// Whether the ext4 at the start of a volume has a journal to replay.
+pub(super) fn needs_recovery(path: &Path) -> io::Result<bool> {
+    Ok(read(path, 0)?.get(EXT4_FEATURES).is_some_and(|features| features & 4 != 0))
+}
+
 /// The size of the file system at the start of a volume.
 pub(super) fn size_bytes(path: &Path, kind: FileSystem) -> Option<u64> {
     let start = read(path, 0).ok()?;
@@ -69,6 +80,19 @@ pub(super) fn size_bytes(path: &Path, kind: FileSystem) -> Option<u64> {
         ),
     };
     blocks.checked_mul(block_bytes.into())
+}
+
+/// The size for which the ext4 at the start of a volume has reserved group descriptors.
+pub(super) fn reserved_size_bytes(path: &Path) -> Option<u64> {
+    let start = read(path, 0).ok()?;
+    let short = |at| number_at(&start, at).map(|it| u64::from(u16::from_le_bytes(it)));
+    let long = |at| number_at(&start, at).map(u32::from_le_bytes);
+    let block = u64::from(1024_u32.checked_shl(long(EXT4_LOG_BLOCK_SIZE)?)?);
+    let group = block * u64::from(long(EXT4_GROUP_BLOCKS)?);
+    // What one block of descriptors describes.
+    let span = group.checked_mul(block / short(EXT4_DESCRIPTOR_SIZE)?.max(32))?;
+    let described = size_bytes(path, FileSystem::Ext4)?.checked_next_multiple_of(span)?;
+    described.checked_add(span.checked_mul(short(EXT4_RESERVED_DESCRIPTORS)?)?)
 }
 
 fn sector_bytes_of(start: &[u8]) -> u32 {

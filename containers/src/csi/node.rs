@@ -11,7 +11,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use tonic::Status;
 
 use super::access::{VolumeAccess, sizes};
-use super::stage::{enlarge, lacks_journal};
+use super::stage::{enlarge, lacks_journal, size_note};
 use super::wire::{self, Empty};
 use super::{CsiDriver, required, topology};
 use crate::local::{at_path, identity, run};
@@ -29,17 +29,26 @@ pub(super) fn full_path(field: &str, path: &str) -> Result<PathBuf, Status> {
     Ok(resolved().unwrap_or_else(|| path.to_owned()))
 }
 
-/// What the kernel knows to be wrong with a mounted file system.
-fn damage(mounted: &Mounted) -> Option<String> {
+/// Whether the kernel has given up on a file system, or on writing it.
+pub(super) fn has_stopped(mounted: &Mounted, read_only: bool) -> bool {
+    let has = |option| mounts::at(&mounted.dir).is_some_and(|it| it.has_option(option));
+    has("shutdown")
+        || mounted.dir.metadata().is_err()
+        || (!read_only && (has("ro") || has("emergency_ro")))
+}
+
+/// What is known to be wrong with a mounted file system.
+fn damage(mounted: &Mounted, read_only: bool) -> Option<&'static str> {
     let counter = Path::new("/sys/fs/ext4").join(mounted.device.file_name()?).join("errors_count");
-    let what = if mounted.skips_journal() {
-        "is mounted without its journal, so files may be missing"
-    } else if fs::read_to_string(counter).is_ok_and(|count| count.trim() != "0") {
-        "has errors; stop its workload for a moment, so that it is checked"
+    if mounted.skips_journal() {
+        Some("is mounted without its journal, so files may be missing")
+    } else if has_stopped(mounted, read_only) {
+        Some("has shut down or become read-only; `dmesg` says why, and a new pod mounts it again")
     } else {
-        mounted.dir.metadata().err().map(|_| "has shut down; `dmesg` says why")?
-    };
-    Some(format!("its file system {what}"))
+        let has_met_errors = fs::read_to_string(counter).is_ok_and(|count| count.trim() != "0");
+        (has_met_errors || (read_only && mounted.has_errors()))
+            .then_some("has errors; the next writable mount checks it")
+    }
 }
 
 impl CsiDriver {
@@ -63,7 +72,9 @@ impl CsiDriver {
     fn staged(&self, id: &str, folder: &Path, access: &VolumeAccess) -> Result<PathBuf, Status> {
         let is_staged = match access.is_block {
             true => self.attached(id).is_ok(),
-            false => self.mounted(id, folder).is_ok_and(|it| !lacks_journal(&it, access)),
+            false => self
+                .mounted(id, folder)
+                .is_ok_and(|it| !lacks_journal(&it, access) && !has_stopped(&it, access.read_only)),
         };
         if !is_staged || self.volumes.is_fenced(id) {
             // The kubelet removes it once it has unstaged the volume.
@@ -141,7 +152,16 @@ impl CsiDriver {
             }
             Some(here) => here.fenced.as_ref().map(|why| format!("fenced: {why}")),
         };
-        let problem = problem.or_else(|| damage(&mount::find(&path)?));
+        let problem = problem.or_else(|| {
+            Some(format!(
+                "its file system {}",
+                damage(&mount::find(&path)?, here.as_ref()?.read_only)?
+            ))
+        });
+        let problem = problem.or_else(|| {
+            let why = fs::read_to_string(size_note(&mount::find(&path)?)).ok()?;
+            Some(format!("its file system is smaller than the volume: {why}"))
+        });
         let usage = |unit, [total, free, available]: [u64; 3]| wire::Usage {
             available,
             total,
@@ -178,7 +198,9 @@ impl CsiDriver {
         let bytes = self.volumes.grow(id, least)?;
         let path = full_path("the volume path", &request.path)?;
         if !read_only && mount::find(&path).is_some() {
-            enlarge(&self.mounted(id, &path)?)?;
+            let mounted = self.mounted(id, &path)?;
+            enlarge(&mounted)?;
+            fs::remove_file(size_note(&mounted)).ok();
         }
         Ok(wire::Capacity { bytes })
     }

@@ -1,6 +1,7 @@
 //! Staging: attaches a volume, and mounts its file system whole: with its journal replayed, at the volume's size.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use ashlar_client::mount::{self, Mounted};
 use ashlar_host::{AttachOptions, FileSystem, MountOptions};
@@ -8,10 +9,10 @@ use tonic::{Code, Status};
 
 use super::access::VolumeAccess;
 use super::controller::client_of;
-use super::node::{device_of, full_path};
+use super::node::{device_of, full_path, has_stopped};
 use super::wire::{self, Empty};
 use super::{CsiDriver, required};
-use crate::local::run;
+use crate::local::{at_path, run};
 use crate::volumes::status;
 
 /// A file system may leave out a shorter end of its volume.
@@ -19,9 +20,19 @@ const UNUSED_BYTES_MIN: u64 = 4 << 20;
 
 pub(super) fn enlarge(mounted: &Mounted) -> Result<(), Status> {
     match mounted.file_system {
-        FileSystem::Ext4 => run("resize2fs", &[&mounted.device]),
+        FileSystem::Ext4 => run("resize2fs", &[&mounted.device]).map_err(|error| {
+            Status::internal(format!(
+                "enlarge a mounted ext4, which needs CAP_SYS_RESOURCE: {}",
+                error.message()
+            ))
+        }),
         FileSystem::Xfs => run("xfs_growfs", &[&"-d", &mounted.device]),
     }
+}
+
+/// The file in the attachment's folder that says why the file system is smaller than its volume, if it is.
+pub(super) fn size_note(mounted: &Mounted) -> PathBuf {
+    mounted.file.parent().unwrap_or(&mounted.file).with_file_name("not-enlarged")
 }
 
 /// Whether the mount may lack files that were synced, and the user has not asked for that.
@@ -84,30 +95,35 @@ struct VolumeStaging<'a> {
 
 impl VolumeStaging<'_> {
     fn for_writers(&self) -> Result<(), Status> {
-        self.check_published()?;
+        let resumes = self.driver.volumes.has_saved_attachment(self.id);
+        self.check_published(resumes)?;
         self.attach(false)?;
         // The controller may have withdrawn it meanwhile, and found nothing to fence.
-        self.check_published()?;
+        self.check_published(resumes)?;
         if self.access.is_block {
             return Ok(());
         }
         let mounted = self.mount()?;
-        // It may have been restored into a larger volume.
-        if !self.is_unused || mounted.unused_bytes().is_some_and(|bytes| bytes < UNUSED_BYTES_MIN) {
+        if !self.is_unused {
             return Ok(());
         }
-        match enlarge(&mounted) {
-            // A mounted ext4 grows only with CAP_SYS_RESOURCE.
-            Err(error) if mounted.file_system == FileSystem::Ext4 => {
-                tracing::info!(volume = self.id, "enlarging it unmounted: {}", error.message());
-                self.driver.volumes.host.unmount(self.folder, false).map_err(status)?;
-                // resize2fs judges the outcome: it refuses what was not checked, or still has errors.
-                drop(run("e2fsck", &[&"-fp", &mounted.file]));
-                run("resize2fs", &[&mounted.file])?;
-                self.mount().map(drop)
-            }
-            enlarged => enlarged,
+        // It may have been restored into a larger volume.
+        let is_whole = mounted.unused_bytes().is_some_and(|bytes| bytes < UNUSED_BYTES_MIN);
+        let mut enlarged = if is_whole { Ok(()) } else { enlarge(&mounted) };
+        if enlarged.is_err() && mounted.can_grow_unmounted() {
+            self.driver.volumes.host.unmount(self.folder, false).map_err(status)?;
+            // resize2fs judges the outcome: it refuses what was not checked, or still has errors.
+            drop(run("e2fsck", &[&"-fp", &mounted.file]));
+            enlarged = run("resize2fs", &[&mounted.file]);
+            self.mount()?;
         }
+        // A volume cannot shrink, so a refusal would lock its workload out for good.
+        let note = size_note(&mounted);
+        fs::remove_file(&note).ok();
+        enlarged.or_else(|error| {
+            tracing::warn!(volume = self.id, "cannot enlarge the file system: {}", error.message());
+            fs::write(&note, error.message()).map_err(at_path(&note))
+        })
     }
 
     fn for_readers(&self) -> Result<(), Status> {
@@ -130,9 +146,12 @@ impl VolumeStaging<'_> {
         };
         match self.mount() {
             Ok(mounted) if !lacks_journal(&mounted, self.access) => return Ok(()),
-            Ok(_) if !self.is_unused => return Err(refused("it is in use on this node")),
+            // Release 91f60c66 has skipped empty journals too.
+            Ok(mounted) if !self.is_unused && mounted.is_clean_ext4() => return Ok(()),
+            Ok(_) if !self.is_unused => return Err(refused("first stop its pods on this node")),
             // Without its journal, the kernel may not mount it at all.
             Err(error) if !self.is_unused || error.code() != Code::Internal => return Err(error),
+            Err(error) if self.is_whole_without_options() => return Err(error),
             Ok(_) | Err(_) => {}
         }
         self.release()?;
@@ -146,13 +165,24 @@ impl VolumeStaging<'_> {
         }
     }
 
+    fn is_whole_without_options(&self) -> bool {
+        let plain = MountOptions::new(self.id, self.folder).options("ro");
+        self.driver.volumes.host.mount(&plain).is_ok_and(|it| !it.journal_skipped)
+    }
+
     /// Refuses a call that has outlived its ControllerPublishVolume. Without a control plane, only an attachment that
     /// this node has already can go on.
-    fn check_published(&self) -> Result<(), Status> {
-        let known =
-            self.driver.volumes.glance(self.id).ok().flatten().and_then(|it| it.publication);
-        if known.is_some_and(|known| !known.client_names.contains(&self.client)) {
-            let why = format!("{} is not published to this node", self.id);
+    fn check_published(&self, resumes: bool) -> Result<(), Status> {
+        let (volumes, id) = (&self.driver.volumes, self.id);
+        let found = if resumes { volumes.glance(id).ok().flatten() } else { volumes.find(id)? };
+        if found
+            .and_then(|it| it.publication)
+            .is_some_and(|known| !known.client_names.contains(&self.client))
+        {
+            let why = format!(
+                "{id} is not published to this node; if the controller is of an earlier release, upgrade it and run \
+                 `ashlar detach {id} --force`"
+            );
             return Err(Status::failed_precondition(why));
         }
         Ok(())
@@ -170,6 +200,17 @@ impl VolumeStaging<'_> {
 
     fn mount(&self) -> Result<Mounted, Status> {
         let VolumeAccess { file_system, read_only, mount_flags, .. } = self.access;
+        if self.driver.mounted(self.id, self.folder).is_ok_and(|it| has_stopped(&it, *read_only)) {
+            if !self.is_unused {
+                let why = format!(
+                    "the file system of {} has failed; first delete the pods that use it",
+                    self.id
+                );
+                return Err(Status::failed_precondition(why));
+            }
+            // Its last writes have failed already, so there is nothing to sync.
+            nix::mount::umount(self.folder).map_err(|errno| at_path(self.folder)(errno.into()))?;
+        }
         let how = (*file_system, *read_only);
         self.driver.volumes.mount(self.id, self.folder, how, &mount_flags.join(","))?;
         self.driver.mounted(self.id, self.folder)

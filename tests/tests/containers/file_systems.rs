@@ -1,7 +1,5 @@
 //! Journals that were not replayed, and damage.
 
-use std::os::unix::fs::OpenOptionsExt;
-
 use super::*;
 
 fn reader(node: &Plugin, id: &str, kind: &str) -> StageRequest {
@@ -51,6 +49,12 @@ fn a_damaged_ext4_is_repaired_before_a_writable_mount_or_refused_with_the_comman
     let folder = node.publish(&id, "", false);
     write(&folder.join("file"), "kept").unwrap();
     node.unpublish(&id);
+    let generation = || cluster.json("volume show csi-db")["generation"].clone();
+    let (before, mut mistyped) = (generation(), reader(&node, &id, ""));
+    mistyped.capability.as_mut().unwrap().mount.as_mut().unwrap().mount_flags =
+        vec!["nosiud".into()];
+    node.refusal("Node/NodeStageVolume", mistyped);
+    assert_eq!(generation(), before, "a wrong option is no reason for a replay");
     let damage = |how| on_file(&cluster, "debugfs", &["-w", "-R", how]);
     let mount = || {
         let text = fs::read_to_string(node.publish(&id, "", false).join("file"));
@@ -73,35 +77,37 @@ fn a_damaged_ext4_is_repaired_before_a_writable_mount_or_refused_with_the_comman
 
     damage("unlink lost+found");
     damage("ssv state 3");
-    let refusal = node.call::<Empty>("Node/NodeStageVolume", node.stage(&id, "")).unwrap_err();
-    assert!(refusal.message().contains("`e2fsck -f "), "{refusal}");
+    let read = node.publish_as(reader(&node, &id, ""), true);
+    assert!(node.statistics(&id, &read).condition.unwrap().abnormal);
+    node.unpublish(&id);
     cluster.refuses(&format!("mount csi-db {}", folder.display()), "`e2fsck -f ");
-    on_file(&cluster, "e2fsck", &["-fy"]);
+    for more in [&[][..], &["feature needs_recovery", "zap_block -f <8> 0"]] {
+        more.iter().for_each(|how| damage(how));
+        let refusal = node.call::<Empty>("Node/NodeStageVolume", node.stage(&id, "")).unwrap_err();
+        assert!(refusal.message().contains("`e2fsck -f "), "{refusal}");
+        on_file(&cluster, "e2fsck", &["-fy"]);
+    }
     mount();
 }
 
 #[test]
-fn a_mount_waits_for_a_process_that_has_inherited_the_claim_of_its_device() {
+fn a_file_system_that_has_shut_down_is_mounted_again_for_the_next_pod() {
     let Some(cluster) = zone() else { return };
     let node = Plugin::csi(&cluster, "one");
     let id = node.create(volume("db", 300, "xfs", &[])).volume_id;
-    let stage = node.stage(&id, "xfs");
-    node.twice::<Empty>("Node/NodeStageVolume", stage.clone());
-    let folder = Path::new(&stage.staging_path);
-    let device = ashlar_env::mounts::at(folder).unwrap().source;
-    let _kept = fs::File::open(&device).unwrap();
-    wait::until_ok("the unmount", WITHIN, || nix::mount::umount(folder));
-    let claim = wait::until_ok("the claim", WITHIN, || {
-        fs::File::options().read(true).custom_flags(libc::O_EXCL).open(&device)
-    });
-    std::thread::scope(|threads| {
-        let call = threads.spawn(|| node.call::<Empty>("Node/NodeStageVolume", stage.clone()));
-        wait::throughout(Duration::from_secs(1), || {
-            call.is_finished().then(|| "it gave up".to_owned())
-        });
-        drop(claim);
-        call.join().unwrap().unwrap();
-    });
+    let (folder, publish) =
+        (node.publish(&id, "xfs", false), publication(node.stage(&id, "xfs"), false));
+    assert!(
+        Command::new("xfs_io").args(["-xc", "shutdown"]).arg(&folder).status().unwrap().success()
+    );
+    assert!(node.statistics(&id, &folder).condition.unwrap().abnormal);
+    assert_eq!(node.refusal("Node/NodePublishVolume", publish.clone()), Code::FailedPrecondition);
+    node.twice::<Empty>(
+        "Node/NodeUnpublishVolume",
+        VolumeAtPath { volume_id: id, path: publish.target_path.clone() },
+    );
+    node.twice::<Empty>("Node/NodePublishVolume", publish);
+    write(&folder.join("file"), "works").unwrap();
 }
 
 #[test]

@@ -148,7 +148,7 @@ impl<'a> Model<'a> {
         };
         match (self.published[node], self.staged[node]) {
             (true, Staged::Live) => {
-                assert_eq!(swap(self.value + 1).expect(trace), self.value, "{trace}");
+                assert_eq!(swap(self.value + 1).map_err(|it| it.kind()), Ok(self.value), "{trace}");
                 self.value += 1;
             }
             (true, Staged::Overtaken) => assert!(swap(u64::MAX).is_err(), "{trace}"),

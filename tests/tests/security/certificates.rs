@@ -356,8 +356,8 @@ fn a_new_authority_waits_for_every_copy_of_a_clients_folder() {
     wait::until_ok("the first step", WITHIN, || step(Some(0)));
     wait::until_ok("a wait for the secret alone", WITHIN, || {
         report(&cluster, &path(&cluster, "secret"))?;
-        cluster.line("cert renew --if-due");
-        cluster.line(&format!("--tls-dir {node} cert renew --if-due"));
+        soon(&cluster, "cert renew --if-due");
+        soon(&cluster, &format!("--tls-dir {node} cert renew --if-due"));
         let waits_for = step(None)?.waits_for;
         if waits_for == ["client/kubernetes"] { Ok(()) } else { Err(format!("{waits_for:?}")) }
     });

@@ -71,7 +71,7 @@ const TESTS: &[LongTest] = &[
     test("pauses", 50, LIVE, "pauses::"),
     test("member-crash-points", 60, units("controlplane/raft"), "points::"),
     test("databases", 60, LIVE, "databases::"),
-    test("guest", 10, LIVE, "guest::").indivisible(),
+    test("guest", 16, LIVE, "guest::").indivisible(),
     test("containers", 15, LIVE, "calls_in_any_order"),
     test("failures", 8, LIVE, "failures::"),
     test("daemon-restarts", 8, LIVE, "daemon_restarts::"),

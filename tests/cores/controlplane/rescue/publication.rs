@@ -32,7 +32,7 @@ fn a_volume_is_published_to_one_client_or_for_a_migration_to_two() {
     assert_eq!(published(zone).unwrap(), "");
     assert!(!change(zone, "b", false, true), "its holder is no source of a migration");
     for name in ["a", "b"] {
-        let (volume, generation) = (volume_id(1), ashlar_types::Generation(0));
+        let (volume, generation) = (volume_id(1), Generation(0));
         zone.apply(ZoneAction::Detach { token: None, volume, generation, force: true });
         assert!(change(zone, name, false, false) && !change(zone, "c", false, false));
     }
