@@ -17,9 +17,11 @@ use subjects::Subjects;
 use table::{CompareRow, CompareTable, PreviousRatios};
 
 mod ceph;
+mod database;
 mod disk;
 mod fio;
 pub(crate) mod floor;
+mod journals;
 pub(crate) mod ladder;
 mod loads;
 mod subjects;
@@ -61,9 +63,16 @@ pub(crate) struct CompareOptions {
     /// Leave out Ceph even if it is installed.
     #[arg(long = "no-ceph", action = clap::ArgAction::SetFalse)]
     ceph: bool,
-    /// Measure the library, a mount, vhost-user and pgbench instead, with --dir on a disk.
+    /// Measure the library, TLS, a mount, vhost-user and pgbench instead, with --dir on a disk.
     #[arg(long)]
     disk: bool,
+    /// With --disk: the size of each volume, instead of the largest that fits.
+    #[arg(long, requires = "disk", value_parser = clap::value_parser!(u64).range(1..=1024))]
+    gib: Option<u64>,
+    /// With --disk: another store that takes turns, as its name and the options with which fio reaches a filled volume
+    /// of it. That volume is overwritten.
+    #[arg(long, requires = "disk", num_args = 2, value_names = ["NAME", "FIO_OPTIONS"], allow_hyphen_values = true)]
+    rival: Vec<String>,
 }
 
 impl CompareOptions {
@@ -86,7 +95,7 @@ impl CompareOptions {
 /// # Errors
 /// If a tool is missing, a program fails, a file cannot be read or written, or the user interrupts it.
 pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
-    tools::check_tools()?;
+    if options.disk { tools::check_fio() } else { tools::check_tools() }?;
     // Open both files now to fail early: the measurement takes minutes.
     let former = options.before.as_deref().map(read_former).transpose()?;
     if let Some(path) = &options.json {

@@ -15,5 +15,5 @@ pub use cpu::CpuTime;
 pub use fill::fill;
 pub use joined::ConcatDevice;
 pub use report::{BenchReport, Latency};
-pub use run::{BenchError, Device, run};
+pub use run::{BenchError, Device, run, run_at};
 pub use workload::{Operation, Pattern, Sequence, Workload};

@@ -4,8 +4,9 @@
 //! Written blocks differ from each other, so that nothing in the path can deduplicate them.
 
 use std::future::Future;
+use std::num::NonZeroU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use ashlar_client::Volume;
@@ -71,6 +72,8 @@ struct WorkerState {
     latency: Histogram<u64>,
     buffers: Vec<Bytes>,
     next_buffer: usize,
+    /// When the next operation is due at a fixed rate, from the beginning.
+    due: Duration,
 }
 
 /// Runs `workload` on `device`.
@@ -78,10 +81,23 @@ struct WorkerState {
 /// # Errors
 /// If the workload is invalid, or an operation fails.
 pub async fn run(device: &impl Device, workload: &Workload) -> Result<BenchReport, BenchError> {
+    run_at(device, workload, None).await
+}
+
+/// The same at a fixed rate per second, if one is given. An operation that must wait for a place is timed from when it
+/// was due, so a stall counts for all that it delays.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_at(
+    device: &impl Device,
+    workload: &Workload,
+    rate: Option<NonZeroU32>,
+) -> Result<BenchReport, BenchError> {
     let shared = Mutex::new(WorkerState::new(workload)?);
     let began = Instant::now();
     let mut workers: FuturesUnordered<_> =
-        (0..workload.depth).map(|_| work(device, workload, &shared, began)).collect();
+        (0..workload.depth).map(|_| work(device, workload, &shared, began, rate)).collect();
     while let Some(outcome) = workers.next().await {
         outcome.map_err(BenchError::Operation)?;
     }
@@ -106,7 +122,18 @@ impl WorkerState {
         // Three significant digits; no more are printed.
         let latency =
             Histogram::new(3).map_err(|_| BenchError::Workload("cannot create the histogram"))?;
-        Ok(Self { sequence, latency, buffers: buffers(workload), next_buffer: 0 })
+        Ok(Self {
+            sequence,
+            latency,
+            buffers: buffers(workload),
+            next_buffer: 0,
+            due: Duration::ZERO,
+        })
+    }
+
+    fn next_due(&mut self, rate: NonZeroU32) -> Duration {
+        let next = self.due + Duration::from_secs(1) / rate.get();
+        std::mem::replace(&mut self.due, next)
     }
 
     fn buffer(&mut self) -> Bytes {
@@ -135,10 +162,25 @@ async fn work(
     workload: &Workload,
     shared: &Mutex<WorkerState>,
     began: Instant,
+    rate: Option<NonZeroU32>,
 ) -> anyhow::Result<()> {
     while began.elapsed() < workload.duration {
         let (operation, offset) = lock(shared).sequence.draw();
-        let started = Instant::now();
+        let mut started = Instant::now();
+        if let Some(rate) = rate {
+            let due = lock(shared).next_due(rate);
+            if due >= workload.duration {
+                tokio::time::sleep(workload.duration.saturating_sub(began.elapsed())).await;
+                break;
+            }
+            if began + due > started {
+                tokio::time::sleep_until((began + due).into()).await;
+                // The timer's own delay is not the device's.
+                started = Instant::now();
+            } else {
+                started = began + due;
+            }
+        }
         match operation {
             Operation::Read => {
                 let data = device.read(offset, workload.block_bytes).await;
@@ -162,7 +204,6 @@ async fn work(
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::time::Duration;
 
     use super::*;
     use crate::Pattern;
@@ -216,6 +257,12 @@ mod tests {
         assert!(report.operations >= 8);
         assert!(report.latency.p50_micros > 0.0);
         assert!(report.latency.p50_micros <= report.latency.max_micros);
+    }
+
+    #[tokio::test]
+    async fn a_fixed_rate_is_not_exceeded() {
+        let report = run_at(&Fake::default(), &workload(8), NonZeroU32::new(200)).await.unwrap();
+        assert!(report.operations <= 4, "{report:?}");
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@
 //! cluster of `ashlar dev` it includes the CPU time of all processes of the cluster, which is the
 //! full cost of an operation on one host. Writes overwrite their content.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use ashlar_admin::{Failure, FailureKind};
@@ -52,6 +53,9 @@ pub struct BenchArgs {
     /// Operations in flight.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1024))]
     depth: u32,
+    /// Begin this many operations per second. The latency includes the wait while --depth of them are in flight.
+    #[arg(long, value_name = "COUNT", conflicts_with = "sweep")]
+    rate: Option<NonZeroU32>,
     /// Flush all volumes after each write; write and flush count as one operation.
     #[arg(long)]
     flush: bool,
@@ -168,12 +172,11 @@ async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<Vec<BenchRe
     let workloads = if arguments.sweep { sweep::workloads(&workload) } else { vec![workload] };
     // Spawn a separate task: the runtime polls all sockets whenever it switches between its tasks and its main future,
     // which would add two polls per operation.
-    let (fill, joined) = (arguments.fill, ConcatDevice { devices, each_bytes });
-    let load =
-        spawn_named(
-            "bench",
-            async move { (run_workloads(&joined, &workloads, fill).await, joined) },
-        );
+    let (fill, rate, joined) =
+        (arguments.fill, arguments.rate, ConcatDevice { devices, each_bytes });
+    let load = spawn_named("bench", async move {
+        (run_workloads(&joined, &workloads, fill, rate).await, joined)
+    });
     let (outcome, joined) =
         load.await.map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let detached = detach_all(joined.devices).await;
@@ -216,6 +219,7 @@ async fn run_workloads(
     device: &ConcatDevice<Volume>,
     workloads: &[Workload],
     fill: bool,
+    rate: Option<NonZeroU32>,
 ) -> Result<Vec<BenchReport>, BenchError> {
     if let Some(first) = workloads.first().filter(|_| fill) {
         ashlar_bench::fill(device, first).await?;
@@ -223,7 +227,7 @@ async fn run_workloads(
     let bar = (workloads.len() > 1).then(|| indicatif::ProgressBar::new(workloads.len() as u64));
     let (mut reports, progress) = (Vec::new(), bar.as_ref());
     for workload in workloads {
-        reports.push(run_workload(device, workload).await?);
+        reports.push(run_workload(device, workload, rate).await?);
         progress.inspect(|bar| bar.inc(1));
     }
     Ok(reports)
@@ -232,10 +236,11 @@ async fn run_workloads(
 async fn run_workload(
     device: &ConcatDevice<Volume>,
     workload: &Workload,
+    rate: Option<NonZeroU32>,
 ) -> Result<BenchReport, BenchError> {
     let processes = measured_processes();
     let before = CpuTime::of(&processes);
-    let report = ashlar_bench::run(device, workload).await?;
+    let report = ashlar_bench::run_at(device, workload, rate).await?;
     let cpu = CpuTime::of(&processes).since(before);
     // Without a local cluster, the CPU time of this process alone would be misleading.
     Ok(if processes.len() > 1 { report.with_cpu(cpu) } else { report })

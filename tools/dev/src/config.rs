@@ -26,6 +26,9 @@ pub(super) const CAPACITY_BYTES: u64 = 16 << 30;
 /// Capacity of a small store (`--small`), chosen so that all stores fill within seconds.
 const SMALL_CAPACITY_BYTES: u64 = 128 << 20;
 
+/// For benchmarks: stores of this many GiB, with the journal of an installed node.
+const STORE_VARIABLE: &str = "ASHLAR_DEV_STORE_GIB";
+
 /// Largest number of stores per node in a `dev` cluster.
 pub const STORES_MAX: u8 = 8;
 
@@ -68,7 +71,8 @@ struct NodeConfig<'a> {
     primary_address: String,
     replication_address: String,
     control: Vec<String>,
-    journal_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal_bytes: Option<u64>,
     capacity_bytes: u64,
     readopt_window_seconds: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,6 +119,9 @@ pub(crate) fn write_all(
             config.http_listen = repository.map(|_| http_address(node.primary));
             if small {
                 config.capacity_bytes = SMALL_CAPACITY_BYTES;
+            } else if let Ok(gib) = std::env::var(STORE_VARIABLE) {
+                let gib: u32 = gib.parse().with_context(|| format!("read {STORE_VARIABLE}"))?;
+                (config.capacity_bytes, config.journal_bytes) = (u64::from(gib) << 30, None);
             }
             write(layout, &zone.node_name(node), &config)?;
         }
@@ -178,7 +185,7 @@ fn node_config<'a>(
         primary_address: node.primary.to_string(),
         replication_address: node.replication.to_string(),
         control: zone.endpoints(),
-        journal_bytes: JOURNAL_BYTES,
+        journal_bytes: Some(JOURNAL_BYTES),
         capacity_bytes: CAPACITY_BYTES,
         readopt_window_seconds: READOPT_WINDOW_SECONDS,
         rack: ZONE_NAMES

@@ -1,7 +1,8 @@
 //! `cargo xtask compare --disk`: the ways that people use a volume, with its replicas on a disk.
 //!
-//! The library, a mount and vhost-user take turns on volumes far larger than the journals. The disk's own counters give
-//! what a write costs it, so nothing else should use it. Then pgbench runs on the mount, and on the same disk directly.
+//! The library without and with TLS, a mount, vhost-user and a rival take turns, on volumes as large as the disk allows
+//! and with the journals of installed nodes. The disk's own counters give what a write costs it, so nothing else should
+//! use it.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,181 +15,211 @@ use nix::sys::stat::{major, minor};
 use super::fio::{self, Fio};
 use super::loads::{BenchLoad, BenchRun, LOADS};
 use super::table::{grouped, median, sorted};
-use super::{CompareOptions, subjects, tools};
+use super::{CompareOptions, database, journals, subjects, tools};
 use crate::dev::{self, DevRegion};
 use crate::{host, programs};
 
-/// Two volumes with three replicas each, journals, and a database.
-const ROOM_MIB: u64 = 16 << 10;
-const POSTGRES: &str = "/usr/lib/postgresql/15/bin";
-const WAYS: [&str; 3] = ["library", "mount", "vhost-user"];
+/// Three volumes with three replicas each, and a tenth to spare.
+const ROOM_PER_GIB: u64 = 10;
+/// Journals, and a database.
+const ROOM_BESIDE_GIB: u64 = 6;
+/// A store's map costs no more per write beyond this size, and filling takes ten minutes on a slow disk.
+const VOLUME_GIB_MAX: u64 = 32;
+const WAYS: [&str; 4] = ["library", "with TLS", "mount", "vhost-user"];
+/// Writes per second at which the tail is measured, and for how long: several checkpoints.
+const TAIL: (u32, u32) = (2_500, 8);
 
 struct DiskZone {
     ashlar: PathBuf,
-    vhost: PathBuf,
     folder: PathBuf,
+    gib: u64,
+    _dev: DevRegion,
+}
+
+struct DiskSubjects {
+    plain: DiskZone,
+    tls: DiskZone,
+    vhost: PathBuf,
+    /// Its name, and the options of fio.
+    rival: Option<[String; 2]>,
 }
 
 /// A run, and the disk's writes, KiB and flushes for each of its requests.
 type DiskRun = (BenchRun, [f64; 3]);
 
-fn middle<T>(turns: &[T], value: impl Fn(&T) -> f64) -> f64 {
+pub(super) fn middle<T>(turns: &[T], value: impl Fn(&T) -> f64) -> f64 {
     median(&sorted(turns.iter().map(value)))
 }
 
 pub(super) fn measure(ashlar: &Path, options: &CompareOptions) -> anyhow::Result<String> {
     let vhost = super::build_bench(["--example", "vhost"], "examples/vhost")?;
     let folder = subjects::create_folder(&options.place)?;
-    tools::check_space(folder.path(), ROOM_MIB)?;
-    let zone = DiskZone { ashlar: ashlar.to_owned(), vhost, folder: folder.path().to_owned() };
-    zone.counters().context("--dir must be on a disk")?;
-    let _dev = DevRegion::start(dev::command(ashlar, "dev --zones 1 --no-mount"), folder.path())?;
-    let figures = zone.fill().and_then(|()| zone.tables(options.turns));
-    for volume in ["raw", "files"] {
-        zone.ashlar(&format!("detach {volume} --force")).ok();
-    }
-    Ok(format!(
-        "{}. Medians of {} turns.\n\n{}",
-        host::describe(folder.path()),
+    counters(folder.path()).context("--dir must be on a disk")?;
+    let fits =
+        (tools::free_mib(folder.path())? >> 10).saturating_sub(ROOM_BESIDE_GIB) / ROOM_PER_GIB;
+    let gib = options.gib.unwrap_or(fits.clamp(1, VOLUME_GIB_MAX));
+    tools::check_space(folder.path(), (gib * ROOM_PER_GIB + ROOM_BESIDE_GIB) << 10)?;
+    eprintln!("filling three volumes of {gib} GiB");
+    let plain = DiskZone::start(ashlar, folder.path().join("plain"), gib, "")?;
+    let tls = DiskZone::start(ashlar, folder.path().join("tls"), gib, " --tls")?;
+    plain.ashlar(&format!("volume create files --size {}GiB --wait", gib + 1 + gib / 8))?;
+    plain.ashlar("mount files mounted --mkfs ext4")?;
+    plain.fio().fill()?;
+    let (all, turns) = (
+        DiskSubjects { plain, tls, vhost, rival: options.rival.first_chunk().cloned() },
         options.turns,
-        figures?
-    ))
+    );
+    let tables =
+        [all.speeds(turns)?, all.tails(turns)?, database::pgbench(&all.plain.folder, turns)?];
+    let host = host::describe(folder.path());
+    Ok(format!("{host}, volumes of {gib} GiB. Medians of {turns} turns.\n\n{}", tables.join("\n")))
+}
+
+/// Writes, KiB and flushes so far (the kernel's `Documentation/block/stat.rst`). Linux counts a flush as a write too.
+fn counters(folder: &Path) -> anyhow::Result<[f64; 3]> {
+    let device = fs::metadata(folder)?.dev();
+    let text =
+        fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)))?;
+    let field = |place| {
+        text.split_whitespace().nth(place).and_then(|it| it.parse().ok()).unwrap_or(f64::NAN)
+    };
+    Ok([field(4) - field(15), field(6) / 2.0, field(15)])
 }
 
 impl DiskZone {
+    fn start(ashlar: &Path, folder: PathBuf, gib: u64, flags: &str) -> anyhow::Result<Self> {
+        fs::create_dir(&folder)?;
+        let mut command =
+            dev::command(ashlar, &format!("dev --zones 1 --members 1 --no-mount{flags}"));
+        command.env("ASHLAR_DEV_STORE_GIB", (4 * gib + 8).to_string());
+        let zone = Self {
+            _dev: DevRegion::start(command, &folder)?,
+            ashlar: ashlar.to_owned(),
+            folder,
+            gib,
+        };
+        zone.ashlar(&format!("volume create raw --size {gib}GiB --wait"))?;
+        zone.bench("--fill --seconds 1").map(|_| zone)
+    }
+
     fn ashlar(&self, arguments: &str) -> anyhow::Result<String> {
         let arguments = format!("--timeout 60 {arguments}");
         programs::run("ashlar", &mut dev::command(&self.ashlar, &arguments), &self.folder)
     }
 
-    fn run(&self, line: &str) -> anyhow::Result<String> {
-        programs::run("program", &mut fio::command(line), &self.folder)
+    fn bench(&self, options: &str) -> anyhow::Result<BenchRun> {
+        // With the offsets of the last run, a read would find what that has left in memory.
+        let seed = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+        BenchRun::of_bench(
+            &self.ashlar(&format!("bench raw --overwrite --seed {seed} {options} -o json"))?,
+        )
     }
 
     fn fio(&self) -> Fio {
-        let target = "--ioengine=io_uring --direct=1 --filename=mounted/file --size=2g".to_owned();
-        Fio { folder: self.folder.clone(), target, command: fio::command }
+        self.fio_at(&format!(
+            "--ioengine=io_uring --direct=1 --filename=mounted/file --size={}g",
+            self.gib
+        ))
     }
 
-    fn fill(&self) -> anyhow::Result<()> {
-        eprintln!("filling the volumes");
-        self.ashlar("volume create raw --size 2GiB --wait")?;
-        self.ashlar("bench raw --overwrite --fill --seconds 1")?;
-        self.ashlar("volume create files --size 3GiB --wait")?;
-        self.ashlar("mount files mounted --mkfs ext4")?;
-        self.fio().fill()
+    fn fio_at(&self, target: &str) -> Fio {
+        Fio {
+            folder: self.folder.clone(),
+            target: format!("{target} --randrepeat=0"),
+            command: fio::command,
+        }
     }
+}
 
-    /// Writes, KiB and flushes so far (the kernel's `Documentation/block/stat.rst`).
-    fn counters(&self) -> anyhow::Result<[f64; 3]> {
-        let device = fs::metadata(&self.folder)?.dev();
-        let text =
-            fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)))?;
-        let field = |place| {
-            text.split_whitespace().nth(place).and_then(|it| it.parse().ok()).unwrap_or(f64::NAN)
-        };
-        Ok([field(4), field(6) / 2.0, field(15)])
+impl Drop for DiskZone {
+    fn drop(&mut self) {
+        for volume in ["raw", "files"] {
+            self.ashlar(&format!("detach {volume} --force")).ok();
+        }
     }
+}
 
+impl DiskSubjects {
     fn one(&self, way: &str, load: &BenchLoad) -> anyhow::Result<DiskRun> {
-        let before = self.counters()?;
-        let run = match way {
-            "library" => BenchRun::of_bench(
-                &self.ashlar(&format!("bench raw --overwrite {} -o json", load.for_bench()))?,
-            )?,
-            "mount" => self.fio().run(load, &[])?,
+        let (plain, before) = (&self.plain, counters(&self.plain.folder)?);
+        let run = match (way, &self.rival) {
+            ("library", _) => plain.bench(&load.for_bench())?,
+            ("with TLS", _) => self.tls.bench(&load.for_bench())?,
+            ("mount", _) => plain.fio().run(load, &[])?,
+            // Each of Ashlar's writes is durable. The rival's are once for each full queue.
+            (_, Some([name, target])) if name == way => {
+                let every = if load.only_writes() { load.depth } else { 0 };
+                plain.fio_at(&format!("{target} --fsync={every}")).run(load, &[])?
+            }
             _ => {
-                self.ashlar("attach raw --no-fuse --vhost-user raw.sock")?;
+                plain.ashlar("attach raw --no-fuse --vhost-user raw.sock")?;
                 let mut driver = std::process::Command::new(&self.vhost);
                 driver.arg("raw.sock").args(load.for_bare().split(' '));
-                let report = programs::run("vhost", &mut driver, &self.folder)?;
-                self.ashlar("detach raw")?;
+                let report = programs::run("vhost", &mut driver, &plain.folder)?;
+                plain.ashlar("detach raw")?;
                 BenchRun::of_driver(&serde_json::from_str(&report)?, 0.0)?
             }
         };
-        let mut cost = self.counters()?;
+        let mut cost = counters(&plain.folder)?;
         let requests = run.iops * load.time.as_secs_f64();
         cost.iter_mut().zip(before).for_each(|(now, before)| *now = (*now - before) / requests);
         eprintln!("{}, {way}: {:.0}/s", load.name, run.iops);
         Ok((run, cost))
     }
 
-    fn tables(&self, turns: u32) -> anyhow::Result<String> {
-        let mut speeds = "| 4 KiB unless named | library, per second | mount : library | vhost-user : library | \
-            p99.9 of the three, ms |\n|---|--:|--:|--:|--:|\n"
-            .to_owned();
+    /// Ratios to the rival, or else to the library.
+    fn speeds(&self, turns: u32) -> anyhow::Result<String> {
+        let ways: Vec<&str> =
+            self.rival.iter().map(|[name, _]| name.as_str()).chain(WAYS).collect();
+        let names = ways.join(" | ").replacen(" |", ", per second |", 1);
+        let mut speeds =
+            format!("| 4 KiB unless named | {names} |\n|---|{}\n", "--:|".repeat(ways.len()));
         let mut costs =
             "| for each write of the library | disk writes | KiB | flushes |\n|---|--:|--:|--:|\n"
                 .to_owned();
         for load in LOADS.iter().filter_map(BenchLoad::on_disk) {
-            let turn = |_| {
-                let [library, mount, vhost] = WAYS.map(|way| self.one(way, &load));
-                anyhow::Ok([library?, mount?, vhost?])
-            };
-            let all = (0..turns).map(turn).collect::<anyhow::Result<Vec<_>>>()?;
-            let of = |way: usize, value: fn(&DiskRun, &DiskRun) -> f64| {
-                middle(&all, |turn @ [library, ..]| {
-                    turn.get(way).map_or(f64::NAN, |run| value(run, library))
-                })
-            };
-            let [mount, vhost] =
-                [1, 2].map(|way| of(way, |run, library| run.0.iops / library.0.iops));
-            let tails =
-                [0, 1, 2].map(|way| format!("{:.1}", of(way, |run, _| run.0.p999_micros / 1e3)));
-            let (name, rate) = (load.name, grouped(of(0, |run, _| run.0.iops)));
-            writeln!(
-                speeds,
-                "| {name} | {rate} | {mount:.2} | {vhost:.2} | {} |",
-                tails.join(", ")
-            )?;
-            if name.contains("write") {
+            let turn = |_| ways.iter().map(|way| self.one(way, &load)).collect();
+            let all: Vec<Vec<DiskRun>> = (0..turns).map(turn).collect::<anyhow::Result<_>>()?;
+            let rate =
+                |turn: &[DiskRun], way: usize| turn.get(way).map_or(f64::NAN, |(run, _)| run.iops);
+            write!(speeds, "| {} | {} |", load.name, grouped(middle(&all, |turn| rate(turn, 0))))?;
+            for way in 1..ways.len() {
+                write!(speeds, " {:.2} |", middle(&all, |turn| rate(turn, way) / rate(turn, 0)))?;
+            }
+            speeds.push('\n');
+            if load.name.contains("write") {
+                let library: Vec<_> =
+                    all.iter().filter_map(|turn| turn.get(ways.len() - WAYS.len())).collect();
                 let [writes, kib, flushes] = [0, 1, 2].map(|nth| {
-                    middle(&all, |[(_, cost), ..]| cost.get(nth).copied().unwrap_or(f64::NAN))
+                    middle(&library, |(_, cost)| cost.get(nth).copied().unwrap_or(f64::NAN))
                 });
-                writeln!(costs, "| {name} | {writes:.2} | {kib:.1} | {flushes:.2} |")?;
+                writeln!(costs, "| {} | {writes:.2} | {kib:.1} | {flushes:.2} |", load.name)?;
             }
         }
-        Ok(format!("{speeds}\n{costs}\n{}", self.pgbench(turns)?))
+        Ok(format!("{speeds}\n{costs}"))
     }
 
-    fn pgbench(&self, turns: u32) -> anyhow::Result<String> {
-        let postgres =
-            |line: String| self.run(&format!("runuser -u postgres -- {POSTGRES}/{line}"));
-        let places =
-            ["direct", "mounted/db"].map(|name| self.folder.join(name).display().to_string());
-        let measured = || {
-            for place in &places {
-                self.run(&format!("install -d -m 700 -o postgres {place}"))?;
-                postgres(format!("initdb --no-sync {place}"))?;
-                let sockets =
-                    format!("listen_addresses = ''\nunix_socket_directories = '{place}'\n");
-                fs::write(format!("{place}/postgresql.auto.conf"), sockets)?;
-                postgres(format!("pg_ctl -D {place} -l {place}/log -w start"))?;
-                postgres(format!("pgbench -h {place} -i -q -s 10 postgres"))?;
-            }
-            let mut table = "| pgbench, scale 10 | the disk alone, per second | mount : disk |\n|---|--:|--:|\n".to_owned();
-            for clients in [1, 8] {
-                let rate = |place: &String| {
-                    let report =
-                        postgres(format!("pgbench -h {place} -c {clients} -T 4 postgres"))?;
-                    let rate = report
-                        .split_once("tps = ")
-                        .and_then(|(_, rest)| rest.split(' ').next()?.parse::<f64>().ok());
-                    rate.context("pgbench reports no rate")
-                };
-                let [direct, mounted] = &places;
-                let all = (0..turns)
-                    .map(|_| Ok((rate(direct)?, rate(mounted)?)))
-                    .collect::<anyhow::Result<Vec<_>>>()?;
-                let (direct, ratio) = (middle(&all, |it| it.0), middle(&all, |it| it.1 / it.0));
-                writeln!(table, "| clients: {clients} | {} | {ratio:.2} |", grouped(direct))?;
-            }
-            Ok(table)
+    fn tails(&self, turns: u32) -> anyhow::Result<String> {
+        let (rate, seconds) = TAIL;
+        let of = |zone: &DiskZone| {
+            zone.bench(&format!("--rate {rate} --depth 256 --seconds {seconds}"))
+                .map(|run| run.p999_micros)
         };
-        let table = measured();
-        places
-            .iter()
-            .for_each(|place| drop(postgres(format!("pg_ctl -D {place} -m immediate stop"))));
-        table
+        let turn = |_| {
+            Ok((
+                journals::tail(&self.plain.folder, rate, seconds)?,
+                of(&self.plain)?,
+                of(&self.tls)?,
+            ))
+        };
+        let all = (0..turns).map(turn).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(format!(
+            "| at {} writes a second | three bare journals | library | with TLS |\n|---|--:|--:|--:|\n\
+             | p99.9, ms | {:.1} | {:.1} | {:.1} |\n",
+            grouped(rate.into()),
+            middle(&all, |turn| turn.0 / 1e3),
+            middle(&all, |turn| turn.1 / 1e3),
+            middle(&all, |turn| turn.2 / 1e3),
+        ))
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct BenchLoad {
     /// Size of an operation.
     block_kib: u32,
     /// Operations in flight.
-    depth: u32,
+    pub(super) depth: u32,
     is_sequential: bool,
     /// Whether each write is followed by a flush.
     flush: bool,
@@ -50,9 +50,7 @@ impl BenchLoad {
     pub(super) fn on_disk(&self) -> Option<Self> {
         let time = if self.counts_cpu { 2 * RUN_TIME } else { RUN_TIME };
         match (self.reads, self.block_kib, self.depth, self.flush) {
-            (100, 4, ..) | (0, 4, 32, _) | (0, 1024, ..) | (.., true) => {
-                Some(Self { time, ..*self })
-            }
+            (100, ..) | (0, 4, 32, _) | (0, 1024, ..) | (.., true) => Some(Self { time, ..*self }),
             _ => None,
         }
     }

@@ -71,13 +71,17 @@ pub(super) fn ceph_version() -> Option<String> {
     version("ceph-mon").and(version("rbd")).and(version("ceph-osd")).filter(|_| engine.is_there())
 }
 
+pub(super) fn free_mib(folder: &Path) -> anyhow::Result<u64> {
+    let room = statvfs(folder).with_context(|| format!("use {}", folder.display()))?;
+    Ok(room.blocks_available().saturating_mul(room.fragment_size()) >> 20)
+}
+
 /// Checks that a folder has free space.
 ///
 /// # Errors
 /// If it has less than `needed_mib`, or is not a folder.
 pub(crate) fn check_space(folder: &Path, needed_mib: u64) -> anyhow::Result<()> {
-    let room = statvfs(folder).with_context(|| format!("use {}", folder.display()))?;
-    let free_mib = room.blocks_available().saturating_mul(room.fragment_size()) >> 20;
+    let free_mib = free_mib(folder)?;
     ensure!(
         free_mib >= needed_mib,
         "{} has {free_mib} MiB free, and {needed_mib} MiB are needed",
