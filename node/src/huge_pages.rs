@@ -1,4 +1,4 @@
-//! Uses huge pages during node startup only.
+//! Puts the heap in huge pages during node startup only.
 //!
 //! A node with 100,000 replicas touches 400 MB at startup, and page faults would take a third of that time. The C
 //! library requests huge pages if an environment variable is set before the process starts. After startup they could
@@ -34,7 +34,7 @@ impl HugePages {
 fn use_host_huge_page_policy() {
     let (variable, value) = ENVIRONMENT;
     if std::env::var(variable).is_ok_and(|set| set.contains(value))
-        && let Err(error) = nix::sys::prctl::set_thp_disable(true)
+        && let Err(error) = ashlar_env::memory::keep_huge_pages_for_buffers()
     {
         tracing::debug!(%error, "cannot disable huge pages");
     }

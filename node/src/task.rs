@@ -268,7 +268,9 @@ impl<S: Storage + 'static> NodeLoop<S> {
         // Channels ring only after they have been polled.
         sources.doorbell.waker().wake();
         loop {
-            let has_work = !self.inputs.is_empty() || self.table.has_unread();
+            let has_work = !self.inputs.is_empty()
+                || self.table.has_unread()
+                || sources.ring.as_ref().is_some_and(|ring| ring.get().ends_soon());
             let is_polling = busy_poll.is_polling();
             let is_pacing = self.core.is_pacing();
             let poll = if is_pacing { Poller::poll_briefly } else { Poller::poll };

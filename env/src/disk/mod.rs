@@ -18,6 +18,7 @@
 mod aligned;
 mod direct;
 mod engine;
+mod lone_reads;
 pub mod mem;
 mod read_ring;
 mod recycled;
@@ -33,6 +34,7 @@ pub use direct::RealDisk;
 pub use engine::{BATCH_DEPTH, EngineChoice, IoBuf, IoEngine, IoOp};
 pub use read_ring::ReadRing;
 pub use recycled::RecycledBuf;
+pub(crate) use recycled::drop_spare_buffers;
 pub use unsynced::Unsynced;
 
 /// Alignment of memory, offset and length for files opened `direct`. 4 KiB is a multiple of every

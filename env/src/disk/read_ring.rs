@@ -11,11 +11,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::time::Instant;
 
 use io_uring::{IoUring, opcode, types};
 
 use super::RecycledBuf;
 use super::engine::BATCH_DEPTH;
+use super::lone_reads::LoneReads;
 use super::uring::{enter, start_ring};
 
 /// Reads of one file, each tagged with a `T`. Dropping it waits for the reads in flight.
@@ -25,6 +27,7 @@ pub struct ReadRing<T> {
     /// By their number in the ring; at most [`BATCH_DEPTH`].
     in_flight: BTreeMap<u64, (T, RecycledBuf)>,
     next: u64,
+    lone: LoneReads,
 }
 
 impl<T> ReadRing<T> {
@@ -34,7 +37,7 @@ impl<T> ReadRing<T> {
     /// If the kernel or the sandbox refuses io_uring.
     pub fn new(file: BorrowedFd<'_>) -> io::Result<Self> {
         let (ring, file) = (start_ring()?, file.try_clone_to_owned()?);
-        Ok(Self { ring, file, in_flight: BTreeMap::new(), next: 0 })
+        Ok(Self { ring, file, in_flight: BTreeMap::new(), next: 0, lone: LoneReads::default() })
     }
 
     /// Submits reads, each given by offset and length, both multiples of [`IO_ALIGN`](super::IO_ALIGN). Takes only as
@@ -62,6 +65,13 @@ impl<T> ReadRing<T> {
         while !self.ring.submission().is_empty() {
             enter(&self.ring, 0);
         }
+        self.lone.on_begun(Instant::now(), self.in_flight.len());
+    }
+
+    /// Whether its only read will probably end before the caller could sleep and wake again.
+    #[must_use]
+    pub fn ends_soon(&self) -> bool {
+        self.lone.awake_until().is_some_and(|until| Instant::now() < until)
     }
 
     /// Collects completed reads; never blocks. A failed or short read has no content: retry it with a plain call to get
@@ -75,6 +85,7 @@ impl<T> ReadRing<T> {
             let is_whole = usize::try_from(entry.result()) == Ok(buf.len());
             ended.push((read, is_whole.then_some(buf)));
         }
+        self.lone.on_ended(Instant::now());
         ended
     }
 

@@ -1,4 +1,4 @@
-//! A pool of large buffers, and of single pages.
+//! A pool of large buffers, and of single pages. Large ones come from huge pages first (`memory/arena.rs`).
 //!
 //! The C library returns large blocks to the kernel when they are freed. The next allocation then takes a page fault
 //! for every 4 KiB, which costs more than all processing of its content. A new page, which each small read needs, must be
@@ -9,6 +9,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{AlignedBuf, IO_ALIGN};
+use crate::memory::HugeBuf;
 
 /// Smaller buffers are not pooled, except for single pages: the C library reuses them itself.
 const BYTES_MIN: usize = 64 << 10;
@@ -25,6 +26,10 @@ static SPARE_PAGES: Mutex<Vec<AlignedBuf>> = Mutex::new(Vec::new());
 fn lock<T>(pool: &Mutex<T>) -> MutexGuard<'_, T> {
     // Plain data, consistent after each statement.
     pool.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn drop_spare_buffers() {
+    let _freed_outside_the_lock = std::mem::take(&mut *lock(&SPARE));
 }
 
 /// Unused buffers, oldest first.
@@ -63,9 +68,15 @@ impl Spare {
 #[derive(Debug)]
 pub struct RecycledBuf {
     /// Taken when it is dropped.
-    memory: Option<AlignedBuf>,
+    memory: Option<BufferMemory>,
     /// Bytes of it that are used.
     len: usize,
+}
+
+#[derive(Debug)]
+enum BufferMemory {
+    Huge(HugeBuf),
+    Heap(AlignedBuf),
 }
 
 impl RecycledBuf {
@@ -75,10 +86,16 @@ impl RecycledBuf {
         let len = len.max(1).next_multiple_of(IO_ALIGN);
         let spare = match len {
             IO_ALIGN => lock(&SPARE_PAGES).pop(),
+            BYTES_MIN.. if let Some(huge) = HugeBuf::take(len) => {
+                return Self { memory: Some(BufferMemory::Huge(huge)), len };
+            }
             BYTES_MIN.. => lock(&SPARE).take(len),
             _between => None,
         };
-        Self { memory: Some(spare.unwrap_or_else(|| AlignedBuf::zeroed(len))), len }
+        Self {
+            memory: Some(BufferMemory::Heap(spare.unwrap_or_else(|| AlignedBuf::zeroed(len)))),
+            len,
+        }
     }
 
     /// Overwrites the whole buffer with the concatenated parts.
@@ -98,13 +115,13 @@ impl RecycledBuf {
 
 impl From<AlignedBuf> for RecycledBuf {
     fn from(buffer: AlignedBuf) -> Self {
-        Self { len: buffer.len(), memory: Some(buffer) }
+        Self { len: buffer.len(), memory: Some(BufferMemory::Heap(buffer)) }
     }
 }
 
 impl Drop for RecycledBuf {
     fn drop(&mut self) {
-        let Some(buffer) = self.memory.take() else { return };
+        let Some(BufferMemory::Heap(buffer)) = self.memory.take() else { return };
         if buffer.len() >= BYTES_MIN {
             let surplus = lock(&SPARE).keep(buffer);
             // Free them outside the lock: it may take a system call.
@@ -122,13 +139,21 @@ impl Deref for RecycledBuf {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        self.memory.as_ref().and_then(|memory| memory.get(..self.len)).unwrap_or_default()
+        match &self.memory {
+            Some(BufferMemory::Huge(memory)) => memory.as_ref(),
+            Some(BufferMemory::Heap(memory)) => memory.split_at(self.len).0,
+            None => &[],
+        }
     }
 }
 
 impl DerefMut for RecycledBuf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        self.memory.as_mut().and_then(|memory| memory.get_mut(..self.len)).unwrap_or_default()
+        match &mut self.memory {
+            Some(BufferMemory::Huge(memory)) => memory.as_mut(),
+            Some(BufferMemory::Heap(memory)) => memory.split_at_mut(self.len).0,
+            None => &mut [],
+        }
     }
 }
 

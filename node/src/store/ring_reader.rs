@@ -104,6 +104,11 @@ impl RingReader {
         }
     }
 
+    /// See [`ReadRing::ends_soon`].
+    pub(crate) fn ends_soon(&self) -> bool {
+        self.ring().ends_soon()
+    }
+
     /// Blocks until all reads are complete.
     pub(super) fn complete_all(&self) {
         while self.ring().wait() {

@@ -5,6 +5,7 @@
 //! aligned, as the journal requires.
 
 use ashlar_env::disk::IO_ALIGN;
+use ashlar_env::memory::HugeBuf;
 use ashlar_proto::frame::LARGE_BYTES;
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -13,7 +14,11 @@ const SLAB_BYTES: usize = 256 << 10;
 
 /// The free rest of a store's newest slab. A slab is freed with the last content in it.
 #[derive(Debug, Default)]
-pub(crate) struct ContentSlabs(BytesMut);
+pub(crate) struct ContentSlabs {
+    huge: Option<HugeBuf>,
+    /// For when no huge page is ready.
+    heap: BytesMut,
+}
 
 impl ContentSlabs {
     /// Makes whole blocks fit to be kept: aligned, and either large or in a slab.
@@ -23,14 +28,28 @@ impl ContentSlabs {
         if has_own_buffer || blocks.is_empty() {
             return;
         }
-        if self.0.capacity() < blocks.len() {
-            self.0 = BytesMut::with_capacity(SLAB_BYTES.max(blocks.len()) + IO_ALIGN);
-            let padding = self.0.as_ptr().addr().wrapping_neg() % IO_ALIGN;
-            self.0.resize(padding, 0);
-            self.0.advance(padding);
+        let room = self.huge.as_ref().map_or(self.heap.capacity(), |slab| slab.as_ref().len());
+        if room < blocks.len() {
+            *self = Self::of(SLAB_BYTES.max(blocks.len()));
         }
-        self.0.extend_from_slice(blocks);
-        *blocks = self.0.split().freeze();
+        if let Some(mut place) = self.huge.as_mut().and_then(|slab| slab.split_to(blocks.len())) {
+            place.as_mut().copy_from_slice(blocks);
+            *blocks = Bytes::from_owner(place);
+        } else {
+            self.heap.extend_from_slice(blocks);
+            *blocks = self.heap.split().freeze();
+        }
+    }
+
+    fn of(bytes: usize) -> Self {
+        let (huge, mut heap) = (HugeBuf::take(bytes), BytesMut::new());
+        if huge.is_none() {
+            heap = BytesMut::with_capacity(bytes + IO_ALIGN);
+            let padding = heap.as_ptr().addr().wrapping_neg() % IO_ALIGN;
+            heap.resize(padding, 0);
+            heap.advance(padding);
+        }
+        Self { huge, heap }
     }
 }
 
@@ -53,7 +72,8 @@ mod tests {
         };
         let small: Vec<Bytes> = (0..200).map(|nth| adopted(nth, IO_ALIGN).1).collect();
         let slabs_used = small.chunk_by(|a, b| a.as_ptr_range().end == b.as_ptr()).count();
-        assert_eq!(slabs_used, (200 * IO_ALIGN).div_ceil(SLAB_BYTES));
+        // Slabs in a huge page may adjoin.
+        assert!(slabs_used <= (200 * IO_ALIGN).div_ceil(SLAB_BYTES));
         let cases = [(0, IO_ALIGN), (0, LARGE_BYTES), (1, LARGE_BYTES), (1, SLAB_BYTES + IO_ALIGN)];
         assert_eq!(cases.map(|(from, len)| adopted(from, len).0), [true, false, true, true]);
     }
