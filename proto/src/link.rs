@@ -3,7 +3,7 @@
 use crate::connector::Connector;
 use crate::frame::{FrameInput, FrameQueue};
 use ashlar_env::tcp::{self, read_ready, read_ready_into};
-use ashlar_tls::{LinkProtection, Principal, SecuredStream, Subject, TlsSession};
+use ashlar_tls::{LinkProtection, Principal, Subject, TlsSession};
 use ashlar_types::{NodeId, ZoneId};
 use bytes::BytesMut;
 use std::cell::RefCell;
@@ -21,9 +21,8 @@ pub struct DataStream {
     pub protection: LinkProtection,
 }
 
-impl From<SecuredStream> for DataStream {
-    fn from(stream: SecuredStream) -> Self {
-        let (tcp, protection) = stream.into_parts();
+impl From<(TcpStream, LinkProtection)> for DataStream {
+    fn from((tcp, protection): (TcpStream, LinkProtection)) -> Self {
         Self { tcp, protection }
     }
 }
@@ -50,7 +49,7 @@ impl DataStream {
             stream.set_nodelay(true).map(|()| stream)
         };
         let expect = |peer: &Principal| peer.is(&Subject::node(zone, node.0));
-        reach.credentials().connect(expect, dial).await.map(Self::from)
+        reach.credentials().connect_link(expect, dial).await.map(Self::from)
     }
 
     /// Reads what has arrived. Returns 0 if the other side has closed the connection.

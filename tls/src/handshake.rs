@@ -7,8 +7,8 @@ use crate::credentials::TrustState;
 use crate::standing::{PeerProof, Standing};
 use crate::token::fingerprint;
 use crate::{
-    AuthorityList, CertificateAuthority, CertificateTerms, Credentials, Principal, SecuredStream,
-    TrustPolicy, invalid,
+    AuthorityList, CertificateAuthority, CertificateTerms, Credentials, LinkProtection, Principal,
+    SecuredStream, TrustPolicy, invalid,
 };
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring::cipher_suite};
@@ -25,7 +25,6 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The first byte of TLS. No other protocol of Ashlar begins with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -42,6 +41,21 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     ];
     Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() })
 });
+
+pub(crate) type PeerChain = Vec<CertificateDer<'static>>;
+
+/// A kind of connection: a stream, or a socket that its owner polls. Each must end [`Self::with`] its standing.
+pub(crate) trait Securable: Sized {
+    fn plain(tcp: TcpStream) -> Self;
+    async fn connect(config: Arc<ClientConfig>, tcp: TcpStream) -> io::Result<(Self, PeerChain)>;
+    async fn accept(config: Arc<ServerConfig>, tcp: TcpStream) -> io::Result<(Self, PeerChain)>;
+    fn with(self, standing: impl FnOnce(&TcpStream) -> Standing) -> Self;
+}
+
+/// A peer is judged by the subject of its certificate, not by its address.
+pub(crate) fn unnamed() -> ServerName<'static> {
+    ServerName::from(Ipv4Addr::UNSPECIFIED)
+}
 
 /// What a complete folder yields.
 pub(crate) struct TlsKeys {
@@ -109,6 +123,7 @@ impl TlsKeys {
             .with_client_cert_verifier(Arc::new(KeyPossession(roots.subjects())));
         let mut server = server.with_single_cert(chain, key).map_err(mismatch)?;
         (server.send_tls13_tickets, server.ignore_client_order) = (0, true);
+        (client.enable_secret_extraction, server.enable_secret_extraction) = (true, true);
         let roots = Arc::new(roots);
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&PROVIDER));
@@ -221,9 +236,29 @@ impl Credentials {
         expect: impl Fn(&Principal) -> Result<(), String>,
         dial: impl Fn() -> F,
     ) -> io::Result<SecuredStream> {
+        self.connect_as(expect, dial).await
+    }
+
+    /// The same for callers that read and write the socket themselves.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn connect_link<F: Future<Output = io::Result<TcpStream>>>(
+        &self,
+        expect: impl Fn(&Principal) -> Result<(), String>,
+        dial: impl Fn() -> F,
+    ) -> io::Result<(TcpStream, LinkProtection)> {
+        self.connect_as(expect, dial).await
+    }
+
+    pub(crate) async fn connect_as<S: Securable, F: Future<Output = io::Result<TcpStream>>>(
+        &self,
+        expect: impl Fn(&Principal) -> Result<(), String>,
+        dial: impl Fn() -> F,
+    ) -> io::Result<S> {
         let (version, state) = (self.version(), self.current());
         let standing = |peer, tcp: &TcpStream| Standing::new(self, (version, &state), peer, tcp);
-        let plain = |tcp| SecuredStream::plain(standing(Principal::Anybody, &tcp), tcp);
+        let plain = |tcp| S::plain(tcp).with(|tcp| standing(Principal::Anybody, tcp));
         let (config, mut roots, policy) = match &state {
             TrustState::Plain => return dial().await.map(plain),
             TrustState::Broken(why) => return Err(invalid(why)),
@@ -236,8 +271,7 @@ impl Credentials {
                 (Arc::clone(&keys.client), Arc::clone(&keys.roots), Arc::clone(policy))
             }
         };
-        let unnamed = ServerName::from(Ipv4Addr::UNSPECIFIED);
-        let tls = match TlsConnector::from(config).connect(unnamed, dial().await?).await {
+        let (tls, chain) = match S::connect(config, dial().await?).await {
             Ok(tls) => tls,
             Err(_) if policy.allows_plain => return dial().await.map(plain),
             Err(error) => {
@@ -246,21 +280,16 @@ impl Credentials {
                 )));
             }
         };
-        let (tcp, connection) = tls.get_ref();
         if let TrustState::Pinned(authority) = &state {
-            let pinned = connection
-                .peer_certificates()
-                .into_iter()
-                .flatten()
-                .filter(|one| fingerprint(one) == *authority);
+            let pinned = chain.iter().filter(|one| fingerprint(one) == *authority);
             Arc::make_mut(&mut roots).add_parsable_certificates(pinned.cloned());
         }
-        let proof = PeerProof::new(connection.peer_certificates(), true);
+        let proof = PeerProof::new(Some(&chain), true);
         let peer =
             judge(&proof, &policy, |first, others, at| verify_server(first, others, &roots, at));
         let peer = Principal::Certified(peer.map_err(invalid)?);
         expect(&peer).map_err(invalid)?;
-        Ok(SecuredStream::tls(standing(peer, tcp).by(proof, &state), tls.into()))
+        Ok(tls.with(|tcp| standing(peer, tcp).by(proof, &state)))
     }
 
     /// Finds out who has connected. `protocol` is the one that ALPN agrees on, if any.
@@ -272,11 +301,27 @@ impl Credentials {
         tcp: TcpStream,
         protocol: Option<&str>,
     ) -> io::Result<SecuredStream> {
+        self.accept_as(tcp, protocol).await
+    }
+
+    /// The same for callers that read and write the socket themselves.
+    ///
+    /// # Errors
+    /// As [`Self::accept`]: check [`LinkProtection::peer`].
+    pub async fn accept_link(&self, tcp: TcpStream) -> io::Result<(TcpStream, LinkProtection)> {
+        self.accept_as(tcp, None).await
+    }
+
+    pub(crate) async fn accept_as<S: Securable>(
+        &self,
+        tcp: TcpStream,
+        protocol: Option<&str>,
+    ) -> io::Result<S> {
         let (version, state) = (self.version(), self.current());
         let standing = |peer, tcp: &TcpStream| Standing::new(self, (version, &state), peer, tcp);
         let (keys, policy) = match &state {
             TrustState::Plain => {
-                return Ok(SecuredStream::plain(standing(Principal::Anybody, &tcp), tcp));
+                return Ok(S::plain(tcp).with(|tcp| standing(Principal::Anybody, tcp)));
             }
             TrustState::Ready(keys, policy) => (keys, policy),
             TrustState::Broken(why) => return Err(invalid(why)),
@@ -291,15 +336,14 @@ impl Credentials {
                 } else {
                     Principal::Stranger("TLS is required".into(), None)
                 };
-                return Ok(SecuredStream::plain(standing(peer, &tcp), tcp));
+                return Ok(S::plain(tcp).with(|tcp| standing(peer, tcp)));
             }
             let mut config = ServerConfig::clone(&keys.server);
             config.alpn_protocols.extend(protocol.map(Vec::from));
-            let tls = TlsAcceptor::from(Arc::new(config)).accept(tcp).await?;
-            let (tcp, connection) = tls.get_ref();
-            let proof = PeerProof::new(connection.peer_certificates(), false);
+            let (tls, chain) = S::accept(Arc::new(config), tcp).await?;
+            let proof = PeerProof::new(Some(&chain), false);
             let peer = caller(keys, &proof, policy);
-            Ok(SecuredStream::tls(standing(peer, tcp).by(proof, &state), tls.into()))
+            Ok(tls.with(|tcp| standing(peer, tcp).by(proof, &state)))
         };
         tokio::time::timeout(ACCEPT_WITHIN, accept).await?
     }

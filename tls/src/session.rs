@@ -3,16 +3,25 @@
 //! A poller sees neither what has been read from the socket but not passed on ([`LinkProtection::has_unread`]), nor what
 //! has been encrypted but not sent ([`TlsSession::flush`]).
 
+mod records;
+mod start;
+
 use crate::standing::Standing;
 use crate::{Principal, invalid};
 use bytes::{Buf, BytesMut};
-use rustls::Connection;
-use std::io::{self, BufRead, IoSlice, IoSliceMut, Write};
+use records::{CONTENT_BYTES_MAX, HEADER_BYTES, RecordLayer, record_bytes};
+use std::cell::Cell;
+use std::io::{self, IoSlice, IoSliceMut};
 
-/// Bytes of one read of the socket. rustls by itself would read 4 KiB at a time.
+/// Bytes of one read of the socket.
 const READ_BYTES: usize = 128 << 10;
 /// Bytes that are encrypted for one write, while they are in the processor's cache.
-const WRITE_BYTES: usize = 256 << 10;
+const WRITE_BYTES: usize = 16 * CONTENT_BYTES_MAX;
+
+thread_local! {
+    /// The connections of a thread take turns with one buffer for sending, unless a socket is full.
+    static SPARE_OUTPUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// What a data connection has besides its socket. The default is plain TCP for good.
 #[derive(Debug, Default)]
@@ -42,18 +51,39 @@ impl LinkProtection {
 }
 
 /// The keys and buffers of one connection.
-#[derive(Debug)]
 pub struct TlsSession {
-    pub(crate) connection: Connection,
-    /// Read from the socket, and not yet given to rustls.
+    records: RecordLayer,
+    /// Read from the socket. It begins with `plain` decrypted bytes, and `trailer` more that end their record.
     arrived: BytesMut,
+    plain: usize,
+    trailer: usize,
     has_unread: bool,
+    /// The peer has closed the connection, or this is why nothing more is read.
+    end: Option<Result<(), String>>,
+    /// Records, of which `sent` bytes are written.
+    output: Vec<u8>,
+    sent: usize,
+}
+
+impl std::fmt::Debug for TlsSession {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TlsSession").finish_non_exhaustive()
+    }
 }
 
 impl TlsSession {
-    pub(crate) fn new(mut connection: Connection) -> Box<Self> {
-        connection.set_buffer_limit(Some(WRITE_BYTES));
-        Box::new(Self { connection, arrived: BytesMut::new(), has_unread: true })
+    fn new(records: RecordLayer) -> Box<Self> {
+        let (arrived, output) = Default::default();
+        Box::new(Self {
+            records,
+            arrived,
+            plain: 0,
+            trailer: 0,
+            has_unread: false,
+            end: None,
+            output,
+            sent: 0,
+        })
     }
 
     /// Reads into the spare capacity of `buffer`, which must have some. `receive` does that once for the socket.
@@ -97,29 +127,27 @@ impl TlsSession {
     ) -> io::Result<usize> {
         let (mut count, mut receive) = (0, Some(receive));
         self.has_unread = true;
-        while count < room {
-            let mut reader = self.connection.reader();
-            match reader.fill_buf() {
-                // The peer has closed the connection.
-                Ok([]) => break,
-                Ok(bytes) => {
-                    let taken = bytes.len().min(room - count);
-                    put(bytes.split_at(taken).0);
-                    reader.consume(taken);
-                    count += taken;
-                }
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                Err(_) if !self.arrived.is_empty() => {
-                    let taken = self.connection.read_tls(&mut &self.arrived[..])?;
-                    self.arrived.advance(taken);
-                    self.connection.process_new_packets().map_err(invalid)?;
-                }
-                Err(nothing) => {
+        while count < room && self.end.is_none() {
+            if self.plain > 0 {
+                let taken = self.plain.min(room - count);
+                put(self.arrived.split_at(taken).0);
+                self.arrived.advance(taken);
+                (self.plain, count) = (self.plain - taken, count + taken);
+                continue;
+            }
+            match self.open_next() {
+                Ok(true) => {}
+                Err(error) => self.end = Some(Err(error.to_string())),
+                Ok(false) => {
                     self.has_unread = false;
                     let Some(receive) = receive.take().filter(|_| count == 0) else {
-                        return if count == 0 { Err(nothing) } else { Ok(count) };
+                        return if count == 0 {
+                            Err(io::ErrorKind::WouldBlock.into())
+                        } else {
+                            Ok(count)
+                        };
                     };
-                    self.arrived.reserve(READ_BYTES);
+                    self.arrived.reserve(READ_BYTES - self.arrived.len());
                     if receive(&mut self.arrived)? == 0 {
                         break;
                     }
@@ -127,7 +155,25 @@ impl TlsSession {
                 }
             }
         }
-        Ok(count)
+        match &self.end {
+            Some(Err(why)) if count == 0 => Err(invalid(why)),
+            _ => Ok(count),
+        }
+    }
+
+    /// Decrypts the next record, if all of it has arrived.
+    fn open_next(&mut self) -> io::Result<bool> {
+        self.arrived.advance(std::mem::take(&mut self.trailer));
+        let record = record_bytes(&self.arrived)?.and_then(|len| self.arrived.get_mut(..len));
+        let Some(record) = record else { return Ok(false) };
+        match self.records.open(record)? {
+            Some(plain) => {
+                (self.plain, self.trailer) = (plain, record.len() - HEADER_BYTES - plain)
+            }
+            None => self.end = Some(Ok(())),
+        }
+        self.arrived.advance(HEADER_BYTES);
+        Ok(true)
     }
 
     /// Takes bytes to be sent, once all earlier ones are. `send` writes to the socket. End with [`Self::flush`].
@@ -139,10 +185,12 @@ impl TlsSession {
         slices: &[IoSlice<'_>],
         send: impl FnMut(&[IoSlice<'_>]) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        match self.flush(send)? {
-            true => self.connection.writer().write_vectored(slices),
-            false => Err(io::ErrorKind::WouldBlock.into()),
+        if !self.flush(send)? {
+            return Err(io::ErrorKind::WouldBlock.into());
         }
+        let count = WRITE_BYTES.min(slices.iter().map(|slice| slice.len()).sum());
+        self.output = SPARE_OUTPUT.take();
+        self.records.seal(slices, count, &mut self.output).map(|()| count)
     }
 
     /// Returns whether everything is sent.
@@ -151,33 +199,20 @@ impl TlsSession {
     /// The connection has ended.
     pub fn flush(
         &mut self,
-        send: impl FnMut(&[IoSlice<'_>]) -> io::Result<usize>,
+        mut send: impl FnMut(&[IoSlice<'_>]) -> io::Result<usize>,
     ) -> io::Result<bool> {
-        let mut socket = VectoredWriter(send);
-        while self.connection.wants_write() {
-            match self.connection.write_tls(&mut socket) {
+        while let Some(rest @ [_, ..]) = self.output.get(self.sent..) {
+            match send(&[IoSlice::new(rest)]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(_) => {}
+                Ok(count) => self.sent += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
             }
         }
+        if std::mem::take(&mut self.sent) > 0 {
+            self.output.clear();
+            SPARE_OUTPUT.set(std::mem::take(&mut self.output));
+        }
         Ok(true)
-    }
-}
-
-struct VectoredWriter<F>(F);
-
-impl<F: FnMut(&[IoSlice<'_>]) -> io::Result<usize>> Write for VectoredWriter<F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0(&[IoSlice::new(bytes)])
-    }
-
-    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0(slices)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

@@ -1,13 +1,16 @@
 //! A connection after its handshake, for users of tokio's streams. It fails once it has lost its standing.
 
+use crate::handshake::{PeerChain, Securable, unnamed};
 use crate::standing::Standing;
-use crate::{LinkProtection, Principal, TlsSession, now_millis};
+use crate::{Principal, now_millis};
+use rustls::{ClientConfig, ServerConfig};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 trait Duplex: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
@@ -26,13 +29,33 @@ pub struct SecuredStream {
     ends_millis: Option<u64>,
 }
 
-impl SecuredStream {
-    pub(crate) const fn plain(standing: Standing, tcp: TcpStream) -> Self {
-        Self { carrier: Carrier::Plain(tcp), standing, ends_millis: None }
+impl Securable for SecuredStream {
+    fn plain(tcp: TcpStream) -> Self {
+        Self { carrier: Carrier::Plain(tcp), standing: Standing::default(), ends_millis: None }
     }
 
-    pub(crate) fn tls(standing: Standing, tls: TlsStream<TcpStream>) -> Self {
-        Self { carrier: Carrier::Tls(Box::new(tls)), standing, ends_millis: None }
+    async fn connect(config: Arc<ClientConfig>, tcp: TcpStream) -> io::Result<(Self, PeerChain)> {
+        Ok(Self::tls(TlsConnector::from(config).connect(unnamed(), tcp).await?.into()))
+    }
+
+    async fn accept(config: Arc<ServerConfig>, tcp: TcpStream) -> io::Result<(Self, PeerChain)> {
+        Ok(Self::tls(TlsAcceptor::from(config).accept(tcp).await?.into()))
+    }
+
+    fn with(mut self, standing: impl FnOnce(&TcpStream) -> Standing) -> Self {
+        self.standing = standing(match &self.carrier {
+            Carrier::Plain(tcp) => tcp,
+            Carrier::Tls(tls) => tls.get_ref().0,
+        });
+        self
+    }
+}
+
+impl SecuredStream {
+    fn tls(tls: TlsStream<TcpStream>) -> (Self, PeerChain) {
+        let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let carrier = Carrier::Tls(Box::new(tls));
+        (Self { carrier, standing: Standing::default(), ends_millis: None }, chain)
     }
 
     /// Who is at the other end.
@@ -58,23 +81,14 @@ impl SecuredStream {
         Self { ends_millis, ..self }
     }
 
-    /// For callers that read and write the socket themselves.
-    #[must_use]
-    pub fn into_parts(self) -> (TcpStream, LinkProtection) {
-        let (tcp, session) = match self.carrier {
-            Carrier::Plain(tcp) => (tcp, None),
-            Carrier::Tls(tls) => match *tls {
-                TlsStream::Client(tls) => {
-                    let (tcp, connection) = tls.into_inner();
-                    (tcp, Some(TlsSession::new(connection.into())))
-                }
-                TlsStream::Server(tls) => {
-                    let (tcp, connection) = tls.into_inner();
-                    (tcp, Some(TlsSession::new(connection.into())))
-                }
-            },
-        };
-        (tcp, LinkProtection { session, standing: self.standing })
+    /// Tests have rustls as the other side of a session.
+    #[cfg(test)]
+    pub(crate) fn into_rustls(self) -> rustls::Connection {
+        let Carrier::Tls(tls) = self.carrier else { panic!("it is plain") };
+        match *tls {
+            TlsStream::Client(tls) => tls.into_inner().1.into(),
+            TlsStream::Server(tls) => tls.into_inner().1.into(),
+        }
     }
 
     fn carrier(self: Pin<&mut Self>) -> io::Result<Pin<&mut dyn Duplex>> {

@@ -1,8 +1,10 @@
 //! Handshakes between two ends on loopback.
 
+mod records;
+
+use crate::handshake::Securable;
 use crate::*;
-use bytes::BytesMut;
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
@@ -45,6 +47,19 @@ async fn meet(
     client: &Credentials,
     server: &Credentials,
 ) -> io::Result<(SecuredStream, SecuredStream)> {
+    meet_as(client, server).await
+}
+
+type PolledLink = (TcpStream, LinkProtection);
+
+async fn link(client: &Credentials, server: &Credentials) -> (PolledLink, PolledLink) {
+    meet_as(client, server).await.unwrap()
+}
+
+async fn meet_as<C: Securable, S: Securable>(
+    client: &Credentials,
+    server: &Credentials,
+) -> io::Result<(C, S)> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dial = async || {
         let tcp = TcpStream::connect(listener.local_addr()?).await?;
@@ -54,8 +69,8 @@ async fn meet(
         }
         Ok(tcp)
     };
-    let accept = async { server.accept(listener.accept().await?.0, None).await };
-    tokio::try_join!(client.connect(|peer| peer.may(Permission::Member), dial), accept)
+    let accept = async { server.accept_as(listener.accept().await?.0, None).await };
+    tokio::try_join!(client.connect_as(|peer| peer.may(Permission::Member), dial), accept)
 }
 
 async fn refusal(client: &Credentials, server: &Credentials) -> String {
@@ -138,7 +153,7 @@ async fn a_revocation_ends_connections_and_covers_renewals_but_not_a_new_enrolme
     let authority = CertificateAuthority::generate().unwrap();
     let (member, client) =
         (Party::named(&authority, "member/a/1"), Party::named(&authority, "client/shop/web"));
-    let (_, mut near) = meet(&client.1, &member.1).await.unwrap().1.into_parts();
+    let (_, mut near) = link(&client.1, &member.1).await.1;
     let terms = client.1.own().unwrap().unwrap();
     assert_eq!((terms.life, terms.hosts.len(), terms.is_due()), (CERTIFICATE_LIFE, 2, false));
     let revoked = [("client/shop/".to_owned(), terms.since_millis)].into();
@@ -155,7 +170,7 @@ async fn a_revocation_ends_connections_and_covers_renewals_but_not_a_new_enrolme
 #[tokio::test]
 async fn a_plain_connection_ends_at_each_step_to_tls_and_there_is_no_way_back() {
     let (authority, member) = (CertificateAuthority::generate().unwrap(), Party::plain());
-    let connect = async || meet(&Credentials::default(), &member.1).await.unwrap().1.into_parts().1;
+    let connect = async || link(&Credentials::default(), &member.1).await.1.1;
     let mut first = connect().await;
     member.equip(&authority, "member/a/1", true);
     let mut second = connect().await;
@@ -171,42 +186,6 @@ async fn a_plain_connection_ends_at_each_step_to_tls_and_there_is_no_way_back() 
     assert!(
         !member.1.allows_plain() && !Credentials::open(member.0.path().into(), true).allows_plain()
     );
-}
-
-#[tokio::test]
-async fn bytes_pass_whole_through_any_pieces_and_through_key_updates_that_are_never_answered() {
-    let authority = CertificateAuthority::generate().unwrap();
-    let member = Party::named(&authority, "member/a/1");
-    let (far, near) = meet(&member.1, &member.1).await.unwrap();
-    let [mut far, mut near] = [far, near].map(|stream| stream.into_parts().1);
-    let sent: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
-    let (mut wire, mut rest, writer) = (Vec::new(), &sent[..], far.session.as_mut().unwrap());
-    let mut send = |slices: &[IoSlice<'_>]| {
-        io::Write::write(&mut wire, &slices[0][..slices[0].len().min(7_001)])
-    };
-    while !rest.is_empty() {
-        rest = &rest[writer.write(&[IoSlice::new(rest)], &mut send).unwrap()..];
-        writer.connection.refresh_traffic_keys().unwrap();
-    }
-    assert!(writer.flush(&mut send).unwrap() && !wire.windows(64).any(|part| part == &sent[..64]));
-    let (mut pieces, mut got) = (wire.chunks(50_003), Vec::<u8>::new());
-    while near.has_unread() || pieces.len() > 0 {
-        let receive = |input: &mut BytesMut| {
-            pieces
-                .next()
-                .inspect(|piece| input.extend_from_slice(piece))
-                .map(<[u8]>::len)
-                .ok_or(io::ErrorKind::WouldBlock.into())
-        };
-        let (mut one, mut two) = ([0; 1_000], [0; 2_001]);
-        let read = near
-            .session
-            .as_mut()
-            .unwrap()
-            .fill(&mut [IoSliceMut::new(&mut one), IoSliceMut::new(&mut two)], receive);
-        got.extend(one.iter().chain(&two).take(read.unwrap_or(0)));
-    }
-    assert!(got == sent);
 }
 
 #[test]
@@ -261,7 +240,7 @@ fn a_token_ends_with_whoever_may_have_made_it() {
 async fn a_connection_outlives_a_renewal_but_not_a_new_certificate() {
     let authority = CertificateAuthority::generate().unwrap();
     let [member, client] = ["member/a/1", "client/a"].map(|name| Party::named(&authority, name));
-    let mut far = meet(&client.1, &member.1).await.unwrap().0.into_parts().1;
+    let mut far = link(&client.1, &member.1).await.0.1;
     let own = client.1.own().unwrap().unwrap();
     // As a member would sign it whose clock is far behind.
     let short = authority.sign(&CertificateTerms { life: HOUR, ..own.clone() }).unwrap();
@@ -281,7 +260,7 @@ async fn an_authority_is_replaced_step_by_step_and_never_comes_back() {
         .folder()
         .write(TlsFile::Authorities, &(old.certificates.clone() + &company.certificates))
         .unwrap();
-    let mut near = meet(&client.1, &member.1).await.unwrap().1.into_parts().1;
+    let mut near = link(&client.1, &member.1).await.1.1;
     let trusting = AuthorityList::read(&old.certificates).advanced(&new.certificates);
     let signing = trusting.clone().advanced("");
     let [trusting, done, signing] =

@@ -66,7 +66,7 @@ async fn handle_connection(
     let mut stores = net.stores.clone();
     stores.mark_unchanged();
     let greeted = async {
-        let mut stream = DataStream::from(net.reach.credentials().accept(stream, None).await?);
+        let mut stream = DataStream::from(net.reach.credentials().accept_link(stream).await?);
         hello::receive(&mut stream, &net, network, full, &mut input)
             .await
             .map(|remote| (stream, remote))

@@ -9,6 +9,20 @@ const ZONE: &[MutantCheck] =
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
+        rule: "no nonce of TLS is used twice",
+        changes: &[("tls/src/session/records.rs", "&self.iv, «self.records - 1»", "0")],
+        noticed_by: TLS,
+    },
+    Mutant {
+        rule: "a key of TLS is replaced before it wears out",
+        changes: &[(
+            "tls/src/session/records.rs",
+            "self.sending.records >= RECORDS_PER_KEY",
+            "false",
+        )],
+        noticed_by: TLS,
+    },
+    Mutant {
         rule: "a revoked certificate is refused",
         changes: &[(
             "tls/src/handshake.rs",
