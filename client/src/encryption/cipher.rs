@@ -33,7 +33,7 @@ impl VolumeCipher {
     }
 
     /// The masks of XTS around one call of AES for a whole block. A call for every 16 bytes, as `xts-mode` makes, takes
-    /// three times as long.
+    /// three times as long, and cannot use VAES, which the `aes` crate chooses where the processor has it.
     fn masked(&self, number: u64, block: &mut [u8], aes: impl Fn(&Aes256, &mut [Block])) {
         let mut first = Block::from(u128::from(number).to_le_bytes());
         self.tweak.encrypt_block(&mut first);

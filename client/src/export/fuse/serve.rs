@@ -43,8 +43,12 @@ struct PendingTable {
 }
 
 impl PendingTable {
+    const fn pending(&self) -> usize {
+        self.slots.len() - self.free.len()
+    }
+
     fn is_all_answered(&self) -> bool {
-        self.is_closed && self.free.len() == self.slots.len()
+        self.is_closed && self.pending() == 0
     }
 }
 
@@ -245,6 +249,7 @@ impl Server {
         let (mut commands, mut buffer) = (Vec::new(), message_buffer());
         while !self.stopping.load(Ordering::Acquire) {
             let len = self.open.kernel.read(&mut buffer)?;
+            let mut is_alone = false;
             if let Some(len) = len {
                 let goes_on = if len >= UNCOPIED_BYTES {
                     let message =
@@ -261,13 +266,16 @@ impl Server {
                 if !goes_on {
                     return Ok(());
                 }
-                if commands.len() < BATCH_MAX && len < LARGE_BYTES {
+                // At depth 1 another read would find nothing, and delay this request.
+                is_alone = commands.len() == 1 && self.open.lock().pending() == 1;
+                if commands.len() < BATCH_MAX && len < LARGE_BYTES && !is_alone {
                     continue;
                 }
             }
             if !commands.is_empty() {
                 self.submit(std::mem::take(&mut commands));
-            } else if len.is_none() {
+            }
+            if len.is_none() || is_alone {
                 self.open.kernel.wait(&self.ours)?;
             }
         }
