@@ -41,6 +41,14 @@ const fn ticket_of(job: &ScratchJob) -> Option<ReadTicket> {
     }
 }
 
+/// Pauses before it waits, so that a run of small writes wakes this thread once, and not for each.
+fn next_job(queued: &mpsc::Receiver<ScratchJob>) -> Option<ScratchJob> {
+    queued.try_recv().ok().or_else(|| {
+        std::thread::sleep(std::time::Duration::from_millis(2));
+        queued.recv().ok()
+    })
+}
+
 impl Scratch {
     pub(crate) const fn new(folder: PathBuf, events: (Arc<StoreEvents>, usize)) -> Self {
         Self { folder, events, jobs: None }
@@ -53,7 +61,7 @@ impl Scratch {
             let (folder, (events, store)) = (self.folder.clone(), self.events.clone());
             let thread = spawn_thread("store-scratch", move || {
                 let mut file = ScratchFile::default();
-                for job in queued {
+                while let Some(job) = next_job(&queued) {
                     let outcome = file.run(&folder, &job).inspect_err(|error| {
                         tracing::debug!(%error, "cannot use the scratch file of snapshots");
                     });

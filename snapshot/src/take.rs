@@ -189,7 +189,8 @@ impl SnapshotRun<'_> {
                 return Ok(ids);
             }
             if !self.request.recut {
-                let why = "the upload was interrupted, and a later moment was not allowed";
+                let why = "the upload was interrupted, and a later moment was not allowed, so a redrive \
+                           cannot help: discard the operation, and take a new snapshot";
                 return Err(SnapshotError::Cut(why.to_owned()));
             }
         }

@@ -121,6 +121,13 @@ impl CopyPace {
         })
     }
 
+    /// The same for uploads: a sixteenth of the minimum, from a quarter of full load. They slow writers down, whose lower
+    /// load would otherwise speed them up again.
+    pub(crate) fn bandwidth_left_for_uploads(&self, timing: &NodeTiming) -> Option<u64> {
+        let for_copies = self.bandwidth_left_for_copies(CopySpeed(0), timing)?;
+        Some((for_copies / 16).max(timing.copy_bytes_per_second_min) / 16)
+    }
+
     const fn is_throttled(&self, timing: &NodeTiming) -> bool {
         timing.copy_bytes_per_second_min > 0 && self.load >= LOAD_MIN
     }

@@ -10,6 +10,7 @@
 
 mod block_set;
 mod marks;
+mod pace;
 mod reads;
 mod scratch;
 mod view;
@@ -151,6 +152,7 @@ impl Snapshots {
     ) {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
         replica.marks.note(range);
+        self.reads.note_write(range.count);
         let mut overrun = Vec::new();
         for view in replica.views.iter_mut().filter(|view| view.lost.is_none()) {
             let parts = view.overwrite(range, SAVES_MAX - self.saves.len());

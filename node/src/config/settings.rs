@@ -139,9 +139,10 @@ keys! {
     copy_bytes_per_second_min: u64 = optional(
         "33554432",
         "bytes per second",
-        "0: copies never wait for clients",
+        "0: copies and uploads never wait for clients",
         "Lowest limit, sent and received, on the rate to [rebuild replicas](../operate/rebuilds.md#how-fast-replicas-are-rebuilt) \
-         under any load. Nodes copy faster if they are less busy, or have fast networks and disks.",
+         under any load. Nodes copy faster if they are less busy, or have fast networks and disks. \
+         Uploads of snapshots get a sixteenth of it.",
     ),
     // Opening the stream takes about 20 ms.
     hears_first_seconds: u64 = optional(

@@ -1,5 +1,7 @@
 //! Holds, views and change marks of one node (design.md section 14).
 
+mod pace;
+
 use crate::zone::node::{
     CLIENT, TIMING, TestNode, acked, block, chunk, config, following, is_done, lsn, mirror, order,
     replica, serving, term, without_2_in_sync, write,

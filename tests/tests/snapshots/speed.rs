@@ -84,6 +84,14 @@ fn rate_during(load: &VolumeLoad, blocks: u64, work: impl FnOnce()) -> f64 {
     (load.written() - before) as f64 / took
 }
 
+fn worker_peak_mib(cluster: &Cluster) -> f64 {
+    let status =
+        fs::read_to_string(format!("/proc/{}/status", bad_days::worker(cluster, "member-1")))
+            .unwrap();
+    let peak = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
+    peak.parse::<f64>().unwrap() / 1_024.0
+}
+
 #[test]
 #[ignore = "slow"]
 fn snapshots_cost_little() {
@@ -149,15 +157,13 @@ fn snapshots_cost_little() {
     let rates = (0..3).map(|_| {
         let alone = rate_during(load, mibs * 256, || std::thread::sleep(Duration::from_secs(2)));
         rate_during(load, mibs * 256, || {
-            pauses.push(take(&cluster, "small --full")["pause_micros"].as_f64().unwrap())
+            let (took, snapshot) = seconds(|| take(&cluster, "small --full"));
+            eprintln!("a full upload beside a writer of {alone:.0}/s: {took:.1} s");
+            pauses.push(snapshot["pause_micros"].as_f64().unwrap())
         }) / alone
     });
     let kept = median(rates.collect());
     card.judge("pause in ms", median(pauses) / 1e3, ..50.0);
-    let status =
-        fs::read_to_string(format!("/proc/{}/status", bad_days::worker(&cluster, "member-1")))
-            .unwrap();
-    let peak = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
-    card.judge("the worker's peak memory in MiB", peak.parse::<f64>().unwrap() / 1_024.0, ..256.0);
-    card.judge("writes during an upload against before", kept, 0.7..);
+    card.judge("the worker's peak memory in MiB", worker_peak_mib(&cluster), ..256.0);
+    card.judge("writes during an upload against before", kept, 0.8..);
 }

@@ -246,6 +246,7 @@ impl DataCore {
             self.snapshots.continue_reads(
                 now,
                 is_sound,
+                self.copy_pace.bandwidth_left_for_uploads(&self.timing),
                 (&mut self.networks, &mut self.tickets),
                 out,
             );

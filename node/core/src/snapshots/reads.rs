@@ -1,8 +1,11 @@
 //! Serves a worker's `List` and `Read`: reads the replica, waits until what was overwritten is saved, and patches it in.
 //!
 //! These reads yield. Only a few are in a store at a time, so that clients' reads wait little. Under a network ceiling
-//! they get what writes and copies leave. While the node takes part in a rebuild, their rate is limited.
+//! they get what writes and copies leave. While the node takes part in a rebuild or is busy (`pace.rs`), their rate
+//! is limited.
 
+use super::pace::UploadPace;
+use super::scratch::ScratchSpace;
 use super::view::{ReplicaView, ViewPatch};
 use super::{OrderedRead, ScratchJob, SnapshotEffect, Snapshots, view_of};
 use crate::context::Tickets;
@@ -30,6 +33,8 @@ const BLOCKS_PER_SECOND_IN_REBUILD: u32 = 8_192;
 const REBUILD_OVER_AFTER: Duration = Duration::from_secs(1);
 /// After this time without progress a read goes before copies, which could otherwise take a whole network for hours.
 const OVERDUE_AFTER: Duration = Duration::from_millis(250);
+/// No read yields to clients for longer: a quarter of the worker's timeout.
+const YIELD_MAX: Duration = Duration::from_secs(5);
 /// Most runs in one `Listed`, so that it fits a frame.
 const RUNS_MAX: usize = 16_384;
 /// Most queries of the store for one `List`: a 1 GiB chunk.
@@ -43,12 +48,19 @@ pub(crate) struct ViewReads {
     begun: Time,
     rebuild_until: Time,
     pace: Pace,
+    beside_clients: UploadPace,
 }
 
 impl Default for ViewReads {
     fn default() -> Self {
         let pace = Pace::new(BLOCKS_PER_SECOND_IN_REBUILD, BLOCKS_PER_STORE_MAX);
-        Self { open: Vec::new(), begun: Time::ZERO, rebuild_until: Time::ZERO, pace }
+        Self {
+            open: Vec::new(),
+            begun: Time::ZERO,
+            rebuild_until: Time::ZERO,
+            pace,
+            beside_clients: UploadPace::default(),
+        }
     }
 }
 
@@ -63,6 +75,8 @@ pub(crate) struct ViewRead {
     /// For a `List`: the runs so far, and the number of queries.
     listed: Option<(Vec<(BlockRange, bool)>, u32)>,
     step: ReadStep,
+    /// When it was queued, and later when it went to the store.
+    since: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -82,12 +96,17 @@ impl ViewRead {
         chunk: ChunkId,
         range: BlockRange,
     ) -> Self {
-        Self { to, request, chunk, range, listed: None, step: ReadStep::Queued }
+        Self { to, request, chunk, range, listed: None, step: ReadStep::Queued, since: None }
     }
 
     pub(crate) fn list(to: Endpoint, request: CutMessage, chunk: ChunkId, from: u32) -> Self {
         let read = Self::read(to, request, chunk, BlockRange::new(from, 0));
         Self { listed: Some((Vec::new(), 0)), ..read }
+    }
+
+    fn can_wait(&self, now: Time) -> bool {
+        matches!(self.step, ReadStep::Queued | ReadStep::InStore(_) | ReadStep::InScratch(..))
+            && self.since.is_some_and(|since| now.since(since) < YIELD_MAX)
     }
 
     fn charge(&self) -> u32 {
@@ -159,6 +178,10 @@ impl ViewReads {
         self.rebuild_until = now + REBUILD_OVER_AFTER;
     }
 
+    pub(super) fn note_write(&mut self, blocks: u32) {
+        self.beside_clients.note_write(blocks);
+    }
+
     pub(crate) fn is_overdue(&self, now: Time) -> bool {
         now.since(self.begun) >= OVERDUE_AFTER
     }
@@ -199,14 +222,25 @@ impl Snapshots {
     }
 
     /// Takes every request as far as it can go now. `is_sound` tells whether a replica may still be read.
+    /// `rate_left` is what the load of clients leaves for uploads, if it limits them.
     pub(crate) fn continue_reads(
         &mut self,
         now: Time,
         is_sound: impl Fn(ChunkId) -> bool,
+        rate_left: Option<u64>,
         (networks, tickets): (&mut NetworkLimiter, &mut Tickets),
         out: &mut NodeOutbox,
     ) {
-        let ViewReads { open, begun, rebuild_until, pace } = &mut self.reads;
+        let ViewReads { open, begun, rebuild_until, pace, beside_clients } = &mut self.reads;
+        let rate_left = rate_left.filter(|_| !self.scratch.values().any(ScratchSpace::is_filling));
+        beside_clients.refill(now, rate_left);
+        // This runs after every batch of requests.
+        if rate_left.is_some()
+            && !beside_clients.allows_read()
+            && open.iter().all(|read| read.can_wait(now))
+        {
+            return;
+        }
         let view = |read: &ViewRead| {
             let view = view_of(&self.replicas, read.chunk, read.request.cut)?;
             // It may have been narrowed since the request came.
@@ -225,6 +259,7 @@ impl Snapshots {
                 }
             };
             let busy = busy.entry(view.store).or_default();
+            let waited = now.since(*read.since.get_or_insert(now));
             read.step = match core::mem::replace(&mut read.step, ReadStep::Queued) {
                 ReadStep::Queued if read.listed.is_some() => {
                     read.continue_list(view, None, tickets, out)
@@ -232,17 +267,22 @@ impl Snapshots {
                 ReadStep::Queued
                     if *busy + read.charge() <= BLOCKS_PER_STORE_MAX
                         && (now >= *rebuild_until || pace.left(now) > 0)
+                        && (rate_left.is_none()
+                            || beside_clients.allows_read()
+                            || waited >= YIELD_MAX)
                         && networks.try_admit_copy(
                             now,
                             read.to,
                             (read.range.count as usize * BLOCK_SIZE, false),
                         ) =>
                 {
-                    *begun = now;
+                    (*begun, read.since) = (now, Some(now));
+                    beside_clients.note_begun(read.range.count);
                     pace.take(now, if now < *rebuild_until { read.charge() as usize } else { 0 });
                     read.begin(view, tickets, out)
                 }
                 ReadStep::Present(data) if !view.is_saving(data.range) => {
+                    beside_clients.note_ended(read.charge(), waited);
                     read.patch(view, data, tickets, out)
                 }
                 waiting => waiting,

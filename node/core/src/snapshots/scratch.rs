@@ -51,9 +51,16 @@ pub(super) struct ScratchSpace {
     /// The view and the number of blocks of each save in progress.
     queued: BTreeMap<ReadTicket, (ChunkId, CutId, usize)>,
     queued_blocks: usize,
+    /// As of the last save.
+    slots_max: u32,
 }
 
 impl ScratchSpace {
+    /// Whether an eighth is used. Uploads then stop yielding: a view is lost when all is.
+    pub(super) const fn is_filling(&self) -> bool {
+        self.slots as usize - self.free.len() > self.slots_max as usize / 8
+    }
+
     /// Allocates slots for the blocks that have data, and adds them to `saved`.
     pub(super) fn save(
         &mut self,
@@ -63,6 +70,7 @@ impl ScratchSpace {
         saved: &mut BTreeMap<u32, ScratchBlock>,
     ) -> Result<ScratchJob, CutRefusal> {
         let count = content.data_blocks();
+        self.slots_max = slots_max;
         if self.slots as usize - self.free.len() + count > slots_max as usize {
             return Err(CutRefusal::NoScratchSpace);
         }
