@@ -242,6 +242,9 @@ async fn run_workload(
     let before = CpuTime::of(&processes);
     let report = ashlar_bench::run_at(device, workload, rate).await?;
     let cpu = CpuTime::of(&processes).since(before);
+    if let Some(rate) = rate.filter(|rate| report.iops < 0.9 * f64::from(rate.get())) {
+        tracing::warn!(target: "ashlar::bench", "{rate} a second were not reached, so the latency is that of a growing queue");
+    }
     // Without a local cluster, the CPU time of this process alone would be misleading.
     Ok(if processes.len() > 1 { report.with_cpu(cpu) } else { report })
 }
