@@ -2,6 +2,7 @@
 //!
 //! Inputs are builders and outputs are non-exhaustive, so that each can grow without breaking a program.
 
+use crate::Locality;
 use crate::control::{ControlError, ControlPlane, per_member_timeout};
 use crate::encryption::{KeySource, Keyring, check_encrypts, refusal, trial};
 use crate::volume::{ATTACH_WITHIN, client_token};
@@ -67,6 +68,7 @@ impl Client {
             volume: volume.to_owned(),
             options: VolumeOptions::default(),
             is_encrypted: false,
+            locality: Locality::default(),
         }
     }
 
@@ -258,6 +260,7 @@ pub struct AttachBuilder<'a> {
     volume: String,
     options: VolumeOptions,
     is_encrypted: bool,
+    locality: Locality,
 }
 
 impl AttachBuilder<'_> {
@@ -285,6 +288,12 @@ impl AttachBuilder<'_> {
         self
     }
 
+    /// What moves to this host, if it has a node.
+    pub fn locality(mut self, locality: Locality) -> Self {
+        self.locality = locality;
+        self
+    }
+
     /// Fails a request that is blocked this long, whatever the volume's own setting is.
     pub fn error_after(mut self, time: Duration) -> Self {
         self.options.policy = Some(WaitPolicy::EioAfter(time));
@@ -296,9 +305,10 @@ impl AttachBuilder<'_> {
     /// # Errors
     /// The control plane rejected the call, or no member answered.
     pub async fn send(self) -> Result<Volume, ClientError> {
-        let Self { client, volume, options, is_encrypted } = self;
+        let Self { client, volume, options, is_encrypted, locality } = self;
         let mut control = client.control.clone();
         control.keys.insists = is_encrypted;
+        control.locality = locality;
         Ok(Volume::attach_through(control, &volume, options, client.timeout).await?)
     }
 }

@@ -133,6 +133,7 @@ pub struct ControlPlane {
     /// The configured endpoints.
     named: Vec<MemberChannel>,
     pub(crate) keys: Keyring,
+    pub(crate) locality: crate::Locality,
     /// Encrypted volumes are attached without their key.
     is_for_ciphertext: bool,
     /// Sent with the polls of a reader.
@@ -167,6 +168,7 @@ impl ControlPlane {
             client: client(named.clone()),
             named,
             keys: Keyring::default(),
+            locality: crate::Locality::default(),
             is_for_ciphertext: false,
             reader: None,
         })
@@ -413,12 +415,14 @@ impl ControlPlane {
     pub(crate) async fn size_of_attached(
         &mut self,
         volume: VolumeId,
-        (generation, attached_report): (Generation, Option<v1::ClientReport>),
+        (generation, report): (Generation, Option<(v1::ClientReport, v1::ClientLocality)>),
         within: Duration,
     ) -> Result<(u64, bool), ControlError> {
         let reader = self.reader.as_deref().filter(|_| generation.is_readers()).cloned();
+        let (attached_report, attached_locality) = report.unzip();
         let request = v1::GetVolumeRequest {
             attached_report,
+            attached_locality,
             reader,
             ..lookup(&volume.to_string(), generation)
         };

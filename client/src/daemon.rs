@@ -61,7 +61,7 @@ pub use commands::{
     stop_by_force,
 };
 #[doc(hidden)]
-pub use commands::{figures, machine};
+pub use commands::{figures, has_saved_reader, machine};
 pub(crate) use commands::{report_when_unused, ublk_device};
 pub(crate) use content::first_content;
 pub(crate) use control_socket::{IS_ENDING, NOT_A_QUESTION, has_ended};
@@ -149,6 +149,9 @@ pub struct MachineOptions {
     /// Refuse a volume that is not encrypted.
     #[serde(skip)]
     pub encrypted: bool,
+    /// What moves to this host.
+    #[serde(skip)]
+    pub locality: crate::Locality,
 }
 
 /// Part of the protocol of the control socket, whose failures are text.
@@ -357,6 +360,7 @@ pub async fn run_with(
     // With port 0, the kernel has chosen the port.
     config.nbd_listen = address.as_ref().and_then(Listener::address);
     let mut control = ControlPlane::new(&config.endpoints)?;
+    control.locality = machine.locality;
     control.keys.insists = machine.encrypted || encrypted::is_expected(&state.dir);
     let obtain = async {
         if machine.standby

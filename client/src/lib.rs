@@ -19,6 +19,7 @@ mod error;
 pub mod export;
 mod fd_passing;
 pub mod holder;
+mod locality;
 pub mod mount;
 #[doc(hidden)]
 pub mod origin;
@@ -37,5 +38,6 @@ pub use client::{
 #[doc(hidden)]
 pub use compat::Whereabouts;
 pub use error::ClientError;
+pub use locality::Locality;
 pub use task::CachedMap;
 pub use volume::{Attachment, Volume, VolumeOptions};

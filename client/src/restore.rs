@@ -146,6 +146,8 @@ pub async fn fill(
         if filler.is_none() && found.attachment.is_none() && restore.prepared {
             match attach_filler(&mut control, &volume).await {
                 Ok(attachment) => {
+                    // The volume's user will be elsewhere.
+                    control.locality = crate::Locality::None;
                     filler =
                         Some(Volume::open(control.clone(), attachment, &VolumeOptions::default()))
                 }

@@ -148,6 +148,7 @@ impl VolumeTask {
             self.control.clone(),
             attached,
             (self.size.subscribe(), Arc::clone(&self.activity)),
+            self.cached_map.subscribe(),
             news,
         );
         let mut running = Running {

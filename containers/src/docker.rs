@@ -29,7 +29,7 @@ use tokio::net::UnixListener;
 use tonic::{Code, Status};
 
 use crate::local::{at_path, bytes_min, file_system};
-use crate::parameters::{MIGRATABLE, VolumeParameters};
+use crate::parameters::{LOCALITY, MIGRATABLE, VolumeParameters};
 use crate::volumes::{
     DEFAULT_BYTES, ManagedVolumes, NAME_BYTES_MAX, differs, is_usable, size_of, status,
 };
@@ -196,11 +196,11 @@ impl DockerPlugin {
             let least = bytes_min(file_system) >> 20;
             return Err(Status::invalid_argument(format!("the file system needs {least} MiB")));
         }
-        if let Some(key) =
-            options.keys().find(|key| *key == MIGRATABLE || key.eq_ignore_ascii_case("fstype"))
-        {
+        if let Some(key) = options.keys().find(|key| {
+            [MIGRATABLE, LOCALITY].contains(&key.as_str()) || key.eq_ignore_ascii_case("fstype")
+        }) {
             return Err(Status::invalid_argument(format!(
-                "parameter {key}: it is for CSI; the file system is fs"
+                "parameter {key}: it is for CSI; the file system is fs, and the plugin takes ASHLAR_LOCALITY"
             )));
         }
         let parameters = VolumeParameters::parse(&options, self.volumes.parse_size)?;

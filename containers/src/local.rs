@@ -23,6 +23,11 @@ impl ManagedVolumes {
         folder(&self.host, volume).ok().and_then(|it| daemon::find(it.parent()?, volume)).is_some()
     }
 
+    /// Also if its daemon has ended with its host.
+    pub(crate) fn is_reader(&self, volume: &str) -> bool {
+        folder(&self.host, volume).is_ok_and(|it| daemon::has_saved_reader(&it))
+    }
+
     /// Whether another host may have the volume. An idle daemon does not notice that.
     pub(crate) fn is_fenced(&self, volume: &str) -> bool {
         self.attachment(volume).is_some_and(|here| {

@@ -8,6 +8,8 @@ use crate::local::file_system;
 
 /// Also a key of a volume's context.
 pub(crate) const MIGRATABLE: &str = "migratable";
+/// Likewise.
+pub(crate) const LOCALITY: &str = "locality";
 
 pub(crate) type SizeParser = fn(&str) -> Result<u64, String>;
 
@@ -20,6 +22,7 @@ pub(crate) struct VolumeParameters {
     pub(crate) unpinned: bool,
     /// As a raw block volume, it may move between nodes while it is in use.
     pub(crate) migratable: bool,
+    pub(crate) locality: Option<ashlar_client::Locality>,
     /// The regional cell counts as a zone.
     pub(crate) zone: Option<String>,
 }
@@ -45,6 +48,7 @@ impl VolumeParameters {
                 "encrypted" => parsed.encrypted = flag()?,
                 "unpinned" => parsed.unpinned = flag()?,
                 MIGRATABLE => parsed.migratable = flag()?,
+                LOCALITY => parsed.locality = Some(value.parse().map_err(wrong)?),
                 // The provisioner also puts it into the volume's capability.
                 _ if key.eq_ignore_ascii_case("fstype") => file_system(value).map(drop)?,
                 "regional" => regional = flag()?,
@@ -53,7 +57,7 @@ impl VolumeParameters {
                 _ => {
                     return Err(wrong(
                         "unknown; there are copies, iops, bandwidth, encrypted, unpinned, regional and zone, for CSI \
-                         migratable and csi.storage.k8s.io/fstype, and for Docker size and fs",
+                         migratable, locality and csi.storage.k8s.io/fstype, and for Docker size and fs",
                     ));
                 }
             }

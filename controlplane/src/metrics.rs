@@ -138,6 +138,12 @@ fn of_nodes(out: &mut Exposition, status: &v1::GetStatusResponse) {
             &[("node", &format!("node-{}", node.id))],
             is_up(&node),
         );
+        out.gauge(
+            "node_local_primaries",
+            "Chunks that a node leads for clients on its own host.",
+            &[("node", &format!("node-{}", node.id))],
+            node.local_primaries,
+        );
     }
     let sum = |bytes: fn(&v1::Node) -> u64| {
         status.nodes.iter().filter(is_up).map(bytes).fold(0, u64::saturating_add)

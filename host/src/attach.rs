@@ -75,6 +75,8 @@ pub struct AttachOptions {
     pub standby: bool,
     /// Refuse a volume that is not encrypted.
     pub encrypted: bool,
+    /// What moves to this host, if it has a node. `None`: as `ASHLAR_LOCALITY` says, or else primaries.
+    pub locality: Option<ashlar_client::Locality>,
     /// The certificates that may use `nbd_listen`: names, or their starts up to a slash. Empty: all whose role may.
     pub nbd_allow: Vec<String>,
 }
@@ -103,6 +105,7 @@ impl AttachOptions {
         option("--nbd", self.nbd.as_deref().map(absolute).transpose()?);
         option("--vhost-user", self.vhost_user.as_deref().map(absolute).transpose()?);
         option("--client-name", self.client_name.clone());
+        option("--locality", self.locality.map(|locality| locality.to_string()));
         option("--nbd-owner", self.nbd_owner.clone());
         option("--nbd-listen", self.nbd_listen.map(|address| address.to_string()));
         self.nbd_allow.iter().for_each(|name| option("--nbd-allow", Some(name.clone())));

@@ -48,8 +48,8 @@ impl MountOptions {
         Self { volume: volume.into(), folder: folder.into(), ..Self::default() }
     }
 
-    /// Sets comma-separated options as in fstab(5). `ro` and `encrypted` among them set those fields. A mount that
-    /// exists keeps its options.
+    /// Sets comma-separated options as in fstab(5). `ro` and `encrypted` among them set those fields, and
+    /// `locality=` is for a new attachment. A mount that exists keeps its options.
     #[must_use]
     pub fn options(mut self, options: &str) -> Self {
         self.read_only |= options.rsplit(',').find(|it| ["ro", "rw"].contains(it)) == Some("ro");
@@ -123,12 +123,17 @@ pub fn mount_anew(
     let what = || format!("mount volume {} on {}", arguments.volume, arguments.folder.display());
     // Check before attaching, so that a host that cannot mount is left unchanged.
     mount::possible().map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
+    let locality = arguments.options.rsplit(',').find_map(|it| it.strip_prefix("locality="));
+    let locality = locality.map(str::parse).transpose();
+    let locality =
+        locality.map_err(|why: &str| Failure::new(FailureKind::Usage, what()).because(why))?;
     let mut made = CreatedByMount::before(arguments, host);
     made.make_folder(&arguments.folder)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let mut attach = AttachOptions::new(&arguments.volume);
     attach.read_only = arguments.read_only;
     attach.encrypted = arguments.encrypted;
+    attach.locality = locality;
     let (report, has_started) = attach::find_or_start(&attach, host)
         .inspect_err(|_| made.remove_folder(&arguments.folder))?;
     made.attachment &= has_started;

@@ -34,14 +34,14 @@ masked! {
         id, name, geometry, copies_wanted, copies_min, state, generation, attachment, chunks, publication,
         created_unix_millis, chunks_at_risk, at_risk, error_after_millis, growing_to_bytes, limits,
         restore, encryption_key, copies_target, generation_floor, master_key, readers,
-        standby_hosts,
+        standby_hosts, locality,
     }
     Node {
         id, store, state, cause, primary_address, replication_address, capacity_bytes, used_bytes,
         heartbeat_millis_ago, start, replicas, primaries, zone, stores, drain, rack, peers,
         promised_bytes, balance, headroom_bytes, readopt_window_millis, searches, copied_bytes,
         primary_use, replication_use, quarantine, build, failed_stores, discarded_writes,
-        maintenance,
+        maintenance, local_primaries,
     }
 }
 

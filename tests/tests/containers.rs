@@ -42,8 +42,11 @@ impl Drop for Plugin {
 impl Plugin {
     /// Each name is a host with attachments of its own.
     fn start(cluster: &Cluster, name: &str, arguments: &str) -> Self {
+        Self::start_as(cluster.command(), cluster, name, arguments)
+    }
+
+    fn start_as(mut command: Command, cluster: &Cluster, name: &str, arguments: &str) -> Self {
         let socket = cluster.folder().join(format!("{name}.sock"));
-        let mut command = cluster.command();
         command.args(arguments.split(' ')).args(["--timeout", "60", "--socket"]);
         let scheme = if arguments.starts_with("csi") { "unix://" } else { "" };
         command.arg(format!("{scheme}{}", socket.display()));

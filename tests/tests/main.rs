@@ -31,6 +31,7 @@ mod histories;
 mod hostile;
 mod identity;
 mod kernel_nbd;
+mod locality;
 mod machines;
 mod maintenance;
 mod many_chunks;

@@ -81,6 +81,9 @@ pub(crate) struct AttachArgs {
     /// Fail blocked requests after this time, for example 30s, or `never` (default: the volume's policy).
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     error_after: Option<u64>,
+    /// What moves to this host if it has a node: `primary` (the default), also a `replica` of each chunk, or `none`.
+    #[arg(long, env = "ASHLAR_LOCALITY", value_name = "WHAT")]
+    locality: Option<ashlar_client::Locality>,
     /// Its name in the volume's status (default: this host's name and zone).
     #[arg(long, value_name = "NAME")]
     client_name: Option<String>,
@@ -107,6 +110,7 @@ impl AttachArgs {
         options.vhost_user = self.vhost_user.clone();
         options.standby = self.standby;
         options.encrypted = self.encrypted;
+        options.locality = self.locality;
         options.nbd_allow = self.nbd_allow.clone();
         options.insecure = self.insecure;
         options.client_name = self.client_name.clone();
@@ -236,6 +240,7 @@ fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Fail
         vhost_user: arguments.vhost_user.clone(),
         standby: arguments.standby,
         encrypted: arguments.encrypted,
+        locality: arguments.locality.unwrap_or_default(),
     };
     nbd::allow_only(&arguments.nbd_allow);
     let serve = || {

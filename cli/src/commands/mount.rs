@@ -42,6 +42,9 @@ pub(crate) struct MountArgs {
     /// Refuse the volume unless it is encrypted. A host does so by itself for a name that it has seen encrypted.
     #[arg(long, env = "ASHLAR_ENCRYPTED", value_parser = clap::builder::FalseyValueParser::new())]
     encrypted: bool,
+    /// What moves to this host, as for `attach`. A volume that is attached already keeps its own.
+    #[arg(long, env = "ASHLAR_LOCALITY", value_name = "WHAT")]
+    locality: Option<ashlar_client::Locality>,
     /// Mount options as in fstab, for example nosuid,discard. `noatime` is the default.
     #[arg(long, value_name = "OPTION[,...]")]
     options: Vec<String>,
@@ -98,7 +101,8 @@ pub(crate) fn mount(
     let mut options = MountOptions::new(&arguments.volume, &arguments.folder);
     options.read_only = arguments.read_only;
     options.encrypted = arguments.encrypted;
-    let options = options.options(&arguments.options.join(","));
+    let locality = arguments.locality.map(|locality| format!("locality={locality}"));
+    let options = options.options(&[locality.as_slice(), &arguments.options].concat().join(","));
     output.show(&ViewOf(mount_anew(
         &options,
         &arguments.place.host(global),

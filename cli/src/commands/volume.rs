@@ -29,6 +29,7 @@ mod create;
 mod grow;
 mod health;
 mod limits;
+mod locality;
 mod others;
 mod recycle_bin;
 mod restore;
@@ -299,6 +300,9 @@ pub(crate) struct VolumeView {
     created_unix_millis: u64,
     /// Time after which blocked requests fail; 0: they wait for ever.
     error_after_millis: u64,
+    /// Known only if a single volume is shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<locality::LocalityView>,
     /// Its limits; 0: none.
     iops_max: u64,
     bytes_per_second_max: u64,
@@ -429,6 +433,7 @@ impl From<&v1::Volume> for VolumeView {
             chunks: volume.chunks.as_ref().map(ChunksView::from).unwrap_or_default(),
             created_unix_millis: volume.created_unix_millis,
             error_after_millis: volume.error_after_millis,
+            locality: volume.locality.as_ref().map(Into::into),
             iops_max: volume.limits.unwrap_or_default().iops,
             bytes_per_second_max: volume.limits.unwrap_or_default().bytes_per_second,
             restore: volume.restore.clone().map(Into::into),
@@ -569,6 +574,7 @@ impl Show for VolumeView {
                 ),
             ]
             .into_iter()
+            .chain(self.locality.iter().map(|locality| locality.row(self.chunks.total)))
             .chain(self.others.rows()),
         );
         let name = if self.name.is_empty() { &self.id } else { &self.name };

@@ -27,6 +27,10 @@ const VARIABLES: &[(&str, &str)] = &[
         "Path of the configuration file for commands and clients. Empty: none is read.",
     ),
     (
+        "ASHLAR_DEV_STORE_GIB",
+        "For benchmarks: `ashlar dev` makes stores of this many GiB, with the journal of an installed node.",
+    ),
+    (
         ashlar_env::busy_poll::VARIABLE,
         "How long a node or client [polls](../benchmarks/data-path.md#busy-polling) after a request before it sleeps: \
          0 (default) to 10000 microseconds.",

@@ -254,6 +254,13 @@ pub fn list(root: &Path) -> Vec<(PathBuf, String, String)> {
     found
 }
 
+/// Whether the folder has what a reader needs to start without a control plane.
+#[must_use]
+pub fn has_saved_reader(state_dir: &Path) -> bool {
+    let attached = state::load(state_dir).ok().flatten().and_then(|kept| kept.attached);
+    attached.is_some_and(|attached| attached.is_readers())
+}
+
 /// The folder below `root` with a saved attachment of this volume, given by id or name.
 #[must_use]
 pub fn find(root: &Path, volume: &str) -> Option<PathBuf> {

@@ -1,7 +1,7 @@
 //! Polls the control plane for the volume's size and the member addresses, in a separate task so that I/O never waits
-//! for it. These calls also show the control plane that the client is alive, and what it sees.
+//! for it. These calls also show the control plane that the client is alive, where it runs and what it sees.
 
-use super::MAP_WITHIN;
+use super::{CachedMap, MAP_WITHIN};
 use crate::activity::Activity;
 use crate::control::ControlPlane;
 use ashlar_env::clock::{Clock, SystemClock};
@@ -37,9 +37,11 @@ pub(super) fn poll_control_plane(
     mut control: ControlPlane,
     (volume, generation): (VolumeId, Generation),
     (size, activity): (watch::Receiver<u64>, Arc<Activity>),
+    map: watch::Receiver<Arc<CachedMap>>,
     news: mpsc::Sender<PollUpdate>,
 ) -> Task<()> {
     let ask = async move {
+        let (mut addresses, mut locality) = Default::default();
         for turn in 1_u32.. {
             tokio::time::sleep(REPORT_EVERY_MIN).await;
             tokio::time::timeout(SIZE_EVERY - REPORT_EVERY_MIN, activity.changed.notified())
@@ -50,9 +52,17 @@ pub(super) fn poll_control_plane(
             {
                 return;
             }
+            if map.borrow().addresses != addresses {
+                addresses = map.borrow().addresses.clone();
+                locality = control.locality.report(&addresses);
+            }
             let report = activity.report(Time::from_nanos(SystemClock.now_nanos()));
             let heard = match control
-                .size_of_attached(volume, (generation, Some(report)), MAP_WITHIN)
+                .size_of_attached(
+                    volume,
+                    (generation, Some((report, locality.clone()))),
+                    MAP_WITHIN,
+                )
                 .await
             {
                 Ok((now, _)) if now > *size.borrow() => news.send(PollUpdate::Larger).await,

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::missing;
 use super::wire::{CapacityRange, StringMap, VolumeCapability};
 use crate::local::file_system;
-use crate::parameters::MIGRATABLE;
+use crate::parameters::{LOCALITY, MIGRATABLE};
 
 #[derive(Debug)]
 pub(super) struct VolumeAccess {
@@ -19,6 +19,7 @@ pub(super) struct VolumeAccess {
     /// A second node may stand by, and take over with its first write.
     pub(super) migrates: bool,
     pub(super) encrypted: bool,
+    pub(super) locality: Option<ashlar_client::Locality>,
 }
 
 impl VolumeAccess {
@@ -47,6 +48,8 @@ impl VolumeAccess {
         };
         let mount = capability.mount.clone().unwrap_or_default();
         let flags = mount.mount_flags.iter().flat_map(|some| some.split(','));
+        let locality = flags.clone().rev().find_map(|flag| flag.strip_prefix("locality="));
+        let locality = locality.or(context.get(LOCALITY).map(String::as_str));
         Ok(Self {
             is_block,
             file_system: file_system(&mount.fs_type)?,
@@ -54,6 +57,7 @@ impl VolumeAccess {
             read_only,
             migrates,
             encrypted: is_set("encrypted"),
+            locality: locality.map(str::parse).transpose().map_err(Status::invalid_argument)?,
         })
     }
 

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::access::{VolumeAccess, sizes};
 use super::{CsiDriver, ZONE_KEY, controller, is_unique, own_name, required, wire};
 use crate::local::bytes_min;
-use crate::parameters::{MIGRATABLE, VolumeParameters};
+use crate::parameters::{LOCALITY, MIGRATABLE, VolumeParameters};
 use crate::volumes::{
     DEFAULT_BYTES, creation, differs, is_usable, size_of, status, unless_missing,
 };
@@ -87,6 +87,9 @@ impl CsiDriver {
         volume
             .context
             .extend(wanted.parameters.migratable.then(|| (MIGRATABLE.into(), "true".into())));
+        volume
+            .context
+            .extend(wanted.parameters.locality.map(|it| (LOCALITY.into(), it.to_string())));
         Ok(wire::VolumeEntry { volume: Some(volume), status: None })
     }
 

@@ -131,9 +131,7 @@ impl VolumeStaging<'_> {
             return self.attach(true);
         }
         // A driver may have been killed during a replay.
-        if self.is_unused
-            && self.driver.volumes.attachment(self.id).is_none_or(|it| it.generation != 0)
-        {
+        if self.is_unused && !self.driver.volumes.is_reader(self.id) {
             self.release()?;
         }
         self.attach(true)?;
@@ -193,6 +191,7 @@ impl VolumeStaging<'_> {
         options.client_name = Some(self.client.clone());
         options.read_only = read_only;
         options.encrypted = self.access.encrypted;
+        options.locality = self.access.locality;
         options.standby = self.access.migrates;
         let attached = self.driver.volumes.attach(self.id, &options)?;
         if self.access.is_block { device_of(&attached).map(drop) } else { Ok(()) }

@@ -29,6 +29,7 @@
 
 pub(crate) mod adoption;
 pub(crate) mod blame;
+pub mod client_hosts;
 pub mod descriptors;
 pub mod inquiry;
 pub mod interruption;

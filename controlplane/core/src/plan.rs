@@ -11,6 +11,7 @@ pub mod drain;
 pub mod elect;
 mod flap_damping;
 pub mod idle_window;
+pub mod locality;
 pub mod maintenance;
 pub mod moves;
 pub mod primary_balance;
@@ -18,8 +19,10 @@ mod regional;
 pub mod salvage_plan;
 pub(crate) mod space_search;
 pub mod stages;
+mod uploads;
 
 use crate::liveness::blame::{Blame, is_odd_one_out};
+use crate::liveness::client_hosts::ReplicaScan;
 use crate::liveness::observe::{Observations, PROBE_EVERY, SLOW_REPLICAS_MAX};
 use crate::liveness::{self, Verdict, Verdicts};
 use crate::place::ZoneSpace;
@@ -60,6 +63,8 @@ pub struct LeaderPlan {
     pub moves: usize,
     /// If a balancing scan ran: the delay until the next.
     pub balance: Option<Duration>,
+    /// If chunks were searched for a replica on their client's host: how that goes on.
+    pub(crate) local_scan: Option<ReplicaScan>,
     /// How many chunks were looked at.
     pub looks: usize,
     /// Chunks of `changes`.
@@ -121,6 +126,7 @@ pub fn plan(
 /// may return as the best one left (decisions/0004). Runs last, as it is never urgent.
 fn retire(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
     let chunks = state.at_rest_with_stale().iter();
+    let uploads = uploads::RunningUploads::default();
     let due = in_turn(chunks, seen.turn(), CHANGES_PER_COMMAND_MAX);
     for config in due.filter_map(|chunk| state.config(chunk)) {
         plan.looks += 1;
@@ -129,7 +135,9 @@ fn retire(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
         }
         let owned = config.in_sync.iter().all(|replica| owns(config, *replica, seen));
         let due = owned && !plan.is_busy(config, seen);
-        if let Some(replica) = due.then(|| next_to_retire(config, state, seen)).flatten() {
+        if let Some(replica) = due.then(|| next_to_retire(config, state, seen)).flatten()
+            && !uploads.may_read(config, replica, state)
+        {
             plan.change(config, ChangeKind::Retire { replica });
         }
     }

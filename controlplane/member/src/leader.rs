@@ -151,7 +151,7 @@ pub(super) struct LeaderState {
     /// Whether there is free space to search for.
     pub(super) gate: SearchGate,
     /// Rebalances primaries across nodes.
-    spreading: PrimaryBalancer,
+    pub(crate) spreading: PrimaryBalancer,
     idle_window: IdleElectionWindow,
     /// Members that lost their store, with the time at which this leader learned of it.
     pub(super) lost_since: BTreeMap<u64, Time>,
@@ -477,6 +477,7 @@ impl Member {
         lead.seen.note_slow(now.time, &plan.slow);
         lead.seen.note_moves(now.time, plan.moves, search);
         lead.seen.note_balance(now.time, plan.balance);
+        lead.seen.hosts.note_scan(&plan);
         lead.seen.on_plan_made();
         lead.seen.unserved.clone_from(&plan.unserved);
         for node in &plan.probes {
@@ -620,6 +621,7 @@ impl Member {
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
             lead.clients.forget_silent(now.time);
+            lead.seen.hosts.forget_silent(now.time);
             lead.readers.forget_silent(now.time);
             lead.standbys.forget_silent(now.time);
             let is_awaited = |(chunk, replica): &(ChunkId, ReplicaId)| {

@@ -22,6 +22,7 @@ use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::plan::balance::{self, NodeBalance};
 use ashlar_controlplane_core::plan::drain;
+use ashlar_controlplane_core::plan::primary_balance::PrimaryBalancer;
 use ashlar_controlplane_core::state::command::NodeRecord;
 use ashlar_controlplane_core::state::{AttachmentRecord, VolumeRecord, ZoneState};
 use ashlar_proto::reason::ApiError;
@@ -53,6 +54,7 @@ pub(super) struct View<'a> {
     zone: ZoneId,
     state: &'a ZoneState,
     seen: Option<&'a Observations>,
+    balancer: Option<&'a PrimaryBalancer>,
     processes: Option<&'a KnownProcesses>,
     restores: Option<&'a BTreeMap<VolumeId, RestoreProgress>>,
     verdicts: Verdicts,
@@ -73,6 +75,7 @@ impl<'a> View<'a> {
         let MemberOptions { zone, headroom_percent, .. } = member.options;
         let zone_millis = { member.clock }.millis(now.time, now.wall_millis, state);
         Self {
+            balancer: member.lead.as_ref().map(|lead| &lead.spreading),
             now,
             zone_millis,
             zone,
@@ -153,6 +156,7 @@ impl<'a> View<'a> {
             master_key: self.state.master_key(volume.id).to_owned(),
             copies_target: self.state.copies_target(volume.id).unwrap_or(0),
             generation_floor: self.state.generation_floor(volume.id).0,
+            locality: None,
             readers: Vec::new(),
             standby_hosts: Vec::new(),
         }
@@ -253,6 +257,7 @@ impl<'a> View<'a> {
                     replicas: u32::try_from(self.state.replicas_on(record.node))
                         .unwrap_or(u32::MAX),
                     primaries: self.state.primaries_on(record.node),
+                    local_primaries: self.balancer.map_or(0, |it| it.local_primaries(record.node)),
                     zone: self.zone.to_string(),
                     stores: record.stores.iter().map(|id| self.store(record.node, *id)).collect(),
                     drain: self.drain(record.node),

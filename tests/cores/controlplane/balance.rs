@@ -1,5 +1,7 @@
 //! Balancing: what moves from full nodes to empty ones, what blocks it, and that it terminates.
 
+mod locality;
+
 use super::drain::{mark, round, spares};
 use super::*;
 use ashlar_controlplane_core::place::{ZoneSpace, place_volume};
@@ -66,7 +68,7 @@ fn shares(zone: &Zone) -> BTreeMap<NodeId, NodeBalance> {
     balance::shares(zone.now, &zone.state, &zone.seen, &verdicts)
 }
 
-/// The number of racks spanned by each chunk's in-sync replicas, up to three.
+/// The number of racks spanned by each chunk's in-sync replicas, up to the wanted number.
 fn racks_of(zone: &Zone) -> Vec<usize> {
     let rack = |replica: &ReplicaId| match zone.state.node(replica.node).unwrap().rack.as_str() {
         "" => format!("{}", replica.node),
@@ -74,7 +76,7 @@ fn racks_of(zone: &Zone) -> Vec<usize> {
     };
     let racks = |config: &ChunkConfig| {
         let racks: BTreeSet<String> = config.in_sync.iter().map(rack).collect();
-        racks.len().min(3)
+        racks.len().min(config.copies_wanted.into())
     };
     zone.state.configs().map(racks).collect()
 }

@@ -1,5 +1,7 @@
 //! Rebalancing of primaries: when it starts, what it waits for, and that it ends.
 
+mod locality;
+
 use super::*;
 use ashlar_controlplane_core::liveness::evaluate_nodes;
 use ashlar_controlplane_core::plan::primary_balance::*;

@@ -185,6 +185,12 @@ impl Zone {
         volume_id(number)
     }
 
+    /// The first volume gets a client on the host of a node.
+    pub(crate) fn attach_beside(&mut self, node: u32, wants_replicas: bool) {
+        let volume = self.attach("beside", true).unwrap().id;
+        self.seen.hosts.on_report(self.now, &self.state, volume, &[node, 999], wants_replicas);
+    }
+
     pub(crate) fn attach(
         &mut self,
         client: &str,
@@ -339,6 +345,7 @@ impl Zone {
         self.seen.forget_proposals(&plan.evaluated);
         self.seen.note_slow(self.now, &plan.slow);
         self.seen.note_balance(self.now, plan.balance);
+        self.seen.hosts.note_scan(&plan);
         self.seen.unserved.clone_from(&plan.unserved);
         plan
     }

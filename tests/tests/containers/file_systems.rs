@@ -34,6 +34,23 @@ fn readers_of_a_restored_snapshot_see_all_synced_files_and_those_of_a_volume_in_
     }
 }
 
+#[test]
+fn a_reader_is_staged_again_after_a_reboot_while_the_control_plane_is_away() {
+    let Some(cluster) = zone() else { return };
+    let mut command = cluster.command();
+    command.env("ASHLAR_HOST_ZONE", "a");
+    let node = Plugin::start_as(command, &cluster, "one", "csi --node-name one");
+    let id = node.create(volume("db", 16, "", &[])).volume_id;
+    write(&node.publish(&id, "", false).join("file"), "kept").unwrap();
+    node.unpublish(&id);
+    let stage = reader(&node, &id, "");
+    node.call::<Empty>("Node/NodeStageVolume", stage.clone()).unwrap();
+    cut_power(&cluster.folder().join("one").join(&id));
+    cluster.line("dev stop member-1");
+    node.call::<Empty>("Node/NodeStageVolume", stage.clone()).unwrap();
+    assert_eq!(fs::read_to_string(Path::new(&stage.staging_path).join("file")).unwrap(), "kept");
+}
+
 /// Runs a program on the file of the volume `csi-db`.
 fn on_file(cluster: &Cluster, program: &str, arguments: &[&str]) {
     cluster.line("attach csi-db");

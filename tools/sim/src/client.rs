@@ -4,6 +4,7 @@ pub(crate) mod attached;
 pub(crate) mod clone;
 pub(crate) mod connections;
 pub(crate) mod content;
+mod locality;
 pub(crate) mod observer;
 
 use crate::checker::effects::ReplyCounts;

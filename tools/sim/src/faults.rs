@@ -131,6 +131,8 @@ pub(crate) enum SimFault {
     LimitVolume { iops: u64, bytes_per_second: u64 },
     /// The first volume gets this many replicas, and a node is in maintenance for a while.
     PlannedWork { copies: u32, node: u32, length: Duration },
+    /// The first client runs on the host of a node for a while.
+    ShareHost { node: NodeId, length: Duration },
     /// An operator drains a node, or cancels that.
     Drain { node: NodeId, cancel: bool },
     /// An operator removes a node.
@@ -214,6 +216,7 @@ impl SimFault {
             Self::CloneClient { .. } => "clone client",
             Self::RestartClient { .. } => "restart client",
             Self::Salvage => "salvage",
+            Self::ShareHost { .. } => "share host",
             Self::Limit(_) | Self::LimitVolume { .. } => "limit",
             Self::PlannedWork { .. } => "planned-work",
             Self::LookAtStatus => "look at status",
@@ -286,9 +289,8 @@ impl World {
             SimFault::Salvage => self.begin_salvage(),
             SimFault::Limit(limit) => self.begin_limit(limit),
             SimFault::PlannedWork { copies, node, length } => self.tend(copies, node, length),
-            SimFault::LimitVolume { iops, bytes_per_second: bytes } => {
-                self.limit_volume(iops, bytes)
-            }
+            SimFault::LimitVolume { iops, bytes_per_second: rate } => self.limit_volume(iops, rate),
+            SimFault::ShareHost { node, length } => self.poll_beside(node, length),
             SimFault::LookAtStatus => self.poll_status(),
             SimFault::Drain { node, cancel } => self.begin_drain(node, cancel),
             SimFault::RemoveNode { node } => self.begin_removal(node),

@@ -5,6 +5,7 @@
 //! it does not contain. Per-node observations are in `observe/node.rs`.
 
 use crate::liveness::adoption::Adoption;
+use crate::liveness::client_hosts::ClientHosts;
 use crate::liveness::descriptors::ReturnedDescriptors;
 use crate::liveness::has_vote;
 use crate::liveness::inquiry::RescueQueries;
@@ -114,6 +115,8 @@ pub struct Observations {
     placing: BTreeMap<u64, Vec<PendingPlacements>>,
     /// Clients that have a volume attached: under which generation, and when each called last.
     clients: BTreeMap<VolumeId, (Generation, Time)>,
+    /// Where they run.
+    pub hosts: ClientHosts,
     /// When each volume's chunk map was last looked up, as readers without an attachment do.
     asked_for: BTreeMap<VolumeId, Time>,
     /// What nodes are asked after a rescue.
@@ -154,6 +157,7 @@ impl Observations {
             turn: 0,
             placing: BTreeMap::new(),
             clients: BTreeMap::new(),
+            hosts: ClientHosts::NONE,
             asked_for: BTreeMap::new(),
             inquiry: RescueQueries::new(),
             descriptors: ReturnedDescriptors::new(),
@@ -194,6 +198,7 @@ impl Observations {
     pub fn forget_volume(&mut self, volume: VolumeId) {
         self.adoption.forget(volume);
         self.clients.remove(&volume);
+        self.hosts.all.remove(&volume);
         self.asked_for.remove(&volume);
     }
 
@@ -206,6 +211,7 @@ impl Observations {
         let chunks = chunks.chain(self.erased().map(|(chunk, _)| chunk));
         let chunks = chunks.chain(self.proposals(usize::MAX, |_| true).map(|one| one.chunk));
         let volumes = self.clients.keys().chain(self.asked_for.keys()).chain(self.unserved.keys());
+        let volumes = volumes.chain(self.hosts.all.keys());
         chunks.map(|chunk| chunk.volume).chain(volumes.copied()).chain(self.adoption.volumes())
     }
 

@@ -25,11 +25,11 @@ use crate::place::targets;
 use crate::plan::moves::MOVES_PER_NODE_MAX;
 use crate::plan::{LeaderPlan, ProposalValidator};
 use crate::state::ZoneState;
-use crate::state::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, StoreLocation};
+use crate::state::command::{CHANGES_PER_COMMAND_MAX, StoreLocation};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::SearchBudget;
-use ashlar_types::{ChunkConfig, NodeId, Time};
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, Time};
 use core::cmp::Reverse;
 use core::time::Duration;
 
@@ -70,7 +70,7 @@ impl FillLevel {
         u64::try_from(ppm).unwrap_or(u64::MAX)
     }
 
-    const fn with(self, bytes: u64) -> Self {
+    pub(crate) const fn with(self, bytes: u64) -> Self {
         Self { promised: self.promised.saturating_add(bytes), ..self }
     }
 
@@ -81,7 +81,11 @@ impl FillLevel {
 
 /// How full each node is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FillLevels(BTreeMap<NodeId, FillLevel>);
+pub struct FillLevels {
+    nodes: BTreeMap<NodeId, FillLevel>,
+    /// Of chunks with a surplus, the replica that stays however full its node is (`locality/replicas.rs`).
+    kept: BTreeMap<ChunkId, NodeId>,
+}
 
 impl FillLevels {
     /// Counts all promised bytes, including replicas that are about to leave.
@@ -96,7 +100,13 @@ impl FillLevels {
                 capacity: stores.map(|store| told(*store).map_or(0, |s| s.capacity_bytes)).sum(),
             }
         };
-        Self(state.nodes().map(|record| (record.node, level(record))).collect())
+        let kept =
+            |config: &ChunkConfig| Some((config.chunk, seen.hosts.keeper_of(config, state)?));
+        let surplus = state.configs_with_surplus().take_while(|_| !seen.hosts.all.is_empty());
+        Self {
+            nodes: state.nodes().map(|record| (record.node, level(record))).collect(),
+            kept: surplus.filter_map(kept).collect(),
+        }
     }
 
     /// The fill levels once all moves in flight have finished and released replicas are gone.
@@ -127,21 +137,21 @@ impl FillLevels {
     /// How full a node is.
     #[must_use]
     pub fn level(&self, node: NodeId) -> FillLevel {
-        self.0.get(&node).copied().unwrap_or_default()
+        self.nodes.get(&node).copied().unwrap_or_default()
     }
 
     fn ppm(&self, node: NodeId) -> u64 {
         self.level(node).ppm()
     }
 
-    fn add(&mut self, node: NodeId, bytes: u64) {
-        if let Some(level) = self.0.get_mut(&node) {
+    pub(crate) fn add(&mut self, node: NodeId, bytes: u64) {
+        if let Some(level) = self.nodes.get_mut(&node) {
             *level = level.with(bytes);
         }
     }
 
     fn take_away(&mut self, node: NodeId, bytes: u64) {
-        if let Some(level) = self.0.get_mut(&node) {
+        if let Some(level) = self.nodes.get_mut(&node) {
             *level = level.without(bytes);
         }
     }
@@ -169,6 +179,7 @@ fn rack(node: NodeId, state: &ZoneState) -> Result<&str, NodeId> {
 /// drained node goes first. Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
 /// one on the fullest node leaves; on a tie, the one that joined last. The primary leaves only if its node is fuller
 /// than every other by more than [`GAP_MIN`], because it has to agree and writers wait meanwhile.
+/// A replica that its client has asked for stays, even if the primary must leave instead.
 pub(crate) fn replica_to_release(
     config: &ChunkConfig,
     also: Option<NodeId>,
@@ -187,18 +198,29 @@ pub(crate) fn replica_to_release(
     {
         return Some(*drained);
     }
-    let secondaries = || nodes.iter().filter(|node| **node != primary);
+    let kept = levels.kept.get(&config.chunk);
+    let secondaries = || nodes.iter().filter(|node| **node != primary && Some(*node) != kept);
     let fullest = |node: &&NodeId| levels.ppm(**node);
     if let Some(crowding) = secondaries().filter(shares).max_by_key(fullest) {
         return Some(*crowding);
     }
+    if kept
+        .is_some_and(|kept| *kept != primary && (shares(&kept) || secondaries().next().is_none()))
+    {
+        return Some(primary);
+    }
     let replica_to_release = secondaries().max_by_key(fullest)?;
     let outweighs = levels.ppm(primary) > levels.ppm(*replica_to_release).saturating_add(GAP_MIN);
-    Some(if outweighs { primary } else { *replica_to_release })
+    Some(if outweighs && kept != Some(&primary) { primary } else { *replica_to_release })
 }
 
 /// Nodes between which replicas may move.
-fn partners(now: Time, state: &ZoneState, seen: &Observations, verdicts: &Verdicts) -> Vec<NodeId> {
+pub(crate) fn partners(
+    now: Time,
+    state: &ZoneState,
+    seen: &Observations,
+    verdicts: &Verdicts,
+) -> Vec<NodeId> {
     let slow: BTreeSet<NodeId> = seen.slow_nodes(now).collect();
     let heard = |node| seen.node(node).is_some_and(|view| view.last_beat.is_some());
     let takes_part = |node: &NodeId| {
@@ -212,7 +234,11 @@ fn partners(now: Time, state: &ZoneState, seen: &Observations, verdicts: &Verdic
 }
 
 /// Whether there is nothing more urgent to do than to balance.
-fn has_no_urgent_work(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
+pub(crate) fn has_no_urgent_work(
+    state: &ZoneState,
+    seen: &Observations,
+    search: SearchBudget,
+) -> bool {
     search.is_full()
         && state.degraded_configs().next().is_none()
         && state.draining().all(|record| state.replicas_on(record.node) == 0)
@@ -221,7 +247,7 @@ fn has_no_urgent_work(state: &ZoneState, seen: &Observations, search: SearchBudg
 }
 
 /// Number of chunks that have, or will have, one surplus replica.
-fn under_way(state: &ZoneState) -> usize {
+pub(crate) fn under_way(state: &ZoneState) -> usize {
     state.configs_with_surplus().count()
 }
 
@@ -309,7 +335,7 @@ impl ProposalValidator<'_> {
                 {
                     return;
                 }
-                if self.is_movable(config, look, plan) {
+                if self.is_movable(config, &look.nodes, plan) {
                     self.try_balance_move(config, from, look, busy, plan);
                 }
             }
@@ -317,8 +343,13 @@ impl ProposalValidator<'_> {
     }
 
     /// Whether a chunk is whole, at rest, and only on participating nodes.
-    fn is_movable(&self, config: &ChunkConfig, look: &BalanceRound, plan: &LeaderPlan) -> bool {
-        let takes_part = |node| look.nodes.contains(&node);
+    pub(crate) fn is_movable(
+        &self,
+        config: &ChunkConfig,
+        partners: &[NodeId],
+        plan: &LeaderPlan,
+    ) -> bool {
+        let takes_part = |node| partners.contains(&node);
         config.in_sync.len() == usize::from(config.copies_wanted)
             && config.learners.is_empty()
             && config.stale.is_empty()
@@ -351,10 +382,7 @@ impl ProposalValidator<'_> {
                 return;
             }
             let Some(place) = self.space().claim_on_node(to, &wanted) else { continue };
-            *busy.entry(primary).or_default() += 1;
-            *busy.entry(to).or_default() += 1;
-            plan.moves += 1;
-            plan.change(config, ChangeKind::AddSpare { place });
+            plan.begin_move(config, place, busy);
             look.promised.add(to, wanted.bytes);
             look.expected.add(to, wanted.bytes);
             look.expected.take_away(leaves, wanted.bytes);
@@ -373,6 +401,8 @@ impl ProposalValidator<'_> {
     ) -> Option<NodeId> {
         let mut then = look.promised.clone();
         then.add(to, bytes);
+        then.kept
+            .extend(self.seen.hosts.keeper_of(config, self.state).map(|node| (config.chunk, node)));
         let leaves = replica_to_release(config, Some(to), self.state, &then)?;
         look.expected.is_better(leaves, to, bytes).then_some(leaves)
     }
@@ -411,7 +441,11 @@ pub fn shares(
             shares.entry(learner.node).or_default().coming += 1;
         }
     }
-    let nodes = partners(now, state, seen, verdicts);
+    // A node that has nothing to give stays as full as it is.
+    let (mut nodes, kept) = (partners(now, state, seen, verdicts), seen.hosts.kept_at_most(state));
+    nodes.retain(|node| {
+        kept.get(node).is_none_or(|kept| !(1..=*kept).contains(&state.replicas_on(*node)))
+    });
     due(promised.expected(state), nodes, state, &mut shares);
     shares
 }

@@ -99,8 +99,8 @@ pub(crate) fn release(
 }
 
 impl<'a> ProposalValidator<'a> {
-    /// Begins moves away from drained nodes, then out of crowded racks, then for balance, as many as the
-    /// budget allows.
+    /// Begins moves away from drained nodes, then out of crowded racks, then to clients and for balance, as many as
+    /// the budget allows.
     pub(crate) fn begin_moves(&mut self, plan: &mut LeaderPlan) {
         let (state, seen) = (self.state, self.seen);
         let allowed = seen.moves_allowed(self.now, self.search);
@@ -124,6 +124,7 @@ impl<'a> ProposalValidator<'a> {
             let Some(node) = leaves else { continue };
             self.begin_move(config, node, take as FindPlace<'a>, &mut busy, plan);
         }
+        self.begin_local_moves(&mut busy, plan);
         self.begin_balance(&mut busy, plan);
     }
 
@@ -173,9 +174,20 @@ impl<'a> ProposalValidator<'a> {
         let mut wanted = crate::place::targets::wanted_instead(config, Some(node), state, seen);
         wanted.not.extend(busy.keys().copied().filter(|node| !has_room(busy, *node)));
         let Some(place) = take(self.space(), &wanted) else { return };
-        *busy.entry(primary).or_default() += 1;
+        plan.begin_move(config, place, busy);
+    }
+}
+
+impl LeaderPlan {
+    pub(crate) fn begin_move(
+        &mut self,
+        config: &ChunkConfig,
+        place: StoreLocation,
+        busy: &mut BTreeMap<NodeId, usize>,
+    ) {
+        *busy.entry(config.primary.node).or_default() += 1;
         *busy.entry(place.node).or_default() += 1;
-        plan.moves += 1;
-        plan.change(config, ChangeKind::AddSpare { place });
+        self.moves += 1;
+        self.change(config, ChangeKind::AddSpare { place });
     }
 }

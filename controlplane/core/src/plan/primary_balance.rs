@@ -15,6 +15,8 @@
 //! - at most [`AT_ONCE`] are handed over at a time, idle chunks first. Chunks in use go in a batch, so that their
 //!   client waits once for all of them and is then left alone for longer.
 //!
+//! Primaries on their client's host come before balance (`locality/primaries.rs`).
+//!
 //! A regional cell moves primaries towards their clients instead (`regional.rs`), after a shorter rest, and also while
 //! replicas are missing.
 //!
@@ -24,6 +26,7 @@
 use crate::liveness::observe::{Observations, ObservedNode, PROPOSAL_TIMEOUT};
 use crate::liveness::{Verdict, Verdicts};
 use crate::plan::elect::{Elections, Primaries};
+use crate::plan::locality::primaries::{LocalPrimaries, keeps_local};
 use crate::plan::owns;
 use crate::state::ZoneState;
 use crate::state::command::{ChangeKind, ChunkChange, RemovalEvidence};
@@ -50,7 +53,7 @@ pub const BACKOFF_TURNS: usize = 30;
 pub const LOOKS: usize = 1_024;
 
 /// The participating nodes, each with the number of chunks that it leads.
-type PrimaryCounts = BTreeMap<NodeId, u32>;
+pub(crate) type PrimaryCounts = BTreeMap<NodeId, u32>;
 
 /// A primary that was asked to follow another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +137,7 @@ pub struct PrimaryBalancer {
     /// Present from the start of rebalancing until the nodes are balanced.
     walk: Option<ChunkScan>,
     pace: Pace,
+    local: LocalPrimaries,
 }
 
 impl Default for PrimaryBalancer {
@@ -143,6 +147,7 @@ impl Default for PrimaryBalancer {
             asked: BTreeMap::new(),
             walk: None,
             pace: Pace::new(AT_ONCE, AT_ONCE),
+            local: LocalPrimaries::default(),
         }
     }
 }
@@ -159,39 +164,64 @@ impl PrimaryBalancer {
         verdicts: &Verdicts,
         search: SearchBudget,
     ) -> Elections {
-        let leads = self.partners(now, state, seen, verdicts);
+        let mut leads = self.partners(now, state, seen, verdicts);
         let mut elections = self.elect(now, state, seen, &leads);
         if state.is_regional() {
             self.follow_clients(now, (state, seen, verdicts), &leads, &mut elections);
             return elections;
         }
-        let is_free = self.asked.is_empty() && has_no_urgent_work(state, seen, search);
+        if !self.asked.is_empty() {
+            return elections;
+        }
+        let is_free = has_no_urgent_work(state, seen, search);
+        let is_ready = |config: &ChunkConfig| {
+            !seen.is_proposed(config.chunk, config.epoch) && is_sound(config, seen)
+        };
+        let local = self.local.turn(now, (state, seen), &mut leads, is_free, is_ready);
+        self.ask(now, &local, &mut elections);
+        let (mean, leads) = (share(&leads), self.local.levelled(&leads));
         if !is_free || !self.is_due(now, &leads) {
             return elections;
         }
+        let stays = |config: &ChunkConfig| {
+            let (host, node) = (seen.hosts.of(config.chunk.volume, state), config.primary.node);
+            host.is_some_and(|host| host.nodes.contains(&node))
+                && keeps_local(state.primaries_on(node), mean)
+        };
         let mut walk = self.walk.unwrap_or_default();
         let configs = walk.next_chunks(state);
         elections.looks += configs.len();
         let least = least_gain(&leads);
         let is_fit = |config: &&ChunkConfig| {
             successor(config, &leads).is_some_and(|(_, gain)| gain >= least)
-                && !seen.is_proposed(config.chunk, config.epoch)
-                && is_sound(config, seen)
+                && !self.asked.contains_key(&config.chunk)
+                && !stays(config)
+                && is_ready(config)
         };
         let primaries = Primaries::new(now, state, seen, verdicts);
         let is_used = |config: &&ChunkConfig| primaries.is_used(config.chunk.volume);
         let (used, quiet): (Vec<_>, Vec<_>) = configs.into_iter().filter(is_fit).partition(is_used);
         let disturbs = walk.disturbs && quiet.is_empty() && !used.is_empty();
         let chosen = choose(if disturbs { used } else { quiet }, leads);
-        for (config, to) in &chosen {
-            let (chunk, epoch) = (config.chunk, config.epoch);
-            elections.asks.push((config.primary.node, chunk, epoch));
-            self.asked.insert(chunk, HandOver { epoch, to: *to, since: now });
-        }
+        self.ask(now, &chosen, &mut elections);
         self.walk = walk.after_turn(!chosen.is_empty());
         let turns = if disturbs || self.walk.is_none() { BACKOFF_TURNS } else { 1 };
         self.pace.take(now, AT_ONCE as usize * turns);
         elections
+    }
+
+    /// How many chunks a node led for clients on its own host, at the last count.
+    #[must_use]
+    pub fn local_primaries(&self, node: NodeId) -> u32 {
+        self.local.on(node)
+    }
+
+    fn ask(&mut self, now: Time, chosen: &[(&ChunkConfig, ReplicaId)], elections: &mut Elections) {
+        for (config, to) in chosen {
+            let (chunk, epoch) = (config.chunk, config.epoch);
+            elections.asks.push((config.primary.node, chunk, epoch));
+            self.asked.insert(chunk, HandOver { epoch, to: *to, since: now });
+        }
     }
 
     /// Hands over all that one turn finds together, so that a client waits once.
@@ -335,7 +365,7 @@ fn difference(leads: &PrimaryCounts) -> u32 {
 }
 
 /// The mean primary count.
-fn share(leads: &PrimaryCounts) -> u32 {
+pub(crate) fn share(leads: &PrimaryCounts) -> u32 {
     let nodes = u32::try_from(leads.len()).unwrap_or(u32::MAX);
     leads.values().sum::<u32>().checked_div(nodes).unwrap_or(0)
 }

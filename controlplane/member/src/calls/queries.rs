@@ -1,5 +1,6 @@
 //! Calls that read volumes and nodes. `view.rs` renders them; `reads.rs` decides when the reply may be sent.
 
+use crate::calls::volumes::locality;
 use crate::errors::api_error;
 use crate::view::maps::ReplyRest;
 use crate::{CallStep, Member, MemberReply, Now, Reply};
@@ -23,6 +24,9 @@ impl Member {
         let is_attached = known.attachment.is_some() && generation.0 == request.attached_generation;
         if let Some(lead) = self.lead.as_mut().filter(|_| is_attached) {
             lead.seen.on_client(now.time, id, generation);
+            if let Some(v1::ClientLocality { nodes, wants_replicas }) = &request.attached_locality {
+                lead.seen.hosts.on_report(now.time, &self.state, id, nodes, *wants_replicas);
+            }
             lead.clients.on_report(now.time, (id, generation), request.attached_report.as_ref());
             lead.processes.on_client(id, v1::Build::reported(request.attached_build.as_ref()));
         }
@@ -31,6 +35,7 @@ impl Member {
             (Some(lead), Some(reader)) => lead.readers.on_poll(now.time, id, reader),
             // The polls of clients need no lists.
             (Some(lead), None) if request.attached_report.is_none() => {
+                volume.locality = locality::shown(now.time, id, &self.state, &lead.seen.hosts);
                 volume.readers = lead.readers.of(now.time, id, &volume);
                 volume.standby_hosts = lead.standbys.heard_lately(now.time, id);
             }

@@ -3,6 +3,7 @@
 mod attachments;
 mod grow;
 pub(crate) mod key;
+pub(crate) mod locality;
 mod master_keys;
 mod publication;
 pub(crate) mod readers;

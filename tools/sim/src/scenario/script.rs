@@ -242,6 +242,7 @@ impl World {
             StepVerb::ShortOfSpace => Some(SimFault::ShortOfSpace { node, length }),
             StepVerb::LoseRecords => Some(SimFault::LoseRecords { node, away }),
             StepVerb::NewDisk => Some(SimFault::NewDisk { node, away }),
+            StepVerb::ShareHost => Some(SimFault::ShareHost { node, length }),
             StepVerb::Drain => Some(SimFault::Drain { node, cancel: false }),
             StepVerb::Drift => {
                 Some(SimFault::Drift { node, permille: i64::try_from(step.amount).ok()? })

@@ -98,6 +98,8 @@ pub(crate) enum StepVerb {
     Salvage,
     /// An operator polls the status. Its node diagnoses are counted (`operator/status.rs`).
     LookAtStatus,
+    /// The client runs on the target's host, and asks for replicas there.
+    ShareHost,
     /// An operator lets each node search `amount` times a second, until the next limit or the end of the faults.
     LimitSearches,
     /// An operator limits the volume to `amount` requests a second.
