@@ -44,6 +44,30 @@ pub struct CloneOptions {
 }
 
 impl Admin {
+    /// Creates or replaces a snapshot schedule.
+    ///
+    /// # Errors
+    /// If it is not valid, or the zone's release would ignore a part of it.
+    pub async fn set_schedule(
+        &self,
+        mut request: v1::SetSnapshotScheduleRequest,
+    ) -> Result<v1::SetSnapshotScheduleResponse, Failure> {
+        ensure_token(&mut request.client_token);
+        let wanted = request.schedule.clone().unwrap_or_default();
+        let what = format!("set schedule {}", wanted.name);
+        // Such a zone would delete what `thin` is to keep.
+        if !wanted.thin.is_empty() || !wanted.copy_to.is_empty() {
+            let trial = v1::SetSnapshotScheduleRequest { dry_run: true, ..request.clone() };
+            let read = self.control.request(&what, &trial).await?.schedule.unwrap_or_default();
+            if read.thin.is_empty() && read.copy_to.is_empty() {
+                return Err(Failure::new(FailureKind::Conflict, what)
+                    .because("the zone's release neither thins nor copies")
+                    .try_next("upgrade it"));
+            }
+        }
+        self.control.request(&what, &request).await
+    }
+
     /// Takes a snapshot of each of the volumes at one moment, and waits until they are uploaded.
     ///
     /// # Errors
@@ -57,8 +81,8 @@ impl Admin {
         Ok(self.follow(&what, request).await?.snapshots)
     }
 
-    /// Creates a volume from a snapshot: an id, `VOLUME@NAME` or `VOLUME@latest`. Returns once it is usable, or with
-    /// `wait` once it is filled. The result of a dry run describes no volume.
+    /// Creates a volume from a snapshot: an id, `VOLUME@NAME`, `VOLUME@TIME` or `VOLUME@latest`. Returns once it is
+    /// usable, or with `wait` once it is filled. The result of a dry run describes no volume.
     ///
     /// # Errors
     /// If there is no such snapshot, or the zone refuses the volume.
@@ -145,7 +169,7 @@ impl Admin {
         }
     }
 
-    async fn find(&self, what: &str, snapshot: &str) -> Result<v1::Snapshot, Failure> {
+    pub(crate) async fn find(&self, what: &str, snapshot: &str) -> Result<v1::Snapshot, Failure> {
         let zone = &self.control;
         let request = v1::GetSnapshotRequest { snapshot: qualified(zone, snapshot).await };
         Ok(zone.call(what, zone.within(), &request).await?.snapshot.unwrap_or_default())

@@ -7,8 +7,11 @@ use clap::Command;
 /// Every visible command, in the order of `ashlar --help`.
 const GROUPS: &[(&str, &str)] = &[
     ("Get started", "dev cluster"),
-    ("Use volumes", "volume snapshot mount umount attach detach nbd standby csi docker-plugin"),
-    ("Watch and diagnose", "status health doctor events console metrics place support"),
+    (
+        "Use volumes",
+        "volume snapshot group mount umount attach detach nbd standby csi docker-plugin",
+    ),
+    ("Watch and diagnose", "status health doctor incident events console metrics place support"),
     ("Operate zones", "node controlplane zone config remirror operation network upgrade"),
     ("Plan and limit", "capacity quota throttle limits"),
     ("Control access", "cert key audit"),
@@ -66,6 +69,10 @@ snapshot list db
 snapshot show db@friday
 snapshot delete db@friday
 snapshot schedule set nightly db --every 1d --keep 14
+snapshot schedule set all --all-volumes --every 1m --keep 60 --thin 1h:48,1d:30
+group set pg tables wal --share-nodes
+group health pg
+group restore pg@2027-01-01T14:32 --suffix -restored
 mount db /srv/db --mkfs ext4
 umount /srv/db
 attach db
@@ -78,6 +85,7 @@ status -o json
 health --zone a
 health mute ZONE_NODES_UP --for 4h
 doctor --config /etc/ashlar/node.toml
+incident list
 events --follow
 console --for 1h
 place explain db 7
@@ -98,6 +106,7 @@ remirror list
 remirror limit --copy-rate 200MiB
 operation list --dead-letters
 network check --zone a --without-primary node-1,node-2
+network change --apply ./new-routes --undo ./old-routes
 upgrade status
 upgrade finalize --zone a
 capacity show

@@ -25,8 +25,8 @@ mod reference;
 
 use commands::{
     access, attach, capacity, cluster, config, containers, controlplane, detach, dev, doctor,
-    events, hold, key, metrics, mount, nbd, node, operation, place, remirror, snapshot, standby,
-    status, support, throttle, upgrade, volume, zone,
+    events, group, hold, incident, key, metrics, mount, nbd, node, operation, place, remirror,
+    snapshot, standby, status, support, throttle, upgrade, volume, zone,
 };
 use output::failure;
 
@@ -61,6 +61,9 @@ enum TopCommand {
     ///
     /// Each zone keeps its last 1,024 events about attachments and limits of volumes, and 1,024 others.
     Events(events::EventsArgs),
+    /// Show who was affected by what and for how long, and tell them.
+    #[command(subcommand, alias = "incidents")]
+    Incident(incident::IncidentCommand),
     /// Print or serve Prometheus metrics of the volumes that are attached to this host.
     ///
     /// Members and nodes serve their own, at their `http_listen`.
@@ -71,6 +74,9 @@ enum TopCommand {
     /// Take, inspect and delete snapshots. `volume create --from-snapshot` restores one.
     #[command(aliases = ["snap", "snapshots"])]
     Snapshot(snapshot::SnapshotArgs),
+    /// Check, snapshot and restore the volumes of one application together.
+    #[command(alias = "groups")]
+    Group(group::GroupArgs),
     /// Attach a volume to this host for NBD, FUSE, mounts (loop or ublk) and vhost-user.
     Attach(attach::AttachArgs),
     /// Detach a volume from this host.
@@ -122,7 +128,7 @@ enum TopCommand {
     /// Show how close zones are to their limits.
     #[command(subcommand)]
     Limits(capacity::limits::LimitsCommand),
-    /// Check a zone's networks before a change.
+    /// Check a zone's networks, and change them host by host.
     #[command(subcommand, alias = "net")]
     Network(capacity::network::NetworkCommand),
     /// Show and change the settings that zones keep for all their hosts.
@@ -280,6 +286,8 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Doctor(arguments) => doctor::run(&arguments, global, output),
         TopCommand::Health(arguments) => doctor::health::run(arguments, global, output),
         TopCommand::Events(arguments) => events::run(arguments, global, output),
+        TopCommand::Incident(command) => incident::run(command, global, output),
+        TopCommand::Group(arguments) => group::run(arguments, global, output),
         TopCommand::Metrics(arguments) => metrics::run(&arguments, global),
         TopCommand::Volume(command) => volume::run(command, global, output),
         TopCommand::Snapshot(arguments) => snapshot::run(arguments, global, output),
@@ -314,7 +322,7 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Support(command) => support::run(&command, global, output),
         TopCommand::Sim(command) => sim::run(&command, output),
         TopCommand::Bench(arguments) => bench::run(&arguments, global, output),
-        TopCommand::Chaos(command) => chaos::run(&command, output),
+        TopCommand::Chaos(command) => chaos::run(&command, global, output),
         TopCommand::Completions { shell } => completion::print(shell),
         TopCommand::Man { folder } => reference::write_man_pages(&folder, output),
         TopCommand::Version => {

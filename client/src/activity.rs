@@ -16,6 +16,11 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// How long a failure is reported.
 const FAILED_FOR: Duration = Duration::from_secs(15);
 
+/// Most stalls that are kept. Later ones extend the last.
+const STALLS_MAX: usize = 15;
+/// A leader takes no stall from a client's first report, and may be replaced before it has recorded one.
+const STALL_REPORTS: u8 = 4;
+
 /// The completed requests of one kind.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -41,6 +46,44 @@ struct ActivityState {
     slow: Option<(RequestWait, bool)>,
     /// When requests began to fail, when the last did, and why.
     failed: Option<(Time, Time, IoError)>,
+    /// When requests were blocked, in order, each with the number of reports that have delivered it.
+    stalls: Vec<(Time, Time, u8)>,
+    /// The counts at the last report.
+    reported: [RequestCounts; REQUEST_KINDS.len()],
+}
+
+impl ActivityState {
+    #[cold]
+    fn note_stall(&mut self, mut began: Time, now: Time) {
+        while let Some(&(from, to, _)) = self.stalls.last()
+            && (to >= began || self.stalls.len() >= STALLS_MAX)
+        {
+            began = began.min(from);
+            self.stalls.pop();
+        }
+        self.stalls.push((began, now, 0));
+    }
+
+    fn activity(&mut self, now: Time) -> v1::ClientActivity {
+        let millis = |at: Time| at.since(Time::ZERO).as_millis().try_into().unwrap_or(u64::MAX);
+        let lasting =
+            self.slow.filter(|(_, is_blocked)| *is_blocked).map(|((since, ..), _)| (since, now, 0));
+        let stalls = self.stalls.iter().copied().chain(lasting);
+        let [read_before, write_before, _] = std::mem::replace(&mut self.reported, self.counts);
+        let [read, write, _] = &self.counts;
+        let (reads, read_micros) = read.latencies.since(&read_before.latencies);
+        let (writes, write_micros) = write.latencies.since(&write_before.latencies);
+        v1::ClientActivity {
+            clock_millis: millis(now),
+            stalls: stalls
+                .map(|(from, to, _)| v1::Period {
+                    from_millis: millis(from),
+                    to_millis: millis(to),
+                })
+                .collect(),
+            latency: Some(v1::LatencyTotals { reads, read_micros, writes, write_micros }),
+        }
+    }
 }
 
 /// Shared by a volume's task, which writes it, and those who report.
@@ -75,6 +118,9 @@ impl Activity {
         result: Result<usize, IoError>,
     ) {
         let mut state = self.lock();
+        if now.since(began) >= BLOCKED_AFTER {
+            state.note_stall(began, now);
+        }
         let Some(counts) = state.counts.get_mut(kind) else { unreachable!("no kind {kind}") };
         match result {
             Ok(bytes) => {
@@ -109,8 +155,16 @@ impl Activity {
         slow.is_some()
     }
 
+    /// The control plane has answered a report.
+    pub(crate) fn on_delivered(&self) {
+        self.lock().stalls.retain_mut(|(.., reports)| {
+            *reports += 1;
+            *reports < STALL_REPORTS
+        });
+    }
+
     pub(crate) fn report(&self, now: Time) -> v1::ClientReport {
-        let state = self.lock();
+        let mut state = self.lock();
         let blocked =
             state.slow.filter(|(_, is_blocked)| *is_blocked).map(|(wait, _)| (wait.0, words(wait)));
         let failed = state.failed.filter(|(_, last, _)| now.since(*last) < FAILED_FOR);
@@ -118,6 +172,7 @@ impl Activity {
         let (since, problem) = failed.or(blocked).unwrap_or((now, String::new()));
         v1::ClientReport {
             problem,
+            activity: Some(Box::new(state.activity(now))),
             since_millis: now.since(since).as_millis().try_into().unwrap_or(u64::MAX),
         }
     }

@@ -1,8 +1,9 @@
-//! The console: one read-only page, and the JSON that it polls. The same listener serves the member's metrics.
+//! The console: one read-only document, and the JSON that its pages poll. The same listener serves the member's metrics.
 //!
 //! Its questions are ordinary calls of the caller `HOST/console`, so they are routed, shed and throttled like any other.
 //! The page asks about each zone separately, so one that is down delays no other.
 
+mod pages;
 mod tables;
 
 use crate::health;
@@ -30,13 +31,15 @@ const ROWS_MAX: u32 = 50;
 macro_rules! ask {
     ($console:ident, $peer:ident, $call:ident, $request:expr) => {
         async {
-            match $console.gateway.answer(call($peer, Request::$call($request))).await? {
+            match Box::pin($console.gateway.answer(call($peer, Request::$call($request)))).await? {
                 Reply::$call(reply) => Ok(reply),
                 other => Err(wrong_reply(&other)),
             }
         }
     };
 }
+
+use ask;
 
 fn call<M>(peer: SocketAddr, message: M) -> tonic::Request<M> {
     let mut request = tonic::Request::new(message);
@@ -59,7 +62,13 @@ impl Console {
     }
 
     pub(crate) async fn serve(self, address: watch::Receiver<Option<SocketAddr>>) {
-        http::serve_at(address, move |get| Box::pin(self.clone().page(get))).await;
+        let (own, mut listener) = (self.gateway.own().clone(), address.clone());
+        let history = async move {
+            if listener.wait_for(Option::is_some).await.is_ok() {
+                Box::pin(own.keep_history()).await;
+            }
+        };
+        tokio::join!(history, http::serve_at(address, move |get| Box::pin(self.clone().page(get))));
     }
 
     async fn page(self, HttpGet { path, peer, visitor }: HttpGet) -> HttpPage {
@@ -90,6 +99,17 @@ impl Console {
             }
             ["data", "health", zone] => self.health(peer, zone).await,
             ["data", "tables", zone, prefix] => Box::pin(self.tables(peer, zone, prefix)).await,
+            ["data", "page", zone, kind, id] => Box::pin(self.details(peer, zone, kind, id)).await,
+            ["data", "history", zone] => self.history(peer, zone).await,
+            ["data", "incidents", zone] => {
+                let request =
+                    v1::ListIncidentsRequest { zone: (*zone).into(), ..Default::default() };
+                json!([tables::of(
+                    "Incidents",
+                    ask!(self, peer, ListIncidents, request).await,
+                    |list| pages::incidents(&list.incidents)
+                )])
+            }
             ["data", "snapshots"] => {
                 let list = self.snapshots.list_snapshots(call(peer, Default::default())).await;
                 json!([tables::of(
@@ -115,8 +135,15 @@ impl Console {
 
     /// A zone's problems, and the figures of its plots.
     async fn health(&self, peer: SocketAddr, zone: &str) -> Value {
-        let (checks, figures) = match self.status(peer, zone).await {
-            Ok(answer) => (answer.health.clone().unwrap_or_default().checks, figures(answer)),
+        // Without the status it is never shed.
+        let request = v1::GetHealthRequest { zone: zone.to_owned(), ..Default::default() };
+        let mut incident = String::new();
+        let (checks, figures) = match ask!(self, peer, GetHealth, request).await {
+            Ok(v1::GetHealthResponse { health, sample, .. }) => {
+                let health = health.unwrap_or_default();
+                incident = health.incident;
+                (health.checks, figures(sample.unwrap_or_default()))
+            }
             Err(error) if error.code() == Code::ResourceExhausted => {
                 (vec![health::shedding(error.message())], Value::Null)
             }
@@ -125,11 +152,29 @@ impl Console {
         let worst =
             checks.iter().filter(|check| health::counts(check)).map(v1::HealthCheck::outcome).max();
         let problems = checks.iter().filter(|check| check.outcome() != v1::HealthOutcome::Ok).map(|check| {
-            let v1::HealthCheck { code, cause, effect, remedy, .. } = check;
+            let v1::HealthCheck { code, cause, effect, remedy, root_cause, .. } = check;
             let state = if check.muted { "muted".into() } else if check.risk { "risk".into() } else { tables::word(check.outcome()) };
-            json!({"state": state, "code": code, "cause": cause, "effect": effect, "remedy": remedy})
+            json!({"state": state, "code": code, "cause": cause, "effect": effect, "remedy": remedy,
+                "root": root_cause, "isSymptom": health::causes::is_symptom(code)})
         });
-        json!({"state": tables::word(worst.unwrap_or(v1::HealthOutcome::Ok)), "problems": problems.collect::<Vec<_>>(), "figures": figures})
+        json!({"state": tables::word(worst.unwrap_or(v1::HealthOutcome::Ok)), "problems": problems.collect::<Vec<_>>(), "figures": figures, "incident": incident})
+    }
+
+    /// Each sample with its age. This zone's need no leader.
+    async fn history(&self, peer: SocketAddr, zone: &str) -> Value {
+        let request = v1::GetHealthRequest {
+            zone: zone.into(),
+            with_status: true,
+            with_history: true,
+            ..Default::default()
+        };
+        let samples = match zone == self.gateway.zone().to_string() {
+            true => Ok(self.gateway.own().history.samples()),
+            false => ask!(self, peer, GetHealth, request).await.map(|answer| answer.history),
+        };
+        let aged =
+            |sample: v1::ZoneSample| json!({"ago": sample.millis_ago, "figures": figures(sample)});
+        samples.map_or(Value::Null, |all| all.into_iter().map(aged).collect())
     }
 
     /// The tables of a zone. Only volumes whose name begins with `prefix` are listed.
@@ -182,30 +227,31 @@ impl Console {
             .map_err(Clone::clone);
         json!([
             tables::of("Nodes and networks", status, tables::nodes),
+            tables::of("Capacity", capacity, tables::capacity),
             tables::of("Events", events, tables::events),
             tables::of("Volumes", volumes, tables::volumes),
             tables::of("Control plane", members, tables::members),
             tables::of("Operations", operations, tables::operations),
-            tables::of("Capacity", capacity, tables::capacity),
         ])
     }
 }
 
 /// The counters start anew with each term.
-fn figures(answer: v1::GetHealthResponse) -> Value {
-    let (status, io) = (answer.status.unwrap_or_default(), answer.io.unwrap_or_default());
-    let load = status.load.unwrap_or_default();
-    let shed = load
-        .classes
-        .iter()
-        .map(|class| class.shed)
-        .chain(load.throttles.iter().map(|throttle| throttle.refused));
+fn figures(sample: v1::ZoneSample) -> Value {
+    let (io, timed) = (sample.io.unwrap_or_default(), sample.latency.unwrap_or_default());
+    if sample.term == 0 {
+        return Value::Null;
+    }
     json!({
-        "term": status.term,
+        "term": sample.term,
         "requests": io.reads.wrapping_add(io.writes),
         "bytes": io.read_bytes.wrapping_add(io.written_bytes),
-        "shed": shed.sum::<u64>(),
-        "stuck": answer.volumes.unwrap_or_default().stuck,
-        "rebuilds": status.remirror_budget.unwrap_or_default().chunks,
+        "reads": timed.reads,
+        "readMicros": timed.read_micros,
+        "writes": timed.writes,
+        "writeMicros": timed.write_micros,
+        "shed": sample.shed,
+        "stuck": sample.stuck,
+        "rebuilds": sample.rebuilds,
     })
 }

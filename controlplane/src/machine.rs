@@ -25,8 +25,10 @@ use crate::member::{
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_member::admission::Overload;
 use ashlar_env::task::{spawn_named, spawn_thread};
+use ashlar_proto::drill;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::token::RelayKey;
+use ashlar_proto::v1::FaultKind;
 use ashlar_proto::v1::{LimitedVolume, ZoneStamp};
 use ashlar_types::Time;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Registration};
@@ -164,6 +166,7 @@ impl MemberHandle {
     /// Hands over a message of another member. False if the queue is full or the member has stopped.
     pub(crate) fn raft(&self, peer: u64, bytes: Bytes) -> bool {
         match &self.raft {
+            _ if drill::has(FaultKind::CutPrimary) => true,
             Some(raft) => {
                 raft.try_send(RaftInput::Message { peer, bytes, came: now().time }).is_ok()
             }
@@ -432,6 +435,7 @@ impl MemberLoop {
                 next_tick.since(now().time)
             };
             let mut is_running = inbox.next(wait, &mut events).await;
+            drill::stand_still();
             for event in events.drain(..) {
                 is_running &= self.take(event, &mut inputs);
             }

@@ -25,7 +25,7 @@ pub(crate) async fn scrape(member: u64, gateway: &Gateway) -> Exposition {
     let request = Request::GetHealth(v1::GetHealthRequest {
         zone,
         consistency: v1::Consistency::Stale.into(),
-        with_status: false,
+        ..Default::default()
     });
     let (queued, began) = (own.member().queued(), Instant::now());
     let answer =
@@ -88,6 +88,12 @@ fn of_health(out: &mut Exposition, health: &v1::ZoneHealth) {
         "The zone's health: 0 ok, 1 warning, 2 failure.",
         &[],
         level(health.outcome),
+    );
+    out.gauge(
+        "incident_open",
+        "Whether the zone has an open incident.",
+        &[],
+        !health.incident.is_empty(),
     );
     for check in &health.checks {
         let value = if counts(check) { level(check.outcome) } else { 0 };
@@ -262,6 +268,16 @@ fn of_work(out: &mut Exposition, status: &v1::GetStatusResponse) {
             worker.error.is_empty(),
         );
     }
+    of_schedules(out, operations);
+}
+
+fn of_schedules(out: &mut Exposition, operations: &v1::OperationSummary) {
+    out.gauge(
+        "volumes_unscheduled",
+        "Volumes that no schedule takes snapshots of.",
+        &[],
+        operations.unscheduled_volumes.unwrap_or(0),
+    );
     for schedule in &operations.schedules {
         let (labels, age) = (
             [("schedule", schedule.name.as_str())],
@@ -279,5 +295,14 @@ fn of_work(out: &mut Exposition, status: &v1::GetStatusResponse) {
             &labels,
             millis(schedule.interval_millis),
         );
+        if !schedule.copy_to.is_empty() {
+            let age = millis(now().wall_millis.saturating_sub(schedule.copied_unix_millis));
+            out.gauge(
+                "snapshot_copy_age_seconds",
+                "Age of a schedule's last snapshot at its second site.",
+                &labels,
+                age,
+            );
+        }
     }
 }

@@ -10,6 +10,7 @@
 //! | `route.rs` | which zone a call belongs to |
 //! | `projects.rs` | confines a client to its project |
 //! | `local.rs`, `watch.rs` | calls and watches for this zone |
+//! | `shared_health.rs`, `history.rs`, `notices.rs` | its health under load, its last hours, notices in its errors |
 //! | `others.rs` | which other zones there are |
 //! | `remote_zone.rs` | calls to one other zone: bulkheads, members, retries, probes |
 //! | `gate.rs` | a bulkhead with its waiting calls |
@@ -51,13 +52,16 @@ use watch::{WatchMessage, WatchRequest};
 mod every_zone;
 mod fan_out;
 mod gate;
+mod history;
 mod lists;
 pub(crate) mod local;
 mod names;
+pub(crate) mod notices;
 mod others;
 pub(crate) mod projects;
 mod remote_zone;
 mod route;
+mod shared_health;
 mod trust;
 pub(crate) mod watch;
 
@@ -112,8 +116,11 @@ impl Gateway {
         request: &tonic::Request<B>,
     ) -> Option<impl Future<Output = Status> + use<B>> {
         let is_local = self.others.now().is_empty() || Hop::made(request.metadata()).is_some();
-        let &(name, class, cost) =
-            CALLS.iter().find(|(name, ..)| *name == method).filter(|_| is_local)?;
+        // Nor do the headers say whether `GetHealth` waits in a queue.
+        let &(name, class, cost) = CALLS
+            .iter()
+            .find(|(name, ..)| *name == method)
+            .filter(|_| is_local && method != "GetHealth")?;
         let context = CallContext::of(request, conventions::timeout_of(request.metadata(), class));
         let ticket = CallTicket {
             caller: context.caller.clone(),
@@ -122,8 +129,14 @@ impl Gateway {
             deadline: now().time + context.left(),
         };
         let refusal = api_error::jittered(self.own.admission.check(&ticket).err()?);
-        let pipeline = Arc::clone(&self.pipeline);
-        Some(async move { pipeline.refuse_unrouted(name, &context, refusal).await })
+        let (pipeline, zone) = (Arc::clone(&self.pipeline), self.own.member().members());
+        Some(async move {
+            notices::with_notice(
+                &zone.notices,
+                &context,
+                pipeline.refuse_unrouted(name, &context, refusal).await,
+            )
+        })
     }
 
     pub(crate) const fn zone(&self) -> ZoneId {
@@ -340,7 +353,10 @@ impl Gateway {
         let call = async {
             let others = self.others.now();
             let Some(way) = others.get(&zone) else {
-                return self.own.answer(request, context).await;
+                let answer = self.own.answer(request, context).await;
+                return answer.map_err(|error| {
+                    notices::with_notice(&self.own.member().members().notices, context, error)
+                });
             };
             self.check_isolation(zone, class)?;
             way.call(request, context).await

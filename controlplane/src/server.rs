@@ -302,6 +302,10 @@ where
     let http = process.http.subscribe();
     let _http = spawn_named("http", console.serve(http.clone())).abort_on_drop();
     let _settings = spawn_named("settings", process.follow(handle.clone())).abort_on_drop();
+    let hint =
+        move |zone: &Arc<crate::member::MemberAddresses>| zone.fault_hint(&format!("member-{me}"));
+    let drill = ashlar_proto::drill::obey(format!("member-{me}"), handle.members_watch(), hint);
+    let _drill = spawn_named("drill", drill).abort_on_drop();
     let _trust = spawn_named("trust", gateway.clone().share_trust()).abort_on_drop();
     let access = AccessDesk::new(gateway.clone(), environment.reach.credentials(), http);
     let server = services(me, (gateway, snapshots, access), &stop, incoming)?;

@@ -19,6 +19,12 @@ pub struct Latencies {
 }
 
 impl Latencies {
+    /// The requests since an earlier copy, and the sum of their microseconds.
+    #[must_use]
+    pub const fn since(&self, earlier: &Self) -> (u64, u64) {
+        (self.count - earlier.count, self.sum_micros - earlier.sum_micros)
+    }
+
     /// Counts one duration.
     #[inline]
     pub fn add(&mut self, took: Duration) {

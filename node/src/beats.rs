@@ -170,9 +170,11 @@ impl Beats {
     }
 
     fn on_tick(&mut self) {
+        ashlar_proto::drill::stand_still();
         let (mut inputs, turn) = (Vec::new(), self.turn);
         self.turn = (turn + 1) % PAD_EVERY;
         self.table.close_untrusted(&mut inputs);
+        self.table.close_cut(&mut inputs);
         self.table.pad(|node, _| node.0 % PAD_EVERY == turn, &mut inputs);
         self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
         self.inputs.push(BeatInput::Tick);

@@ -27,6 +27,8 @@ const LOGGED_MAX: usize = 4;
 pub(crate) struct SendSample {
     pub(crate) sent_bytes: u64,
     pub(crate) waiting_bytes: usize,
+    /// By compression, since the start.
+    pub(crate) saved_bytes: u64,
     pub(crate) oldest: Duration,
 }
 
@@ -155,6 +157,13 @@ impl NodeFigures {
             let since = queue.oldest.or_else(|| self.emptied.get(name).copied());
             out.queue(name, "", queue.depth, now.since(since.unwrap_or(*now)));
         }
+        let [_, replication] = self.last.networks;
+        out.counter(
+            "network_saved_bytes_total",
+            "Bytes that compression has kept off the replication network.",
+            &[],
+            replication.saved_bytes,
+        );
         self.expose_io(out);
         self.expose_networks(out);
     }

@@ -217,6 +217,13 @@ fn serve(
     let _metrics = {
         let (_context, figures) = (handle.enter(), Arc::clone(&machine.figures));
         let (listener, address) = watch::channel(None);
+        let hint = |zone: &crate::zone_config::ZoneConfig| {
+            zone.values.get(ashlar_proto::drill::HINT_KEY).cloned()
+        };
+        drop(spawn_named(
+            "drill",
+            ashlar_proto::drill::obey(config.node.to_string(), settings.clone(), hint),
+        ));
         drop(spawn_named(
             "settings",
             crate::zone_config::ZoneConfig::follow(settings, config.clone(), listener),

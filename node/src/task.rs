@@ -58,6 +58,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 mod idle_memory;
 mod sealing;
 mod start;
+mod starvation;
 mod to_control;
 
 /// Interval between ticks of the core, whose shortest timer is 200 ms.
@@ -345,9 +346,12 @@ impl<S: Storage + 'static> NodeLoop<S> {
 
     /// Does the periodic work, and adds the core's tick to the inputs.
     fn tick(&mut self, now: Time) {
+        ashlar_proto::drill::stand_still();
         self.last_tick = now;
         self.table.on_tick(now);
         self.table.close_untrusted(&mut self.inputs);
+        self.table.close_cut(&mut self.inputs);
+        self.table.compressor.on_tick(now, &self.sealing.zone);
         if now.since(self.last_sample) >= SAMPLE_EVERY {
             self.sample(now);
         }
@@ -427,6 +431,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             // Reuse the allocation; applying the effects adds new inputs.
             self.inputs = inputs;
             self.apply_effects();
+            self.core.on_compressed(self.table.compressor.take_saved());
         }
     }
 

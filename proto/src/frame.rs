@@ -62,6 +62,7 @@ pub enum AnyFrame {
     Marks(MarkReport),
     Cut(Box<CutMessage>),
     Sealed(SealedRelay),
+    Compressed(Vec<u8>),
 }
 
 /// Why received bytes are not a valid frame. The connection is closed.
@@ -221,6 +222,15 @@ pub fn push_mark_report(report: &MarkReport, out: &mut FrameQueue) {
 #[doc(hidden)]
 pub fn push_sealed(sealed: &SealedRelay, out: &mut FrameQueue) {
     out.push(message::SEALED, None, |body| sealed.put(body));
+}
+
+/// Appends a compressed frame to the send queue. Its end goes as data, in whole blocks, and the rest as the body.
+#[doc(hidden)]
+pub fn push_compressed(packed: &Bytes, out: &mut FrameQueue) {
+    let (head, blocks) = packed.split_at(packed.len() % BLOCK_SIZE);
+    out.push(message::COMPRESSED, Some(&packed.slice_ref(blocks)), |body| {
+        body.extend_from_slice(head)
+    });
 }
 
 /// Appends a message of a snapshot's cut to the send queue.

@@ -17,6 +17,8 @@ mod compat;
 pub mod connector;
 pub mod convert;
 pub mod deadline;
+#[doc(hidden)]
+pub mod drill;
 pub mod frame;
 #[doc(hidden)]
 pub mod keeper;

@@ -41,7 +41,7 @@ masked! {
         heartbeat_millis_ago, start, replicas, primaries, zone, stores, drain, rack, peers,
         promised_bytes, balance, headroom_bytes, readopt_window_millis, searches, copied_bytes,
         primary_use, replication_use, quarantine, build, failed_stores, discarded_writes,
-        maintenance, local_primaries,
+        maintenance, local_primaries, starved,
     }
 }
 

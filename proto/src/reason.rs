@@ -191,6 +191,10 @@ reasons! {
     QuotaExceeded, "QUOTA_EXCEEDED", ResourceExhausted, "";
     /// The client insists on encryption, and the volume has none.
     NotEncrypted, "NOT_ENCRYPTED", FailedPrecondition, "";
+    /// The zone keeps no such incident, or none that the caller may see.
+    IncidentNotFound, "INCIDENT_NOT_FOUND", NotFound, "";
+    /// The zone has no group of volumes with that name.
+    GroupNotFound, "GROUP_NOT_FOUND", NotFound, "";
 }
 
 impl ErrorReason {

@@ -37,11 +37,11 @@ impl UploadSource for SnapshotSource {
     }
 }
 
-/// A copy that exists already is verified, and replaced if it is damaged.
+/// A copy that exists already is verified, and replaced if it is damaged. Of a new one, `verify_bytes` are read back.
 pub(crate) async fn copy(
     [from, to]: [&Arc<Repository>; 2],
     (volume, entry): (VolumeId, &CatalogEntry),
-    owner: &str,
+    (owner, verify_bytes): (&str, u64),
     progress: &WorkProgress,
 ) -> Result<(), SnapshotError> {
     let id = &entry.snapshot.id;
@@ -57,12 +57,12 @@ pub(crate) async fn copy(
     let mut attempt = UploadAttempt::new(to, volume, false);
     let work = async {
         attempt.begin(owner).await?;
-        match upload(from, entry, &mut attempt, progress).await {
+        match upload(from, (entry, verify_bytes), &mut attempt, progress).await {
             // If it is the target's, the second upload builds on something else.
             Err(SnapshotError::Damaged(damage)) => to.mark_damage(volume, &damage).await?,
             other => return other,
         }
-        upload(from, entry, &mut attempt, progress).await
+        upload(from, (entry, verify_bytes), &mut attempt, progress).await
     };
     let outcome = Box::pin(work).await;
     attempt.close().await;
@@ -76,7 +76,7 @@ pub(crate) async fn copy(
 
 async fn upload(
     from: &Arc<Repository>,
-    entry: &CatalogEntry,
+    (entry, verify_bytes): (&CatalogEntry, u64),
     attempt: &mut UploadAttempt,
     progress: &WorkProgress,
 ) -> Result<(), SnapshotError> {
@@ -96,7 +96,11 @@ async fn upload(
     let (mut manifest, (changed_bytes, uploaded_bytes)) = attempt.upload(&input).await?;
     (manifest.doubts, manifest.basis) = (own.doubts.clone(), source.basis());
     manifest.compared_unix_millis = own.compared_unix_millis;
-    let name = to.put_manifest(volume, attempt.id, &manifest).await?;
+    let mut copy = SnapshotReader::over(to, volume, manifest);
+    if verify_bytes > 0 {
+        copy.manifest.verified_to = copy.verify_some(verify_bytes, progress).await?;
+    }
+    let name = to.put_manifest(volume, attempt.id, &copy.manifest).await?;
     let snapshot = v1::Snapshot {
         changed_bytes,
         uploaded_bytes,

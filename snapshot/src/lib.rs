@@ -17,6 +17,7 @@ mod progress;
 mod quota;
 mod repository;
 mod restore;
+mod schedules;
 mod service;
 mod settings;
 mod source;

@@ -6,7 +6,7 @@ use crate::repository::find::volume_of;
 use crate::service::ProgressStream;
 use crate::take::{self, SnapshotRun};
 use crate::worker::ControlCalls;
-use crate::{SnapshotError, SnapshotWorker, access, copy, restore};
+use crate::{SnapshotError, SnapshotWorker, access, copy, restore, schedules};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1::{self, OperationState};
 use ashlar_types::VolumeId;
@@ -70,7 +70,9 @@ fn message(operation: &str, progress: v1::OperationProgress) -> v1::SnapshotProg
     }
 }
 
-fn parameters<M: Message + Default>(operation: &v1::Operation) -> Result<M, SnapshotError> {
+pub(crate) fn parameters<M: Message + Default>(
+    operation: &v1::Operation,
+) -> Result<M, SnapshotError> {
     M::decode(operation.parameters.as_slice())
         .map_err(|_| SnapshotError::invalid("malformed parameters"))
 }
@@ -274,6 +276,19 @@ impl SnapshotWorker {
     ) -> Result<String, SnapshotError> {
         let (repository, owner) = (&self.repository().await?, operation.id.as_str());
         match (operation.kind.as_str(), &self.control) {
+            (CREATE | COPY, Some(control))
+                if let Some(name) = schedules::without_volumes(operation) =>
+            {
+                let run = schedules::ScheduleRun {
+                    worker: self,
+                    repository,
+                    control,
+                    operation,
+                    name,
+                    progress,
+                };
+                Box::pin(run.step()).await.map(|()| String::new())
+            }
             (CREATE, _) => self.create(repository, operation, progress).await,
             (COPY, _) => {
                 let request: v1::CopySnapshotRequest = parameters(operation)?;
@@ -286,7 +301,8 @@ impl SnapshotWorker {
                 }
                 let (volume, entry) = repository.find(&request.snapshot).await?;
                 let copied =
-                    Box::pin(copy::copy([repository, to], (volume, &entry), owner, progress)).await;
+                    Box::pin(copy::copy([repository, to], (volume, &entry), (owner, 0), progress))
+                        .await;
                 self.unless_purged(&request.snapshot, copied).await.map(|()| request.snapshot)
             }
             (VERIFY, _) => {
@@ -323,7 +339,7 @@ impl SnapshotWorker {
         }
     }
 
-    async fn create(
+    pub(crate) async fn create(
         &self,
         repository: &Arc<Repository>,
         operation: &v1::Operation,
@@ -396,7 +412,7 @@ impl SnapshotWorker {
     }
 
     /// Frees the snapshots that were purged by retention, or while this work needed them.
-    async fn collect_purged(&self, repository: &Repository, volumes: &[VolumeId]) {
+    pub(crate) async fn collect_purged(&self, repository: &Repository, volumes: &[VolumeId]) {
         for &volume in volumes {
             let catalog = repository.catalog(volume).await.unwrap_or_default();
             self.collect_soon(catalog.has_expired(crate::unix_millis()).then_some(volume));

@@ -241,7 +241,10 @@ impl UnaryCall for v1::GetSnapshotRequest {
 impl UnaryCall for v1::DeleteSnapshotRequest {
     async fn serve(self, worker: &Arc<SnapshotWorker>) -> Result<Self::Reply, SnapshotError> {
         // A repeated call would delete the one before.
-        if self.snapshot.ends_with("@latest") || (self.force && !self.purge) {
+        if self.snapshot.ends_with("@latest")
+            || self.snapshot.contains(':')
+            || (self.force && !self.purge)
+        {
             return Err(SnapshotError::invalid(
                 "delete a snapshot by its id or name; `force` needs `purge`",
             ));

@@ -4,7 +4,6 @@
 
 mod volume;
 
-use crate::SnapshotError;
 use crate::access::{self, ZoneAccess};
 use crate::cut::{self, CutRequest, GroupCut};
 use crate::progress::WorkProgress;
@@ -13,11 +12,13 @@ use crate::repository::catalog::{AT_ONCE, Catalog};
 use crate::repository::find::{LATEST, snapshot_id};
 use crate::repository::{ObjectName, Repository};
 use crate::worker::ControlCalls;
+use crate::{SnapshotError, schedules};
 use ashlar_client::control::ControlPlane;
 use ashlar_client_core::cut::{CutFailure, CutGrade, RecutBudget};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
+use ashlar_types::level::{Feature, FeatureLevel};
 use futures::future::{BoxFuture, join_all, try_join_all};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -123,6 +124,8 @@ impl SnapshotRun<'_> {
         if !self.is_repeated {
             crate::quota::check(self.repository, &access, self.request).await?;
         }
+        // Workers of earlier releases rely on every version.
+        let may_prune = FeatureLevel(access.feature_level).allows(Feature::ManagedOperations);
         let is_restoring = access.volumes.iter().any(|volume| !volume.restore_source.is_empty());
         let new = |&volume| UploadAttempt::new(self.repository, volume, self.request.full);
         let mut attempts: Vec<UploadAttempt> = volumes.iter().map(new).collect();
@@ -136,32 +139,20 @@ impl SnapshotRun<'_> {
             _ => error,
         })?;
         self.retain(&volumes).await?;
+        for &volume in volumes.iter().filter(|_| may_prune) {
+            self.repository.prune_versions(volume).await;
+        }
         Ok(ids)
     }
 
     /// Applies the retention that holds now: the schedule may have been changed or deleted since it started this.
     async fn retain(&self, group: &[VolumeId]) -> Result<(), SnapshotError> {
-        let (name, mut keep, mut volumes) =
-            (&self.request.schedule, self.request.keep, group.to_vec());
-        if let Some(control) = self.control.filter(|_| self.is_scheduled) {
-            let all = control.call(&v1::ListSnapshotSchedulesRequest::default()).await?.schedules;
-            let schedule = all.into_iter().find(|one| one.name == *name).unwrap_or_default();
-            volumes.retain(|volume| schedule.volumes.contains(&volume.to_string()));
-            keep = schedule.keep;
-        }
-        for volume in volumes.into_iter().filter(|_| keep > 0) {
-            // A volume that was deleted by mistake is of use only with the others at the same moment.
-            let mut listed = Vec::new();
-            for (left, id) in self.repository.catalog(volume).await?.last_partners(name, group) {
-                let is_gone =
-                    |mut catalog: Catalog| !catalog.entry(&id).is_ok_and(|one| one.is_live());
-                if !self.repository.catalog(left).await.is_ok_and(is_gone) {
-                    listed.push(id);
-                }
-            }
-            self.repository.change(volume, |catalog| catalog.retain(name, keep, &listed)).await?;
-        }
-        Ok(())
+        let (name, keep) = (self.request.schedule.clone(), self.request.keep);
+        let schedule = match self.control.filter(|_| self.is_scheduled) {
+            Some(control) => schedules::find(control, &name).await?,
+            None => v1::SnapshotSchedule { name, keep, all_volumes: true, ..Default::default() },
+        };
+        schedules::retain(self.repository, &schedule, group).await
     }
 
     /// The volumes as they are now. A zone that has not answered once is not waited for again.

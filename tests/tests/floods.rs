@@ -72,6 +72,32 @@ fn a_flood_is_shed_while_attaches_and_a_failover_go_on() {
 }
 
 #[test]
+fn health_answers_even_the_caller_whose_lookups_are_shed() {
+    use ashlar_proto::{deadline::DefaultDeadline, rpc::Rpc, v1};
+    let cluster = Cluster::start(&["--members", "1", "--nodes", "3", "--no-mount"]);
+    let member = tonic::transport::Endpoint::from_shared(format!(
+        "http://{}",
+        cluster.members()[0].trim_start_matches("http://")
+    ))
+    .unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let channels: Vec<_> = (0..15).map(|_| runtime.block_on(member.connect()).unwrap()).collect();
+    let shed = async |nth: usize| {
+        let request =
+            v1::GetHealthRequest { with_status: !nth.is_multiple_of(8), ..Default::default() };
+        let answer = request.send(DefaultDeadline(WITHIN).on(channels[nth % 15].clone())).await;
+        answer
+            .is_err_and(|error| error.code() == tonic::Code::ResourceExhausted)
+            .then_some(request.with_status)
+    };
+    let shed = wait::until("calls to be shed", WITHIN, || {
+        let all = runtime.block_on(futures::future::join_all((0..3_000).map(&shed)));
+        Some(all).filter(|all| all.iter().flatten().count() >= 100)
+    });
+    assert!(!shed.contains(&Some(false)));
+}
+
+#[test]
 fn a_stuck_volume_escapes_to_another_zone() {
     let cluster =
         Cluster::start_region(&["--zones", "2", "--nodes", "3", "--members", "1", "--no-mount"]);

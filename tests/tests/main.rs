@@ -30,6 +30,7 @@ mod guest;
 mod histories;
 mod hostile;
 mod identity;
+mod incidents;
 mod kernel_nbd;
 mod locality;
 mod machines;

@@ -14,6 +14,7 @@
 mod containers;
 mod disasters;
 mod faults;
+mod incidents;
 mod judge;
 mod keys;
 mod model;

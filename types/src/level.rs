@@ -37,6 +37,12 @@ pub enum Feature {
     DistrustedPeers,
     /// Projects have ceilings and shares of the zone's tables, and can reserve space without throughput.
     ProjectCeilings,
+    /// The zone records incidents.
+    Incidents,
+    /// Operations can be paused and have a maximum age. Schedules thin, copy, and follow groups and projects.
+    ManagedOperations,
+    /// Nodes read compressed frames.
+    CompressedFrames,
 }
 
 impl FeatureLevel {
@@ -58,7 +64,10 @@ impl FeatureLevel {
             Feature::StoreMarks
             | Feature::RestoreHeaders
             | Feature::DistrustedPeers
-            | Feature::ProjectCeilings => 4,
+            | Feature::ProjectCeilings
+            | Feature::Incidents
+            | Feature::ManagedOperations
+            | Feature::CompressedFrames => 4,
         };
         self.0 >= since
     }

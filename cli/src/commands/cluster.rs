@@ -121,6 +121,19 @@ impl HostArgs {
     }
 }
 
+/// The command can be repeated on a zone that has a backup by now. A new one has none, whether it answers or not.
+fn warn_without_backup(global: &GlobalArgs, zone: String) {
+    let request = ashlar_proto::v1::ListSnapshotSchedulesRequest { zone };
+    let listed =
+        connect::find(global).and_then(|control| control.ask("list the schedules", &request));
+    if listed.unwrap_or_default().schedules.is_empty() {
+        crate::output::failure::warn(
+            "the zone has no backup yet: run `ashlar config set snapshots.repository LOCATION`, then \
+             `ashlar snapshot schedule set daily --all-volumes --every 1d --keep 7`",
+        );
+    }
+}
+
 impl Show for ViewOf<JoinedView> {
     fn table(&self) -> String {
         let runs = [
@@ -184,7 +197,9 @@ pub(crate) fn run(
     let within = Duration::from_secs(global.timeout);
     match command {
         ClusterCommand::Init { zone, host } => {
-            output.show(&ViewOf(init(*zone, &host.options(), within)?))
+            output.show(&ViewOf(init(*zone, &host.options(), within)?))?;
+            warn_without_backup(global, zone.to_string());
+            Ok(())
         }
         ClusterCommand::Join { member, zone: Some(zone), regional: true, host } => {
             output.show(&ViewOf(join_cell(member, *zone, &host.options(), within)?))

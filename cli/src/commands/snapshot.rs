@@ -22,7 +22,7 @@ pub(crate) mod calls;
 mod export;
 pub(crate) mod restore;
 mod schedule;
-mod view;
+pub(crate) mod view;
 pub(crate) mod worker;
 
 #[derive(Debug, clap::Args)]

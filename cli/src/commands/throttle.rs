@@ -53,7 +53,8 @@ pub(crate) struct SetThrottleArgs {
     /// Calls or searches per second; for class copy, a size such as 200MiB. 0 stops them.
     #[arg(long, value_parser = rate)]
     rate: (u64, bool),
-    /// A class of calls (detach, attach, lookup, change, describe) or of rebuild work (search, copy, placement).
+    /// A class of calls (detach, attach, lookup, change, describe) or of rebuild work (search, copy, placement), or a
+    /// kind of operation to pause (snapshot-create, snapshot-copy, snapshot-verify, volume-restore).
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     class: Option<String>,
     /// One gRPC call, for example CreateVolume.

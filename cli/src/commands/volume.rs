@@ -27,7 +27,7 @@ mod adopt;
 mod client;
 mod create;
 mod grow;
-mod health;
+pub(crate) mod health;
 mod limits;
 mod locality;
 mod others;

@@ -74,6 +74,7 @@ pub(super) fn poll_control_plane(
                     continue;
                 }
             };
+            activity.on_delivered();
             if heard.is_err() {
                 return;
             }

@@ -2,6 +2,7 @@
 
 pub mod events;
 pub mod filter;
+pub mod incidents;
 pub mod networks;
 pub mod partitions;
 pub mod quarantine;

@@ -38,6 +38,7 @@ pub(crate) mod progress;
 pub(crate) mod proposals;
 pub mod removable;
 pub(crate) mod reports;
+pub(crate) mod starvation;
 pub(crate) mod unknown;
 pub mod votes;
 

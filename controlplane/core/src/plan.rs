@@ -10,6 +10,7 @@ pub mod copies;
 pub mod drain;
 pub mod elect;
 mod flap_damping;
+mod groups;
 pub mod idle_window;
 pub mod locality;
 pub mod maintenance;
@@ -24,6 +25,7 @@ mod uploads;
 use crate::liveness::blame::{Blame, is_odd_one_out};
 use crate::liveness::client_hosts::ReplicaScan;
 use crate::liveness::observe::{Observations, PROBE_EVERY, SLOW_REPLICAS_MAX};
+use crate::liveness::starvation::is_only_slow;
 use crate::liveness::{self, Verdict, Verdicts};
 use crate::place::ZoneSpace;
 use crate::plan::elect::successor;
@@ -65,6 +67,8 @@ pub struct LeaderPlan {
     pub balance: Option<Duration>,
     /// If chunks were searched for a replica on their client's host: how that goes on.
     pub(crate) local_scan: Option<ReplicaScan>,
+    /// The same for groups.
+    pub(crate) group_scan: Option<ReplicaScan>,
     /// How many chunks were looked at.
     pub looks: usize,
     /// Chunks of `changes`.
@@ -462,6 +466,14 @@ impl<'a> ProposalValidator<'a> {
             matches!(self.verdicts.get(&replica.node), None | Some(Verdict::Unknown { .. }));
         if reason == RemovalReason::ReportedGone && !is_starting {
             return removed(RemovalEvidence::ReportedGone {});
+        }
+        if config.in_sync.iter().all(|one| self.seen.is_starved(self.now, one.node))
+            && is_only_slow(self.now, replica.node, self.state, self.seen)
+        {
+            return Err(format!(
+                "{} is only starved of CPU, like the other replicas",
+                replica.node
+            ));
         }
         let dead = self.verdicts.get(&replica.node).is_some_and(Verdict::is_dead);
         if dead

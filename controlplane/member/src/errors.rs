@@ -303,6 +303,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
             ApiError::new(Reason::Fenced, text).with("current", current.to_string())
         }
         CommandRefusal::TokenMismatch => ApiError::new(Reason::IdempotentParameterMismatch, text),
+        CommandRefusal::Group { .. } => ApiError::new(Reason::IncorrectState, text),
         CommandRefusal::TooManyTokens => api_error::throttled(&text),
         CommandRefusal::TooManyVolumes => {
             let remedy = format!("{text}; delete some, or use another zone");

@@ -4,6 +4,7 @@
 //! It is a function of a zone's status, so it runs off the thread that elects.
 
 pub mod capacity;
+pub mod causes;
 mod checks;
 mod config;
 pub mod limit;
@@ -11,6 +12,7 @@ pub mod load;
 pub mod networks;
 mod operations;
 pub mod partitions;
+pub(crate) mod planned;
 mod regional;
 mod rescue;
 pub mod space;
@@ -52,6 +54,9 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_DEAD_LETTERS", false, "these snapshots or restores have not happened"),
     ("ZONE_REPOSITORY", false, "snapshots and restores may wait or fail"),
     ("ZONE_SNAPSHOTS", false, "a restore may fail, or bring back older data than expected"),
+    ("ZONE_BACKUP", true, "what is deleted by mistake, or lost with the zone, cannot be restored"),
+    ("ZONE_NETWORK_CHANGE", false, "no other host can change its network"),
+    ("ZONE_DRILL", false, "other checks may fail meanwhile"),
     ("ZONE_RESTORES", false, "requests for data that is not restored yet wait"),
     ("ZONE_MAINTENANCE", false, "their replicas are not rebuilt while they are away"),
     (
@@ -114,6 +119,9 @@ pub fn evaluate(status: &v1::GetStatusResponse, now_unix_millis: u64) -> v1::Zon
         // Who has muted a store that is filling still wants to know when it is full.
         let has_grown = check.code == "ZONE_ROOM" && check.outcome() == HealthOutcome::Failure;
         check.muted = !has_grown && mutes.iter().any(|mute| mute.code == check.code);
+    }
+    if knows_nodes(status) {
+        causes::attribute(status, &mut checks);
     }
     let worst = checks.iter().filter(|check| counts(check)).map(HealthCheck::outcome).max();
     v1::ZoneHealth { outcome: worst.unwrap_or(HealthOutcome::Ok).into(), checks, ..gathered }

@@ -163,6 +163,7 @@ pub(super) struct LeaderState {
     /// Tracks the progress of erasures.
     pub(super) erasing: ErasureWatch,
     pub(super) events: LeaderEvents,
+    pub(super) incidents: super::incidents::LeaderIncidents,
     pub(super) clients: ClientReports,
     pub(super) readers: super::calls::volumes::readers::HeardReaders,
     pub(super) standbys: super::calls::volumes::standby::StandbyGroups,
@@ -209,6 +210,7 @@ impl LeaderState {
             erase_repeated: now,
             erasing: ErasureWatch::new(now),
             events: LeaderEvents::default(),
+            incidents: Default::default(),
             clients: ClientReports::default(),
             holders: Default::default(),
             next_follow_up: now,
@@ -478,6 +480,7 @@ impl Member {
         lead.seen.note_moves(now.time, plan.moves, search);
         lead.seen.note_balance(now.time, plan.balance);
         lead.seen.hosts.note_scan(&plan);
+        lead.seen.note_group_scan(&plan);
         lead.seen.on_plan_made();
         lead.seen.unserved.clone_from(&plan.unserved);
         for node in &plan.probes {
@@ -490,7 +493,10 @@ impl Member {
         let expired = self.propose_throttle_expiry(now)
             | self.supervise_operations(now)
             | self.propose_follow_ups(now);
-        (self.execute(now, plan) | self.propose_events(now)) || found || settled || expired
+        (self.execute(now, plan) | self.propose_events(now) | self.propose_incidents(now))
+            || found
+            || settled
+            || expired
     }
 
     /// Ends expired maintenances, continues changes of replicas and reservations, and records usage. True if something was proposed.
@@ -629,6 +635,7 @@ impl Member {
             };
             lead.erasing.update(now.time, is_awaited, self.state.awaited_erasures());
             self.detect_events(now, &verdicts);
+            self.look_for_incidents(now, &verdicts);
         }
         let lead = leading(&mut self.lead);
         if now.time.since(lead.erase_repeated) >= REPEAT_ERASE_EVERY {

@@ -32,6 +32,7 @@ mod calls;
 pub mod errors;
 mod events;
 pub mod health;
+mod incidents;
 mod leader;
 mod messages;
 pub mod methods;
@@ -71,6 +72,7 @@ pub use calls::cluster::config::{PEERS_CONFIGURED_MAX, ProcessConfig, ValueCheck
 pub use calls::cluster::health::trouble_of;
 pub use calls::cluster::members::MemberAddresses;
 pub use calls::load::ThrottledCall;
+pub use incidents::notices::NoticeBoard;
 pub use messages::{CallId, MemberInput, MemberOutput, Now, SessionKey};
 pub use nodes::processes::NodeDetails;
 pub use nodes::sessions::NODE_QUEUE;
@@ -286,6 +288,7 @@ impl Member {
                 self.on_node_queue_capacity(session, messages)
             }
             MemberInput::NodeSurveyed { session, survey } => self.on_survey(now, session, *survey),
+            MemberInput::NodeStarved { session } => self.on_starved(now, session),
             MemberInput::NodeDescribed { session, kept } => self.on_descriptors(session, kept),
             MemberInput::Survival(summary) => self.on_survival(*summary),
             MemberInput::NodeClosed { session } => self.on_node_closed(now, session),
@@ -376,8 +379,10 @@ impl Member {
                 let is_member = |key: &Key| {
                     matches!(key, Key::Member(_) | Key::ZoneKey)
                         || SettingChange::is_for_gateways(key)
+                        || self.may_change_notices(key)
                 };
-                self.membership.members_due |= applied.changed.iter().any(is_member);
+                let is_due = applied.changed.iter().any(is_member);
+                self.membership.members_due |= is_due;
                 changed = union(changed, self.on_applied(now, (index, term), applied, out));
             }
         }

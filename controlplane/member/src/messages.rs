@@ -117,6 +117,11 @@ pub enum MemberInput {
         /// What.
         survey: Box<v1::NodeSurvey>,
     },
+    /// A node says that it waits for a processor.
+    NodeStarved {
+        /// Its stream.
+        session: SessionKey,
+    },
     /// Descriptors of volumes that a node has kept.
     NodeDescribed {
         /// The stream.

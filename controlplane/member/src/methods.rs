@@ -125,6 +125,12 @@ pub(crate) fn zone_of_operation(id: &str) -> &str {
     id.strip_prefix("op-").and_then(|rest| rest.rsplit_once('-')).map_or("", |(zone, _)| zone)
 }
 
+fn zone_of_incident<'a>(id: &'a str, otherwise: &'a str) -> &'a str {
+    id.strip_prefix("inc-")
+        .and_then(|rest| rest.rsplit_once('-'))
+        .map_or(otherwise, |(zone, _)| zone)
+}
+
 /// The bulkhead of a call.
 #[must_use]
 pub fn call_class_of(request: &Request) -> CallClass {
@@ -336,6 +342,16 @@ calls! {
             class: Operate, cost: 1, permission: Operate,
             revision_field: revision,
         }
+        set_group: SetGroup(request: SetGroupRequest) -> SetGroupResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 42,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Change, cost: 4, permission: Provision, revision_field: revision,
+        }
+        list_groups: ListGroups(request: ListGroupsRequest) -> ListGroupsResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 16, permission: List, revision_field: revision,
+        }
         set_recycle_bin: SetRecycleBin(request: SetRecycleBinRequest) -> SetRecycleBinResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 22,
@@ -413,6 +429,36 @@ calls! {
             target: TargetZone::ZoneOrOwn(&request.zone),
             class: Describe, cost: 4, permission: View,
             revision_field: revision,
+        }
+        list_incidents: ListIncidents(request: ListIncidentsRequest) -> ListIncidentsResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Describe, cost: 16, permission: List, revision_field: revision,
+        }
+        get_incident: GetIncident(request: GetIncidentRequest) -> GetIncidentResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::ZoneOrOwn(zone_of_incident(&request.incident, "")),
+            class: Describe, cost: 16, permission: List, revision_field: revision,
+        }
+        post_notice: PostNotice(request: PostNoticeRequest) -> PostNoticeResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 43,
+            target: TargetZone::NamedZone(zone_of_incident(&request.incident, &request.zone)),
+            class: Operate, cost: 1, permission: Operate, revision_field: revision,
+        }
+        stage_network_change: StageNetworkChange(request: StageNetworkChangeRequest) -> StageNetworkChangeResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 44,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate, revision_field: revision,
+        }
+        inject_fault: InjectFault(request: InjectFaultRequest) -> InjectFaultResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 45,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Administer, revision_field: revision,
+        }
+        claim_faults: ClaimFaults(_request: ClaimFaultsRequest) -> ClaimFaultsResponse {
+            kind: CallKind::Report,
+            target: TargetZone::Own,
+            class: Operate, cost: 1, permission: Locate, revision_field: revision,
         }
         list_nodes: ListNodes(request: ListNodesRequest) -> ListNodesResponse {
             kind: CallKind::Read(request.consistency()),

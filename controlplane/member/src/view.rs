@@ -73,7 +73,7 @@ impl<'a> View<'a> {
             seen.map(|seen| liveness::evaluate_nodes(now.time, state, seen)).unwrap_or_default();
         let members = member.members().addresses.into_values().collect();
         let MemberOptions { zone, headroom_percent, .. } = member.options;
-        let zone_millis = { member.clock }.millis(now.time, now.wall_millis, state);
+        let zone_millis = member.zone_millis(now);
         Self {
             balancer: member.lead.as_ref().map(|lead| &lead.spreading),
             now,
@@ -275,6 +275,9 @@ impl<'a> View<'a> {
                     replication_use: replication_use.map(Into::into),
                     quarantine: self.quarantine(record.node),
                     maintenance: self.maintenance(record.node),
+                    starved: self
+                        .seen
+                        .is_some_and(|seen| seen.is_starved(self.now.time, record.node)),
                     ..Default::default()
                 }
             })
@@ -467,6 +470,11 @@ fn wire_counts(counts: HealthCounts) -> v1::ChunkCounts {
 }
 
 impl Member {
+    /// The zone's clock, for answers.
+    pub(crate) fn zone_millis(&self, now: Now) -> u64 {
+        { self.clock }.millis(now.time, now.wall_millis, &self.state)
+    }
+
     /// Everything on one screen.
     pub(crate) fn get_status(
         &mut self,
@@ -481,6 +489,13 @@ impl Member {
     pub(super) fn status(&mut self, now: Now) -> (v1::GetStatusResponse, ReplyRest) {
         let health = Some(v1::ZoneHealth {
             mutes: self.mutes(now),
+            incident: self
+                .state
+                .open_incident()
+                .map(|open| self.incident_id(open.number))
+                .unwrap_or_default(),
+            network_turn: Some(self.shown_turn(now)).filter(|turn| turn.change != 0),
+            faults: self.shown_faults(now),
             unfit_standbys: self.unfit_standbys(now),
             mixed_master_keys: self.mixed_master_keys(),
             ..Default::default()

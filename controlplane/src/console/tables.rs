@@ -1,6 +1,8 @@
-//! The console's tables. Every cell is text, and the page shows it as such; it colours the words that name a state.
+//! The console's tables. Every cell is text, and the page shows it as such; it colours the words that name a state,
+//! and links the cells of a column that is named after a page.
 
 use super::ROWS_MAX;
+use crate::health::causes::host_of;
 use crate::health::words::{age, date};
 use crate::member::{NO_REPLICATION, trouble_of};
 use ashlar_proto::v1;
@@ -16,23 +18,42 @@ use tonic::Status;
 pub(super) struct ConsoleTable {
     columns: Vec<&'static str>,
     rows: Vec<Vec<String>>,
-    note: String,
+    pub(super) note: String,
+    /// The parts of a bar, each with its bytes and their text.
+    bar: Vec<(&'static str, u64, String)>,
 }
 
-fn table<const N: usize>(
+impl ConsoleTable {
+    pub(super) fn with_bar(self, parts: impl IntoIterator<Item = (&'static str, u64)>) -> Self {
+        Self {
+            bar: parts
+                .into_iter()
+                .map(|(part, bytes)| (part, bytes, ByteSize(bytes).to_string()))
+                .collect(),
+            ..self
+        }
+    }
+}
+
+pub(super) fn table<const N: usize>(
     columns: [&'static str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> ConsoleTable {
     let rows: Vec<_> = rows.map(Vec::from).collect();
     ConsoleTable {
         columns: columns.into(),
+        bar: Vec::new(),
         note: if rows.is_empty() { "none".into() } else { String::new() },
         rows,
     }
 }
 
 /// The table of an answer, or the error in its place.
-pub(super) fn of<R>(title: &str, answer: Result<R, Status>, make: fn(R) -> ConsoleTable) -> Value {
+pub(super) fn of<R>(
+    title: &str,
+    answer: Result<R, Status>,
+    make: impl FnOnce(R) -> ConsoleTable,
+) -> Value {
     let failed =
         |error: Status| ConsoleTable { note: error.message().to_owned(), ..Default::default() };
     json!({"title": title, "table": answer.map_or_else(failed, make)})
@@ -75,16 +96,16 @@ pub(super) fn nodes(mut status: v1::GetStatusResponse) -> ConsoleTable {
             .chain((!node.cause.is_empty()).then(|| node.cause.clone()));
         [
             format!("node-{}", node.id),
+            host_of(&node.primary_address).into(),
             word(node.state()),
             network(node, v1::Network::Primary),
             network(node, v1::Network::Replication),
             format!("{} of {}", ByteSize(node.used_bytes), ByteSize(node.capacity_bytes)),
-            node.replicas.to_string(),
             notes.collect::<Vec<_>>().join("; "),
         ]
     };
     table(
-        ["node", "state", "primary", "replication", "used", "replicas", "notes"],
+        ["node", "host", "state", "primary", "replication", "used", "notes"],
         status.nodes.iter().map(row),
     )
 }
@@ -101,18 +122,19 @@ pub(super) fn capacity(capacity: v1::CapacitySummary) -> ConsoleTable {
             one.lacks,
         ]
     };
-    let parts = capacity
-        .ledger
-        .iter()
-        .flat_map(crate::health::capacity::parts)
-        .map(|(part, bytes)| format!("{} {part}", ByteSize(bytes)));
-    let note = parts.collect::<Vec<_>>().join(", ");
+    let ledger = capacity.ledger.unwrap_or_default();
+    let full = ledger.full_in_millis.map_or("no growth is on record".into(), |millis| {
+        format!("full in {} at the recent growth", age(millis))
+    });
+    let note =
+        format!("{} written of {}; {full}", ByteSize(ledger.written), ByteSize(ledger.physical));
     ConsoleTable {
         note,
         ..table(
             ["project", "state", "reserved units", "volumes", "size", "lacks"],
-            capacity.projects.into_iter().map(row),
+            capacity.projects.into_iter().take(ROWS_MAX as usize).map(row),
         )
+        .with_bar(crate::health::capacity::parts(&ledger))
     }
 }
 
@@ -130,12 +152,12 @@ pub(super) fn members(members: Vec<v1::Member>) -> ConsoleTable {
             format!("member-{}", member.id),
             state.to_owned(),
             word(member.role()),
-            member.address,
+            host_of(&member.address).into(),
             build,
             member.forgetful,
         ]
     };
-    table(["member", "state", "role", "address", "release", "notes"], members.into_iter().map(row))
+    table(["member", "state", "role", "host", "release", "notes"], members.into_iter().map(row))
 }
 
 /// The first of these volumes, and the number that the zone has.
@@ -231,7 +253,7 @@ pub(super) fn snapshots(mut list: v1::ListSnapshotsResponse) -> ConsoleTable {
         ]
     };
     let mut table = table(
-        ["volume", "snapshot", "age", "grade", "added"],
+        ["of", "snapshot", "age", "grade", "added"],
         list.snapshots.into_iter().take(ROWS_MAX as usize).map(row),
     );
     if is_part || !list.damaged.is_empty() {

@@ -7,6 +7,8 @@
 use crate::member::{MemberAddresses, RaftInput, RaftOutput, SharedRaft, TICK_MILLIS};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_thread;
+use ashlar_proto::drill;
+use ashlar_proto::v1::FaultKind;
 use ashlar_types::Time;
 use ashlar_zone_raft::EncodedMessage;
 use std::collections::BTreeMap;
@@ -38,7 +40,8 @@ impl PeerQueues {
 
     /// Sends to a member. Dropped if its queue is full: Raft retransmits.
     pub(crate) fn send(&self, to: u64, message: EncodedMessage) {
-        if let Some((_, queue)) = self.queues().get(&to) {
+        let is_silent = drill::has(FaultKind::CutPrimary) || drill::has(FaultKind::Pause);
+        if let Some((_, queue)) = self.queues().get(&to).filter(|_| !is_silent) {
             queue.try_send(message).ok();
         }
     }
@@ -115,6 +118,7 @@ fn run(raft: &SharedRaft, inbox: &Receiver<RaftInput>, wake: impl Fn()) {
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
+        drill::stand_still();
         let now = now();
         let is_due = now >= next_tick;
         if is_due {

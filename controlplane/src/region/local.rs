@@ -15,7 +15,9 @@ use crate::pipeline::CallContext;
 use crate::pipeline::conventions::DEADLINE_DEFAULT;
 use crate::pipeline::hop::{Hop, endpoint, send};
 use crate::pipeline::meter::ZoneIo;
+use crate::region::history::ZoneHistory;
 use crate::region::is_unanswered;
+use crate::region::shared_health::{SharedHealth, is_shared};
 use crate::region::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::queues::CallTicket;
@@ -38,18 +40,23 @@ const CACHED_CHANNELS_MAX: usize = 16 * CallClass::ALL.len();
 /// Most volumes in the answer of `GetHealth`.
 const TROUBLED_VOLUMES_MAX: usize = 100;
 
+/// An address and a class. Shared calls for health have none.
+type ChannelKey = (String, Option<CallClass>);
+
 /// Answers calls for the local zone.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalCalls {
     member: MemberHandle,
     reach: Arc<dyn Connector>,
     /// Connections to members by address. Each class has its own, so that an attach does not wait behind lists.
-    others: Arc<Mutex<BTreeMap<(String, CallClass), Channel>>>,
+    others: Arc<Mutex<BTreeMap<ChannelKey, Channel>>>,
     pub(crate) admission: Arc<CallAdmission>,
     /// That of snapshot calls, so that a slow repository takes no place from others.
     snapshot_admission: Arc<CallAdmission>,
     /// What nodes have reported of their clients.
     pub(crate) io: Arc<ZoneIo>,
+    pub(crate) history: Arc<ZoneHistory>,
+    health: Arc<SharedHealth>,
 }
 
 impl LocalCalls {
@@ -61,6 +68,8 @@ impl LocalCalls {
             admission: Arc::new(CallAdmission::new()),
             snapshot_admission: Arc::new(CallAdmission::of_snapshots()),
             io: Arc::default(),
+            history: Arc::default(),
+            health: Arc::new(SharedHealth::new()),
         }
     }
 
@@ -77,13 +86,37 @@ impl LocalCalls {
         context: &CallContext,
     ) -> Result<Reply, ApiError> {
         let caller = || context.caller.clone();
+        let ask = async {
+            let mut reply = self.ask_at_once(request, caller(), context.left()).await?;
+            match (&mut reply, request) {
+                (Reply::GetHealth(reply), Request::GetHealth(get)) if !get.with_status => {
+                    reply.status = None
+                }
+                (Reply::GetHealth(reply), Request::GetHealth(get)) if get.with_history => {
+                    reply.history = self.history.samples()
+                }
+                (
+                    _,
+                    Request::GetVolume(v1::GetVolumeRequest {
+                        attached_report: Some(report), ..
+                    }),
+                ) => {
+                    report
+                        .activity
+                        .iter()
+                        .filter_map(|it| it.latency)
+                        .for_each(|more| self.history.add_latency(more));
+                }
+                _ => {}
+            }
+            Ok(reply)
+        };
+        if is_shared(request) {
+            return Box::pin(self.health.answer(context.left(), ask)).await;
+        }
         let _turn =
             self.admission.turn(request.ticket(caller(), now().time + context.left())).await?;
-        let mut reply = self.ask_at_once(request, caller(), context.left()).await?;
-        if let (Reply::GetHealth(reply), Request::GetHealth(request)) = (&mut reply, request) {
-            reply.status.take_if(|_| !request.with_status);
-        }
-        Ok(reply)
+        ask.await
     }
 
     /// Asks the own member without waiting for a turn, and adds what it leaves to other threads.
@@ -103,6 +136,7 @@ impl LocalCalls {
             Reply::GetHealth(reply) => {
                 (reply.health, reply.io) =
                     (reply.status.as_mut().map(judge), Some(self.io.totals()));
+                reply.sample = self.history.present(reply);
                 if let Some(status) = &mut reply.status {
                     status.health = None;
                     status.volumes.retain(|volume| trouble_of(volume) > 0);
@@ -159,8 +193,12 @@ impl LocalCalls {
             let shedding = self.snapshot_admission.load().into_iter().find(|class| class.shedding);
             worker.shedding_for = shedding.map(|class| class.busiest_caller).unwrap_or_default();
         }
-        let _place =
-            self.admission.call(request.properties().class).map_err(api_error::jittered)?;
+        let place = if is_shared(&request) {
+            self.health.place()
+        } else {
+            self.admission.call(request.properties().class)
+        };
+        let _place = place.map_err(api_error::jittered)?;
         let (until, had) = (context.until, context.left());
         let is_forwarded = context.hop == Some(Hop::Leader);
         let mut leadership = self.member.leadership();
@@ -214,7 +252,7 @@ impl LocalCalls {
             }
             let address =
                 known.leader.and_then(|id| self.member.members().addresses.get(&id).cloned());
-            let way = address.and_then(|address| self.channel_to(&address, class));
+            let way = address.and_then(|address| self.channel_to(&address, Some(class)));
             let left = until.saturating_duration_since(Instant::now());
             if let Some(channel) = way {
                 match timeout(
@@ -241,7 +279,7 @@ impl LocalCalls {
     }
 
     /// The cached connection to a member.
-    fn channel_to(&self, address: &str, class: CallClass) -> Option<Channel> {
+    fn channel_to(&self, address: &str, class: Option<CallClass>) -> Option<Channel> {
         let mut others = self.others.lock().ok()?;
         if let Some(channel) = others.get(&(address.to_owned(), class)) {
             return Some(channel.clone());
@@ -262,7 +300,8 @@ impl LocalCalls {
         context: &CallContext,
     ) -> Option<Result<Reply, Status>> {
         let address = error.metadata.get("leader_address")?;
-        let channel = self.channel_to(address, request.properties().class)?;
+        let channel =
+            self.channel_to(address, (!is_shared(request)).then_some(request.properties().class))?;
         let answer = send(channel, request.clone(), context.left(), (Hop::Leader, context)).await;
         Some(
             answer.map_err(|status| {

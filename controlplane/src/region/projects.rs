@@ -83,6 +83,7 @@ pub(crate) async fn confine(
         | Request::ReportCertificate(_)
         | Request::ListDeletedVolumes(_)
         | Request::ListOperations(_)
+        | Request::ListGroups(_)
         | Request::ListSnapshotSchedules(_) => true,
         Request::ListVolumes(list) => {
             let and = if list.filter.trim().is_empty() { "" } else { " AND " };
@@ -93,9 +94,17 @@ pub(crate) async fn confine(
         Request::CreateVolume(create) => {
             caller.owns(&create.name) && create.restore_source.is_empty()
         }
-        Request::GetCapacity(get) => {
+        Request::SetGroup(set) => {
+            for volume in set.volumes.iter().take(33) {
+                check_volume(gateway, context, volume, false).await?;
+            }
+            caller.owns(&set.name)
+        }
+        Request::GetCapacity(v1::GetCapacityRequest { project, .. })
+        | Request::ListIncidents(v1::ListIncidentsRequest { project, .. })
+        | Request::GetIncident(v1::GetIncidentRequest { project, .. }) => {
             let own = caller.project().unwrap_or_default();
-            let asked = std::mem::replace(&mut get.project, own.to_owned());
+            let asked = std::mem::replace(project, own.to_owned());
             asked.is_empty() || asked == own
         }
         Request::DeleteSnapshotSchedule(delete) => caller.owns(&delete.name),
@@ -105,6 +114,7 @@ pub(crate) async fn confine(
                 check_volume(gateway, context, volume, false).await?;
             }
             caller.owns(&schedule.name)
+                && (schedule.group.is_empty() || caller.owns(&schedule.group))
         }
         Request::GetOperation(v1::GetOperationRequest { operation })
         | Request::CancelOperation(v1::CancelOperationRequest { operation, .. }) => {
@@ -149,6 +159,7 @@ pub(crate) fn filter(caller: &Principal, reply: &mut Reply) {
         {
             (capacity.ledger, capacity.survival) = (None, None);
         }
+        Reply::ListGroups(list) => list.groups.retain(|one| caller.owns(&one.name)),
         Reply::ListOperations(list) => list.operations.retain(|one| owns_operation(caller, one)),
         _ => {}
     }

@@ -70,6 +70,14 @@ pub(super) fn name_caller(context: &CallContext, request: &mut Request) {
         Request::ReportCertificate(report) if subject.is_none() => {
             report.holder.iter_mut().for_each(|holder| holder.key_id.clear())
         }
+        Request::ClaimFaults(claim) if !is_forwarded && subject.is_some() => {
+            let parts: Vec<_> = subject.map_or("", Subject::name).split('/').collect();
+            claim.process = if let [role, _zone, number] = parts[..] {
+                format!("{role}-{number}")
+            } else {
+                String::new()
+            };
+        }
         Request::RecordTrust(record) if subject.is_none() => *record = Default::default(),
         _ => {}
     }

@@ -54,6 +54,10 @@ impl AsyncRead for CallerStream {
         task: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        // A paused member would still answer pings, and so keep nodes and callers waiting longer than a stopped process.
+        if ashlar_proto::drill::has(ashlar_proto::v1::FaultKind::Pause) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
         Pin::new(&mut self.0).poll_read(task, buffer)
     }
 }

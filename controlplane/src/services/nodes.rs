@@ -7,6 +7,7 @@ use crate::pipeline::meter::ZoneIo;
 use crate::region::Gateway;
 use ashlar_env::task::spawn_named;
 use ashlar_proto::convert::{ConvertError, NodeMessage};
+use ashlar_proto::drill;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::token::RelayKey;
 use ashlar_proto::v1;
@@ -79,34 +80,39 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         let member = self.member.clone();
         let messages = ReceiverStream::new(messages).map(move |order| {
             order.map(|(order, stamp, (limited, descriptors))| v1::NodeDown {
-                config: Some(for_nodes(&member.members())),
+                config: Some(for_node(node, &member.members())),
                 stamp,
                 limited,
                 descriptors,
                 ..sealed(order, node, relay_key.get())
             })
         });
-        let messages = with_config_changes(messages, &self.member);
+        let messages = with_config_changes(messages, node, &self.member);
         let last = std::iter::once_with(move || stopped.is_cancelled().then(|| Err(stopping())));
         let messages = messages.take_until(told_left).chain(futures::stream::iter(last.flatten()));
         Ok(Response::new(Box::pin(messages)))
     }
 }
 
-fn for_nodes(zone: &MemberAddresses) -> v1::ConfigValues {
+fn for_node(node: NodeId, zone: &MemberAddresses) -> v1::ConfigValues {
     let values = zone.config.iter().filter(|(key, _)| key.starts_with("node."));
-    v1::ConfigValues { values: values.map(|(key, value)| (key.clone(), value.clone())).collect() }
+    let hint = zone.fault_hint(&node.to_string()).map(|hint| (drill::HINT_KEY.to_owned(), hint));
+    v1::ConfigValues {
+        values: values.map(|(key, value)| (key.clone(), value.clone())).chain(hint).collect(),
+    }
 }
 
 /// Adds a message for each change of the nodes' settings, and ends with the orders.
 fn with_config_changes<S: Stream<Item = Result<v1::NodeDown, Status>> + Unpin>(
     orders: S,
+    node: NodeId,
     member: &MemberHandle,
 ) -> impl Stream<Item = S::Item> + use<S> {
-    let first = (orders, member.members_watch(), for_nodes(&member.members()));
-    futures::stream::unfold(first, |(mut orders, mut zone, mut sent)| async move {
-        let change =
-            async { zone.wait_for(|now| for_nodes(now) != sent).await.map(|now| for_nodes(&now)) };
+    let first = (orders, member.members_watch(), for_node(node, &member.members()));
+    futures::stream::unfold(first, move |(mut orders, mut zone, mut sent)| async move {
+        let change = async {
+            zone.wait_for(|now| for_node(node, now) != sent).await.map(|now| for_node(node, &now))
+        };
         let next = tokio::select! {
             biased;
             order = orders.next() => order?,
@@ -181,6 +187,9 @@ async fn listen(
         if let Some(v1::node_up::Message::Heartbeat(beat)) = &mut wire.message {
             if let Some(totals) = beat.io {
                 io.add(reported.replace(totals).unwrap_or(totals), totals);
+            }
+            if beat.starved {
+                member.of_node(MemberInput::NodeStarved { session }).await;
             }
             if let Some(survey) = beat.survey.take() {
                 member.of_node(MemberInput::NodeSurveyed { session, survey }).await;

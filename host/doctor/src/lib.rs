@@ -82,6 +82,9 @@ pub struct DoctorCheck {
     /// An operator has muted it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub muted: bool,
+    /// The fault that it follows from, if that is known.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub root_cause: String,
 }
 
 impl DoctorCheck {
@@ -102,14 +105,25 @@ impl DoctorCheck {
             effect,
             risk: false,
             muted: false,
+            root_cause: String::new(),
         }
     }
 
     fn of_zone(about: &str, check: v1::HealthCheck) -> Self {
         let outcome = check.outcome().into();
-        let v1::HealthCheck { code, cause, effect, remedy, risk, muted, .. } = check;
+        let v1::HealthCheck { code, cause, effect, remedy, risk, muted, root_cause, .. } = check;
         let remedy = Some(remedy).filter(|remedy| !remedy.is_empty());
-        Self { code, about: about.to_owned(), outcome, found: cause, remedy, effect, risk, muted }
+        Self {
+            code,
+            about: about.to_owned(),
+            outcome,
+            found: cause,
+            remedy,
+            effect,
+            risk,
+            muted,
+            root_cause,
+        }
     }
 
     /// A check that passed.

@@ -268,7 +268,32 @@ fn members_answer(answers: &ZoneReplies) -> DoctorCheck {
         false => remedy,
     };
     let fine = counted(answers.members.len(), "member answers", "members answer");
-    check(code, &silent, fine, remedy)
+    DoctorCheck {
+        root_cause: cause_of_silence(answers).unwrap_or_default(),
+        ..check(code, &silent, fine, remedy)
+    }
+}
+
+/// The fault of a zone whose leader misses all the members that this host misses.
+fn cause_of_silence(answers: &ZoneReplies) -> Option<String> {
+    let silent: Vec<_> =
+        answers.members.iter().filter(|(_, report)| report.is_err()).map(|(at, _)| at).collect();
+    let misses_them = |zone: &&v1::GetStatusResponse| {
+        !silent.is_empty()
+            && silent.iter().all(|at| {
+                zone.members.iter().any(|one| !one.reachable && Address::url(&one.address) == **at)
+            })
+    };
+    let zone = answers.zones.values().flatten().find(misses_them)?;
+    Some(
+        zone.health
+            .as_ref()?
+            .checks
+            .iter()
+            .find(|check| check.code == "ZONE_MEMBERS")?
+            .root_cause
+            .clone(),
+    )
 }
 
 /// Whether members reach the other zones.

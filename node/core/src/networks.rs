@@ -74,6 +74,13 @@ impl NetworkLimiter {
         }
     }
 
+    pub(crate) fn refund(&mut self, bytes: usize) {
+        if let Some(network) = &mut self.replication {
+            network.budget.refund(bytes);
+            network.meter.refund(bytes);
+        }
+    }
+
     /// Time has passed.
     pub(crate) fn on_tick(&mut self, now: Time) {
         for network in self.all() {

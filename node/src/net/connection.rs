@@ -27,7 +27,7 @@ use thiserror::Error;
 /// waiting; twice the size would double the memory of an idle connection.
 const READ_BYTES: usize = 128 << 10;
 /// A connection is read no further in a turn once it has delivered this much, so that the others get their turn.
-const TURN_BYTES: usize = 256 << 10;
+pub(super) const TURN_BYTES: usize = 256 << 10;
 
 pub(super) const SECOND_HELLO: &str = "unexpected second hello";
 
@@ -49,6 +49,9 @@ pub(crate) enum CloseReason {
     /// Its certificate was revoked, or it has none and the node's demands have changed.
     #[error("the peer must be authenticated again")]
     Untrusted,
+    /// An admin has ordered it.
+    #[error("the network is cut for a drill")]
+    Cut,
     /// The other side reads too slowly, and the queue is full.
     #[error("the peer reads too slowly: {0} bytes queued")]
     TooSlow(usize),
@@ -112,7 +115,11 @@ impl Inbound {
         self.receive_any(socket, |frame| match frame {
             AnyFrame::Frame(Frame::Message(message)) => take(message),
             AnyFrame::Frame(_) => Err(CloseReason::Violation(SECOND_HELLO)),
-            AnyFrame::Load(_) | AnyFrame::Marks(_) | AnyFrame::Cut(_) | AnyFrame::Sealed(_) => {
+            AnyFrame::Load(_)
+            | AnyFrame::Marks(_)
+            | AnyFrame::Cut(_)
+            | AnyFrame::Sealed(_)
+            | AnyFrame::Compressed(_) => {
                 Err(CloseReason::Violation("a client sent a message reserved for others"))
             }
         })
@@ -228,7 +235,10 @@ impl Outbound {
         self.push_with(|queue| push_cut_message(message, queue))
     }
 
-    fn push_with(&mut self, push: impl FnOnce(&mut FrameQueue)) -> Result<bool, CloseReason> {
+    pub(super) fn push_with(
+        &mut self,
+        push: impl FnOnce(&mut FrameQueue),
+    ) -> Result<bool, CloseReason> {
         if self.queue.waiting_bytes() > self.bytes_max {
             return Err(CloseReason::TooSlow(self.queue.waiting_bytes()));
         }

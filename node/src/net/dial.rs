@@ -210,6 +210,9 @@ async fn connect(
     net: &NetContext,
     target: DialTarget,
 ) -> Result<(OpenSocket, PeerProcess), DialError> {
+    if ashlar_proto::drill::is_cut(target.network) {
+        return Err(DialError::Silent);
+    }
     let (oldest, newest) = hello::peer_versions(net.zone.level());
     match connect_as(net, target, newest).await {
         Err(DialError::Hello(HelloError::RefusedByPeer(HelloRefusal::Version { .. })))

@@ -38,6 +38,9 @@ pub(crate) async fn serve(listener: TcpListener, network: Network, net: NetConte
                 continue;
             }
         };
+        if ashlar_proto::drill::is_cut(network) {
+            continue;
+        }
         let (permit, full) = match Arc::clone(&open).try_acquire_owned() {
             Ok(permit) => (permit, false),
             Err(_) => match Arc::clone(&refusing).try_acquire_owned() {

@@ -9,6 +9,7 @@
 
 mod budget;
 mod client;
+mod compression;
 mod connection;
 pub(crate) mod dial;
 pub(crate) mod hello;

@@ -8,7 +8,8 @@
 
 use super::budget::{BudgetCharge, ClientBudget};
 use super::client::ConnectedClient;
-use super::connection::{CloseReason, DataSocket, Inbound, Outbound, SECOND_HELLO};
+use super::compression::{FrameCompressor, expand};
+use super::connection::{CloseReason, DataSocket, Inbound, Outbound, SECOND_HELLO, TURN_BYTES};
 use super::dial::Diallers;
 use super::padding::padding;
 use super::worker::ConnectedWorker;
@@ -19,7 +20,8 @@ use crate::metrics::SendSample;
 use ashlar_env::poller::{ReadySource, Registry};
 use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess, SnapshotInput};
-use ashlar_proto::frame::{AnyFrame, Frame, FrameQueue};
+use ashlar_proto::drill::is_cut;
+use ashlar_proto::frame::{AnyFrame, Frame, FrameQueue, push_compressed};
 use ashlar_tls::Credentials;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::message::cut::CutMessage;
@@ -52,6 +54,7 @@ pub(crate) struct ConnectionTable {
     clients: BTreeMap<ConnectionNumber, ConnectedClient>,
     workers: BTreeMap<ConnectionNumber, ConnectedWorker>,
     budget: ClientBudget,
+    pub(crate) compressor: FrameCompressor,
     paused_checked: Time,
     credentials: Credentials,
     /// Their version when all connections were last found to hold.
@@ -97,6 +100,7 @@ impl ConnectionTable {
             clients: BTreeMap::new(),
             workers: BTreeMap::new(),
             budget: ClientBudget::default(),
+            compressor: FrameCompressor::default(),
             paused_checked: Time::ZERO,
             accepted: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -225,6 +229,24 @@ impl ConnectionTable {
         }
     }
 
+    /// Closes the connections of a network that a drill has cut.
+    pub(crate) fn close_cut(&mut self, inputs: &mut Vec<NodeInput>) {
+        for cut in [Network::Primary, Network::Replication].into_iter().filter(|it| is_cut(*it)) {
+            self.accepted.retain(|_, peer| peer.origin.network != cut);
+            let clients =
+                self.clients.keys().chain(self.workers.keys()).filter(|_| cut == Network::Primary);
+            let mut ended: Vec<_> =
+                clients.map(|number| Endpoint::Client(ConnectionId(number.0))).collect();
+            ended.extend(
+                self.links
+                    .keys()
+                    .filter(|(_, over)| *over == cut)
+                    .map(|(node, _)| Endpoint::Peer(*node, cut)),
+            );
+            ended.into_iter().for_each(|link| self.close(link, CloseReason::Cut, inputs));
+        }
+    }
+
     /// Gives paused clients another turn: others may have freed memory, or their own writes may be stuck.
     pub(crate) fn on_tick(&mut self, now: Time) {
         if now.since(self.paused_checked) < CHECK_PAUSED_EVERY {
@@ -269,10 +291,16 @@ impl ConnectionTable {
             }
             peer.reads = peer.reads.wrapping_add(1);
             let (node, network) = (peer.node, peer.origin.network);
+            let mut expanded = 0;
             let take = |frame| {
                 inputs.push(match frame {
                     AnyFrame::Frame(Frame::Message(message)) => NodeInput::Frame { from, message },
                     AnyFrame::Frame(_) => return Err(CloseReason::Violation(SECOND_HELLO)),
+                    AnyFrame::Compressed(packed) => {
+                        let message = expand(&packed)?;
+                        expanded += message.content_bytes();
+                        NodeInput::Frame { from, message }
+                    }
                     AnyFrame::Load(report) => NodeInput::Load { node, report },
                     AnyFrame::Marks(report) => NodeInput::Marks { node, report },
                     AnyFrame::Sealed(sealed) => NodeInput::Sealed { node, network, sealed },
@@ -280,7 +308,12 @@ impl ConnectionTable {
                         NodeInput::Snapshot(SnapshotInput::Message { from, message })
                     }
                 });
-                Ok(ControlFlow::Continue(()))
+                // One read may expand a thousandfold.
+                if expanded < TURN_BYTES {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                self.unread.push(connection);
+                Ok(ControlFlow::Break(()))
             };
             if let Err(end) = peer.inbound.receive_any(&mut peer.socket, take) {
                 peer.origin.log_end(&end);
@@ -331,7 +364,15 @@ impl ConnectionTable {
             }
             Endpoint::Peer(node, network) => {
                 let Some(link) = self.links.get_mut(&(node, network)) else { return };
-                link.outbound.push(message)
+                match (network == Network::Replication)
+                    .then(|| self.compressor.compress(message))
+                    .flatten()
+                {
+                    Some(packed) => {
+                        link.outbound.push_with(|queue| push_compressed(&packed, queue))
+                    }
+                    None => link.outbound.push(message),
+                }
             }
         };
         self.note(to, outcome, inputs);
@@ -437,6 +478,7 @@ impl ConnectionTable {
                 if *network == Network::Primary { &mut primary } else { &mut replication },
             );
         }
+        replication.saved_bytes = self.compressor.saved_in_all;
         [primary, replication]
     }
 

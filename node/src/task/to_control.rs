@@ -35,6 +35,7 @@ pub(super) struct ToControl {
     pub(super) io: IoCounts,
     /// For the next heartbeat.
     pub(super) survey: Option<v1::NodeSurvey>,
+    run_delay: super::starvation::RunDelay,
 }
 
 impl ToControl {
@@ -46,6 +47,7 @@ impl ToControl {
             waker,
             io: IoCounts::default(),
             survey: None,
+            run_delay: Default::default(),
         }
     }
 
@@ -107,6 +109,7 @@ impl ToControl {
                     if let Some(v1::node_up::Message::Heartbeat(beat)) = &mut wire.message {
                         let IoCounts { reads, writes, read_bytes, written_bytes } = self.io;
                         beat.io = Some(v1::IoTotals { reads, writes, read_bytes, written_bytes });
+                        beat.starved = self.run_delay.is_starved();
                         beat.survey = self.survey.take().map(Box::new);
                     }
                     // There is room, so this cannot fail.

@@ -19,10 +19,16 @@ const PACKAGE: &str = "ashlar.v1";
 const LATER: &[(&str, Option<&str>)] = &[
     ("AcceptRepository", None),
     ("AdoptVolumes", None),
+    ("ClaimFaults", None),
     ("ClaimMasterKey", None),
     ("CloneVolume", Some("SnapshotProgress")),
     ("EstimateCapacity", None),
     ("GetConfig", None),
+    ("GetIncident", None),
+    ("InjectFault", None),
+    ("ListGroups", None),
+    ("ListIncidents", None),
+    ("PostNotice", None),
     ("PublishVolume", None),
     ("RecordTrust", None),
     ("ResumeZone", None),
@@ -30,6 +36,8 @@ const LATER: &[(&str, Option<&str>)] = &[
     ("RewrapVolumeKey", None),
     ("RotateAuthority", None),
     ("SetConfig", None),
+    ("SetGroup", None),
+    ("StageNetworkChange", None),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -61,6 +69,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".ashlar.v1.GetStatusResponse.capacity")
         .boxed(".ashlar.v1.GetStatusResponse.rescue")
         .boxed(".ashlar.v1.Heartbeat.survey")
+        .boxed(".ashlar.v1.ClientReport.activity")
         .compile_fds(descriptors)?;
     let code = out.join(format!("{PACKAGE}.rs"));
     let text =

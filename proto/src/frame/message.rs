@@ -51,6 +51,7 @@ pub(super) const LOAD_REPORT: u8 = 54;
 pub(super) const CUT: u8 = 55;
 pub(super) const MARK_REPORT: u8 = 56;
 pub(super) const SEALED: u8 = 57;
+pub(super) const COMPRESSED: u8 = 58;
 
 pub(super) fn kind_and_data(frame: &Frame) -> (u8, Option<&Bytes>) {
     match frame {
@@ -206,6 +207,7 @@ pub(super) fn decode_any(kind: u8, body: &[u8], data: Bytes) -> Result<AnyFrame,
         LOAD_REPORT if data.is_empty() => Ok(AnyFrame::Load(codec::decode(body)?)),
         MARK_REPORT if data.is_empty() => Ok(AnyFrame::Marks(codec::decode(body)?)),
         SEALED if data.is_empty() => Ok(AnyFrame::Sealed(codec::decode(body)?)),
+        COMPRESSED => Ok(AnyFrame::Compressed([body, &data].concat())),
         CUT => get_cut(body, data).map(|message| AnyFrame::Cut(Box::new(message))),
         _released => decode(kind, body, data).map(AnyFrame::Frame),
     }

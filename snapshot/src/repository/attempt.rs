@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Shortest and longest time between checkpoints. It grows with the upload's age, as each leaves a file for good.
+/// Shortest and longest time between checkpoints. It grows with the upload's age, as each rewrites the catalog.
 const CHECKPOINT_EVERY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(300)];
 /// How long an upload that has failed tries to leave a checkpoint.
 const LAST_CHECKPOINT_WITHIN: Duration = Duration::from_secs(10);

@@ -21,6 +21,8 @@ const PINS_MAX: usize = 1_000;
 const ATTEMPT_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
 /// A time of purge that has passed by every clock.
 pub(crate) const AT_ONCE: u64 = 1;
+/// Begins the owner of the copies that a schedule makes. Its retention applies to them.
+pub(crate) const SCHEDULED_COPY: &str = "copy-of-schedule/";
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Catalog {
@@ -243,7 +245,8 @@ impl Catalog {
         let is_full = !self.entry(&parent).is_ok_and(|parent| !parent.is_checkpoint);
         self.close(manifest.attempt);
         if let Some(original) = original {
-            (entry.sequence, entry.is_copy) = (original.sequence, true);
+            (entry.sequence, entry.is_copy) =
+                (original.sequence, !entry.owner.starts_with(SCHEDULED_COPY));
         }
         if let Some(at) = self.entries.iter().position(|old| old.snapshot.id == snapshot.id) {
             let old = self.entries.remove(at);
@@ -397,14 +400,25 @@ impl Catalog {
     }
 
     /// Applies the retention of a schedule. It spares the groups of these snapshots.
-    pub(crate) fn retain(&mut self, schedule: &str, keep: u32, partners: &[String]) {
+    pub(crate) fn retain(&mut self, schedule: &v1::SnapshotSchedule, partners: &[String]) {
         let is_own = |one: &&mut CatalogEntry| {
             let is_spared = partners.iter().any(|id| one.snapshot.group.contains(id));
-            one.is_live() && !one.is_copy && one.snapshot.schedule == schedule && !is_spared
+            one.is_live() && !one.is_copy && one.snapshot.schedule == schedule.name && !is_spared
         };
         let own: Vec<&mut CatalogEntry> = self.entries.iter_mut().filter(is_own).collect();
         let worth: Vec<SnapshotWorth> = own.iter().map(|entry| entry.worth()).collect();
-        for (entry, is_purged) in own.into_iter().zip(retention::purged(&worth, keep)) {
+        let group =
+            |one: &v1::Snapshot| Vec::from_iter(one.group.iter().filter_map(|id| volume_of(id)));
+        let timed: Vec<_> = own
+            .iter()
+            .map(|one| (one.worth(), one.snapshot.taken_unix_millis, group(&one.snapshot)))
+            .collect();
+        let mut purged = retention::purged(&worth, schedule.keep);
+        for tier in &schedule.thin {
+            let kept = retention::first_of_periods(&timed, tier.period_millis, tier.keep);
+            purged.iter_mut().zip(kept).for_each(|(is_purged, is_kept)| *is_purged &= !is_kept);
+        }
+        for (entry, is_purged) in own.into_iter().zip(purged) {
             if is_purged {
                 entry.snapshot.purge_unix_millis = AT_ONCE;
             }
@@ -439,7 +453,8 @@ impl Catalog {
 }
 
 pub(crate) fn not_found(reference: &str) -> SnapshotError {
-    let why = format!("no snapshot {reference}; see `ashlar snapshot list`");
+    let hint = if reference.contains(':') { ", or none that old" } else { "" };
+    let why = format!("no snapshot {reference}{hint}; see `ashlar snapshot list`");
     SnapshotError::Refused(ErrorReason::SnapshotNotFound, why)
 }
 

@@ -40,13 +40,7 @@ impl Repository {
             needed = self.needed(volume, &proven).await?;
         }
         let garbage: Vec<Path> = listed.into_keys().filter(|path| !needed.has(path)).collect();
-        let mut deleted = self.store.delete_stream(stream::iter(garbage).map(Ok).boxed());
-        // `None`: another collector was first.
-        while self
-            .request("delete in", &data, deleted.try_next())
-            .await?
-            .is_none_or(|path| path.is_some())
-        {}
+        self.delete_all(&data, garbage).await?;
         // A folder also keeps what a killed writer had half written, which is never listed.
         for attempt in &attempts {
             if let Some(folder) =
@@ -55,6 +49,21 @@ impl Repository {
                 drop(tokio::fs::remove_dir_all(folder.join(data.as_ref()).join(attempt)).await);
             }
         }
+        Ok(())
+    }
+
+    pub(super) async fn delete_all(
+        &self,
+        folder: &Path,
+        garbage: Vec<Path>,
+    ) -> Result<(), SnapshotError> {
+        let mut deleted = self.store.delete_stream(stream::iter(garbage).map(Ok).boxed());
+        // `None`: another collector was first.
+        while self
+            .request("delete in", folder, deleted.try_next())
+            .await?
+            .is_none_or(|path| path.is_some())
+        {}
         Ok(())
     }
 

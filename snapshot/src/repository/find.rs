@@ -105,18 +105,18 @@ impl Repository {
             }
             _ => {
                 let why = format!(
-                    "{reference:?} is no snapshot: give its id, VOLUME@NAME or VOLUME@latest"
+                    "{reference:?} is no snapshot: give its id, VOLUME@NAME, VOLUME@TIME or VOLUME@latest"
                 );
                 return Err(SnapshotError::Refused(ErrorReason::InvalidParameter, why));
             }
         };
-        let mut found = Vec::new();
+        let (mut found, moment) = (Vec::new(), moment_of(label, crate::unix_millis())?);
         for volume in volumes {
             let mut catalog = self.catalog(volume).await?;
             if let Some((name, _)) = reference.split_once('@') {
                 catalog.entries.retain(|entry| was_named(entry, name));
             }
-            found.extend(labelled(catalog, label).map(|entry| (volume, entry)));
+            found.extend(labelled(catalog, label, moment).map(|entry| (volume, entry)));
         }
         Ok(found)
     }
@@ -183,8 +183,39 @@ fn was_named(entry: &CatalogEntry, reference: &str) -> bool {
     name.is_empty() || name.parse::<VolumeId>().is_ok() || entry.snapshot.volume_name == name
 }
 
-fn labelled(catalog: Catalog, label: &str) -> Option<CatalogEntry> {
+/// The time that a label means, in milliseconds since 1970. No name has a colon.
+fn moment_of(label: &str, now: u64) -> Result<Option<u64>, SnapshotError> {
+    if !label.contains(':') {
+        return Ok(None);
+    }
+    let text = label.trim_end_matches(" UTC").replacen(' ', "T", 1);
+    let parse = |text: &str| {
+        ["%FT%R%#z", "%FT%T%.f%#z"]
+            .into_iter()
+            .find_map(|form| chrono::DateTime::parse_from_str(text, form).ok())
+    };
+    let time = parse(&text).or_else(|| parse(&format!("{text}Z")));
+    // Lists show whole seconds, and a time from a list means that snapshot.
+    let rest = if text.contains('.') { 0 } else { 999 };
+    match time.and_then(|time| u64::try_from(time.timestamp_millis()).ok()) {
+        Some(millis) if millis <= now => Ok(Some(millis + rest)),
+        // Probably a local time, for which the newest snapshot would be the wrong one.
+        Some(_) => Err(SnapshotError::invalid(format!(
+            "{label} is in the future; a time is UTC unless it ends in an offset such as +01:00"
+        ))),
+        None => Err(SnapshotError::invalid(format!(
+            "{label:?} is no time such as 2027-01-01T14:32 or 2027-01-01T14:32:05+01:00"
+        ))),
+    }
+}
+
+fn labelled(catalog: Catalog, label: &str, moment: Option<u64>) -> Option<CatalogEntry> {
     let fits = |entry: &CatalogEntry| match label {
+        _ if moment.is_some() => {
+            entry.is_live()
+                && entry.is_consistent()
+                && Some(entry.snapshot.taken_unix_millis) <= moment
+        }
         LATEST => entry.is_live() && entry.is_consistent(),
         _ => {
             let v1::Snapshot { id, name, .. } = &entry.snapshot;
@@ -192,4 +223,26 @@ fn labelled(catalog: Catalog, label: &str) -> Option<CatalogEntry> {
         }
     };
     catalog.into_snapshots().filter(fits).max_by_key(CatalogEntry::is_live)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_utc_unless_it_has_an_offset_and_never_in_the_future() {
+        let moment = |label| moment_of(label, 86_400_000).ok().flatten();
+        for same in [
+            "1970-01-01T00:02",
+            "1970-01-01T00:02:00Z",
+            "1970-01-01T01:02+01:00",
+            "1970-01-01 00:02:00 UTC",
+        ] {
+            assert_eq!(moment(same), Some(120_999), "{same}");
+        }
+        assert_eq!(moment("1970-01-01T00:02:00.250"), Some(120_250));
+        for wrong in ["1970-01-02T00:01", "1970-02-30T00:00", "1969-01-01T00:00", "14:32", ":"] {
+            assert!(moment_of(wrong, 86_400_000).is_err(), "{wrong}");
+        }
+    }
 }

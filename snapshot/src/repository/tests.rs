@@ -319,7 +319,7 @@ async fn a_copy_sends_what_the_other_repository_lacks() {
         let (volume, entry) = world.repository.find(&id).await.unwrap();
         for _ in 0..2 {
             let both = [&world.repository, &other.repository];
-            crate::copy::copy(both, (volume, &entry), "copy", &WorkProgress::default())
+            crate::copy::copy(both, (volume, &entry), ("copy", 0), &WorkProgress::default())
                 .await
                 .unwrap();
         }

@@ -1,7 +1,8 @@
 //! Stores a catalog as numbered versions, and changes it by compare-and-set: read N, then create N+1 if it is absent.
 //!
-//! Old versions are emptied, never removed: a writer that paused after reading N must still find N+1 taken. If a
-//! rule of the bucket or a copy has removed some all the same, a listing finds the last.
+//! Old versions are emptied: a writer that paused after reading N must still find N+1 taken. They are removed only
+//! below a floor, which is raised first. A writer that finds its version below the floor has not succeeded, and no
+//! search begins there. If a rule of the bucket or a copy has removed others, a listing finds the last.
 
 use super::catalog::Catalog;
 use super::{Repository, damaged, lock, seal, unseal};
@@ -18,6 +19,10 @@ const BETWEEN_TRIES: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(5), max: Duration::from_millis(500) };
 /// Changes that a catalog remembers.
 const CHANGES_KEPT: usize = 64;
+/// Versions above a new floor. It is raised when there are twice as many.
+const VERSIONS_KEPT: u64 = 32;
+/// Most versions that are removed at a time. An earlier release may have left millions.
+const PRUNED_MAX: usize = 10_000;
 
 fn path(volume: VolumeId, version: u64) -> Path {
     format!("volumes/{volume}/catalog/{version:012}").into()
@@ -53,7 +58,9 @@ impl Repository {
             }
             catalog.changes.insert(0, id);
             catalog.changes.truncate(CHANGES_KEPT);
-            if self.create(&path(volume, version + 1), seal(&catalog)).await? {
+            if self.create(&path(volume, version + 1), seal(&catalog)).await?
+                && !self.is_pruned(volume, version + 1).await?
+            {
                 lock(&self.newest).insert(volume, version + 1);
                 // Neither the spare nor the saved space is part of the change, so their failure is none.
                 if catalog.entries != before.entries {
@@ -100,7 +107,8 @@ impl Repository {
     }
 
     async fn newest(&self, volume: VolumeId) -> Result<(u64, Catalog), SnapshotError> {
-        let mut version = lock(&self.newest).get(&volume).copied().unwrap_or(0);
+        let floor = self.floor(volume).await?;
+        let mut version = lock(&self.newest).get(&volume).copied().unwrap_or(0).max(floor);
         let mut emptied = None;
         for _ in 0..TRIES_MAX {
             version = self.last_version(volume, version).await?;
@@ -169,8 +177,55 @@ impl Repository {
     }
 
     async fn last_listed(&self, volume: VolumeId) -> Result<u64, SnapshotError> {
-        let names = self.children(&format!("volumes/{volume}/catalog").into()).await?;
-        Ok(names.iter().filter_map(|name| name.parse().ok()).max().unwrap_or(0))
+        Ok(self.numbers(volume, "catalog").await?.pop().unwrap_or(0))
+    }
+
+    async fn floor(&self, volume: VolumeId) -> Result<u64, SnapshotError> {
+        Ok(self.numbers(volume, "floor").await?.pop().unwrap_or(0))
+    }
+
+    /// The numbered objects in a folder of the volume, in order.
+    async fn numbers(&self, volume: VolumeId, folder: &str) -> Result<Vec<u64>, SnapshotError> {
+        let names = self.children(&format!("volumes/{volume}/{folder}").into()).await?;
+        Ok(names
+            .iter()
+            .filter(|name| name.len() == 12)
+            .filter_map(|name| name.parse().ok())
+            .collect())
+    }
+
+    /// A floor above all versions is left from before the catalog was put back in time.
+    async fn is_pruned(&self, volume: VolumeId, version: u64) -> Result<bool, SnapshotError> {
+        let floor = self.floor(volume).await?;
+        Ok(version < floor && floor <= self.last_listed(volume).await?)
+    }
+
+    /// Removes old versions, if there are many. What a failure leaves goes the next time.
+    pub(crate) async fn prune_versions(&self, volume: VolumeId) {
+        let newest = lock(&self.newest).get(&volume).copied().unwrap_or(0);
+        let floor_path = |number: u64| Path::from(format!("volumes/{volume}/floor/{number:012}"));
+        let prune = async {
+            let mut floors = self.numbers(volume, "floor").await?;
+            // The last one stays, so that a listing during this change finds one.
+            if floors.pop().unwrap_or(0) + 2 * VERSIONS_KEPT > newest {
+                return Ok(());
+            }
+            let floor = newest - VERSIONS_KEPT;
+            self.put_flag(&floor_path(floor)).await?;
+            let old = self
+                .numbers(volume, "catalog")
+                .await?
+                .into_iter()
+                .take_while(|version| *version < floor);
+            let old = old
+                .take(PRUNED_MAX)
+                .map(|version| path(volume, version))
+                .chain(floors.into_iter().map(floor_path));
+            self.delete_all(&format!("volumes/{volume}").into(), old.collect()).await
+        };
+        if let Err(error) = prune.await {
+            tracing::warn!(%volume, "cannot remove old versions of the catalog: {error}");
+        }
     }
 
     /// Fails if the search ends at a catalog, although there is a later one behind a gap. A change would then be lost

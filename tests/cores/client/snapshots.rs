@@ -58,3 +58,36 @@ fn only_a_good_snapshot_displaces_a_good_one() {
     );
     assert_eq!(purged(&[Doubtful, Damaged, Good, Good], 1), [false, true, true, false]);
 }
+
+#[test]
+fn a_year_of_minutes_thins_to_hours_days_and_months_whatever_the_clock_does_then() {
+    use ashlar_client_core::cut::retention::first_of_periods;
+    const DAY: u64 = 24 * 60;
+    let mut all = Vec::new();
+    let mut take = |worth, minute| {
+        all.push((worth, minute, ()));
+        let tiers = [(1, 2), (60, 2), (DAY, 2), (30 * DAY, 3)]
+            .map(|(period, keep)| first_of_periods(&all, period, keep));
+        let mut kept = (0..).map(|at| tiers.iter().any(|tier| tier[at]));
+        all.retain(|_| kept.next().unwrap());
+        assert!(all.len() <= 9);
+        Vec::from_iter(all.iter().map(|(_, minute, ())| *minute))
+    };
+    let end = 365 * DAY;
+    (0..end).for_each(|minute| drop(take(Good, minute)));
+    let kept = [
+        300 * DAY,
+        330 * DAY,
+        360 * DAY,
+        end - 2 * DAY,
+        end - DAY,
+        end - 120,
+        end - 60,
+        end - 2,
+        end - 1,
+    ];
+    assert_eq!(take(Damaged, end), kept);
+    assert_eq!(take(Good, 100 * end)[..2], kept[1..3], "a jump costs one period");
+    let joined = [(Good, 1, "a"), (Good, 2, "a"), (Good, 3, "ab"), (Good, 4, "ab")];
+    assert_eq!(first_of_periods(&joined, DAY, 1), [true, false, true, false]);
+}

@@ -1,5 +1,6 @@
 //! Balancing: what moves from full nodes to empty ones, what blocks it, and that it terminates.
 
+mod groups;
 mod locality;
 
 use super::drain::{mark, round, spares};

@@ -254,6 +254,7 @@ fn operations_restores_schedules_and_the_recycle_bin_are_written_as_version_18_h
         history: vec![ended],
         created_millis: 15,
         updated_millis: 16,
+        ..Default::default()
     };
     let fixture = "08011201741a01742201042805320106380440084809520174580b6201746a0174\
                    720d0a017410021a017420042a0174780f800110";
@@ -279,6 +280,7 @@ fn operations_restores_schedules_and_the_recycle_bin_are_written_as_version_18_h
         last_millis: 6,
         last_operation: 7,
         succeeded_millis: 0,
+        ..Default::default()
     };
     assert_eq!(hex(&record), "0a0174120174180320042a010530063807");
     assert_eq!(hex(&recycle_bin::RecycledRecord { name: text(), purge_millis: 2 }), "0a01741002");
@@ -452,4 +454,61 @@ fn settings_and_trust_are_written_as_version_24_has_them() {
     let fixture = "180009000000000000002c390000000a210a016e12016b1a016820042805300638014201614809\
                    520162580b6201746a0173120b08011201631a016b22016e1a050a017210022001";
     holds(fixture, 24, ZoneAction::ChangeTrust { change });
+}
+
+#[test]
+fn incidents_groups_turns_and_faults_are_written_as_version_26_has_them() {
+    use ashlar_controlplane_core::state::{drill, group, incident::record, network_turn};
+    let volume = record::ImpactChange {
+        volume: "v".into(),
+        stuck_since: Some(1),
+        degraded_since: Some(2),
+        ended_millis: 3,
+        stalls: vec![(4..5).into()],
+    };
+    let change = record::IncidentChange {
+        trouble: Some((1..2).into()),
+        cause: record::CauseRecord { text: "c".into(), weight: 1 },
+        volumes: vec![volume],
+        closes: true,
+        notice: Some(record::NoticeRecord {
+            text: "n".into(),
+            at_millis: 1,
+            until_millis: 2,
+            is_for_all: true,
+        }),
+        notice_to: Some(7),
+    };
+    let fixture = "1a0009000000000000002e002d0000000a040801100212050a016310011a0f0a01761001180220032a040804100520012a090a016e1001180220013007";
+    holds(fixture, 26, ZoneAction::RecordIncident { token: None, change });
+    let group =
+        group::GroupRecord { name: "g".into(), shares_nodes: true, volumes: vec!["v".into()] };
+    holds(
+        "1a0009000000000000002f00080000000a016710011a0176",
+        26,
+        ZoneAction::SetGroup { token: None, group },
+    );
+    let next = network_turn::TurnRecord {
+        change: 1,
+        host: "h".into(),
+        until_millis: Some(2),
+        harm: "x".into(),
+    };
+    holds(
+        "1a00090000000000000030000a00000008011201681802220178",
+        26,
+        ZoneAction::StageNetworkChange { token: None, next },
+    );
+    let fault = drill::FaultRecord {
+        process: "p".into(),
+        kind: 1,
+        until_millis: 2,
+        number: 3,
+        is_claimed: true,
+    };
+    holds(
+        "1a00090000000000000031000b0000000a01701001180220032801",
+        26,
+        ZoneAction::ChangeFault { token: None, fault },
+    );
 }

@@ -530,3 +530,38 @@ fn chunks_of_a_new_volume_that_serve_are_looked_at_again_only_when_all_may() {
     say(&mut zone, 0, ReplicaState::Serving);
     assert_eq!(planned(&zone).ready, [volume_id(1)]);
 }
+
+#[test]
+fn a_starved_primary_is_replaced_only_by_a_better_node_or_once_it_is_gone() {
+    let elections = |starved: &[u32], millis, is_closed| {
+        let mut zone = after_pauses_of(&[]);
+        starved.iter().for_each(|node| zone.seen.on_starved(zone.now, NodeId(*node)));
+        pause(&mut zone, 2, millis);
+        if is_closed {
+            zone.probe(2, [ProbeResult::Refused; 2]);
+        }
+        let successor = |change: ChunkChange| match change.kind {
+            ChangeKind::Elect { primary, .. } => primary.node.0,
+            other => panic!("{other:?}"),
+        };
+        Vec::from_iter(elected(&zone).changes.into_iter().map(successor))
+    };
+    assert_eq!(elections(&[1, 2, 3], 10_000, false).len(), 0);
+    assert_eq!(elections(&[2, 3], 5_000, false), [1; 10]);
+    assert_eq!(elections(&[1, 3], 5_000, false).len(), 10, "it has not said that it is starved");
+    assert_eq!(elections(&[1, 2, 3], 5_000, true).len(), 10);
+    assert_eq!(elections(&[1, 2, 3], 16_000, false).len(), 10);
+}
+
+#[test]
+fn a_starved_secondary_stays_in_sync_if_the_others_are_starved_too() {
+    for (starved, removals) in [(&[1, 2, 3][..], 0), (&[1, 3], 1)] {
+        let mut zone = after_pauses_of(&[]);
+        starved.iter().for_each(|node| zone.seen.on_starved(zone.now, NodeId(*node)));
+        pause(&mut zone, 3, 5_000);
+        let replica = zone.config(0).secondaries().find(|one| one.node.0 == 3).unwrap();
+        let reason = ashlar_types::message::cluster::RemovalReason::Silent { millis: 5_000 };
+        zone.propose(0, Change::RemoveSecondary { replica, reason });
+        assert_eq!(zone.plan().changes.len(), removals);
+    }
+}

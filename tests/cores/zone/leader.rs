@@ -346,6 +346,7 @@ impl Zone {
         self.seen.note_slow(self.now, &plan.slow);
         self.seen.note_balance(self.now, plan.balance);
         self.seen.hosts.note_scan(&plan);
+        self.seen.note_group_scan(&plan);
         self.seen.unserved.clone_from(&plan.unserved);
         plan
     }

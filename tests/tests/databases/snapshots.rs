@@ -93,3 +93,63 @@ fn every_group_snapshot_restores_in_another_zone_with_all_earlier_commits() {
         }
     }
 }
+
+#[test]
+fn a_group_is_restored_to_the_minute_before_a_table_was_dropped() {
+    let tools = [Need::Tool("runuser"), Need::Tool("/usr/lib/postgresql/15/bin/postgres")];
+    if !needs::has_all("postgres to a minute", &[needs::MOUNT, &tools].concat()) {
+        return;
+    }
+    let cluster = Cluster::start(&["--nodes", "4", "--members", "1", "--no-mount"]);
+    for name in VOLUMES {
+        cluster.line(&format!("volume create {name} --size 256MiB --wait"));
+    }
+    cluster.line("group set pg tables wal --share-nodes");
+    mount(&cluster, "a", " --mkfs ext4");
+    let [data, wal] = VOLUMES.map(|name| cluster.folder().join(name));
+    let mut postgres = Postgres::make(&data, Some(&wal));
+    postgres.sql("CREATE EXTENSION amcheck");
+    postgres.sql("CREATE TABLE ledger (n bigint PRIMARY KEY)");
+    cluster.line("snapshot schedule set often --group pg --every 5s --keep 100");
+    let await_snapshot = |after: u64| {
+        wait::until("a snapshot", WITHIN * 2, || {
+            let all = cluster.json("snapshot list wal");
+            all["snapshots"].as_array()?.last()?["taken_unix_millis"]
+                .as_u64()
+                .filter(|at| *at > after)
+        })
+    };
+    let ledger = Ledger::start(postgres.shell(), 0);
+    let committed =
+        wait::until("commits", WITHIN, || Some(ledger.count()).filter(|count| *count > 20));
+    let minute = await_snapshot(ashlar_admin::connect::unix_millis()).next_multiple_of(60_000);
+    postgres.cut();
+    ledger.end();
+    postgres.start();
+    await_snapshot(minute + 1_000);
+    postgres.sql("DROP TABLE ledger");
+    await_snapshot(ashlar_admin::connect::unix_millis());
+    wait::until("the group to gather", WITHIN, || {
+        cluster.line("group health pg").contains("on 3 nodes").then_some(())
+    });
+    postgres.cut();
+    detach(&cluster, "a");
+
+    let time =
+        Command::new("date").args(["-u", "+%FT%R", &format!("-d@{}", minute / 1_000)]).output();
+    let restore =
+        format!("group restore pg@{}", String::from_utf8(time.unwrap().stdout).unwrap().trim());
+    cluster.refuses(&restore, "--suffix");
+    cluster.line(&format!("{restore} --suffix -then"));
+    assert!(cluster.line("group health pg-then").contains("wal-then"));
+    for name in VOLUMES {
+        cluster.line(&format!("mount {name}-then {}", cluster.folder().join(name).display()));
+    }
+    postgres.start();
+    postgres.check(committed);
+    postgres.cut();
+    for name in VOLUMES {
+        cluster.line(&format!("umount {}", cluster.folder().join(name).display()));
+        cluster.line(&format!("detach {name}-then"));
+    }
+}

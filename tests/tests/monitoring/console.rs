@@ -69,6 +69,19 @@ fn the_console_shows_faults_beside_a_dead_zone_and_text_stays_text() {
         "{page}"
     );
 
+    let page = await_page(
+        &url,
+        &["Zone a: node-2 is down", "(who is affected)", "class=\"bar\"", "Mean write"],
+    );
+    let follow = |page: &str, kind: &str, parts: &[&str]| {
+        let address = page.split('"').find(|it| it.starts_with(&format!("#/a/{kind}/"))).unwrap();
+        await_page(&format!("{}/{address}", url.trim_end_matches('/')), parts)
+    };
+    follow(&page, "incident", &[">Timeline<", "node-2 is dead"]);
+    follow(&page, "volume", &[">Findings<", ">Replicas<"]);
+    follow(&page, "operation", &[">Attempts<"]);
+    follow(&page, "host", &[">Disks<", ">Control plane<"]);
+    follow(&follow(&page, "node", &[">replication network<"]), "disk", &["scrubs done"]);
     cluster.signal("a-node-2", Signal::SIGCONT);
     cluster.signal("b-member-1", Signal::SIGCONT);
     must(&cluster, "throttle set --zone a --caller console --rate 0");

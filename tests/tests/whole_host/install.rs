@@ -9,6 +9,8 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
+mod planned;
+
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};

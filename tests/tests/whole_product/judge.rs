@@ -35,6 +35,7 @@ pub(super) fn judge(world: &mut World) -> Option<()> {
             require(slow.is_none(), || format!("this operation does not end: {}", slow.unwrap()))?;
             super::shared::check(world)?;
             check_volumes(world)?;
+            super::incidents::check(world)?;
             check_snapshots(world)
         };
         check().inspect_err(|why| assert!(!is_due, "health has said ok for a while, but {why}"))

@@ -231,7 +231,7 @@ pub fn zone_of(
     options: &RunOptions,
 ) -> Result<String, ChaosError> {
     let backends = scenario.backends();
-    if !backends.contains(&region.kind) {
+    if !scenario.runs_on(region.kind) {
         let needs: Vec<String> = backends.iter().map(BackendKind::to_string).collect();
         let needs = needs.join(", ");
         if scenario.outage.is_some() {
@@ -364,7 +364,10 @@ impl ScenarioRun<'_> {
     /// The whole run, up to its verdict.
     async fn checked_report(&self) -> Result<RunReport, ChaosError> {
         let api = self.whole_zone().await?;
-        let crashes = CrashCounts::of(self.place.region).await?;
+        let crashes = match self.place.region.kind {
+            BackendKind::Installed => None,
+            _ => Some(CrashCounts::of(self.place.region).await?),
+        };
         let (mut observer, status) = reach(self.place.region, self.place.zone).await?;
         let flipped = self.place.region.backend.flipped_blocks();
         let mut report = match &self.scenario.outage {
@@ -373,7 +376,9 @@ impl ScenarioRun<'_> {
         };
         evidence::add_flips(&mut report, self.place.region.backend.flipped_blocks() - flipped);
         report.details.add_zone(&status, observer.events(status.applied_index).await);
-        report.add(crashes.check_since(self.place.region, self.place.faults).await);
+        if let Some(crashes) = crashes {
+            report.add(crashes.check_since(self.place.region, self.place.faults).await);
+        }
         Ok(report)
     }
 

@@ -201,8 +201,11 @@ impl Scenario {
     #[must_use]
     pub fn backends(&self) -> Vec<BackendKind> {
         let all = [BackendKind::Compose, BackendKind::Netns, BackendKind::Processes];
-        let has = |kind: &BackendKind| self.steps.iter().all(|step| step.runs_on(*kind));
-        all.into_iter().filter(has).collect()
+        all.into_iter().filter(|kind| self.runs_on(*kind)).collect()
+    }
+
+    pub(crate) fn runs_on(&self, kind: BackendKind) -> bool {
+        self.steps.iter().all(|step| step.runs_on(kind))
     }
 
     /// What a zone of a region lacks for it, apart from capabilities.

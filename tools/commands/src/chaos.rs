@@ -11,13 +11,15 @@ use std::time::Duration;
 
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_chaos::region::backends::{
-    BackendKind as RegionKind, Capabilities, RunningRegion, compose, serve_disk,
+    BackendKind as RegionKind, Capabilities, RunningRegion, compose, installed, serve_disk,
 };
 use ashlar_chaos::region::undo::UndoLog;
 use ashlar_chaos::report::{Injection, RunReport};
 use ashlar_chaos::scenario::{Scenario, ScenarioError};
 use ashlar_chaos::{ChaosError, CheckResult, LoadStatus, RunNotice};
 use ashlar_cli_base::connect;
+
+use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Format, Renderer, Show, columns};
 use ashlar_env::span::parse_span;
 use ashlar_host::process;
@@ -37,6 +39,8 @@ mod soak;
 
 /// State file for runs against containers.
 const COMPOSE_FILE: &str = "chaos-compose.jsonl";
+/// The same for an installed cluster.
+const INSTALLED_FILE: &str = "chaos-installed.jsonl";
 
 /// For those who try it in a container.
 const ON_THE_HOST: &str = "for containers, run it on their host, in the folder of docker-compose.yml: \
@@ -122,12 +126,15 @@ pub enum BackendArg {
     Netns,
     /// The region of `ashlar dev`.
     Processes,
+    /// The installed cluster that this host or --endpoint names. Only for `drill` and `clean`.
+    Installed,
 }
 
 impl From<RegionKind> for BackendArg {
     fn from(kind: RegionKind) -> Self {
         match kind {
             RegionKind::Compose => Self::Compose,
+            RegionKind::Installed => Self::Installed,
             RegionKind::Netns => Self::Netns,
             RegionKind::Processes => Self::Processes,
         }
@@ -141,6 +148,7 @@ impl BackendArg {
             Self::Compose => "docker-compose up -d",
             Self::Netns => "ashlar dev --netns",
             Self::Processes => "ashlar dev",
+            Self::Installed => "ashlar cluster init",
         }
     }
 }
@@ -149,7 +157,7 @@ impl BackendArg {
 ///
 /// # Errors
 /// If there is no region or scenario, or the run fails.
-pub fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failure> {
+pub fn run(command: &ChaosCommand, global: &GlobalArgs, output: &Renderer) -> Result<(), Failure> {
     process::allow_all_descriptors();
     match command {
         ChaosCommand::List => {
@@ -158,12 +166,14 @@ pub fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failure> {
             output.show(&ScenarioList { scenarios: all.iter().map(ScenarioView::from).collect() })
         }
         ChaosCommand::Run(arguments) => run::run(arguments, output),
-        ChaosCommand::Drill(arguments) => drill::run(arguments, output),
+        ChaosCommand::Drill(arguments) => drill::run(arguments, global, output),
         ChaosCommand::Soak(arguments) => soak::run(arguments, output),
         ChaosCommand::Replay(arguments) => replay::run(arguments, output),
-        ChaosCommand::Clean { backend, dir, after_input: false } => clean(*backend, dir, output),
+        ChaosCommand::Clean { backend, dir, after_input: false } => {
+            clean(*backend, dir, global, output)
+        }
         ChaosCommand::Clean { backend, dir, after_input: true } => {
-            cleanup_process::clean_after_input(|| clean(*backend, dir, output))
+            cleanup_process::clean_after_input(|| clean(*backend, dir, global, output))
         }
         ChaosCommand::Disk { image, folder } => {
             serve_disk(image, folder).map_err(|error| Failure::caused_by("serve a disk", &error))
@@ -172,11 +182,16 @@ pub fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failure> {
 }
 
 /// Cleans up each backend, continuing after a failure.
-fn clean(backend: Option<BackendArg>, dir: &Path, output: &Renderer) -> Result<(), Failure> {
+fn clean(
+    backend: Option<BackendArg>,
+    dir: &Path,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let (mut cleaned, mut outcome) = (CleanView::default(), Ok(()));
     for backend in to_clean(backend, dir) {
         let place = RegionArgs::new(backend, dir.to_owned());
-        match place.clean() {
+        match place.clean(global) {
             Ok(left) => {
                 cleaned.healed.extend(left.faults.values().map(ToString::to_string));
                 cleaned.deleted_volumes.extend(left.volumes);
@@ -204,8 +219,11 @@ fn clean(backend: Option<BackendArg>, dir: &Path, output: &Renderer) -> Result<(
 
 /// The given backend, or else every backend that has a state file.
 fn to_clean(backend: Option<BackendArg>, dir: &Path) -> Vec<BackendArg> {
-    let files =
-        [(BackendArg::Processes, ashlar_dev::CHAOS_FILE), (BackendArg::Compose, COMPOSE_FILE)];
+    let files = [
+        (BackendArg::Processes, ashlar_dev::CHAOS_FILE),
+        (BackendArg::Compose, COMPOSE_FILE),
+        (BackendArg::Installed, INSTALLED_FILE),
+    ];
     let left = files.into_iter().filter(|(_, file)| dir.join(file).exists());
     backend.map_or_else(|| left.map(|(backend, _)| backend).collect(), |backend| vec![backend])
 }
@@ -240,6 +258,14 @@ impl RegionArgs {
                 Failure::caused_by("find the containers", &error).try_next(ON_THE_HOST)
             })?,
             BackendArg::Netns | BackendArg::Processes => ashlar_dev::region(&self.dir)?,
+            BackendArg::Installed => {
+                return Err(Failure::new(
+                    FailureKind::Usage,
+                    "inject faults into an installed cluster",
+                )
+                .because("that needs the safeguards of a drill")
+                .try_next("ashlar chaos drill --backend installed"));
+            }
         };
         let region = found.ok_or_else(|| self.nothing_runs("find a region"))?;
         if self.backend() == BackendArg::Netns && region.kind != RegionKind::Netns {
@@ -251,8 +277,22 @@ impl RegionArgs {
     }
 
     /// Cleans up after a killed run.
-    fn clean(&self) -> Result<UndoLog, Failure> {
-        let region = self.region()?;
+    /// A client for the installed cluster, if that is meant. No other backend gets this host's certificate.
+    fn installed(&self, global: &GlobalArgs) -> Result<Option<connect::ZoneClient>, Failure> {
+        if self.backend() != BackendArg::Installed {
+            return Ok(None);
+        }
+        if global.secrets.tls_dir.is_none() {
+            ashlar_cli_base::secrets::choose(global);
+        }
+        connect::find(global).map(Some)
+    }
+
+    fn clean(&self, global: &GlobalArgs) -> Result<UndoLog, Failure> {
+        let region = match self.installed(global)? {
+            Some(control) => installed::find(&control, None, self.dir.join(INSTALLED_FILE))?,
+            None => self.region()?,
+        };
         let left = connect::runtime()?.block_on(ashlar_chaos::clean(&region));
         left.map_err(|error| self.explain("clean up", error))
     }
@@ -262,6 +302,7 @@ impl RegionArgs {
             BackendArg::Compose => {
                 "no region is running in the current folder's containers".to_owned()
             }
+            BackendArg::Installed => "no member answers".to_owned(),
             BackendArg::Netns | BackendArg::Processes => {
                 format!("no `ashlar dev` is running in {}", self.dir.display())
             }
@@ -269,9 +310,7 @@ impl RegionArgs {
         let next = format!("`{}` starts one; {ON_THE_HOST}", self.backend().start_command());
         Failure::new(FailureKind::Unavailable, what)
             .because(place)
-            .because(
-                "faults cannot be injected into an installed cluster, so --endpoint is not used",
-            )
+            .because("--endpoint is not used, except by `chaos drill --backend installed`")
             .try_next(next)
     }
 

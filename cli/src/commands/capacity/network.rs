@@ -1,4 +1,6 @@
-//! `ashlar network check`.
+//! `ashlar network`.
+
+mod change;
 
 use ashlar_admin::Failure;
 use ashlar_cli_base::global::GlobalArgs;
@@ -24,6 +26,8 @@ pub(crate) enum NetworkCommand {
         #[arg(long, value_name = "NODE", value_delimiter = ',', add = completion::nodes())]
         without_replication: Vec<String>,
     },
+    /// Change this host's network in its turn, and undo the change if it does harm. Run it on each host.
+    Change(change::ChangeArgs),
 }
 
 #[derive(Debug, Serialize)]
@@ -84,10 +88,16 @@ impl Show for NetworkCheckView {
 }
 
 pub(crate) fn run(
-    NetworkCommand::Check { mut zone, without_primary, without_replication }: NetworkCommand,
+    command: NetworkCommand,
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
+    let (mut zone, without_primary, without_replication) = match command {
+        NetworkCommand::Check { zone, without_primary, without_replication } => {
+            (zone, without_primary, without_replication)
+        }
+        NetworkCommand::Change(arguments) => return change::run(arguments, global, output),
+    };
     let control = connect::find(global)?;
     let (without_primary, without_replication) = (
         node::numbers(without_primary, &mut zone, global)?,

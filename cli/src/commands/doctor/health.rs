@@ -10,6 +10,7 @@ use ashlar_cli_base::connect::{self, client_token};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, columns};
 use ashlar_cli_base::{completion, duration};
+use ashlar_controlplane::health::causes::is_symptom;
 use ashlar_doctor::{CheckOutcome, DoctorCheck, region};
 use ashlar_env::printable;
 use ashlar_host::process;
@@ -69,6 +70,9 @@ struct HealthView {
     uncounted: Vec<DoctorCheck>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     mutes: Vec<MuteView>,
+    /// Ids of those that are open.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    incidents: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -117,26 +121,49 @@ impl HealthView {
             .into_iter()
             .find(has)
             .unwrap_or(CheckOutcome::Ok);
-        Self { health, checks, uncounted, mutes }
+        Self { health, checks, uncounted, mutes, incidents: Vec::new() }
     }
 }
 
 impl Show for HealthView {
     fn table(&self) -> String {
         let mut checks: Vec<&DoctorCheck> = self.checks.iter().collect();
-        checks.sort_by_key(|check| check.outcome != CheckOutcome::Failure);
-        checks.extend(&self.uncounted);
+        checks.sort_by_key(|check| {
+            let has_cause = !check.root_cause.is_empty();
+            (
+                !has_cause,
+                &check.root_cause,
+                has_cause && is_symptom(&check.code),
+                check.outcome != CheckOutcome::Failure,
+            )
+        });
         let mut parts = vec![self.health.word().to_owned()];
-        if !checks.is_empty() {
-            parts.push(columns(
-                ["OUTCOME", "CHECK", "OF", "FOUND"],
-                checks.into_iter().map(super::row),
-            ));
+        let mut all: Vec<_> = checks.iter().copied().chain(&self.uncounted).collect();
+        // Scripts for releases without this check compare the output with `ok`.
+        if all.iter().all(|check| check.code == "ZONE_BACKUP") {
+            for check in all.drain(..).filter(|check| !check.muted) {
+                crate::output::failure::warn(&format!("{}: {}", check.about, check.found));
+            }
+        }
+        for alike in all.chunk_by(|one, other| one.root_cause == other.root_cause) {
+            let table =
+                columns(["OUTCOME", "CHECK", "OF", "FOUND"], alike.iter().copied().map(super::row));
+            parts.push(match alike.first().filter(|first| !first.root_cause.is_empty()) {
+                Some(first) => {
+                    table.lines().skip(1).fold(
+                        printable::line(&format!("cause: {}", first.root_cause)),
+                        |text, row| format!("{text}\n  {row}"),
+                    )
+                }
+                None => table,
+            });
         }
         let remedy = |check: &DoctorCheck| {
             Some(format!("next, for {} of {}: {}", check.code, check.about, check.remedy.as_ref()?))
         };
-        parts.extend(self.checks.iter().filter_map(remedy).map(|line| printable::line(&line)));
+        parts.extend(checks.into_iter().filter_map(remedy).map(|line| printable::line(&line)));
+        let incidents = self.incidents.iter().filter(|_| self.health != CheckOutcome::Ok);
+        parts.extend(incidents.map(|id| format!("who is affected: ashlar incident show {id}")));
         parts.extend(self.mutes.iter().map(|mute| printable::line(&mute.table())));
         parts.join("\n")
     }
@@ -196,11 +223,13 @@ pub(crate) fn run(
             ));
         }
     }
+    let incidents = answers.zones.values().flatten().filter_map(|zone| zone.health.as_ref());
+    let incidents = incidents.map(|it| it.incident.clone()).filter(|id| !id.is_empty()).collect();
     let mutes = answers.zones.into_iter().flat_map(|(zone, status)| {
         let mutes = status.ok().and_then(|status| status.health).unwrap_or_default().mutes;
         mutes.into_iter().map(move |mute| MuteView::of(&zone, mute))
     });
-    let health = HealthView::of(checks, mutes.collect());
+    let health = HealthView { incidents, ..HealthView::of(checks, mutes.collect()) };
     output.show(&health)?;
     if health.health == CheckOutcome::Failure {
         return Err(Failure::new(FailureKind::Error, "the region has problems")

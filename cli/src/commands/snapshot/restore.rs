@@ -26,7 +26,7 @@ pub(crate) struct CloneArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct RestoredView {
+pub(crate) struct RestoredView {
     id: String,
     name: String,
     operation: String,
@@ -46,14 +46,15 @@ impl Show for RestoredView {
                 self.operation
             ),
         };
-        let mut notes = String::new();
+        let mut notes =
+            format!("\nits content is that of {}", date(self.snapshot.taken_unix_millis));
         if self.snapshot.foreign {
             notes += "\nits snapshot is of another installation";
         }
         if !self.schedules_left.is_empty() {
             let left = self.schedules_left.join(", ");
             notes += &format!(
-                "\nno schedule takes snapshots of it; its source was in {left}. See `ashlar snapshot schedule set`"
+                "\nonly a schedule with --all-volumes takes snapshots of it; its source was in {left}. See `ashlar snapshot schedule set`"
             );
         }
         format!("created {} {}{rest}{notes}{}", self.id, self.name, self.snapshot.doubtful_ranges())
@@ -85,12 +86,12 @@ pub(crate) fn restore(
     output.show(&view(restored, name, wait))
 }
 
-fn with_bars(zone: &ZoneClient, output: &Renderer) -> Admin {
+pub(crate) fn with_bars(zone: &ZoneClient, output: &Renderer) -> Admin {
     let format = output.format();
     zone.admin().showing(move || bars(format))
 }
 
-fn view(restored: RestoredVolume, name: String, filled: bool) -> RestoredView {
+pub(crate) fn view(restored: RestoredVolume, name: String, filled: bool) -> RestoredView {
     let RestoredVolume { id, operation, snapshot, .. } = restored;
     RestoredView {
         id,

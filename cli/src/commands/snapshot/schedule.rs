@@ -6,6 +6,7 @@ use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, columns, date};
 use ashlar_cli_base::{completion, duration, size};
 use ashlar_proto::v1;
+use ashlar_types::project::project_of;
 use clap::Subcommand;
 use serde::Serialize;
 
@@ -16,28 +17,7 @@ use crate::output::failure;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScheduleCommand {
     /// Take snapshots at intervals. A new schedule begins now; one of the same name is replaced, and keeps its rhythm.
-    Set {
-        /// Its name, unique in the zone.
-        name: String,
-        /// Volumes of one zone, by id or name. Each snapshot takes all of them at one moment.
-        #[arg(required = true, add = completion::volumes())]
-        volumes: Vec<String>,
-        /// Time between snapshots, for example 15m, 6h or 1d.
-        #[arg(long, value_name = "TIME", value_parser = interval)]
-        every: u64,
-        /// Number of snapshots to keep; older ones of this schedule are deleted.
-        #[arg(long)]
-        keep: u32,
-        /// Read and check this much of each snapshot before it is listed, going round the volume, for example 10GiB.
-        #[arg(long, value_name = "SIZE", value_parser = size::parse)]
-        verify: Option<u64>,
-        /// Zone of the volumes (default: that of the first).
-        #[arg(long, add = completion::zones())]
-        zone: Option<String>,
-        /// Validate, but change nothing.
-        #[arg(long)]
-        dry_run: bool,
-    },
+    Set(ScheduleArgs),
     /// List the schedules of all zones.
     #[command(alias = "ls")]
     List {
@@ -59,6 +39,53 @@ pub(crate) enum ScheduleCommand {
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct ScheduleArgs {
+    /// Its name, unique in the zone.
+    name: String,
+    /// Volumes of one zone, by id or name. Each snapshot takes all of them at one moment.
+    #[arg(required_unless_present_any = ["group", "all_volumes"], add = completion::volumes())]
+    volumes: Vec<String>,
+    /// The volumes of this group instead, also when it changes.
+    #[arg(long, conflicts_with = "volumes")]
+    group: Option<String>,
+    /// Each volume or group of the zone, also later ones. With a name such as shop.daily, those of project shop.
+    #[arg(long, conflicts_with_all = ["volumes", "group"])]
+    all_volumes: bool,
+    /// Time between snapshots, for example 15m, 6h or 1d.
+    #[arg(long, value_name = "TIME", value_parser = interval)]
+    every: u64,
+    /// Number of snapshots to keep; older ones of this schedule are deleted.
+    #[arg(long)]
+    keep: u32,
+    /// Also keep one snapshot of each of so many periods, for example 1h:48,1d:30.
+    #[arg(long, value_name = "PERIOD:COUNT", value_delimiter = ',', value_parser = tier)]
+    thin: Vec<v1::RetentionTier>,
+    /// Copy the newest snapshots to this name in `snapshots.copy_to`, with the same retention.
+    #[arg(long, value_name = "NAME")]
+    copy_to: Option<String>,
+    /// Warn in `health` of an older copy (default: three intervals and ten minutes).
+    #[arg(long, value_name = "TIME", requires = "copy_to", value_parser = duration::parse_span)]
+    copy_age_max: Option<u64>,
+    /// Read and check this much of each snapshot before it is listed, going round the volume, for example 10GiB.
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    verify: Option<u64>,
+    /// Zone of the volumes (default: that of the first).
+    #[arg(long, add = completion::zones())]
+    zone: Option<String>,
+    /// Validate, but change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn tier(text: &str) -> Result<v1::RetentionTier, String> {
+    let (period, keep) = text
+        .split_once(':')
+        .and_then(|(period, keep)| Some((period, keep.parse().ok()?)))
+        .ok_or("use PERIOD:COUNT, such as 1h:48")?;
+    Ok(v1::RetentionTier { period_millis: duration::parse_span(period)?, keep })
+}
+
 fn interval(text: &str) -> Result<u64, String> {
     duration::parse_any(text)?
         .ok_or_else(|| "use a time such as 6h, or delete the schedule".to_owned())
@@ -75,32 +102,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (control, client_token) = (connect::find(global)?, client_token());
     match command {
-        ScheduleCommand::Set { name, volumes, every, keep, verify, zone, dry_run } => {
-            let what = format!("set schedule {name}");
-            let zone = zone.map_or_else(|| zone_of(&control, &what, &volumes), Ok)?;
-            let schedule = v1::SnapshotSchedule {
-                name,
-                volumes,
-                interval_millis: every,
-                keep,
-                verify_bytes: verify.unwrap_or(0),
-                ..Default::default()
-            };
-            let request = v1::SetSnapshotScheduleRequest {
-                zone,
-                schedule: Some(schedule),
-                client_token,
-                dry_run,
-            };
-            let answer = control.ask(&what, &request)?;
-            if answer.schedule.as_ref().is_some_and(|set| set.verify_bytes != verify.unwrap_or(0)) {
-                failure::warn(
-                    "the zone's release ignores --verify: upgrade it, and set the schedule again",
-                );
-            }
-            output
-                .show(&ScheduleList { schedules: views(answer.schedule, answer.revision), dry_run })
-        }
+        ScheduleCommand::Set(arguments) => set(&control, arguments, output),
         ScheduleCommand::List { zone } => {
             let request = |zone| v1::ListSnapshotSchedulesRequest { zone };
             let answers = ask_zones(&control, "list the schedules", zone, request)?.into_iter();
@@ -123,8 +125,40 @@ pub(crate) fn run(
     }
 }
 
+fn set(control: &ZoneClient, arguments: ScheduleArgs, output: &Renderer) -> Result<(), Failure> {
+    let ScheduleArgs { name, volumes, every, keep, verify, zone, dry_run, .. } = arguments;
+    let what = format!("set schedule {name}");
+    let zone = zone.map_or_else(|| zone_of(control, &what, &volumes), Ok)?;
+    let schedule = v1::SnapshotSchedule {
+        name,
+        volumes,
+        interval_millis: every,
+        keep,
+        verify_bytes: verify.unwrap_or(0),
+        thin: arguments.thin,
+        all_volumes: arguments.all_volumes,
+        group: arguments.group.unwrap_or_default(),
+        copy_to: arguments.copy_to.unwrap_or_default(),
+        copy_age_max_millis: arguments.copy_age_max.unwrap_or(0),
+        ..Default::default()
+    };
+    let request = v1::SetSnapshotScheduleRequest {
+        zone,
+        schedule: Some(schedule),
+        client_token: client_token(),
+        dry_run,
+    };
+    let answer = connect::block_on(control.admin().set_schedule(request))?;
+    if answer.schedule.as_ref().is_some_and(|set| set.verify_bytes != verify.unwrap_or(0)) {
+        failure::warn(
+            "the zone's release ignores --verify: upgrade it, and set the schedule again",
+        );
+    }
+    output.show(&ScheduleList { schedules: views(answer.schedule, answer.revision), dry_run })
+}
+
 fn zone_of(control: &ZoneClient, what: &str, volumes: &[String]) -> Result<String, Failure> {
-    if let Some(zone) = control.default_zone() {
+    if let Some(zone) = control.default_zone().or(volumes.is_empty().then_some("")) {
         return Ok(zone.to_owned());
     }
     let request = v1::GetVolumeRequest {
@@ -145,6 +179,13 @@ struct ScheduleView {
     succeeded_unix_millis: u64,
     last_operation: String,
     verify_bytes: u64,
+    /// The length of a period in milliseconds, and how many are kept.
+    thin: Vec<(u64, u32)>,
+    all_volumes: bool,
+    group: String,
+    copy_to: String,
+    copy_age_max_millis: u64,
+    copied_unix_millis: u64,
     /// Why its last snapshot keeps failing.
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
@@ -155,30 +196,23 @@ fn views(
     at: Option<v1::Revision>,
 ) -> Vec<ScheduleView> {
     let zone = at.unwrap_or_default().zone;
-    let view = |v1::SnapshotSchedule {
-                    name,
-                    volumes,
-                    interval_millis,
-                    keep,
-                    next_unix_millis,
-                    succeeded_unix_millis,
-                    last_operation,
-                    verify_bytes,
-                    error,
-                    ..
-                }| {
-        ScheduleView {
-            zone: zone.clone(),
-            name,
-            volumes,
-            interval_millis,
-            keep,
-            next_unix_millis,
-            succeeded_unix_millis,
-            last_operation,
-            verify_bytes,
-            error,
-        }
+    let view = |one: v1::SnapshotSchedule| ScheduleView {
+        zone: zone.clone(),
+        thin: one.thin.iter().map(|tier| (tier.period_millis, tier.keep)).collect(),
+        name: one.name,
+        volumes: one.volumes,
+        interval_millis: one.interval_millis,
+        keep: one.keep,
+        next_unix_millis: one.next_unix_millis,
+        succeeded_unix_millis: one.succeeded_unix_millis,
+        last_operation: one.last_operation,
+        verify_bytes: one.verify_bytes,
+        error: one.error,
+        all_volumes: one.all_volumes,
+        group: one.group,
+        copy_to: one.copy_to,
+        copy_age_max_millis: one.copy_age_max_millis,
+        copied_unix_millis: one.copied_unix_millis,
     };
     schedules.into_iter().map(view).collect()
 }
@@ -200,11 +234,18 @@ impl Show for ScheduleList {
                 &one.zone,
                 &one.name,
                 &every,
-                &one.keep.to_string(),
+                &one.thin.iter().fold(one.keep.to_string(), |text, (period, keep)| {
+                    format!("{text}, {keep} of {}", duration::age(*period))
+                }),
                 &if one.verify_bytes == 0 { "-".to_owned() } else { size::show(one.verify_bytes) },
                 &next,
                 &one.last_operation,
-                &one.volumes.first().cloned().unwrap_or_default(),
+                &match (one.volumes.first(), project_of(&one.name)) {
+                    (Some(id), _) if one.group.is_empty() => id.clone(),
+                    (Some(id), _) => format!("{id} (group {})", one.group),
+                    (None, Some(project)) => format!("all of project {project}"),
+                    (None, None) => "all".to_owned(),
+                },
             ]
             .map(String::clone);
             // A cell has one line, so each further volume has a row.
@@ -219,6 +260,15 @@ impl Show for ScheduleList {
             .fold(columns(header, self.schedules.iter().flat_map(rows)), |text, one| {
                 format!("{text}\n{} fails: {}", one.name, one.error)
             });
+        let copying = self.schedules.iter().filter(|one| !one.copy_to.is_empty());
+        let table = copying.fold(table, |text, one| {
+            format!(
+                "{text}\n{} copies to {}; its age there counts from {}",
+                one.name,
+                one.copy_to,
+                date(one.copied_unix_millis)
+            )
+        });
         if self.dry_run { format!("dry run: this would be set\n{table}") } else { table }
     }
 }

@@ -12,7 +12,7 @@ pub(super) struct SnapshotView {
     name: String,
     volume_id: String,
     volume_name: String,
-    taken_unix_millis: u64,
+    pub(super) taken_unix_millis: u64,
     size_bytes: u64,
     changed_bytes: u64,
     uploaded_bytes: u64,
@@ -163,7 +163,7 @@ impl Show for SnapshotView {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct SnapshotList {
+pub(crate) struct SnapshotList {
     /// The operation that still uploads them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) operation: Option<String>,

@@ -29,8 +29,8 @@ pub(crate) struct CreateVolumeArgs {
     /// Size, for example 10GiB, 1.5TiB or 10GB (powers of ten).
     #[arg(long, value_parser = size::of_volume, required_unless_present = "from_snapshot")]
     size: Option<u64>,
-    /// Fill it from this snapshot, which sets its size and the defaults of its settings: an id, VOLUME@NAME or
-    /// VOLUME@latest. It is usable at once.
+    /// Fill it from this snapshot, which sets its size and the defaults of its settings: an id, VOLUME@NAME,
+    /// VOLUME@latest, or VOLUME@2027-01-01T14:32 for the last one up to that time (UTC). It is usable at once.
     #[arg(long, value_name = "SNAPSHOT", conflicts_with = "size")]
     from_snapshot: Option<String>,
     /// Restore a snapshot that is not proven consistent.

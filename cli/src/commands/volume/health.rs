@@ -9,13 +9,15 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
-struct VolumeHealthView {
+pub(crate) struct VolumeHealthView {
     volume_id: String,
     health: &'static str,
     /// The worst first.
     findings: Vec<FindingView>,
     /// Null if it is not attached.
     client: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    notice: Option<crate::commands::incident::NoticeView>,
 }
 
 #[derive(Debug, Serialize)]
@@ -28,7 +30,7 @@ struct FindingView {
     next_action: String,
 }
 
-const fn word(condition: v1::VolumeCondition) -> &'static str {
+pub(crate) const fn word(condition: v1::VolumeCondition) -> &'static str {
     match condition {
         v1::VolumeCondition::Ok => "ok",
         v1::VolumeCondition::Unknown | v1::VolumeCondition::Unspecified => "unknown",
@@ -40,24 +42,32 @@ const fn word(condition: v1::VolumeCondition) -> &'static str {
 pub(super) fn run(zone: &ZoneClient, volume: &str, output: &Renderer) -> Result<(), Failure> {
     let answer = block_on(zone.admin().volume_health(volume))?;
     let condition = answer.condition();
-    let finding = |finding: v1::VolumeFinding| FindingView {
-        health: word(finding.condition()),
-        cause: finding.cause,
-        since_millis: finding.since_millis,
-        left_millis: Some(finding.left_millis).filter(|left| *left > 0),
-        next_action: finding.next_action,
-    };
-    output.show(&VolumeHealthView {
-        volume_id: answer.volume_id,
-        health: word(condition),
-        findings: answer.findings.into_iter().map(finding).collect(),
-        client: Some(answer.client).filter(|client| !client.is_empty()),
-    })?;
+    output.show(&VolumeHealthView::from(answer))?;
     match condition {
         v1::VolumeCondition::Impaired => {
             Err(Failure::new(FailureKind::Error, format!("volume {volume} is impaired")))
         }
         _serves => Ok(()),
+    }
+}
+
+impl From<v1::GetVolumeHealthResponse> for VolumeHealthView {
+    fn from(answer: v1::GetVolumeHealthResponse) -> Self {
+        let condition = answer.condition();
+        let finding = |finding: v1::VolumeFinding| FindingView {
+            health: word(finding.condition()),
+            cause: finding.cause,
+            since_millis: finding.since_millis,
+            left_millis: Some(finding.left_millis).filter(|left| *left > 0),
+            next_action: finding.next_action,
+        };
+        Self {
+            notice: answer.notice.map(Into::into),
+            volume_id: answer.volume_id,
+            health: word(condition),
+            findings: answer.findings.into_iter().map(finding).collect(),
+            client: Some(answer.client).filter(|client| !client.is_empty()),
+        }
     }
 }
 
@@ -81,6 +91,7 @@ impl Show for VolumeHealthView {
                 printable::line(self.client.as_deref().unwrap_or("none"))
             ));
         }
+        lines.extend(self.notice.iter().map(Show::table));
         lines.join("\n")
     }
 }

@@ -1,5 +1,6 @@
 //! The order of a volume's snapshots, and which of a schedule's are purged.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 /// What a snapshot is good for.
@@ -46,4 +47,30 @@ pub fn purged(snapshots: &[SnapshotWorth], keep: u32) -> Vec<bool> {
     let mut purged: Vec<bool> = snapshots.iter().rev().map(is_purged).collect();
     purged.reverse();
     purged
+}
+
+/// Whether each of a schedule's snapshots is the first good one in one of the last `keep` periods. Periods without one
+/// do not count, so neither an outage nor a jump of a clock empties the history.
+///
+/// They are given oldest first, each with its time and the volumes of its group. The first with other volumes stays too,
+/// so that all of these keep the same moments.
+#[must_use]
+pub fn first_of_periods<G: Ord>(
+    snapshots: &[(SnapshotWorth, u64, G)],
+    period_millis: u64,
+    keep: u32,
+) -> Vec<bool> {
+    let (mut seen, mut kept) = (BTreeSet::new(), BTreeSet::new());
+    let period = |millis: &u64| millis / period_millis.max(1);
+    for (worth, millis, _) in snapshots.iter().rev() {
+        kept.extend(
+            (*worth == SnapshotWorth::Good && kept.len() < keep as usize).then(|| period(millis)),
+        );
+    }
+    let all = snapshots.iter().map(|(worth, millis, group)| {
+        *worth == SnapshotWorth::Good
+            && kept.contains(&period(millis))
+            && seen.insert((period(millis), group))
+    });
+    all.collect()
 }

@@ -117,6 +117,8 @@ pub struct Observations {
     clients: BTreeMap<VolumeId, (Generation, Time)>,
     /// Where they run.
     pub hosts: ClientHosts,
+    /// How far the search for replicas that are apart from their group has come.
+    pub(crate) group_scan: Option<super::client_hosts::ReplicaScan>,
     /// When each volume's chunk map was last looked up, as readers without an attachment do.
     asked_for: BTreeMap<VolumeId, Time>,
     /// What nodes are asked after a rescue.
@@ -158,6 +160,7 @@ impl Observations {
             placing: BTreeMap::new(),
             clients: BTreeMap::new(),
             hosts: ClientHosts::NONE,
+            group_scan: None,
             asked_for: BTreeMap::new(),
             inquiry: RescueQueries::new(),
             descriptors: ReturnedDescriptors::new(),
@@ -433,6 +436,11 @@ impl Observations {
         let view = self.nodes.entry(node).or_default();
         view.last_message_at = Some(now);
         view.last_contact = Some(now);
+    }
+
+    /// A node says that it waits for a processor.
+    pub fn on_starved(&mut self, now: Time, node: NodeId) {
+        self.nodes.entry(node).or_default().starved_at = Some(now);
     }
 
     fn on_heard_anew(&mut self, now: Time, node: NodeId) {

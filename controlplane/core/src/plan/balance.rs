@@ -22,6 +22,7 @@ pub use crate::liveness::observe::BALANCE_BACKOFF;
 use crate::liveness::observe::Observations;
 use crate::liveness::{Verdict, Verdicts};
 use crate::place::targets;
+use crate::plan::groups;
 use crate::plan::moves::MOVES_PER_NODE_MAX;
 use crate::plan::{LeaderPlan, ProposalValidator};
 use crate::state::ZoneState;
@@ -179,7 +180,7 @@ fn rack(node: NodeId, state: &ZoneState) -> Result<&str, NodeId> {
 /// drained node goes first. Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
 /// one on the fullest node leaves; on a tie, the one that joined last. The primary leaves only if its node is fuller
 /// than every other by more than [`GAP_MIN`], because it has to agree and writers wait meanwhile.
-/// A replica that its client has asked for stays, even if the primary must leave instead.
+/// A replica that its client or its group has asked for stays, even if the primary must leave instead.
 pub(crate) fn replica_to_release(
     config: &ChunkConfig,
     also: Option<NodeId>,
@@ -197,6 +198,15 @@ pub(crate) fn replica_to_release(
         .find(|node| state.is_draining(**node) && (!state.is_regional() || shares(node)))
     {
         return Some(*drained);
+    }
+    if let Some(anchor) = groups::anchor_of(config.chunk.volume, state) {
+        let is_crowded = nodes.iter().any(|node| shares(&node));
+        let away = nodes
+            .iter()
+            .filter(|node| !groups::is_in_sync_on(anchor, **node) && (!is_crowded || shares(node)));
+        if let Some(away) = away.max_by_key(|node| **node != primary) {
+            return Some(*away);
+        }
     }
     let kept = levels.kept.get(&config.chunk);
     let secondaries = || nodes.iter().filter(|node| **node != primary && Some(*node) != kept);
@@ -404,7 +414,9 @@ impl ProposalValidator<'_> {
         then.kept
             .extend(self.seen.hosts.keeper_of(config, self.state).map(|node| (config.chunk, node)));
         let leaves = replica_to_release(config, Some(to), self.state, &then)?;
-        look.expected.is_better(leaves, to, bytes).then_some(leaves)
+        let is_home = groups::anchor_of(config.chunk.volume, self.state)
+            .is_some_and(|anchor| groups::is_in_sync_on(anchor, leaves));
+        (!is_home && look.expected.is_better(leaves, to, bytes)).then_some(leaves)
     }
 }
 
@@ -442,7 +454,9 @@ pub fn shares(
         }
     }
     // A node that has nothing to give stays as full as it is.
-    let (mut nodes, kept) = (partners(now, state, seen, verdicts), seen.hosts.kept_at_most(state));
+    let (mut nodes, mut kept) =
+        (partners(now, state, seen, verdicts), seen.hosts.kept_at_most(state));
+    groups::add_kept(state, &mut kept);
     nodes.retain(|node| {
         kept.get(node).is_none_or(|kept| !(1..=*kept).contains(&state.replicas_on(*node)))
     });

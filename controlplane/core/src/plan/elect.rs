@@ -12,6 +12,7 @@
 use crate::liveness::observe::{
     IDLE_ELECTIONS_BURST, Observations, SILENT_TIEBREAK_MILLIS, SILENT_VOTE_MILLIS, is_down,
 };
+use crate::liveness::starvation::is_only_slow;
 use crate::liveness::{self, Verdict, Verdicts};
 use crate::plan::balance::{self, FillLevels};
 use crate::plan::flap_damping::{are_most_flapping, waits_out_pause};
@@ -140,7 +141,8 @@ fn urgency(
 }
 
 /// The new primary: the live in-sync secondary on the node with the fewest primaries. Fallbacks, in order of
-/// preference: one that clients recently could not reach, one on a drained node or one in maintenance, and one whose heartbeats are only
+/// preference: one that is starved or that clients recently could not reach,
+/// one on a drained node or one in maintenance, and one whose heartbeats are only
 /// relayed by a peer.
 pub(crate) fn successor(
     now: Time,
@@ -164,7 +166,7 @@ pub(crate) fn successor(
             last_resort(r.node),
             state.maintenance(r.node).is_some(),
             drained,
-            hidden,
+            hidden || seen.is_starved(now, r.node),
             load(r.node),
             r.node,
         )
@@ -181,6 +183,7 @@ pub struct Primaries<'a> {
     /// Computed lazily when a chunk has a surplus replica, because it takes a full scan.
     levels: OnceCell<FillLevels>,
     is_damped: OnceCell<bool>,
+    only_slow: OnceCell<BTreeSet<NodeId>>,
 }
 
 impl<'a> Primaries<'a> {
@@ -191,7 +194,15 @@ impl<'a> Primaries<'a> {
         seen: &'a Observations,
         verdicts: &'a Verdicts,
     ) -> Self {
-        Self { now, state, seen, verdicts, levels: OnceCell::new(), is_damped: OnceCell::new() }
+        Self {
+            now,
+            state,
+            seen,
+            verdicts,
+            levels: OnceCell::new(),
+            is_damped: OnceCell::new(),
+            only_slow: OnceCell::new(),
+        }
     }
 
     /// Whether a volume is, or may be, in use.
@@ -225,6 +236,13 @@ impl<'a> Primaries<'a> {
         let quiet = in_turn(quiet.iter(), seen.turn(), IDLE_CHUNKS_PER_PLAN);
         let due = used.chain(short).chain(quiet).filter_map(|chunk| state.config(chunk));
         due.chain(state.configs_with_spare()).map(|config| (config.chunk, config)).collect()
+    }
+
+    fn only_slow(&self) -> &BTreeSet<NodeId> {
+        let is_slow = |node: &NodeId| {
+            !self.is_healthy(*node) && is_only_slow(self.now, *node, self.state, self.seen)
+        };
+        self.only_slow.get_or_init(|| self.verdicts.keys().copied().filter(is_slow).collect())
     }
 
     fn is_healthy(&self, node: NodeId) -> bool {
@@ -329,6 +347,15 @@ impl<'a> Primaries<'a> {
         if state.primaries_on(config.primary.node) > PAUSED_KEEPS_ABOVE
             && *self.is_damped.get_or_init(|| are_most_flapping(now, state, seen))
             && waits_out_pause(now, config, seen)
+        {
+            return None;
+        }
+        let is_no_better = |node| {
+            seen.is_starved(now, node) || !self.verdicts.get(&node).is_some_and(Verdict::is_usable)
+        };
+        if self.only_slow().contains(&config.primary.node)
+            && !seen.has_agreed_to_follow(config)
+            && config.secondaries().all(|replica| is_no_better(replica.node))
         {
             return None;
         }

@@ -125,6 +125,7 @@ impl<'a> ProposalValidator<'a> {
             self.begin_move(config, node, take as FindPlace<'a>, &mut busy, plan);
         }
         self.begin_local_moves(&mut busy, plan);
+        self.begin_group_moves(&mut busy, plan);
         self.begin_balance(&mut busy, plan);
     }
 

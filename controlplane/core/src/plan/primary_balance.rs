@@ -344,6 +344,7 @@ fn is_healthy(
         .is_some_and(|view| view.stores.iter().any(|store| view.is_short_of_space(store.store)));
     verdicts.get(&node).is_some_and(Verdict::is_usable)
         && seen.slow_replicas(now, node) == 0
+        && !seen.is_starved(now, node)
         && !state.is_draining(node)
         && state.maintenance(node).is_none()
         && !is_short

@@ -19,12 +19,16 @@ use crate::state::command::{
     ChunkChange, ChunkSalvage, ErrorAfter, NodeRecord, Placement, StoreLocation, TokenUse,
 };
 use crate::state::config::ConfigRecord;
+use crate::state::drill::FaultRecord;
 use crate::state::events::EventRecord;
+use crate::state::group::GroupRecord;
+use crate::state::incident::record::IncidentChange;
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
 use crate::state::modify::VolumeChange;
 use crate::state::modify::keys::KeyChange;
 use crate::state::mutes::MuteRecord;
+use crate::state::network_turn::TurnRecord;
 use crate::state::operation::OperationChange;
 use crate::state::publication::PublicationChange;
 use crate::state::recycle_bin::RecycleBinRecord;
@@ -695,6 +699,52 @@ commands! { |action, state, changed, outcomes|
     }
     version: 25, level: 4, token: Urgent(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
     apply: state.settled(*volume)?.publish(*volume, change, changed);
+
+    /// Records trouble, or a notice: see [`crate::state::incident`].
+    46 => RecordIncident {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The change.
+        change: IncidentChange,
+    }
+    version: 26, level: 4, token: Urgent(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: Ok(state.change_incident(change, changed));
+
+    /// Sets or deletes a group: see [`crate::state::group`].
+    47 => SetGroup {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The change.
+        group: GroupRecord,
+    }
+    version: 26, level: 4, token: Normal(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: state.set_group(group, changed);
+
+    /// Gives or ends a turn: see [`crate::state::network_turn`].
+    48 => StageNetworkChange {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The change.
+        next: TurnRecord,
+    }
+    version: 26, level: 4, token: Urgent(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: {
+        state.stage_network_change(next, changed);
+        DONE
+    };
+
+    /// Orders, ends or claims a fault: see [`crate::state::drill`].
+    49 => ChangeFault {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The change.
+        fault: FaultRecord,
+    }
+    version: 26, level: 4, token: Urgent(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: {
+        state.change_fault(fault, changed);
+        DONE
+    };
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

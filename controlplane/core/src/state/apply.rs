@@ -93,6 +93,14 @@ pub enum CommandRefusal {
     /// No such volume.
     #[error("no volume {0}")]
     VolumeNotFound(VolumeId),
+    /// A volume cannot be in a group.
+    #[error("{volume} cannot join the group: {why}")]
+    Group {
+        /// Its name or id.
+        volume: String,
+        /// The reason.
+        why: String,
+    },
     /// The name is taken.
     #[error("the name is already used by volume {by}")]
     NameTaken {
@@ -554,6 +562,7 @@ impl ZoneState {
         self.forget_restore(id, changed);
         self.forget_publication(id, changed);
         self.forget_schedules_of(id, changed);
+        self.leave_group(id, changed);
         self.remove_record::<FollowedRecord>(&codec::encode(&id), changed);
         changed.insert(Key::Volume(id));
         Ok(CommandResult::Deleted { volume: id })

@@ -53,6 +53,10 @@ impl ZoneState {
         values
     }
 
+    pub(super) fn number_setting(&self, key: &str) -> Option<u64> {
+        self.config_history().rfind(|one| one.key == key)?.value.as_ref()?.parse().ok()
+    }
+
     pub(super) fn set_config(&mut self, change: &ConfigRecord, changed: &mut BTreeSet<Key>) {
         let previous = self.zone_config().remove(&change.key);
         if previous == change.value {
@@ -62,6 +66,7 @@ impl ZoneState {
         let record =
             ConfigRecord { previous, at_millis: self.clock_millis(), number, ..change.clone() };
         self.put_record(&number.to_be_bytes(), record, changed);
+        self.copy_again(&change.key, changed);
         let (mut keys, mut outdated) = (BTreeSet::new(), Vec::new());
         for (age, one) in self.config_history().rev().enumerate() {
             let holds = keys.insert(&one.key) && one.value.is_some();

@@ -46,6 +46,7 @@ impl ZoneState {
 
     /// Adds the events of the entry that was just applied. Every member must add the same.
     pub fn record_events(&mut self, events: Vec<EventRecord>, changed: &mut BTreeSet<Key>) {
+        self.extend_timeline(&events, changed);
         for (position, event) in (0_u32..).zip(events) {
             let log = u8::from(event.is_routine);
             let id = [&[log][..], &event.revision.to_be_bytes(), &position.to_be_bytes()].concat();

@@ -9,6 +9,7 @@
 //!
 //! Each claim has a number, and only reports with the present one count. Progress and silence are the leader's business.
 
+mod age;
 pub mod kinds;
 
 use crate::state::apply::{CommandRefusal, CommandResult};
@@ -17,6 +18,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
+use ashlar_types::level::Feature;
 use core::time::Duration;
 use kinds::{OperationKind, StepRule};
 use thiserror::Error;
@@ -101,6 +103,9 @@ pub struct OperationRecord {
     /// When it last changed.
     #[prost(uint64, tag = "16")]
     pub updated_millis: u64,
+    /// When it was last redriven, which renews its age.
+    #[prost(uint64, tag = "17")]
+    pub redriven_millis: u64,
 }
 
 /// An attempt that has ended.
@@ -142,6 +147,8 @@ pub enum OperationEvent {
     Redrive = 6,
     /// A dead letter is given up.
     Discard = 7,
+    /// It has reached the maximum age of its kind.
+    Expire = 8,
 }
 
 /// An event with its details.
@@ -346,6 +353,8 @@ pub enum OperationWait {
     Limit,
     /// It is from before a rescue, and the zone is on hold.
     Hold,
+    /// A throttle has paused its kind.
+    Paused,
 }
 
 impl ZoneState {
@@ -373,9 +382,14 @@ impl ZoneState {
             let projects = running.entry((&one.kind, one.step().map(|step| step.name)));
             projects.or_default().push(self.project_of_subject(&one.subject));
         }
+        let throttles = self.throttle_records().filter(|one| !one.has_expired(at_millis));
+        let paused: BTreeSet<&str> = throttles.map(|one| one.class.as_str()).collect();
         at(OperationStage::Pending).map(move |one| {
             if self.holds_operation(one) {
                 return (one, Some(OperationWait::Hold));
+            }
+            if one.ending.is_none() && paused.contains(one.kind.as_str()) {
+                return (one, Some(OperationWait::Paused));
             }
             let first = *first.entry((&one.kind, &one.subject)).or_insert(one.number);
             let has_room = one.step().is_some_and(|step| {
@@ -443,11 +457,19 @@ impl ZoneState {
             OperationEvent::Done if holds => operation.on_done(text, bytes),
             OperationEvent::Fail if holds => operation.on_failed(text, false),
             OperationEvent::FailForGood if holds => operation.on_failed(text, true),
-            OperationEvent::Claim
+            OperationEvent::Expire if self.is_too_old(&operation, self.clock_millis) => {
+                operation.on_expired()
+            }
+            OperationEvent::Expire
+            | OperationEvent::Claim
             | OperationEvent::Done
             | OperationEvent::Fail
             | OperationEvent::FailForGood => return Ok(CommandResult::Done {}),
             OperationEvent::Cancel => operation.on_cancel(),
+            OperationEvent::Redrive if self.level().allows(Feature::ManagedOperations) => {
+                operation.redriven_millis = self.clock_millis;
+                operation.begin_step();
+            }
             OperationEvent::Start | OperationEvent::Redrive => operation.begin_step(),
             OperationEvent::Discard => operation.on_discard(),
         }

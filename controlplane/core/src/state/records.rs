@@ -4,11 +4,16 @@
 //! choice. Storing, loading and snapshots follow from the row.
 
 use crate::state::config::ConfigRecord;
+use crate::state::drill::FaultRecord;
 use crate::state::events::EventRecord;
+use crate::state::group::GroupRecord;
+use crate::state::incident::periods::PeriodSet;
+use crate::state::incident::record::{ImpactRecord, IncidentChange, IncidentRecord};
 use crate::state::level::LevelRecord;
 use crate::state::modify::keys::{KeyChange, MasterKeyRecord};
 use crate::state::modify::{CopiesRecord, VolumeChange, VolumeKeyRecord};
 use crate::state::mutes::MuteRecord;
+use crate::state::network_turn::TurnRecord;
 use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::pauses::PauseRecord;
 use crate::state::projects::{ProjectRecord, SurvivalRecord, UsageRecord};
@@ -77,6 +82,7 @@ macro_rules! tagged_wire {
 
 // Commands carry these, but they are not stored.
 tagged_wire!(
+    IncidentChange,
     KeyChange,
     OperationChange,
     PublicationChange,
@@ -156,4 +162,10 @@ records! {
     27 => certificates: CertificateRecord,
     28 => authority: AuthorityRecord,
     29 => publications: PublicationRecord,
+    30 => incidents: IncidentRecord,
+    31 => impacts: ImpactRecord,
+    32 => downtimes: PeriodSet,
+    33 => groups: GroupRecord,
+    34 => network_turn: TurnRecord,
+    35 => faults: FaultRecord,
 }

@@ -105,6 +105,7 @@ impl ZoneState {
         let volume = self.undeleted(id, name)?;
         if self.recycled(id).is_some_and(|old| project_of(&old.name) != project_of(&volume.name)) {
             self.forget_schedules_of(id, changed);
+            self.leave_group(id, changed);
         }
         let has_ceiling = |name| self.below_ceiling(name, Default::default()) != Default::default();
         if has_ceiling(name) || self.recycled(id).is_some_and(|old| has_ceiling(&old.name)) {

@@ -3,13 +3,16 @@
 //! Nothing piles up: a schedule waits for its last operation, does not make up for missed times, and discards its older
 //! dead letters. The newest is redriven until the next snapshot is due.
 
+pub mod copies;
+
 use crate::state::apply::{CommandRefusal, CommandResult};
 use crate::state::operation::kinds::SNAPSHOT_CREATE;
 use crate::state::operation::{
     OperationChange, OperationEvent, OperationRecord, OperationRefusal, OperationStage,
 };
+use crate::state::projects::project_of;
 use crate::state::{Key, ZoneState};
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -49,9 +52,27 @@ pub struct ScheduleRecord {
     /// When its last successful snapshot was due, or else when it was created.
     #[prost(uint64, tag = "8")]
     pub succeeded_millis: u64,
+    /// The number of periods of each length, of which one snapshot is kept.
+    #[prost(btree_map = "uint64, uint32", tag = "9")]
+    pub thin: BTreeMap<u64, u32>,
+    /// It has no `volumes`, but takes each of its project, or of the zone.
+    #[prost(bool, tag = "10")]
+    pub is_default: bool,
+    /// The group that `volumes` follows; may be empty.
+    #[prost(string, tag = "11")]
+    pub group: String,
+    /// Its second site.
+    #[prost(message, optional, tag = "12")]
+    pub copy: Option<copies::CopyRecord>,
 }
 
 impl ScheduleRecord {
+    /// Whether it takes a volume of this name by default.
+    #[must_use]
+    pub fn is_default_for(&self, volume: &str) -> bool {
+        self.is_default && project_of(&self.name).is_none_or(|own| project_of(volume) == Some(own))
+    }
+
     /// When its next snapshot is due, milliseconds since 1970.
     #[must_use]
     pub const fn next_millis(&self) -> u64 {
@@ -77,17 +98,20 @@ impl ZoneState {
             schedule.next_millis() <= at_millis
                 && !self.operation(schedule.last_operation).is_some_and(OperationRecord::is_active)
                 && self.has_room_for_operation()
-                && self.scheduled_volumes(schedule).next().is_some()
+                && self.has_work(schedule)
         })
     }
 
     /// The dead letters that their schedules try again at this time. The wait doubles with every fifth attempt.
     pub fn due_redrives(&self, at_millis: u64) -> impl Iterator<Item = &OperationRecord> {
         let [first, longest] = REDRIVE_AFTER_MILLIS;
-        let waiting = self.schedules().filter(move |schedule| {
-            at_millis < schedule.next_millis() && self.scheduled_volumes(schedule).next().is_some()
-        });
-        waiting.filter_map(|schedule| self.operation(schedule.last_operation)).filter(move |last| {
+        let waiting = self
+            .schedules()
+            .filter(move |schedule| at_millis < schedule.next_millis() && self.has_work(schedule));
+        let copies =
+            self.schedules().filter_map(|schedule| Some(schedule.copy.as_ref()?.operation));
+        let last = waiting.map(|schedule| schedule.last_operation).chain(copies);
+        last.filter_map(|number| self.operation(number)).filter(move |last| {
             let wait = first << (last.attempt / 5).saturating_sub(1).min(16);
             last.stage() == OperationStage::DeadLetter
                 && last.ending.is_none()
@@ -100,7 +124,12 @@ impl ZoneState {
     pub fn overdue_millis(&self, schedule: &ScheduleRecord, at_millis: u64) -> Option<u64> {
         let age = at_millis.saturating_sub(schedule.succeeded_millis);
         let is_overdue = age > 2 * schedule.interval_millis + OVERDUE_AFTER_MILLIS;
-        (is_overdue && self.scheduled_volumes(schedule).next().is_some()).then_some(age)
+        (is_overdue && self.has_work(schedule)).then_some(age)
+    }
+
+    /// A default schedule runs without volumes too, so that it is not overdue when the first one comes.
+    fn has_work(&self, schedule: &ScheduleRecord) -> bool {
+        schedule.is_default || self.scheduled_volumes(schedule).count() > 0
     }
 
     /// Those that are not in the recycle bin.
@@ -149,6 +178,7 @@ impl ZoneState {
         if let Some(old) = self.schedule(name) {
             (schedule.last_millis, schedule.last_operation) = (old.last_millis, old.last_operation);
         }
+        self.continue_copies(&mut schedule);
         self.put_record(name.as_bytes(), schedule, changed);
         Ok(CommandResult::Done {})
     }
@@ -157,11 +187,14 @@ impl ZoneState {
         &mut self,
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
+        self.start_copies(changed)?;
         let now = self.clock_millis;
         for mut schedule in self.due_schedules(now).cloned().collect::<Vec<_>>() {
             let subject = format!("schedule/{}", schedule.name);
             let is_dead = |one: &&OperationRecord| {
-                one.stage() == OperationStage::DeadLetter && one.subject == subject
+                one.stage() == OperationStage::DeadLetter
+                    && one.subject == subject
+                    && one.kind == SNAPSHOT_CREATE
             };
             let older = self.operations().rev().filter(is_dead).skip(1).map(|one| one.number);
             for number in older.collect::<Vec<_>>() {
@@ -187,6 +220,7 @@ impl ZoneState {
 
     /// Tells its schedule, if any, that an operation has succeeded.
     pub(super) fn note_succeeded(&mut self, operation: u64, changed: &mut BTreeSet<Key>) {
+        self.note_copied(operation, changed);
         let own = self.schedules().find(|schedule| schedule.last_operation == operation).cloned();
         if let Some(mut schedule) = own {
             schedule.succeeded_millis = schedule.last_millis;

@@ -96,7 +96,13 @@ impl SettingChange {
     pub const fn is_for_gateways(key: &Key) -> bool {
         matches!(
             key,
-            Key::Record(OtherZoneRecord::KIND | SurvivalRecord::KIND | ConfigRecord::KIND, _)
+            Key::Record(
+                OtherZoneRecord::KIND
+                    | SurvivalRecord::KIND
+                    | ConfigRecord::KIND
+                    | super::drill::FaultRecord::KIND,
+                _
+            )
         )
     }
 }

@@ -78,6 +78,13 @@ impl Member {
             return Err(api_error::invalid("subject", format!("1 to {TEXT_BYTES_MAX} bytes")));
         }
         check_opaque("parameters", parameters)?;
+        if let Some(pause) = self.state.throttle_records().find(|throttle| throttle.class == *kind)
+        {
+            return Err(ApiError::new(
+                Reason::IncorrectState,
+                calls::cluster::throttles::sentence(pause),
+            ));
+        }
         if !self.state.has_room_for_operation() {
             return Err(refused(OperationRefusal::TooMany));
         }

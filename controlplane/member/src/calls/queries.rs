@@ -30,6 +30,12 @@ impl Member {
             lead.clients.on_report(now.time, (id, generation), request.attached_report.as_ref());
             lead.processes.on_client(id, v1::Build::reported(request.attached_build.as_ref()));
         }
+        if is_attached
+            && let Some(v1::ClientReport { activity: Some(activity), .. }) =
+                &request.attached_report
+        {
+            self.on_client_activity(now, id, activity);
+        }
         let mut volume = self.view(now).whole_volume(self.find(&request.volume)?);
         match (&mut self.lead, &request.reader) {
             (Some(lead), Some(reader)) => lead.readers.on_poll(now.time, id, reader),

@@ -1,6 +1,7 @@
 //! Calls that create and delete volumes.
 
 mod attachments;
+mod groups;
 mod grow;
 pub(crate) mod key;
 pub(crate) mod locality;

@@ -2,12 +2,15 @@
 
 use super::event;
 use crate::calls::cluster::throttles;
+use crate::health::planned::fault_words;
 use crate::health::words::{age, counted};
 use ashlar_controlplane_core::state::apply::CommandEffects;
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::config::ConfigRecord;
+use ashlar_controlplane_core::state::drill::FaultRecord;
 use ashlar_controlplane_core::state::events::EventRecord;
 use ashlar_controlplane_core::state::level::LevelRecord;
+use ashlar_controlplane_core::state::network_turn::TurnRecord;
 use ashlar_controlplane_core::state::projects::ReservationStep;
 use ashlar_controlplane_core::state::settings::SettingChange;
 use ashlar_controlplane_core::state::throttle::ThrottleRecord;
@@ -176,6 +179,10 @@ fn of_zone(
         ZoneAction::Configure { change, .. } => of_setting(change, state)?,
         ZoneAction::SetConfig { change, .. } => of_config(change),
         ZoneAction::ChangeTrust { change } => event(Kind::TrustChanged, of_trust(change)?),
+        ZoneAction::StageNetworkChange { next, .. } if state.network_turn() == *next => {
+            of_turn(next)
+        }
+        ZoneAction::ChangeFault { fault, .. } if !fault.is_claimed => of_fault(fault),
         ZoneAction::Mute { mute, .. } => {
             let who = if mute.set_by.is_empty() { "an operator" } else { &mute.set_by };
             let why =
@@ -254,6 +261,29 @@ fn of_setting(change: &SettingChange, state: &ZoneState) -> Option<EventRecord> 
     let moved = (!members.is_empty())
         .then(|| event(Kind::MembersMoved, format!("the members of zone {zone} are at {members}")));
     revoked.or(plain).map(|text| event(Kind::TrustChanged, text)).or(moved)
+}
+
+fn of_turn(turn: &TurnRecord) -> EventRecord {
+    let text = turn.stopped(0).unwrap_or_else(|| match turn {
+        TurnRecord { change: 0, .. } => "network changes may begin again".into(),
+        TurnRecord { until_millis: Some(_), host, .. } => {
+            format!("{host} has the turn to change its network")
+        }
+        TurnRecord { host, .. } => format!("{host} has given its turn back"),
+    });
+    event(Kind::NetworkChange, text)
+}
+
+fn of_fault(fault: &FaultRecord) -> EventRecord {
+    let verb = if fault.until_millis == 0 { "ended" } else { "ordered" };
+    let node = fault.process.strip_prefix("node-").and_then(|id| id.parse().ok()).unwrap_or(0);
+    EventRecord {
+        node,
+        ..event(
+            Kind::Drill,
+            format!("a drill has {verb} {}", fault_words(&fault.process, fault.kind)),
+        )
+    }
 }
 
 fn of_config(ConfigRecord { key, value, set_by, .. }: &ConfigRecord) -> EventRecord {

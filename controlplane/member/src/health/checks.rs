@@ -96,6 +96,7 @@ pub(super) fn all(status: &v1::GetStatusResponse, now: u64) -> Vec<v1::HealthChe
     checks.extend(status.rescue.iter().flat_map(|it| super::rescue::checks(&status.zone, it)));
     checks.extend(discarded_writes(status, now));
     checks.extend(maintenance(status));
+    checks.extend(status.health.iter().flat_map(super::planned::checks));
     checks.extend(status.capacity.as_deref().into_iter().flat_map(super::capacity::checks));
     checks.extend(status.trust.iter().flat_map(|trust| super::trust::checks(trust, now)));
     checks.extend(super::config::disagreement(status));
@@ -228,8 +229,13 @@ fn heartbeats(status: &v1::GetStatusResponse) -> v1::HealthCheck {
     let late: Vec<String> = status
         .nodes
         .iter()
-        .filter(|node| is_up(node) && node.heartbeat_millis_ago > HEARTBEAT_MAX_MILLIS)
-        .map(|node| format!("{}: {} ms ago", node_name(node.id), node.heartbeat_millis_ago))
+        .filter(|node| {
+            (node.starved || is_up(node)) && node.heartbeat_millis_ago > HEARTBEAT_MAX_MILLIS
+        })
+        .map(|node| match node.starved {
+            true => format!("{} is starved of CPU", node_name(node.id)),
+            false => format!("{}: {} ms ago", node_name(node.id), node.heartbeat_millis_ago),
+        })
         .collect();
     let remedy = "check the node's CPU load and its connection to the control plane";
     check("ZONE_HEARTBEATS", &late, "all heartbeats are recent", remedy)
@@ -452,7 +458,8 @@ fn creating(status: &v1::GetStatusResponse, now_millis: u64) -> v1::HealthCheck 
 /// What clients see may be invisible to the zone, such as a firewall in front of one host.
 fn clients(status: &v1::GetStatusResponse) -> v1::HealthCheck {
     let words = |client: &v1::TroubledClient| {
-        let v1::ClientReport { problem, since_millis } = client.report.clone().unwrap_or_default();
+        let v1::ClientReport { problem, since_millis, .. } =
+            client.report.clone().unwrap_or_default();
         format!("{} on {} for {}: {problem}", client.volume, client.client_name, age(since_millis))
     };
     let mut found: Vec<String> =

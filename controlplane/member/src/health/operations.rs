@@ -79,7 +79,29 @@ pub(super) fn checks(status: &v1::GetStatusResponse) -> Vec<v1::HealthCheck> {
         waiting.take(3).collect(),
         "requests for absent data wait until the cause is removed",
     );
+    checks.extend(backup(status, summary).map(super::risk));
     checks
+}
+
+fn backup(
+    status: &v1::GetStatusResponse,
+    summary: &v1::OperationSummary,
+) -> Option<v1::HealthCheck> {
+    let unscheduled = summary.unscheduled_volumes?;
+    let schedule = "`ashlar snapshot schedule set daily --all-volumes --every 1d --keep 7`";
+    if status.config.iter().all(|setting| setting.key != "snapshots.repository") {
+        let remedy = format!("`ashlar config set snapshots.repository LOCATION`, then {schedule}");
+        return Some(warning(
+            "ZONE_BACKUP",
+            "no backup: the zone has no snapshot repository",
+            remedy,
+        ));
+    }
+    let found = format!(
+        "no backup: {} in no snapshot schedule",
+        counted(unscheduled, "volume is", "volumes are")
+    );
+    (unscheduled > 0).then(|| warning("ZONE_BACKUP", found, schedule))
 }
 
 /// Schedules that fail or are late, and what workers have found in the repository.
@@ -87,7 +109,13 @@ fn snapshot_faults(summary: &v1::OperationSummary) -> Vec<String> {
     let schedules = summary.schedules.iter().filter_map(|schedule| {
         let v1::SnapshotSchedule { name, error, overdue_millis, .. } = schedule;
         match (error.is_empty(), *overdue_millis) {
-            (true, 0) => None,
+            (true, 0) => (schedule.copy_overdue_millis > 0).then(|| {
+                format!(
+                    "the last copy of schedule {name} at {} is {} old, or missing",
+                    schedule.copy_to,
+                    age(schedule.copy_overdue_millis)
+                )
+            }),
             (true, old) => Some(format!("schedule {name} has had no success for {}", age(old))),
             (false, _) => Some(format!("schedule {name} fails, and is tried again: {error}")),
         }

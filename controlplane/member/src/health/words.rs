@@ -14,6 +14,16 @@ pub fn date(unix_millis: u64) -> String {
         .map_or_else(|| format!("{unix_millis} ms after 1970"), |time| time.to_string())
 }
 
+/// Formats a length of time to the second, or `-` for none.
+pub fn exact_time(millis: u64) -> String {
+    match millis / 1_000 {
+        _ if millis == 0 => "-".into(),
+        0..120 => format!("{:.1} s", millis as f64 / 1e3),
+        seconds @ 120..7_200 => format!("{} min {} s", seconds / 60, seconds % 60),
+        seconds => format!("{} h {} min {} s", seconds / 3_600, seconds / 60 % 60, seconds % 60),
+    }
+}
+
 /// Formats an age in the largest suitable unit.
 pub fn age(millis: u64) -> String {
     let seconds = millis / 1_000;

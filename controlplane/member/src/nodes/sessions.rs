@@ -77,6 +77,14 @@ impl NodeSession {
 }
 
 impl Member {
+    pub(crate) fn on_starved(&mut self, now: Now, session: SessionKey) {
+        if let Some(lead) = &mut self.lead
+            && let Some(session) = lead.sessions.get(&session).filter(|session| session.active)
+        {
+            lead.seen.on_starved(now.time, session.node());
+        }
+    }
+
     pub(crate) fn on_node_opened(
         &mut self,
         now: Now,

@@ -129,6 +129,8 @@ fn one_that_joins_hears_everybody_until_it_knows_the_zone() {
         required_loss: None,
         installation: None,
         isolated_zones: [].into(),
+        notices: Default::default(),
+        faults: [].into(),
         other_zones: [].into(),
         addresses: [(2, "127.0.0.2:1".to_owned())].into(),
         removed: [3].into(),

@@ -13,6 +13,14 @@ impl DataCore {
         core::mem::take(&mut self.io)
     }
 
+    /// What it has just sent over the replication network took this many bytes less, which its ceiling gets back.
+    #[inline]
+    pub fn on_compressed(&mut self, saved_bytes: usize) {
+        if saved_bytes > 0 {
+            self.networks.refund(saved_bytes);
+        }
+    }
+
     /// Its state now.
     #[must_use]
     pub fn stats(&self, now: Time) -> CoreStats {

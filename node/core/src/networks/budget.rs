@@ -59,6 +59,11 @@ impl Budget {
         fits
     }
 
+    /// Takes back a part of the last charges.
+    pub(super) fn refund(&mut self, bytes: usize) {
+        self.busy_until = self.busy_until - transfer_time(bytes, self.per_second);
+    }
+
     /// Admits and charges a copy. `is_free`: no other data is queued.
     pub(super) fn try_charge_copy(
         &mut self,

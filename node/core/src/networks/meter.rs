@@ -43,6 +43,10 @@ impl Meter {
         }
     }
 
+    pub(super) const fn refund(&mut self, bytes: usize) {
+        self.all.bytes = self.all.bytes.saturating_sub(bytes as u64);
+    }
+
     /// Time has passed.
     pub(super) fn on_tick(&mut self, now: Time) {
         let passed = now.since(self.began);

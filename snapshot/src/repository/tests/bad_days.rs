@@ -39,7 +39,9 @@ impl World {
     async fn copy_to(&self, other: &Self, id: &str) {
         let (volume, entry) = self.repository.find(id).await.unwrap();
         let both = [&self.repository, &other.repository];
-        crate::copy::copy(both, (volume, &entry), "copy", &WorkProgress::default()).await.unwrap();
+        crate::copy::copy(both, (volume, &entry), ("copy", 0), &WorkProgress::default())
+            .await
+            .unwrap();
     }
 }
 
@@ -259,4 +261,49 @@ async fn a_snapshot_across_a_salvage_displaces_no_good_one() {
     };
     assert!(run.take().await.unwrap_err().to_string().contains("may lack acknowledged writes"));
     assert_eq!(world.listed().await.into_iter().map(|one| one.id).collect::<Vec<_>>(), good);
+}
+
+#[tokio::test(start_paused = true)]
+async fn versions_stay_bounded_and_a_writer_that_slept_through_their_removal_loses_nothing() {
+    for request in 0..16 {
+        let world = World::new(9).await;
+        world.volumes.write(0, [1]);
+        let id = world.take().await.id;
+        let (sleeper, other) = (world.other(), world.other());
+        world.store.fail_at(request, Fault::Pause);
+        let pin = sleeper.update(volume(0), |catalog| catalog.pin(&id, "late"));
+        let busy = async {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            world.store.heal();
+            for _ in 0..150 {
+                other.touch(volume(0)).await.unwrap();
+                other.prune_versions(volume(0)).await;
+            }
+        };
+        tokio::join!(pin, busy).0.unwrap();
+        for reader in [&sleeper, &other, &world.other()] {
+            assert_eq!(reader.find(&id).await.unwrap().1.snapshot.used_by, ["late"], "{request}");
+        }
+        let versions = other.children(&format!("volumes/{}/catalog", volume(0)).into()).await;
+        assert!(versions.unwrap().len() <= 66);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_verifies_inherits_no_damage_of_its_target() {
+    let (world, far) = (World::new(4).await, World::new(5).await);
+    world.volumes.write(0, [1]);
+    let first = world.take().await.id;
+    world.copy_to(&far, &first).await;
+    far.rot(&far.pack(&first, 0).await).await;
+    let second = world.take().await.id;
+    let ((volume, entry), both) =
+        (world.repository.find(&second).await.unwrap(), [&world.repository, &far.repository]);
+    crate::copy::copy(both, (volume, &entry), ("copy", 1 << 30), &WorkProgress::default())
+        .await
+        .unwrap();
+    assert_eq!(
+        far.content(&far.other(), &second).await.unwrap(),
+        world.content(&world.other(), &second).await.unwrap()
+    );
 }

@@ -1,7 +1,7 @@
 //! Content of test blocks. Each encodes its block number and version, so that a reader detects lost, torn and misplaced
 //! writes.
 //!
-//! A block is one repeated word: the version in the upper 56 bits, and the block number, truncated, in the lower 8. An
+//! A block follows from one word: the version in the upper 56 bits, and the block number, truncated, in the lower 8. An
 //! unwritten block is version 0.
 
 use thiserror::Error;
@@ -25,10 +25,15 @@ pub enum Damage {
 
 /// Fills `bytes` with the content of a version of a block.
 pub fn fill(bytes: &mut [u8], block: u64, version: u64) {
-    let word = ((version << 8) | (block % BLOCKS_MAX)).to_le_bytes();
-    for place in bytes.chunks_exact_mut(word.len()) {
-        place.copy_from_slice(&word);
+    let mut word = (version << 8) | (block % BLOCKS_MAX);
+    for place in bytes.as_chunks_mut::<8>().0 {
+        (*place, word) = (word.to_le_bytes(), next(word));
     }
+}
+
+/// Each word follows from the one before, and zero from zero. Equal words would be compressed, and fill no slow network.
+const fn next(word: u64) -> u64 {
+    word.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
 }
 
 /// The version that a block holds.
@@ -39,10 +44,9 @@ pub fn version_of(bytes: &[u8], block: u64) -> Result<u64, Damage> {
     let (words, rest) = bytes.as_chunks::<8>();
     let first = words.first().filter(|_| rest.is_empty() && bytes.len() == BLOCK_BYTES);
     let first = first.ok_or(Damage::Torn(block))?;
-    if words.iter().any(|word| word != first) {
-        return Err(Damage::Torn(block));
-    }
     let word = u64::from_le_bytes(*first);
+    let follows = |due, found: &[u8; 8]| (u64::from_le_bytes(*found) == due).then_some(next(due));
+    words.iter().try_fold(word, follows).ok_or(Damage::Torn(block))?;
     let holds = word % BLOCKS_MAX;
     if word != 0 && holds != block % BLOCKS_MAX {
         return Err(Damage::Misplaced(block, holds));

@@ -18,6 +18,7 @@ mod delay;
 mod disk;
 #[cfg(test)]
 pub(crate) mod fake;
+pub mod installed;
 mod limits;
 pub mod local;
 mod namespace;
@@ -43,6 +44,8 @@ pub enum BackendKind {
     Netns,
     /// `ashlar dev`: processes that share the loopback network.
     Processes,
+    /// Installed hosts, whose processes suffer faults on order. Only for drills.
+    Installed,
 }
 
 impl fmt::Display for BackendKind {
@@ -51,6 +54,7 @@ impl fmt::Display for BackendKind {
             Self::Compose => "compose",
             Self::Netns => "netns",
             Self::Processes => "processes",
+            Self::Installed => "installed",
         })
     }
 }

@@ -29,6 +29,7 @@ use crate::verdict::{CheckResult, RunEvidence, check, seconds};
 mod copies;
 mod cores;
 mod fill;
+mod incident;
 mod load;
 mod neighbour;
 pub(crate) mod poller;
@@ -293,12 +294,20 @@ impl ScenarioRun<'_> {
         load.stop(END_WITHIN).await;
         let (side_loads, mut counts) = side_loads.end(self.stall_max()).await;
         counts.extend([course.overloads.shed()]);
-        let further: Vec<_> =
+        let mut further: Vec<_> =
             side_loads.into_iter().chain(self.observed(&course.seen, counts)).collect();
         if self.options.wrong_block {
             load.damage().await?;
         }
+        // Clients report their stalls while they are attached.
+        let recorded = if limits.april {
+            Some(Box::pin(incident::recorded(&endpoints, struck)).await)
+        } else {
+            None
+        };
         let outcome = Box::pin(load.finish()).await;
+        further
+            .extend(recorded.map(|all| incident::compare(all, &volumes.in_use, &outcome.events)));
         let lost = Box::pin(fill::read_all(&volumes.idle)).await?;
         let replicas = if course.whole_after.is_some() {
             self.announce("comparing all replicas");

@@ -225,7 +225,16 @@ impl StepNetworks {
 impl FaultStep {
     /// Whether this backend supports the step's fault.
     pub(super) fn runs_on(&self, kind: BackendKind) -> bool {
-        kind != BackendKind::Processes || !self.fault.is_of_network()
+        match (kind, self.fault) {
+            (BackendKind::Installed, FaultVerb::Kill | FaultVerb::Restart | FaultVerb::Pause) => {
+                true
+            }
+            (BackendKind::Installed, FaultVerb::Cut) => {
+                self.way.unwrap_or_default() == Direction::Both && self.with.is_none()
+            }
+            (BackendKind::Installed, _) => false,
+            _ => kind != BackendKind::Processes || !self.fault.is_of_network(),
+        }
     }
 
     /// The capabilities that the processes need for it.

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ashlar_admin::{Failure, FailureKind};
+use ashlar_cli_base::global::GlobalArgs;
 use clap::ValueEnum;
 
 use super::RegionArgs;
@@ -28,7 +29,7 @@ impl CleanupProcess {
     ///
     /// # Errors
     /// If the host refuses.
-    pub(super) fn start(place: &RegionArgs) -> Result<Self, Failure> {
+    pub(super) fn start(place: &RegionArgs, global: &GlobalArgs) -> Result<Self, Failure> {
         let failed = |error: io::Error| {
             Failure::new(FailureKind::Error, "start the drill's cleanup process").because(error)
         };
@@ -38,6 +39,14 @@ impl CleanupProcess {
         let child = Command::new(own)
             .args(["chaos", "clean", "--after-input", "--backend", &backend, "--dir"])
             .arg(&place.dir)
+            .args(global.endpoint.iter().flat_map(|endpoint| ["--endpoint", endpoint]))
+            .args(
+                global
+                    .secrets
+                    .tls_dir
+                    .iter()
+                    .flat_map(|folder| ["--tls-dir".into(), folder.clone()]),
+            )
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -9,6 +9,7 @@ use ashlar_chaos::drill::{
     Abort, DrillError, DrillOptions, DrillReport, HEALED_WITHIN, PlannedFault, Preview,
     WatchedVolume,
 };
+use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, columns};
 use ashlar_cli_base::{completion, connect, logging};
 use ashlar_host::process;
@@ -87,17 +88,33 @@ impl DrillArgs {
 ///
 /// # Errors
 /// If the drill cannot start, is aborted, or fails.
-pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failure> {
+pub(super) fn run(
+    arguments: &DrillArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     // Logs also go to the terminal, which may block. The report records what went wrong.
     logging::start("error");
     let scenario = super::scenario(arguments.file.as_deref(), arguments.name.as_deref())?;
     if let Some(file) = &arguments.report {
         check_file(file)?;
     }
-    let region = arguments.place.region()?;
+    let mut options = arguments.options();
+    let region = match arguments.place.installed(global)? {
+        Some(control) => {
+            let zone = options.zone.insert(control.meant(arguments.zone.clone())?);
+            let longest = scenario.steps.iter().map(|step| step.lasts).max().unwrap_or_default();
+            super::installed::find(
+                &control,
+                Some((zone, longest)),
+                arguments.place.dir.join(super::INSTALLED_FILE),
+            )?
+        }
+        None => arguments.place.region()?,
+    };
     let what = format!("drill {}", scenario.name);
     let runtime = connect::runtime()?;
-    let options = arguments.options();
+
     let preview = runtime.block_on(ashlar_chaos::drill::preview(&region, &scenario, &options));
     let preview = PreviewView(preview.map_err(|error| arguments.explain(&what, error))?);
     if arguments.dry_run {
@@ -115,7 +132,7 @@ pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failur
     let notices =
         notices.map_err(|error| Failure::new(FailureKind::Error, &what).because(error))?;
     let notice = |notice| notices.push(notice);
-    let guardian = CleanupProcess::start(&arguments.place)?;
+    let guardian = CleanupProcess::start(&arguments.place, global)?;
     let report = runtime.block_on(async {
         let mut signals = StopSignals::new()?;
         // A suspended drill could not monitor the region.

@@ -43,6 +43,8 @@ pub struct ObservedNode {
     returned_at: Option<Time>,
     /// When its process last continued after a silence that a peer reported too.
     continued_at: Option<Time>,
+    /// When it last said that it waits for a processor.
+    pub(crate) starved_at: Option<Time>,
     /// Its stores as of its last heartbeat.
     pub stores: Vec<StoreState>,
     /// It has exited because all its stores failed.

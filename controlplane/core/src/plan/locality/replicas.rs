@@ -6,6 +6,7 @@
 use crate::liveness::client_hosts::{ClientHosts, FOLLOW_AFTER, ReplicaScan};
 use crate::place::targets;
 use crate::plan::balance::{self, BALANCE_EVERY, BALANCE_MOVES_MAX, FillLevels};
+use crate::plan::groups::shares_nodes;
 use crate::plan::moves::MOVES_PER_NODE_MAX;
 use crate::plan::primary_balance::LOOKS;
 use crate::plan::{LeaderPlan, ProposalValidator};
@@ -76,7 +77,9 @@ impl ProposalValidator<'_> {
             plan.looks += 1;
             let has_time =
                 |node: &NodeId| busy.get(node).is_none_or(|moves| *moves < MOVES_PER_NODE_MAX);
-            let is_due = now >= host.due && host.holder_of(config).is_none();
+            let is_due = now >= host.due
+                && host.holder_of(config).is_none()
+                && !shares_nodes(config.chunk.volume, state);
             if !is_due || !self.is_movable(config, &partners, plan) {
                 continue;
             }

@@ -24,10 +24,16 @@ pub struct OperationKind {
     pub steps: &'static [StepRule],
     /// Undoes whatever the steps have done, if the operation fails or is cancelled.
     pub compensation: Option<StepRule>,
+    /// The setting with its maximum age in seconds, and the default; 0: none.
+    pub age_max: (&'static str, u64),
 }
 
 /// The kind that schedules start.
 pub const SNAPSHOT_CREATE: &str = "snapshot-create";
+/// The kind that brings their snapshots to a second site.
+pub const SNAPSHOT_COPY: &str = "snapshot-copy";
+/// A repository gives up an upload after as long.
+const WEEK: u64 = 7 * 24 * 3_600;
 
 /// A step that moves data.
 const fn long(name: &'static str, running_max: usize) -> StepRule {
@@ -52,17 +58,25 @@ const FILL: StepRule = StepRule { deadline_millis: 0, ..short("fill") };
 pub const KINDS: &[OperationKind] = &[
     OperationKind {
         name: SNAPSHOT_CREATE,
+        age_max: ("operations.age_max_seconds.snapshot-create", WEEK),
         steps: &[long("upload", 8)],
         compensation: Some(short("abort")),
     },
     OperationKind {
-        name: "snapshot-copy",
+        name: SNAPSHOT_COPY,
+        age_max: ("operations.age_max_seconds.snapshot-copy", WEEK),
         steps: &[long("copy", 2)],
         compensation: Some(short("abort")),
     },
-    OperationKind { name: "snapshot-verify", steps: &[long("verify", 2)], compensation: None },
+    OperationKind {
+        name: "snapshot-verify",
+        age_max: ("operations.age_max_seconds.snapshot-verify", WEEK),
+        steps: &[long("verify", 2)],
+        compensation: None,
+    },
     OperationKind {
         name: "volume-restore",
+        age_max: ("operations.age_max_seconds.volume-restore", 0),
         steps: &[short("pin"), short("create"), short("prepare"), FILL, short("unpin")],
         compensation: Some(short("undo")),
     },

@@ -240,6 +240,7 @@ impl ZoneState {
         }
         if self.descriptor(id).is_some_and(|known| project_of(&known.name) != project_of(&name)) {
             self.forget_schedules_of(id, changed);
+            self.leave_group(id, changed);
         }
         match next.purge_millis {
             Some(purge_millis) => {

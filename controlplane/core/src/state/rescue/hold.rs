@@ -59,6 +59,7 @@ impl ZoneState {
         self.records.mutes.clear();
         // Workloads may have moved since, and would be locked out.
         self.records.publications.clear();
+        self.records.faults.clear();
         let last = self.operations().next_back().map_or(0, |last| last.number);
         self.set_hold(Some(last), changed);
     }
@@ -87,13 +88,23 @@ impl ZoneState {
             let is_due = kept.purge_millis <= at_millis && !self.is_on_hold();
             is_due.then_some(ZoneAction::PurgeVolume { token: None, volume: volume.id })
         });
-        let runs_schedules = !self.is_on_hold() && self.due_schedules(at_millis).next().is_some();
+        let runs_schedules = !self.is_on_hold()
+            && self.due_schedules(at_millis).chain(self.due_copies(at_millis)).next().is_some();
         let schedules = runs_schedules.then_some(ZoneAction::RunSchedules {});
         let redrives = self.due_redrives(at_millis).filter(|_| !self.is_on_hold()).map(|dead| {
             let change = OperationChange::of(OperationEvent::Redrive, dead.number);
             ZoneAction::Operate { token: None, change }
         });
-        schedules.into_iter().chain(redrives).chain(of_bin.take(BIN_CHANGES_MAX)).collect()
+        let aged = self
+            .aged_operations(at_millis)
+            .filter(|_| !self.is_on_hold())
+            .map(|change| ZoneAction::Operate { token: None, change });
+        schedules
+            .into_iter()
+            .chain(redrives)
+            .chain(aged)
+            .chain(of_bin.take(BIN_CHANGES_MAX))
+            .collect()
     }
 
     /// What the end of the hold would set going at this time, one sentence each. What destroys data comes first.

@@ -7,6 +7,8 @@ use crate::{Member, Now, Reply};
 use ashlar_controlplane_core::place::headroom::{HEADROOM_PERCENT, HEADROOM_PERCENT_MAX};
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::config::{ConfigMap, ConfigRecord};
+use ashlar_controlplane_core::state::drill::FAULT_SECONDS_MAX;
+use ashlar_controlplane_core::state::operation::kinds::KINDS;
 use ashlar_controlplane_core::state::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NODE_MIN};
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
@@ -38,7 +40,9 @@ enum ValueKind {
     Location,
 }
 
-const KEYS: [(&str, ValueKind); 7] = [
+const KEYS: [(&str, ValueKind); 9] = [
+    (FAULT_SECONDS_MAX, ValueKind::Number { default: 0, least: 0, most: 600 }),
+    ("node.compress_cpu_percent", ValueKind::Number { default: 25, least: 0, most: 90 }),
     ("member.http_listen", ValueKind::Listener("127.0.0.1:7180")),
     ("node.http_listen", ValueKind::Listener("127.0.0.1:7080")),
     (
@@ -68,12 +72,19 @@ const KEYS: [(&str, ValueKind); 7] = [
     (REPOSITORY, ValueKind::Location),
 ];
 
+fn keys() -> impl Iterator<Item = (&'static str, ValueKind)> {
+    let ages = KINDS.iter().map(|kind| kind.age_max);
+    KEYS.into_iter().chain(ages.map(|(key, default)| {
+        (key, ValueKind::Number { default, least: 0, most: u32::MAX.into() })
+    }))
+}
+
 fn kind_of(key: &str) -> Option<ValueKind> {
     let is_name = |name: &str| {
         (1..=64).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
     };
-    let listed = KEYS.iter().find(|(known, _)| *known == key).map(|(_, kind)| *kind);
+    let listed = keys().find(|(known, _)| *known == key).map(|(_, kind)| kind);
     listed.or(key.strip_prefix(COPY_TO).is_some_and(is_name).then_some(ValueKind::Location))
 }
 
@@ -219,7 +230,10 @@ impl Member {
         let kind = kind_of(&key).ok_or_else(|| {
             api_error::invalid(
                 "key",
-                format!("one of {}, {COPY_TO}NAME", KEYS.map(|(key, _)| key).join(", ")),
+                format!(
+                    "one of {}, {COPY_TO}NAME",
+                    Vec::from_iter(keys().map(|(key, _)| key)).join(", ")
+                ),
             )
         })?;
         let value = value.map(|value| self.checked_value(kind, &value)).transpose();
@@ -252,7 +266,7 @@ impl Member {
         let files: Vec<_> =
             members.addresses.keys().filter_map(|id| Some((*id, self.file_of(id)?))).collect();
         let set = members.config.keys().chain(files.iter().flat_map(|(_, file)| file.keys()));
-        let unset = KEYS.iter().map(|(key, _)| *key).filter(|_| with_unset);
+        let unset = keys().map(|(key, _)| key).filter(|_| with_unset);
         let setting = |key: &str| v1::ConfigSetting {
             key: key.to_owned(),
             value: members.config.get(key).cloned(),

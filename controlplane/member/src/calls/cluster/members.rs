@@ -83,6 +83,10 @@ pub struct MemberAddresses {
     pub config: ConfigMap,
     /// Those that this member's file has.
     pub file_config: ConfigMap,
+    /// What operators tell users.
+    pub notices: crate::NoticeBoard,
+    /// The number of the last fault that was ordered for each process.
+    pub faults: BTreeMap<String, u64>,
 }
 
 impl MemberAddresses {
@@ -120,6 +124,8 @@ impl Member {
             isolated_zones: self.isolated_zones().collect(),
             required_loss: self.state.required_survival(),
             config: self.state.zone_config(),
+            notices: self.notice_board(),
+            faults: self.last_faults(),
             file_config: self.config.own.file.clone(),
             other_zones: self
                 .state

@@ -9,11 +9,13 @@ use ashlar_controlplane_core::region::remote_calls::CallClass;
 use ashlar_controlplane_core::state::Key;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::limit::COPY_BYTES_PER_SECOND_MIN;
+use ashlar_controlplane_core::state::operation::kinds::OperationKind;
 use ashlar_controlplane_core::state::throttle::{
     COPY, PLACEMENT, REGIONAL, SEARCH, ThrottleRecord,
 };
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
+use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::{NodeId, ZoneId};
 use prost::Message;
@@ -42,6 +44,9 @@ impl Member {
         let is_repeated = self.replayed(token.as_ref())?.is_some();
         let at_millis = self.command_millis(now);
         let mut throttle = read(wire, &request.operator, at_millis)?;
+        if OperationKind::named(&throttle.class).is_some() {
+            self.check_feature(Feature::ManagedOperations)?;
+        }
         if !throttle.volume.is_empty() {
             throttle.volume = self.find(&throttle.volume)?.id.to_string();
         }
@@ -87,7 +92,7 @@ impl Member {
         )
     }
 
-    pub(super) fn commit_unless_done(
+    pub(crate) fn commit_unless_done(
         &self,
         now: Now,
         action: ZoneAction,
@@ -171,7 +176,7 @@ fn view(throttle: ThrottleRecord, at_millis: u64, refused: u64) -> v1::Throttle 
 }
 
 /// Checks an operator's texts, each with the name of its field.
-pub(super) fn check_lines<const N: usize>(fields: [(&str, &str); N]) -> Result<(), ApiError> {
+pub(crate) fn check_lines<const N: usize>(fields: [(&str, &str); N]) -> Result<(), ApiError> {
     match fields
         .iter()
         .find(|(_, text)| text.len() > TEXT_BYTES_MAX || text.contains(char::is_control))
@@ -231,13 +236,17 @@ fn check_keys(wire: &v1::Throttle) -> Result<(), ApiError> {
             !of_calls && !of_node && rate == 0 && wire.to_zone.parse::<ZoneId>().is_ok(),
             "`regional` takes a zone and rate 0: see `ashlar zone isolate`",
         ),
+        kind if OperationKind::named(kind).is_some() => {
+            (of_rebuilds && !of_node && rate == 0, "a kind of operation takes rate 0, and no key")
+        }
         class if class.is_empty() || CallClass::ALL.iter().any(is_named) => (
             !of_node && !of_zone,
             "a node needs `search`, `copy` or `placement`, and a zone `regional`",
         ),
-        _unknown => {
-            (false, "one of detach, attach, lookup, change, describe, search, copy, placement")
-        }
+        _unknown => (
+            false,
+            "one of detach, attach, lookup, change, describe, search, copy, placement, snapshot-create, snapshot-copy, snapshot-verify, volume-restore",
+        ),
     };
     if is_valid { Ok(()) } else { Err(api_error::invalid("class", rule)) }
 }

@@ -15,6 +15,19 @@ use ashlar_types::level::FeatureLevel;
 const LAST_VERSION_WITHOUT_LEVELS: u16 = 14;
 
 impl Member {
+    /// For what has no command of its own.
+    pub(crate) fn check_feature(
+        &self,
+        feature: ashlar_types::level::Feature,
+    ) -> Result<(), ApiError> {
+        let why = "this needs a higher feature level: upgrade the zone, then run `ashlar upgrade finalize`";
+        self.state
+            .level()
+            .allows(feature)
+            .then_some(())
+            .ok_or_else(|| ApiError::new(Reason::UnsupportedVersion, why))
+    }
+
     /// Sets the level at which a new zone starts, for zones in which earlier releases are to run.
     pub const fn set_initial_level(&mut self, level: FeatureLevel) {
         self.initial_level = level;

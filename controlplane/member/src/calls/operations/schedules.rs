@@ -7,10 +7,12 @@ use crate::methods::TokenNumber;
 use crate::{Member, Now, Reply};
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::schedule::ScheduleRecord;
+use ashlar_controlplane_core::state::schedule::copies::CopyRecord;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
-use ashlar_types::level::FeatureLevel;
+use ashlar_types::level::{Feature, FeatureLevel};
+use ashlar_types::project::project_of;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -23,6 +25,9 @@ const INTERVAL_MILLIS: RangeInclusive<u64> = 1_000..=366 * 24 * 60 * 60 * 1_000;
 const VERIFIES_SINCE: FeatureLevel = FeatureLevel(4);
 /// Failed attempts from which a schedule shows its error: those of a dead letter.
 const FAILING_AFTER: usize = 5;
+const TIERS_MAX: usize = 8;
+/// The time that a copy is given by default.
+const COPY_MILLIS: u64 = 600_000;
 
 impl Member {
     pub(crate) fn set_snapshot_schedule(
@@ -88,18 +93,28 @@ impl Member {
 
     fn read_schedule(&self, wire: &v1::SnapshotSchedule) -> Result<ScheduleRecord, ApiError> {
         volumes::check_name(&wire.name)?;
+        let named = if wire.group.is_empty() {
+            wire.volumes.clone()
+        } else {
+            self.find_group(&wire.group)?
+        };
+        let kept = wire.thin.iter().fold(wire.keep, |sum, tier| sum.saturating_add(tier.keep));
         for (is_good, field, problem) in [
             (!wire.name.is_empty(), "name", "it is required"),
-            (VOLUMES.contains(&wire.volumes.len()), "volumes", "1 to 32"),
+            (
+                if wire.all_volumes { named.is_empty() } else { VOLUMES.contains(&named.len()) },
+                "volumes",
+                "1 to 32, a group, or all",
+            ),
             (
                 INTERVAL_MILLIS.contains(&wire.interval_millis),
                 "interval_millis",
                 "a second to a year",
             ),
             (
-                (1..=900).contains(&wire.keep),
+                wire.keep > 0 && kept <= 900,
                 "keep",
-                "1 to 900: a volume has at most 1,000 snapshots",
+                "1 to 900 in all: a volume has at most 1,000 snapshots",
             ),
         ] {
             if !is_good {
@@ -110,8 +125,7 @@ impl Member {
             let why = "verifying needs feature level 4: run `ashlar upgrade finalize`";
             return Err(ApiError::new(Reason::UnsupportedVersion, why));
         }
-        let ids =
-            wire.volumes.iter().map(|name| self.find(name).map(|volume| volume.id.to_string()));
+        let ids = named.iter().map(|name| self.find(name).map(|volume| volume.id.to_string()));
         let volumes: Vec<String> = ids.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
         let (name, keep) = (wire.name.clone(), wire.keep);
         let create = v1::CreateSnapshotRequest {
@@ -128,8 +142,84 @@ impl Member {
             interval_millis,
             keep,
             parameters,
-            ..Default::default()
+            ..self.read_extras(wire)?
         })
+    }
+
+    /// What feature level 4 has added.
+    fn read_extras(&self, wire: &v1::SnapshotSchedule) -> Result<ScheduleRecord, ApiError> {
+        let is_tier =
+            |tier: &&v1::RetentionTier| tier.keep > 0 && tier.period_millis > wire.interval_millis;
+        let thin: BTreeMap<_, _> =
+            wire.thin.iter().filter(is_tier).map(|tier| (tier.period_millis, tier.keep)).collect();
+        if thin.len() < wire.thin.len() || thin.len() > TIERS_MAX {
+            let problem = format!(
+                "up to {TIERS_MAX} different periods, each longer than the interval and kept at least once"
+            );
+            return Err(api_error::invalid("thin", problem));
+        }
+        let to = &wire.copy_to;
+        if !to.is_empty()
+            && !self.members().settings().contains_key(&format!("snapshots.copy_to.{to}"))
+        {
+            return Err(api_error::invalid(
+                "copy_to",
+                "name a target first: `ashlar config set snapshots.copy_to.NAME LOCATION`",
+            ));
+        }
+        let settings = self.members().settings();
+        if !to.is_empty()
+            && settings.get(&format!("snapshots.copy_to.{to}"))
+                == settings.get("snapshots.repository")
+        {
+            return Err(api_error::invalid("copy_to", "it is the zone's own repository"));
+        }
+        let forgets = |old: &ScheduleRecord| {
+            (!old.thin.is_empty() && thin.is_empty()) || (old.copy.is_some() && to.is_empty())
+        };
+        if self.state.schedule(&wire.name).is_some_and(forgets) {
+            let why = "this would drop the schedule's --thin or --copy-to: repeat them, or delete the schedule first";
+            return Err(ApiError::new(Reason::IncorrectState, why));
+        }
+        let age_max_millis = match wire.copy_age_max_millis {
+            0 => 3 * wire.interval_millis + COPY_MILLIS,
+            millis if millis > wire.interval_millis && !to.is_empty() => millis,
+            _ => {
+                return Err(api_error::invalid(
+                    "copy_age_max_millis",
+                    "more than the interval, and only with `copy_to`",
+                ));
+            }
+        };
+        let copy = (!to.is_empty()).then(|| CopyRecord {
+            to: to.clone(),
+            age_max_millis,
+            ..Default::default()
+        });
+        let extras = ScheduleRecord {
+            thin,
+            copy,
+            is_default: wire.all_volumes,
+            group: wire.group.clone(),
+            ..Default::default()
+        };
+        if extras != ScheduleRecord::default() {
+            self.check_feature(Feature::ManagedOperations)?;
+        }
+        Ok(extras)
+    }
+
+    /// Counts by subtraction, because every status needs it.
+    pub(super) fn unscheduled_volumes(&self) -> usize {
+        let defaults =
+            self.state.schedules().filter(|one| one.is_default).map(|one| project_of(&one.name));
+        let Some(projects) = defaults.collect::<Option<BTreeSet<_>>>() else { return 0 };
+        let by_default =
+            projects.into_iter().flat_map(|project| self.state.volumes_of_project(project));
+        let deleted = self.state.recycled_volumes().map(|(volume, _)| volume.id);
+        let others: BTreeSet<_> =
+            self.schedules_by_volume().into_keys().chain(by_default).chain(deleted).collect();
+        self.state.volumes().count().saturating_sub(others.len())
     }
 
     /// The names of the schedules of each volume that is in any.
@@ -150,12 +240,26 @@ impl Member {
     pub(super) fn brief_schedule(&self, schedule: &ScheduleRecord) -> v1::SnapshotSchedule {
         let last = Some(schedule.last_operation).filter(|number| *number > 0);
         let create = v1::CreateSnapshotRequest::decode(schedule.parameters.as_slice());
-        let failing = self.state.operation(schedule.last_operation);
+        let copy = schedule.copy.clone().unwrap_or_default();
+        let mut failing = [schedule.last_operation, copy.operation]
+            .into_iter()
+            .filter_map(|number| self.state.operation(number));
         let failing =
-            failing.filter(|last| !last.is_finished() && last.history.len() >= FAILING_AFTER);
+            failing.find(|last| !last.is_finished() && last.history.len() >= FAILING_AFTER);
         v1::SnapshotSchedule {
             verify_bytes: create.unwrap_or_default().verify_bytes,
             overdue_millis: 0,
+            thin: schedule
+                .thin
+                .iter()
+                .map(|(&period_millis, &keep)| v1::RetentionTier { period_millis, keep })
+                .collect(),
+            all_volumes: schedule.is_default,
+            group: schedule.group.clone(),
+            copy_to: copy.to,
+            copy_age_max_millis: copy.age_max_millis,
+            copied_unix_millis: copy.copied_millis,
+            copy_overdue_millis: 0,
             error: failing.map(|last| last.error.clone()).unwrap_or_default(),
             name: schedule.name.clone(),
             volumes: Vec::new(),

@@ -76,12 +76,14 @@ impl Member {
     pub(crate) fn operation_summary(&self, now: Now) -> v1::OperationSummary {
         let count =
             |stage| self.state.operations().filter(|one| one.stage() == stage).map(|_| 1).sum();
-        let at_millis = { self.clock }.millis(now.time, now.wall_millis, &self.state);
+        let at_millis = self.zone_millis(now);
         let schedule = |schedule| v1::SnapshotSchedule {
             overdue_millis: self.state.overdue_millis(schedule, at_millis).unwrap_or(0),
+            copy_overdue_millis: self.state.copy_overdue_millis(schedule, at_millis).unwrap_or(0),
             ..self.brief_schedule(schedule)
         };
         v1::OperationSummary {
+            unscheduled_volumes: self.unscheduled_volumes().try_into().ok(),
             pending: count(OperationStage::Pending),
             running: count(OperationStage::Running),
             dead_letters: count(OperationStage::DeadLetter),
@@ -95,7 +97,7 @@ impl Member {
     }
 
     fn operation_waits(&self, now: Now) -> BTreeMap<u64, Option<OperationWait>> {
-        let at_millis = { self.clock }.millis(now.time, now.wall_millis, &self.state);
+        let at_millis = self.zone_millis(now);
         self.state.pending_operations(at_millis).map(|(one, wait)| (one.number, wait)).collect()
     }
 
@@ -112,6 +114,9 @@ impl Member {
             Some(OperationWait::Backoff) => "its next attempt".to_owned(),
             Some(OperationWait::Behind(first)) => self.operation_id(*first),
             Some(OperationWait::Limit) => "other operations at this step".to_owned(),
+            Some(OperationWait::Paused) => {
+                format!("`ashlar throttle clear class={}`", operation.kind)
+            }
             Some(OperationWait::Hold) => "`ashlar controlplane resume`".to_owned(),
         });
         v1::Operation {

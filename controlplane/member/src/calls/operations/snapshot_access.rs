@@ -28,7 +28,13 @@ impl Member {
             level.allows(Feature::Snapshots).then(|| signs.sign_snapshot(self.token_expiry(now)));
         let mut schedules = self.schedules_by_volume();
         let described = |volume: &VolumeRecord| {
-            self.snapshot_volume(volume, schedules.remove(&volume.id).unwrap_or_default())
+            let mut own = schedules.remove(&volume.id).unwrap_or_default();
+            let by_default = self
+                .state
+                .schedules()
+                .filter(|one| volume.ready && one.is_default_for(&volume.name));
+            own.extend(by_default.map(|one| one.name.clone()));
+            self.snapshot_volume(volume, own)
         };
         Ok(CallStep::Done(Reply::GetSnapshotAccess(v1::GetSnapshotAccessResponse {
             zone: self.options.zone.to_string(),

@@ -29,7 +29,7 @@ impl ClientReports {
         report: Option<&v1::ClientReport>,
     ) {
         match report.filter(|report| !report.problem.is_empty()) {
-            Some(v1::ClientReport { problem, since_millis }) => {
+            Some(v1::ClientReport { problem, since_millis, .. }) => {
                 let problem = problem
                     .chars()
                     .filter(|letter| !letter.is_control())
@@ -37,7 +37,11 @@ impl ClientReports {
                     .collect();
                 self.0.insert(
                     volume,
-                    (generation, now, v1::ClientReport { problem, since_millis: *since_millis }),
+                    (
+                        generation,
+                        now,
+                        v1::ClientReport { problem, since_millis: *since_millis, activity: None },
+                    ),
                 )
             }
             None => self.0.remove(&volume),
@@ -112,7 +116,15 @@ impl Member {
         now: Now,
         request: &v1::GetVolumeHealthRequest,
     ) -> Result<CallStep, ApiError> {
-        let record = self.find(&request.volume)?.clone();
+        Ok(CallStep::Done(Reply::GetVolumeHealth(self.volume_health(now, &request.volume)?)))
+    }
+
+    pub(super) fn volume_health(
+        &mut self,
+        now: Now,
+        volume: &str,
+    ) -> Result<v1::GetVolumeHealthResponse, ApiError> {
+        let record = self.find(volume)?.clone();
         let mut findings: Vec<_> = merged(self.findings_of_chunks(now, record.id)?).collect();
         let (zone_millis, volume) =
             (self.command_millis(now), self.view(now).whole_volume(&record));
@@ -164,14 +176,16 @@ impl Member {
         // Among equals, the zone's causes stay before the client's symptom.
         findings.sort_by_key(|finding| Reverse(finding.condition));
         let condition = findings.first().map_or(Condition::Ok.into(), |worst| worst.condition);
-        let reply = v1::GetVolumeHealthResponse {
+        let project = ashlar_types::project::project_of(&record.name).unwrap_or_default();
+        let notice = self.notice_board().newest(Some(project), zone_millis).cloned();
+        Ok(v1::GetVolumeHealthResponse {
+            notice,
             volume_id: volume.id,
             condition,
             findings,
             client,
             revision: None,
-        };
-        Ok(CallStep::Done(Reply::GetVolumeHealth(reply)))
+        })
     }
 
     /// No chunk is known to be stuck while its primary is only silent, as all are just after an election.
@@ -231,7 +245,7 @@ fn of_client(
 ) -> (String, Option<v1::VolumeFinding>) {
     let name = &attachment.client_name;
     let next = "run `ashlar doctor` on the client's host";
-    if let Some(v1::ClientReport { problem, since_millis }) = report {
+    if let Some(v1::ClientReport { problem, since_millis, .. }) = report {
         let text = format!("{name} reports: {problem}");
         return (text.clone(), Some(finding(Condition::Impaired, text, since_millis, next)));
     }

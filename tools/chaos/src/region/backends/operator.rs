@@ -80,12 +80,19 @@ impl WithOperator {
             Ok(part.is_in(&before))
         };
         // On a thread of its own: a fault that is dropped heals within the run's runtime, which must not block on itself.
-        std::thread::scope(|scope| {
-            let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let thread = scope.spawn(move || runtime()?.block_on(calls));
-            thread.join().map_err(|_| anyhow!("the call to the control plane panicked"))?
-        })
+        on_own_thread(calls)
     }
+}
+
+/// Backends block, and may be called within a runtime.
+pub(super) fn on_own_thread<T: Send>(
+    calls: impl Future<Output = anyhow::Result<T>> + Send,
+) -> anyhow::Result<T> {
+    std::thread::scope(|scope| {
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let thread = scope.spawn(move || runtime()?.block_on(calls));
+        thread.join().map_err(|_| anyhow!("the call to the control plane panicked"))?
+    })
 }
 
 impl Backend for WithOperator {

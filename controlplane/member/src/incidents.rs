@@ -1,0 +1,126 @@
+//! Records incidents while this member leads. The rules are in `controlplane/core/src/describe/incidents.rs`.
+
+pub(crate) mod notices;
+mod shown;
+
+use crate::health::causes::root_cause;
+use crate::leader::leading;
+use crate::{Member, Now};
+use ashlar_controlplane_core::describe::incidents::IncidentWatch;
+use ashlar_controlplane_core::liveness::{Verdict, Verdicts};
+use ashlar_controlplane_core::state::command::ZoneAction;
+use ashlar_controlplane_core::state::incident::record::{CauseRecord, IncidentChange};
+use ashlar_proto::v1;
+use ashlar_types::level::Feature;
+use ashlar_types::{NodeId, VolumeId};
+
+/// A node that a drill has let go may still seem down for this long.
+const RECOVERY_MILLIS: u64 = 5_000;
+/// Any fault that nobody has planned outweighs all that somebody has.
+const UNPLANNED_WEIGHT: u32 = 1 << 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct LeaderIncidents {
+    watch: IncidentWatch,
+    unproposed: Vec<IncidentChange>,
+    /// The index of the last proposal. One is under way at a time, and the next look compares with their result.
+    proposed: u64,
+}
+
+impl Member {
+    pub(crate) fn incident_id(&self, number: u64) -> String {
+        format!("inc-{}-{number:x}", self.options.zone)
+    }
+
+    pub(crate) fn on_client_activity(
+        &mut self,
+        now: Now,
+        volume: VolumeId,
+        activity: &v1::ClientActivity,
+    ) {
+        let clocks = (activity.clock_millis, self.zone_millis(now));
+        if let Some(lead) =
+            self.lead.as_mut().filter(|_| self.state.level().allows(Feature::Incidents))
+        {
+            let stalls = activity.stalls.iter().map(|one| one.from_millis..one.to_millis);
+            lead.incidents.watch.on_report(volume, clocks, stalls);
+        }
+    }
+
+    pub(crate) fn look_for_incidents(&mut self, now: Now, verdicts: &Verdicts) {
+        let own = &leading(&mut self.lead).incidents;
+        if own.unproposed.is_empty()
+            && own.proposed <= self.applied.0
+            && self.state.level().allows(Feature::Incidents)
+        {
+            let (millis, cause) = (self.command_millis(now), self.cause(now, verdicts));
+            let lead = leading(&mut self.lead);
+            lead.incidents.unproposed =
+                lead.incidents.watch.look((now.time, millis), &self.state, &lead.seen, cause);
+        }
+    }
+
+    /// True if it proposed anything. The next look finds again what Raft refuses.
+    pub(crate) fn propose_incidents(&mut self, now: Now) -> bool {
+        let own = &mut leading(&mut self.lead).incidents;
+        let Some(change) = own.unproposed.pop_if(|_| own.proposed <= self.applied.0) else {
+            return false;
+        };
+        let proposed = self.propose(now, ZoneAction::RecordIncident { token: None, change });
+        proposed.map(|index| leading(&mut self.lead).incidents.proposed = index).is_ok()
+    }
+
+    /// The zone's faults, as long as they put replicas out of use.
+    fn cause(&self, now: Now, verdicts: &Verdicts) -> Option<CauseRecord> {
+        let lead = self.lead.as_ref()?;
+        let node = |(id, verdict): (&NodeId, &Verdict)| {
+            let record = self.state.node(*id)?;
+            let state = match verdict {
+                _ if self.state.replicas_on(*id) == 0 => v1::NodeState::Unknown,
+                Verdict::Dead { .. } => v1::NodeState::Dead,
+                Verdict::Up { cut: true } | Verdict::Hidden { .. } => v1::NodeState::Up,
+                _ => v1::NodeState::Unknown,
+            };
+            let mut node = v1::Node {
+                id: id.0,
+                state: state.into(),
+                cause: verdict.cause().into(),
+                primary_address: record.primary_address.clone(),
+                rack: record.rack.clone(),
+                starved: lead.seen.is_starved(now.time, *id),
+                ..Default::default()
+            };
+            lead.processes.describe(&mut node);
+            node.failed_stores.retain(|failed| {
+                failed.store.parse().is_ok_and(|store| {
+                    self.state.replicas_on_store(*id, store) > 0 || !self.state.short().is_empty()
+                })
+            });
+            Some(node)
+        };
+        let nodes: Vec<_> = verdicts.iter().filter_map(node).collect();
+        let faulty = nodes
+            .iter()
+            .filter(|one| one.state() != v1::NodeState::Unknown || !one.failed_stores.is_empty());
+        let is_planned =
+            faulty.map(|one| self.state.maintenance(NodeId(one.id)).is_some()).min()?;
+        let (mut cause, turn) = (root_cause(&nodes, &self.member_views())?, self.shown_turn(now));
+        let recent = self
+            .state
+            .events(false)
+            .rev()
+            .take_while(|one| self.zone_millis(now) < one.at_millis + RECOVERY_MILLIS);
+        if !self.shown_faults(now).is_empty()
+            || recent.map(|one| one.kind).any(|kind| kind == v1::EventKind::Drill as i32)
+        {
+            cause.text += ", in a drill";
+        } else if turn.left_millis > 0 {
+            cause.text += &format!(", during a network change on {}", turn.host);
+        } else if is_planned {
+            cause.text += ", in maintenance";
+        } else {
+            cause.weight = cause.weight.saturating_add(UNPLANNED_WEIGHT);
+        }
+        Some(cause)
+    }
+}
