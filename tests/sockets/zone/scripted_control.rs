@@ -120,7 +120,8 @@ impl NodeService for Service {
         let state = Arc::clone(&self.0);
         drop(ashlar_env::task::spawn_named("ups", async move {
             while let Ok(Some(up)) = ups.message().await {
-                let Ok(NodeMessage::Up(up)) = NodeMessage::try_from(&up) else { return };
+                // Nodes of a real member relay sealed messages, which only its key opens.
+                let Ok(NodeMessage::Up(up)) = NodeMessage::try_from(&up) else { continue };
                 state.lock().unwrap().take(node, up);
             }
         }));
