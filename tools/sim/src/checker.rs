@@ -78,6 +78,8 @@ struct BlockHistory {
     submitted: u64,
     /// Last version of each cell that was acknowledged, or returned by a finished read.
     settled: CellVersions,
+    /// When a salvage has last lowered these.
+    salvaged: Time,
 }
 
 /// Histories and violations of a run.
@@ -119,6 +121,7 @@ impl Checker {
         version: u64,
     ) {
         let history = self.blocks.entry(block).or_default();
+
         for settled in history.settled.get_mut(cells).into_iter().flatten() {
             *settled = version.max(*settled);
         }
@@ -126,14 +129,25 @@ impl Checker {
     }
 
     /// Lowers the read floor of a block to what a salvaged replica had. True if the floor was higher.
-    pub(crate) fn may_be_older(&mut self, block: BlockKey, floor: &CellVersions) -> bool {
+    pub(crate) fn may_be_older(
+        &mut self,
+        now: Time,
+        block: BlockKey,
+        floor: &CellVersions,
+    ) -> bool {
         let history = self.blocks.entry(block).or_default();
+        history.salvaged = now;
         let mut is_less = false;
         for (settled, floor) in history.settled.iter_mut().zip(floor) {
             is_less |= floor < settled;
             *settled = (*settled).min(*floor);
         }
         is_less
+    }
+
+    /// When a block was last salvaged, if that was after `begun`.
+    pub(crate) fn salvaged_after(&self, block: BlockKey, begun: Time) -> Option<Time> {
+        Some(self.blocks.get(&block)?.salvaged).filter(|at| *at > begun)
     }
 
     /// Blocks that were written, with the least version that each cell must have.

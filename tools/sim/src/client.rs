@@ -411,7 +411,8 @@ impl SimClient {
         result: Result<Content, OpError>,
         checker: &mut Checker,
     ) {
-        if let Some(begun) = self.begun.remove(&op) {
+        let begun = self.begun.remove(&op);
+        if let Some(begun) = begun {
             self.answers.longest = self.answers.longest.max(now.since(begun));
             self.answers.all += 1;
             if self.pending.get(&op).is_some_and(PendingIo::is_write) {
@@ -424,6 +425,17 @@ impl SimClient {
         let Some(pending) = self.pending.remove(&op) else {
             checker.violated(now, "unknown content", format!("{op:?} completed twice"));
             return;
+        };
+        // A paused client may hear only after a salvage of what that has given up. Such a reply raises no floor.
+        let given_up = match (&pending, begun) {
+            (PendingIo::Read { span, .. } | PendingIo::Write { span, .. }, Some(begun)) => span
+                .blocks()
+                .map(|(block, _)| self.block(block))
+                .filter_map(|block| {
+                    Some((checker.salvaged_after(block, begun)?, block, checker.read_floor(block)))
+                })
+                .collect(),
+            _ => Vec::new(),
         };
         match (pending, result) {
             (PendingIo::Read { span, floors }, Ok(content)) => {
@@ -457,6 +469,9 @@ impl SimClient {
                 let detail = format!("{pending:?} ended with {result:?}");
                 checker.violated(now, "error for a transient fault", detail);
             }
+        }
+        for (at, block, floor) in given_up {
+            checker.may_be_older(at, block, &floor);
         }
     }
 

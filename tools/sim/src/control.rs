@@ -27,6 +27,7 @@ use ashlar_controlplane_core::state::ZoneState;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core as node;
 use ashlar_proto::reason::{ApiError, Reason};
+
 use ashlar_types::message::cluster::{ControlDown, Order, SearchBudget};
 use ashlar_types::message::data::Network;
 use ashlar_types::{ChunkConfig, NodeId, Time, ZoneId};
@@ -349,11 +350,7 @@ impl World {
             }
             ControlPlaneEvent::Open { node, life } => self.open_stream(node, life),
             ControlPlaneEvent::Up { session, message, .. } => {
-                if let Some(known) = self.control.sessions.get(&session).copied()
-                    && self.control.is_up(known.member, known.member_life)
-                {
-                    self.member_input(known.member, MemberInput::NodeSaid { session, message });
-                }
+                self.node_message_arrives(session, message)
             }
             ControlPlaneEvent::Down { session, order, .. } => self.order_arrives(session, order),
             ControlPlaneEvent::Limits { session, limits, .. } => {

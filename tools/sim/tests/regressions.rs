@@ -102,6 +102,31 @@ const SEEDS: &[(u64, &str, u64, &str)] = &[
         10_000,
         "a replica that was lost with its disk, waited for as one that was slow",
     ),
+    (
+        112_386,
+        "cut-client,cut-member,pause-node,pause-client,clog,power-off,slow,stall-disk,\
+         short-of-space,fail-reads,fail-sync,reattach,restart-client,drift,stall-core,short-lived,\
+         grow,partition,replace-member,add-node,name-again,salvage,years-wrong,planned-work",
+        10_000,
+        "an acknowledgement from before a salvage taken for a later one",
+    ),
+    (
+        112_567,
+        "crash-member,cut-client,cut-members,loss,pause-client,half-open,slow,fail-sync,\
+         drift,stall-core,drain,bad-disk,grow,turn-away,partition,late-reads,\
+         name-again,real-chunks,many-chunks,churn,clone-client,restore,snapshots,planned-work",
+        10_000,
+        "a primary that waits for its promoted learner taken for a second writer",
+    ),
+    (
+        112_943,
+        "crash-node,isolate,cut-client,pause-node,clog,half-open,slow,loss-burst,\
+         stall-disk,short-of-space,fail-reads,new-disk,reattach,restart-client,jump-clock,stall-core,\
+         bad-disk,short-lived,grow,turn-away,late-reads,replace-member,churn,years-wrong,\
+         snapshots,planned-work",
+        10_000,
+        "searches after an operator's change taken for a storm",
+    ),
 ];
 
 /// Likewise for nodes with two stores, with the faults that the seed draws.

@@ -152,6 +152,10 @@ impl World {
             }
         }
         let known = known.clone();
+        // An operator who lowers the replicas starts the count again.
+        if config.copies_wanted < known.copies_wanted {
+            self.watch.placements.retain(|(chunk, ..), _| *chunk != config.chunk);
+        }
         if !by_word {
             self.watch_given_up(&known, &config);
         }
@@ -189,7 +193,9 @@ impl World {
                 if config.primary == report.replica
                     && config.may_acknowledge()
                     && !core.may_be_outdated(report.chunk)
-                    && config.secondaries().all(|r| self.would_follow(r.node, config))
+                    // A primary also waits for a learner whose promotion it has proposed.
+&& let proposed = core.durable(report.chunk).and_then(|it| it.proposal).map(|it| it.learner)
+&& config.secondaries().chain(proposed).all(|r| self.would_follow(r.node, config))
                     && let Some(other) = able.insert(report.chunk, *id)
                 {
                     both = Some(format!("{id} and {other} could acknowledge in {}", report.chunk));

@@ -18,6 +18,17 @@ const REGISTER_WITHIN: Duration = Duration::from_secs(1);
 const PING_MISSED: Duration = Duration::from_secs(3);
 
 impl World {
+    pub(super) fn node_message_arrives(&mut self, session: SessionKey, message: ControlUp) {
+        if let Some(known) = self.control.sessions.get(&session).copied()
+            && self.control.is_up(known.member, known.member_life)
+        {
+            if matches!(message, ControlUp::Heartbeat(_)) && self.has_starved(known.node) {
+                self.member_input(known.member, MemberInput::NodeStarved { session });
+            }
+            self.member_input(known.member, MemberInput::NodeSaid { session, message });
+        }
+    }
+
     /// A node's process dials the control plane.
     pub(crate) fn control_dial(&mut self, node: NodeId, life: u64) {
         let wait = Duration::from_millis(1) + self.draw(REDIAL_MAX);

@@ -23,6 +23,8 @@ struct SimProcessor {
     busy_until: Time,
     /// Everything costs this many times as much, until then.
     starved: (u32, Time),
+    /// How long it has waited since its last heartbeat.
+    waited: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +58,12 @@ impl World {
         self.processors.0.entry(host).or_default().starved = (factor, self.now + length);
     }
 
+    /// What a node's heartbeat says, as in `node/src/task/starvation.rs`.
+    pub(crate) fn has_starved(&mut self, node: ashlar_types::NodeId) -> bool {
+        let processor = self.processors.0.entry(SimHost::Node(node)).or_default();
+        core::mem::take(&mut processor.waited) >= Duration::from_millis(500)
+    }
+
     /// Accounts for an input that a running process handles now.
     pub(crate) fn spend(&mut self, host: SimHost, micros: usize) {
         let processor = self.processors.0.entry(host).or_default();
@@ -65,6 +73,7 @@ impl World {
         let ahead = processor.busy_until.since(self.now);
         if ahead > PERIOD && !self.is_paused(host) {
             self.tally.note("waits for a processor");
+            self.processors.0.entry(host).or_default().waited += ahead;
             self.hold(host, ahead);
         }
     }

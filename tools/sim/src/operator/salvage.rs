@@ -133,7 +133,8 @@ impl World {
             self.tally.note(if is_settling { "chunks settled at risk" } else { "chunks salvaged" });
             let had = self.salvages.had.get(&(chunk, config.primary));
             for (block, floor) in blocks.zip(had.into_iter().flatten()) {
-                if self.bug != InjectedBug::ExpectNoLoss && self.checker.may_be_older(block, floor)
+                if self.bug != InjectedBug::ExpectNoLoss
+                    && self.checker.may_be_older(self.now, block, floor)
                 {
                     self.tally.note("blocks that may be older");
                 }
