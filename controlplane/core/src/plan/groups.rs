@@ -6,7 +6,7 @@
 use crate::liveness::client_hosts::ReplicaScan;
 use crate::liveness::observe::Observations;
 use crate::place::targets;
-use crate::plan::balance::{self, BALANCE_EVERY, BALANCE_MOVES_MAX, FillLevels};
+use crate::plan::balance::{self, BALANCE_EVERY, FillLevels};
 use crate::plan::moves::MOVES_PER_NODE_MAX;
 use crate::plan::primary_balance::LOOKS;
 use crate::plan::{LeaderPlan, ProposalValidator};
@@ -60,14 +60,11 @@ impl ProposalValidator<'_> {
     ) {
         let (now, state, seen) = (self.now, self.state, self.seen);
         if seen.group_scan.is_some_and(|scan| now < scan.at)
-            || plan.moves > 0
             || state.grouped_volumes().next().is_none()
-            || !balance::has_no_urgent_work(state, seen, self.search)
         {
             return;
         }
-        let places = (BALANCE_MOVES_MAX / 2).saturating_sub(balance::under_way(state));
-        let allowed = seen.moves_allowed(now, self.search).min(places);
+        let Some(allowed) = self.optional_moves_allowed(plan) else { return };
         let (partners, mut levels) =
             (balance::partners(now, state, seen, self.verdicts), FillLevels::of(state, seen));
         let from = seen.group_scan.and_then(|scan| scan.next);

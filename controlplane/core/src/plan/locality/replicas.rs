@@ -42,6 +42,16 @@ impl ClientHosts {
 }
 
 impl ProposalValidator<'_> {
+    /// How many moves to a given node may begin; `None` while there is other work. Balance keeps half of the places.
+    pub(crate) fn optional_moves_allowed(&self, plan: &LeaderPlan) -> Option<usize> {
+        (plan.moves == 0 && balance::has_no_urgent_work(self.state, self.seen, self.search)).then(
+            || {
+                let places = (BALANCE_MOVES_MAX / 2).saturating_sub(balance::under_way(self.state));
+                self.seen.moves_allowed(self.now, self.search).min(places)
+            },
+        )
+    }
+
     pub(crate) fn begin_local_moves(
         &mut self,
         busy: &mut BTreeMap<NodeId, usize>,
@@ -49,15 +59,10 @@ impl ProposalValidator<'_> {
     ) {
         let (now, state, seen) = (self.now, self.state, self.seen);
         let ReplicaScan { at, next } = seen.hosts.scan;
-        if seen.hosts.all.is_empty()
-            || now < at
-            || plan.moves > 0
-            || !balance::has_no_urgent_work(state, seen, self.search)
-        {
+        if seen.hosts.all.is_empty() || now < at {
             return;
         }
-        let places = (BALANCE_MOVES_MAX / 2).saturating_sub(balance::under_way(state));
-        let allowed = seen.moves_allowed(now, self.search).min(places);
+        let Some(allowed) = self.optional_moves_allowed(plan) else { return };
         let (partners, mut levels) =
             (balance::partners(now, state, seen, self.verdicts), FillLevels::of(state, seen));
         // A node that keeps failing would be filled again and again.
