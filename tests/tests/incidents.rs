@@ -182,3 +182,34 @@ fn a_group_is_taken_together_by_default_reaches_a_new_target_and_is_restored_onl
     let restored = cluster.json("group restore pg@latest --suffix -2");
     assert_eq!(restored["volumes"][1]["snapshot"]["schedule"], "all");
 }
+
+#[test]
+fn a_stall_is_recorded_as_long_as_its_writer_has_waited() {
+    let cluster = Cluster::start(&["--nodes", "3", "--members", "1", "--no-mount"]);
+    cluster.line("volume create db --size 64MiB --copies 1 --wait");
+    cluster.line("group set db db");
+    let node = format!("node-{}", cluster.json("group health db")["nodes"][0]);
+    let load = VolumeLoad::attach(&cluster, "db");
+    load.write(load::last_blocks(0..1), 1, 1);
+    cluster.line(&format!("dev kill {node}"));
+    let (waited, listed) = std::thread::scope(|scope| {
+        let write = scope.spawn(|| load.write(load::last_blocks(0..1), 1, 2));
+        let listed =
+            await_json(&cluster, "incident list", |it| it["incidents"][0]["stuck_volumes"] == 1);
+        cluster.await_health("ZONE_CLIENTS", true);
+        cluster.line(&format!("dev start {node}"));
+        (write.join().unwrap(), listed)
+    });
+    assert!(waited > Duration::from_secs(2), "{waited:?}");
+    await_json(
+        &cluster,
+        &format!("incident show {}", listed["incidents"][0]["id"].as_str().unwrap()),
+        |it| {
+            let mut volumes = it["volumes"].as_array().unwrap().iter();
+            let stuck = volumes
+                .find(|one| one["name"] == "db")
+                .and_then(|one| one["stuck_millis"].as_u64());
+            Duration::from_millis(stuck.unwrap_or(0)).abs_diff(waited) <= Duration::from_secs(2)
+        },
+    );
+}
