@@ -49,7 +49,13 @@ impl Admin {
         zone: Option<&str>,
     ) -> Result<RegionCapacity, Failure> {
         let (mut region, mut failed) = (RegionCapacity::default(), None);
-        for zone in self.control.zone_names(zone).await? {
+        // A call about a project finds its cell by itself.
+        let zones = if project.is_some() {
+            self.control.zone_names(zone).await
+        } else {
+            self.control.cell_names(zone).await
+        };
+        for zone in zones? {
             let request = v1::GetCapacityRequest {
                 zone: zone.clone(),
                 project: project.unwrap_or_default().to_owned(),

@@ -18,8 +18,19 @@ impl Admin {
     /// # Errors
     /// If a zone refuses it, or does not answer. All are asked before one is changed.
     pub async fn set_config(&self, request: v1::SetConfigRequest) -> Result<Vec<String>, Failure> {
+        // Any member answers for the snapshots of its whole zone.
+        if request.key.starts_with("snapshots.")
+            && self.zone_of(&request.zone).await? != request.zone
+        {
+            return Err(Failure::new(
+                crate::FailureKind::Usage,
+                format!("change {} of cell {}", request.key, request.zone),
+            )
+            .because("all cells of a zone share it")
+            .try_next("name the zone"));
+        }
         let zones =
-            self.control.zone_names(Some(&*request.zone).filter(|zone| !zone.is_empty())).await?;
+            self.control.cell_names(Some(&*request.zone).filter(|zone| !zone.is_empty())).await?;
         let client_token = Some(request.client_token.clone())
             .filter(|token| !token.is_empty())
             .unwrap_or_else(client_token);

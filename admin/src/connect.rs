@@ -250,13 +250,26 @@ impl ZoneClient {
         self.ask(LIST_ZONES, &v1::ListZonesRequest {})
     }
 
+    pub(crate) async fn region(&self) -> Result<v1::ListZonesResponse, Failure> {
+        self.request(LIST_ZONES, &v1::ListZonesRequest {}).await
+    }
+
     /// The named zone, or else all.
     pub async fn zone_names(&self, named: Option<&str>) -> Result<Vec<String>, Failure> {
         if let Some(zone) = named {
             return Ok(vec![zone.to_owned()]);
         }
-        let all = self.request(LIST_ZONES, &v1::ListZonesRequest {}).await?;
-        Ok(all.zones.into_iter().map(|zone| zone.name).collect())
+        Ok(self.region().await?.zones.into_iter().map(|zone| zone.name).collect())
+    }
+
+    /// The named cell, those of the named zone, or else all. An empty name means the only zone.
+    pub async fn cell_names(&self, named: Option<&str>) -> Result<Vec<String>, Failure> {
+        let region = self.region().await?;
+        Ok(match (named, &region.zones[..]) {
+            (Some(""), [only]) => region.cells_of(&only.name),
+            (Some(zone), _) => region.cells_of(zone),
+            (None, _) => region.with_cells().zones.into_iter().map(|cell| cell.name).collect(),
+        })
     }
 
     /// Resolves a command's target zone: the given one, the default, or that of the first member to respond. The call
@@ -265,7 +278,20 @@ impl ZoneClient {
     /// # Errors
     /// As [`ZoneClient::call`].
     pub fn meant(&self, named: Option<String>) -> Result<String, Failure> {
-        named.or_else(|| self.default_zone.clone()).map_or_else(|| Ok(self.zones()?.zone), Ok)
+        if let Some(named) = named {
+            return Ok(named);
+        }
+        let region = self.zones()?;
+        // A host of a later cell has only that cell's members as its endpoints.
+        let is_other_cell = |zone: &String| {
+            *zone == region.part_of
+                && region
+                    .zones
+                    .iter()
+                    .flat_map(|first| &first.members)
+                    .all(|member| !self.endpoints.contains(&Address::url(member)))
+        };
+        Ok(self.default_zone.clone().filter(|zone| !is_other_cell(zone)).unwrap_or(region.zone))
     }
 
     /// Gives a request a new key, and makes sure that the zone will keep it.

@@ -22,6 +22,9 @@ impl Admin {
     /// If a volume belongs to another group or project.
     pub async fn set_group(&self, mut request: v1::SetGroupRequest) -> Result<(), Failure> {
         ensure_token(&mut request.client_token);
+        if request.volumes.is_empty() {
+            request.zone = self.cell_of_group(&request.zone, &request.name).await?;
+        }
         self.control.request(&format!("change group {}", request.name), &request).await.map(drop)
     }
 
@@ -30,7 +33,18 @@ impl Admin {
     /// # Errors
     /// If there is no such zone.
     pub async fn groups(&self, zone: &str) -> Result<Vec<v1::VolumeGroup>, Failure> {
-        self.list_groups(zone, "").await
+        let mut all = Vec::new();
+        for cell in self.cells(Some(zone)).await? {
+            all.extend(self.list_groups(&cell, "").await?);
+        }
+        Ok(all)
+    }
+
+    async fn find_group(&self, zone: &str, name: &str) -> Result<Option<v1::VolumeGroup>, Failure> {
+        Ok(self
+            .list_groups(&self.cell_of_group(zone, name).await?, name)
+            .await?
+            .pop_if(|group| group.name == name))
     }
 
     async fn list_groups(&self, zone: &str, name: &str) -> Result<Vec<v1::VolumeGroup>, Failure> {
@@ -43,7 +57,7 @@ impl Admin {
     /// # Errors
     /// If there is no such group.
     pub async fn group(&self, zone: &str, name: &str) -> Result<v1::VolumeGroup, Failure> {
-        self.list_groups(zone, name).await?.pop_if(|group| group.name == name).ok_or_else(|| {
+        self.find_group(zone, name).await?.ok_or_else(|| {
             Failure::new(FailureKind::NotFound, format!("find group {name}"))
                 .because("the zone has no such group")
                 .with_reason(ErrorReason::GroupNotFound.text())
@@ -85,13 +99,14 @@ impl Admin {
     ) -> Result<(String, Vec<RestoredVolume>), Failure> {
         let (what, GroupRestoreOptions { zone, suffix, wait }) =
             (&format!("restore {from}"), options);
-        let groups = self.groups(&zone).await?;
-        let group = groups
-            .iter()
-            .find(|one| from.split_once('@').is_some_and(|(name, _)| name == one.name));
+        let group = match from.split_once('@') {
+            Some((name, _)) => self.find_group(&zone, name).await?,
+            None => None,
+        };
+        let group = group.as_ref();
         let first = self.last_common(what, from, group).await?;
         let name = format!("{}{suffix}", group.map_or(&first.volume_name, |group| &group.name));
-        if name.is_empty() || groups.iter().any(|other| other.name == name) {
+        if name.is_empty() || self.find_group(&zone, &name).await?.is_some() {
             return Err(Failure::new(FailureKind::Conflict, what)
                 .because(format!("the name {name:?} is not free for the new group"))
                 .try_next("give another --suffix"));

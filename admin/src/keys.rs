@@ -103,7 +103,7 @@ impl Admin {
     /// The operations that may have read a wrapped key, and not stored it yet.
     async fn key_carriers(&self) -> Result<Vec<String>, Failure> {
         let (mut ids, states) = (Vec::new(), vec![v1::OperationState::Running.into()]);
-        for zone in self.control.zone_names(None).await? {
+        for zone in self.control.cell_names(None).await? {
             let request =
                 v1::ListOperationsRequest { zone, states: states.clone(), ..Default::default() };
             let running = self.control.request("list operations", &request).await?.operations;

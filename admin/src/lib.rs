@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 mod capacity;
+mod cells;
 mod config;
 #[doc(hidden)]
 pub mod connect;
@@ -20,6 +21,7 @@ mod network_change;
 mod retire;
 mod snapshots;
 mod trust;
+mod upgrade;
 mod volumes;
 #[doc(hidden)]
 pub mod wait;
@@ -47,6 +49,7 @@ pub mod internal {
     pub use crate::failure::{quoted, redirect_warnings, warn};
     pub use crate::keys::{KeyScope, KeyedSnapshots, prepare_key};
     pub use crate::snapshots::{ProgressSink, follow, in_zone, qualified};
+    pub use crate::upgrade::next_cell;
     pub use crate::zones::ask_all;
 }
 

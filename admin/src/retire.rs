@@ -62,7 +62,7 @@ impl Admin {
         dry_run: bool,
         mut progress: impl FnMut(&str) + Send,
     ) -> Result<RetiredHost, Failure> {
-        let zones = self.zones().await?;
+        let zones = self.cells(None).await?;
         let mut plan = self.plan_retirement(host, &zones).await?;
         self.dismiss(&plan, &zones, true).await?;
         for node in &plan.nodes {
@@ -99,7 +99,8 @@ impl Admin {
 
     /// The only endpoint may be the member that leaves.
     async fn with_all_members(&self) -> Result<Self, Failure> {
-        let region = self.control.request("list the zones", &v1::ListZonesRequest {}).await?;
+        let region =
+            self.control.request("list the zones", &v1::ListZonesRequest {}).await?.with_cells();
         let members = region.zones.iter().flat_map(|zone| &zone.members);
         Ok(self.control.at(self.control.endpoints().iter().chain(members)).admin())
     }
@@ -231,9 +232,20 @@ impl Admin {
     pub async fn announce_members(&self, zone: &str) -> Result<(), Failure> {
         let members: Vec<_> =
             self.members_of(zone).await?.into_iter().map(|one| one.address).collect();
-        let region = self.control.request("list the zones", &v1::ListZonesRequest {}).await?;
+        let region =
+            self.control.request("list the zones", &v1::ListZonesRequest {}).await?.with_cells();
         let mut outcome = Ok(());
-        for other in region.zones {
+        // The first cell passes it on.
+        let first = region
+            .zones
+            .iter()
+            .find(|cell| cell.name == zone && cell.zone() != zone)
+            .map(|cell| cell.part_of.clone());
+        for other in region
+            .zones
+            .into_iter()
+            .filter(|other| first.as_ref().is_none_or(|first| *first == other.name))
+        {
             if other.name != zone {
                 outcome = outcome.and(self.announce_to(other, zone, members.clone()).await);
             }
@@ -248,7 +260,12 @@ impl Admin {
         members: Vec<String>,
     ) -> Result<(), Failure> {
         let what = format!("tell zone {} of the members of zone {zone}", to.name);
-        let known = self.control.at(&to.members).request(&what, &v1::ListZonesRequest {}).await?;
+        let known = self
+            .control
+            .at(&to.members)
+            .request(&what, &v1::ListZonesRequest {})
+            .await?
+            .with_cells();
         if known.zones.iter().all(|known| known.name != zone || known.members == members) {
             return Ok(());
         }

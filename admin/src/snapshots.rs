@@ -55,6 +55,11 @@ impl Admin {
         ensure_token(&mut request.client_token);
         let wanted = request.schedule.clone().unwrap_or_default();
         let what = format!("set schedule {}", wanted.name);
+        let (cells, holders) = (
+            self.cells_of_schedule(&request.zone, &wanted).await?,
+            self.holders_of_schedule(&request.zone, &wanted.name).await?,
+        );
+        request.zone = cells.first().cloned().unwrap_or_default();
         // Such a zone would delete what `thin` is to keep.
         if !wanted.thin.is_empty() || !wanted.copy_to.is_empty() {
             let trial = v1::SetSnapshotScheduleRequest { dry_run: true, ..request.clone() };
@@ -65,7 +70,25 @@ impl Admin {
                     .try_next("upgrade it"));
             }
         }
-        self.control.request(&what, &request).await
+        let set = |zone, is_trial| v1::SetSnapshotScheduleRequest {
+            zone,
+            dry_run: is_trial || request.dry_run,
+            ..request.clone()
+        };
+        let answer = self.change_each(&what, &cells, set).await?;
+        // It replaces the one of that name, in whichever cell.
+        for zone in holders.into_iter().filter(|cell| {
+            cells.len() == 1 && answer.revision.as_ref().is_some_and(|at| at.zone != *cell)
+        }) {
+            let delete = v1::DeleteSnapshotScheduleRequest {
+                zone,
+                name: wanted.name.clone(),
+                client_token: request.client_token.clone(),
+                dry_run: request.dry_run,
+            };
+            self.control.request(&what, &delete).await?;
+        }
+        Ok(answer)
     }
 
     /// Takes a snapshot of each of the volumes at one moment, and waits until they are uploaded.

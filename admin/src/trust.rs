@@ -42,7 +42,7 @@ impl Admin {
     /// # Errors
     /// If a zone refuses, or does not answer. One that does not fetches the revocation from the others later.
     pub async fn revoke(&self, name: &str) -> Result<Vec<String>, Failure> {
-        let zones = self.zones().await?;
+        let zones = self.cells(None).await?;
         // Only its own zone knows whether it is still a member. Others would refuse it, and so keep revocations from it.
         if let Some(home) = zones.iter().find(|zone| name.starts_with(&format!("member/{zone}/"))) {
             revoke_in(&self.control, home, name, true).await.map_err(|failure| match is_silence(&failure) {
@@ -111,7 +111,7 @@ impl Admin {
     ) -> Result<Vec<String>, Failure> {
         let what = format!("remove zone {zone}");
         let refusal = |kind, why: &str| Failure::new(kind, &what).because(why);
-        let region = self.control.request(&what, &v1::ListZonesRequest {}).await?;
+        let region = self.control.request(&what, &v1::ListZonesRequest {}).await?.with_cells();
         let (removed, mut others): (Vec<_>, Vec<_>) =
             region.zones.into_iter().partition(|one| one.name == zone);
         if others.is_empty() {
@@ -153,6 +153,8 @@ impl Admin {
         }
         // The zone that has answered forgets it last, so that a repeated call finds it.
         others.sort_by_key(|other| other.name == region.zone);
+        // But a first cell would tell the others of it again.
+        others.sort_by_key(|other| removed.iter().all(|cell| cell.part_of != other.name));
         for other in &others {
             let control = self.control.at(&other.members);
             let request = v1::RegisterZoneRequest {

@@ -70,6 +70,20 @@ impl Admin {
         Ok(answer.health.unwrap_or_default())
     }
 
+    /// Ends the containment of a call, command or volume that has crashed processes. Returns its cell.
+    ///
+    /// # Errors
+    /// If that contains no such thing.
+    pub async fn release_poison(
+        &self,
+        mut request: v1::ReleasePoisonRequest,
+    ) -> Result<String, Failure> {
+        crate::connect::ensure_token(&mut request.client_token);
+        let answer =
+            self.control.request(&format!("release {}", request.culprit), &request).await?;
+        Ok(answer.revision.unwrap_or_default().zone)
+    }
+
     /// Keeps other zones from forwarding calls to a zone, and it from creating, changing or deleting volumes. These keep
     /// working. Returns the zones that have recorded it; the isolated one need not answer.
     ///
@@ -125,11 +139,11 @@ impl Admin {
                 .because("no such zone")
                 .try_next("ashlar zone list"));
         }
-        let mut recorded_in = Vec::new();
-        for (zone, answer) in ask_all(&control, &what, request).await? {
+        let (mut recorded_in, own_cells) = (Vec::new(), control.cell_names(Some(subject)).await?);
+        for (zone, answer) in ask_all(&control, (&what, None), request).await? {
             if answer.is_some() {
                 recorded_in.push(zone);
-            } else if zone != subject || !isolated {
+            } else if !own_cells.contains(&zone) || !isolated {
                 return Err(Failure::new(FailureKind::Unavailable, what)
                     .because(format!(
                         "zone {zone} has not confirmed it; it applies in those that have"
@@ -144,13 +158,13 @@ impl Admin {
 /// Each zone with its reply, if it gave one.
 type ZoneAnswers<T> = Vec<(String, Option<T>)>;
 
-/// Calls all zones at once, and warns of those that fail.
+/// Calls all cells of one or all zones at once, and warns of those that fail.
 ///
 /// # Errors
 /// If all do.
 pub async fn ask_all<R: Rpc>(
     control: &ZoneClient,
-    what: &str,
+    (what, zone): (&str, Option<&str>),
     request: impl Fn(String) -> R,
 ) -> Result<ZoneAnswers<R::Reply>, Failure> {
     let control = &control.clone().nearest(None).await;
@@ -161,7 +175,7 @@ pub async fn ask_all<R: Rpc>(
             (zone, answer)
         }
     };
-    let mut answers = join_all(control.zone_names(None).await?.into_iter().map(ask)).await;
+    let mut answers = join_all(control.cell_names(zone).await?.into_iter().map(ask)).await;
     if answers.iter().all(|(_, answer)| answer.is_err())
         && let Some((_, Err(failure))) = answers.pop()
     {

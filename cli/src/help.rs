@@ -98,6 +98,7 @@ node remove node-2
 controlplane members --zone a
 controlplane backup zone-a.backup
 zone list
+zone place shop --cell a2
 zone remove c --dry-run
 config list
 config set snapshots.repository /srv/snapshots

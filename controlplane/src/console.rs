@@ -93,9 +93,12 @@ impl Console {
                 return HttpPage::metrics(metrics::scrape(self.member, &self.gateway).await);
             }
             ["data", "region"] => {
-                let v1::ListZonesResponse { zone, zones, .. } = self.gateway.zones();
+                let v1::ListZonesResponse { zone, zones, .. } = self.gateway.zones().with_cells();
+                let titles = Vec::from_iter(
+                    zones.iter().map(|one| v1::Zone::title(&one.name, &one.part_of)),
+                );
                 let zones: Vec<String> = zones.into_iter().map(|zone| zone.name).collect();
-                json!({"server": format!("member-{} of zone {zone}", self.member), "zone": zone, "zones": zones})
+                json!({"server": format!("member-{} of zone {zone}", self.member), "zone": zone, "zones": zones, "titles": titles})
             }
             ["data", "health", zone] => self.health(peer, zone).await,
             ["data", "tables", zone, prefix] => Box::pin(self.tables(peer, zone, prefix)).await,

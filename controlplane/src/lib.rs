@@ -64,6 +64,7 @@ pub mod gateway {
 
     pub use crate::methods::call_class_of;
     pub use crate::region::{
-        CallRoute, FanOut, GatewayStep, RouteError, ZoneCall, is_unanswered, route,
+        CallRoute, FanOut, GatewayStep, RouteError, ZoneCall, cell_for, directory_for,
+        is_unanswered, redirection, route,
     };
 }

@@ -70,7 +70,27 @@ pub(crate) async fn scrape(member: u64, gateway: &Gateway) -> Exposition {
     for (zone, (calls, oldest)) in gateway.waiting() {
         out.queue("calls-to-zone", &zone.to_string(), calls, oldest);
     }
-    for zone in gateway.zones().zones {
+    of_region(&mut out, gateway);
+    out
+}
+
+fn of_region(out: &mut Exposition, gateway: &Gateway) {
+    let region = gateway.zones().with_cells();
+    if !region.part_of.is_empty() {
+        out.gauge(
+            "cell_info",
+            "The zone of this cell, whose name is in the label `zone`.",
+            &[("part_of", &region.part_of)],
+            true,
+        );
+    }
+    out.gauge(
+        "member_halted",
+        "Whether this member stops before a log entry that has crashed it.",
+        &[],
+        !region.halted.is_empty(),
+    );
+    for zone in region.zones {
         out.gauge(
             "zone_reachable",
             "Whether this member reaches a zone's leader.",
@@ -78,7 +98,6 @@ pub(crate) async fn scrape(member: u64, gateway: &Gateway) -> Exposition {
             zone.reachable,
         );
     }
-    out
 }
 
 fn of_health(out: &mut Exposition, health: &v1::ZoneHealth) {

@@ -10,12 +10,14 @@ pub(crate) mod hop;
 pub(crate) mod meter;
 
 use crate::clock::now;
+use crate::machine::MemberHandle;
 use crate::methods::direct::DirectCall;
 use crate::pipeline::audit::AuditLog;
 use crate::pipeline::hop::Hop;
 use crate::pipeline::meter::CallMeter;
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::admission::held_refusals::HeldRefusals;
+use ashlar_env::crash::{self, CallMark, CurrentWork};
 use ashlar_proto::caller::{CALLER_BYTES_MAX, CALLER_HEADER, REQUEST_ID_HEADER, REQUEST_ID_KEY};
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_tls::{Permission, Principal, Subject};
@@ -162,11 +164,13 @@ pub(crate) struct CallPipeline {
     held: Semaphore,
     pub(crate) meter: CallMeter,
     pub(crate) audit: AuditLog,
+    member: MemberHandle,
 }
 
 impl CallPipeline {
-    pub(crate) fn new(zone: ZoneId, audit: AuditLog) -> Self {
+    pub(crate) fn new(zone: ZoneId, audit: AuditLog, member: MemberHandle) -> Self {
         Self {
+            member,
             zone,
             refusals: Mutex::default(),
             held: Semaphore::new(HELD_MAX),
@@ -188,7 +192,11 @@ impl CallPipeline {
         let mut context = CallContext::of(&request, Duration::ZERO);
         let allowed =
             context.principal.may(permission).map_err(|why| denied(&context.principal, why));
-        let admitted = allowed.and_then(|()| admit(request.metadata(), request.get_ref()));
+        let mark = CallMark::of(name, request.get_ref(), &context.caller.0);
+        let work = CurrentWork { call: Some(mark), entry: None };
+        let admitted = allowed
+            .and_then(|()| self.member.members().poison.check(self.zone, &mark))
+            .and_then(|()| work.run(|| admit(request.metadata(), request.get_ref())));
         context.until += admitted.as_ref().copied().unwrap_or_default();
         // A project may be refused later, when the request is gone.
         let is_described = is_change || admitted.is_err() || context.principal.project().is_some();
@@ -204,6 +212,7 @@ impl CallPipeline {
             if let Err(refusal) = admitted {
                 return Err(self.refuse_unrouted(name, &context, refusal).await);
             }
+            crash::test_poison("gateway", request.get_ref());
             match route(context.clone(), request.into_inner()).await {
                 Ok(reply) => {
                     tracing::debug!(hop = ?context.hop, took = ?began.elapsed(), "call answered");
@@ -215,7 +224,8 @@ impl CallPipeline {
                 },
             }
         };
-        let answer = answer.instrument(span).await;
+        let mut answer = Box::pin(answer.instrument(span));
+        let answer = std::future::poll_fn(|task| work.run(|| answer.as_mut().poll(task))).await;
         audited.end(answer.as_ref().err());
         answer
     }

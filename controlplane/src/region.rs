@@ -8,6 +8,7 @@
 //! | file | does |
 //! |---|---|
 //! | `route.rs` | which zone a call belongs to |
+//! | `cells.rs` | which cell of it; places projects, and shares the directory |
 //! | `projects.rs` | confines a client to its project |
 //! | `local.rs`, `watch.rs` | calls and watches for this zone |
 //! | `shared_health.rs`, `history.rs`, `notices.rs` | its health under load, its last hours, notices in its errors |
@@ -41,7 +42,7 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use local::LocalCalls;
 use others::KnownZones;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -49,6 +50,7 @@ use tonic::Status;
 use tonic::transport::Error;
 use watch::{WatchMessage, WatchRequest};
 
+mod cells;
 mod every_zone;
 mod fan_out;
 mod gate;
@@ -65,6 +67,7 @@ mod shared_health;
 mod trust;
 pub(crate) mod watch;
 
+pub use cells::{cell_for, directory_for, redirection};
 pub use fan_out::{FanOut, GatewayStep, ZoneCall};
 pub use remote_zone::is_unanswered;
 pub use route::{CallRoute, RouteError, route};
@@ -98,12 +101,12 @@ impl Gateway {
         let others = KnownZones::follow(zone, zones, &member, reach, stop)?;
         Ok(Self {
             zone,
-            own: LocalCalls::new(member, Arc::clone(reach)),
+            own: LocalCalls::new(member.clone(), Arc::clone(reach)),
             others,
             credentials: reach.credentials(),
             unrecorded: Arc::default(),
             watches: Default::default(),
-            pipeline: Arc::new(CallPipeline::new(zone, audit)),
+            pipeline: Arc::new(CallPipeline::new(zone, audit, member)),
             stop: stop.clone(),
         })
     }
@@ -158,8 +161,12 @@ impl Gateway {
 
     /// Refuses to forward a call to an isolated zone. Operators' calls pass, so that any member can end the isolation.
     fn check_isolation(&self, zone: ZoneId, class: CallClass) -> Result<(), ApiError> {
-        if class != CallClass::Operate && self.own.member().members().isolated_zones.contains(&zone)
-        {
+        let known = self.own.member().members();
+        let (theirs, ours) = (known.directory.zone_of(zone), known.directory.zone_of(self.zone));
+        let isolated = [zone, theirs]
+            .into_iter()
+            .find(|one| *one != ours && known.isolated_zones.contains(one));
+        if let Some(zone) = isolated.filter(|_| class != CallClass::Operate) {
             return Err(api_error::jittered(api_error::zone_isolated(zone)));
         }
         Ok(())
@@ -179,6 +186,9 @@ impl Gateway {
             let mut reply = match request.properties().target {
                 TargetZone::NamedZone(every_zone::EVERY_ZONE) if context.hop.is_none() => {
                     Box::pin(self.change_every_zone(&context, request)).await?
+                }
+                _ if let (Request::PlaceProject(place), None) = (&request, context.hop) => {
+                    Box::pin(self.place(&context, place.clone())).await?
                 }
                 _ => self.route_call(context, request).await?,
             };
@@ -210,20 +220,63 @@ impl Gateway {
         context: CallContext,
         request: Request,
     ) -> Result<Reply, Status> {
-        let others = self.others.now();
+        let (others, directory) = (self.others.now(), self.directory());
         let is_other = |zone: &ZoneId| others.contains_key(zone);
         let is_alone = context.hop.is_some() || others.is_empty();
-        match route(&request, self.zone, is_alone, is_other).map_err(|wrong| {
-            let known = self.names();
-            wrong.to_error(self.zone, &known).to_status()
-        })? {
-            CallRoute::Here => self.call_zone(self.zone, request, &context).await,
-            CallRoute::Zone(zone) => self.call_zone(zone, request, &context).await,
-            CallRoute::Named(name) => {
-                self.go(FanOut::by_name(name, request, self.all()), &context).await
+        let named = match route(&request, self.zone, is_alone, is_other) {
+            Ok(CallRoute::Here) => self.zone,
+            Ok(CallRoute::Zone(zone)) => zone,
+            Ok(CallRoute::Named(name)) => match self.first_cells() {
+                zones if zones.len() == 1 => self.zone,
+                zones => return self.go(FanOut::by_name(name, request, zones), &context).await,
+            },
+            Ok(CallRoute::Everywhere) => return self.list(request, self.all(), &context).await,
+            Err(RouteError::Unnamed)
+                if request.project().is_some() && self.first_cells().len() == 1 =>
+            {
+                self.zone
             }
-            CallRoute::Everywhere => self.go(FanOut::of_all(request, self.all()), &context).await,
+            // The gateway has chosen this cell. Other changes must name it, in case an address was given to another cell.
+            Err(RouteError::Unknown(zone))
+                if self.is_own_zone(&zone)
+                    && (request.client_token().is_none() || cells::is_about_volumes(&request)) =>
+            {
+                self.zone
+            }
+            Err(wrong) => return Err(wrong.to_error(self.zone, &self.names()).into()),
+        };
+        if matches!(request, Request::ListVolumes(_))
+            && !is_alone
+            && request.project().is_none()
+            && directory.cells_of(named).next().is_some()
+        {
+            // Who names a zone does not expect a part of it.
+            return match self.list(request, directory.cells_of(named).collect(), &context).await? {
+                Reply::ListVolumes(ref page) if let Some(cell) = page.unreachable_zones.first() => {
+                    let error = api_error::zone_unreachable(cell.zone.parse().unwrap_or(named), "");
+                    Err(ApiError {
+                        message: format!("cell {} is missing: {}", cell.zone, cell.cause),
+                        ..error
+                    }
+                    .into())
+                }
+                whole => Ok(whole),
+            };
         }
+        self.call_zone(named, request, &context).await
+    }
+
+    /// Merges the lists of these cells, or of those where its project lives.
+    async fn list(
+        &self,
+        request: Request,
+        cells: Vec<ZoneId>,
+        context: &CallContext,
+    ) -> Result<Reply, Status> {
+        let cells = BTreeSet::from_iter(
+            cells.into_iter().map(|cell| self.cell_for(cell, &request, context)),
+        );
+        self.go(FanOut::of_all(request, Vec::from_iter(cells)), context).await
     }
 
     /// Opens a watch in the zone that the request names.
@@ -238,11 +291,15 @@ impl Gateway {
             projects::check_volume(self, &context, volume, true).await?;
             let id = self.volume_id(&context, &named, volume).await?;
             (*volume, named) = (id.to_string(), id.zone.to_string());
+        } else if let Some(project) = context.principal.project()
+            && let Some(zone) = named.parse().ok().or(named.is_empty().then_some(self.zone))
+        {
+            named = self.directory().cell_of(zone, project).to_string();
         }
         let others = self.others.now();
         let other = named.parse().ok().and_then(|zone: ZoneId| others.get_key_value(&zone));
         let other = other.filter(|_| context.hop.is_none());
-        if other.is_none() && !named.is_empty() && named != self.zone.to_string() {
+        if other.is_none() && !named.is_empty() && !self.is_own_zone(&named) {
             return Err(RouteError::Unknown(named).to_error(self.zone, &self.names()).into());
         }
         let mut confined = self.watches.open(&context.principal, &mut watch)?;
@@ -309,25 +366,37 @@ impl Gateway {
             members: self.own.member().members().addresses.values().cloned().collect(),
             reachable: leader,
             cause: if leader { String::new() } else { "no leader is known".to_owned() },
+            ..Default::default()
         };
         let mut zones: BTreeMap<ZoneId, v1::Zone> =
             self.others.now().iter().map(|(zone, way)| (*zone, way.describe())).collect();
         zones.insert(self.zone, own);
-        for isolated in &self.own.member().members().isolated_zones {
-            if let Some(zone) = zones.get_mut(isolated) {
+        let known = self.own.member().members();
+        let directory = &known.directory;
+        for (cell, zone) in &mut zones {
+            (zone.part_of, zone.projects) =
+                (directory.part_of(*cell), directory.counts.get(cell).copied().unwrap_or_default());
+            if [*cell, directory.zone_of(*cell)]
+                .iter()
+                .any(|one| known.isolated_zones.contains(one))
+            {
                 (zone.reachable, zone.cause) = (false, "an operator has isolated it".to_owned());
             }
         }
+        let (zones, cells) = zones.into_values().partition(|one| one.zone() == one.name);
         v1::ListZonesResponse {
             zone: self.zone.to_string(),
-            zones: zones.into_values().collect(),
+            part_of: directory.part_of(self.zone),
+            zones,
+            cells,
+            halted: known.poison.halted.clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             build: Some(v1::Build::current()),
             now_unix_millis: SystemClock.wall_millis(),
         }
     }
 
-    /// All zones, in order of name.
+    /// All cells of all zones, in order of name.
     fn all(&self) -> Vec<ZoneId> {
         let mut all: Vec<ZoneId> = self.others.now().keys().copied().chain([self.zone]).collect();
         all.sort_unstable();
@@ -342,8 +411,27 @@ impl Gateway {
         self.own.member().leadership().borrow().leader.is_some()
     }
 
-    /// Calls one zone, which may be this one.
+    /// Calls the cell of a zone that the request belongs to.
     async fn call_zone(
+        &self,
+        zone: ZoneId,
+        request: Request,
+        context: &CallContext,
+    ) -> Result<Reply, Status> {
+        let cell = self.cell_for(zone, &request, context);
+        let again = (context.hop.is_none() && self.directory().zones.contains_key(&cell))
+            .then(|| request.clone());
+        let answer = Box::pin(self.call_cell(cell, request, context)).await;
+        match again.zip(answer.as_ref().err().and_then(redirection)) {
+            Some((request, cell)) if self.all().contains(&cell) => {
+                Box::pin(self.call_cell(cell, request, context)).await
+            }
+            _ => answer,
+        }
+    }
+
+    /// Calls one cell, which may be this one.
+    async fn call_cell(
         &self,
         zone: ZoneId,
         request: Request,
@@ -375,7 +463,10 @@ impl Gateway {
         let context = &CallContext { until, ..context.clone() };
         join_all(requests.into_iter().map(|(zone, request)| async move {
             // An election in this zone must not delay the replies of the others.
-            if zone == self.zone && !self.has_leader() && !request.may_be_stale() {
+            if self.cell_for(zone, &request, context) == self.zone
+                && !self.has_leader()
+                && !request.may_be_stale()
+            {
                 return (zone, Err(api_error::no_quorum().into()));
             }
             (zone, self.call_zone(zone, request, context).await)

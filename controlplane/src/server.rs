@@ -22,6 +22,7 @@ use crate::services::nodes::NodeReceiver;
 use crate::services::peers::{self, MemberPair, RaftReceiver};
 use crate::services::routes::Routes;
 use crate::services::snapshots::SnapshotProxy;
+use ashlar_env::crash;
 use ashlar_env::disk::{DiskError, RealDisk};
 use ashlar_env::listener;
 use ashlar_env::meta::{MetaError, SledOptions, SledStore, SledTuning};
@@ -163,6 +164,7 @@ pub fn run_blocking_with(
     config: MemberSettings,
     process: MemberProcess,
 ) -> Result<(), ServerError> {
+    crash::note_in(&config.data_dir, &ashlar_proto::v1::Build::current().word());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
@@ -223,6 +225,7 @@ async fn run_with(
         }
     };
     member.set_process_config(process.config.clone());
+    member.recall_crashes(crash::notes_in(&checked.data_dir));
     join::started(&checked)?;
     folder::claim(&checked);
     tracing::info!(listen = %address, "opened the member's storage");
@@ -307,6 +310,7 @@ where
     let drill = ashlar_proto::drill::obey(format!("member-{me}"), handle.members_watch(), hint);
     let _drill = spawn_named("drill", drill).abort_on_drop();
     let _trust = spawn_named("trust", gateway.clone().share_trust()).abort_on_drop();
+    let _cells = spawn_named("cells", gateway.clone().share_directory()).abort_on_drop();
     let access = AccessDesk::new(gateway.clone(), environment.reach.credentials(), http);
     let server = services(me, (gateway, snapshots, access), &stop, incoming)?;
     let server = spawn_named("grpc", server);

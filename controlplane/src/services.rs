@@ -21,7 +21,13 @@ impl v1::region_service_server::RegionService for Gateway {
         &self,
         request: Request<v1::ListZonesRequest>,
     ) -> Result<Response<v1::ListZonesResponse>, Status> {
-        self.answer_here(request, async |_, _| Ok(self.zones())).await
+        self.answer_here(request, async |context, _| {
+            let mut region = self.zones();
+            // Its commands would ask each cell, and depend on them all.
+            region.cells.retain(|_| context.principal.project().is_none());
+            Ok(region)
+        })
+        .await
     }
 
     async fn estimate_capacity(

@@ -9,6 +9,7 @@
 pub mod address;
 pub mod busy_poll;
 pub mod clock;
+pub mod crash;
 pub mod disk;
 pub mod file;
 pub mod listener;

@@ -146,6 +146,7 @@ fn abort_if_panics<T>(name: &'static str, body: impl FnOnce() -> T) -> T {
 pub fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
+        crate::crash::report_panic();
         report(info);
         if !exempt_now(GUARDED_OPENS.load(Ordering::SeqCst)) {
             std::process::abort();

@@ -252,6 +252,25 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
     }
 }
 
+/// Tells the leader of a panic by a second registration, which makes it close the stream.
+async fn report_crash(
+    up: mpsc::WeakSender<v1::NodeUp>,
+    zone: Arc<ZoneIdentity>,
+) -> std::convert::Infallible {
+    let mut last = ashlar_env::crash::last_note();
+    if last.changed().await.is_ok()
+        && let Some(up) = up.upgrade()
+    {
+        let crashes = [&zone.crashes[..], &[last.borrow().clone()]].concat();
+        let message = Some(v1::node_up::Message::Registration(v1::Registration {
+            crashes,
+            ..Default::default()
+        }));
+        up.send(v1::NodeUp { message }).await.ok();
+    }
+    std::future::pending().await
+}
+
 /// Only the rejection of a clone includes the address of the running original.
 pub(crate) fn is_clone_refusal(refusal: &ApiError) -> bool {
     refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address")
@@ -342,8 +361,12 @@ impl Control {
             Ok(Err(end)) => return end,
             Err(_elapsed) => return StreamEnd::Late,
         };
+        let report = report_crash(up.downgrade(), Arc::clone(&self.zone));
         let mut up = Some(up);
-        let end = self.listen(member, &mut up, &mut down, last_error).await;
+        let end = tokio::select! {
+            end = self.listen(member, &mut up, &mut down, last_error) => end,
+            never = report => match never {},
+        };
         if up.is_none() {
             // The core forwards relayed messages until it learns that the stream is open.
             self.discard_relayed();
@@ -489,6 +512,7 @@ impl Control {
             stamp: Some(self.zone.stamp()),
             failed_stores: self.failed_stores.list(),
             discarded_writes: self.last_discard.get(),
+            crashes: self.zone.crashes.clone(),
             ..(&self.registration).into()
         };
         let message = Some(v1::node_up::Message::Registration(registration));

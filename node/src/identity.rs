@@ -36,6 +36,8 @@ pub(crate) struct ZoneIdentity {
     installation: OnceLock<InstallationId>,
     stamp: watch::Sender<ZoneStamp>,
     pub(crate) config: watch::Sender<ZoneConfig>,
+    /// The notes that crashed processes of this node have left.
+    pub(crate) crashes: Vec<String>,
 }
 
 impl ZoneIdentity {
@@ -46,6 +48,7 @@ impl ZoneIdentity {
         Self {
             installation: marker_in(folder).or(by_key).map(OnceLock::from).unwrap_or_default(),
             config: watch::Sender::new(ZoneConfig::load(folder)),
+            crashes: ashlar_env::crash::notes_in(folder),
             stamp: watch::Sender::new(ZoneStamp { feature_level, term, epoch_floor, clock_millis }),
         }
     }

@@ -133,6 +133,7 @@ pub struct DuplicateStore {
 /// # Errors
 /// See [`NodeError`].
 pub fn run_blocking(config: &NodeSettings) -> Result<(), NodeError> {
+    ashlar_env::crash::note_in(&config.data_dir, &ashlar_proto::v1::Build::current().word());
     run_until(config, async {
         let (Ok(mut terminate), Ok(mut interrupt)) =
             (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))

@@ -56,6 +56,7 @@ use to_control::ToControl;
 use tokio::sync::{mpsc, oneshot, watch};
 
 mod idle_memory;
+mod poison;
 mod sealing;
 mod start;
 mod starvation;
@@ -185,6 +186,7 @@ pub(crate) struct NodeLoop<S> {
     attach_tokens: Arc<AttachTokens>,
     control: ToControl,
     sealing: Sealing,
+    poison: poison::PoisonWatch,
     /// To the task that connects to the control plane: orders that a peer has relayed.
     relayed: mpsc::Sender<ControlDown>,
     inputs: Vec<NodeInput>,
@@ -226,6 +228,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             waker,
         } = links;
         Self {
+            poison: poison::PoisonWatch::new(&zone),
             sealing: Sealing {
                 me: core.identity(),
                 zone: Arc::clone(&zone),
@@ -266,6 +269,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
     /// If the last store has failed; the process must stop.
     pub(crate) fn run(mut self, mut sources: EventSources) -> Result<Vec<S>, StoreFailure> {
         let mut busy_poll = BusyPoll::from_environment();
+        self.core.note_work_with(ashlar_env::crash::note_volume);
         // Channels ring only after they have been polled.
         sources.doorbell.waker().wake();
         loop {
@@ -351,6 +355,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
         self.table.on_tick(now);
         self.table.close_untrusted(&mut self.inputs);
         self.table.close_cut(&mut self.inputs);
+        self.follow_poison(now);
         self.table.compressor.on_tick(now, &self.sealing.zone);
         if now.since(self.last_sample) >= SAMPLE_EVERY {
             self.sample(now);
@@ -380,6 +385,18 @@ impl<S: Storage + 'static> NodeLoop<S> {
         self.inputs.extend([NodeInput::Level(self.zone.level()), NodeInput::Tick]);
         self.beats.flush();
         self.stores.iter_mut().for_each(|queue| queue.on_tick(&mut self.inputs));
+    }
+
+    fn follow_poison(&mut self, now: Time) {
+        let Some(volumes) = self.poison.news(&self.zone, self.clock.wall_millis()) else { return };
+        if self.core.must_reconnect(&volumes) {
+            self.table.close_accepted_peers();
+            self.inputs.retain(|input| {
+                !matches!(input, NodeInput::Frame { from: Endpoint::Peer(..), .. })
+            });
+        }
+        // Ahead of this turn's inputs, which may hold the poison.
+        self.core.handle(now, NodeInput::Contain(volumes), &mut self.out);
     }
 
     /// Updates the metrics, unless a scrape is copying them.

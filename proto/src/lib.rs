@@ -11,6 +11,7 @@ pub mod address;
 pub mod caller;
 #[doc(hidden)]
 pub mod capacity;
+mod cells;
 pub mod checksum;
 pub mod client;
 mod compat;

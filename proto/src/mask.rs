@@ -34,7 +34,7 @@ masked! {
         id, name, geometry, copies_wanted, copies_min, state, generation, attachment, chunks, publication,
         created_unix_millis, chunks_at_risk, at_risk, error_after_millis, growing_to_bytes, limits,
         restore, encryption_key, copies_target, generation_floor, master_key, readers,
-        standby_hosts, locality,
+        standby_hosts, locality, part_of,
     }
     Node {
         id, store, state, cause, primary_address, replication_address, capacity_bytes, used_bytes,

@@ -195,6 +195,10 @@ reasons! {
     IncidentNotFound, "INCIDENT_NOT_FOUND", NotFound, "";
     /// The zone has no group of volumes with that name.
     GroupNotFound, "GROUP_NOT_FOUND", NotFound, "";
+    /// The call has crashed members, and is refused until an operator releases it; metadata `culprit`.
+    Poisoned, "POISONED", FailedPrecondition, "";
+    /// The project lives in the cell in metadata `cell`. Members follow that, so it lasts only while a project is placed.
+    WrongCell, "WRONG_CELL", Unavailable, "Unavailable";
 }
 
 impl ErrorReason {

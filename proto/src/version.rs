@@ -39,6 +39,13 @@ impl Build {
         Self { version: cut(&build.version), commit: cut(&build.commit), ..*build }
     }
 
+    /// Its version and commit as one word.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn word(&self) -> String {
+        format!("{}+{}", self.version, self.commit).replace(' ', "-")
+    }
+
     /// Whether it can run in a zone at this level.
     #[must_use]
     pub fn supports(&self, level: FeatureLevel) -> bool {

@@ -20,6 +20,19 @@ pub(crate) fn path(access: &ZoneAccess) -> Path {
     Path::from_iter(["zones", &format!("{}-{}", access.zone, access.installation)])
 }
 
+/// Lets `ZONE/NAME` find the snapshots of a later cell.
+pub(crate) async fn mark_cell(
+    repository: &Repository,
+    access: &ZoneAccess,
+) -> Result<(), SnapshotError> {
+    if access.part_of.is_empty() || access.part_of == access.zone {
+        return Ok(());
+    }
+    repository
+        .set(&Path::from_iter(["cells", &access.part_of, &access.zone]), &ZoneAccess::default())
+        .await
+}
+
 /// From the zone, or as saved if the request allows that. Also tells whether the zone has answered.
 pub(crate) async fn find(
     control: Option<&ControlCalls>,
@@ -83,7 +96,10 @@ async fn saved(
         let all =
             zones.iter().flat_map(|zone| zone.volumes.iter().map(move |volume| (zone, volume)));
         let fits = |(zone, volume): &(&ZoneAccess, &v1::SnapshotVolume)| {
-            let name = reference.strip_prefix(&format!("{}/", zone.zone)).unwrap_or(reference);
+            let name = reference
+                .split_once('/')
+                .filter(|(named, _)| [&*zone.zone, &zone.part_of].contains(named))
+                .map_or(&**reference, |(_, name)| name);
             let is_named = volume.name == name && is_foreign(zone) != Some(true);
             !name.is_empty() && (volume.id == name || is_named)
         };
@@ -137,7 +153,9 @@ fn zone_of(ids: &[String]) -> Result<String, SnapshotError> {
         Some((first, last)) if first.zone == last.zone && volumes.len() == ids.len() => {
             Ok(first.zone.to_string())
         }
-        _ => Err(SnapshotError::invalid("a group has different volumes of one zone")),
+        _ => Err(SnapshotError::invalid(
+            "a group has different volumes of one zone, and of one cell",
+        )),
     }
 }
 

@@ -111,11 +111,16 @@ async fn taken_before(
     clone: &mut v1::CloneVolumeRequest,
 ) -> Option<ProgressStream> {
     let token = token("restore", &clone.client_token);
-    let zones = control.call(&v1::ListZonesRequest {}).await.ok()?.zones;
-    for zone in zones.into_iter().filter(|zone| zone.reachable).map(|zone| zone.name) {
-        if !clone.zone.is_empty() && clone.zone != zone {
-            continue;
-        }
+    let zones = control.call(&v1::ListZonesRequest {}).await.ok()?.with_cells().zones;
+    let meant = zones
+        .iter()
+        .find(|cell| cell.name == clone.zone)
+        .map_or(clone.zone.clone(), |cell| cell.zone().to_owned());
+    for zone in zones
+        .into_iter()
+        .filter(|cell| cell.reachable && (meant.is_empty() || cell.zone() == meant))
+        .map(|cell| cell.name)
+    {
         let list = v1::ListOperationsRequest {
             zone,
             kind: operations::RESTORE.into(),
@@ -125,7 +130,9 @@ async fn taken_before(
         if let Some(id) =
             restores.iter().find_map(|one| restore::snapshot_of(one, &clone.name, &token))
         {
-            clone.zone = list.zone;
+            if clone.zone.is_empty() {
+                clone.zone = list.zone;
+            }
             let snapshots = vec![v1::Snapshot { id: id.to_owned(), ..Default::default() }];
             let done =
                 v1::SnapshotProgress { phase: "done".into(), snapshots, ..Default::default() };

@@ -50,15 +50,13 @@ impl ControlCalls {
             .collect();
     }
 
-    /// Asks every zone of the region for its installation. Returns whether all are known.
-    pub(crate) async fn learn_installations(&self) -> bool {
-        let Ok(region) = self.call(&v1::ListZonesRequest {}).await else { return false };
-        self.set_zones(&region.zones);
-        futures::future::join_all(
-            region.zones.iter().map(|zone| self.ask_installation(&zone.name)),
-        )
-        .await;
-        lock(&self.installations).values().all(Option::is_some)
+    /// Asks the cells of the region for their installations: all, or those that have not answered yet.
+    pub(crate) async fn learn_installations(&self, asks_all: bool) {
+        let Ok(region) = self.call(&v1::ListZonesRequest {}).await else { return };
+        let mut cells = region.with_cells().zones;
+        self.set_zones(&cells);
+        cells.retain(|cell| asks_all || lock(&self.installations).get(&cell.name) == Some(&None));
+        futures::future::join_all(cells.iter().map(|cell| self.ask_installation(&cell.name))).await;
     }
 
     /// Whether this installation of a zone is not the region's; `None` if that is not known.

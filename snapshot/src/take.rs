@@ -164,6 +164,7 @@ impl SnapshotRun<'_> {
         if self.is_scheduled {
             access::check_scheduled(&access, &request.schedule)?;
         }
+        access::mark_cell(self.repository, &access).await?;
         Ok(access)
     }
 

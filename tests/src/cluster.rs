@@ -132,6 +132,7 @@ impl Cluster {
             .arg(self.folder())
             .args(&self.arguments)
             .env("NO_COLOR", "1")
+            .env("ASHLAR_TEST_POISON", self.folder().join("poison"))
             // The cluster dies with the test run if that is killed.
             .env("ASHLAR_DIE_WITH_PARENT", std::process::id().to_string())
             .stdin(Stdio::null())
@@ -267,6 +268,19 @@ impl Cluster {
     #[must_use]
     pub fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.line(&format!("{line} -o json"))).expect("it is JSON")
+    }
+
+    /// Makes the processes of a test build crash on what these lines name (`env/src/crash.rs`).
+    pub fn poison(&self, lines: &str) {
+        fs::write(self.folder().join("poison"), lines).expect("write the poison");
+    }
+
+    /// How often these processes have crashed on poison.
+    pub fn crashes(&self, names: &[impl AsRef<str>]) -> Vec<usize> {
+        let log = |name: &str| {
+            fs::read_to_string(self.folder().join(format!("log/{name}.log"))).expect("a log")
+        };
+        names.iter().map(|name| log(name.as_ref()).matches("poisoned for a test").count()).collect()
     }
 
     fn refusal(&self, line: &str, words: &str) -> Result<(), String> {

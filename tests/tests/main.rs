@@ -5,6 +5,7 @@
 mod bad_input;
 mod balance;
 mod capacity;
+mod cells;
 mod chaos;
 mod chart;
 mod clones;
@@ -44,6 +45,7 @@ mod networks;
 mod operations;
 mod outages;
 mod pauses;
+mod poison;
 mod readers;
 mod real_sizes;
 mod recorded;

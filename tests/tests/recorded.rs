@@ -142,6 +142,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("incident show", "tests/tests/incidents.rs"),
     ("incident notice", "tests/tests/incidents.rs"),
     ("network change", "tests/tests/whole_host/install/planned.rs"),
+    ("health release", "tests/tests/poison.rs"),
+    ("zone place", "tests/tests/cells.rs"),
     ("sim run", "tools/sim/tests"),
     ("sim sweep", "tools/sim/tests"),
     ("sim april-2011", "tools/sim/tests"),

@@ -114,9 +114,15 @@ fn what_the_zone_says_is_true_whatever_happened_before() {
 fn run(seed: u64, left: &mut Duration) {
     let _replay = Replay(seed);
     let mut world = World::start(seed);
-    let began = Instant::now();
+    let mut began = Instant::now();
     let mut steps: VecDeque<_> = deal(seed).into_iter().map(|step| (step, 0)).collect();
     for number in 1.. {
+        if number == OPENING.len() + 1 {
+            judge::judge(&mut world);
+            incidents::disturb(&mut world);
+            judge::judge(&mut world);
+            began = Instant::now();
+        }
         let next = steps.pop_front().filter(|_| began.elapsed() < *left);
         let Some((row @ (name, _, step), postponed)) = next else { break };
         eprintln!("seed {seed}, step {number} at {:.1?}: {name}", began.elapsed());
@@ -128,6 +134,7 @@ fn run(seed: u64, left: &mut Duration) {
     }
     eprintln!("seed {seed}, at the end: judge");
     judge::judge(&mut world);
+
     world.end();
     *left = left.saturating_sub(began.elapsed());
 }

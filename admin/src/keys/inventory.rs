@@ -90,7 +90,7 @@ async fn ways_to_repositories(scope: &KeyScope<'_>) -> Vec<Vec<String>> {
     let mut ways = BTreeMap::<String, Vec<String>>::new();
     if let Some(Admin { control, .. }) = scope.region {
         // A zone that is down is a gap already, and a project may not ask.
-        for zone in control.zone_names(None).await.unwrap_or_default() {
+        for zone in control.cell_names(None).await.unwrap_or_default() {
             let request = v1::GetHealthRequest { zone, with_status: true, ..Default::default() };
             let answer = control.call("find the repositories", control.within(), &request).await;
             let status = answer.unwrap_or_default().status.unwrap_or_default();
@@ -111,10 +111,13 @@ impl KeyInventory {
     pub(super) async fn of(scope: &KeyScope<'_>) -> Result<Self, Failure> {
         let mut all = Self::default();
         if let Some(admin) = scope.region {
-            for zone in admin.control.zone_names(None).await? {
+            for zone in admin.control.cell_names(None).await? {
                 let added = all.add_volumes(admin, zone).await;
                 all.gaps.extend(added.err());
             }
+            // The list of a first cell has its whole zone.
+            let mut seen = std::collections::BTreeSet::new();
+            all.keys.retain(|key| seen.insert(key.volume.clone()));
         }
         let is_unset = |failure: &Failure| {
             failure.exact_reason() == Some(ErrorReason::NoRepository)
@@ -139,6 +142,7 @@ impl KeyInventory {
     async fn add_volumes(&mut self, admin: &Admin, zone: String) -> Result<(), Failure> {
         let live =
             admin.volumes(v1::ListVolumesRequest { zone: zone.clone(), ..Default::default() });
+
         for one in live.await?.volumes {
             self.keys.push(WrappedKey::new(one.id, one.name, one.encryption_key, one.master_key));
         }

@@ -203,6 +203,9 @@ impl Admin {
                 );
             }
             survey.add_certificates(holders, &own)?;
+            // The list of a first cell has its whole zone.
+            volumes.sort_by(|one, other| one.id.cmp(&other.id));
+            volumes.dedup_by(|one, other| one.id == other.id);
             survey.check_attachments(volumes)?;
         }
         if survey.leaving.is_empty() {

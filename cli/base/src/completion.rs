@@ -139,7 +139,7 @@ fn volume_candidates(volumes: &[v1::Volume], begun: &str) -> Vec<CompletionCandi
 /// Completes zones.
 pub fn zones() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
-        let zones = ask(|zone| zone.zones()).unwrap_or_default().zones;
+        let zones = ask(|zone| zone.zones()).unwrap_or_default().with_cells().zones;
         zones.into_iter().map(|zone| CompletionCandidate::new(zone.name)).collect()
     })
 }

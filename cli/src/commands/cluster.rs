@@ -8,7 +8,7 @@ use ashlar_admin::{Failure, RetiredHost};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Format, Renderer, Show};
 use ashlar_cli_base::{connect, duration};
-use ashlar_install::{HostOptions, JoinedView, init, join, join_cell, refresh, secure};
+use ashlar_install::{HostOptions, JoinedView, init, join, join_regional, refresh, secure};
 use ashlar_types::ZoneId;
 use serde::Serialize;
 
@@ -38,6 +38,9 @@ pub(crate) enum ClusterCommand {
         /// Join this zone of the region; it is started here if it does not exist (default: the token's).
         #[arg(long)]
         zone: Option<ZoneId>,
+        /// Join this cell of the zone; it is started here if it does not exist. Its name is unique in the region.
+        #[arg(long, conflicts_with = "regional")]
+        cell: Option<ZoneId>,
         /// Give this host to the regional cell instead. --zone says where it stands; the first of each zone runs a member.
         #[arg(long, requires_all = ["zone", "stores"], conflicts_with = "rack")]
         regional: bool,
@@ -62,7 +65,7 @@ pub(crate) enum ClusterCommand {
         /// Only for hosts that use volumes.
         #[arg(long)]
         client: bool,
-        /// Only for hosts that use this project's volumes.
+        /// Only for hosts that use this project's volumes. Gives a new project a cell, as `ashlar zone place` does.
         #[arg(long, value_name = "NAME")]
         project: Option<String>,
         /// How long it is valid, up to 30 days.
@@ -147,9 +150,9 @@ impl Show for ViewOf<JoinedView> {
             .as_ref()
             .map(|token| format!("\nadd a host with: ashlar cluster join {token} --store DIR"));
         format!(
-            "this host is {} of zone {}{}",
+            "this host is {} of {}{}",
             if runs.is_empty() { "a client" } else { &runs },
-            self.0.zone,
+            ashlar_proto::v1::Zone::title(&self.0.zone, &self.0.part_of),
             next.unwrap_or_default()
         )
     }
@@ -201,11 +204,11 @@ pub(crate) fn run(
             warn_without_backup(global, zone.to_string());
             Ok(())
         }
-        ClusterCommand::Join { member, zone: Some(zone), regional: true, host } => {
-            output.show(&ViewOf(join_cell(member, *zone, &host.options(), within)?))
+        ClusterCommand::Join { member, zone: Some(zone), regional: true, host, .. } => {
+            output.show(&ViewOf(join_regional(member, *zone, &host.options(), within)?))
         }
-        ClusterCommand::Join { member, zone, host, .. } => {
-            output.show(&ViewOf(join(member, *zone, &host.options(), within)?))
+        ClusterCommand::Join { member, zone, cell, host, .. } => {
+            output.show(&ViewOf(join(member, (*zone, *cell), &host.options(), within)?))
         }
         ClusterCommand::Refresh => refresh(within),
         ClusterCommand::Retire { host, dry_run } => {
@@ -231,7 +234,17 @@ pub(crate) fn run(
                 life_millis: *life,
                 once: *once,
             };
-            output.show(&access::token(&connect::find(global)?, &request)?)
+            let control = connect::find(global)?;
+            let token = access::token(&control, &request)?;
+            if let Some(project) = project
+                && let Err(failure) = connect::block_on(control.admin().place_everywhere(project))
+            {
+                crate::output::failure::warn(&format!(
+                    "if {project} is new, run `ashlar zone place {project}` before it has volumes: {}",
+                    failure.outermost_cause()
+                ));
+            }
+            output.show(&token)
         }
     }
 }

@@ -193,7 +193,7 @@ fn gather<T>(
     rows: impl Fn(&str, v1::GetConfigResponse) -> Vec<T>,
 ) -> Result<(Vec<T>, Vec<MissingZone>), Failure> {
     let (zones, mut found, mut missing) =
-        (block_on(control.zone_names(zone.as_deref()))?, Vec::new(), Vec::new());
+        (block_on(control.cell_names(zone.as_deref()))?, Vec::new(), Vec::new());
     for zone in &zones {
         match block_on(control.admin().config(zone)) {
             Err(failure) if missing.len() + 1 < zones.len() => {

@@ -175,7 +175,19 @@ fn ask(
         | ControlPlaneCommand::Rescue(_)
         | ControlPlaneCommand::Restore { .. } => Ok(()),
         ControlPlaneCommand::Backup { file, zone: named } => {
-            output.show(&backup::run(&zone, zone.meant(named)?, &file)?)
+            let cell = zone.meant(named)?;
+            if zone
+                .zones()?
+                .with_cells()
+                .zones
+                .iter()
+                .any(|one| one.name == cell && !one.part_of.is_empty())
+            {
+                crate::output::failure::warn(&format!(
+                    "this is only cell {cell}: back up each with --zone"
+                ));
+            }
+            output.show(&backup::run(&zone, cell, &file)?)
         }
         ControlPlaneCommand::Resume { zone: named, dry_run } => {
             output.show(&resume::run(&zone, zone.meant(named)?, dry_run)?)

@@ -33,6 +33,9 @@ pub(crate) struct DevArgs {
     /// Stores (disks) per node; can be increased at any start (default: unchanged, or 1 in a new folder).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(STORES_MAX)))]
     stores: Option<u8>,
+    /// Cells of zone a, 1 to 8: a, a2 and so on, each with that zone's sizes. Makes one zone the default.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
+    cells: Option<u8>,
     /// Add a regional cell to a new cluster: r-member-1 to 3 and r-node-1 to 6, which stand in zones a, b and c in turn.
     #[arg(long, conflicts_with = "other_release")]
     regional: bool,
@@ -157,6 +160,7 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
         members: arguments.members,
         stores: arguments.stores,
         regional: arguments.regional,
+        cells: arguments.cells,
         small: arguments.small,
         netns: arguments.netns,
         disks: arguments.disks,

@@ -136,8 +136,10 @@ pub(crate) fn ask_zones<R: ashlar_proto::rpc::Rpc>(
     request: impl Fn(String) -> R,
 ) -> Result<Vec<R::Reply>, Failure> {
     Ok(match zone {
-        Some(zone) => vec![control.ask(what, &request(zone))?],
-        None => connect::block_on(ask_all(control, what, request))?
+        Some(zone) if control.zones()?.cells_of(&zone).len() == 1 => {
+            vec![control.ask(what, &request(zone))?]
+        }
+        zone => connect::block_on(ask_all(control, (what, zone.as_deref()), request))?
             .into_iter()
             .filter_map(|(_, answer)| answer)
             .collect(),

@@ -62,10 +62,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let control = connect::find(global)?;
-    let names: Vec<String> = match arguments.zone {
-        Some(zone) => vec![zone],
-        None => control.zones()?.zones.into_iter().map(|zone| zone.name).collect(),
-    };
+    let names = connect::block_on(control.cell_names(arguments.zone.as_deref()))?;
     let within = Duration::from_secs(global.timeout);
     let within = if names.len() > 1 { within.min(EACH_ZONE_WITHIN) } else { within };
     let asked = async {
@@ -152,6 +149,9 @@ impl Show for RegionView {
 #[derive(Debug, Serialize)]
 struct StatusView {
     zone: String,
+    /// If the zone has several cells: its name. `zone` is then the cell's.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    part_of: String,
     health: &'static str,
     /// Checks that warn of a risk, although nothing is wrong now.
     risks: Vec<String>,
@@ -272,6 +272,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
         };
         Self {
             zone: answer.zone.clone(),
+            part_of: answer.part_of.clone(),
             health: if is_blocked {
                 "impaired"
             } else {
@@ -330,7 +331,8 @@ impl From<&v1::StuckChunk> for StuckView {
 
 impl Show for StatusView {
     fn table(&self) -> String {
-        let mut parts = vec![format!("zone {}: {}", self.zone, self.health)];
+        let mut parts =
+            vec![format!("{}: {}", v1::Zone::title(&self.zone, &self.part_of), self.health)];
         parts.extend(self.problems().into_iter().map(|line| printable::line(&line)));
         if parts.len() > 1 {
             parts.push(String::new());

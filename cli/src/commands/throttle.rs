@@ -177,9 +177,10 @@ pub(crate) fn run(
         }
         ThrottleCommand::List { zone: Some(zone) } => (None, list(&control, zone)?, false),
         ThrottleCommand::List { zone: None } => {
-            let answers = connect::block_on(ask_all(&control, "list the throttles", |zone| {
-                v1::ListThrottlesRequest { zone }
-            }))?;
+            let answers =
+                connect::block_on(ask_all(&control, ("list the throttles", None), |zone| {
+                    v1::ListThrottlesRequest { zone }
+                }))?;
             let lists = answers.into_iter().filter_map(|(_, answer)| answer);
             (None, lists.flat_map(|list| views(list.throttles, list.revision)).collect(), false)
         }

@@ -11,6 +11,7 @@ use ashlar_proto::v1;
 use ashlar_types::level::FeatureLevel;
 use clap::Subcommand;
 use serde::Serialize;
+use std::io::Write;
 
 use crate::output::unreachable_zones::{self, MissingZone};
 
@@ -26,7 +27,7 @@ pub(crate) enum UpgradeCommand {
     /// Raise a zone's feature level once all its members and nodes are upgraded. This cannot be undone.
     ///
     /// Until then the zone can be rolled back to the previous release. Afterwards it refuses members and nodes of that
-    /// release. Clients of earlier releases keep working.
+    /// release. Clients of earlier releases keep working. A zone goes cell by cell, and stops at an unhealthy one.
     Finalize {
         /// Zone; required if the region has several.
         #[arg(long, add = completion::zones())]
@@ -54,7 +55,10 @@ pub(crate) fn run(
     match command {
         UpgradeCommand::Status { zone } => {
             // Fails with the usual advice if no member answers.
-            control.zones()?;
+            let region = control.zones()?;
+            // A cell's turn depends on the others.
+            let zone =
+                zone.map(|named| connect::block_on(control.admin().zone_of(&named))).transpose()?;
             let replies = region::ask(
                 &control,
                 zone.as_deref(),
@@ -77,13 +81,31 @@ pub(crate) fn run(
                     }
                 }
             }
-            output.show(&view)
+            let staged = region
+                .zones
+                .iter()
+                .filter(|one| !one.part_of.is_empty() && replies.zones.contains_key(&one.name));
+            view.cells = staged
+                .map(|zone| CellTurn::of(&zone.name, &region.cells_of(&zone.name), &replies))
+                .collect();
+            output.show(&view)?;
+            view.cells.iter().find(|turn| !turn.stopped.is_empty()).map_or(Ok(()), |turn| {
+                Err(Failure::new(
+                    FailureKind::Conflict,
+                    format!("upgrade another cell of zone {}", turn.zone),
+                )
+                .because(&turn.stopped)
+                .try_next("mend that cell or roll it back; `ashlar health` says more"))
+            })
         }
         UpgradeCommand::Finalize { zone, force, dry_run } => {
             let zone = zone.unwrap_or_default();
             let request =
                 v1::FinalizeUpgradeRequest { zone, force, dry_run, client_token: client_token() };
-            let answer = control.ask("finalize the upgrade", &request)?;
+            let answer =
+                connect::block_on(control.admin().finalize_upgrade(request, |news| {
+                    drop(writeln!(std::io::stderr(), "{news}"))
+                }))?;
             let v1::FinalizeUpgradeResponse { previous_level, feature_level, revision, .. } =
                 answer;
             let zone = revision.unwrap_or_default().zone;
@@ -96,11 +118,44 @@ pub(crate) fn run(
 struct UpgradeView {
     zones: Vec<ZoneUpgrade>,
     unreachable_zones: Vec<MissingZone>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    cells: Vec<CellTurn>,
+}
+
+/// How the release of this command reaches a zone that has several cells.
+#[derive(Debug, Serialize)]
+struct CellTurn {
+    zone: String,
+    next_cell: Option<String>,
+    /// Why no further cell may be upgraded; may be empty.
+    stopped: String,
+}
+
+impl CellTurn {
+    fn of(zone: &str, cells: &[String], replies: &ZoneReplies) -> Self {
+        let status = |cell| {
+            replies
+                .zones
+                .get(cell)
+                .and_then(|reply| reply.as_ref().ok())
+                .ok_or_else(|| format!("cell {cell} does not answer"))
+        };
+        let cells: Result<Vec<_>, _> = cells.iter().map(status).collect();
+        let next = cells
+            .and_then(|cells| ashlar_admin::internal::next_cell(&cells, &v1::Build::current()));
+        Self {
+            zone: zone.to_owned(),
+            next_cell: next.clone().unwrap_or_default().map(String::from),
+            stopped: next.err().unwrap_or_default(),
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
 struct ZoneUpgrade {
     zone: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    part_of: String,
     installation: String,
     feature_level: u32,
     /// What the operator does next.
@@ -160,6 +215,7 @@ impl ZoneUpgrade {
         }));
         Self {
             zone: status.zone.clone(),
+            part_of: status.part_of.clone(),
             installation: status.installation.clone(),
             feature_level: status.feature_level.max(FeatureLevel::LOWEST.0),
             next,
@@ -189,14 +245,26 @@ fn next_step(status: &v1::GetStatusResponse, servers: &[ProcessBuild]) -> String
 
 impl Show for UpgradeView {
     fn table(&self) -> String {
-        let of_zone = |ZoneUpgrade { zone, feature_level, next, processes, .. }: &ZoneUpgrade| {
-            let table = columns(
-                ["PROCESS", "VERSION", "COMMIT", "LEVELS"],
-                processes.iter().map(ProcessBuild::row),
-            );
-            format!("zone {zone}: feature level {feature_level}\n{table}\nnext: {next}")
-        };
-        let zones: Vec<String> = self.zones.iter().map(of_zone).collect();
+        let of_zone =
+            |ZoneUpgrade { zone, part_of, feature_level, next, processes, .. }: &ZoneUpgrade| {
+                let table = columns(
+                    ["PROCESS", "VERSION", "COMMIT", "LEVELS"],
+                    processes.iter().map(ProcessBuild::row),
+                );
+                format!(
+                    "{}: feature level {feature_level}\n{table}\nnext: {next}",
+                    v1::Zone::title(zone, part_of)
+                )
+            };
+        let turns = self.cells.iter().filter_map(|turn| {
+            Some(format!(
+                "next in zone {}: install {} in cell {}",
+                turn.zone,
+                v1::Build::current(),
+                turn.next_cell.as_ref()?
+            ))
+        });
+        let zones: Vec<String> = self.zones.iter().map(of_zone).chain(turns).collect();
         unreachable_zones::below(zones.join("\n\n"), &self.unreachable_zones)
     }
 }

@@ -18,7 +18,7 @@ pub(crate) mod names;
 /// Commands for zones.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ZonesCommand {
-    /// List the zones of the region.
+    /// List the zones of the region, and their cells.
     #[command(alias = "ls")]
     List,
     /// Show the calls that a zone's leader has admitted and shed, and who makes most.
@@ -26,6 +26,20 @@ pub(crate) enum ZonesCommand {
         /// Zone (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
+    },
+    /// Give a new project a cell of its zone, for good. Shows the cell of a project that has one.
+    Place {
+        /// The project: what precedes the first dot in the names of its volumes.
+        project: String,
+        /// The cell (default: the one with the most room).
+        #[arg(long, add = completion::zones())]
+        cell: Option<String>,
+        /// Zone; required if the region has several, and no cell is named.
+        #[arg(long, add = completion::zones())]
+        zone: Option<String>,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Cut a zone off from the regional API; its volumes keep working.
     ///
@@ -47,7 +61,7 @@ pub(crate) enum ZonesCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Make the other zones forget an empty zone, and revoke its members and nodes. Nothing is erased.
+    /// Make the other zones forget an empty zone or cell, and revoke its members and nodes. Nothing is erased.
     Remove {
         /// The zone.
         #[arg(value_name = "ZONE", add = completion::zones())]
@@ -92,10 +106,45 @@ pub(crate) fn run(
             };
             output.show(&load::ZoneLoadView::new(status.zone, status.load.ok_or_else(too_old)?))
         }
+        ZonesCommand::Place { project, cell, zone, dry_run } => {
+            let zone = zone
+                .or(control.default_zone().filter(|_| cell.is_none()).map(String::from))
+                .unwrap_or_default();
+            let request = v1::PlaceProjectRequest {
+                zone,
+                project: project.clone(),
+                cell: cell.unwrap_or_default(),
+                dry_run,
+                ..Default::default()
+            };
+            output.show(&PlacedView {
+                project,
+                cell: connect::block_on(control.admin().place_project(request))?,
+                dry_run,
+            })
+        }
         ZonesCommand::List => {
-            let answer = control.zones()?;
+            let answer = control.zones()?.with_cells();
             output.show(&ZoneList { zones: answer.zones.into_iter().map(ZoneView::from).collect() })
         }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct PlacedView {
+    project: String,
+    cell: String,
+    dry_run: bool,
+}
+
+impl Show for PlacedView {
+    fn table(&self) -> String {
+        format!(
+            "project {} {} in cell {}",
+            self.project,
+            if self.dry_run { "would live" } else { "lives" },
+            self.cell
+        )
     }
 }
 
@@ -123,12 +172,23 @@ struct ZoneView {
     reachable: bool,
     cause: String,
     members: Vec<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    part_of: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    projects: Option<u32>,
 }
 
 impl From<v1::Zone> for ZoneView {
     fn from(zone: v1::Zone) -> Self {
-        let v1::Zone { name, members, reachable, cause } = zone;
-        Self { name, reachable, cause, members }
+        let v1::Zone { name, members, reachable, cause, part_of, projects } = zone;
+        Self {
+            name,
+            reachable,
+            cause,
+            members,
+            projects: (!part_of.is_empty()).then_some(projects),
+            part_of,
+        }
     }
 }
 
@@ -143,7 +203,9 @@ impl Show for ZoneList {
             ["ZONE", "REACHABLE", "MEMBERS", "CAUSE"],
             self.zones.iter().map(|zone| {
                 [
-                    zone.name.clone(),
+                    zone.projects.map_or(zone.name.clone(), |count| {
+                        format!("{}, cell {} ({count} placed)", zone.part_of, zone.name)
+                    }),
                     if zone.reachable { "yes" } else { "no" }.to_owned(),
                     zone.members.join(" "),
                     if zone.cause.is_empty() { "-".to_owned() } else { zone.cause.clone() },

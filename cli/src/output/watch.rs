@@ -85,7 +85,7 @@ pub(crate) enum StreamEvent<T> {
 /// # Errors
 /// See [`ZoneClient::call`].
 pub(crate) fn zones(control: &ZoneClient, named: Option<String>) -> Result<Vec<String>, Failure> {
-    connect::block_on(control.zone_names(named.as_deref()))
+    connect::block_on(control.cell_names(named.as_deref()))
 }
 
 /// Prints the changes of these zones, until a single watched object is deleted. `open` opens the

@@ -1,7 +1,7 @@
 //! The controller's calls for volumes that exist.
 
 use ashlar_admin::connect::{block_on, client_token};
-use ashlar_admin::wait::zone_of;
+
 use ashlar_proto::v1;
 use ashlar_types::regional::{CELL, client_in};
 use tonic::{Code, Status};
@@ -16,7 +16,7 @@ use crate::volumes::{in_use, size_of, unless_missing};
 pub(super) const CAPABILITIES: &[i32] = &[1, 2, 3, 4, 5, 6, 7, 9, 11, 12];
 
 pub(super) fn shown(volume: &v1::Volume) -> wire::Volume {
-    let zone = zone_of(&volume.id);
+    let zone = volume.zone();
     wire::Volume {
         capacity_bytes: size_of(volume),
         volume_id: volume.id.clone(),
@@ -26,7 +26,7 @@ pub(super) fn shown(volume: &v1::Volume) -> wire::Volume {
             .into_iter()
             .collect(),
         content_source: None,
-        accessible_topology: if zone == CELL { Vec::new() } else { vec![topology(&zone)] },
+        accessible_topology: if zone == CELL { Vec::new() } else { vec![topology(zone)] },
     }
 }
 
@@ -180,7 +180,12 @@ impl CsiDriver {
             }
             (own, asked) => own.or(asked).map_or_else(|| self.volumes.default_zone(), Ok)?,
         };
-        let request = v1::GetCapacityRequest { zone, project: String::new() };
+        let request = v1::GetCapacityRequest {
+            zone,
+            project: ashlar_types::project::project_of(&self.volumes.prefix)
+                .unwrap_or_default()
+                .into(),
+        };
         let ledger =
             self.volumes.ask("get the capacity", &request)?.capacity.and_then(|it| it.ledger);
         let ledger =

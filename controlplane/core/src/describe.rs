@@ -56,6 +56,14 @@ pub struct StuckReason {
     pub next_action: String,
 }
 
+fn contained() -> StuckReason {
+    StuckReason {
+        cause: "the volume has crashed processes, and is contained".into(),
+        blocked_on: Vec::new(),
+        next_action: "see ZONE_POISON in `ashlar health`".into(),
+    }
+}
+
 /// The health of a chunk, as this leader sees it.
 #[must_use]
 pub fn health(
@@ -64,6 +72,11 @@ pub fn health(
     seen: &Observations,
     verdicts: &Verdicts,
 ) -> ChunkHealth {
+    if seen.contained.contains(&config.chunk.volume)
+        && state.recycled(config.chunk.volume).is_none()
+    {
+        return ChunkHealth::Stuck(contained());
+    }
     if !state.is_settled(config) {
         return ChunkHealth::Stuck(rescue::unsettled(config, state, seen));
     }
@@ -298,6 +311,14 @@ fn stuck_chunks_in(
         let config = state.config(chunk);
         config.is_some_and(|config| seen.reports_unusable(chunk, config.primary, config.epoch))
     };
+    let contained = seen.contained.iter().filter(|id| state.recycled(**id).is_none());
+    let first = |id: VolumeId| ChunkId { volume: id, index: ashlar_types::ChunkIndex(0) };
+    stuck.extend(
+        contained
+            .filter(|id| range.contains(&first(**id)))
+            .flat_map(|id| state.volume_configs(*id))
+            .map(|config| config.chunk),
+    );
     let unready = seen.unready_primaries(range);
     let unready = unready.filter(|(c, says)| *says == ReplicaState::Opening || is_unusable(*c));
     stuck.extend(unready.map(|(chunk, _)| chunk));

@@ -279,7 +279,11 @@ impl<'a> ProposalValidator<'a> {
     }
 
     fn evaluate(&mut self, proposal: &Proposal, plan: &mut LeaderPlan) {
-        let Some(config) = self.state.config(proposal.chunk) else {
+        let Some(config) = self
+            .state
+            .config(proposal.chunk)
+            .filter(|_| !self.seen.contained.contains(&proposal.chunk.volume))
+        else {
             plan.evaluated.push(proposal.chunk);
             return;
         };

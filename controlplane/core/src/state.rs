@@ -7,12 +7,14 @@
 
 pub(crate) mod action;
 pub mod apply;
+pub mod cells;
 pub mod change;
 pub(crate) mod chunk;
 pub mod client_tokens;
 pub mod clock;
 pub mod command;
 pub mod config;
+pub mod crashes;
 pub mod deleted_volumes;
 pub(crate) mod draining;
 pub mod drill;

@@ -88,6 +88,8 @@ macro_rules! dispatch {
     ($($method:ident: $call:ident)*) => {
         /// Checks a request and returns the next step.
         pub(super) fn begin(&mut self, now: Now, request: &Request) -> Result<CallStep, ApiError> {
+            ashlar_env::crash::test_poison("call", request);
+            self.check_cell(request)?;
             match request { $(Request::$call(request) => self.$method(now, request),)* }
         }
     };
@@ -156,7 +158,10 @@ impl Member {
         request: &Request,
         out: &mut Vec<MemberOutput>,
     ) -> usize {
-        let (stale, step) = (request.may_be_stale().then_some(now), self.begin(now, request));
+        let (stale, step) = (
+            request.may_be_stale().then_some(now),
+            self.crashes.work_of(call).run(|| self.begin(now, request)),
+        );
         let chunks =
             if let Ok(CallStep::DoneInPart(reply)) = &step { reply.chunk_count() } else { 0 };
         match step {
@@ -220,8 +225,9 @@ impl Member {
     }
 
     pub(super) fn find(&self, id_or_name: &str) -> Result<&VolumeRecord, ApiError> {
-        let in_zone =
-            id_or_name.split_once('/').filter(|(zone, _)| zone.parse() == Ok(self.options.zone));
+        let in_zone = id_or_name
+            .split_once('/')
+            .filter(|(zone, _)| zone.parse().is_ok_and(|zone| self.is_of_own_zone(zone)));
         if let Some(volume) = self.state.find_volume(in_zone.map_or(id_or_name, |(_, name)| name)) {
             return Ok(volume);
         }

@@ -294,16 +294,17 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
                 .with("generation", generation.to_string())
         }
         CommandRefusal::Published { .. } => ApiError::new(Reason::VolumeInUse, text),
-        CommandRefusal::NotAttached | CommandRefusal::Restore(RestoreRefusal::Finished) => {
-            ApiError::new(Reason::IncorrectState, text)
-        }
+        CommandRefusal::NotAttached
+        | CommandRefusal::Restore(RestoreRefusal::Finished)
+        | CommandRefusal::Group { .. }
+        | CommandRefusal::Cells(_) => ApiError::new(Reason::IncorrectState, text),
         CommandRefusal::Restore(_) => ErrorReason::VolumeRestoring.error(text),
         CommandRefusal::Operation(refusal) => operation_reason(*refusal).error(text),
         CommandRefusal::OtherGeneration { current } => {
             ApiError::new(Reason::Fenced, text).with("current", current.to_string())
         }
         CommandRefusal::TokenMismatch => ApiError::new(Reason::IdempotentParameterMismatch, text),
-        CommandRefusal::Group { .. } => ApiError::new(Reason::IncorrectState, text),
+        CommandRefusal::WrongCell(cell) => wrong_cell(*cell),
         CommandRefusal::TooManyTokens => api_error::throttled(&text),
         CommandRefusal::TooManyVolumes => {
             let remedy = format!("{text}; delete some, or use another zone");
@@ -351,6 +352,11 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
         Some(volume) => error.with("volume", volume.to_string()),
         None => error,
     }
+}
+
+pub(crate) fn wrong_cell(cell: ZoneId) -> ApiError {
+    let error = ErrorReason::WrongCell.error(CommandRefusal::WrongCell(cell).to_string());
+    error.with("cell", cell.to_string()).retry_after(Duration::from_millis(500))
 }
 
 const fn operation_reason(refusal: OperationRefusal) -> ErrorReason {

@@ -7,6 +7,7 @@ pub mod capacity;
 pub mod causes;
 mod checks;
 mod config;
+mod containment;
 pub mod limit;
 pub mod load;
 pub mod networks;
@@ -56,6 +57,8 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_SNAPSHOTS", false, "a restore may fail, or bring back older data than expected"),
     ("ZONE_BACKUP", true, "what is deleted by mistake, or lost with the zone, cannot be restored"),
     ("ZONE_NETWORK_CHANGE", false, "no other host can change its network"),
+    ("ZONE_POISON", false, "these calls are refused, and requests to these volumes wait"),
+    ("ZONE_DIRECTORY", true, "calls through these cells may miss projects or cells that are new"),
     ("ZONE_DRILL", false, "other checks may fail meanwhile"),
     ("ZONE_RESTORES", false, "requests for data that is not restored yet wait"),
     ("ZONE_MAINTENANCE", false, "their replicas are not rebuilt while they are away"),
@@ -136,6 +139,13 @@ pub fn of_status(status: &v1::GetStatusResponse, now_unix_millis: u64) -> v1::Zo
 /// The check of a zone without a leader.
 #[must_use]
 pub fn unanswered(why: &str) -> HealthCheck {
+    if why.contains("`ashlar health release ") {
+        return failure(
+            "ZONE_POISON",
+            format!("the checks did not run: {why}"),
+            "report the panic in the members' logs, and upgrade",
+        );
+    }
     let remedy = "start a majority of its members; volumes stay available meanwhile, but changes are not possible";
     failure("ZONE_ANSWERS", why, remedy)
 }

@@ -169,6 +169,8 @@ pub(super) struct LeaderState {
     pub(super) standbys: super::calls::volumes::standby::StandbyGroups,
     pub(super) holders: super::calls::cluster::trust::KnownHolders,
     pub(super) capacity: super::calls::capacity::CapacityWatch,
+    /// See [`crate::MemberInput::CellsBehind`].
+    pub(super) cells_behind: Vec<String>,
     /// When to look for expired maintenances, second steps and steps of reservations.
     next_follow_up: Time,
 }
@@ -213,6 +215,7 @@ impl LeaderState {
             incidents: Default::default(),
             clients: ClientReports::default(),
             holders: Default::default(),
+            cells_behind: Vec::new(),
             next_follow_up: now,
         }
     }
@@ -515,6 +518,7 @@ impl Member {
         let capacity = [self.reservation_step(now), self.usage_step(now)];
         step.into_iter()
             .chain(end)
+            .chain(self.crashes_to_record())
             .chain(
                 capacity
                     .into_iter()
@@ -545,6 +549,9 @@ impl Member {
         tracing::info!(elections = changes.len(), "proposing elections");
         let marks: Vec<_> = changes.iter().map(|change| (change.chunk, change.epoch)).collect();
         let action = ZoneAction::Change { changes };
+        if self.check_command(&action).is_err() {
+            return false;
+        }
         let data = self.command(now, action).encode();
         if let Err(error) = self.raft.propose_urgent(data) {
             log_rejected_proposal(error);
@@ -686,6 +693,7 @@ impl Member {
     /// Proposes a command to Raft. Returns the index that it will have if it commits.
     pub(super) fn propose(&mut self, now: Now, action: ZoneAction) -> Result<u64, ApiError> {
         self.check_level(now, &action, true)?;
+        self.check_command(&action)?;
         let command = self.command(now, action);
         let index = self.raft.propose(command.encode()).map_err(|error| {
             log_rejected_proposal(error);

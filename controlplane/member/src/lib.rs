@@ -23,12 +23,14 @@
 //! | `nodes` | the streams of nodes |
 //! | `calls` | the lifecycle of a call; handlers in `volumes`, `capacity`, `operations` and `cluster` |
 //! | `view`, `events` | the zone as operators and watchers see it |
+//! | `cells`, `poison` | the directory of cells; what crashes processes |
 //! | `rescue` | backups, and recovery from the loss of a quorum |
 //!
 //! Path: between `controlplane/src/server.rs` (gRPC) and `controlplane/core`, `controlplane/raft`.
 
 pub mod admission;
 mod calls;
+mod cells;
 pub mod errors;
 mod events;
 pub mod health;
@@ -37,6 +39,7 @@ mod leader;
 mod messages;
 pub mod methods;
 mod nodes;
+mod poison;
 mod raft;
 mod rescue;
 #[cfg(test)]
@@ -46,10 +49,13 @@ mod view;
 use crate::errors::api_error;
 use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::state::apply::{ChangeOutcome, CommandEffects};
+use ashlar_controlplane_core::state::cells::CellDirectory;
 use ashlar_controlplane_core::state::clock::CommandClock;
 use ashlar_controlplane_core::state::command::{CommandError, ZoneCommand};
+use ashlar_controlplane_core::state::crashes::CrashRecord;
 use ashlar_controlplane_core::state::settings::SettingChange;
 use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
+use ashlar_env::crash::CallMark;
 use ashlar_env::meta::MetaError;
 use ashlar_env::rng::Rng;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -76,6 +82,7 @@ pub use incidents::notices::NoticeBoard;
 pub use messages::{CallId, MemberInput, MemberOutput, Now, SessionKey};
 pub use nodes::processes::NodeDetails;
 pub use nodes::sessions::NODE_QUEUE;
+pub use poison::PoisonList;
 pub use raft::keep_alive::KeepAlives;
 pub use raft::storage::MemberDisks;
 pub use raft::{RaftInput, RaftOutput, SharedRaft};
@@ -121,6 +128,14 @@ pub enum MemberError {
         /// What is wrong with it.
         cause: CommandError,
     },
+    /// It has crashed on an entry that the others have applied.
+    #[error("{0}")]
+    Halted(String),
+    /// Its notes of crashes were lost.
+    #[error(
+        "this member has applied log entry {0}, which the others have skipped: replace it with `ashlar controlplane remove` and `add`"
+    )]
+    Diverged(u64),
     /// The zone was upgraded beyond this release.
     #[error("this release does not support the zone's feature level {0}: upgrade it")]
     Level(FeatureLevel),
@@ -185,6 +200,9 @@ pub struct Member {
     rng: Box<dyn Rng>,
     key: key::ZoneKey,
     lead: Option<LeaderState>,
+    crashes: poison::KnownCrashes,
+    /// A copy of the state's, for the gateway.
+    directory: std::sync::Arc<CellDirectory>,
     membership: calls::cluster::members::LocalMembership,
     config: calls::cluster::config::LocalConfig,
     /// The feature level of a new zone.
@@ -233,7 +251,8 @@ impl Member {
         out: &mut Vec<MemberOutput>,
     ) -> Result<(), MemberError> {
         // A tick evaluates timeouts, so handle all other inputs first.
-        let mut ticks = 0_u32;
+        let (mut ticks, before) = (0_u32, out.len());
+        self.update_poison(now);
         for input in inputs {
             if input == MemberInput::Tick {
                 ticks += 1;
@@ -244,7 +263,9 @@ impl Member {
         for _ in 0..ticks {
             self.raft.tick();
         }
-        self.settle(now, ticks > 0, out)
+        self.settle(now, ticks > 0, out)?;
+        self.crashes.forget_answered(out.get(before..).unwrap_or_default());
+        Ok(())
     }
 
     fn accept(&mut self, now: Now, input: MemberInput, out: &mut Vec<MemberOutput>) {
@@ -264,6 +285,12 @@ impl Member {
                     lead.holders.zones_behind = zones;
                 }
             }
+            MemberInput::PeerCrashed { peer, notes } => self.on_peer_crashes(now, peer, &notes),
+            MemberInput::CellsBehind(cells) => {
+                if let Some(lead) = &mut self.lead {
+                    lead.cells_behind = cells;
+                }
+            }
             MemberInput::ToldRemoved => self.membership.removed = true,
             MemberInput::Raft { peer, bytes } => {
                 if let Err(error) = self.raft.step(now.time, peer, bytes) {
@@ -273,7 +300,14 @@ impl Member {
             MemberInput::Watched => self.on_watched(now),
             MemberInput::PeerUnreachable { peer } => self.raft.report_unreachable(peer),
             MemberInput::Call { call, caller, request, deadline } => {
-                self.on_call(now, (call, deadline), &caller, request, out);
+                let mark = CallMark::of(request.properties().name, &request, &caller.0);
+                if let Err(error) = self.crashes.list.check(self.zone(), &mark) {
+                    return calls::refuse(call, error, out);
+                }
+                self.crashes.calls.insert(call, mark);
+                self.crashes
+                    .work_of(call)
+                    .run(|| self.on_call(now, (call, deadline), &caller, request, out));
             }
             MemberInput::NodeOpened { session, registration } => {
                 self.on_node_opened(now, session, registration, NodeDetails::default(), out);
@@ -288,6 +322,7 @@ impl Member {
                 self.on_node_queue_capacity(session, messages)
             }
             MemberInput::NodeSurveyed { session, survey } => self.on_survey(now, session, *survey),
+            MemberInput::NodeCrashed { session, notes } => self.on_node_panic(now, session, &notes),
             MemberInput::NodeStarved { session } => self.on_starved(now, session),
             MemberInput::NodeDescribed { session, kept } => self.on_descriptors(session, kept),
             MemberInput::Survival(summary) => self.on_survival(*summary),
@@ -328,7 +363,8 @@ impl Member {
             self.check_own_level()?;
             self.track_raft_role(now, out);
             let confirmed = self.note_confirmed(raft.confirmed);
-            let proposed = self.plan_and_propose(now, out);
+            self.update_poison(now);
+            let proposed = self.seek_verdict(now) || self.plan_and_propose(now, out);
             if !self.answer_ready_calls(now, &mut read_budget, out) && !proposed && !confirmed {
                 break;
             }
@@ -365,39 +401,55 @@ impl Member {
             return Ok(());
         }
         let mut changed = BTreeSet::new();
-        for entry in committed {
-            let (index, term) = (entry.index, entry.term);
+        self.crashes.log.extend(committed);
+        while let Some(CommittedEntry { index, term, data }) = self.next_entry()? {
             assert_eq!(index, self.applied.0 + 1, "Raft entries must be applied in order");
-            let applied = self.apply(&entry)?;
-            self.applied = (index, term);
-            self.term_clock.on_applied(term, self.state.clock_millis());
-            if let Some(applied) = applied {
-                self.storage.on_changed(&applied.changed);
-                self.note_for_watchers(index, &applied.changed);
-                self.note_for_catalogue(&applied.changed);
-                self.note_changed_throttles(&applied.changed);
-                let is_member = |key: &Key| {
-                    matches!(key, Key::Member(_) | Key::ZoneKey)
-                        || SettingChange::is_for_gateways(key)
-                        || self.may_change_notices(key)
-                };
-                let is_due = applied.changed.iter().any(is_member);
-                self.membership.members_due |= is_due;
-                changed = union(changed, self.on_applied(now, (index, term), applied, out));
+            // A new leader commits an empty entry.
+            if data.is_empty() {
+                self.note_applied((index, term));
+                continue;
             }
+            let command = ZoneCommand::decode(&data)
+                .map_err(|cause| MemberError::Command { index, cause })?;
+            let work = self.work_on_entry(index, &command.action);
+            changed = union(changed, work.run(|| self.apply(now, (index, term), &command, out)));
+        }
+        let records = || changed.range(Key::Limit..);
+        self.crashes.is_list_due |= records().any(CrashRecord::has_key);
+        if records().any(CellDirectory::has_key) {
+            (self.directory, self.membership.members_due) = (self.state.directory().into(), true);
         }
         self.store(&changed)
     }
 
-    fn apply(&mut self, entry: &CommittedEntry) -> Result<Option<CommandEffects>, MemberError> {
-        // A new leader commits an empty entry.
-        if entry.data.is_empty() {
-            return Ok(None);
-        }
-        let index = entry.index;
-        let command = ZoneCommand::decode(&entry.data)
-            .map_err(|cause| MemberError::Command { index, cause })?;
-        Ok(Some(self.apply_with_events(index, &command)))
+    fn note_applied(&mut self, (index, term): (u64, u64)) {
+        self.applied = (index, term);
+        self.term_clock.on_applied(term, self.state.clock_millis());
+    }
+
+    /// Returns what the command has changed.
+    fn apply(
+        &mut self,
+        now: Now,
+        (index, term): (u64, u64),
+        command: &ZoneCommand,
+        out: &mut Vec<MemberOutput>,
+    ) -> BTreeSet<Key> {
+        ashlar_env::crash::test_poison("command", &command.action);
+        let applied = self.apply_with_events(index, command);
+        self.note_applied((index, term));
+        self.storage.on_changed(&applied.changed);
+        self.note_for_watchers(index, &applied.changed);
+        self.note_for_catalogue(&applied.changed);
+        self.note_changed_throttles(&applied.changed);
+        let is_member = |key: &Key| {
+            matches!(key, Key::Member(_) | Key::ZoneKey)
+                || SettingChange::is_for_gateways(key)
+                || self.may_change_notices(key)
+        };
+        let is_due = applied.changed.iter().any(is_member);
+        self.membership.members_due |= is_due;
+        self.on_applied(now, (index, term), applied, out)
     }
 
     /// Reports the outcome of an entry to the waiting call and to nodes. Returns what it changed.
@@ -449,6 +501,7 @@ impl Member {
             tracing::info!(term, "this member is now the leader");
             self.clock = CommandClock::default();
             self.lead = Some(LeaderState::new(now.time, term));
+            self.crashes.is_list_due = true;
         }
         let leadership = (leader, self.is_serving());
         if self.reported_leadership != Some(leadership) {
@@ -507,7 +560,10 @@ impl Member {
                     .with("leader", leader.to_string())
                     .with("leader_address", address)
             }
-            None => api_error::no_quorum(),
+            None if self.crashes.list.halted.is_empty() => api_error::no_quorum(),
+            None => {
+                ApiError { message: self.crashes.list.halted.clone(), ..api_error::no_quorum() }
+            }
         }
     }
 

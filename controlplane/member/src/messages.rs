@@ -65,6 +65,15 @@ pub enum MemberInput {
         /// The values.
         file: ashlar_controlplane_core::state::config::ConfigMap,
     },
+    /// Another member reports its crashes.
+    PeerCrashed {
+        /// The member.
+        peer: u64,
+        /// The lines of its file.
+        notes: Vec<String>,
+    },
+    /// These cells have not taken this one's directory, each for its cause.
+    CellsBehind(Vec<String>),
     /// These zones are not known to have all revocations.
     ZonesBehind(Vec<String>),
     /// A peer refuses this member because it was removed.
@@ -116,6 +125,13 @@ pub enum MemberInput {
         session: SessionKey,
         /// What.
         survey: Box<v1::NodeSurvey>,
+    },
+    /// A node has panicked, and is about to end.
+    NodeCrashed {
+        /// Its stream.
+        session: SessionKey,
+        /// The lines of its file.
+        notes: Vec<String>,
     },
     /// A node says that it waits for a processor.
     NodeStarved {

@@ -455,6 +455,21 @@ calls! {
             target: TargetZone::NamedZone(&request.zone),
             class: Operate, cost: 1, permission: Administer, revision_field: revision,
         }
+        release_poison: ReleasePoison(request: ReleasePoisonRequest) -> ReleasePoisonResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 46,
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 1, permission: Operate, revision_field: revision,
+        }
+        place_project: PlaceProject(request: PlaceProjectRequest) -> PlaceProjectResponse {
+            kind: CallKind::Change(&request.client_token),
+            target: TargetZone::NamedZone(&request.zone),
+            class: Operate, cost: 4, permission: Operate, revision_field: revision,
+        }
+        share_cells: ShareCells(request: ShareCellsRequest) -> ShareCellsResponse {
+            kind: CallKind::Report,
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            class: Operate, cost: 1, permission: Member, revision_field: revision,
+        }
         claim_faults: ClaimFaults(_request: ClaimFaultsRequest) -> ClaimFaultsResponse {
             kind: CallKind::Report,
             target: TargetZone::Own,

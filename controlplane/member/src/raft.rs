@@ -108,6 +108,8 @@ struct LockedRaft {
     known: RaftRole,
     /// Ticks since the member's last turn.
     awaited: u32,
+    /// The member is halted, and another should lead.
+    is_passive: bool,
     /// By member, when it was last heard from.
     heard: BTreeMap<u64, Time>,
     leader_contact: Option<(Time, u64)>,
@@ -158,7 +160,7 @@ impl LockedRaft {
     /// One Raft tick. A stalled member still votes, so that another can be elected, but does not lead.
     fn tick(&mut self) {
         self.awaited = self.awaited.saturating_add(1);
-        if self.awaited < STALL_TICKS_MAX {
+        if self.awaited < STALL_TICKS_MAX && !self.is_passive {
             self.driver.tick();
         } else {
             if self.driver.is_leader() {
@@ -218,6 +220,7 @@ impl SharedRaft {
             keep_alives: KeepAlives::default(),
             known: RaftRole::default(),
             awaited: 0,
+            is_passive: false,
             heard: BTreeMap::new(),
             leader_contact: None,
             removed: BTreeSet::new(),
@@ -322,6 +325,11 @@ impl SharedRaft {
         };
         self.0.taken.fetch_add(1, Ordering::Relaxed);
         Ok(RaftBatch { role, messages, snapshot, committed, confirmed, leader_contact, log })
+    }
+
+    /// A passive member votes, but does not lead.
+    pub(super) fn set_passive(&self, is_passive: bool) {
+        self.lock().is_passive = is_passive;
     }
 
     /// Ignores messages from these members from now on.

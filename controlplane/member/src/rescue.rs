@@ -10,9 +10,11 @@ pub(super) mod descriptors;
 
 use super::raft::storage::{RecoveredMember, open_state, replace_all};
 use super::{Member, MemberDisks, MemberError, MemberOptions, MemberOutput, Now};
+use crate::poison::entries::HeldEntries;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_controlplane_core::state::command::{StoreLocation, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::rescue::RescueDeclaration;
+use ashlar_env::crash::{CrashNote, CurrentWork, EntryMark, test_poison};
 use ashlar_env::meta::MetaStore;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, ZoneId};
@@ -115,17 +117,18 @@ pub fn rescue(
     request: &RescueRequest,
     dry_run: bool,
 ) -> Result<RescueResult, RescueError> {
-    rescue_as_of(options, disks, (request, None), dry_run)
+    rescue_as_of(options, disks, (request, None, &[]), dry_run)
 }
 
-/// The same with the revision of an unpacked backup, whose log begins far beyond that.
+/// The same with the revision of an unpacked backup, whose log begins far beyond that, and without the entries
+/// that the member has crashed on.
 ///
 /// # Errors
 /// See [`RescueError`].
 pub fn rescue_as_of(
     options: &MemberOptions,
     disks: MemberDisks,
-    (request, backed_up): (&RescueRequest, Option<u64>),
+    (request, backed_up, crashes): (&RescueRequest, Option<u64>, &[CrashNote]),
     dry_run: bool,
 ) -> Result<RescueResult, RescueError> {
     let id = options.raft.id;
@@ -133,7 +136,8 @@ pub fn rescue_as_of(
     let raft = RaftOptions { start: StartMode::Again, ..options.raft.clone() };
     let open = PersistentState::open(&raft, disks.log, disks.snapshots);
     let mut persistent = open.map_err(MemberError::from)?;
-    let (mut state, revision, unsure) = known(options.zone, &persistent, disks.meta.as_ref())?;
+    let (mut state, revision, unsure) =
+        known(options.zone, &persistent, disks.meta.as_ref(), crashes)?;
     if state.zone_key().is_none() {
         return Err(RescueError::Blank);
     }
@@ -184,10 +188,12 @@ fn known(
     zone: ZoneId,
     persistent: &PersistentState,
     meta: &dyn MetaStore,
+    crashes: &[CrashNote],
 ) -> Result<(ZoneState, u64, usize), MemberError> {
     let RecoveredMember { mut state, applied, .. } = open_state(zone, persistent, meta)?;
     let (committed, unsure) = persistent.entries_after(applied);
     let (mut left_out, revision) = (0, committed.last().map_or(applied, |entry| entry.index));
+    let poison = HeldEntries::poison_among([&committed[..], &unsure].concat(), crashes);
     let known = committed.into_iter().map(|entry| (entry, true));
     for (entry, is_sure) in known.chain(unsure.into_iter().map(|entry| (entry, false))) {
         if entry.data.is_empty() {
@@ -196,8 +202,13 @@ fn known(
         let index = entry.index;
         let command = ZoneCommand::decode(&entry.data)
             .map_err(|cause| MemberError::Command { index, cause })?;
-        if is_sure || command.action.is_kept_in_rescue() {
-            state.apply(&command);
+        if !poison.contains(&index) && (is_sure || command.action.is_kept_in_rescue()) {
+            // If this crashes, the next rescue leaves the entry out.
+            let entry = Some(EntryMark { index, command: command.action.name(), is_new: false });
+            CurrentWork { call: None, entry }.run(|| {
+                test_poison("command", &command.action);
+                state.apply(&command)
+            });
         } else {
             left_out += 1;
         }

@@ -16,6 +16,7 @@ macro_rules! ask {
 
 mod attachments;
 mod calls;
+mod cells;
 mod crashes;
 mod damage;
 mod due;
@@ -28,6 +29,7 @@ mod maps;
 mod members;
 mod operations;
 mod placement;
+mod poison;
 mod reads;
 mod recycle_bin;
 mod remirror;

@@ -115,6 +115,10 @@ impl<'a> View<'a> {
         };
         v1::Volume {
             id: volume.id.to_string(),
+            part_of: Some(self.state.part_of())
+                .filter(|zone| *zone != volume.id.zone)
+                .map(|zone| zone.to_string())
+                .unwrap_or_default(),
             name: volume.name.clone(),
             geometry: Some(self.state.visible_geometry(volume).into()),
             copies_wanted: volume.copies_wanted.into(),
@@ -496,6 +500,8 @@ impl Member {
                 .unwrap_or_default(),
             network_turn: Some(self.shown_turn(now)).filter(|turn| turn.change != 0),
             faults: self.shown_faults(now),
+            poison: self.shown_poison(),
+            directory_faults: self.directory_faults(),
             unfit_standbys: self.unfit_standbys(now),
             mixed_master_keys: self.mixed_master_keys(),
             ..Default::default()
@@ -511,6 +517,7 @@ impl Member {
         let rescue = self.rescue_summary(now).map(Box::new);
         let (view, raft) = (self.view(now), self.raft.status());
         let status = v1::GetStatusResponse {
+            part_of: self.directory.part_of(self.zone()),
             health,
             trust: self.trust_summary(now),
             config: self.settings(false),

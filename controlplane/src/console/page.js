@@ -206,11 +206,14 @@ function openPage() {
   Promise.allSettled([updateTables(), updateIncidents()]);
 }
 
-/** @param {string} name */
-function addZone(name) {
+/**
+ * @param {string} name
+ * @param {string} title
+ */
+function addZone(name, title) {
   const colour = `zone-${zones.length % 4}`;
   const state = element("span", "");
-  const button = byId("zones").appendChild(element("button", "", element("span", colour, "● "), `zone ${name} `, state));
+  const button = byId("zones").appendChild(element("button", "", element("span", colour, "● "), `${title} `, state));
   button.addEventListener("click", () => {
     location.hash = `/${name}`;
   });
@@ -239,12 +242,12 @@ function addZone(name) {
 }
 
 repeat(1000, async () => {
-  /** @type {{server: string, zone: string, zones: string[]} | undefined} */
+  /** @type {{server: string, zone: string, zones: string[], titles: string[]} | undefined} */
   const region = await get("region").catch(() => undefined);
   document.body.classList.toggle("lost", !region);
   byId("server").textContent = region?.server ?? "This member does not answer: what you see is old. Any other member serves this page too.";
   if (!region || zones.length) return;
-  region.zones.forEach(addZone);
+  for (const [at, name] of region.zones.entries()) addZone(name, region.titles[at]);
   ownZone = region.zone;
   addEventListener("hashchange", openPage);
   byId("span").addEventListener("change", showPlots);

@@ -19,8 +19,9 @@ impl Gateway {
         context: &CallContext,
         request: Request,
     ) -> Result<Reply, Status> {
+        let all = if request.project().is_some() { self.first_cells() } else { self.all() };
         let each = |request: &(dyn Fn(String) -> Request + Sync)| {
-            Vec::from_iter(self.all().into_iter().map(|zone| (zone, request(zone.to_string()))))
+            Vec::from_iter(all.iter().map(|&zone| (zone, request(zone.to_string()))))
         };
         let mut isolated = None;
         let requests = match request {
@@ -48,8 +49,10 @@ impl Gateway {
         };
         let mut parts = self.call_zones(requests, context).await;
         // A zone is isolated because it does not answer.
-        if parts.len() > 1 {
-            parts.retain(|(zone, _)| Some(*zone) != isolated);
+        if self.first_cells().len() > 1 {
+            parts.retain(|(zone, _)| {
+                Some(*zone) != isolated && Some(self.directory().zone_of(*zone)) != isolated
+            });
         }
         confirmed(parts)
     }
@@ -59,7 +62,7 @@ impl Gateway {
         context: &CallContext,
         request: &v1::ReserveCapacityRequest,
     ) -> Result<Reply, Status> {
-        let mut zones = self.project_in(context, &request.project, self.all()).await?;
+        let mut zones = self.project_in(context, &request.project, self.first_cells()).await?;
         // A zone binds the token to its share. Since an earlier call, the project may have got volumes in other zones.
         // Or it was new then, and the call has reached only some zones.
         let earlier: [fn(&mut v1::ProjectCapacity); 2] = [|it| it.volumes = 0, |it| it.units = 0];
@@ -116,7 +119,7 @@ impl Gateway {
             return Err(api_error::invalid("times", "a number from 0.001 to 10000").into());
         }
         let zones = match request.zone.as_str() {
-            "" | EVERY_ZONE => self.all(),
+            "" | EVERY_ZONE => self.first_cells(),
             _ => vec![self.known(request.zone)?],
         };
         let zones = self.project_in(context, &project, zones).await?;
@@ -151,7 +154,7 @@ impl Gateway {
         parts.into_iter().map(read).collect()
     }
 
-    fn known(&self, zone: String) -> Result<ZoneId, ApiError> {
+    pub(super) fn known(&self, zone: String) -> Result<ZoneId, ApiError> {
         let known = zone.parse().ok().filter(|zone| self.all().contains(zone));
         known.ok_or_else(|| RouteError::Unknown(zone).to_error(self.zone, &self.names()))
     }

@@ -15,16 +15,21 @@ use tonic::Status;
 /// Default page size, in volumes.
 const PAGE_DEFAULT: usize = 100;
 
+/// Most cells that are asked for volumes at once. The next ones are asked only if the page has room left.
+const ASKED_AT_ONCE: usize = crate::member::ZONES_MAX;
+
 /// A list of all zones.
 #[derive(Debug)]
 pub(super) struct ListOfAllZones {
     request: Request,
+    /// Those that have yet to answer.
     zones: Vec<ZoneId>,
+    parts: Vec<ZoneCall>,
 }
 
 impl ListOfAllZones {
     pub(super) const fn new(request: Request, zones: Vec<ZoneId>) -> Self {
-        Self { request, zones }
+        Self { request, zones, parts: Vec::new() }
     }
 
     pub(super) fn begin(&self) -> GatewayStep {
@@ -43,7 +48,7 @@ impl ListOfAllZones {
                 };
                 let begins = |zone: &ZoneId| after.is_none_or(|after| *zone >= after.zone);
                 let page = |zone| (zone, Request::ListVolumes(page_of(request, zone, after)));
-                GatewayStep::Each(zones.filter(begins).map(page).collect())
+                GatewayStep::Each(zones.filter(begins).take(ASKED_AT_ONCE).map(page).collect())
             }
             Request::ListNodes(request) => GatewayStep::Each(
                 zones.map(|zone| (zone, Request::ListNodes(request.clone()))).collect(),
@@ -54,11 +59,20 @@ impl ListOfAllZones {
         }
     }
 
-    pub(super) fn heard(&self, parts: Vec<ZoneCall>) -> GatewayStep {
-        GatewayStep::Done(match &self.request {
-            Request::ListVolumes(request) => merge(parts, request.page_size),
-            _nodes => nodes(parts),
-        })
+    pub(super) fn heard(&mut self, parts: Vec<ZoneCall>) -> GatewayStep {
+        let Request::ListVolumes(request) = &self.request else {
+            return GatewayStep::Done(nodes(parts));
+        };
+        self.zones.retain(|zone| parts.last().is_some_and(|(last, _)| zone > last));
+        self.parts.extend(parts);
+        let is_last = |(_, part): &ZoneCall| matches!(part, Ok(Reply::ListVolumes(page)) if !page.next_page_token.is_empty());
+        if self.zones.is_empty() || self.parts.iter().any(is_last) {
+            return GatewayStep::Done(merge(std::mem::take(&mut self.parts), request.page_size));
+        }
+        match merge(self.parts.clone(), request.page_size) {
+            Ok(Reply::ListVolumes(page)) if page.next_page_token.is_empty() => self.begin(),
+            full => GatewayStep::Done(full),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use ashlar_env::task::spawn_named;
 use ashlar_proto::connector::Transport;
 use ashlar_types::ZoneId;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -28,9 +29,9 @@ impl KnownZones {
     ) -> Result<Self, Error> {
         let (configured, reach, mut members) =
             (configured.clone(), Arc::clone(reach), member.members_watch());
-        let routes = move |registered: &ZoneAddresses,
-                           probes: &CancellationToken|
-              -> Result<ZoneRoutes, Error> {
+        let (stop, mut kept) = (stop.clone(), BTreeMap::new());
+        // A change in one zone leaves the connections and breakers of the others as they are.
+        let mut routes = move |registered: &ZoneAddresses| -> Result<ZoneRoutes, Error> {
             let mut all = registered.clone();
             for (zone, addresses) in configured.iter().filter(|(zone, _)| **zone != own) {
                 let known = all.entry(*zone).or_default();
@@ -38,25 +39,31 @@ impl KnownZones {
                 known.extend_from_slice(addresses);
             }
             all.retain(|zone, _| registered.get(zone).is_none_or(|members| !members.is_empty()));
-            let route = |(zone, addresses): (ZoneId, Vec<String>)| {
-                Ok((zone, ZoneRoute::new(zone, &addresses, &*reach, probes)?))
-            };
-            all.into_iter().map(route).collect::<Result<_, _>>().map(Arc::new)
+            kept.retain(|(zone, addresses), _| all.get(zone) == Some(addresses));
+            for (zone, addresses) in all {
+                if let Entry::Vacant(place) = kept.entry((zone, addresses.clone())) {
+                    let probes = stop.child_token();
+                    place.insert((
+                        ZoneRoute::new(zone, &addresses, &*reach, &probes)?,
+                        probes.drop_guard(),
+                    ));
+                }
+            }
+            Ok(Arc::new(
+                kept.iter().map(|((zone, _), (route, _probes))| (*zone, route.clone())).collect(),
+            ))
         };
-        let (mut registered, mut probes) =
-            (members.borrow().other_zones.clone(), stop.child_token());
-        let (sender, others) = watch::channel(routes(&registered, &probes)?);
-        let stop = stop.clone();
+        let mut registered = members.borrow().other_zones.clone();
+        let (sender, others) = watch::channel(routes(&registered)?);
         drop(spawn_named("other-zones", async move {
             while let Ok(news) = members
                 .wait_for(|news| news.other_zones != registered)
                 .await
                 .map(|news| news.other_zones.clone())
             {
-                std::mem::replace(&mut probes, stop.child_token()).cancel();
                 registered = news;
                 // The zone has checked these addresses.
-                routes(&registered, &probes).map(|routes| sender.send_replace(routes)).ok();
+                routes(&registered).map(|routes| sender.send_replace(routes)).ok();
             }
         }));
         Ok(Self(others))

@@ -88,6 +88,7 @@ impl ZoneRoute {
             cause: open.map_or_else(String::new, |since| {
                 format!("it has not answered for {} s", now().since(since).as_secs())
             }),
+            ..Default::default()
         }
     }
 

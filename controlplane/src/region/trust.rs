@@ -241,9 +241,22 @@ impl Gateway {
                 self.unrecorded.lock().shown.clear();
             }
             if !self.credentials.is_plain() {
+                // Not every cell with every other: a first cell passes on what it has learned.
+                let (directory, own) = (self.directory(), self.zone);
+                let is_peer = |cell: &ZoneId| {
+                    [*cell, own].contains(&directory.zone_of(*cell))
+                        || *cell == own
+                        || self
+                            .unrecorded
+                            .lock()
+                            .queues
+                            .get(cell)
+                            .is_some_and(|queue| !queue.is_empty())
+                };
                 known = self
                     .all()
                     .into_iter()
+                    .filter(is_peer)
                     .map(|zone| (zone, known.remove(&zone).unwrap_or_default()))
                     .collect();
                 join_all(known.iter_mut().map(|(zone, known)| self.exchange_with(*zone, known)))

@@ -188,6 +188,8 @@ fn cause_of_loss(error: &MemberError) -> Option<String> {
         | MemberError::Command { .. }
         | MemberError::Thread(_)
         | MemberError::Level(_)
+        | MemberError::Halted(_)
+        | MemberError::Diverged(_)
         | MemberError::Removed { .. } => false,
     };
     lost.then(|| error.to_string())

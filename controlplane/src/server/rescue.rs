@@ -6,6 +6,7 @@ use crate::config::{CheckedConfig, MemberSettings};
 use crate::member::{self, RescueError, RescueRequest, RescueResult, ZoneBackup};
 use crate::server::{ServerError, open_disks};
 use anyhow::{Context, ensure};
+use ashlar_env::crash::{self, CrashNote};
 use ashlar_env::listener;
 use ashlar_proto::connector::transport;
 use ashlar_tls::{
@@ -123,14 +124,17 @@ fn rescue_checked(
         return Err(RescueError::Runs(checked.member.raft.id).into());
     }
     let disks = open_disks(checked)?;
-    let planned = member::rescue(&checked.member, disks.clone(), request, true)?;
+    crash::note_in(&checked.data_dir, &ashlar_proto::v1::Build::current().word());
+    let crashes = CrashNote::parse_all(&crash::notes_in(&checked.data_dir));
+    let planned =
+        member::rescue_as_of(&checked.member, disks.clone(), (request, None, &crashes), true)?;
     if let Some((member, address)) = runtime.block_on(answering(&planned.removed)) {
         return Err(RescueError::Lives(member, address).into());
     }
     if dry_run {
         return Ok(planned);
     }
-    Ok(member::rescue_as_of(&checked.member, disks, (request, backed_up), false)?)
+    Ok(member::rescue_as_of(&checked.member, disks, (request, backed_up, &crashes), false)?)
 }
 
 /// A lost member whose address keeps accepting connections. A killed process's address accepts them only until the

@@ -97,8 +97,13 @@ impl v1::node_service_server::NodeService for NodeReceiver {
 fn for_node(node: NodeId, zone: &MemberAddresses) -> v1::ConfigValues {
     let values = zone.config.iter().filter(|(key, _)| key.starts_with("node."));
     let hint = zone.fault_hint(&node.to_string()).map(|hint| (drill::HINT_KEY.to_owned(), hint));
+    let poison = zone.poison.hint(node).map(|hint| (ashlar_env::crash::HINT_KEY.to_owned(), hint));
     v1::ConfigValues {
-        values: values.map(|(key, value)| (key.clone(), value.clone())).chain(hint).collect(),
+        values: values
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .chain(hint)
+            .chain(poison)
+            .collect(),
     }
 }
 
@@ -184,6 +189,17 @@ async fn listen(
                 return;
             }
         };
+        if let Some(v1::node_up::Message::Registration(last)) = &mut wire.message
+            && !last.crashes.is_empty()
+        {
+            member
+                .of_node(MemberInput::NodeCrashed {
+                    session,
+                    notes: std::mem::take(&mut last.crashes),
+                })
+                .await;
+            return;
+        }
         if let Some(v1::node_up::Message::Heartbeat(beat)) = &mut wire.message {
             if let Some(totals) = beat.io {
                 io.add(reported.replace(totals).unwrap_or(totals), totals);

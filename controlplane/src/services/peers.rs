@@ -123,6 +123,7 @@ async fn stream(
     let hello = || RaftEnvelope {
         address: pair.address.clone(),
         build: Some(v1::Build::current()),
+        crashes: member.members().poison.own_notes.clone(),
         file_config: Some(v1::ConfigValues { values: member.members().file_config.clone() }),
         ..pair.envelope()
     };
@@ -133,7 +134,7 @@ async fn stream(
         RaftEnvelope { installation: installation.unwrap_or_default(), ..envelope }
     }));
     tokio::pin!(exchange);
-    let mut batch = Vec::new();
+    let (mut batch, mut last_note) = (Vec::new(), ashlar_env::crash::last_note());
     // The peer gets this member's address before there is any message: a removed member may never
     // send one.
     let mut idle = tokio::time::interval(HELLO_EVERY);
@@ -148,6 +149,13 @@ async fn stream(
                     }
                 }
                 return ConnectionEnd::Broken;
+            }
+            Ok(()) = last_note.changed() => {
+                let mut last = hello();
+                last.crashes.push(last_note.borrow().clone());
+                // The peer answers when it has read the stream to its end.
+                drop(tokio::join!(async move { sender.send(last).await.is_ok() }, exchange));
+                return ConnectionEnd::NothingToSend;
             }
             _ = idle.tick() => {
                 // If the queue is full, other envelopes are already in flight.
@@ -304,6 +312,8 @@ impl RaftReceiver {
                 envelope.file_config.clone().filter(|_| foreign.is_none())
             {
                 self.member.input(MemberInput::PeerConfig { peer, file: values });
+                self.member
+                    .input(MemberInput::PeerCrashed { peer, notes: envelope.crashes.clone() });
             }
         }
         let Some((theirs, ours)) = foreign else { return Ok(()) };

@@ -48,6 +48,17 @@ impl ZoneReplies {
         zones.peek().is_some() && zones.all(|zone| zone.name != name)
     }
 
+    /// `zone a`, or `zone a, cell a2`.
+    pub(super) fn title(&self, cell: &str) -> String {
+        let known = self
+            .members
+            .values()
+            .flatten()
+            .flat_map(|report| &report.answer.zones)
+            .find(|one| one.name == cell);
+        v1::Zone::title(cell, known.map_or("", |one| &one.part_of))
+    }
+
     /// What the member at this `ip:port` runs, if it has answered.
     pub fn build_at(&self, address: &str) -> Option<v1::Build> {
         let report = self.members.get(&Address::url(address))?.as_ref().ok()?;
@@ -97,7 +108,12 @@ fn ask_with(
             .flat_map(|report| report.answer.zones.iter().map(|zone| zone.name.clone()))
             .collect();
         if let Some(only) = only {
-            names = BTreeSet::from([only.to_owned()]);
+            names = members
+                .values()
+                .flatten()
+                .flat_map(|report| report.answer.cells_of(only))
+                .chain([only.to_owned()])
+                .collect();
         }
         let ways: Vec<_> = names.iter().map(|zone| way_to(zone, control, &members)).collect();
         let asks = names.iter().zip(&ways).map(|(zone, way)| status_of(way, zone, within));
@@ -160,7 +176,8 @@ async fn call_member(address: &str) -> Result<MemberReport, String> {
     let answer = alone
         .call("ask a member", MEMBER_WITHIN, &v1::ListZonesRequest {})
         .await
-        .map_err(|failure| failure.innermost_cause())?;
+        .map_err(|failure| failure.innermost_cause())?
+        .with_cells();
     let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     let here = before.saturating_add(took / 2);
     let ahead = i128::from(answer.now_unix_millis) - i128::from(here);
@@ -216,6 +233,18 @@ pub(super) fn checks(answers: &ZoneReplies) -> Vec<DoctorCheck> {
     if !reports.is_empty() {
         checks.extend([reach(&reports), zone_map(&reports), clocks(&reports), releases(answers)]);
     }
+    let halted = reports
+        .values()
+        .map(|report| &report.answer)
+        .filter(|answer| !answer.halted.is_empty() && answers.zones.contains_key(&answer.zone));
+    checks.extend(halted.map(|answer| {
+        DoctorCheck::failure(
+            "ZONE_POISON",
+            &answers.title(&answer.zone),
+            answer.halted.clone(),
+            "start all members; see \"A member is halted\" in docs/operate/poison.md",
+        )
+    }));
     let mutes = || {
         answers
             .zones
@@ -425,6 +454,7 @@ mod tests {
             members: vec![(*member).to_owned()],
             reachable: true,
             cause: String::new(),
+            ..Default::default()
         });
         let answer = v1::ListZonesResponse {
             zone: zone.to_owned(),
@@ -432,6 +462,7 @@ mod tests {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             build: Some(v1::Build::current()),
             now_unix_millis: 1,
+            ..Default::default()
         };
         MemberReport { answer, ahead_millis: 0, round_trip_millis: 4 }
     }

@@ -19,7 +19,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 pub(super) fn checks(answers: &ZoneReplies, configs: Option<&Configs>) -> Vec<DoctorCheck> {
     let mut checks = Vec::new();
     for (name, answer) in &answers.zones {
-        let about = &format!("zone {name}");
+        let about = &answers.title(name);
         if answers.forbidden.contains(name) {
             let why =
                 "this certificate may not ask for its health; see `ashlar volume health VOLUME`";

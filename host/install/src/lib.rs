@@ -3,6 +3,7 @@
 //! Each step looks at what is already there, so a command can be repeated after an interruption.
 
 mod addresses;
+mod cells;
 mod certificates;
 mod files;
 mod refresh;
@@ -46,6 +47,9 @@ pub struct HostOptions {
 pub struct JoinedView {
     /// The zone's name.
     pub zone: String,
+    /// If the zone has several cells: its name. `zone` is then the cell's.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub part_of: String,
     /// The member that it runs.
     pub member: Option<u64>,
     /// The node that it runs.
@@ -62,7 +66,7 @@ fn refusal(kind: FailureKind, why: impl std::fmt::Display) -> Failure {
 }
 
 fn zones(control: &ZoneClient) -> Result<Vec<String>, Failure> {
-    Ok(control.zones()?.zones.into_iter().map(|zone| zone.name).collect())
+    Ok(control.zones()?.with_cells().zones.into_iter().map(|zone| zone.name).collect())
 }
 
 /// Starts a new installation. `within` limits each call.
@@ -96,13 +100,13 @@ pub fn init(zone: ZoneId, host: &HostOptions, within: Duration) -> Result<Joined
     setup.invite(joined)
 }
 
-/// Joins a zone, or starts it. `given` is a token or the address of a member.
+/// Joins a zone or a cell of it, or starts that. `given` is a token or the address of a member.
 ///
 /// # Errors
 /// If the options do not fit this host, or a step fails.
 pub fn join(
     given: &str,
-    zone: Option<ZoneId>,
+    (zone, cell): (Option<ZoneId>, Option<ZoneId>),
     host: &HostOptions,
     within: Duration,
 ) -> Result<JoinedView, Failure> {
@@ -132,14 +136,17 @@ pub fn join(
         enrolment.control(&members)?,
         host.address.clone().map_or_else(towards, Ok::<_, Failure>)?,
     );
-    let zone = zone.or(files.node.as_ref().map(|node| node.zone));
+    let new_cell_of =
+        cell.map(|cell| cells::zone_of_new(&region, zone, cell)).transpose()?.flatten();
+    let zone = cell.or(zone).or(files.node.as_ref().map(|node| node.zone));
     let (setup, zones) = (HostSetup { enrolment, host, own }, zones(&region)?);
-    let joined = match zone {
+    let mut joined = match zone {
         Some(zone) if !zones.contains(&zone.to_string()) => {
             setup::check_founder(zone, &setup.own, host, &files, setup.enrolment.has_tls())?;
             ashlar_admin::internal::warn(&format!(
-                "starting the new zone {zone}, as the region has only {}. If that is a typo, stop this host's \
+                "starting the new {} {zone}, as the region has only {}. If that is a typo, stop this host's \
                  services and run `ashlar zone remove {zone}` on another",
+                if cell.is_some() { "cell" } else { "zone" },
                 zones.join(", ")
             ));
             setup.found(zone)?
@@ -149,7 +156,12 @@ pub fn join(
                 .join(","),
         )?,
     };
-    if joined.member.is_some() {
+    if let Some(zone) = new_cell_of {
+        setup.share_settings(&joined, Some(&region.at(&setup::members_of(&region, &zone)?)))?;
+        ashlar_admin::connect::block_on(region.admin().add_cell(&zone, &joined.members))?;
+        files::write_zone(&zone)?;
+        joined.part_of = zone;
+    } else if joined.member.is_some() {
         setup.share_settings(&joined, (!zones.contains(&joined.zone)).then_some(&region))?;
         setup.introduce(&joined, &region, &zones)?;
     }
@@ -160,7 +172,7 @@ pub fn join(
 ///
 /// # Errors
 /// See [`join`].
-pub fn join_cell(
+pub fn join_regional(
     given: &str,
     zone: ZoneId,
     host: &HostOptions,
@@ -170,5 +182,5 @@ pub fn join_cell(
         rack: Some(ashlar_types::regional::rack_in(&zone.to_string())),
         ..host.clone()
     };
-    join(given, Some(ZoneId::REGIONAL), &host, within)
+    join(given, (Some(ZoneId::REGIONAL), None), &host, within)
 }

@@ -48,7 +48,8 @@ impl HostSetup<'_> {
                 continue;
             }
             let request = v1::SetConfigRequest {
-                zone: joined.zone.clone(),
+                zone: if joined.part_of.is_empty() { &joined.zone } else { &joined.part_of }
+                    .clone(),
                 key,
                 value: Some(value),
                 ..Default::default()

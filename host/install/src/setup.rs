@@ -147,10 +147,12 @@ impl HostSetup<'_> {
         let members = members_of(&control, "")?;
         files::write_endpoints(&members)?;
         files::write_known_members(&zone, &members)?;
-        place.or((zone != CELL).then_some(zone.as_str())).map(files::write_zone).transpose()?;
+        let part_of = control.zones()?.part_of;
+        let whole = if part_of.is_empty() { &zone } else { &part_of };
+        place.or((zone != CELL).then_some(whole.as_str())).map(files::write_zone).transpose()?;
         node.map(|_| files::write_control(&members)).transpose()?;
         HostService::Renewal.start()?;
-        Ok(JoinedView { zone, member, node, members, token: None })
+        Ok(JoinedView { zone, part_of, member, node, members, token: None })
     }
 
     fn start(&self, service: HostService, subject: Subject) -> Result<(), Failure> {
@@ -200,8 +202,14 @@ impl HostSetup<'_> {
                 )
             };
         let own = self.enrolment.control(&joined.members.join(","))?;
-        for other in zones.iter().filter(|other| **other != joined.zone) {
-            register(&own, &joined.zone, other, members_of(region, other)?)?;
+        let first_cells = region.zones()?.zones;
+        // Cells pass on their members with the directory.
+        for other in
+            zones.iter().filter(|other| **other != joined.zone && joined.part_of.is_empty())
+        {
+            if first_cells.iter().any(|first| first.name == *other) {
+                register(&own, &joined.zone, other, members_of(region, other)?)?;
+            }
             register(region, other, &joined.zone, joined.members.clone())?;
         }
         Ok(())

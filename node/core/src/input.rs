@@ -111,6 +111,8 @@ pub enum NodeInput {
     Control(Order),
     /// The feature level of the zone. Until it is known, the core assumes the lowest.
     Level(FeatureLevel),
+    /// The volumes that crash nodes. See [`crate::DataCore::must_reconnect`].
+    Contain(alloc::collections::BTreeSet<VolumeId>),
     /// Space usage of a store.
     Space {
         /// The store.

@@ -30,11 +30,11 @@ use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
 use crate::urgency::Fills;
 use crate::volume_queues::VolumeQueues;
-use alloc::boxed::Box;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::level::{Feature, FeatureLevel};
-use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Relayed, ReplicaReport};
+use ashlar_types::message::cluster::ReplicaReport;
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
 use ashlar_types::message::marks::MarkedAdoption;
 use ashlar_types::pace::Pace;
@@ -54,6 +54,8 @@ mod copies;
 mod cuts;
 mod first_writes;
 mod inspect;
+mod orders;
+mod poison;
 mod queues;
 mod reads;
 mod replica_lifecycle;
@@ -118,6 +120,9 @@ pub struct DataCore {
     snapshots: Snapshots,
     guard: RestoreGuard,
     strangers: StrangerMessages,
+    poison: poison::ContainedVolumes,
+    /// See [`Self::note_work_with`].
+    note_work: fn(Option<VolumeId>, &'static str),
 }
 
 impl DataCore {
@@ -166,6 +171,8 @@ impl DataCore {
             snapshots: Snapshots::default(),
             guard: RestoreGuard::new(now, &recovered),
             strangers: StrangerMessages::default(),
+            poison: Default::default(),
+            note_work: |_, _| {},
         };
         let mut found = FoundReplicas::default();
         for (store, state) in &recovered {
@@ -229,10 +236,13 @@ impl DataCore {
         out: &mut NodeOutbox,
         act: impl FnOnce(&mut Replica, &mut Context<'_>),
     ) -> bool {
+        let note_work = self.note_work;
         let (replicas, mut common) = self.split(now, out);
         let Some(replica) = replicas.get_mut(&chunk) else { return false };
         let store = replica.store();
+        note_work(Some(chunk.volume), "replica");
         act(replica, &mut common.at(store));
+        note_work(None, "");
         common.tick_schedule.wake(replica);
         true
     }
@@ -285,6 +295,7 @@ impl DataCore {
         let is_tick = matches!(input, NodeInput::Tick);
         let is_in_batch = matches!(input, NodeInput::Frame { .. });
         self.dispatch(now, input, out);
+        (self.note_work)(None, "");
         let mut unseen = before;
         while self.begin_queued(now, unseen, out) && !is_in_batch {
             unseen = out.len();
@@ -321,6 +332,7 @@ impl DataCore {
             NodeInput::KnownPeers(nodes) => self.guard.known_peers = nodes,
             NodeInput::Snapshot(input) => self.on_snapshot(now, input, out),
             NodeInput::VolumeLimits(limits) => self.on_volume_limits(limits),
+            NodeInput::Contain(volumes) => self.contain(now, volumes, out),
             NodeInput::BatchEnd => self.on_batch_end(now, out),
             NodeInput::LinkUp { node, network, process } => {
                 self.networks.forget(Endpoint::Peer(node, network));
@@ -525,7 +537,7 @@ impl DataCore {
     }
 
     fn on_peer(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut NodeOutbox) {
-        if !self.is_valid_message(&message, out) {
+        if !self.admits_from_peer(&message) || !self.is_valid_message(&message, out) {
             return;
         }
         if self.must_wait(from, &message) {
@@ -564,33 +576,6 @@ impl DataCore {
         }
     }
 
-    /// Forwards messages of a peer that has no stream to the control plane, and handles those that a peer forwards
-    /// here.
-    fn on_relay(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut NodeOutbox) {
-        match message {
-            // Without a stream the message is dropped: the peer chooses another relay.
-            DataMessage::Relay { store, message } if self.uplink.is_open() => {
-                // Without a connection to the peer, its last known process may be outdated.
-                let process = self.peers.process(from).filter(|_| self.peers.reachable(from));
-                let start = process.map(|process| process.start);
-                let relayed = Relayed { node: from, store, start, message };
-                out.push(NodeEffect::Control(ControlUp::Relayed(relayed)));
-            }
-            DataMessage::Relayed { order } => {
-                let is_for_shell = matches!(
-                    order.message,
-                    ControlDown::Peers(_) | ControlDown::Members(_) | ControlDown::ZoneKey(_)
-                );
-                // A node with its own stream receives this there, and may already have something newer.
-                if is_for_shell && order.term >= self.control_term && !self.uplink.is_open() {
-                    out.push(NodeEffect::RelayedOrder(order.message.clone()));
-                }
-                self.on_order(now, *order, ConfigSource::Peer, out);
-            }
-            _other => {}
-        }
-    }
-
     /// Handles a new connection to a peer. Messages sent over the former one may be lost, unless it still works.
     fn on_route(&mut self, now: Time, change: RouteChange, out: &mut NodeOutbox) {
         let RouteChange { node, left } = change;
@@ -604,105 +589,13 @@ impl DataCore {
         self.resend_replies(now, node, out);
     }
 
-    /// Handles an order of the control plane. Orders of a deposed leader are ignored: their Raft term is lower than one
-    /// that was seen. The shell closes the stream to such a leader and finds the new one.
-    fn on_order(&mut self, now: Time, order: Order, source: ConfigSource, out: &mut NodeOutbox) {
-        if order.term < self.control_term {
-            return;
-        }
-        self.control_term = order.term;
-        self.on_control(now, order.message, source, out);
-    }
-
-    fn on_control(
-        &mut self,
-        now: Time,
-        message: ControlDown,
-        source: ConfigSource,
-        out: &mut NodeOutbox,
-    ) {
-        match message {
-            ControlDown::Configs(configs) => {
-                let is_relayed = !self.uplink.is_open();
-                for config in configs {
-                    if !self.is_valid_config(config.chunk, &config, out) {
-                        continue;
-                    }
-                    if let Some(replica) = self.replicas.get(&config.chunk) {
-                        let adopted = &replica.durable.config;
-                        self.searches.times.on_config(now, adopted, &config);
-                    }
-                    self.create_if_named(now, &config, source, out);
-                    self.with_replica(now, config.chunk, out, |replica, context| {
-                        if is_relayed && replica.adopted_durably.0 >= config.epoch {
-                            // The control plane has not received the report of this adoption, or has lost it
-                            // (`relay.rs`).
-                            context.dirty.insert(config.chunk);
-                        }
-                        replica.adopt(&config, context);
-                    });
-                    if source == ConfigSource::Stream {
-                        self.end_doubt(now, &config, out);
-                    }
-                    self.hear_strangers(now, config.chunk, out);
-                }
-            }
-            ControlDown::Erase(orders) => {
-                for (chunk, replica) in orders {
-                    self.erase(now, chunk, replica, out);
-                }
-            }
-            ControlDown::Peers(peers) => {
-                self.peers.listed = peers.iter().map(|peer| peer.node).collect();
-                let storeless = peers.iter().filter(|peer| peer.store == StoreId(0));
-                self.peers.storeless = storeless.map(|peer| peer.node).collect();
-                for peer in peers.iter().filter(|peer| peer.node != self.me.node) {
-                    self.peers.watch(now, peer.node);
-                }
-            }
-            ControlDown::Search(budget) => {
-                self.searches.set(now, budget);
-                self.copy_pace.set_zone_rate(now, budget.copy_bytes_per_second);
-            }
-            ControlDown::AskToFollow(chunks) => {
-                for (chunk, epoch) in chunks {
-                    self.with_replica(now, chunk, out, |replica, context| {
-                        if let ReplicaRole::Primary(primary) = &mut replica.role {
-                            primary.on_handover_request(epoch, &replica.durable, context);
-                        }
-                    });
-                }
-            }
-            ControlDown::TellConfigs(chunks) => {
-                let held = chunks.into_iter().filter_map(|chunk| self.held_config(chunk));
-                out.push(NodeEffect::Control(ControlUp::Configs(held.collect())));
-            }
-            ControlDown::Relay { to, message } => {
-                let order = Box::new(Order { term: self.control_term, message: *message });
-                let to = Endpoint::Peer(to, self.peers.network_in_use(to));
-                out.push(NodeEffect::Send { to, message: DataMessage::Relayed { order } });
-            }
-            ControlDown::Ended(volumes) => self.forget_ended(&volumes, out),
-            ControlDown::ProposalRefused { chunk, epoch, .. } => {
-                if let Some(Replica { role: ReplicaRole::Primary(primary), durable, .. }) =
-                    self.replicas.get_mut(&chunk)
-                {
-                    primary.on_proposal_refused(now, epoch, durable);
-                }
-            }
-            // The shell handles these: it admits clients and connects to members.
-            ControlDown::ZoneKey(_) | ControlDown::Members(_) => {}
-        }
-        self.report_changes(out);
-    }
-
     fn on_durable(&mut self, now: Time, store: StoreId, seq: JournalSeq, out: &mut NodeOutbox) {
         let Some(part) = self.stores.get_mut(store) else { return };
         let released = part.gate.release(seq);
         for effect in released.effects {
             out.push(effect);
         }
-        let mut mark = None;
+        let (mut mark, note_work) = (None, self.note_work);
         let (replicas, mut common) = self.split(now, out);
         let mut context = common.at(store);
         for (chunk, ack) in released.acks {
@@ -714,7 +607,9 @@ impl DataCore {
             let here = replicas.get_mut(&chunk).filter(|replica| replica.store() == store);
             // The primary stays on the schedule while it has anything in flight.
             if let Some(Replica { role: ReplicaRole::Primary(primary), durable, .. }) = here {
+                note_work(Some(chunk.volume), "replica");
                 primary.on_durable(durable, &mut context);
+                note_work(None, "");
             }
         }
         for (chunk, adopted) in released.adopted {
@@ -741,12 +636,15 @@ impl DataCore {
         let mut touched = core::mem::take(&mut self.touched);
         touched.sort_unstable();
         touched.dedup();
+        let note_work = self.note_work;
         let (replicas, mut common) = self.split(now, out);
         for chunk in touched.drain(..) {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let store = replica.store();
             if let ReplicaRole::Primary(primary) = &mut replica.role {
+                note_work(Some(chunk.volume), "replica");
                 primary.end_of_batch(&replica.durable, &mut common.at(store));
+                note_work(None, "");
             }
         }
         self.touched = touched;
@@ -760,9 +658,14 @@ impl DataCore {
 
     /// Lets the next queued primaries collect their followers' histories.
     fn begin_next_openings(&mut self, now: Time, out: &mut NodeOutbox) {
+        let contained = self.poison.volumes.clone();
         let (replicas, mut common) = self.split(now, out);
         while let Some(chunk) = common.openings.next(common.timing.openings_max) {
-            let Some(replica) = replicas.get_mut(&chunk) else { continue };
+            let Some(replica) =
+                replicas.get_mut(&chunk).filter(|_| !contained.contains(&chunk.volume))
+            else {
+                continue;
+            };
             let store = replica.store();
             let asks = match &mut replica.role {
                 ReplicaRole::Primary(primary) => {

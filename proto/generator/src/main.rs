@@ -28,15 +28,18 @@ const LATER: &[(&str, Option<&str>)] = &[
     ("InjectFault", None),
     ("ListGroups", None),
     ("ListIncidents", None),
+    ("PlaceProject", None),
     ("PostNotice", None),
     ("PublishVolume", None),
     ("RecordTrust", None),
+    ("ReleasePoison", None),
     ("ResumeZone", None),
     ("RewrapSnapshotKey", None),
     ("RewrapVolumeKey", None),
     ("RotateAuthority", None),
     ("SetConfig", None),
     ("SetGroup", None),
+    ("ShareCells", None),
     ("StageNetworkChange", None),
 ];
 

@@ -57,7 +57,14 @@ impl Repository {
         let folder = if name.is_empty() { "volumes".into() } else { name_folder(name) };
         let names = self.children(&folder).await?;
         let ids = names.iter().filter_map(|id| id.parse::<VolumeId>().ok());
-        Ok(ids.filter(|id| zone.is_empty() || id.zone.to_string() == zone).collect())
+        let (mut found, others): (Vec<_>, Vec<_>) =
+            ids.partition(|id| zone.is_empty() || id.zone.to_string() == zone);
+        if !others.is_empty() {
+            let cells = self.children(&["cells", zone].into_iter().collect()).await?;
+            found.extend(others.into_iter().filter(|id| cells.contains(&id.zone.to_string())));
+            found.sort();
+        }
+        Ok(found)
     }
 
     /// The snapshots of a project's volumes in one zone, with those that can still be undeleted.

@@ -28,9 +28,13 @@ const AT_RISK_MAX: usize = 64;
 impl SnapshotWorker {
     pub(super) async fn chores(&self, control: &ControlCalls) {
         let region = async {
-            loop {
-                sleep(if control.learn_installations().await { REGION_EVERY } else { LOOK_EVERY })
+            for round in 0_u64.. {
+                control
+                    .learn_installations(
+                        round.is_multiple_of(REGION_EVERY.as_secs() / LOOK_EVERY.as_secs()),
+                    )
                     .await;
+                sleep(LOOK_EVERY).await;
             }
         };
         tokio::join!(

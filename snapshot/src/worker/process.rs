@@ -40,7 +40,7 @@ pub async fn run(
     let zone = loop {
         match control.call(&v1::ListZonesRequest {}).await {
             Ok(region) => {
-                control.set_zones(&region.zones);
+                control.set_zones(&region.clone().with_cells().zones);
                 break region.zone;
             }
             Err(error) => tracing::debug!(%error, "waiting for the member"),

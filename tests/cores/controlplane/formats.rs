@@ -512,3 +512,33 @@ fn incidents_groups_turns_and_faults_are_written_as_version_26_has_them() {
         ZoneAction::ChangeFault { token: None, fault },
     );
 }
+
+#[test]
+fn crashes_and_cells_keep_their_bytes() {
+    use ashlar_controlplane_core::state::{cells::CellChange, crashes::CrashRecord};
+    let crash = CrashRecord {
+        process: "p".into(),
+        at_millis: 1,
+        culprit: "c".into(),
+        caller: "m".into(),
+        entry: 2,
+        is_skipped: true,
+        is_released: true,
+    };
+    holds(
+        "1b000900000000000000320001000000110000000a017010011a016322016d280230013801",
+        27,
+        ZoneAction::RecordCrashes { token: None, crashes: vec![crash] },
+    );
+    let change = CellChange {
+        zone: "a".into(),
+        cells: vec![Default::default()],
+        projects: [("p".into(), "b".into())].into(),
+        is_copy: true,
+    };
+    holds(
+        "1b000900000000000000330f0000000a016112001a060a01701201622001",
+        27,
+        ZoneAction::ChangeCells { change },
+    );
+}

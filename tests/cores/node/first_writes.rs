@@ -217,3 +217,22 @@ fn writes_to_parts_that_had_content_before_the_term_go_on_once_the_store_has_sai
     }
     assert_eq!(begun(&sent).len(), 32 - AT_ONCE);
 }
+
+#[test]
+fn a_contained_volume_takes_nothing_in_and_keeps_no_other_waiting() {
+    let mut node = serving_all(&[[2, 3], [2, 3]]);
+    assert_eq!(write_parts(&mut node, 0, 0..20), AT_ONCE);
+    node.feed(NodeInput::Contain([chunk().volume].into()));
+    assert_eq!(write_parts(&mut node, 1, 0..1), 0);
+    assert!(!node.core.must_reconnect(&[].into()));
+    ack(&mut node, 2, 0, 1);
+    assert!(node.core.must_reconnect(&[].into()), "a message is missing from that connection");
+    let newer = ChunkConfig { epoch: Epoch(2), ..config_of(0, [2, 3]) };
+    node.feed(order(ControlDown::Configs(vec![newer.clone()])));
+    assert_ne!(node.core.config(chunk_of(0)), Some(&newer));
+
+    node.feed(NodeInput::Contain([].into()));
+    assert_eq!(node.core.config(chunk_of(0)), Some(&newer));
+    node.feed(NodeInput::BatchEnd);
+    assert_eq!(write_parts(&mut node, 1, 0..20), AT_ONCE);
+}

@@ -9,6 +9,7 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
+mod cells;
 mod planned;
 
 use std::fs;

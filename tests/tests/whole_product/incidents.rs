@@ -2,6 +2,10 @@
 
 use super::world::{World, entries, require, text};
 
+const DRILL: &str = r#"about = "a restart"
+stall-max = "30s"
+step = [{ at = "1s", fault = "kill", of = "node:1", for = "1s" }]"#;
+
 pub(super) fn check(world: &mut World) -> Result<(), String> {
     let ids: Vec<_> =
         world.live_volumes().into_iter().map(|at| world.volumes[at].id.clone()).collect();
@@ -21,4 +25,35 @@ pub(super) fn check(world: &mut World) -> Result<(), String> {
         })?;
     }
     Ok(())
+}
+
+/// A network change, a drill and poison. They need a healthy zone, so they come before the steps at random.
+pub(super) fn disturb(world: &mut World) {
+    world.until(|world| {
+        // A stalled host looks like harm.
+        world.ask("network change --resume").ok();
+        world.ask("network change --nodes 1 --accept-problems --watch 10s --tolerate 5s --apply true --undo true")
+    });
+    world.must("config set drills.fault_seconds_max 60");
+    let file = world.path("drill.toml");
+    std::fs::write(&file, DRILL).unwrap();
+    world.until(|world| {
+        let ids = world
+            .list("volume list", "volumes")?
+            .iter()
+            .map(|one| format!(" --volumes {}", text(&one["id"])))
+            .collect::<String>();
+        world.ask(&format!(
+            "chaos drill --backend installed --file {file} --nodes 1 --minutes 5{ids}"
+        ))
+    });
+    world.must("config set drills.fault_seconds_max 0");
+
+    if !cfg!(debug_assertions) {
+        return;
+    }
+    world.cluster.poison("command bad-name");
+    world.cluster.refuses_soon("volume create bad-name --size 1MiB --copies 1", "POISONED");
+    world.cluster.poison("");
+    crate::poison::release_all(&world.cluster);
 }

@@ -97,7 +97,12 @@ impl World {
         self.cluster.stop();
         for log in fs::read_dir(self.path("log")).unwrap() {
             let text = fs::read_to_string(log.unwrap().path()).unwrap();
-            assert_eq!(text.lines().find(|line| line.contains("panicked")), None);
+            // The test has poisoned members itself.
+            assert_eq!(
+                text.lines()
+                    .find(|line| line.contains("panicked") && !line.contains("env/src/crash.rs")),
+                None
+            );
         }
     }
 

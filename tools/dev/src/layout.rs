@@ -54,6 +54,8 @@ pub(super) const CELL_NUMBER: u8 = 4;
 /// Its nodes, which stand in the three zones in turn, as its members do.
 pub(super) const CELL_NODES: u8 = 6;
 
+/// The further cells of the first zone. Their numbers follow the regional cell's.
+pub(super) const LATER_CELLS: [&str; 7] = ["a2", "a3", "a4", "a5", "a6", "a7", "a8"];
 /// Zones of a new cluster.
 pub const ZONES_DEFAULT: u8 = 3;
 
@@ -155,6 +157,8 @@ pub(crate) struct Sizes {
     pub(crate) netns: bool,
     /// Whether it gets a regional cell.
     pub(crate) regional: bool,
+    /// Cells of the first zone.
+    pub(crate) cells: Option<u8>,
 }
 
 impl ClusterSpec {
@@ -188,10 +192,15 @@ impl ClusterSpec {
     pub(crate) fn sizes(&self) -> [usize; 3] {
         let first = self.zones.first();
         [
-            self.zones.len(),
+            self.zones.len() - self.later_cells().count(),
             first.map_or(0, |zone| zone.members.len()),
             first.map_or(0, |zone| zone.nodes.len()),
         ]
+    }
+
+    /// The cells of the first zone, other than its first.
+    pub(crate) fn later_cells(&self) -> impl Iterator<Item = &ZoneEntry> {
+        self.zones.iter().filter(|zone| LATER_CELLS.contains(&&*zone.name))
     }
 
     /// Whether the cluster has the requested size.
@@ -202,19 +211,27 @@ impl ClusterSpec {
             wanted.is_none_or(|wanted| usize::from(wanted) == kept)
         };
         let has_nodes = |wanted: NodeCounts| {
-            let mut each = self.zones.iter().filter(|zone| zone.name != CELL).enumerate();
+            let mut each =
+                self.zones.iter().take(zones).filter(|zone| zone.name != CELL).enumerate();
             each.all(|(at, zone)| usize::from(wanted.of_zone(at)) == zone.nodes.len())
         };
         (has_cell || !wanted.regional)
             && is(wanted.zones, zones - usize::from(has_cell))
             && is(wanted.members, members)
+            && is(wanted.cells, 1 + self.later_cells().count())
             && wanted.nodes.is_none_or(has_nodes)
     }
 
     /// Member and node counts of its zones, formatted for display.
     pub(crate) fn members_and_nodes(&self) -> String {
         let [zones, members, nodes] = self.sizes();
-        let each = if zones == 1 { "" } else { " each" };
+        let each = if zones < self.zones.len() {
+            " in each cell"
+        } else if zones == 1 {
+            ""
+        } else {
+            " each"
+        };
         if self.zones.iter().all(|zone| zone.nodes.len() == nodes) {
             return format!("{members} members and {nodes} nodes{each}");
         }
@@ -334,7 +351,7 @@ impl Layout {
             self.read_cluster().map_err(|error| Failure::caused_by(what(), &error))?
         {
             if !cluster.has(sizes) {
-                let (zones, each) = (cluster.zones.len(), cluster.members_and_nodes());
+                let (zones, each) = (cluster.sizes()[0], cluster.members_and_nodes());
                 return Err(Failure::new(FailureKind::Conflict, what())
                     .because(format!("it has {zones} zones with {each}"))
                     .try_next("omit the sizes to run it, or use --dir for a new cluster"));
@@ -525,9 +542,16 @@ fn new_cluster(sizes: Sizes) -> anyhow::Result<ClusterSpec> {
     let mut ports = Ports::from_process();
     let networks = sizes.netns.then(DevNetworks::choose).transpose()?;
     let mut zones = Vec::new();
-    let count = usize::from(sizes.zones.unwrap_or(ZONES_DEFAULT));
-    for (zone, name) in
-        (1..).zip(ZONE_NAMES).take(count).chain(sizes.regional.then_some((CELL_NUMBER, CELL)))
+    let count =
+        usize::from(sizes.zones.unwrap_or(if sizes.cells.is_some() { 1 } else { ZONES_DEFAULT }));
+    let later = (CELL_NUMBER + 1..)
+        .zip(LATER_CELLS)
+        .take(sizes.cells.unwrap_or(1).saturating_sub(1).into());
+    for (zone, name) in (1..)
+        .zip(ZONE_NAMES)
+        .take(count)
+        .chain(sizes.regional.then_some((CELL_NUMBER, CELL)))
+        .chain(later)
     {
         let mut entry = ZoneEntry {
             name: name.to_owned(),
@@ -545,7 +569,11 @@ fn new_cluster(sizes: Sizes) -> anyhow::Result<ClusterSpec> {
         let nodes = if name == CELL {
             CELL_NODES
         } else {
-            sizes.nodes.unwrap_or(NODES_DEFAULT).of_zone(zones.len())
+            sizes.nodes.unwrap_or(NODES_DEFAULT).of_zone(if zone > CELL_NUMBER {
+                0
+            } else {
+                zones.len()
+            })
         };
         for id in 1..=nodes {
             let (primary, replication) = match &networks {
@@ -639,8 +667,14 @@ mod tests {
         fs::remove_dir_all(root).unwrap();
     }
 
-    const NO_SIZES: Sizes =
-        Sizes { zones: None, members: None, nodes: None, netns: false, regional: false };
+    const NO_SIZES: Sizes = Sizes {
+        zones: None,
+        members: None,
+        nodes: None,
+        netns: false,
+        regional: false,
+        cells: None,
+    };
 
     fn names(prefix: &str) -> (String, String) {
         (format!("{prefix}member-1"), format!("{prefix}node-4"))

@@ -6,6 +6,7 @@
 //!
 //! Where a function takes an `endpoint`, that is the `--endpoint` of a command.
 
+use ashlar_admin::connect::ZoneClient;
 use std::convert::Infallible;
 use std::fs;
 use std::io::Write;
@@ -70,6 +71,7 @@ pub struct DevOptions {
     pub members: Option<u8>,
     pub stores: Option<u8>,
     pub regional: bool,
+    pub cells: Option<u8>,
     pub small: bool,
     pub netns: bool,
     pub disks: bool,
@@ -103,11 +105,11 @@ pub fn run_cluster(arguments: &DevOptions, metrics: ServeMetrics) -> Result<(), 
     let began = Instant::now();
     let layout = Layout::new(&absolute(&arguments.dir)?);
     let _lock = layout.lock()?;
-    let DevOptions { zones, members, nodes, netns, regional, .. } = *arguments;
+    let DevOptions { zones, members, nodes, netns, regional, cells, .. } = *arguments;
     if netns {
         networks::check_rights()?;
     }
-    let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns, regional })?;
+    let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns, regional, cells })?;
     clocks::prepare(&layout, &cluster, arguments.clocks)?;
     releases::prepare(&layout, arguments.other_release.as_deref())?;
     certificates::issue_all(&layout, &cluster, arguments.tls).map_err(|error| {
@@ -236,12 +238,17 @@ async fn all_ready(layout: &Layout, cluster: &ClusterSpec) -> Result<(), Failure
         let held = zone.nodes.iter().filter(|node| is_held(zone.node_name(node))).count();
         readiness::wait(zone, held)
     });
-    futures::future::try_join_all(zones).await.map(drop)
+    futures::future::try_join_all(zones).await?;
+    let admin = ZoneClient::of(cluster.endpoints()).with_timeout(readiness::READY_WITHIN).admin();
+    for cell in cluster.later_cells().filter(|_| !layout.formed().exists()) {
+        admin.add_cell(layout::ZONE_NAMES[0], &cell.endpoints()).await?;
+    }
+    Ok(())
 }
 
 /// Summary of what is running, with addresses.
 fn welcome(layout: &Layout, cluster: &ClusterSpec, began: Instant) -> String {
-    let zones = cluster.zones.len();
+    let [zones, ..] = cluster.sizes();
     let mut text = format!(
         "{zones} {} ready after {:.1} s, with {}, in {}",
         if zones == 1 { "zone is" } else { "zones are" },
@@ -250,7 +257,8 @@ fn welcome(layout: &Layout, cluster: &ClusterSpec, began: Instant) -> String {
         layout.root().display()
     );
     for zone in &cluster.zones {
-        text.push_str(&format!("\n  zone {}: {}", zone.name, zone.endpoints().join(",")));
+        let kind = if layout::LATER_CELLS.contains(&&*zone.name) { "cell" } else { "zone" };
+        text.push_str(&format!("\n  {kind} {}: {}", zone.name, zone.endpoints().join(",")));
     }
     if let Some(networks) = &cluster.networks {
         let namespace = networks.namespace("PROCESS");
@@ -430,6 +438,7 @@ mod tests {
             nodes: Some(NodeCounts::each(1)),
             netns: false,
             regional: false,
+            cells: None,
         };
         let cluster = layout.open_cluster(sizes).unwrap();
         (layout, lock, cluster)

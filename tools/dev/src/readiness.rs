@@ -12,7 +12,7 @@ use super::layout::ZoneEntry;
 
 /// Time limit for a cluster to start. It takes less than 5 s on two idle cores; a loaded host may
 /// need more.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Interval between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

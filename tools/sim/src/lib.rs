@@ -39,6 +39,7 @@ pub use april::{April, AprilReport, OtherZones, Protections, Sample, replay_apri
 pub use ashlar_env::span::parse_span;
 pub use checker::Violation;
 pub use faults::kinds::{FaultKind, Kinds, UnknownKind};
+pub use region::cells::run_cells;
 pub use run::{InjectedBug, SimOptions, SimOutcome, Topology, run, run_logged, run_stepped};
 pub use scenario::{
     SimScenario, SimScenarioError, network_states, scenario, scenarios, truth_table,

@@ -12,10 +12,12 @@
 //! | `region/local.rs` | a call inside its target zone: the receiving member and the leader |
 //! | `region/callers.rs` | the workload of API calls |
 //! | `region/checker.rs` | checks that a fault in one zone does not affect the others |
+//! | `region/cells.rs` | the three as cells of one zone |
 //! | `region/april.rs` | April 2011 in one zone, and its effect on callers of the others |
 
 pub(crate) mod april;
 mod callers;
+pub(crate) mod cells;
 mod checker;
 mod gateway;
 mod local;

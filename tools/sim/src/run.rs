@@ -69,6 +69,8 @@ pub enum InjectedBug {
     SharedState,
     /// A snapshot worker takes every hold for intact.
     TrustHolds,
+    /// A cell takes a project before the first cell has given it away.
+    TakeProjectsEarly,
 }
 
 /// The kind of zone and load.

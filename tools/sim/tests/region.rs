@@ -87,3 +87,28 @@ fn what_another_zone_fails_at_and_this_one_remembers_is_caught() {
     let seeds = seeds_of_silence();
     must_break(scenario("region-members-hang").unwrap(), InjectedBug::SharedState, &seeds[..3]);
 }
+
+#[allow(clippy::unwrap_used, reason = "tests panic on failure")]
+fn cells(seed: u64, bug: InjectedBug) -> SimOutcome {
+    let kinds = "crash-member,cut-members,pause-member".parse().unwrap();
+    ashlar_sim::run_cells(SimOptions { kinds, bug, ..SimOptions::of_scene(Topology::Region, seed) })
+}
+
+#[test]
+fn a_project_has_one_cell_whatever_is_late_or_lost() {
+    let mut tally = ashlar_sim::Tally::default();
+    for seed in 0..seeds(4, 200) {
+        let outcome = cells(seed, InjectedBug::None);
+        assert_eq!(outcome.violations.first(), None, "seed {seed}");
+        tally.add(&outcome.tally);
+    }
+    for what in ["projects placed", "old directories", "volumes of projects"] {
+        assert!(tally.of(what) > 20, "{tally:?}");
+    }
+}
+
+#[test]
+fn a_cell_that_takes_a_project_early_is_caught() {
+    let outcome = cells(0, InjectedBug::TakeProjectsEarly);
+    assert_eq!(outcome.violations.first().map(|it| it.rule), Some("a project in two cells"));
+}

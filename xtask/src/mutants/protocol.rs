@@ -84,7 +84,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "an order of a lower control-plane term is refused",
-        changes: &[("node/core/src/machine.rs", "order.term < self.control_term", "false")],
+        changes: &[("node/core/src/machine/orders.rs", "order.term < self.control_term", "false")],
         noticed_by: &[NODE],
     },
     Mutant {

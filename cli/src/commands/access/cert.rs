@@ -183,7 +183,7 @@ fn rotate(control: &ZoneClient, force: bool) -> Result<NewAuthorityView, Failure
             warn(&said);
         }
     };
-    let zones = connect::block_on(admin.zones())?;
+    let zones = connect::block_on(admin.cells(None))?;
     connect::block_on(admin.rotate_authority(force, progress))?;
     Ok(NewAuthorityView { zones })
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::RegionCapacity;
 use crate::output::unreachable_zones::{self, MissingZone};
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct LedgerRow {
     zone: String,
     physical_bytes: u64,
@@ -22,6 +22,27 @@ struct LedgerRow {
     rebuild_bytes_per_second: Option<u64>,
     full_in_millis: Option<u64>,
     throughput_units: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    cells: Vec<Self>,
+}
+
+impl LedgerRow {
+    /// A volume must fit into one cell, and the zone counts as full when any cell is.
+    fn add(&mut self, cell: Self) {
+        self.physical_bytes += cell.physical_bytes;
+        self.quarantined_bytes += cell.quarantined_bytes;
+        self.allocated_bytes += cell.allocated_bytes;
+        self.headroom_bytes += cell.headroom_bytes;
+        self.reserved_bytes += cell.reserved_bytes;
+        self.free_bytes += cell.free_bytes;
+        self.written_bytes += cell.written_bytes;
+        self.throughput_units += cell.throughput_units;
+        self.fits_bytes = self.fits_bytes.max(cell.fits_bytes);
+        self.full_in_millis = self.full_in_millis.into_iter().chain(cell.full_in_millis).min();
+        self.rebuild_bytes_per_second =
+            self.rebuild_bytes_per_second.into_iter().chain(cell.rebuild_bytes_per_second).min();
+        self.cells.push(cell);
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -32,25 +53,37 @@ pub(super) struct LedgerList {
 
 impl LedgerList {
     pub(super) fn of(region: RegionCapacity) -> Result<Self, Failure> {
-        let zones = region.zones.into_iter().filter_map(|(zone, answer)| {
+        let is_one = region.zones.len() + region.missing.len() == 1;
+        let rows = region.zones.into_iter().filter_map(|(zone, answer)| {
             let ledger = answer.capacity?.ledger?;
-            Some(LedgerRow {
-                zone,
-                physical_bytes: ledger.physical,
-                quarantined_bytes: ledger.quarantined,
-                allocated_bytes: ledger.allocated,
-                headroom_bytes: ledger.headroom,
-                reserved_bytes: ledger.reserved,
-                free_bytes: ledger.free,
-                fits_bytes: ledger.fits,
-                written_bytes: ledger.written,
-                rebuild_bytes_per_second: Some(ledger.rebuild_bytes_per_second)
-                    .filter(|rate| *rate > 0),
-                full_in_millis: ledger.full_in_millis,
-                throughput_units: ledger.throughput_units,
-            })
+            Some((
+                answer.part_of,
+                LedgerRow {
+                    zone,
+                    physical_bytes: ledger.physical,
+                    quarantined_bytes: ledger.quarantined,
+                    allocated_bytes: ledger.allocated,
+                    headroom_bytes: ledger.headroom,
+                    reserved_bytes: ledger.reserved,
+                    free_bytes: ledger.free,
+                    fits_bytes: ledger.fits,
+                    written_bytes: ledger.written,
+                    rebuild_bytes_per_second: Some(ledger.rebuild_bytes_per_second)
+                        .filter(|rate| *rate > 0),
+                    full_in_millis: ledger.full_in_millis,
+                    throughput_units: ledger.throughput_units,
+                    cells: Vec::new(),
+                },
+            ))
         });
-        let zones: Vec<_> = zones.collect();
+        let mut zones = Vec::<LedgerRow>::new();
+        for (zone, row) in rows {
+            match zones.last_mut() {
+                _ if zone.is_empty() || is_one => zones.push(row),
+                Some(sum) if sum.zone == zone => sum.add(row),
+                _ => zones.push_mut(LedgerRow { zone, ..Default::default() }).add(row),
+            }
+        }
         if zones.is_empty() {
             let failure = Failure::new(FailureKind::Error, "show the ledger")
                 .because("a project's client sees only its project");
@@ -62,9 +95,12 @@ impl LedgerList {
 
 impl Show for LedgerList {
     fn table(&self) -> String {
-        let rows = self.zones.iter().map(|row| {
+        let rows = self.zones.iter().flat_map(|zone| {
+            [("", zone)].into_iter().chain(zone.cells.iter().map(|cell| ("  cell ", cell)))
+        });
+        let rows = rows.map(|(prefix, row)| {
             [
-                row.zone.clone(),
+                format!("{prefix}{}", row.zone),
                 size::show(row.physical_bytes),
                 size::show(row.quarantined_bytes),
                 size::show(row.allocated_bytes),

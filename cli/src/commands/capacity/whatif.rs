@@ -1,5 +1,6 @@
 //! `ashlar capacity whatif` and `require`.
 
+use ashlar_admin::connect::block_on;
 use std::collections::BTreeMap;
 
 use ashlar_admin::Failure;
@@ -242,14 +243,21 @@ pub(super) fn require(
     control: &ZoneClient,
     RequireArgs { any }: RequireArgs,
 ) -> Result<RequiredLossView, Failure> {
-    let (loss, zone) = (any.loss(), control.meant(any.zone)?);
+    let (loss, zone) = (
+        any.loss(),
+        any.zone.map_or_else(|| block_on(control.admin().zone_of(&control.meant(None)?)), Ok)?,
+    );
     let words = (loss != v1::CapacityLoss::default()).then(|| loss_words(&loss));
-    let request = v1::RequireSurvivalRequest {
-        zone: zone.clone(),
-        loss: Some(loss),
+    let request = |zone, dry_run| v1::RequireSurvivalRequest {
+        zone,
+        loss: Some(loss.clone()),
         client_token: client_token(),
-        dry_run: false,
+        dry_run,
     };
-    control.ask(&format!("set the loss that zone {zone} must survive"), &request)?;
+    let (what, cells) = (
+        format!("set the loss that zone {zone} must survive"),
+        block_on(control.cell_names(Some(&zone)))?,
+    );
+    block_on(control.admin().change_each(&what, &cells, request))?;
     Ok(RequiredLossView { zone, loss: words })
 }

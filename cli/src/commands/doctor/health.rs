@@ -24,11 +24,11 @@ pub(crate) struct HealthArgs {
     #[arg(long, global = true, add = completion::zones())]
     zone: Option<String>,
     #[command(subcommand)]
-    command: Option<MuteCommand>,
+    command: Option<HealthCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum MuteCommand {
+enum HealthCommand {
     /// Keep a check of a zone from counting in health, status, metrics and alerts for a time.
     Mute {
         /// The check, for example ZONE_NODES_UP.
@@ -39,6 +39,14 @@ enum MuteCommand {
         /// Why; shown in `health` and events.
         #[arg(long)]
         reason: Option<String>,
+        /// Validate, but change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Let in again a call, command or volume that has crashed processes (ZONE_POISON). It may crash them again.
+    Release {
+        /// As `ashlar health` names it.
+        culprit: String,
         /// Validate, but change nothing.
         #[arg(long)]
         dry_run: bool,
@@ -106,6 +114,19 @@ impl Show for MuteView {
                 duration::age(*left)
             ),
         }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct ReleasedView {
+    zone: String,
+    culprit: String,
+    dry_run: bool,
+}
+
+impl Show for ReleasedView {
+    fn table(&self) -> String {
+        format!("{} {} released", self.culprit, if self.dry_run { "would be" } else { "is" })
     }
 }
 
@@ -181,11 +202,24 @@ pub(crate) fn run(
     process::end_on_broken_pipe();
     let control = connect::find(global)?;
     if let Some(command) = arguments.command {
+        let zone =
+            arguments.zone.unwrap_or_else(|| control.default_zone().unwrap_or_default().to_owned());
+
         let (what, code, left_millis, reason, dry_run) = match command {
-            MuteCommand::Mute { code, lifetime, reason, dry_run } => {
+            HealthCommand::Mute { code, lifetime, reason, dry_run } => {
                 ("mute", code, lifetime, reason.unwrap_or_default(), dry_run)
             }
-            MuteCommand::Unmute { code, dry_run } => ("unmute", code, 0, String::new(), dry_run),
+            HealthCommand::Release { culprit, dry_run } => {
+                let request = v1::ReleasePoisonRequest {
+                    zone,
+                    culprit: culprit.clone(),
+                    dry_run,
+                    ..Default::default()
+                };
+                let zone = connect::block_on(control.admin().release_poison(request))?;
+                return output.show(&ReleasedView { zone, culprit, dry_run });
+            }
+            HealthCommand::Unmute { code, dry_run } => ("unmute", code, 0, String::new(), dry_run),
         };
         let mute = v1::HealthMute {
             code: code.trim().to_uppercase(),
@@ -193,8 +227,6 @@ pub(crate) fn run(
             reason,
             set_by: process::operator(),
         };
-        let zone =
-            arguments.zone.unwrap_or_else(|| control.default_zone().unwrap_or_default().to_owned());
         let request = v1::MuteHealthCheckRequest {
             zone,
             mute: Some(mute.clone()),

@@ -40,7 +40,7 @@ pub(super) async fn run(
     let v1::AcceptRepositoryResponse { id, location } = match calls {
         SnapshotCalls::Direct(_) => calls.ask(what, request).await?,
         SnapshotCalls::Zone(any) => {
-            let region = any.call(what, any.within(), &v1::ListZonesRequest {}).await?;
+            let region = any.call(what, any.within(), &v1::ListZonesRequest {}).await?.with_cells();
             let named = arguments.zone.as_deref().or(any.default_zone());
             let mut zones =
                 region.zones.iter().filter(|zone| named.is_none_or(|name| name == zone.name));

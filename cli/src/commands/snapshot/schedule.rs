@@ -119,7 +119,7 @@ pub(crate) fn run(
                 client_token,
                 dry_run,
             };
-            control.ask(&format!("delete schedule {name}"), &request)?;
+            connect::block_on(control.admin().delete_schedule(request))?;
             output.show(&DeletedSchedule { name, dry_run })
         }
     }

@@ -73,6 +73,9 @@ pub(super) fn run(
     let target = if arguments.regional {
         crate::commands::zone::regional_cell(zone)?
     } else {
+        if let Some(named) = &arguments.zone {
+            ashlar_admin::connect::block_on(zone.admin().check_cell_of(&name, named))?;
+        }
         zone.meant(arguments.zone)?
     };
     let client_token = arguments.client_token.unwrap_or_else(client_token);

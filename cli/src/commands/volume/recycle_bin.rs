@@ -1,5 +1,6 @@
 //! The commands of the recycle bin for deleted volumes.
 
+use ashlar_admin::connect::block_on;
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_cli_base::connect::{ZoneClient, client_token};
 use ashlar_cli_base::render::{Renderer, Show, columns, date};
@@ -62,13 +63,14 @@ pub(super) fn set(
 ) -> Result<(), Failure> {
     let RecycleBinArgs { keep: keep_millis, zone: named, dry_run } = arguments;
     let named = named.unwrap_or_else(|| zone.default_zone().unwrap_or_default().to_owned());
-    let request = v1::SetRecycleBinRequest {
-        zone: named,
+    let request = |zone, is_trial| v1::SetRecycleBinRequest {
+        zone,
         keep_millis,
         client_token: client_token(),
-        dry_run,
+        dry_run: dry_run || is_trial,
     };
-    let answer = zone.ask("set the recycle bin", &request)?;
+    let cells = block_on(zone.cell_names(Some(&named)))?;
+    let answer = block_on(zone.admin().change_each("set the recycle bin", &cells, request))?;
     output.show(&RecycleBinView {
         zone: answer.revision.unwrap_or_default().zone,
         keep_millis,

@@ -117,6 +117,8 @@ pub struct Observations {
     clients: BTreeMap<VolumeId, (Generation, Time)>,
     /// Where they run.
     pub hosts: ClientHosts,
+    /// The volumes that crash processes. Their chunks stay as they are.
+    pub contained: BTreeSet<VolumeId>,
     /// How far the search for replicas that are apart from their group has come.
     pub(crate) group_scan: Option<super::client_hosts::ReplicaScan>,
     /// When each volume's chunk map was last looked up, as readers without an attachment do.
@@ -160,6 +162,7 @@ impl Observations {
             placing: BTreeMap::new(),
             clients: BTreeMap::new(),
             hosts: ClientHosts::NONE,
+            contained: BTreeSet::new(),
             group_scan: None,
             asked_for: BTreeMap::new(),
             inquiry: RescueQueries::new(),
@@ -617,6 +620,10 @@ impl Observations {
     /// whichever commits first wins, and a losing election is retried.
     #[must_use]
     pub fn is_electing(&self, chunk: ChunkId, epoch: Epoch) -> bool {
+        // Every planner leaves such a chunk alone.
+        if self.contained.contains(&chunk.volume) {
+            return true;
+        }
         self.electing.get(&chunk).is_some_and(|(electing, _)| *electing == epoch)
     }
 

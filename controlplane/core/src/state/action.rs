@@ -15,10 +15,12 @@
 //! fields (`records.rs`).
 
 use crate::state::apply::{ChangeOutcome, CommandRefusal, CommandResult};
+use crate::state::cells::CellChange;
 use crate::state::command::{
     ChunkChange, ChunkSalvage, ErrorAfter, NodeRecord, Placement, StoreLocation, TokenUse,
 };
 use crate::state::config::ConfigRecord;
+use crate::state::crashes::CrashRecord;
 use crate::state::drill::FaultRecord;
 use crate::state::events::EventRecord;
 use crate::state::group::GroupRecord;
@@ -86,7 +88,7 @@ const FREE: Result<(), CommandRefusal> = Ok(());
 const DONE: Result<CommandResult, CommandRefusal> = Ok(CommandResult::Done {});
 
 macro_rules! commands {
-    (|$action:ident, $state:ident, $changed:ident, $outcomes:ident| $(
+    (|$action:ident, $state:ident, $changed:ident, $outcomes:ident, $note:ident| $(
         $(#[$doc:meta])* $tag:literal => $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }
         version: $version:literal, level: $level:literal, token: $token:expr, reserves: $reserves:expr,
         in_rescue: $in_rescue:ident, quota: $quota:expr, apply: $apply:expr;
@@ -106,6 +108,19 @@ macro_rules! commands {
 
         #[allow(unused_variables, reason = "every column sees all fields of its row")]
         impl ZoneAction {
+            /// The hash of the request that it carries out, if that has a client token.
+            #[must_use]
+            pub fn request_hash(&self) -> Option<u128> {
+                let (Normal(token) | Urgent(token)) = self.token() else { return None };
+                Some(token.as_ref()?.request_hash)
+            }
+
+            /// Its name.
+            #[must_use]
+            pub const fn name(&self) -> &'static str {
+                match self { $(Self::$name { .. } => stringify!($name),)* }
+            }
+
             /// The command version that it is written with.
             #[must_use]
             pub const fn version(&self) -> u16 {
@@ -145,6 +160,7 @@ macro_rules! commands {
                 $state: &mut ZoneState,
                 $changed: &mut BTreeSet<Key>,
                 $outcomes: &mut Vec<ChangeOutcome>,
+                $note: fn(Option<VolumeId>, &'static str),
             ) -> Result<CommandResult, CommandRefusal> {
                 let $action = self;
                 match self { $(Self::$name { $($field),* } => $apply,)* }
@@ -153,7 +169,7 @@ macro_rules! commands {
     };
 }
 
-commands! { |action, state, changed, outcomes|
+commands! { |action, state, changed, outcomes, note|
     /// A node registered, or its process or addresses changed.
     0 => RegisterNode {
         /// The node's new record.
@@ -244,7 +260,11 @@ commands! { |action, state, changed, outcomes|
     }
     version: 10, level: 1, token: Untracked, reserves: Learners(changes), in_rescue: Dropped, quota: FREE,
     apply: {
-        outcomes.extend(changes.iter().map(|change| state.change(change, changed)));
+        for change in changes {
+            note(Some(change.chunk.volume), "change");
+            outcomes.push(state.change(change, changed));
+        }
+        note(None, "");
         DONE
     };
 
@@ -745,6 +765,24 @@ commands! { |action, state, changed, outcomes|
         state.change_fault(fault, changed);
         DONE
     };
+
+    /// Records crashes, or releases their culprit: see [`crate::state::crashes`].
+    50 => RecordCrashes {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The crashes.
+        crashes: Vec<CrashRecord>,
+    }
+    version: 27, level: 4, token: Urgent(token), reserves: Nothing, in_rescue: Kept, quota: FREE,
+    apply: { state.record_crashes(crashes, changed); DONE };
+
+    /// Adds to the directory: see [`crate::state::cells`].
+    51 => ChangeCells {
+        /// The change.
+        change: CellChange,
+    }
+    version: 27, level: 4, token: Untracked, reserves: Nothing, in_rescue: Kept, quota: FREE,
+    apply: state.change_cells(change, changed).and(DONE);
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

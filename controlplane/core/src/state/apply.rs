@@ -101,6 +101,12 @@ pub enum CommandRefusal {
         /// The reason.
         why: String,
     },
+    /// The project lives elsewhere.
+    #[error("the project lives in cell {0}")]
+    WrongCell(ashlar_types::ZoneId),
+    /// The directory does not allow it.
+    #[error("{0}")]
+    Cells(String),
     /// The name is taken.
     #[error("the name is already used by volume {by}")]
     NameTaken {
@@ -259,13 +265,22 @@ impl ZoneState {
     /// # Panics
     /// If a change that the rules allow breaks an invariant that guards data: the member must stop.
     pub fn apply(&mut self, command: &ZoneCommand) -> CommandEffects {
+        self.apply_noting(command, |_, _| {})
+    }
+
+    /// The same. A command for many volumes tells `note` which one it works on, so that a crash can be blamed on it.
+    pub fn apply_noting(
+        &mut self,
+        command: &ZoneCommand,
+        note: fn(Option<VolumeId>, &'static str),
+    ) -> CommandEffects {
         let mut applied = CommandEffects {
             answer: Ok(CommandResult::Done {}),
             outcomes: Vec::new(),
             changed: BTreeSet::new(),
         };
         self.advance_clock(command.at_millis, &mut applied.changed);
-        applied.answer = self.act(&command.action, &mut applied);
+        applied.answer = self.act(&command.action, &mut applied, note);
         applied
     }
 
@@ -317,6 +332,7 @@ impl ZoneState {
         &mut self,
         action: &ZoneAction,
         applied: &mut CommandEffects,
+        note: fn(Option<VolumeId>, &'static str),
     ) -> Result<CommandResult, CommandRefusal> {
         let token = match action.token() {
             TokenRule::Normal(token) | TokenRule::Urgent(token) => token.as_ref(),
@@ -328,9 +344,10 @@ impl ZoneState {
         if token.is_some() && self.tokens.len() >= self.tokens_max() {
             return Err(CommandRefusal::TooManyTokens);
         }
+        self.check_cell(action)?;
         action.check_quota(self)?;
         self.check_ceilings(action)?;
-        let answer = action.apply(self, &mut applied.changed, &mut applied.outcomes)?;
+        let answer = action.apply(self, &mut applied.changed, &mut applied.outcomes, note)?;
         self.remember(token, &answer, &mut applied.changed);
         Ok(answer)
     }

@@ -3,7 +3,9 @@
 //! A record is a protobuf message, so it can gain fields. Its key is 15, the number of its row, and an id of its own
 //! choice. Storing, loading and snapshots follow from the row.
 
+use crate::state::cells::{CellChange, CellRecord, PlacedRecord};
 use crate::state::config::ConfigRecord;
+use crate::state::crashes::CrashRecord;
 use crate::state::drill::FaultRecord;
 use crate::state::events::EventRecord;
 use crate::state::group::GroupRecord;
@@ -82,6 +84,7 @@ macro_rules! tagged_wire {
 
 // Commands carry these, but they are not stored.
 tagged_wire!(
+    CellChange,
     IncidentChange,
     KeyChange,
     OperationChange,
@@ -168,4 +171,7 @@ records! {
     33 => groups: GroupRecord,
     34 => network_turn: TurnRecord,
     35 => faults: FaultRecord,
+    36 => crashes: CrashRecord,
+    37 => cells: CellRecord,
+    38 => placed: PlacedRecord,
 }

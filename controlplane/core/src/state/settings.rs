@@ -173,6 +173,10 @@ impl ZoneState {
         survival.into_iter().for_each(|loss| self.put_record(&[], loss, changed));
         revoke.into_iter().for_each(|one| self.revoke_name(one, changed));
         plain.into_iter().for_each(|plain| self.put_record(&[], plain, changed));
+        other_zone
+            .iter()
+            .filter(|it| it.is_removed)
+            .for_each(|it| self.forget_cell(&it.zone, changed));
         match other_zone {
             Some(other) if other.members.is_empty() && !other.is_removed => {
                 self.remove_record::<OtherZoneRecord>(other.zone.as_bytes(), changed)

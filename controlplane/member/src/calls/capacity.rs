@@ -10,7 +10,7 @@
 
 mod networks;
 mod place;
-mod reservations;
+pub(crate) mod reservations;
 mod usage;
 mod whatif;
 
@@ -141,6 +141,7 @@ impl Member {
             }));
         }
         Ok(CallStep::Done(Reply::GetCapacity(v1::GetCapacityResponse {
+            part_of: self.directory.part_of(self.zone()),
             capacity: Some(capacity),
             limits,
             revision: None,

@@ -102,8 +102,10 @@ impl Member {
         {
             return Ok(());
         }
-        if class == CallClass::Change && self.isolated_zones().any(|zone| zone == self.zone()) {
-            return Err(api_error::zone_isolated(self.zone()));
+        if class == CallClass::Change
+            && self.isolated_zones().any(|zone| zone == self.zone() || zone == self.state.part_of())
+        {
+            return Err(api_error::zone_isolated(self.state.part_of()));
         }
         let volumes = match target {
             TargetZone::Volume { name, .. } => vec![name.to_owned()],

@@ -5,8 +5,10 @@ use crate::calls::cluster::throttles;
 use crate::health::planned::fault_words;
 use crate::health::words::{age, counted};
 use ashlar_controlplane_core::state::apply::CommandEffects;
+use ashlar_controlplane_core::state::cells::CellChange;
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::config::ConfigRecord;
+use ashlar_controlplane_core::state::crashes::CrashRecord;
 use ashlar_controlplane_core::state::drill::FaultRecord;
 use ashlar_controlplane_core::state::events::EventRecord;
 use ashlar_controlplane_core::state::level::LevelRecord;
@@ -37,7 +39,7 @@ pub(super) fn apply(
         | ZoneAction::Salvage { volume, .. } => (None, state.volume(*volume).cloned()),
         _ => (None, None),
     };
-    let effects = state.apply(command);
+    let effects = state.apply_noting(command, ashlar_env::crash::note_volume);
     let changed_throttles = effects.changed.range(Key::Limit..).filter_map(ThrottleRecord::id_in);
     let mut events: Vec<EventRecord> = changed_throttles.map(|id| of_throttle(id, state)).collect();
     // A zone gets its first level before its key.
@@ -182,6 +184,8 @@ fn of_zone(
         ZoneAction::StageNetworkChange { next, .. } if state.network_turn() == *next => {
             of_turn(next)
         }
+        ZoneAction::RecordCrashes { crashes, .. } => of_crashes(crashes)?,
+        ZoneAction::ChangeCells { change } => of_cells(change)?,
         ZoneAction::ChangeFault { fault, .. } if !fault.is_claimed => of_fault(fault),
         ZoneAction::Mute { mute, .. } => {
             let who = if mute.set_by.is_empty() { "an operator" } else { &mute.set_by };
@@ -272,6 +276,37 @@ fn of_turn(turn: &TurnRecord) -> EventRecord {
         TurnRecord { host, .. } => format!("{host} has given its turn back"),
     });
     event(Kind::NetworkChange, text)
+}
+
+fn of_crashes(crashes: &[CrashRecord]) -> Option<EventRecord> {
+    let text = match crashes.first()? {
+        CrashRecord { is_released: true, culprit, .. } => {
+            format!("an operator has released {culprit}")
+        }
+        CrashRecord { is_skipped: true, culprit, entry, .. } => {
+            format!("log entry {entry} ({culprit}) has crashed every member, and was skipped")
+        }
+        _ => Vec::from_iter(
+            crashes
+                .iter()
+                .take(3)
+                .map(|one| format!("{} has crashed on {}", one.process, one.culprit)),
+        )
+        .join("; "),
+    };
+    Some(event(Kind::Poison, text))
+}
+
+fn of_cells(change: &CellChange) -> Option<EventRecord> {
+    let text = match change.projects.first_key_value().filter(|_| !change.is_copy) {
+        Some((project, cell)) => format!("project {project} was placed in cell {cell}"),
+        None => format!(
+            "zone {} has the cell {}",
+            change.zone,
+            change.cells.iter().rfind(|it| it.zone != change.zone)?.zone
+        ),
+    };
+    Some(event(Kind::Cells, text))
 }
 
 fn of_fault(fault: &FaultRecord) -> EventRecord {

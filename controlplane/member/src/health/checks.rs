@@ -96,6 +96,7 @@ pub(super) fn all(status: &v1::GetStatusResponse, now: u64) -> Vec<v1::HealthChe
     checks.extend(status.rescue.iter().flat_map(|it| super::rescue::checks(&status.zone, it)));
     checks.extend(discarded_writes(status, now));
     checks.extend(maintenance(status));
+    checks.extend(status.health.iter().flat_map(|it| super::containment::checks(&status.zone, it)));
     checks.extend(status.health.iter().flat_map(super::planned::checks));
     checks.extend(status.capacity.as_deref().into_iter().flat_map(super::capacity::checks));
     checks.extend(status.trust.iter().flat_map(|trust| super::trust::checks(trust, now)));

@@ -1,6 +1,7 @@
 //! What nodes and clients have told the leader about themselves, for operators: builds, failed stores, refusals.
 
 use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
+use ashlar_env::crash::CrashNote;
 use ashlar_proto::v1;
 use ashlar_types::limit::STORES_PER_NODE_MAX;
 use ashlar_types::{InstallationId, NodeId, VolumeId};
@@ -17,6 +18,7 @@ pub struct NodeDetails {
     pub(crate) stamp: Option<v1::ZoneStamp>,
     pub(crate) failed_stores: Vec<v1::FailedStore>,
     discarded_writes: Option<v1::DiscardedWrites>,
+    pub(crate) crashes: Vec<CrashNote>,
 }
 
 impl Default for NodeDetails {
@@ -28,6 +30,7 @@ impl Default for NodeDetails {
             stamp: None,
             failed_stores: Vec::new(),
             discarded_writes: None,
+            crashes: Vec::new(),
         }
     }
 }
@@ -47,6 +50,7 @@ impl From<&v1::Registration> for NodeDetails {
             build: v1::Build::reported(wire.build.as_ref()),
             installation: InstallationId::parse(&wire.installation),
             stamp: wire.stamp,
+            crashes: CrashNote::parse_all(&wire.crashes),
             failed_stores: wire
                 .failed_stores
                 .iter()

@@ -105,6 +105,7 @@ impl Member {
                 out.push(MemberOutput::CloseNode { session, error });
             }
             Ok(committed) => {
+                self.on_node_crashes(now, registration.node, details.crashes.clone());
                 leading(&mut self.lead).sessions.insert(
                     session,
                     NodeSession {

@@ -108,6 +108,8 @@ impl Member {
             raft: SharedRaft::new(driver),
             role: RaftRole::default(),
             log: LogSize::default(),
+            directory: state.directory().into(),
+            crashes: Default::default(),
             state,
             // The term is learned with the next entry; until then the member cannot serve.
             applied: (applied, 0),
@@ -161,6 +163,8 @@ impl Member {
     pub(crate) fn install(&mut self, index: u64, data: &Bytes) -> Result<(), MemberError> {
         self.state = ZoneState::from_snapshot(self.options.zone, data)?;
         self.applied = (index, 0);
+        self.crashes.log.clear();
+        (self.directory, self.crashes.is_list_due) = (self.state.directory().into(), true);
         self.storage.changes = 0;
         self.storage.draft = None;
         self.catalogue = None;

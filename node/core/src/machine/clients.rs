@@ -33,6 +33,12 @@ impl DataCore {
                 out.push(reply(answer));
                 return;
             }
+            DataMessage::Inspect { id, stamp, .. }
+                if !self.admits(stamp.chunk.volume, "request") =>
+            {
+                let refusal = Refusal::NotReady(NotReady::OpeningTerm);
+                return out.push(reply(DataMessage::Refused { id: *id, refusal }));
+            }
             DataMessage::Inspect { id, stamp, range } => {
                 self.on_inspect(now, (connection, *id), *stamp, *range, out);
                 return;
@@ -55,7 +61,9 @@ impl DataCore {
 
     /// Refuses a request unless this node holds its chunk and admits its session.
     pub(super) fn accepts(&mut self, now: Time, io: &QueuedIo, out: &mut NodeOutbox) -> bool {
-        let refusal = if !self.replicas.contains(&io.stamp.chunk) {
+        let refusal = if !self.admits(io.stamp.chunk.volume, "request") {
+            Some(Refusal::NotReady(NotReady::OpeningTerm))
+        } else if !self.replicas.contains(&io.stamp.chunk) {
             Some(Refusal::UnknownChunk)
         } else if self.may_be_outdated(io.stamp.chunk) && self.is_primary_of(io.stamp.chunk) {
             Some(Refusal::NotReady(NotReady::OpeningTerm))

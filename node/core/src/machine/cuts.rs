@@ -68,6 +68,9 @@ impl DataCore {
         request: CutMessage,
         out: &mut NodeOutbox,
     ) {
+        if !self.admits_cut(&request.body) {
+            return reply(to, &request, Err(CutRefusal::Busy), out);
+        }
         let cut = request.cut;
         if let Some(open) = self.snapshots.cuts.get_mut(&cut) {
             open.renewed = now;

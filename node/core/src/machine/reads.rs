@@ -19,6 +19,7 @@ impl DataCore {
             behind.find(|(_, replica)| replica.store() == store).map(|(chunk, _)| chunk)
         };
         let look = |chunk| match replicas.get(&chunk).filter(|replica| replica.store() == store) {
+            Some(_) if self.poison.volumes.contains(&chunk.volume) => ScrubResult::Never,
             Some(replica) if replica.is_scrubbed() => {
                 ScrubResult::Now(replica.durable.config.blocks)
             }

@@ -89,7 +89,9 @@ impl DataCore {
             // The affected primaries propose to remove the peer's replicas.
             self.with_followed_by(now, peer, out, |_, _, _| {});
         }
-        let due = self.tick_schedule.take(now, &mut self.replicas);
+        let mut due = self.tick_schedule.take(now, &mut self.replicas);
+        self.pause_contained(now, &mut due, out);
+        let note_work = self.note_work;
         let (replicas, mut common) = self.split(now, out);
         let (mut first, mut others) = (Vec::new(), Vec::new());
         let mut next_fills = VecDeque::new();
@@ -109,7 +111,9 @@ impl DataCore {
                 unreachable!("{chunk} was just found")
             };
             let mut context = common.at(replica.store());
+            note_work(Some(chunk.volume), "timer");
             replica.on_tick(&mut context);
+            note_work(None, "");
             let is_idle = replica.is_idle(&context);
             common.tick_schedule.on_visited(replica, is_idle);
             if replica.has_waiting_learner() {

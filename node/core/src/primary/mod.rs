@@ -29,6 +29,7 @@ mod idle;
 mod opening;
 mod opening_queue;
 mod parts;
+mod pause;
 mod proposal_backoff;
 mod propose;
 mod read;

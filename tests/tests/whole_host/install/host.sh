@@ -31,8 +31,14 @@ start() {
   # Without the rights of root, as systemd does it.
   if [ -n "$user" ]; then program="setpriv --reuid=$user --regid=$user --init-groups $program"; fi
   setsid sh -c "while :; do $program; sleep 1; done" </dev/null >"/var/lib/$1.log" 2>&1 &
+  echo $! >"/var/lib/$1.started/group"
 }
 [ "$1" = daemon-reload ] && exit
+if [ "$1 $2" = "disable --now" ]; then
+  shift 2
+  for unit; do kill -9 "-$(cat "/var/lib/$unit.started/group")" && rm -r "/var/lib/$unit.started"; done
+  exit
+fi
 [ "$1 $2" = "enable --now" ]
 shift 2
 for unit; do start "$unit"; done

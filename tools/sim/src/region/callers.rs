@@ -179,7 +179,7 @@ impl ZoneCallers {
     }
 }
 
-fn create(name: &str, zone: &str) -> Request {
+pub(super) fn create(name: &str, zone: &str) -> Request {
     Request::CreateVolume(v1::CreateVolumeRequest {
         name: name.to_owned(),
         size_bytes: CHUNK_BYTES_FLOOR,

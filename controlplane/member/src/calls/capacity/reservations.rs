@@ -150,7 +150,7 @@ pub(super) fn without_record(state: &ZoneState, name: &str) -> v1::ProjectCapaci
     .describe(0)
 }
 
-pub(super) fn check_project(name: &str) -> Result<(), ApiError> {
+pub(crate) fn check_project(name: &str) -> Result<(), ApiError> {
     let is_name = (1..=64).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
     is_name.then_some(()).ok_or_else(|| {

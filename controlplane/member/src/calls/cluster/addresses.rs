@@ -65,6 +65,9 @@ impl Member {
         now: Now,
         request: &v1::RegisterZoneRequest,
     ) -> Result<CallStep, ApiError> {
+        if request.as_cell {
+            return self.become_cell(now, request);
+        }
         let call = (TokenNumber::RegisterZone, request.client_token.as_str(), request.dry_run);
         self.configure(now, call, (request, Reply::RegisterZone(Default::default())), || {
             if request.other.parse::<ZoneId>().is_ok_and(|other| other != self.zone()) {
@@ -73,8 +76,12 @@ impl Member {
                 return Err(api_error::invalid("other", "the name of another zone"));
             }
             let mut zones = self.region();
-            zones.retain(|zone| zone.to_string() != request.other);
+            let other = self.directory.zone_of(request.other.parse().unwrap_or_default());
+            zones.retain(|zone| *zone != other && self.directory.zone_of(*zone) == *zone);
             let is_removed = request.remove && request.members.is_empty();
+            if request.members.is_empty() && self.directory.part_of(other) == request.other {
+                return Err(api_error::invalid("other", "it has other cells: remove those first"));
+            }
             if is_removed {
                 self.check_level(
                     now,

@@ -13,6 +13,7 @@ use crate::leader::leading;
 use crate::methods::TokenNumber;
 use crate::{Member, MemberOutput, Now, Reply};
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::state::cells::CellDirectory;
 use ashlar_controlplane_core::state::command::{TokenUse, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::config::ConfigMap;
 use ashlar_controlplane_core::state::projects::SurvivalRecord;
@@ -21,6 +22,7 @@ use ashlar_proto::v1;
 use ashlar_types::{InstallationId, Time, ZoneId};
 use ashlar_zone_raft::{ChangeError, Driver, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum members, including learners: five voters, and one or two being replaced.
@@ -87,6 +89,10 @@ pub struct MemberAddresses {
     pub notices: crate::NoticeBoard,
     /// The number of the last fault that was ordered for each process.
     pub faults: BTreeMap<String, u64>,
+    /// What crashes processes.
+    pub poison: Arc<crate::PoisonList>,
+    /// The cells of zones, and their projects.
+    pub directory: Arc<CellDirectory>,
 }
 
 impl MemberAddresses {
@@ -126,6 +132,8 @@ impl Member {
             config: self.state.zone_config(),
             notices: self.notice_board(),
             faults: self.last_faults(),
+            poison: Arc::clone(&self.crashes.list),
+            directory: Arc::clone(&self.directory),
             file_config: self.config.own.file.clone(),
             other_zones: self
                 .state

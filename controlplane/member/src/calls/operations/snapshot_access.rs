@@ -22,6 +22,9 @@ impl Member {
         request: &v1::GetSnapshotAccessRequest,
     ) -> Result<CallStep, ApiError> {
         let (volumes, next_page_token) = self.snapshot_volumes(request)?;
+        for volume in volumes.iter().filter(|_| !request.volumes.is_empty()) {
+            self.crashes.list.check_culprit(self.zone(), volume.id.to_string())?;
+        }
         let signs = self.key.signs(&self.state).ok_or_else(api_error::just_elected)?;
         let level = self.state.level();
         let token =
@@ -37,6 +40,7 @@ impl Member {
             self.snapshot_volume(volume, own)
         };
         Ok(CallStep::Done(Reply::GetSnapshotAccess(v1::GetSnapshotAccessResponse {
+            part_of: self.directory.part_of(self.zone()),
             zone: self.options.zone.to_string(),
             installation: self.installation().map(|id| id.to_string()).unwrap_or_default(),
             feature_level: level.0,

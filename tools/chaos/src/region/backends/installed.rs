@@ -57,7 +57,7 @@ pub fn find(
 ) -> Result<RunningRegion, Failure> {
     let (mut processes, mut identity) = (Vec::new(), None);
     let link = |network, address: &str| Some((network, address.parse::<SocketAddr>().ok()?.ip()));
-    for v1::Zone { name: zone, .. } in control.zones()?.zones {
+    for v1::Zone { name: zone, .. } in control.zones()?.with_cells().zones {
         let request =
             v1::GetHealthRequest { zone: zone.clone(), with_status: true, ..Default::default() };
         let status = control
