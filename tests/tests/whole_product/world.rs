@@ -98,11 +98,8 @@ impl World {
         for log in fs::read_dir(self.path("log")).unwrap() {
             let text = fs::read_to_string(log.unwrap().path()).unwrap();
             // The test has poisoned members itself.
-            assert_eq!(
-                text.lines()
-                    .find(|line| line.contains("panicked") && !line.contains("env/src/crash.rs")),
-                None
-            );
+            let panics = Vec::from_iter(text.lines().filter(|line| line.contains("panicked")));
+            assert_eq!(panics.len(), text.matches("poisoned for a test").count(), "{panics:?}");
         }
     }
 
