@@ -193,16 +193,23 @@ fn known(
     let RecoveredMember { mut state, applied, .. } = open_state(zone, persistent, meta)?;
     let (committed, unsure) = persistent.entries_after(applied);
     let (mut left_out, revision) = (0, committed.last().map_or(applied, |entry| entry.index));
-    let poison = HeldEntries::poison_among([&committed[..], &unsure].concat(), crashes);
-    let known = committed.into_iter().map(|entry| (entry, true));
-    for (entry, is_sure) in known.chain(unsure.into_iter().map(|entry| (entry, false))) {
+    let entries = [committed, unsure].concat();
+    let (mut level, mut poison) = (None, Vec::new());
+    for (at, entry) in entries.iter().enumerate() {
+        if level.replace(state.level()) != Some(state.level()) {
+            poison = HeldEntries::poison_among(
+                entries.iter().skip(at).cloned().collect(),
+                crashes,
+                state.level(),
+            );
+        }
         if entry.data.is_empty() {
             continue;
         }
         let index = entry.index;
         let command = ZoneCommand::decode(&entry.data)
             .map_err(|cause| MemberError::Command { index, cause })?;
-        if !poison.contains(&index) && (is_sure || command.action.is_kept_in_rescue()) {
+        if !poison.contains(&index) && (index <= revision || command.action.is_kept_in_rescue()) {
             // If this crashes, the next rescue leaves the entry out.
             let entry = Some(EntryMark { index, command: command.action.name(), is_new: false });
             CurrentWork { call: None, entry }.run(|| {

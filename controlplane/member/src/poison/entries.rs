@@ -13,6 +13,7 @@ use ashlar_controlplane_core::state::crashes::CrashRecord;
 use ashlar_env::crash::{CrashNote, CurrentWork, EntryMark};
 use ashlar_proto::v1;
 use ashlar_types::Time;
+use ashlar_types::level::FeatureLevel;
 use ashlar_zone_raft::CommittedEntry;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -64,8 +65,12 @@ impl HeldEntries {
         }
     }
 
-    /// For a rescue: the entries that were skipped, or would halt a member with these notes.
-    pub(crate) fn poison_among(entries: Vec<CommittedEntry>, notes: &[CrashNote]) -> Vec<u64> {
+    /// For a rescue: the entries that were skipped, or would halt a member with these notes at this level.
+    pub(crate) fn poison_among(
+        entries: Vec<CommittedEntry>,
+        notes: &[CrashNote],
+        level: FeatureLevel,
+    ) -> Vec<u64> {
         let mut log = Self::default();
         log.extend(entries);
         // This member has never got beyond that one, and the same caller may have sent more.
@@ -78,11 +83,17 @@ impl HeldEntries {
             let mut notes = notes.iter().filter(|note| note.entry == *index);
             match log.verdicts.get(index) {
                 Some(verdict) => verdict.skips || tries(notes) >= TRIES_MAX,
+                // The second try may have succeeded, and nothing in the log says so.
+                None if !has_verdicts(level) => tries(notes) >= TRIES_MAX,
                 None => *index > end || notes.next().is_some(),
             }
         };
         log.entries.iter().map(|entry| entry.index).filter(is_poison).collect()
     }
+}
+
+fn has_verdicts(level: FeatureLevel) -> bool {
+    level >= ZoneAction::RecordCrashes { token: None, crashes: Vec::new() }.level()
 }
 
 fn crashes_in(entry: &CommittedEntry) -> Vec<CrashRecord> {
@@ -113,10 +124,8 @@ impl Member {
             .filter(move |note| note.entry == entry)
     }
 
-    /// Below feature level 4 there are no verdicts.
     fn awaits_verdict(&self, entry: u64) -> bool {
-        let level = ZoneAction::RecordCrashes { token: None, crashes: Vec::new() }.level();
-        self.state.level() >= level && !self.crashes.log.verdicts.contains_key(&entry)
+        has_verdicts(self.state.level()) && !self.crashes.log.verdicts.contains_key(&entry)
     }
 
     /// The next entry to apply, unless this member is halted. A skipped one has its verdict as its command.

@@ -1,7 +1,11 @@
 //! Members that have crashed on an entry agree on whether it counts.
 
 use super::*;
+use crate::poison::entries::HeldEntries;
 use ashlar_controlplane_core::state::crashes::{CrashRecord, poison};
+use ashlar_env::crash::CrashNote;
+use ashlar_types::level::FeatureLevel;
+use ashlar_zone_raft::CommittedEntry;
 
 impl World {
     /// Gives each member its notes, as a start does, and tells the others.
@@ -84,4 +88,17 @@ fn two_related_crashes_make_poison() {
     assert_eq!(found(&[(0, "one"), (1, "two"), (61, "one")]), "");
     assert_eq!(found(&[(9, "call/Get/1"), (0, "call/Get/1")]), "call/Get/1");
     assert_eq!(found(&[(0, "call/Get/1"), (1, "call/Set/2"), (2, "call/Get/3")]), "caller/Get/me");
+}
+
+#[test]
+fn a_rescue_keeps_what_a_second_try_may_have_applied() {
+    let left_out = |level, crashes| {
+        let entry = |index| CommittedEntry { index, term: 1, data: Vec::new().into() };
+        let line = format!("1 0 {} 2 true call/CreateVolume/1 me", v1::Build::current().word());
+        let notes = CrashNote::parse_all(&vec![line; crashes]);
+        HeldEntries::poison_among((1..=3).map(entry).collect(), &notes, FeatureLevel(level))
+    };
+    assert_eq!(left_out(3, 1), [0_u64; 0]);
+    assert_eq!(left_out(3, 2), [2]);
+    assert_eq!(left_out(4, 1), [2, 3]);
 }
