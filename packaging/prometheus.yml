@@ -15,5 +15,5 @@ scrape_configs:
     static_configs:
       # Members.
       - targets: ["10.1.0.11:7180", "10.1.0.12:7180", "10.1.0.13:7180"]
-      # Nodes.
+      # Nodes. A host with a node per drive has the ports 7400, 7401 and so on.
       - targets: ["10.1.0.11:7080", "10.1.0.12:7080", "10.1.0.13:7080"]

@@ -57,6 +57,16 @@ pub struct ZoneClient {
 }
 
 impl ZoneClient {
+    /// The same members for the client library.
+    pub(crate) fn for_data(
+        &self,
+        what: &str,
+    ) -> Result<ashlar_client::control::ControlPlane, Failure> {
+        let control =
+            ashlar_client::control::ControlPlane::over(self.reach.clone(), self.endpoints());
+        Ok(control.map_err(|error| from_control(what, &error))?.for_ciphertext())
+    }
+
     /// A client for these endpoints, for callers that pass a timeout with each call.
     pub fn of(endpoints: Vec<String>) -> Self {
         Self {

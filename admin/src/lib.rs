@@ -1,6 +1,6 @@
 //! Manages a region from a program, as the command line does: volumes, snapshots, capacity, health and zones.
 //!
-//! Begin with [`Admin`]. It moves no data and mounts nothing: `ashlar-client` and `ashlar-host` do. It prints nothing;
+//! Begin with [`Admin`]. It attaches and mounts nothing for use: `ashlar-client` and `ashlar-host` do. It prints nothing;
 //! warnings go to `tracing`. Hidden items are shared with the other crates, and may change in any release.
 
 use std::fmt;
@@ -17,6 +17,7 @@ mod failure;
 mod groups;
 mod incidents;
 mod keys;
+mod layers;
 mod network_change;
 mod retire;
 mod snapshots;
@@ -50,6 +51,7 @@ pub mod internal {
     pub use crate::keys::{KeyScope, KeyedSnapshots, prepare_key};
     pub use crate::snapshots::{ProgressSink, follow, in_zone, qualified};
     pub use crate::upgrade::next_cell;
+    pub use crate::volumes::check_class;
     pub use crate::zones::ask_all;
 }
 

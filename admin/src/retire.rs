@@ -66,14 +66,14 @@ impl Admin {
         let mut plan = self.plan_retirement(host, &zones).await?;
         self.dismiss(&plan, &zones, true).await?;
         for node in &plan.nodes {
-            self.drain(node, true).await?;
+            self.drain(node, &plan, true).await?;
         }
         if dry_run {
             return Ok(RetiredHost { dry_run, ..plan });
         }
         // All at once, so that no replica moves within the host.
         for node in &plan.nodes {
-            self.drain(node, false).await?;
+            self.drain(node, &plan, false).await?;
         }
         for node in &plan.nodes {
             self.await_empty(host, node, &mut progress).await?;
@@ -105,12 +105,23 @@ impl Admin {
         Ok(self.control.at(self.control.endpoints().iter().chain(members)).admin())
     }
 
-    async fn drain(&self, node: &RetiredServer<u32>, dry_run: bool) -> Result<(), Failure> {
+    async fn drain(
+        &self,
+        node: &RetiredServer<u32>,
+        host: &RetiredHost,
+        dry_run: bool,
+    ) -> Result<(), Failure> {
         if self.drain_of(node).await?.is_some() {
             return Ok(());
         }
         let RetiredServer { zone, number: node } = node.clone();
         let request = v1::DrainNodeRequest {
+            together: host
+                .nodes
+                .iter()
+                .filter(|one| one.zone == zone && one.number != node)
+                .map(|one| one.number)
+                .collect(),
             zone,
             node,
             client_token: client_token(),

@@ -10,6 +10,7 @@ use futures::{Stream, TryStreamExt};
 use tonic::{Status, Streaming};
 
 use crate::connect::{ZoneClient, client_token, ensure_token, from_status};
+use crate::volumes::check_class;
 use crate::wait::zone_of;
 use crate::{Admin, ErrorReason, Failure, FailureKind, failure, v1};
 
@@ -39,6 +40,8 @@ pub struct RestoredVolume {
 pub struct CloneOptions {
     /// Zone of the new volume; by default that of the source.
     pub zone: Option<String>,
+    /// Its class of drives, or `any`; by default that of the source.
+    pub class: Option<String>,
     /// Return only when the clone holds all its data.
     pub wait: bool,
 }
@@ -124,7 +127,14 @@ impl Admin {
             request.snapshot.clone_from(&snapshot.id);
             self.warn_if_locked(&snapshot.encryption_key, &snapshot.master_key).await;
         }
-        let done = self.follow(&what, request).await?;
+        let (class, done) = (request.drive_class.clone(), self.follow(&what, request).await?);
+        if !class.is_empty() && !done.volume_id.is_empty() {
+            let get = v1::GetVolumeRequest { volume: done.volume_id.clone(), ..Default::default() };
+            check_class(
+                &class,
+                &self.control.request(&what, &get).await?.volume.unwrap_or_default(),
+            )?;
+        }
         Ok(RestoredVolume { id: done.volume_id, operation: done.operation, snapshot })
     }
 
@@ -145,6 +155,7 @@ impl Admin {
             zone: options.zone.unwrap_or_default(),
             name: name.to_owned(),
             wait: options.wait,
+            drive_class: options.class.unwrap_or_default(),
             client_token: client_token(),
             dry_run: false,
         };
@@ -155,7 +166,9 @@ impl Admin {
             self.warn_if_locked(&source.encryption_key, &source.master_key).await;
         }
         let mut done = match self.follow(what, request.clone()).await {
-            Err(failure) if failure.is_unknown_call => return self.clone_by_steps(request).await,
+            Err(failure) if failure.is_unknown_call && request.drive_class.is_empty() => {
+                return self.clone_by_steps(request).await;
+            }
             done => done?,
         };
         let snapshot = done.snapshots.pop().unwrap_or_default();
@@ -198,7 +211,7 @@ impl Admin {
         Ok(zone.call(what, zone.within(), &request).await?.snapshot.unwrap_or_default())
     }
 
-    async fn follow(
+    pub(crate) async fn follow(
         &self,
         what: &str,
         request: impl Rpc<Reply = Streaming<v1::SnapshotProgress>>,

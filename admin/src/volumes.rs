@@ -1,5 +1,6 @@
 //! Lists, grows and modifies volumes. `ashlar-client` creates and deletes them.
 
+use ashlar_types::limit::ANY_CLASS;
 use std::collections::BTreeMap;
 
 use ashlar_types::limit::{CHUNKS_MAX, GROWTH_CHUNKS_MAX, VOLUME_BYTES_MAX};
@@ -73,7 +74,7 @@ impl Admin {
         Ok(volume)
     }
 
-    /// Changes the limits or the number of replicas of a volume. Replicas follow in the background.
+    /// Changes the limits, the class or the number of replicas of a volume. Replicas follow in the background.
     ///
     /// # Errors
     /// If a value is out of range, or the zone cannot apply it.
@@ -92,6 +93,7 @@ impl Admin {
             return Err(Failure::new(FailureKind::Conflict, "change the number of replicas")
                 .because("members of an earlier release ignore it"));
         }
+        check_class(&request.drive_class, &volume)?;
         Ok(answer)
     }
 
@@ -129,4 +131,20 @@ fn next_size(now: v1::Geometry, wanted: u64) -> u64 {
         true => wanted.min(now.size_bytes + chunks(GROWTH_CHUNKS_MAX)),
         false => wanted,
     }
+}
+
+/// Checks that a volume has got the class that a call asked for.
+///
+/// # Errors
+/// If the members know no classes.
+pub fn check_class(class: &str, volume: &v1::Volume) -> Result<(), Failure> {
+    if ["", ANY_CLASS].contains(&class) || !volume.drive_class.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(
+        FailureKind::Conflict,
+        format!("put {} on drives of class {class}", volume.id),
+    )
+    .because("it has no class: members of an earlier release ignore it")
+    .try_next("finish the upgrade, then run `ashlar volume modify`"))
 }

@@ -48,11 +48,14 @@ dev --zones 1 --nodes 3
 dev kill a-node-1
 cluster init --store /srv/disk-1
 cluster join TOKEN --store /srv/disk-1
+cluster drive add nvme=/srv/disk-2
 cluster token --client
 cluster retire 10.1.0.13 --dry-run
 volume create db --size 10GiB --wait
 volume create db2 --zone b --from-snapshot db@friday
 volume clone db db-test
+volume revert db@before-upgrade
+volume flatten vm1
 volume list --zone a
 volume show db
 volume health db

@@ -135,7 +135,8 @@ pub struct ControlPlane {
     pub(crate) keys: Keyring,
     pub(crate) locality: crate::Locality,
     /// Encrypted volumes are attached without their key.
-    is_for_ciphertext: bool,
+    pub(crate) is_for_ciphertext: bool,
+    pub(crate) link: Option<crate::linked::CloneLink>,
     /// Sent with the polls of a reader.
     reader: Option<Arc<v1::VolumeReader>>,
 }
@@ -170,12 +171,15 @@ impl ControlPlane {
             keys: Keyring::default(),
             locality: crate::Locality::default(),
             is_for_ciphertext: false,
+            link: None,
             reader: None,
         })
     }
 
-    /// For a caller that opens no volume.
-    pub(crate) fn for_ciphertext(self) -> Self {
+    /// For a caller that takes an encrypted volume as it is stored.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_ciphertext(self) -> Self {
         Self { is_for_ciphertext: true, ..self }
     }
 
@@ -217,7 +221,8 @@ impl ControlPlane {
         request: &v1::AttachVolumeRequest,
     ) -> Result<v1::AttachVolumeResponse, ControlError> {
         self.check_encrypted(&request.volume, within).await?;
-        let mut request = request.clone();
+        let mut request =
+            v1::AttachVolumeRequest { link_role: v1::LinkRole::Client.into(), ..request.clone() };
         // The second round is for a key that is rewrapped between two calls.
         for _ in 0..2 {
             match self.call(within, each_within, &request).await {
@@ -305,7 +310,7 @@ impl ControlPlane {
             operator: fenced_by.unwrap_or_default().to_owned(),
             read_only: false,
             restore_role: v1::RestoreRole::Client.into(),
-            encryption_key: String::new(),
+            ..Default::default()
         };
         self.attach_as(&request, within).await
     }
@@ -391,6 +396,10 @@ impl ControlPlane {
         token: &[u8],
         within: Duration,
     ) -> Result<Attached, ControlError> {
+        if let Some(mut link) = self.link {
+            let found = link.attach(self, within).await?;
+            return Ok(Attached { map: found.map, token: found.token });
+        }
         let request = v1::GetVolumeMapRequest {
             volume: volume.to_owned(),
             token: token.to_vec(),
@@ -418,6 +427,10 @@ impl ControlPlane {
         (generation, report): (Generation, Option<(v1::ClientReport, v1::ClientLocality)>),
         within: Duration,
     ) -> Result<(u64, bool), ControlError> {
+        if self.link.is_some() {
+            // A snapshot does not grow.
+            return Ok((0, false));
+        }
         let reader = self.reader.as_deref().filter(|_| generation.is_readers()).cloned();
         let (attached_report, attached_locality) = report.unzip();
         let request = v1::GetVolumeRequest {
@@ -569,7 +582,7 @@ pub(crate) const fn policy(error_after_millis: u64) -> WaitPolicy {
     }
 }
 
-fn read_map(wire: &v1::VolumeMap) -> Result<VolumeMap, ControlError> {
+pub(crate) fn read_map(wire: &v1::VolumeMap) -> Result<VolumeMap, ControlError> {
     let volume = wire.volume.as_ref().ok_or(ConvertError::Missing("map.volume"))?;
     let geometry = wire.geometry.as_ref().ok_or(ConvertError::Missing("map.geometry"))?;
     let configs = wire.chunks.iter().map(TryInto::try_into).collect::<Result<_, _>>()?;

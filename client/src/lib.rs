@@ -19,6 +19,8 @@ mod error;
 pub mod export;
 mod fd_passing;
 pub mod holder;
+#[doc(hidden)]
+pub mod linked;
 mod locality;
 pub mod mount;
 #[doc(hidden)]

@@ -10,6 +10,7 @@ use crate::connection::{ClientIdentity, ConnectError, connect, read_some};
 use crate::control::{Attached, ControlError, ControlPlane};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
 use ashlar_proto::link::DataStream;
+use ashlar_types::layers::{LAYERED_WIDTH, Lanes, LayerTable, visible_blocks};
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::data::{
     DataMessage, HelloRefusal, INSPECT_PROTOCOL_VERSION, NotReady, Refusal, RequestFence,
@@ -136,8 +137,11 @@ async fn compare_chunk(
     let mut readers = try_join_all(open).await?;
     let mut found = Vec::new();
     // The ranges still to compare, as a stack.
-    let mut left: Vec<BlockRange> =
-        BlockRange::new(0, config.blocks).pieces(INSPECT_BLOCKS_MAX).collect();
+    let mut left: Vec<BlockRange> = Vec::new();
+    if let Some(primary) = readers.first_mut() {
+        let used = primary.used_blocks(config.blocks, deadline).await.map_err(unsettled)?;
+        left.extend(used.into_iter().flat_map(|range| range.pieces(INSPECT_BLOCKS_MAX)));
+    }
     left.reverse();
     while let Some(range) = left.pop() {
         if Instant::now() >= deadline {
@@ -195,6 +199,24 @@ impl ReplicaReader {
                 Err(CompareError::Unsettled { chunk, why })
             }
         }
+    }
+
+    /// The chunk, or all its layers. A client's configuration does not tell whether it has any.
+    async fn used_blocks(
+        &mut self,
+        width: u32,
+        deadline: Instant,
+    ) -> Result<Vec<BlockRange>, String> {
+        let visible = visible_blocks(width);
+        let plain = Ok(vec![BlockRange::new(0, visible)]);
+        let Some(lanes) = visible.checked_mul(LAYERED_WIDTH).and_then(Lanes::of) else {
+            return plain;
+        };
+        let table = match self.read(lanes.table(), deadline).await {
+            Err(why) if why.ends_with(&Refusal::BadRequest.to_string()) => return plain,
+            read => read?.content.and_then(|(_, block)| LayerTable::read(&block.data, false)),
+        };
+        Ok(lanes.used(table.as_ref()).collect())
     }
 
     /// Reads a range of the replica, or reports why it cannot. Retries while the node temporarily rejects reads.

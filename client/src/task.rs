@@ -3,6 +3,7 @@
 //! One task owns the core. Each turn it feeds the pending inputs (submissions, messages, connection events, the map) to
 //! the core, then writes once to every connection that has output, and sends every submitter one batch of completions.
 
+mod base;
 mod node_connection;
 mod point_in_time;
 mod poll;
@@ -26,6 +27,7 @@ use ashlar_env::task::spawn_named;
 use ashlar_proto::frame::push_message;
 use ashlar_proto::reason::Reason;
 use ashlar_proto::token::is_restoring;
+use ashlar_types::layers::session_of_snapshot;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, SessionId, Time};
 use node_connection::NodeConnection;
@@ -115,6 +117,8 @@ struct Running {
     received: Vec<ClientInput>,
     touched: Vec<NodeId>,
     requests: OpenRequests,
+    /// Of a linked clone.
+    base: Option<base::BaseReads>,
     /// The point-in-time copy in progress, if any.
     copy: Option<CopyInProgress>,
     /// Requests released by a copy that now wait for capacity in the core. Later requests do not overtake them.
@@ -154,6 +158,7 @@ impl VolumeTask {
         let mut running = Running {
             is_restoring: is_restoring(&self.identity.token),
             task: self,
+            base: None,
             clock,
             busy_poll: BusyPoll::from_environment(),
             links: BTreeMap::new(),
@@ -173,6 +178,9 @@ impl VolumeTask {
             last_error: IoError::Closed,
             is_slow: false,
         };
+        let VolumeTask { core, control, identity, .. } = &running.task;
+        let is_clone = control.link.is_none() && core.has_base(ChunkIndex(0));
+        running.base = is_clone.then(|| base::BaseReads::new(control.clone(), identity.volume));
         running.publish();
         running.run(RareInputs::new(maps_in, news_in, asks)).await;
     }
@@ -240,6 +248,10 @@ impl Running {
                         let Ok(submission) = self.task.queue.try_recv() else { break };
                         self.on_submission(now, submission);
                     }
+                }
+                inputs = base::completed(self.base.as_mut()), if self.base.is_some() => {
+                    now = self.now();
+                    inputs.into_iter().for_each(|input| self.deliver(now, input));
                 }
                 input = rare.next() => {
                     if self.on_rare(input).is_break() {
@@ -381,15 +393,17 @@ impl Running {
         let Some(link) = self.links.get_mut(&node) else { return };
         let (session, mut inputs) = (link.session, std::mem::take(&mut self.received));
         let outcome = link.receive(&mut inputs);
-        for mut input in inputs.drain(..) {
-            if let Some(cipher) = &self.task.cipher
-                && let ClientInput::Message { message: DataMessage::ReadDone { id, data }, .. } =
-                    &mut input
-                && let Some(chunk) = self.task.core.chunk_of(*id)
+        for input in inputs.drain(..) {
+            if let (Some(base), ClientInput::Message { message, .. }) = (&self.base, &input)
+                && let Some((id, holes)) = base::holes_in(message)
+                && let Some(start) =
+                    self.links.get_mut(&node).and_then(|link| link.over_base.remove(&id))
+                && !holes.is_empty()
             {
-                cipher.open(self.place_of(chunk), data);
+                base.complete(input, start, (id, holes));
+            } else {
+                self.deliver(now, input);
             }
-            self.handle(now, input);
         }
         self.received = inputs;
         match outcome {
@@ -399,6 +413,17 @@ impl Running {
                 self.on_link_lost(now, node, session);
             }
         }
+    }
+
+    fn deliver(&mut self, now: Time, mut input: ClientInput) {
+        if let Some(cipher) = &self.task.cipher
+            && let ClientInput::Message { message: DataMessage::ReadDone { id, data }, .. } =
+                &mut input
+            && let Some(chunk) = self.task.core.chunk_of(*id)
+        {
+            cipher.open(self.place_of(chunk), data);
+        }
+        self.handle(now, input);
     }
 
     fn on_link_lost(&mut self, now: Time, node: NodeId, session: SessionId) {
@@ -470,6 +495,21 @@ impl Running {
                     cipher.seal(self.place_of(stamp.chunk.index), data);
                 }
                 if let Some(link) = self.links.get_mut(&node).filter(|l| l.session == session) {
+                    if let DataMessage::Read { id, stamp, .. }
+                    | DataMessage::BlockStatus { id, stamp, .. } = &mut message
+                    {
+                        let (core, index) = (&self.task.core, stamp.chunk.index);
+                        if let Some(of_clone) = &self.task.control.link {
+                            stamp.session = session_of_snapshot(of_clone.snapshot);
+                        } else if core.has_base(index) {
+                            let open = || {
+                                base::BaseReads::new(self.task.control.clone(), stamp.chunk.volume)
+                            };
+                            self.base.get_or_insert_with(open);
+                            link.over_base
+                                .insert(*id, u64::from(index.0) * core.geometry().chunk_bytes());
+                        }
+                    }
                     push_message(&message, &mut link.queue);
                     if self.touched.last() != Some(&node) {
                         self.touched.push(node);

@@ -156,14 +156,16 @@ impl Volume {
         )
     }
 
-    fn open_stored(
+    pub(crate) fn open_stored(
         mut control: ControlPlane,
         attachment: Attachment,
         options: &VolumeOptions,
         stored: Geometry,
     ) -> Self {
         let map = attachment.map;
-        let read_only = options.read_only || map.generation.is_readers();
+        let is_filler =
+            control.link.is_some_and(|link| link.role == ashlar_proto::v1::LinkRole::Filler);
+        let read_only = options.read_only || (map.generation.is_readers() && !is_filler);
         control.learn(&map.members);
         if map.generation.is_readers() {
             control.poll_as_reader(&options.client_name, None);
@@ -179,21 +181,18 @@ impl Volume {
         let mut rng = SeededRng::system();
         let chance = Box::new(move || rng.next_u64());
         let sums = |blocks: &[u8]| ashlar_proto::checksum::of_blocks(blocks).collect();
-        let core = VolumeCore::new(settings, map.configs, chance, sums);
+        let mut core = VolumeCore::new(settings, map.configs, chance, sums);
+        if is_filler {
+            core.allow_filling();
+        }
         let (queue, queue_in) = mpsc::channel(SUBMISSIONS_MAX);
         let (asks, asks_in) = mpsc::channel(16);
         let (cached_map_out, cached_map) = watch::channel(Arc::new(CachedMap::default()));
         let (size_out, size) = watch::channel(map.geometry.size_bytes());
         let (progress_out, progress) = watch::channel(core.progress());
         let activity = Arc::<Activity>::default();
-        let cipher = ashlar_proto::token::wrapped_key(&attachment.token)
-            .map(|key| control.keys.cipher(&key, ""))
-            .transpose();
-        let is_usable = cipher
-            .as_ref()
-            .inspect_err(|error| tracing::error!(%error, "cannot open the volume"))
-            .is_ok();
-        let cipher = cipher.unwrap_or_default();
+        let cipher = cipher_of(&mut control, &attachment.token);
+        let (is_usable, cipher) = (cipher.is_ok(), cipher.unwrap_or_default());
         let task = VolumeTask {
             cipher: cipher.clone(),
             activity: Arc::clone(&activity),
@@ -382,6 +381,12 @@ impl Volume {
         }
         control.detach(&id.to_string(), generation, &client_token(), within).await
     }
+}
+
+fn cipher_of(control: &mut ControlPlane, token: &[u8]) -> Result<Option<Arc<VolumeCipher>>, ()> {
+    let key = ashlar_proto::token::wrapped_key(token).filter(|_| !control.is_for_ciphertext);
+    let cipher = key.map(|key| control.keys.cipher(&key, "")).transpose();
+    cipher.map_err(|error| tracing::error!(%error, "cannot open the volume"))
 }
 
 /// A new idempotency token: repeated calls with the same token take effect once.

@@ -7,6 +7,7 @@ mod access;
 mod controller;
 mod create;
 mod groups;
+mod layers;
 mod node;
 mod snapshots;
 mod stage;

@@ -179,6 +179,21 @@ impl DockerPlugin {
         Ok(json!({}))
     }
 
+    /// Makes a linked clone of a volume, or of one of its local snapshots.
+    fn link(&self, source: &str, name: &str) -> Result<(), Status> {
+        let parent = self.volumes.get(source.split('@').next().unwrap_or_default())?;
+        let clone = match self.volumes.find(name)? {
+            Some(found) if found.linked_to.starts_with(&parent.id) => found,
+            Some(found) => return Err(differs(&found)),
+            None => block_on(self.volumes.control.admin().linked_clone(source, name, 0))
+                .map_err(status)?,
+        };
+        if !clone.encryption_key.is_empty() {
+            self.volumes.expect_encrypted(name, true)?;
+        }
+        self.volumes.wait((clone, None), is_usable).map(drop)
+    }
+
     fn create(&self, name: &str, home: &Path, options: Option<&Value>) -> Result<(), Status> {
         if name.len() > NAME_BYTES_MAX {
             let most = NAME_BYTES_MAX.saturating_sub(self.volumes.prefix.len());
@@ -188,6 +203,14 @@ impl DockerPlugin {
             serde_json::from_value(options.cloned().unwrap_or_default());
         let options = options.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut options = options.unwrap_or_default();
+        if let Some(source) = options.remove("from") {
+            if !options.is_empty() {
+                return Err(Status::invalid_argument(
+                    "with the option from, all others are as in the source",
+                ));
+            }
+            return self.link(&format!("{}{source}", self.volumes.prefix), name);
+        }
         let has_options = !options.is_empty();
         let size = options.remove("size").map(|size| (self.volumes.parse_size)(&size));
         let size = size.transpose().map_err(Status::invalid_argument)?;
@@ -197,7 +220,8 @@ impl DockerPlugin {
             return Err(Status::invalid_argument(format!("the file system needs {least} MiB")));
         }
         if let Some(key) = options.keys().find(|key| {
-            [MIGRATABLE, LOCALITY].contains(&key.as_str()) || key.eq_ignore_ascii_case("fstype")
+            [MIGRATABLE, LOCALITY, "linked"].contains(&key.as_str())
+                || key.eq_ignore_ascii_case("fstype")
         }) {
             return Err(Status::invalid_argument(format!(
                 "parameter {key}: it is for CSI; the file system is fs, and the plugin takes ASHLAR_LOCALITY"

@@ -1,6 +1,7 @@
 //! The parameters of a storage class, which are also the options of a Docker volume.
 
 use ashlar_proto::v1;
+use ashlar_types::limit::ANY_CLASS;
 use ashlar_types::regional::CELL;
 use tonic::Status;
 
@@ -16,8 +17,12 @@ pub(crate) type SizeParser = fn(&str) -> Result<u64, String>;
 #[derive(Debug, Default)]
 pub(crate) struct VolumeParameters {
     pub(crate) copies: Option<u32>,
+    /// Of drives; empty: any.
+    pub(crate) class: String,
     pub(crate) limits: v1::VolumeLimits,
     pub(crate) encrypted: bool,
+    /// As a clone of a volume, it shares the data of that.
+    pub(crate) linked: bool,
     /// It may be restored from a repository that takes no writes.
     pub(crate) unpinned: bool,
     /// As a raw block volume, it may move between nodes while it is in use.
@@ -45,7 +50,10 @@ impl VolumeParameters {
                 "bandwidth" => {
                     parsed.limits.bytes_per_second = size(value).map_err(|why| wrong(&why))?;
                 }
+                "class" if value == ANY_CLASS => {}
+                "class" => parsed.class.clone_from(value),
                 "encrypted" => parsed.encrypted = flag()?,
+                "linked" => parsed.linked = flag()?,
                 "unpinned" => parsed.unpinned = flag()?,
                 MIGRATABLE => parsed.migratable = flag()?,
                 LOCALITY => parsed.locality = Some(value.parse().map_err(wrong)?),
@@ -56,8 +64,8 @@ impl VolumeParameters {
                 _ if is_of_kubernetes(key) => {}
                 _ => {
                     return Err(wrong(
-                        "unknown; there are copies, iops, bandwidth, encrypted, unpinned, regional and zone, for CSI \
-                         migratable, locality and csi.storage.k8s.io/fstype, and for Docker size and fs",
+                        "unknown; there are copies, class, iops, bandwidth, encrypted, unpinned, regional and zone, for CSI \
+                         linked, migratable, locality and csi.storage.k8s.io/fstype, and for Docker size, fs and from",
                     ));
                 }
             }
@@ -71,6 +79,7 @@ impl VolumeParameters {
     /// Whether an existing volume could have been created with these.
     pub(crate) fn fit(&self, volume: &v1::Volume) -> bool {
         self.copies.is_none_or(|copies| copies == volume.copies_wanted)
+            && (self.class.is_empty() || self.class == volume.drive_class)
             && self.limits == volume.limits.unwrap_or_default()
             && self.encrypted != volume.encryption_key.is_empty()
     }

@@ -99,7 +99,9 @@ impl ManagedVolumes {
             request = block_on(encrypted).map_err(status)?;
         }
         let created = self.ask(&what, &request)?;
-        self.wait((created.volume.unwrap_or_default(), created.revision), is_usable)
+        let volume = created.volume.unwrap_or_default();
+        ashlar_admin::internal::check_class(&parameters.class, &volume).map_err(status)?;
+        self.wait((volume, created.revision), is_usable)
     }
 
     /// Fails with ABORTED if that takes long, so that the caller comes back.
@@ -158,6 +160,7 @@ pub(crate) fn creation(
         zone: zone.to_owned(),
         size_bytes,
         copies: parameters.copies.unwrap_or(0),
+        drive_class: parameters.class.clone(),
         limits: Some(parameters.limits).filter(|limits| *limits != Default::default()),
         client_token: client_token(),
         ..Default::default()

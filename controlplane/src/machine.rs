@@ -74,7 +74,7 @@ pub enum MemberExecutor {
 /// The queue to one node. The node's stream task converts messages to the wire format, to offload the member.
 pub(crate) type NodeSender = mpsc::Sender<Result<(Order, Option<ZoneStamp>, VolumeNews), Status>>;
 /// What a message to a node carries besides its order.
-type VolumeNews = (Vec<LimitedVolume>, Vec<ashlar_proto::v1::KeptDescriptor>);
+type VolumeNews = (Vec<LimitedVolume>, Vec<ashlar_proto::v1::KeptDescriptor>, Vec<Vec<u8>>);
 
 /// The reply channel of a call. The waiting task does the expensive part of the conversion to the wire format.
 type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
@@ -546,11 +546,20 @@ impl MemberLoop {
                     project: limits.project,
                 });
                 let order = Order { term, message: ControlDown::Configs(Vec::new()) };
-                return self.send_to_node(session, order, (limited.collect(), Vec::new()));
+                return self.send_to_node(
+                    session,
+                    order,
+                    (limited.collect(), Vec::new(), Vec::new()),
+                );
             }
             MemberOutput::Descriptors { session, term, kept } => {
                 let order = Order { term, message: ControlDown::Configs(Vec::new()) };
-                return self.send_to_node(session, order, (Vec::new(), kept));
+                return self.send_to_node(session, order, (Vec::new(), kept, Vec::new()));
+            }
+            MemberOutput::LayerOrders { session, term, orders } => {
+                let order = Order { term, message: ControlDown::Configs(Vec::new()) };
+                let orders = orders.iter().map(ashlar_types::codec::encode).collect();
+                return self.send_to_node(session, order, (Vec::new(), Vec::new(), orders));
             }
             MemberOutput::CloseNode { session, error } => {
                 if let Some(node) = self.nodes.remove(&session) {

@@ -114,6 +114,23 @@ fn of_health(out: &mut Exposition, health: &v1::ZoneHealth) {
         &[],
         !health.incident.is_empty(),
     );
+    for (kind, chunks) in
+        [("host", health.chunks_sharing_hosts), ("class", health.chunks_off_class)]
+    {
+        out.gauge(
+            "chunks_misplaced",
+            "Chunks with two replicas on a host, or one outside their class.",
+            &[("kind", kind)],
+            chunks,
+        );
+    }
+    out.gauge("local_snapshots", "Local snapshots of all volumes.", &[], health.local_snapshots);
+    out.gauge(
+        "linked_clones",
+        "Volumes that share the data of a local snapshot.",
+        &[],
+        health.linked_clones,
+    );
     for check in &health.checks {
         let value = if counts(check) { level(check.outcome) } else { 0 };
         out.gauge(
@@ -215,6 +232,16 @@ fn of_capacity(out: &mut Exposition, capacity: &v1::CapacitySummary) {
         &[],
         ledger.throughput_units,
     );
+    for one in &capacity.classes {
+        for (part, bytes) in crate::health::capacity::parts(&one.ledger.unwrap_or_default()) {
+            out.gauge(
+                "class_ledger_bytes",
+                "The physical space of a class of drives, by who has it.",
+                &[("class", &one.drive_class), ("part", part)],
+                bytes,
+            );
+        }
+    }
     for one in &capacity.projects {
         let project = ("project", one.project.as_str());
         for (kind, units) in [("wanted", one.units), ("effective", one.effective_units)] {

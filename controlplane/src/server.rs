@@ -236,7 +236,7 @@ async fn run_with(
     };
     let incoming = authenticated(accepted(listener), environment.reach.credentials());
     let audit = AuditLog::start(checked.data_dir.join("audit")).map_err(ServerError::Thread)?;
-    serve_with(member, (environment, process, audit), incoming, shutdown).await
+    Box::pin(serve_with(member, (environment, process, audit), incoming, shutdown)).await
 }
 
 /// Incoming connections, with Nagle's algorithm disabled: otherwise a reply written in several parts would wait about

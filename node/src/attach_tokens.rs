@@ -212,7 +212,10 @@ impl KnownAttachments {
         }
         if generation.is_readers() {
             let is_old = expires <= now && self.has_control;
-            return if is_old { Err(TokenRefusal::Expired) } else { Ok(Rights::Read) };
+            // Only the filler of a linked clone writes without an attachment.
+            let rights =
+                if ashlar_proto::token::is_restoring(token) { rights } else { Rights::Read };
+            return if is_old { Err(TokenRefusal::Expired) } else { Ok(rights) };
         }
         let newest = self.admitted.get(&volume).copied().unwrap_or_default();
         if generation < newest {

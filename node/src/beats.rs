@@ -52,7 +52,7 @@ impl BeatOrders {
     }
 
     /// Progress and settled exceptions are repeated, so they may be dropped, but peers must learn of a full store at
-    /// once. An order to stop granting leases is sent only once, as is the end of a volume.
+    /// once. An order to stop granting leases is sent only once, as are the others.
     pub(crate) fn send(&mut self, order: ToBeats) {
         let loss = match &order {
             ToBeats::Order(BeatOrder::Progress { short_of_space, .. })
@@ -64,9 +64,10 @@ impl BeatOrders {
             ToBeats::Order(BeatOrder::Progress { .. } | BeatOrder::Settled { .. }) => {
                 DropPolicy::Allowed
             }
-            ToBeats::Order(BeatOrder::Except { .. } | BeatOrder::Ended(_)) | ToBeats::Peers(_) => {
-                DropPolicy::Never
-            }
+            ToBeats::Order(
+                BeatOrder::Except { .. } | BeatOrder::Ended(_) | BeatOrder::Unmonitored(_),
+            )
+            | ToBeats::Peers(_) => DropPolicy::Never,
         };
         self.sender.send(order, loss);
     }
@@ -175,7 +176,10 @@ impl Beats {
         self.turn = (turn + 1) % PAD_EVERY;
         self.table.close_untrusted(&mut inputs);
         self.table.close_cut(&mut inputs);
-        self.table.pad(|node, _| node.0 % PAD_EVERY == turn, &mut inputs);
+        self.table.pad(
+            |node, _| node.0 % PAD_EVERY == turn && self.core.beats_to(now(), node),
+            &mut inputs,
+        );
         self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
         self.inputs.push(BeatInput::Tick);
         if turn.is_multiple_of(COUNT_EVERY) {

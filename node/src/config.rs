@@ -17,7 +17,7 @@ use ashlar_env::address::{is_private, resolve};
 use ashlar_env::disk::EngineChoice;
 use ashlar_monitor::http::listen_address;
 use ashlar_proto::address::Address;
-use ashlar_types::limit::{STORES_PER_NODE_MAX, is_rack_label};
+use ashlar_types::limit::{ANY_CLASS, STORES_PER_NODE_MAX, is_rack_label};
 use ashlar_types::setting::wrong_keys;
 use ashlar_types::{NodeId, ZoneId};
 use std::collections::BTreeSet;
@@ -79,12 +79,18 @@ pub struct NodeSettings {
     /// The node's failure domain (power, switch); empty if it has none. Replicas of a chunk are placed under different
     /// labels where possible.
     pub rack: String,
+    /// The machine that it shares with other nodes; empty if it is a host of its own.
+    pub host: String,
+    /// The class of all its stores; empty if they have none.
+    pub class: String,
     /// Members of the zone's control plane, as `http://ip:port`.
     pub control: Vec<String>,
     /// Bytes of each store's journal, preallocated.
     pub journal_bytes: u64,
     /// Bytes of journalled content that cause a checkpoint of a store.
     pub checkpoint_bytes: u64,
+    /// Memory for cached checksums of each store; 0: by its capacity.
+    pub checksum_cache_bytes: u64,
     /// Capacity of each store for replicas, in bytes; 0: by its file system.
     pub capacity_bytes: u64,
     /// How disk I/O is submitted to the kernel.
@@ -163,7 +169,7 @@ impl NodeSettings {
     /// # Errors
     /// If the label is invalid.
     pub fn with_rack(self, label: String) -> Result<Self, NodeConfigError> {
-        Ok(Self { rack: rack(label)?, ..self })
+        Ok(Self { rack: checked_label("rack", label)?, ..self })
     }
 }
 
@@ -222,10 +228,13 @@ impl FromStr for NodeSettings {
             replication_bytes_per_second: raw.replication_bytes_per_second,
             deliverable_iops: raw.deliverable_iops,
             deliverable_bytes_per_second: raw.deliverable_bytes_per_second,
-            rack: rack(raw.rack)?,
+            rack: checked_label("rack", raw.rack)?,
+            host: checked_label("host", raw.host)?,
+            class: class(raw.class)?,
             control: raw.control.iter().map(|one| endpoint(one)).collect::<Result<_, _>>()?,
             journal_bytes: raw.journal_bytes,
             checkpoint_bytes: raw.checkpoint_bytes,
+            checksum_cache_bytes: raw.checksum_cache_bytes,
             capacity_bytes: raw.capacity_bytes,
             io_engine,
             readopt_window: Duration::from_secs(raw.readopt_window_seconds),
@@ -276,12 +285,19 @@ fn stores(data_dir: &Path, named: Vec<PathBuf>) -> Result<Vec<PathBuf>, NodeConf
     Ok(named)
 }
 
-fn rack(label: String) -> Result<String, NodeConfigError> {
+fn class(label: String) -> Result<String, NodeConfigError> {
+    if label == ANY_CLASS {
+        return Err(wrong("class", "`any` stands for all classes", "leave it empty for none"));
+    }
+    checked_label("class", label)
+}
+
+fn checked_label(field: &'static str, label: String) -> Result<String, NodeConfigError> {
     if is_rack_label(&label) {
         return Ok(label);
     }
     let remedy = "use at most 64 characters of a-z A-Z 0-9 . _ -";
-    Err(wrong("rack", format!("{label:?} is not a valid label"), remedy))
+    Err(wrong(field, format!("{label:?} is not a valid label"), remedy))
 }
 
 fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
@@ -292,6 +308,10 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
             format!("{} is not a supported size", raw.journal_bytes),
             "use 16 MiB (16777216) to 1 GiB, a multiple of 64 KiB",
         ));
+    }
+    if (1..4096).contains(&raw.checksum_cache_bytes) {
+        let problem = format!("{} bytes are less than a page", raw.checksum_cache_bytes);
+        return Err(wrong("checksum_cache_bytes", problem, "use 0, or 4096 or more"));
     }
     if raw.checkpoint_bytes < CHECKPOINT_BYTES_MIN {
         return Err(wrong(
@@ -440,6 +460,8 @@ mod tests {
             ("node = 3", "node = 3\ndisk_timeout_seconds = 4", "disk_timeout_seconds"),
             ("node = 3", "node = 3\nhears_first_seconds = 61", "hears_first_seconds"),
             ("node = 3", "node = 3\nrack = \"row 7\"", "rack"),
+            ("node = 3", "node = 3\nhost = \"a b\"", "host"),
+            ("node = 3", "node = 3\nclass = \"any\"", "class"),
             ("node = 3", "node = 3\nprimary_bytes_per_second = 1000", "primary_bytes_per_second"),
             (
                 "node = 3",

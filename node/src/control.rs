@@ -80,6 +80,8 @@ pub struct Control {
     pub(crate) members: Vec<String>,
     /// The node's registration, listing its working stores.
     pub(crate) registration: Registration,
+    /// The labels of its host and of its stores.
+    pub(crate) labels: (String, String),
     /// The working stores. The stream is reopened when they change.
     pub(crate) stores: watch::Receiver<Vec<StoreId>>,
     /// The other stores.
@@ -326,6 +328,7 @@ impl Control {
             // The sender is dropped, so these stores never fail.
             stores: watch::channel(stores).1,
             source,
+            labels: Default::default(),
             failed_stores: Arc::default(),
             last_discard: Arc::default(),
             zone: Arc::default(),
@@ -464,6 +467,13 @@ impl Control {
             self.attach_tokens.learn_relay_key(key).await;
         }
         self.descriptors.keep(&message.descriptors);
+        for order in
+            message.layer_orders.iter().filter_map(|bytes| ashlar_types::codec::decode(bytes).ok())
+        {
+            if self.events.send(ControlEvent::Layers(order)).await.is_err() {
+                return false;
+            }
+        }
         let limits: Vec<_> = message.limited.iter().filter_map(limit_of).collect();
         limits.is_empty() || self.events.send(ControlEvent::VolumeLimits(limits)).await.is_ok()
     }
@@ -513,6 +523,8 @@ impl Control {
             failed_stores: self.failed_stores.list(),
             discarded_writes: self.last_discard.get(),
             crashes: self.zone.crashes.clone(),
+            host: self.labels.0.clone(),
+            drive_class: self.labels.1.clone(),
             ..(&self.registration).into()
         };
         let message = Some(v1::node_up::Message::Registration(registration));

@@ -77,7 +77,7 @@ impl DescriptorFile {
         };
         let all: Vec<_> = self.table().known.volumes.iter().filter_map(kept).collect();
         let message = |some: &[v1::KeptDescriptor]| {
-            let reports = v1::ReplicaReports { reports: Vec::new(), descriptors: some.to_vec() };
+            let reports = v1::ReplicaReports { descriptors: some.to_vec(), ..Default::default() };
             v1::NodeUp { message: Some(v1::node_up::Message::Replicas(reports)) }
         };
         all.chunks(PER_MESSAGE_MAX).map(message).collect()

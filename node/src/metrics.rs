@@ -2,12 +2,13 @@
 //!
 //! The loop copies its counters here a few times a second, and never waits for a scrape.
 
+use crate::store::TableStatus;
 use crate::survey::PeerPath;
 use ashlar_monitor::http::{self, HttpGet, HttpPage};
 use ashlar_monitor::{Exposition, QueueAge};
 use ashlar_node_core::stats::{CoreStats, IoCounts, WaitingIo};
 use ashlar_types::message::cluster::PathState;
-use ashlar_types::{NodeId, StoreId, Time, VolumeId, ZoneId};
+use ashlar_types::{ChunkId, NodeId, StoreId, Time, VolumeId, ZoneId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,6 +40,8 @@ pub(crate) struct NodeSample {
     pub(crate) core: CoreStats,
     /// The records and reads that each store was given, since the start.
     pub(crate) disks: Vec<(StoreId, IoCounts)>,
+    pub(crate) tables: Vec<(StoreId, TableStatus)>,
+    pub(crate) lost_chunks: Vec<ChunkId>,
     /// Primary, then replication.
     pub(crate) networks: [SendSample; 2],
     pub(crate) failed_stores: usize,
@@ -165,7 +168,20 @@ impl NodeFigures {
             replication.saved_bytes,
         );
         self.expose_io(out);
+        self.expose_tables(out);
         self.expose_networks(out);
+    }
+
+    fn expose_tables(&self, out: &mut Exposition) {
+        for (store, table) in &self.last.tables {
+            let store = ("store", &*store.to_string());
+            let help = "Progress of its conversion to the checksum table.";
+            out.gauge("store_converted_percent", help, &[store], table.percent.unwrap_or(0));
+            for (from, count) in ["memory", "disk"].into_iter().zip(table.lookups) {
+                let help = "Reads by where their checksums were.";
+                out.counter("store_checksum_lookups_total", help, &[store, ("from", from)], count);
+            }
+        }
     }
 
     fn expose_io(&self, out: &mut Exposition) {

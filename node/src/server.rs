@@ -22,7 +22,7 @@ use crate::scratch::Scratch;
 use crate::startup_gate;
 use crate::store::{
     NoSpace, NumberedRecord, OpenError, OpenedStore, ReadDone, ReadRequest, Store, StoreFailure,
-    StoreUsage,
+    StoreUsage, TableStatus,
 };
 use crate::store_events::StoreEvents;
 use crate::store_queue::StoreQueue;
@@ -38,7 +38,7 @@ use ashlar_proto::reason::ApiError;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
 use ashlar_types::message::data::{Lane, Network};
-use ashlar_types::{ControlTerm, StartNumber, StoreId, Time};
+use ashlar_types::{BlockRange, ChunkId, ControlTerm, StartNumber, StoreId, Time};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -373,6 +373,7 @@ async fn start(
         configured: config.control.clone(),
         members: known_members::load(&config.data_dir),
         registration: registration(config, me, ids, addresses),
+        labels: (config.host.clone(), config.class.clone()),
         stores: network.stores.clone(),
         failed_stores: failed,
         last_discard: Arc::clone(&machine.last_discard),
@@ -432,6 +433,7 @@ fn timing(config: &NodeSettings) -> NodeTiming {
         readopt_window: config.readopt_window,
         primary_bytes_per_second: config.primary_bytes_per_second,
         replication_bytes_per_second: config.replication_bytes_per_second,
+        shares_networks: !config.host.is_empty(),
         copy_bytes_per_second_min: config.copy_bytes_per_second_min,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         scrub_cycle: config.scrub_cycle,
@@ -509,6 +511,18 @@ impl Storage for Store {
 
     fn check_disk(&mut self) {
         Self::check_disk(self, TICK);
+    }
+
+    fn take_damaged(&mut self) -> Vec<(ChunkId, BlockRange)> {
+        Self::take_damaged(self)
+    }
+
+    fn allow_table(&mut self) {
+        Self::allow_table(self);
+    }
+
+    fn table_status(&self) -> TableStatus {
+        Self::table_status(self)
     }
 
     fn verify(&mut self) {

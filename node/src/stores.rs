@@ -23,6 +23,7 @@ use ashlar_env::mounts;
 use ashlar_env::rng::SecureRng;
 use ashlar_env::task::spawn_thread;
 use ashlar_types::StartNumber;
+use ashlar_types::level::Feature;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::unistd::{AccessFlags, faccessat};
@@ -227,6 +228,8 @@ impl StoreOpener {
             engine: config.io_engine,
             disk_timeout: config.disk_timeout,
             start_above: floor,
+            allows_table: self.zone.level().allows(Feature::ChecksumTable),
+            checksum_cache_bytes: config.checksum_cache_bytes,
         };
         let owner = Owner { zone: config.zone, node: config.node };
         let store_events = Arc::clone(&self.events);

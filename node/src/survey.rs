@@ -131,9 +131,21 @@ pub(crate) async fn run(config: NodeSettings, figures: SharedFigures) {
                 .max()
                 .unwrap_or(0),
             volumes,
+            conversions: conversions(&after),
+            lost_chunks: after.last.lost_chunks.iter().map(ToString::to_string).collect(),
             ..host.clone()
         });
     }
+}
+
+fn conversions(figures: &NodeFigures) -> Vec<v1::StoreConversion> {
+    let all = figures.last.tables.iter().map(|(store, table)| v1::StoreConversion {
+        node: 0,
+        store: store.to_string(),
+        percent: table.percent.unwrap_or(0),
+        awaited_bytes: table.awaited_bytes,
+    });
+    all.filter(|one| one.awaited_bytes > 0 || (1..100).contains(&one.percent)).collect()
 }
 
 fn network((network, own): (Network, SocketAddr), paths: &[PeerPath]) -> v1::NetworkSurvey {

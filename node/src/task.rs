@@ -25,6 +25,7 @@ use crate::resume_file::ResumeFile;
 use crate::ring_reads;
 use crate::store::{
     NoSpace, NumberedRecord, ReadDone, ReadRequest, RingReader, StoreFailure, StoreUsage,
+    TableStatus,
 };
 use crate::store_events::{MergedEvents, StoreEvents};
 use crate::store_queue::{StoreQueue, take_reads};
@@ -37,14 +38,16 @@ use ashlar_node_core::{
 };
 use ashlar_proto::frame::{push_load_report, push_mark_report, push_sealed};
 use ashlar_proto::v1;
+use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::load::IoLimit;
 use ashlar_types::message::sealed::{SealedBytes, SealedRelay};
-use ashlar_types::{NodeId, StoreId, Time, VolumeId};
+use ashlar_types::{BlockRange, ChunkId, NodeId, StoreId, Time, VolumeId};
 use idle_memory::{IdleMemory, MemoryStep};
 use sealing::Sealing;
 use start::StartPhase;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::ops::ControlFlow;
@@ -54,6 +57,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use to_control::ToControl;
 use tokio::sync::{mpsc, oneshot, watch};
+
+/// Most chunks with lost blocks that a survey names.
+const LOST_CHUNKS_MAX: usize = 16;
 
 mod idle_memory;
 mod poison;
@@ -108,6 +114,18 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// Makes the store fail if its disk hangs. Called at each tick.
     fn check_disk(&mut self) {}
 
+    /// Damage that the store has found without a read.
+    fn take_damaged(&mut self) -> Vec<(ChunkId, BlockRange)> {
+        Vec::new()
+    }
+
+    /// Lets the store convert itself to the checksum table.
+    fn allow_table(&mut self) {}
+
+    fn table_status(&self) -> TableStatus {
+        TableStatus::default()
+    }
+
     /// Starts to verify the store's own metadata.
     fn verify(&mut self);
 }
@@ -125,6 +143,8 @@ pub enum ControlEvent {
     ForPeer(NodeId, SealedBytes),
     /// Limits of volumes have arrived.
     VolumeLimits(Vec<(VolumeId, IoLimit)>),
+    /// An order about layers.
+    Layers(ashlar_types::message::layers::LayerOrder),
     /// The last known nodes of the zone.
     KnownPeers(Vec<PeerAddress>),
 }
@@ -180,6 +200,8 @@ pub(crate) struct NodeLoop<S> {
     /// Announces their ids, for hellos and registrations.
     working_stores: watch::Sender<Vec<StoreId>>,
     failed_stores: Arc<FailedStores>,
+    /// Chunks with blocks that no replica can read.
+    lost_chunks: BTreeSet<ChunkId>,
     pub(crate) last_discard: Arc<LastDiscard>,
     zone: Arc<ZoneIdentity>,
     /// Accepted attachments.
@@ -245,6 +267,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             zone,
             attach_tokens,
             last_discard: Arc::default(),
+            lost_chunks: BTreeSet::new(),
             control: ToControl::new(waker),
             relayed,
             inputs: Vec::new(),
@@ -379,8 +402,14 @@ impl<S: Storage + 'static> NodeLoop<S> {
         let slots_to_keep = self.core.slots_to_keep();
         for queue in &mut self.stores {
             queue.store.reserve_for_writes(slots_to_keep);
+            if self.zone.level().allows(Feature::ChecksumTable) {
+                queue.store.allow_table();
+            }
             queue.report_space(&mut self.inputs);
             queue.verify_after_scrub(&self.core);
+            for (chunk, range) in queue.store.take_damaged() {
+                self.inputs.push(NodeInput::Damaged { store: queue.id, chunk, range });
+            }
         }
         self.inputs.extend([NodeInput::Level(self.zone.level()), NodeInput::Tick]);
         self.beats.flush();
@@ -399,17 +428,38 @@ impl<S: Storage + 'static> NodeLoop<S> {
         self.core.handle(now, NodeInput::Contain(volumes), &mut self.out);
     }
 
+    fn on_alarm(&mut self, alarm: &Alarm) {
+        log_alarm(alarm);
+        match alarm {
+            Alarm::Unreadable { .. } => self.damaged_ranges += 1,
+            Alarm::Lost { chunk, .. } => self.lost_chunks.extend([*chunk]),
+            Alarm::TailDiscarded { chunk, .. } => {
+                // The node then registers again.
+                let is_due = self.last_discard.note(chunk.volume);
+                self.working_stores.send_if_modified(|_| is_due);
+            }
+            _ => {}
+        }
+    }
+
     /// Updates the metrics, unless a scrape is copying them.
     fn sample(&mut self, now: Time) {
         let Ok(mut figures) = self.figures.try_lock() else { return };
         self.last_sample = now;
         let io = self.core.take_io();
         io.values().for_each(|more| self.control.io += *more);
+        self.lost_chunks.retain(|chunk| self.core.has_lost_blocks(*chunk));
         let sample = NodeSample {
+            lost_chunks: self.lost_chunks.iter().take(LOST_CHUNKS_MAX).copied().collect(),
             now,
             core: self.core.stats(now),
             disks: self.stores.iter().map(|queue| (queue.id, queue.io)).collect(),
             networks: self.table.sample(now),
+            tables: self
+                .stores
+                .iter()
+                .map(|queue| (queue.id, queue.store.table_status()))
+                .collect(),
             failed_stores: self.failed_stores.list().len(),
             has_control_plane: self.control.is_open(),
             connections: self.table.connections(),
@@ -456,6 +506,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
         for order in self.out.drain_orders() {
             self.beats.send(ToBeats::Order(order));
         }
+        let mut alarms = Vec::new();
         for effect in self.out.drain() {
             match effect {
                 NodeEffect::Send {
@@ -496,9 +547,8 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     }
                 }
                 NodeEffect::Snapshot(SnapshotEffect::Scratch(store, job)) => {
-                    if let Some(StoreQueue { scratch: Some(scratch), .. }) =
-                        Self::queue(&mut self.stores, store)
-                    {
+                    let queue = Self::queue(&mut self.stores, store);
+                    if let Some(StoreQueue { scratch: Some(scratch), .. }) = queue {
                         scratch.submit(job);
                     }
                 }
@@ -511,18 +561,12 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     // Safe to drop: the order is repeated while there is no stream.
                     let _full = self.relayed.try_send(message);
                 }
+                NodeEffect::Layers(reports) => self.control.enqueue_layers(reports),
                 NodeEffect::VolumeLeft(volume) => self.attach_tokens.forget(volume),
-                NodeEffect::Alarm(alarm) => {
-                    log_alarm(&alarm);
-                    self.damaged_ranges += u64::from(matches!(alarm, Alarm::Unreadable { .. }));
-                    if let Alarm::TailDiscarded { chunk, .. } = alarm {
-                        // The node then registers again.
-                        let is_due = self.last_discard.note(chunk.volume);
-                        self.working_stores.send_if_modified(|_| is_due);
-                    }
-                }
+                NodeEffect::Alarm(alarm) => alarms.push(alarm),
             }
         }
+        alarms.iter().for_each(|alarm| self.on_alarm(alarm));
         self.control.flush();
         self.submit_to_stores();
     }
@@ -604,9 +648,11 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 let (network, order) = (self.core.network_to(node), SealedRelay::Order { bytes });
                 self.table.send_report(node, network, |queue| push_sealed(&order, queue));
             }
+            ControlEvent::Layers(order) => self.inputs.push(NodeInput::Layers(order)),
             ControlEvent::VolumeLimits(limits) => self.inputs.push(NodeInput::VolumeLimits(limits)),
             ControlEvent::KnownPeers(peers) => {
                 self.inputs.push(NodeInput::KnownPeers(peers.iter().map(|p| p.node).collect()));
+                self.core.share_networks(&peers);
                 self.update_peers(&peers);
             }
         }

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 /// Name of the file in the node's folder.
 const NAME: &str = "settings.toml";
+const HTTP_PORT_DEFAULT: u16 = 7080;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ZoneConfig {
@@ -28,13 +29,15 @@ impl ZoneConfig {
         own: NodeSettings,
         listener: watch::Sender<Option<SocketAddr>>,
     ) {
+        // The nodes of a host cannot all take the zone's port.
+        let own_port = own
+            .http_listen
+            .map(|at| at.port())
+            .filter(|port| !own.host.is_empty() && *port != HTTP_PORT_DEFAULT);
         loop {
             let setting = news.borrow().values.get("node.http_listen").cloned();
-            listener.send_replace(http::chosen(
-                setting.as_ref(),
-                own.primary_address.ip(),
-                own.http_listen,
-            ));
+            let chosen = http::chosen(setting.as_ref(), own.primary_address.ip(), own.http_listen);
+            listener.send_replace(chosen.map(|at| (at.ip(), own_port.unwrap_or(at.port())).into()));
             if news.changed().await.is_err() {
                 return;
             }

@@ -61,6 +61,8 @@ const OPTIONS: StoreOptions = StoreOptions {
     engine: EngineChoice::Inline,
     disk_timeout: store::DISK_TIMEOUT_DEFAULT,
     start_above: StartNumber(0),
+    allows_table: true,
+    checksum_cache_bytes: 4096,
 };
 
 fn chunk() -> ChunkId {
@@ -378,7 +380,7 @@ fn main() {
         }),
         ("a_failed_sync_of_the_map_ends_all_threads", |disk| {
             let name = "a_failed_sync_of_the_map_ends_all_threads";
-            try_orders(name, 40, move || a_failed_sync_ends_all_threads(&disk, "map"));
+            try_orders(name, 40, move || a_failed_sync_ends_all_threads(&disk, "summary"));
         }),
         ("no_event_is_lost", |_| try_orders("no_event_is_lost", 1_000, no_event_is_lost)),
     ];

@@ -34,14 +34,15 @@ masked! {
         id, name, geometry, copies_wanted, copies_min, state, generation, attachment, chunks, publication,
         created_unix_millis, chunks_at_risk, at_risk, error_after_millis, growing_to_bytes, limits,
         restore, encryption_key, copies_target, generation_floor, master_key, readers,
-        standby_hosts, locality, part_of,
+        standby_hosts, locality, part_of, drive_class, chunks_off_class,
+        local_snapshots, linked_to,
     }
     Node {
         id, store, state, cause, primary_address, replication_address, capacity_bytes, used_bytes,
         heartbeat_millis_ago, start, replicas, primaries, zone, stores, drain, rack, peers,
         promised_bytes, balance, headroom_bytes, readopt_window_millis, searches, copied_bytes,
         primary_use, replication_use, quarantine, build, failed_stores, discarded_writes,
-        maintenance, local_primaries, starved,
+        maintenance, local_primaries, starved, host, drive_class, labels_pending,
     }
 }
 

@@ -195,6 +195,8 @@ reasons! {
     IncidentNotFound, "INCIDENT_NOT_FOUND", NotFound, "";
     /// The zone has no group of volumes with that name.
     GroupNotFound, "GROUP_NOT_FOUND", NotFound, "";
+    /// A local snapshot or a revert is under way, or has not reached all chunks in time.
+    LayersBusy, "LAYERS_BUSY", Unavailable, "Unavailable";
     /// The call has crashed members, and is refused until an operator releases it; metadata `culprit`.
     Poisoned, "POISONED", FailedPrecondition, "";
     /// The project lives in the cell in metadata `cell`. Members follow that, so it lasts only while a project is placed.

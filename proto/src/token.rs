@@ -11,6 +11,8 @@
 //! [`SNAPSHOT_TOKEN_VERSION`], then only the expiry and the signature. A token of an encrypted volume has
 //! version 3, and the wrapped key after the expiry. All three need feature level 3.
 //!
+//! With the generation of readers, rights 2 allow only the flattening of a linked clone.
+//!
 //! The control plane signs. Nodes know only the public key, so that a node cannot forge a token.
 //! The expiry limits the first use at a node: a token that a node has accepted stays valid until
 //! the node learns of a newer generation, because the I/O of an attached volume must not depend on

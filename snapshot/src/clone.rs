@@ -42,6 +42,7 @@ impl LongCall for v1::CloneVolumeRequest {
         let restore = v1::RestoreSnapshotRequest {
             zone: self.zone,
             name: self.name,
+            drive_class: self.drive_class,
             client_token: token("restore", &self.client_token),
             ..Default::default()
         };
@@ -96,6 +97,7 @@ async fn take(
             zone: clone.zone.clone(),
             size_bytes: source.geometry.unwrap_or_default().size_bytes,
             copies: source.copies_wanted,
+            drive_class: restore::class_or(&clone.drive_class, &source.drive_class),
             client_token: token("trial", &clone.client_token),
             dry_run: true,
             ..Default::default()

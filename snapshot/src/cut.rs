@@ -18,6 +18,7 @@ use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
+use ashlar_types::layers::{Lanes, parse_local_snapshot_id, visible_blocks};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cut::{CUT_VOLUMES_MAX, CutBody, CutId};
 use ashlar_types::{BLOCK_SIZE, ChunkIndex, Geometry, NodeId, VolumeId};
@@ -28,6 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use views::ViewedLayers;
 use views::{OpenViews, VolumeViews};
 
 /// For each attempt, in milliseconds: the wait for connections, the length of the hold, and the wait for its answers.
@@ -90,6 +92,7 @@ struct WantedVolume {
     parent: Option<CutBasis>,
     parent_size: u64,
     known: Option<Geometry>,
+    base: Option<(VolumeId, u64)>,
 }
 
 /// A judged cut of one volume.
@@ -101,6 +104,7 @@ struct VolumePlan {
     doubts: Vec<v1::DoubtfulRange>,
     /// The chunks of which each node has a view.
     viewed: BTreeMap<NodeId, Vec<ChunkIndex>>,
+    layers: ViewedLayers,
 }
 
 /// One attempt. Dropping it ends its views.
@@ -169,6 +173,7 @@ impl WantedVolume {
             has_parent: request.parent_basis.is_some(),
             parent: request.parent_basis.as_deref().and_then(CutBasis::decode),
             parent_size: request.parent_size,
+            base: known.and_then(|volume| parse_local_snapshot_id(&volume.linked_to)),
             known: known
                 .and_then(|volume| Geometry::new(volume.stored_bytes, volume.chunk_bytes).ok()),
         }
@@ -183,7 +188,7 @@ impl WantedVolume {
             return Geometry::new(geometry.size_bytes().max(stored), geometry.chunk_bytes()).ok();
         }
         let last = evidence.last_chunk()?;
-        let chunk_bytes = u64::from(last.blocks) * BLOCK_SIZE as u64;
+        let chunk_bytes = u64::from(visible_blocks(last.blocks)) * BLOCK_SIZE as u64;
         let chunks = known.div_ceil(chunk_bytes.max(1)).max(u64::from(last.chunk.index.0) + 1);
         Geometry::new(chunks.checked_mul(chunk_bytes)?, chunk_bytes).ok()
     }
@@ -308,12 +313,13 @@ impl CutAttempt {
     async fn keep(self, wanted: &[WantedVolume], plans: Vec<VolumePlan>) -> GroupCut {
         let mut volumes = Vec::new();
         for (wanted, plan) in wanted.iter().zip(plans) {
-            let VolumePlan { geometry, chunks, least_size, facts, doubts, viewed } = plan;
+            let VolumePlan { geometry, chunks, least_size, facts, doubts, viewed, layers } = plan;
             let source = VolumeViews::new(
                 Arc::clone(&self.views),
                 (wanted.volume, geometry),
                 wanted.has_parent,
                 chunks,
+                ViewedLayers { base: wanted.base, ..layers },
             );
             join_all(viewed.iter().map(|(node, chunks)| source.narrow(*node, chunks))).await;
             let (size, chunk_bytes) = (geometry.size_bytes(), geometry.chunk_bytes());
@@ -330,6 +336,40 @@ impl CutAttempt {
         }
         GroupCut { time: self.time, pause: self.pause, volumes }
     }
+}
+
+fn layers_in(evidence: &CutEvidence<'_>) -> ViewedLayers {
+    let replicas = evidence.reports.values().flat_map(|report| report.replicas.values());
+    let widths = replicas.filter_map(|it| {
+        Some((
+            (it.replica.node, it.config.chunk.index),
+            (Lanes::of(it.config.blocks)?, it.config.blocks),
+        ))
+    });
+    ViewedLayers { widths: widths.collect(), ..Default::default() }
+}
+
+/// The base of a clone with this geometry. It holds no write of the parent.
+async fn base(
+    links: &Arc<ZoneLinks>,
+    (volume, snapshot): (VolumeId, u64),
+    geometry: Geometry,
+) -> Result<Box<VolumeViews>, SnapshotError> {
+    let parent = Some(CutBasis { cut: CutId::UNMARKED, ..Default::default() });
+    let wanted = WantedVolume {
+        volume,
+        has_parent: false,
+        parent,
+        parent_size: 0,
+        known: Some(geometry),
+        base: None,
+    };
+    let attempt = CutAttempt::hold(links, std::slice::from_ref(&wanted), (300, 0, 1_000)).await;
+    let VolumePlan { chunks, viewed, layers, .. } = attempt.judge(links, None, &wanted).await?;
+    let layers = ViewedLayers { snapshot: Some(snapshot), ..layers };
+    let views = VolumeViews::new(attempt.views, (volume, geometry), false, chunks, layers);
+    join_all(viewed.iter().map(|(node, chunks)| views.narrow(*node, chunks))).await;
+    Ok(Box::new(views))
 }
 
 /// The volume's map; `None` if the control plane does not answer.
@@ -400,6 +440,14 @@ impl VolumePlan {
             .reports
             .iter()
             .map(|(node, report)| (*node, report.replicas.keys().copied().collect()));
-        Self { geometry, chunks, least_size, facts, doubts, viewed: viewed.collect() }
+        Self {
+            geometry,
+            chunks,
+            least_size,
+            facts,
+            doubts,
+            viewed: viewed.collect(),
+            layers: layers_in(evidence),
+        }
     }
 }

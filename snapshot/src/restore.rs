@@ -107,6 +107,10 @@ pub(crate) async fn step(
     Ok(String::new())
 }
 
+pub(crate) fn class_or(requested: &str, of_source: &str) -> String {
+    if requested.is_empty() { of_source } else { requested }.to_owned()
+}
+
 /// The request that makes the volume.
 pub(crate) fn creation(
     request: &v1::RestoreSnapshotRequest,
@@ -132,6 +136,7 @@ pub(crate) fn creation(
         size_bytes: snapshot.size_bytes,
         copies: if request.copies == 0 { snapshot.copies } else { request.copies },
         restore_source: snapshot.id.clone(),
+        drive_class: class_or(&request.drive_class, &snapshot.drive_class),
         encryption_key: snapshot.encryption_key.clone(),
         master_key: snapshot.master_key.clone(),
         client_token: token.to_owned(),

@@ -241,7 +241,15 @@ impl SnapshotRun<'_> {
         for ((before, after), cut) in
             access.volumes.iter().zip(&after.volumes).zip(&mut cut.volumes)
         {
-            volume::add_risks(cut, before.chunks_at_risk.iter().chain(&after.chunks_at_risk));
+            // A revert reaches one chunk after another.
+            let is_torn = after.revert_steps > before.revert_steps & !1;
+            let torn: Vec<u32> = (0..u32::MAX)
+                .take_while(|at| is_torn && u64::from(*at) * cut.chunk_bytes < cut.size)
+                .collect();
+            volume::add_risks(
+                cut,
+                before.chunks_at_risk.iter().chain(&after.chunks_at_risk).chain(&torn),
+            );
         }
         let doubtful = cut.volumes.iter().find(|one| one.facts.grade() != CutGrade::Consistent);
         if let Some(volume) = doubtful.filter(|_| !self.request.from_any_committed) {

@@ -50,8 +50,13 @@ fn a_store_without_the_sync_of_its_data_loses_something() {
 }
 
 #[test]
-fn a_store_without_the_sync_of_its_map_loses_something() {
-    must_lose("store without map");
+fn a_store_without_the_sync_of_its_summaries_loses_something() {
+    must_lose("store without summary");
+}
+
+#[test]
+fn a_store_without_the_sync_of_its_table_loses_something() {
+    must_lose("store without table");
 }
 
 #[test]

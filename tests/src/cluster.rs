@@ -394,6 +394,16 @@ impl Cluster {
     /// Changes a number in the configuration of a process, which reads it when it starts. The next start of the whole
     /// cluster undoes that.
     pub fn configure(&self, process: &str, key: &str, value: u64) {
+        self.set_key(process, key, &value.to_string());
+    }
+
+    /// Gives a node a host and a class from its next start.
+    pub fn label(&self, node: &str, host: &str, class: &str) {
+        self.set_key(node, "host", &format!("{host:?}"));
+        self.set_key(node, "class", &format!("{class:?}"));
+    }
+
+    fn set_key(&self, process: &str, key: &str, value: &str) {
         let path = self.folder().join(format!("config/{process}.toml"));
         let text = fs::read_to_string(&path).expect("read a configuration");
         let others = text.lines().filter(|line| line.split(' ').next() != Some(key));

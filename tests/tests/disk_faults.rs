@@ -122,10 +122,10 @@ fn has_logged(cluster: &Cluster, text: &str) -> bool {
 }
 
 /// A fault that a shell undoes when this is dropped, or when the test is killed.
-struct ShellFault(Child);
+pub(crate) struct ShellFault(Child);
 
 impl ShellFault {
-    fn begin(folder: &Path, begin: &str, end: &str) -> Self {
+    pub(crate) fn begin(folder: &Path, begin: &str, end: &str) -> Self {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("trap '' INT TERM; {begin} && echo && cat; {end}")]);
         shell.current_dir(folder).stdin(Stdio::piped()).stdout(Stdio::piped());

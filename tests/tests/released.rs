@@ -15,6 +15,8 @@ use ashlar_tests::needs::{self, Need};
 use ashlar_tests::{binary, wait};
 use serde_json::{Value, json};
 
+use crate::checksum_table::{await_converted, is_converted};
+
 pub(crate) const NEEDS: &[Need] = &[
     Need::Root,
     Need::Tool("ip"),
@@ -301,7 +303,9 @@ fn opens_whole(zone: &StoredZone) {
     // Through the attachment that the release made.
     pattern(&cluster, "write", &cluster.socket());
 
+    assert!((1..=4).all(|node| !is_converted(&cluster, node)), "a rollback would fail");
     assert!(cluster.must(&["upgrade", "finalize"]).contains("is now at feature level"));
+    await_converted(&cluster, 1..=4);
     cluster.stop();
     cluster.start_again();
     wait_whole(&cluster, zone);

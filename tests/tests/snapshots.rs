@@ -82,7 +82,11 @@ pub(crate) fn blocks(mibs: std::ops::Range<u64>, version: u8) -> BTreeMap<u64, u
 }
 
 /// Runs `work` beside a writer, which ends when `stop` is set.
-fn beside<T: Send>(write: impl FnOnce() -> T + Send, stop: &AtomicBool, work: impl FnOnce()) {
+pub(crate) fn beside<T: Send>(
+    write: impl FnOnce() -> T + Send,
+    stop: &AtomicBool,
+    work: impl FnOnce(),
+) {
     std::thread::scope(|scope| {
         scope.spawn(write);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));

@@ -17,6 +17,7 @@ mod faults;
 mod incidents;
 mod judge;
 mod keys;
+mod layers;
 mod model;
 mod operator;
 mod shared;
@@ -45,7 +46,7 @@ const STEPS: &[Row] = &[
     ("trim", 4, volumes::trim),
     ("create", 2, volumes::create),
     ("grow", 3, volumes::grow),
-    ("change the replicas", 3, volumes::change_replicas),
+    ("change the replicas and their class", 3, volumes::change_replicas),
     ("delete", 2, volumes::delete),
     ("undelete", 3, volumes::undelete),
     ("detach", 2, volumes::detach),

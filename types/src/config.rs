@@ -24,7 +24,8 @@ pub struct StaleInfo {
 pub struct ChunkConfig {
     /// The chunk.
     pub chunk: ChunkId,
-    /// Size of the chunk in blocks: a power of two, the same for all chunks of a volume.
+    /// Size of the chunk in blocks: a power of two, the same for all chunks of a volume. A chunk with layers has an odd
+    /// multiple of that.
     pub blocks: u32,
     /// Number of this configuration; every change raises it by one.
     pub epoch: Epoch,
@@ -138,7 +139,7 @@ impl ChunkConfig {
         if self.epoch == Epoch(0) || self.elected > self.epoch || self.elected == Epoch(0) {
             return Err(ConfigError::Epoch);
         }
-        if !self.blocks.is_power_of_two() {
+        if !self.blocks.is_power_of_two() && crate::layers::Lanes::of(self.blocks).is_none() {
             return Err(ConfigError::Size);
         }
         if self.copies_min == 0 || self.copies_min > self.copies_wanted {

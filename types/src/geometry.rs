@@ -66,6 +66,16 @@ impl Geometry {
         Self::new(size_bytes, least.max(CHUNK_BYTES_MIN))
     }
 
+    /// The default from feature level 4: chunks of a 64th of the volume, up to 1 GiB, but never smaller than those of
+    /// [`Self::for_new_volume`]. A zone's limits count chunks, and a resync is exact only up to that size.
+    ///
+    /// # Errors
+    /// If the size is zero or too large.
+    pub fn with_default_chunks(size_bytes: u64) -> Result<Self, GeometryError> {
+        let least = Self::for_new_volume(size_bytes)?.chunk_bytes;
+        Self::new(size_bytes, size_bytes.div_ceil(64).next_power_of_two().min(1 << 30).max(least))
+    }
+
     /// A geometry with a chosen chunk size.
     ///
     /// # Errors
@@ -168,6 +178,16 @@ mod tests {
         assert_eq!(new((64 << 40) + 1), Err(GeometryError::TooLarge));
         assert_eq!(Geometry::new(4 << 40, 64 << 20).unwrap().chunk_count(), 65_536);
         assert_eq!(Geometry::new((4 << 40) + 1, 64 << 20), Err(GeometryError::ChunkSize));
+    }
+
+    #[test]
+    fn default_chunks_are_a_64th_of_the_volume_from_64_mib_to_1_gib() {
+        let mib = |gib: u64| Geometry::with_default_chunks(gib << 30).unwrap().chunk_bytes() >> 20;
+        assert_eq!(
+            [1, 4, 5, 32, 64, 1_024, 1_025].map(mib),
+            [64, 64, 128, 512, 1_024, 1_024, 2_048]
+        );
+        assert_eq!(Geometry::with_default_chunks(u64::MAX), Err(GeometryError::TooLarge));
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub enum Feature {
     Snapshots,
     /// Nodes remember how far the stores of their peers have come.
     StoreMarks,
+    /// Stores keep their checksums in a table on disk.
+    ChecksumTable,
     /// The bitmap of a restore has a header.
     RestoreHeaders,
     /// What a peer relays is sealed, and only the holders of a chunk pass on its configurations.
@@ -43,6 +45,10 @@ pub enum Feature {
     ManagedOperations,
     /// Nodes read compressed frames.
     CompressedFrames,
+    /// The zone records the hosts of nodes, and the classes of nodes and volumes.
+    HostsAndClasses,
+    /// New volumes get fewer and larger chunks by default.
+    LargerChunks,
 }
 
 impl FeatureLevel {
@@ -62,12 +68,15 @@ impl FeatureLevel {
             | Feature::RescueAdoption => 2,
             Feature::ManyClientTokens | Feature::LoadReports | Feature::Snapshots => 3,
             Feature::StoreMarks
+            | Feature::ChecksumTable
             | Feature::RestoreHeaders
             | Feature::DistrustedPeers
             | Feature::ProjectCeilings
             | Feature::Incidents
             | Feature::ManagedOperations
-            | Feature::CompressedFrames => 4,
+            | Feature::CompressedFrames
+            | Feature::HostsAndClasses
+            | Feature::LargerChunks => 4,
         };
         self.0 >= since
     }

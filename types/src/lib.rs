@@ -16,12 +16,16 @@ pub mod config;
 pub mod epoch;
 pub mod geometry;
 pub mod id;
+#[doc(hidden)]
+pub mod layers;
 pub mod level;
 pub mod limit;
 pub mod message;
 pub mod pace;
 #[doc(hidden)]
 pub mod project;
+#[doc(hidden)]
+pub mod ranges;
 #[doc(hidden)]
 pub mod regional;
 #[doc(hidden)]

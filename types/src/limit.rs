@@ -76,6 +76,9 @@ pub const fn spare_bytes(capacity_bytes: u64) -> u64 {
 /// Most bytes of a node's rack label.
 pub const RACK_BYTES_MAX: usize = 64;
 
+/// Asks for drives of whatever class, so no class has this name.
+pub const ANY_CLASS: &str = "any";
+
 /// Whether `text` is a valid rack label: the characters allowed in volume names. An empty label
 /// means that the node has none.
 #[must_use]

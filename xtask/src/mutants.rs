@@ -20,6 +20,7 @@ mod check;
 mod control;
 mod copies;
 pub(crate) mod generated;
+mod hosts;
 mod keys;
 mod least_power;
 mod old_records;
@@ -62,6 +63,7 @@ fn rows() -> Vec<&'static Mutant> {
         snapshots::MUTANTS,
         copies::MUTANTS,
         regional::MUTANTS,
+        hosts::MUTANTS,
         standby::MUTANTS,
         restore::MUTANTS,
         restored_stores::MUTANTS,

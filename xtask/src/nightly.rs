@@ -92,6 +92,7 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
         stage("seeds", minutes(12), StageWork::Seeds(&[], 40)),
         stage("seeds-beyond", minutes(7), StageWork::Seeds(&["--beyond"], 40)),
         stage("seeds-region", minutes(5), StageWork::Seeds(&["--scene", "region"], 10)),
+        stage("seeds-hosts", minutes(3), StageWork::Seeds(&["--scene", "hosts"], 10)),
         stage("scenarios", minutes(15), StageWork::Scenarios),
         stage("april-2011", minutes(3), StageWork::April),
     ];

@@ -121,9 +121,9 @@ impl KeyInventory {
         }
         let is_unset = |failure: &Failure| {
             failure.exact_reason() == Some(ErrorReason::NoRepository)
-                && failure
-                    .refusal()
-                    .is_some_and(|refusal| !refusal.metadata.contains_key("configured"))
+                && failure.refusal().is_some_and(|refusal| {
+                    refusal.metadata.get("configured").is_none_or(|it| it == "false")
+                })
         };
         for members in ways_to_repositories(scope).await {
             let client = scope.client_at(&members);

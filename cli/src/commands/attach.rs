@@ -188,6 +188,7 @@ pub(crate) fn attach(
 /// For `--dry-run`: asks the control plane whether the volume could be attached.
 fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAttach, Failure> {
     let request = v1::AttachVolumeRequest {
+        link_role: v1::LinkRole::Client.into(),
         volume: arguments.volume.clone(),
         client_name: client_name(),
         force: arguments.force,

@@ -1,5 +1,7 @@
 //! `ashlar cluster`: the arguments and output of the installer (`host/install/`).
 
+mod drive;
+
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,6 +10,7 @@ use ashlar_admin::{Failure, RetiredHost};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Format, Renderer, Show};
 use ashlar_cli_base::{connect, duration};
+use ashlar_install::drives::NewDrive;
 use ashlar_install::{HostOptions, JoinedView, init, join, join_regional, refresh, secure};
 use ashlar_types::ZoneId;
 use serde::Serialize;
@@ -26,7 +29,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         host: HostArgs,
     },
-    /// Add this host to a zone: as a node with --store, otherwise as a client.
+    /// Add this host to a zone: with nodes if it has --store or --drive, otherwise as a client.
     ///
     /// A host with stores also runs a member, until the zone has three. Repeat the command to refresh the host's list of
     /// members; with a token, also its certificates.
@@ -42,14 +45,16 @@ pub(crate) enum ClusterCommand {
         #[arg(long, conflicts_with = "regional")]
         cell: Option<ZoneId>,
         /// Give this host to the regional cell instead. --zone says where it stands; the first of each zone runs a member.
-        #[arg(long, requires_all = ["zone", "stores"], conflicts_with = "rack")]
+        #[arg(long, requires_all = ["zone", "disks"], conflicts_with = "rack")]
         regional: bool,
         #[command(flatten)]
         host: HostArgs,
     },
+    /// List, add, replace or remove the drives of this host. Each has a node of its own.
+    Drive(drive::DriveArgs),
     /// Tell this host of members that have joined or left. `ashlar-renew.timer` runs it.
     Refresh,
-    /// Take another host out for good: drain and remove its node, remove its member, and revoke its certificates.
+    /// Take another host out for good: drain and remove its nodes, remove its member, and revoke its certificates.
     ///
     /// The host may be dead, or only a client. Refuses if a replica has no other place, a zone would lose its quorum, or
     /// a volume is in use there. Repeat the command after an interruption.
@@ -91,8 +96,12 @@ pub(crate) enum ClusterCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct HostArgs {
     /// Where a disk is mounted; repeat for each. The store is its folder `store`, with 90 % of the disk's free space.
-    #[arg(long = "store", value_name = "DIR")]
+    #[arg(long = "store", value_name = "DIR", group = "disks")]
     stores: Vec<PathBuf>,
+    /// Like --store, but each mount point gets a node of its own, so throughput grows with the drives. Takes several,
+    /// each with an optional class: nvme=/srv/disk-1.
+    #[arg(long = "drive", value_name = "[CLASS=]DIR", num_args = 1.., group = "disks")]
+    drives: Vec<NewDrive>,
     /// This host's name or address on the primary network (default: the address that reaches the member, or its only
     /// private one).
     #[arg(long, value_name = "HOST")]
@@ -115,6 +124,7 @@ impl HostArgs {
     fn options(&self) -> HostOptions {
         HostOptions {
             stores: self.stores.clone(),
+            drives: self.drives.clone(),
             address: self.address.clone(),
             replication_address: self.replication_address.clone(),
             rack: self.rack.clone(),
@@ -141,14 +151,18 @@ impl Show for ViewOf<JoinedView> {
     fn table(&self) -> String {
         let runs = [
             self.0.member.map(|id| format!("member-{id}")),
-            self.0.node.map(|id| format!("node-{id}")),
+            self.0
+                .nodes
+                .iter()
+                .map(|id| format!("node-{id}"))
+                .reduce(|all, one| format!("{all}, {one}")),
         ];
         let runs = runs.into_iter().flatten().collect::<Vec<_>>().join(" and ");
-        let next = self
-            .0
-            .token
-            .as_ref()
-            .map(|token| format!("\nadd a host with: ashlar cluster join {token} --store DIR"));
+        let option = if self.0.nodes.len() > 1 { "--drive" } else { "--store" };
+        let next =
+            self.0.token.as_ref().map(|token| {
+                format!("\nadd a host with: ashlar cluster join {token} {option} DIR")
+            });
         format!(
             "this host is {} of {}{}",
             if runs.is_empty() { "a client" } else { &runs },
@@ -198,6 +212,11 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let within = Duration::from_secs(global.timeout);
+    let progress = |news: &str| {
+        if output.format() == Format::Table {
+            writeln!(io::stderr(), "{news}").ok();
+        }
+    };
     match command {
         ClusterCommand::Init { zone, host } => {
             output.show(&ViewOf(init(*zone, &host.options(), within)?))?;
@@ -210,13 +229,9 @@ pub(crate) fn run(
         ClusterCommand::Join { member, zone, cell, host, .. } => {
             output.show(&ViewOf(join(member, (*zone, *cell), &host.options(), within)?))
         }
+        ClusterCommand::Drive(arguments) => drive::run(arguments, within, output, &progress),
         ClusterCommand::Refresh => refresh(within),
         ClusterCommand::Retire { host, dry_run } => {
-            let progress = |news: &str| {
-                if output.format() == Format::Table {
-                    writeln!(io::stderr(), "{news}").ok();
-                }
-            };
             let admin = connect::find(global)?.admin();
             output.show(&ViewOf(connect::block_on(admin.retire(host, *dry_run, progress))?))
         }

@@ -33,6 +33,10 @@ pub(crate) struct DevArgs {
     /// Stores (disks) per node; can be increased at any start (default: unchanged, or 1 in a new folder).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(STORES_MAX)))]
     stores: Option<u8>,
+    /// Drives per host in a new cluster, each with a node. --nodes then counts hosts, which `dev kill` and --netns know
+    /// as host-1 and so on.
+    #[arg(long, conflicts_with_all = ["stores", "other_release"], value_parser = clap::value_parser!(u8).range(1..=64))]
+    drives: Option<u8>,
     /// Cells of zone a, 1 to 8: a, a2 and so on, each with that zone's sizes. Makes one zone the default.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
     cells: Option<u8>,
@@ -159,6 +163,7 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
         nodes: arguments.nodes,
         members: arguments.members,
         stores: arguments.stores,
+        drives: arguments.drives,
         regional: arguments.regional,
         cells: arguments.cells,
         small: arguments.small,

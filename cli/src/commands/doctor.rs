@@ -19,9 +19,9 @@ pub(crate) mod health;
 /// Options of `ashlar doctor`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DoctorArgs {
-    /// Configuration file of a node or member on this host; repeatable (default: the files of the `dev` cluster, if it
+    /// Configuration files of nodes and members on this host (default: the files of the `dev` cluster, if it
     /// is the target).
-    #[arg(long = "config", value_name = "FILE")]
+    #[arg(long = "config", value_name = "FILE", num_args = 1..)]
     configs: Vec<PathBuf>,
     /// Check only this zone.
     #[arg(long, add = completion::zones())]

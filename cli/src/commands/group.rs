@@ -50,6 +50,9 @@ enum GroupCommand {
         /// A name for the snapshots.
         #[arg(long)]
         name: Option<String>,
+        /// Keep them on the volumes' own disks: instant, but no backup. The default if the members have no repository.
+        #[arg(long)]
+        local: bool,
     },
     /// Restore all its volumes to one moment, as a new group.
     Restore {
@@ -112,11 +115,12 @@ pub(crate) fn run(
             let impaired = Failure::new(FailureKind::Error, format!("group {name} is impaired"));
             if condition == v1::VolumeCondition::Impaired { Err(impaired) } else { Ok(()) }
         }
-        GroupCommand::Snapshot { group, name } => {
-            let taken =
-                block_on(admin.snapshot_group(&meant()?, &group, &name.unwrap_or_default()))?;
-            output.show(&SnapshotList::from_iter(taken))
-        }
+        GroupCommand::Snapshot { group, name, local } => output.show(&block_on(snapshot(
+            &admin,
+            (&meant()?, &group),
+            &name.unwrap_or_default(),
+            local,
+        ))?),
         GroupCommand::Restore { from, suffix, wait } => {
             let (mut options, suffix) =
                 (GroupRestoreOptions::default(), suffix.unwrap_or_default());
@@ -229,4 +233,25 @@ impl Show for RestoredGroupView {
             format!("{text}\n{}", one.table())
         })
     }
+}
+
+async fn snapshot(
+    admin: &ashlar_admin::Admin,
+    (zone, group): (&str, &str),
+    name: &str,
+    is_local: bool,
+) -> Result<SnapshotList, Failure> {
+    let backup = async { Ok(admin.snapshot_group(zone, group, name).await?.into_iter().collect()) };
+    let local = || async {
+        let volumes =
+            admin.group(zone, group).await?.volumes.into_iter().map(|one| one.id).collect();
+        admin
+            .local_snapshot(v1::CreateLocalSnapshotRequest {
+                volumes,
+                name: name.into(),
+                ..Default::default()
+            })
+            .await
+    };
+    Box::pin(super::snapshot::local::either(is_local, backup, local)).await
 }

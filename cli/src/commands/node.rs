@@ -24,6 +24,7 @@ use reuse::QuarantineView;
 mod balance;
 mod drain;
 mod failed_stores;
+pub(crate) mod hosts;
 mod maintenance;
 pub(crate) mod network_use;
 mod remove;
@@ -114,11 +115,11 @@ pub(crate) enum NodeCommand {
     },
     /// Check that every volume stays writable, and the zone keeps its quorum, if the hosts of these nodes stop.
     OkToStop(maintenance::OkToStopArgs),
-    /// Prepare a node for a planned stop: hand its primaries over, and postpone rebuilds that are not urgent.
+    /// Prepare a node or a host for a planned stop: hand its primaries over, and postpone rebuilds that are not urgent.
     ///
     /// Refuses if `ok-to-stop` would. The maintenance ends by itself.
     Maintenance(maintenance::MaintenanceArgs),
-    /// Move all replicas off a node so that it can be shut down.
+    /// Move all replicas off a node or a host so that it can be shut down.
     ///
     /// Volumes stay available: each new replica is in sync before the old one is removed. The node accepts no new
     /// replicas until the drain is cancelled. Follow the progress with `node show`, `node list` or `status`.
@@ -341,6 +342,10 @@ pub(crate) struct NodeView {
     start: u64,
     /// Label of its rack; empty: none.
     rack: String,
+    /// Label of its host; empty: it is a host of its own.
+    host: String,
+    /// Class of its drives; empty: none.
+    class: String,
     /// Number of nodes that it shares chunks with.
     peers: u32,
     /// Present while the node is drained or being drained.
@@ -358,7 +363,7 @@ pub(crate) struct NodeView {
     #[serde(skip_serializing_if = "Option::is_none")]
     maintenance: Option<maintenance::MaintenanceView>,
     #[serde(skip)]
-    number: u32,
+    pub(crate) number: u32,
 }
 
 impl From<&v1::Node> for NodeView {
@@ -386,6 +391,8 @@ impl From<&v1::Node> for NodeView {
             heartbeat_millis_ago: node.heartbeat_millis_ago,
             start: node.start,
             rack: node.rack.clone(),
+            host: node.host.clone(),
+            class: node.drive_class.clone(),
             peers: node.peers,
             drain: DrainView::of(node),
             promised_bytes: node.promised_bytes,
@@ -400,10 +407,12 @@ impl From<&v1::Node> for NodeView {
 
 impl NodeView {
     /// Column headers of [`NodeView::row`].
-    pub(crate) const HEADER: [&'static str; 11] = [
+    pub(crate) const HEADER: [&'static str; 13] = [
         "NODE",
         "STATE",
         "RACK",
+        "HOST",
+        "CLASS",
         "PRIMARY NET",
         "REPLICATION NET",
         "USED",
@@ -428,33 +437,21 @@ impl NodeView {
     }
 
     /// Column headers of [`NodeView::row_of_all`].
-    const HEADER_OF_ALL: [&'static str; 12] = {
-        let [id, state, rack, primary, replication, used, capacity, free, stores, replicas, cause] =
-            Self::HEADER;
-        [
-            "ZONE",
-            id,
-            state,
-            rack,
-            primary,
-            replication,
-            used,
-            capacity,
-            free,
-            stores,
-            replicas,
-            cause,
-        ]
+    const HEADER_OF_ALL: [&'static str; 14] = {
+        let mut all = ["ZONE"; 14];
+        all.split_at_mut(1).1.copy_from_slice(&Self::HEADER);
+        all
     };
 
     /// The node as a row of a table with several zones.
-    fn row_of_all(&self) -> [String; 12] {
+    fn row_of_all(&self) -> [String; 14] {
         let mut cells = std::iter::once(self.zone.clone()).chain(self.row());
         std::array::from_fn(|_| cells.next().unwrap_or_default())
     }
 
     /// The node as a table row.
-    pub(crate) fn row(&self) -> [String; 11] {
+    pub(crate) fn row(&self) -> [String; 13] {
+        let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
         [
             self.id.clone(),
             match &self.drain {
@@ -464,7 +461,9 @@ impl NodeView {
                 Some(drain) if drain.is_done() => format!("{}, drained", self.state),
                 Some(_) => format!("{}, draining", self.state),
             },
-            if self.rack.is_empty() { "-".to_owned() } else { self.rack.clone() },
+            or_dash(&self.rack),
+            or_dash(&self.host),
+            or_dash(&self.class),
             self.primary_address.clone(),
             self.replication_address.clone(),
             size::show(self.used_bytes),
@@ -472,7 +471,7 @@ impl NodeView {
             size::show(self.free_bytes),
             self.stores.len().to_string(),
             format!("{} ({} primary)", self.replicas, self.primaries),
-            if self.cause.is_empty() { "-".to_owned() } else { self.cause.clone() },
+            or_dash(&self.cause),
         ]
     }
 }

@@ -24,7 +24,7 @@ pub(crate) enum PlaceCommand {
         #[arg(
             add = completion::volumes(),
             required_unless_present = "size",
-            conflicts_with_all = ["size", "copies", "zone"]
+            conflicts_with_all = ["size", "copies", "class", "zone"]
         )]
         volume: Option<String>,
         /// Chunk number, as shown by `volume status`.
@@ -36,6 +36,9 @@ pub(crate) enum PlaceCommand {
         /// Number of replicas of the new volume, 1 to 5.
         #[arg(long, default_value_t = COPIES_USUAL)]
         copies: u32,
+        /// Class of the new volume's drives.
+        #[arg(long)]
+        class: Option<String>,
         /// Zone of the new volume (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
@@ -52,7 +55,7 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let PlaceCommand::Explain { volume, chunk, size, copies, zone } = command;
+    let PlaceCommand::Explain { volume, chunk, size, copies, class, zone } = command;
     let control = connect::find(global)?;
     let (what, request) = match volume {
         Some(volume) => (
@@ -63,6 +66,7 @@ pub(crate) fn run(
             "explain the placement of a new volume".to_owned(),
             v1::ExplainPlacementRequest {
                 size_bytes: size.unwrap_or(0),
+                drive_class: class.unwrap_or_default(),
                 copies,
                 zone: control.meant(zone)?,
                 ..Default::default()

@@ -20,6 +20,7 @@ mod accept;
 mod at_once;
 pub(crate) mod calls;
 mod export;
+pub(crate) mod local;
 pub(crate) mod restore;
 mod schedule;
 pub(crate) mod view;
@@ -50,11 +51,14 @@ enum SnapshotCommand {
         /// List the recycle bin.
         #[arg(long)]
         deleted: bool,
+        /// List only local snapshots.
+        #[arg(long, conflicts_with = "deleted")]
+        local: bool,
     },
     /// Show one snapshot, and its ranges that are in doubt.
     #[command(aliases = ["info", "inspect"])]
     Show(OneSnapshot),
-    /// Move a snapshot to the recycle bin. One of another installation needs its id.
+    /// Move a snapshot to the recycle bin, or delete a local one for good. One of another installation needs its id.
     #[command(aliases = ["rm", "remove"])]
     Delete {
         #[command(flatten)]
@@ -122,6 +126,9 @@ struct CreateSnapshotArgs {
     /// Name of the snapshot.
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
+    /// Keep it on the volume's own disks: instant, but no backup. The default if the members have no repository.
+    #[arg(long, conflicts_with_all = ["from_any_committed", "full"])]
+    local: bool,
     /// For a stuck volume: work without its control plane, take what its replicas have, and grade the result.
     /// Interrupting the command ends the upload.
     #[arg(long)]
@@ -171,9 +178,33 @@ pub(crate) fn run(
         | SnapshotCommand::Copy { which, .. } = &mut command
         {
             which.snapshot = calls.qualified(&which.snapshot).await;
+            if let Some(found) = calls.local(&which.snapshot).await? {
+                return on_local(&calls, &command, found, output).await;
+            }
         }
         Box::pin(call(&calls, command, output)).await
     })
+}
+
+async fn on_local(
+    calls: &SnapshotCalls,
+    command: &SnapshotCommand,
+    mut found: v1::Snapshot,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    match command {
+        SnapshotCommand::Show(_) => {}
+        SnapshotCommand::Delete { .. } => {
+            calls.admin()?.delete_local_snapshot(&found).await?;
+            found.purge_unix_millis = 1;
+        }
+        _ => {
+            return Err(Failure::new(FailureKind::Conflict, format!("use {}", found.id))
+                .because("it is a local snapshot, and in no repository")
+                .try_next("`ashlar volume clone --linked` makes a volume of it"));
+        }
+    }
+    output.show(&SnapshotView::from(found))
 }
 
 async fn call(
@@ -188,7 +219,10 @@ async fn call(
     let list = |done: v1::SnapshotProgress| output.show(&SnapshotList::from_iter(done.snapshots));
     match command {
         SnapshotCommand::Create(arguments) => output.show(&create(calls, arguments, output).await?),
-        SnapshotCommand::List { of, deleted } => {
+        SnapshotCommand::List { of, local: true, .. } => output.show(&SnapshotList::from_iter(
+            calls.admin()?.local_snapshots(&of.unwrap_or_default()).await?,
+        )),
+        SnapshotCommand::List { of, deleted, .. } => {
             let request = v1::ListSnapshotsRequest {
                 volume: of.unwrap_or_default(),
                 deleted,
@@ -272,12 +306,23 @@ async fn create(
         at_once: no_wait,
         ..Default::default()
     };
-    let last = match calls {
-        SnapshotCalls::Zone(zone) if no_wait => at_once::cut(zone, &what, request, output).await?,
-        _ => calls.follow(&what, request, output.format(), |_| false).await?,
+    let v1::CreateSnapshotRequest { volumes, name, client_token, .. } = request.clone();
+    let local = v1::CreateLocalSnapshotRequest { volumes, name, client_token, dry_run: false };
+    let backup = async {
+        let last = match calls {
+            SnapshotCalls::Zone(zone) if no_wait => {
+                at_once::cut(zone, &what, request, output).await?
+            }
+            _ => calls.follow(&what, request, output.format(), |_| false).await?,
+        };
+        let operation = last.snapshots.is_empty().then_some(last.operation);
+        Ok(SnapshotList { operation, ..last.snapshots.into_iter().collect() })
     };
-    let operation = last.snapshots.is_empty().then_some(last.operation);
-    Ok(SnapshotList { operation, ..last.snapshots.into_iter().collect() })
+    if from_any_committed || full {
+        return backup.await;
+    }
+    local::either(arguments.local, backup, || async { calls.admin()?.local_snapshot(local).await })
+        .await
 }
 
 async fn list_all(
@@ -287,7 +332,16 @@ async fn list_all(
 ) -> Result<(), Failure> {
     let (mut snapshots, mut damaged) = (Vec::new(), Vec::new());
     loop {
-        let page = calls.ask("list snapshots", request.clone()).await?;
+        let page = match calls.ask("list snapshots", request.clone()).await {
+            Err(failure) if failure.is_without_repository() && !request.deleted => {
+                let local = calls.admin()?.local_snapshots(&request.volume).await?;
+                if local.is_empty() {
+                    return Err(failure);
+                }
+                return output.show(&SnapshotList::from_iter(local));
+            }
+            page => page?,
+        };
         snapshots.extend(page.snapshots);
         damaged.extend(page.damaged);
         if page.next_page_token.is_empty() {
@@ -296,6 +350,9 @@ async fn list_all(
         request.page_token = page.next_page_token;
     }
     damaged.iter().for_each(|why| failure::warn(&format!("the list is incomplete: {why}")));
+    if !request.deleted {
+        snapshots.extend(calls.glance(&request.volume).await);
+    }
     output.show(&SnapshotList::from_iter(snapshots))
 }
 

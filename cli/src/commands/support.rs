@@ -115,9 +115,10 @@ fn gather(global: &GlobalArgs) -> Value {
             .map(|(question, answer)| (question, answer.join().unwrap_or_default()))
             .collect()
     });
-    let installed = ["/etc/ashlar/member.toml", "/etc/ashlar/node.toml"].map(PathBuf::from);
+    let installed = [PathBuf::from("/etc/ashlar/member.toml")];
     let configs = installed
         .into_iter()
+        .chain(ashlar_install::node_files())
         .chain(Settings::place())
         .chain(ashlar_dev::config_files(global.endpoint.as_deref()));
     let configs: BTreeMap<_, _> =

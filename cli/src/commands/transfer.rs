@@ -112,6 +112,9 @@ pub(crate) struct ImportArgs {
     /// Number of replicas, 1 to 5.
     #[arg(long, default_value_t = COPIES_USUAL)]
     copies: u32,
+    /// Use only drives of this class (default: `any`).
+    #[arg(long)]
+    class: Option<String>,
     /// Format of the file (default: zstd if detected or if the name ends in .zst, otherwise raw).
     #[arg(long, value_enum)]
     form: Option<FormArg>,
@@ -138,6 +141,7 @@ pub(crate) fn import(
     let mut options = ImportOptions::new(&arguments.file, &arguments.name);
     options.zone = arguments.zone.clone();
     options.size = arguments.size;
+    options.class = arguments.class.clone();
     options.copies = arguments.copies;
     options.encrypted = arguments.encrypted;
     arguments

@@ -168,6 +168,9 @@ struct ZoneUpgrade {
 struct ProcessBuild {
     role: &'static str,
     name: String,
+    /// The label of a node's host.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    host: String,
     version: String,
     commit: String,
     level_min: u32,
@@ -177,7 +180,7 @@ struct ProcessBuild {
 impl ProcessBuild {
     fn new(role: &'static str, name: String, build: Option<v1::Build>) -> Self {
         let v1::Build { version, commit, level_min, level_max } = build.unwrap_or_default();
-        Self { role, name, version, commit, level_min, level_max }
+        Self { role, name, host: String::new(), version, commit, level_min, level_max }
     }
 
     fn row(&self) -> [String; 4] {
@@ -187,7 +190,12 @@ impl ProcessBuild {
             (min, max) if min == max => ("earlier release", max.to_string()),
             (min, max) => ("unknown", format!("{min}-{max}")),
         };
-        [self.name.clone(), or(&self.version, nameless), or(&self.commit, "-"), levels]
+        let name = if self.host.is_empty() {
+            self.name.clone()
+        } else {
+            format!("{} on {}", self.name, self.host)
+        };
+        [name, or(&self.version, nameless), or(&self.commit, "-"), levels]
     }
 }
 
@@ -203,7 +211,10 @@ impl ZoneUpgrade {
         });
         let nodes = status.nodes.iter().map(|node| {
             let build = node.build.clone().filter(|_| node.state() == v1::NodeState::Up);
-            ProcessBuild::new("node", format!("node-{}", node.id), build)
+            ProcessBuild {
+                host: node.host.clone(),
+                ..ProcessBuild::new("node", format!("node-{}", node.id), build)
+            }
         });
         let mut processes: Vec<ProcessBuild> = members.chain(nodes).collect();
         let next = next_step(status, &processes);
@@ -230,7 +241,11 @@ fn next_step(status: &v1::GetStatusResponse, servers: &[ProcessBuild]) -> String
     }
     let highest = servers.iter().map(|server| server.level_max).max().unwrap_or_default();
     let behind = servers.iter().filter(|server| server.level_max < highest);
-    let behind: Vec<&str> = behind.map(|server| server.name.as_str()).collect();
+    let mut named = std::collections::BTreeSet::new();
+    let name = |one: &ProcessBuild| {
+        if one.host.is_empty() { one.name.clone() } else { format!("host {}", one.host) }
+    };
+    let behind: Vec<_> = behind.map(name).filter(|name| named.insert(name.clone())).collect();
     if !behind.is_empty() {
         format!("upgrade or start {}", behind.join(", "))
     } else if highest > status.feature_level {

@@ -49,6 +49,21 @@ pub(crate) enum VolumeCommand {
     Create(create::CreateVolumeArgs),
     /// Copy a volume, even while it is in use, through a snapshot. The clone is usable once that is uploaded.
     Clone(snapshot::restore::CloneArgs),
+    /// Give a detached volume the content of one of its snapshots. Its id and size stay.
+    ///
+    /// To a local snapshot it takes seconds, and can be undone. From the repository this host writes what differs,
+    /// which cannot be undone; if that is interrupted, run it again.
+    #[command(alias = "rollback")]
+    Revert {
+        /// Snapshot: its id, or VOLUME@NAME.
+        snapshot: String,
+    },
+    /// Copy into a linked clone what it shares with its parent, even while it is in use.
+    Flatten {
+        /// Volume, by id or name.
+        #[arg(add = completion::volumes())]
+        volume: String,
+    },
     /// List the volumes of all zones.
     #[command(alias = "ls")]
     List {
@@ -164,7 +179,13 @@ pub(crate) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     // Transfers must detach the volume before they end.
-    if !matches!(command, VolumeCommand::Export(_) | VolumeCommand::Import(_)) {
+    if !matches!(
+        command,
+        VolumeCommand::Export(_)
+            | VolumeCommand::Import(_)
+            | VolumeCommand::Revert { .. }
+            | VolumeCommand::Flatten { .. }
+    ) {
         process::end_on_broken_pipe();
     }
     let zone = connect::find(global)?;
@@ -197,6 +218,10 @@ pub(crate) fn run(
         VolumeCommand::Status { volume, options } => {
             output.show(&status::read(&zone, &volume, options)?)
         }
+        VolumeCommand::Revert { snapshot } => snapshot::local::revert(&zone, snapshot, output),
+        VolumeCommand::Flatten { volume } => output.show(&VolumeView::from(&connect::block_on(
+            snapshot::restore::with_bars(&zone, output).flatten(&volume),
+        )?)),
         VolumeCommand::Health { volume } => health::run(&zone, &volume, output),
         VolumeCommand::Export(arguments) => transfer::export(&arguments, &zone, global, output),
         VolumeCommand::Import(arguments) => transfer::import(&arguments, &zone, global, output),
@@ -271,6 +296,7 @@ fn delete(
         erasing_replicas,
         purge_unix_millis,
         schedules_left,
+        linked_clones: answer.linked_clones,
     })
 }
 
@@ -288,6 +314,10 @@ pub(crate) struct VolumeView {
     copies_min: u32,
     /// The number of replicas that it is changing to; 0: none.
     copies_target: u32,
+    /// The class of its drives; empty: any.
+    class: String,
+    /// Chunks that have yet to move there.
+    chunks_off_class: u32,
     encrypted: bool,
     /// The fingerprint of the master key that it needs, if that is known.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -309,6 +339,10 @@ pub(crate) struct VolumeView {
     /// Present while it is being filled from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<restore::RestoreView>,
+    local_snapshots: u32,
+    /// Of a linked clone: the snapshot whose data it shares.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    linked_to: String,
     /// Number of chunks that may have lost writes in a salvage.
     chunks_at_risk: u32,
     /// These chunks one by one; only if a single volume is shown.
@@ -425,6 +459,8 @@ impl From<&v1::Volume> for VolumeView {
             copies_wanted: volume.copies_wanted,
             copies_min: volume.copies_min,
             copies_target: volume.copies_target,
+            class: volume.drive_class.clone(),
+            chunks_off_class: volume.chunks_off_class,
             encrypted: !volume.encryption_key.is_empty(),
             master_key: volume.master_key.clone(),
             generation: volume.generation,
@@ -437,6 +473,8 @@ impl From<&v1::Volume> for VolumeView {
             iops_max: volume.limits.unwrap_or_default().iops,
             bytes_per_second_max: volume.limits.unwrap_or_default().bytes_per_second,
             restore: volume.restore.clone().map(Into::into),
+            local_snapshots: volume.local_snapshots,
+            linked_to: volume.linked_to.clone(),
             chunks_at_risk: volume.chunks_at_risk,
             at_risk: volume.at_risk.iter().map(RiskView::from).collect(),
             takes_over: false,
@@ -493,6 +531,14 @@ impl VolumeView {
             0 => size::show(self.size_bytes),
             to => format!("{}, growing to {}", size::show(self.size_bytes), size::show(to)),
         }
+    }
+
+    fn layer_rows(&self) -> impl Iterator<Item = [String; 2]> {
+        let snapshots = (self.local_snapshots > 0)
+            .then(|| ["local snapshots".into(), self.local_snapshots.to_string()]);
+        snapshots.into_iter().chain(
+            (!self.linked_to.is_empty()).then(|| ["linked to".into(), self.linked_to.clone()]),
+        )
     }
 
     /// Why its attachment waits, as a sentence.
@@ -575,7 +621,8 @@ impl Show for VolumeView {
             ]
             .into_iter()
             .chain(self.locality.iter().map(|locality| locality.row(self.chunks.total)))
-            .chain(self.others.rows()),
+            .chain(self.others.rows())
+            .chain(self.layer_rows()),
         );
         let name = if self.name.is_empty() { &self.id } else { &self.name };
         let client = self.attachment.as_ref().and_then(|made| client::sentence(name, made));
@@ -634,6 +681,8 @@ struct DeleteView {
     /// The snapshot schedules that no longer take it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     schedules_left: Vec<String>,
+    /// It stays in the recycle bin while it has any.
+    linked_clones: u32,
 }
 
 impl Show for DeleteView {
@@ -643,6 +692,13 @@ impl Show for DeleteView {
         let left: String = self.schedules_left.iter().map(leaves).collect();
         if self.dry_run {
             return format!("dry run: {} would be deleted{left}", self.volume_id);
+        }
+        if self.linked_clones > 0 {
+            let clones = counted(self.linked_clones, "linked clone", "linked clones");
+            return format!(
+                "deleted {}; it stays in the recycle bin, with its space, for its {clones}{left}",
+                self.volume_id
+            );
         }
         let kept =
             |until| format!("; `ashlar volume undelete` brings it back until {}", date(until));

@@ -110,7 +110,7 @@ impl VolumeCore {
                 return Err(OpError::Range(GeometryError::OutOfRange));
             }
         }
-        let is_readers_write = self.is_reader() && request.writes();
+        let is_readers_write = self.is_reader() && request.writes() && !self.is_filler;
         if is_readers_write || (self.settings.read_only && request.writes()) {
             return Err(OpError::ReadOnly);
         }

@@ -61,6 +61,8 @@ pub struct VolumeCore {
     pub(crate) map: MapRefresh,
     /// Number of configurations adopted.
     pub(crate) map_version: u64,
+    /// See [`Self::allow_filling`].
+    pub(crate) is_filler: bool,
     /// Chunks that may have a primary lookup in progress; checked on every tick.
     pub(crate) pending_lookups: BTreeSet<ChunkIndex>,
     pub(crate) fenced: Option<Fence>,
@@ -146,6 +148,7 @@ impl VolumeCore {
             ticket_next: 1,
             map: MapRefresh::default(),
             map_version: 0,
+            is_filler: false,
             pending_lookups: BTreeSet::new(),
             fenced: None,
             looked: Time::ZERO,
@@ -198,6 +201,20 @@ impl VolumeCore {
     #[must_use]
     pub const fn geometry(&self) -> Geometry {
         self.settings.geometry
+    }
+
+    /// Lets a reader write. With the right token, nodes take that for the base of a linked clone.
+    #[doc(hidden)]
+    pub const fn allow_filling(&mut self) {
+        self.is_filler = true;
+    }
+
+    /// Whether the holes of a chunk stand for the content of its base, under the epoch that requests carry now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_base(&self, chunk: ChunkIndex) -> bool {
+        let config = self.find_chunk(chunk).and_then(|chunk| chunk.config.as_ref());
+        config.is_some_and(|config| ashlar_types::layers::has_base(config.blocks))
     }
 
     /// Whether this client is a reader, without an attachment.

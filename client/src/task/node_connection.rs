@@ -24,6 +24,8 @@ pub(super) struct NodeConnection {
     node: NodeId,
     pub(super) session: SessionId,
     pub(super) queue: FrameQueue,
+    /// The reads in flight whose holes stand for the base of a clone, each with the first byte of its chunk.
+    pub(super) over_base: std::collections::HashMap<ashlar_types::RequestId, u64>,
     stage: ConnectionStage,
     /// The socket's buffer is full: nothing is written until it is writable.
     blocked: bool,
@@ -48,7 +50,15 @@ impl NodeConnection {
         let stage = ConnectionStage::Dialling(Box::pin(connection::connect(
             node, session, address, identity,
         )));
-        Self { node, session, queue: FrameQueue::default(), stage, blocked: false, waker }
+        Self {
+            node,
+            session,
+            queue: FrameQueue::default(),
+            over_base: Default::default(),
+            stage,
+            blocked: false,
+            waker,
+        }
     }
 
     /// Adds what has happened to the inputs for the core. Returns whether a blocked [`Self::flush`] can continue.
@@ -147,6 +157,7 @@ mod tests {
 
         let (woken, node) = (WakeList::new(), NodeId(1));
         let mut connection = NodeConnection {
+            over_base: Default::default(),
             node,
             session: SessionId(1),
             queue: FrameQueue::default(),

@@ -68,7 +68,8 @@ pub(super) fn as_bad_token(status: Status) -> Status {
 
 impl CsiDriver {
     pub(super) fn delete_volume(&self, request: wire::Id) -> Result<Empty, Status> {
-        self.volumes.delete(required("the volume", &request.id)?, false).map(|()| Empty {})
+        self.check_no_local(required("the volume", &request.id)?)?;
+        self.volumes.delete(&request.id, false).map(|()| Empty {})
     }
 
     pub(super) fn allow_node(
@@ -186,10 +187,14 @@ impl CsiDriver {
                 .unwrap_or_default()
                 .into(),
         };
-        let ledger =
-            self.volumes.ask("get the capacity", &request)?.capacity.and_then(|it| it.ledger);
-        let ledger =
-            ledger.ok_or_else(|| Status::permission_denied("a project sees no capacity"))?;
+        let capacity = self.volumes.ask("get the capacity", &request)?.capacity.unwrap_or_default();
+        let mut ledger = capacity
+            .ledger
+            .ok_or_else(|| Status::permission_denied("a project sees no capacity"))?;
+        if !parameters.class.is_empty() {
+            let own = capacity.classes.iter().find(|one| one.drive_class == parameters.class);
+            ledger = own.and_then(|one| one.ledger).unwrap_or_default();
+        }
         let copies = u64::from(parameters.copies.unwrap_or(3));
         // `fits` is 0 with fewer than three nodes, and Kubernetes would schedule no pod.
         let room = if copies < 3 { ledger.free } else { ledger.fits.saturating_mul(3) };

@@ -122,10 +122,15 @@ impl CsiDriver {
             (_, Some(volume)) => format!("{}@{label}", required("the source", &volume.id)?),
             _ => return Err(super::missing("the source")),
         };
+        let linked_to = match &source.volume {
+            Some(origin) => wanted.parameters.linked.then_some(&origin.id),
+            None => super::layers::is_local(&snapshot).then_some(&snapshot),
+        };
         match (found, &source.volume) {
             // Its source may have been deleted since.
             (Some(_), _) if wanted.is_unique => {}
             (Some(found), _) => self.check_origin(&found, source, wanted)?,
+            (None, _) if let Some(base) = linked_to => self.link(base, wanted)?,
             (None, Some(origin)) => self.clone_volume(&origin.id, (&label, &snapshot), wanted)?,
             (None, None) => self.restore(&snapshot, wanted)?,
         }
@@ -136,6 +141,7 @@ impl CsiDriver {
         }
         // A purge waits for the restores that have pinned the snapshot.
         if source.volume.is_some()
+            && linked_to.is_none()
             && let Some(taken) = self.find_snapshot(&snapshot)?
             && (!taken.used_by.is_empty() || volume.restore.is_none())
         {
@@ -202,6 +208,25 @@ impl CsiDriver {
         restored
     }
 
+    /// `source` is a volume or a local snapshot.
+    fn link(&self, source: &str, wanted: &VolumeClaim) -> Result<(), Status> {
+        let parent = self.volumes.get(source.split('@').next().unwrap_or_default())?;
+        let size = self.find_local(source)?.map_or(size_of(&parent), |found| found.size_bytes);
+        self.check_source(wanted, size, &parent.encryption_key)?;
+        if ![zone_of(&parent.id), parent.part_of].contains(&wanted.zone) {
+            return Err(Status::resource_exhausted(
+                "a linked clone must be in the zone of its source",
+            ));
+        }
+        if wanted.parameters.copies.is_some_and(|copies| copies != parent.copies_wanted) {
+            return Err(Status::invalid_argument("parameter copies: it must be as in the source"));
+        }
+        let admin = self.volumes.control.admin();
+        block_on(admin.linked_clone(source, &wanted.name, size.max(*wanted.sizes.start())))
+            .map(drop)
+            .map_err(status)
+    }
+
     fn purge_snapshot(&self, taken: v1::Snapshot) -> Result<(), Status> {
         let purge = v1::DeleteSnapshotRequest { snapshot: taken.id, purge: true, force: false };
         unless_missing(self.volumes.ask("purge the clone's snapshot", &purge)).map(drop)
@@ -225,7 +250,8 @@ impl CsiDriver {
         }
         .ok_or_else(|| Status::not_found("the source does not exist"))?;
         // Restoring attaches a volume.
-        let is_blank = found.generation == 0 && found.restore.is_none();
+        let is_blank =
+            found.generation == 0 && found.restore.is_none() && found.linked_to.is_empty();
         let is_older = found.id == origin || found.created_unix_millis + SKEW_MILLIS < since;
         // Its limits are set later.
         let limited = v1::Volume { limits: Some(wanted.parameters.limits), ..found.clone() };
@@ -247,6 +273,11 @@ impl CsiDriver {
             zone: wanted.zone.clone(),
             name: wanted.name.clone(),
             copies: wanted.parameters.copies.unwrap_or(3),
+            // The storage class decides, not the source.
+            drive_class: match wanted.parameters.class.as_str() {
+                "" => ashlar_types::limit::ANY_CLASS.into(),
+                class => class.into(),
+            },
             allow_unpinned: wanted.parameters.unpinned,
             client_token: client_token(),
             ..Default::default()

@@ -71,7 +71,10 @@ impl CsiDriver {
         for id in &ids {
             members.extend(self.find_snapshot(id)?);
         }
-        if members.iter().any(|one| one.name != name || one.group.len().max(1) != ids.len()) {
+        if members
+            .iter()
+            .any(|one| one.name != name || (!one.local && one.group.len().max(1) != ids.len()))
+        {
             return Err(Status::invalid_argument(format!("{name} has other snapshots")));
         }
         Ok(members)

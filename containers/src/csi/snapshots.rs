@@ -1,5 +1,6 @@
 //! The controller's calls for snapshots. Their id is `VOLUME@NAME`, because ours is known only after the upload.
 
+use super::layers::{LOCAL_MARK, is_local};
 use std::time::{Duration, Instant, SystemTime};
 
 use ashlar_admin::connect::{client_token, from_status, runtime, unix_millis};
@@ -24,7 +25,11 @@ pub(super) fn shown(snapshot: &v1::Snapshot) -> wire::Snapshot {
     let taken = SystemTime::UNIX_EPOCH + Duration::from_millis(snapshot.taken_unix_millis);
     wire::Snapshot {
         size_bytes: snapshot.size_bytes,
-        snapshot_id: if name.is_empty() { id.clone() } else { format!("{volume_id}@{name}") },
+        snapshot_id: if name.is_empty() || snapshot.local != is_local(name) {
+            id.clone()
+        } else {
+            format!("{volume_id}@{name}")
+        },
         source_volume_id: volume_id.clone(),
         creation_time: Some(taken.into()),
         ready_to_use: true,
@@ -54,9 +59,20 @@ impl CsiDriver {
         sources: &[String],
         parameters: &wire::StringMap,
     ) -> Result<Vec<wire::Snapshot>, Status> {
-        let name = own_name(prefix, required("the name", given)?);
-        if let Some(key) = parameters.keys().find(|key| !is_of_kubernetes(key)) {
-            return Err(Status::invalid_argument(format!("parameter {key}: snapshots have none")));
+        let mut mark = "";
+        for (key, value) in parameters.iter().filter(|(key, _)| !is_of_kubernetes(key)) {
+            match (key.as_str(), value.parse()) {
+                ("local", Ok(is_local)) => mark = if is_local { LOCAL_MARK } else { "" },
+                _ => {
+                    return Err(Status::invalid_argument(format!(
+                        "parameter {key}: snapshots have only local, true or false"
+                    )));
+                }
+            }
+        }
+        let name = own_name(&format!("{prefix}{mark}"), required("the name", given)?);
+        if mark.is_empty() && is_local(&name) {
+            return Err(Status::invalid_argument("this name needs the parameter local"));
         }
         let _turn = self.volumes.turn(&format!("snapshot {name}"))?;
         // The sources may be deleted by now.
@@ -70,7 +86,11 @@ impl CsiDriver {
         if !is_unique(given) && self.snapshots_named(&name)?.iter().any(is_foreign) {
             return Err(of_others(&name));
         }
-        self.take_snapshots(&volumes, &name)
+        if is_local(&name) {
+            self.take_local(sources, &name)
+        } else {
+            self.take_snapshots(&volumes, &name)
+        }
     }
 
     pub(super) fn snapshots_named(&self, name: &str) -> Result<Vec<v1::Snapshot>, Status> {
@@ -93,7 +113,7 @@ impl CsiDriver {
         for source in sources {
             found.extend(self.find_snapshot(&format!("{source}@{name}"))?);
         }
-        if found.iter().any(|one| one.group.len().max(1) != sources.len()) {
+        if found.iter().any(|one| !one.local && one.group.len().max(1) != sources.len()) {
             return Err(of_others(name));
         }
         Ok((found.len() == sources.len()).then(|| found.iter().map(shown).collect()))
@@ -190,6 +210,9 @@ impl CsiDriver {
     }
 
     pub(super) fn find_snapshot(&self, id: &str) -> Result<Option<v1::Snapshot>, Status> {
+        if is_local(id) {
+            return self.find_local(id);
+        }
         let request = v1::GetSnapshotRequest { snapshot: id.to_owned() };
         let found = unless_missing(self.volumes.ask("find the snapshot", &request))?;
         Ok(found.and_then(|found| found.snapshot).filter(|one| one.purge_unix_millis == 0))
@@ -216,6 +239,14 @@ impl CsiDriver {
     }
 
     pub(super) fn remove_snapshot(&self, found: v1::Snapshot) -> Result<(), Status> {
+        if found.local {
+            let admin = self.volumes.control.admin();
+            return unless_missing(
+                ashlar_admin::connect::block_on(admin.delete_local_snapshot(&found))
+                    .map_err(status),
+            )
+            .map(drop);
+        }
         let request = v1::DeleteSnapshotRequest { snapshot: found.id, ..Default::default() };
         unless_missing(self.volumes.ask("delete the snapshot", &request)).map(drop)
     }
@@ -227,7 +258,14 @@ impl CsiDriver {
     ) -> Result<v1::ListSnapshotsResponse, Status> {
         let request =
             v1::ListSnapshotsRequest { volume: volume.into(), deleted: false, page_token };
-        self.volumes.ask("list the snapshots", &request)
+        let mut page = match self.volumes.control.ask("list the snapshots", &request) {
+            Err(failure) if failure.is_without_repository() => Default::default(),
+            page => page.map_err(status)?,
+        };
+        if page.next_page_token.is_empty() {
+            page.snapshots.extend(self.list_local(volume)?);
+        }
+        Ok(page)
     }
 
     /// A token is the number of entries to skip in one of our pages, and that page's token.

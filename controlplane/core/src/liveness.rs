@@ -8,6 +8,7 @@
 //!   node. A tie keeps the node. The leader first waits for peers that have only just connected or may still connect;
 //!   otherwise, after a leader change, the first to connect would outlive all others. It also waits for peers that are
 //!   sending only other messages for now.
+//! - The nodes of one host have one vote together (`votes.rs`).
 //! - A leader that receives nothing from any of several nodes with open streams is itself stalled, and declares none of
 //!   them dead for that.
 //! - Heartbeats relayed by a peer while the node's own stream is gone: the node is alive, keeps its replicas, and gets
@@ -189,15 +190,21 @@ pub fn nodes_without_replication_network(
     state: &ZoneState,
     seen: &Observations,
 ) -> BTreeSet<NodeId> {
-    let mut votes: BTreeMap<NodeId, (u32, u32)> = BTreeMap::new();
+    let mut votes: BTreeMap<NodeId, [BTreeSet<NodeId>; 2]> = BTreeMap::new();
     for voter in state.nodes().map(|record| record.node).filter(|node| has_vote(now, *node, seen)) {
-        for evidence in seen.node(voter).into_iter().flat_map(|view| &view.evidence) {
-            let (up, down) = votes.entry(evidence.node).or_default();
-            *up += u32::from(evidence.replication_net == PathState::Up);
-            *down += u32::from(is_down(evidence.replication_net, REPLICATION_CUT_MILLIS));
+        let (host, said) =
+            (state.host_of(voter), seen.node(voter).into_iter().flat_map(|view| &view.evidence));
+        for evidence in said.filter(|one| !state.are_siblings(voter, one.node)) {
+            let [up, down] = votes.entry(evidence.node).or_default();
+            up.extend((evidence.replication_net == PathState::Up).then_some(host));
+            down.extend(is_down(evidence.replication_net, REPLICATION_CUT_MILLIS).then_some(host));
         }
     }
-    votes.into_iter().filter(|(_, (up, down))| down > up).map(|(node, _)| node).collect()
+    votes
+        .into_iter()
+        .filter(|(_, [up, down])| down.len() > up.len())
+        .map(|(node, _)| node)
+        .collect()
 }
 
 /// Whether clients cannot reach a live node, by the voting rule in the module docs.
@@ -207,7 +214,7 @@ fn is_hidden(votes: Votes, fresh: bool) -> bool {
 }
 
 fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -> Verdict {
-    let votes = ballot.about(node);
+    let votes = ballot.deciding(node);
     let fresh = is_fresh(now, node, seen);
     let view = seen.node(node);
     let contact = view.and_then(|view| view.last_contact);

@@ -1,9 +1,9 @@
-//! Replica placement: distinct nodes, distinct racks where labels allow, few sharing nodes, and the stores with the
+//! Replica placement: distinct hosts, distinct racks where labels allow, few sharing nodes, and the stores with the
 //! most free space first. Deterministic. Two stores of one node fail together with the node, so a chunk uses at most
 //! one of them.
 //!
 //! Preferences, in order (decisions/0014):
-//! - distinct racks: a rack is shared only if no node of another rack has space. A node without a label is its own
+//! - distinct racks: a rack is shared only if no node of another rack has space. A host without a label is its own
 //!   rack;
 //! - the bound on sharing nodes (`sharing.rs`);
 //! - nodes that are not quarantined (`quarantine.rs`);
@@ -29,6 +29,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::{ByteSize, ChunkIndex, Geometry, NodeId, StoreId};
+use core::cell::OnceCell;
 use core::cmp::Reverse;
 use thiserror::Error;
 
@@ -66,7 +67,7 @@ pub struct NoPlacement {
     pub chunk: ChunkIndex,
     /// How many chunks the volume has.
     pub chunks: u32,
-    /// Nodes with space for it.
+    /// Hosts with space for it.
     pub found: usize,
     /// Nodes that it needs.
     pub wanted: usize,
@@ -116,6 +117,11 @@ struct NodeSpace {
     node: NodeId,
     /// A number that identifies its rack label.
     rack: usize,
+    /// The position of the first node of its host, and of its class.
+    host: usize,
+    class: usize,
+    /// How many nodes of its host come before it.
+    drive: usize,
     /// Stores that can take replicas.
     stores: Vec<StoreSpace>,
     /// The store with the most available bytes, and their number.
@@ -155,12 +161,25 @@ impl NodeSpace {
     }
 }
 
+/// Sums up a figure of nodes for each host.
+fn by_host<'a>(
+    targets: impl IntoIterator<Item = &'a NodeSpace>,
+    of: impl Fn(&NodeSpace) -> u64,
+) -> BTreeMap<usize, u64> {
+    let mut sums = BTreeMap::<usize, u64>::new();
+    for target in targets {
+        let sum = sums.entry(target.host).or_default();
+        *sum = sum.saturating_add(of(target));
+    }
+    sums
+}
+
 /// Free space on the nodes of a zone, less what has been claimed since.
 #[derive(Clone, Debug)]
 pub struct ZoneSpace<'a> {
     state: &'a ZoneState,
     /// All nodes of the zone, in order; those that are not usable without stores.
-    hosts: Vec<NodeSpace>,
+    targets: Vec<NodeSpace>,
     unusable: Vec<RejectedNode>,
     peers_max: usize,
     /// In a regional cell two replicas never share a rack.
@@ -168,25 +187,35 @@ pub struct ZoneSpace<'a> {
     /// Pending placements that are not in `sharing` yet.
     placing: Vec<&'a PendingPlacements>,
     sharing: Option<Sharing>,
+    /// Bytes of unplaced replicas by the class of their volumes (`reserve.rs`).
+    lacking: OnceCell<BTreeMap<&'a str, [u128; 2]>>,
 }
 
 impl<'a> ZoneSpace<'a> {
     /// The space that this leader knows of.
     #[must_use]
     pub fn of(state: &'a ZoneState, seen: &'a Observations, verdicts: &Verdicts) -> Self {
-        let (mut hosts, mut unusable) = (Vec::new(), Vec::new());
-        let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
+        let (mut targets, mut unusable) = (Vec::new(), Vec::new());
+        let (mut racks, mut hosts, mut classes) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (number, record) in state.nodes().enumerate() {
+            let known =
+                hosts.entry(state.host_of(record.node)).and_modify(|(_, drive)| *drive += 1);
+            let (host, drive) = *known.or_insert((number, 0));
+            let class = *classes.entry(&state.labels(record.node).class).or_insert(number);
             let rack = match record.rack.as_str() {
-                "" => number,
+                "" => host,
                 label => *racks.entry(label).or_insert(number),
             };
             let node = record.node;
             let (replicas, replicas_max) = (state.replicas_on(node), usize::MAX);
             let (stores, is_quarantined) = (Vec::new(), state.lacking().holding_back(node) > 0);
-            let mut host = NodeSpace {
+            let mut target = NodeSpace {
                 node,
                 rack,
+                host,
+                class,
+                drive,
                 stores,
                 best: None,
                 replicas,
@@ -195,16 +224,24 @@ impl<'a> ZoneSpace<'a> {
             };
             match unusable_reason(node, state, seen, verdicts) {
                 Some(why) => unusable.push(RejectedNode { node, why }),
-                None => host.stores = free_space_by_store(node, state, seen),
+                None => target.stores = free_space_by_store(node, state, seen),
             }
-            host.update_best_store();
-            hosts.push(host);
+            target.update_best_store();
+            targets.push(target);
         }
         let placing = seen.placing().collect();
         let peers_max = PEERS_PER_NODE_MAX;
         let are_racks_zones = state.is_regional();
-        let mut space =
-            Self { state, hosts, unusable, peers_max, are_racks_zones, placing, sharing: None };
+        let mut space = Self {
+            state,
+            targets,
+            unusable,
+            peers_max,
+            are_racks_zones,
+            placing,
+            sharing: None,
+            lacking: OnceCell::new(),
+        };
         for one in seen.placing() {
             one.places.iter().for_each(|place| space.claim(*place, one.bytes));
         }
@@ -220,7 +257,25 @@ impl<'a> ZoneSpace<'a> {
     /// The same with a limit on replicas per node.
     #[must_use]
     pub fn with_replicas_max(mut self, replicas_max: usize) -> Self {
-        self.hosts.iter_mut().for_each(|host| host.replicas_max = replicas_max);
+        self.targets.iter_mut().for_each(|target| target.replicas_max = replicas_max);
+        self
+    }
+
+    /// The space for volumes of this class.
+    #[must_use]
+    pub fn of_class(self, class: &str) -> Self {
+        let others: Vec<_> = self.state.outside_class(class).collect();
+        self.without(&others, &format!("it is not of class {class}"))
+    }
+
+    /// The same without the space of these nodes.
+    pub(crate) fn without(mut self, nodes: &[NodeId], why: &str) -> Self {
+        self.unusable.retain(|known| !nodes.contains(&known.node));
+        for target in self.targets.iter_mut().filter(|target| nodes.contains(&target.node)) {
+            (target.stores, target.best) = (Vec::new(), None);
+            self.unusable.push(RejectedNode { node: target.node, why: why.into() });
+        }
+        self.unusable.sort_by_key(|rejected| rejected.node);
         self
     }
 
@@ -229,7 +284,7 @@ impl<'a> ZoneSpace<'a> {
         if let Some(sharing) = self.sharing.take() {
             return sharing;
         }
-        let nodes = self.hosts.iter().map(|host| host.node).collect();
+        let nodes = self.targets.iter().map(|target| target.node).collect();
         let mut sharing = Sharing::of(self.state, nodes, self.peers_max);
         for one in core::mem::take(&mut self.placing) {
             let nodes = one.places.iter().map(|place| place.node);
@@ -241,32 +296,32 @@ impl<'a> ZoneSpace<'a> {
     }
 
     fn position(&self, node: NodeId) -> Option<usize> {
-        self.hosts.binary_search_by_key(&node, |host| host.node).ok()
+        self.targets.binary_search_by_key(&node, |target| target.node).ok()
     }
 
     fn claim(&mut self, place: StoreLocation, bytes: u64) {
         let at = self.position(place.node);
-        if let Some(host) = at.and_then(|at| self.hosts.get_mut(at)) {
-            host.claim(place.store, bytes);
+        if let Some(target) = at.and_then(|at| self.targets.get_mut(at)) {
+            target.claim(place.store, bytes);
         }
     }
 
     /// Why a present store cannot hold this many more bytes.
     fn short_of(&self, place: StoreLocation, bytes: u64) -> Option<RejectedNode> {
-        let host = self.hosts.get(self.position(place.node)?)?;
-        let left = host.stores.iter().find(|room| room.store == place.store)?.left();
-        let why = || host.no_space_message(left, bytes, "last");
+        let target = self.targets.get(self.position(place.node)?)?;
+        let left = target.stores.iter().find(|room| room.store == place.store)?.left();
+        let why = || target.no_space_message(left, bytes, "last");
         (left < bytes).then(|| RejectedNode { node: place.node, why: why() })
     }
 
     /// Whether there is a place for one more replica on none of `not`.
     #[must_use]
     pub fn fits(&self, bytes: u64, not: &[NodeId]) -> bool {
-        self.hosts.iter().any(|host| host.fits(bytes) && !not.contains(&host.node))
+        self.targets.iter().any(|target| target.fits(bytes) && !not.contains(&target.node))
     }
 
     /// Whether replicas totalling `bytes`, none larger than `largest`, are sure to fit on nodes outside `not`, in any
-    /// arrangement. For each chunk at most `others` nodes are excluded as holders, in the worst case those with the
+    /// arrangement. For each chunk at most `others` hosts are excluded as holders, in the worst case those with the
     /// most space. The rest can take a replica until every store has less than `largest` left.
     pub(crate) fn has_ample_space(
         &self,
@@ -275,11 +330,11 @@ impl<'a> ZoneSpace<'a> {
         others: usize,
         not: NodeId,
     ) -> bool {
-        let takes = |host: &NodeSpace| -> u64 {
-            host.stores.iter().map(|room| room.left().saturating_sub(largest)).sum()
+        let takes = |target: &NodeSpace| -> u64 {
+            target.stores.iter().map(|room| room.left().saturating_sub(largest)).sum()
         };
-        let hosts = self.hosts.iter().filter(|host| host.node != not);
-        let mut rooms: Vec<u64> = hosts.map(takes).collect();
+        let targets = self.targets.iter().filter(|target| target.node != not);
+        let mut rooms: Vec<u64> = by_host(targets, takes).into_values().collect();
         rooms.sort_unstable();
         rooms.iter().rev().skip(others).sum::<u64>() >= bytes
     }
@@ -315,7 +370,7 @@ impl<'a> ZoneSpace<'a> {
     fn beside(&self, wanted: &WantedReplica, sharing: &mut Sharing) -> ChunkChoice {
         let chunk_nodes = chunk_nodes_of(sharing, self.state, wanted.holders.iter().copied());
         let apart = wanted.apart.iter().filter_map(|node| self.position(*node));
-        let racks = apart.filter_map(|at| self.hosts.get(at)).map(|host| host.rack).collect();
+        let racks = apart.filter_map(|at| self.targets.get(at)).map(|target| target.rack).collect();
         ChunkChoice { chunk_nodes, racks, ..ChunkChoice::default() }
     }
 
@@ -327,7 +382,7 @@ impl<'a> ZoneSpace<'a> {
         sharing: &Sharing,
         chosen: &ChunkChoice,
     ) -> Option<(PlacementRule, usize)> {
-        let skip = |at: usize| self.hosts.get(at).is_none_or(|h| wanted.not.contains(&h.node));
+        let skip = |at: usize| self.targets.get(at).is_none_or(|h| wanted.not.contains(&h.node));
         rules.iter().find_map(|rule| {
             self.next(sharing, chosen, *rule, wanted.bytes, &skip).map(|at| (*rule, at))
         })
@@ -340,7 +395,7 @@ impl<'a> ZoneSpace<'a> {
         wanted: &WantedReplica,
     ) -> Option<StoreLocation> {
         let at = self.position(node)?;
-        let (store, _) = self.hosts.get(at)?.best.filter(|(_, free)| *free >= wanted.bytes)?;
+        let (store, _) = self.targets.get(at)?.best.filter(|(_, free)| *free >= wanted.bytes)?;
         let mut sharing = self.sharing();
         let mut chunk_nodes =
             chunk_nodes_of(&mut sharing, self.state, wanted.holders.iter().copied());
@@ -360,13 +415,15 @@ impl<'a> ZoneSpace<'a> {
 
     /// Whether a node has a place for one more replica.
     pub(crate) fn fits_on(&self, node: NodeId, bytes: u64) -> bool {
-        self.position(node).and_then(|at| self.hosts.get(at)).is_some_and(|host| host.fits(bytes))
+        self.position(node)
+            .and_then(|at| self.targets.get(at))
+            .is_some_and(|target| target.fits(bytes))
     }
 
     /// Claims a place on a node that already holds the chunk.
     pub fn claim_on_holder(&mut self, node: NodeId, bytes: u64) -> Option<StoreLocation> {
         let at = self.position(node)?;
-        let (store, _) = self.hosts.get(at)?.best.filter(|(_, free)| *free >= bytes)?;
+        let (store, _) = self.targets.get(at)?.best.filter(|(_, free)| *free >= bytes)?;
         let place = StoreLocation { node, store };
         self.claim(place, bytes);
         Some(place)
@@ -386,19 +443,26 @@ impl<'a> ZoneSpace<'a> {
         skip: &impl Fn(usize) -> bool,
     ) -> Option<usize> {
         let rule = self.strictest(rule);
-        let may = |(at, host): &(usize, &NodeSpace)| {
-            !skip(*at) && obstacle(sharing, chosen, rule, bytes, (*at, *host)).is_none()
+        let may = |(at, target): &(usize, &NodeSpace)| {
+            !skip(*at) && obstacle(sharing, chosen, rule, bytes, (*at, *target)).is_none()
         };
-        let key = |(at, host): &(usize, &NodeSpace)| {
-            let room = host.best.map_or(0, |(_, free)| free / bytes.max(1));
+        let key = |(at, target): &(usize, &NodeSpace)| {
+            let room = target.best.map_or(0, |(_, free)| free / bytes.max(1));
             (
-                !host.is_quarantined,
+                !target.is_quarantined,
+                // Beyond the bound, every further chunk would otherwise bring new partners, and their beats.
+                Reverse(
+                    (rule.1 == SharingStrictness::None)
+                        .then(|| sharing.new_pairs(&chosen.chunk_nodes, *at)),
+                ),
                 room,
                 Reverse(sharing.shared(&chosen.chunk_nodes, *at)),
+                // Equal drives take turns by host, or a volume would load only the first hosts.
+                Reverse(target.drive),
                 Reverse(*at),
             )
         };
-        self.hosts.iter().enumerate().filter(may).max_by_key(key).map(|(at, _)| at)
+        self.targets.iter().enumerate().filter(may).max_by_key(key).map(|(at, _)| at)
     }
 
     /// Adds a node to what is chosen for a chunk.
@@ -408,12 +472,13 @@ impl<'a> ZoneSpace<'a> {
         at: usize,
         sharing: &mut Sharing,
     ) -> Option<StoreLocation> {
-        let host = self.hosts.get(at)?;
-        let (store, _) = host.best?;
-        let place = StoreLocation { node: host.node, store };
-        chosen.hosts.push(at);
+        let target = self.targets.get(at)?;
+        let (store, _) = target.best?;
+        let place = StoreLocation { node: target.node, store };
+        chosen.targets.push(at);
         chosen.places.push(place);
-        chosen.racks.push(host.rack);
+        chosen.racks.push(target.rack);
+        chosen.hosts.push(target.host);
         sharing.widen(&mut chosen.chunk_nodes, at, self.state);
         Some(place)
     }
@@ -426,10 +491,10 @@ impl<'a> ZoneSpace<'a> {
         (bytes, copies): (u64, usize),
         sharing: &mut Sharing,
     ) -> bool {
-        if chosen.hosts.len() >= copies {
+        if chosen.targets.len() >= copies {
             return true;
         }
-        let mut tried = chosen.hosts.clone();
+        let mut tried = chosen.targets.clone();
         for _ in 0..TRIES_MAX {
             let skip = |at: usize| tried.contains(&at);
             let Some(at) = self.next(sharing, chosen, rule, bytes, &skip) else { return false };
@@ -446,23 +511,29 @@ impl<'a> ZoneSpace<'a> {
 
     /// Why each node does not qualify for `bytes` more, in order of nodes. The reasons are worded lazily.
     pub fn rejected(&self, bytes: u64, not: &[NodeId]) -> impl Iterator<Item = RejectedNode> {
-        self.hosts.iter().filter_map(move |host| {
-            let why = match host.best {
-                None => self.unusable_reason(host.node)?.into(),
-                Some(_) if not.contains(&host.node) => {
+        self.targets.iter().filter_map(move |target| {
+            let has_labels = *self.state.labels(target.node) != Default::default();
+            let why = match target.best {
+                None => self.unusable_reason(target.node)?.into(),
+                Some(_) if has_labels && not.contains(&target.node) => {
+                    "its host has a replica of the chunk, it is of another class, \
+                     or the primary cannot reach it"
+                        .into()
+                }
+                Some(_) if not.contains(&target.node) => {
                     "already holds a replica of the chunk, or is unreachable from its primary"
                         .into()
                 }
-                Some(_) if host.fits(bytes) => return None,
-                Some((_, free)) => host.no_space_message(free, bytes, "next"),
+                Some(_) if target.fits(bytes) => return None,
+                Some((_, free)) => target.no_space_message(free, bytes, "next"),
             };
-            Some(RejectedNode { node: host.node, why })
+            Some(RejectedNode { node: target.node, why })
         })
     }
 
     /// Number of nodes in the zone.
     pub(crate) const fn node_count(&self) -> usize {
-        self.hosts.len()
+        self.targets.len()
     }
 }
 
@@ -486,6 +557,8 @@ const RULES: [PlacementRule; 8] = [
 enum PlacementObstacle {
     /// None of its stores has so much room.
     Room,
+    /// Its host has a replica.
+    Host,
     /// Its rack has a replica.
     Rack,
     /// It would share chunks with too many nodes.
@@ -499,11 +572,13 @@ fn obstacle(
     chosen: &ChunkChoice,
     (apart, bound): PlacementRule,
     bytes: u64,
-    (at, host): (usize, &NodeSpace),
+    (at, target): (usize, &NodeSpace),
 ) -> Option<PlacementObstacle> {
-    if !host.fits(bytes) {
+    if !target.fits(bytes) {
         Some(PlacementObstacle::Room)
-    } else if apart && chosen.racks.contains(&host.rack) {
+    } else if chosen.hosts.contains(&target.host) {
+        Some(PlacementObstacle::Host)
+    } else if apart && chosen.racks.contains(&target.rack) {
         Some(PlacementObstacle::Rack)
     } else if !sharing.allows(bound, &chosen.chunk_nodes, at) {
         Some(PlacementObstacle::Sharing)
@@ -515,9 +590,10 @@ fn obstacle(
 /// What is chosen for one chunk so far.
 #[derive(Clone, Debug, Default)]
 struct ChunkChoice {
-    hosts: Vec<usize>,
+    targets: Vec<usize>,
     places: Vec<StoreLocation>,
     racks: Vec<usize>,
+    hosts: Vec<usize>,
     chunk_nodes: ChunkNodes,
 }
 
@@ -588,12 +664,16 @@ struct Relaxations {
 impl Relaxations {
     fn of(space: &ZoneSpace<'_>, bytes: u64, copies: usize) -> Self {
         // With fewer racks than replicas they cannot be kept apart, which need not be tried node by node.
-        let mut racks: Vec<usize> =
-            space.hosts.iter().filter(|host| host.fits(bytes)).map(|host| host.rack).collect();
+        let mut racks: Vec<usize> = space
+            .targets
+            .iter()
+            .filter(|target| target.fits(bytes))
+            .map(|target| target.rack)
+            .collect();
         racks.sort_unstable();
         racks.dedup();
         let rule = if racks.len() < copies { SharingStrictness::ALL.len() } else { 0 };
-        Self { bytes, copies, rule, ineligible_first: vec![false; space.hosts.len()] }
+        Self { bytes, copies, rule, ineligible_first: vec![false; space.targets.len()] }
     }
 
     fn chunk(&mut self, space: &ZoneSpace<'_>, sharing: &mut Sharing) -> Option<ChunkChoice> {
@@ -680,7 +760,8 @@ fn place_added_chunks(
         });
     }
     places.iter().filter(|_| bytes > 0).for_each(|place| space.claim(*place, bytes));
-    place_chunks(had, to, usize::from(volume.copies_wanted), space)
+    let class = space.state.class_of(volume.id);
+    place_chunks(had, to, usize::from(volume.copies_wanted), space.of_class(class))
 }
 
 fn place_chunks(
@@ -700,15 +781,12 @@ fn place_chunks(
         if bytes != run.bytes {
             run = Relaxations::of(&space, bytes, copies);
         }
-        let fitting = space.hosts.iter().filter(|host| host.fits(bytes));
-        let found = match space.are_racks_zones {
-            true => fitting
-                .map(|host| host.rack)
-                .collect::<alloc::collections::BTreeSet<_>>()
-                .len()
-                .min(copies),
-            false => fitting.take(copies).count(),
+        let fitting = space.targets.iter().filter(|target| target.fits(bytes));
+        let mut domains = alloc::collections::BTreeSet::new();
+        let is_new = |one: &&NodeSpace| {
+            domains.insert(if space.are_racks_zones { one.rack } else { one.host })
         };
+        let found = fitting.filter(is_new).take(copies).count();
         let chosen = if found == copies { run.chunk(&space, &mut sharing) } else { None };
         let Some(ChunkChoice { mut places, chunk_nodes, .. }) = chosen else {
             return Err(NoPlacement {

@@ -12,6 +12,7 @@ pub mod elect;
 mod flap_damping;
 mod groups;
 pub mod idle_window;
+pub mod layers;
 pub mod locality;
 pub mod maintenance;
 pub mod moves;
@@ -305,7 +306,7 @@ impl<'a> ProposalValidator<'a> {
         }
     }
 
-    /// One node in ten, and at least one, may be treated as slow at a time. If more seem slow, the cause lies
+    /// One host in ten, and at least one, may be treated as slow at a time. If more seem slow, the cause lies
     /// elsewhere, and replicas would be removed needlessly. A node also loses no more replicas this way than can be
     /// refilled in time.
     fn check_slow_node_limit(&self, node: NodeId, planned: &[NodeId]) -> Result<(), String> {
@@ -323,15 +324,16 @@ impl<'a> ProposalValidator<'a> {
             .slow_nodes(self.now)
             .chain(planned.iter().copied())
             .filter(|known| {
-                *known != node && (zone_of(node).is_none() || zone_of(*known) != zone_of(node))
+                self.state.host_of(*known) != self.state.host_of(node)
+                    && (zone_of(node).is_none() || zone_of(*known) != zone_of(node))
             })
             .collect();
         let others_max = if zone_of(node).is_some() {
-            self.state.nodes().count() / 3 + 1
+            self.state.host_count() / 3 + 1
         } else {
-            self.state.nodes().count() / 10
+            self.state.host_count() / 10
         };
-        if others.len() < others_max.max(1) {
+        if self.state.hosts_of(others.iter().copied()).len() < others_max.max(1) {
             return Ok(());
         }
         let names: Vec<String> = others.iter().map(ToString::to_string).collect();
@@ -363,6 +365,9 @@ impl<'a> ProposalValidator<'a> {
                 self.check_can_follow(replica.node)?;
                 if regional::is_replaced(config, *replica, self.state) {
                     return Err("its zone has another replica".into());
+                }
+                if self.state.siblings_in(config, replica.node) > 0 {
+                    return self.search_beyond_host(config, proposer);
                 }
                 if self.is_refilling_from_last_replica(config) {
                     return Err(

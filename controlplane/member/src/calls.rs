@@ -72,12 +72,15 @@ pub(crate) enum AfterCommit {
     Adoption,
     /// Commit this operator's statement that the previous client is fenced, then wait for adoption.
     FenceStatement(String),
+    /// Run the rounds of a local snapshot or a revert.
+    Layers(ashlar_controlplane_core::plan::layers::LayerAttempt),
 }
 
 impl fmt::Debug for AfterCommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Reply(_) => f.write_str("Reply"),
+            Self::Layers(attempt) => attempt.fmt(f),
             Self::Adoption => f.write_str("Adoption"),
             Self::FenceStatement(by) => write!(f, "FenceStatement({by:?})"),
         }
@@ -173,7 +176,7 @@ impl Member {
         chunks
     }
 
-    fn continue_call(
+    pub(crate) fn continue_call(
         &mut self,
         now: Now,
         (call, deadline): (CallId, Time),
@@ -272,6 +275,14 @@ impl Member {
                 let result = match (answer, after) {
                     (Err(refusal), _) => Err(errors::refusal(&refusal, None)),
                     (Ok(answer), AfterCommit::Reply(reply)) => Ok(reply(self, now, answer)),
+                    (Ok(_), AfterCommit::Layers(attempt)) => {
+                        return leading(&mut self.lead).layers.begin(
+                            now.time,
+                            &self.state,
+                            (call, deadline),
+                            attempt,
+                        );
+                    }
                     (Ok(answer), AfterCommit::Adoption) => {
                         return self.wait_for_adoption(call, &volume_of(answer), deadline);
                     }

@@ -6,6 +6,7 @@ use ashlar_controlplane_core::plan::salvage_plan::{ChunkPlan, SalvageRequestErro
 use ashlar_controlplane_core::region::bulkhead;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_controlplane_core::state::grow::GrowthRefusal;
+use ashlar_controlplane_core::state::layers::LayerRefusal;
 use ashlar_controlplane_core::state::operation::OperationRefusal;
 use ashlar_controlplane_core::state::removal::RemovalObstacle;
 use ashlar_controlplane_core::state::restore::RestoreRefusal;
@@ -298,6 +299,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
         | CommandRefusal::Restore(RestoreRefusal::Finished)
         | CommandRefusal::Group { .. }
         | CommandRefusal::Cells(_) => ApiError::new(Reason::IncorrectState, text),
+        CommandRefusal::Layers(refusal) => of_layers(refusal, text),
         CommandRefusal::Restore(_) => ErrorReason::VolumeRestoring.error(text),
         CommandRefusal::Operation(refusal) => operation_reason(*refusal).error(text),
         CommandRefusal::OtherGeneration { current } => {
@@ -323,11 +325,8 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
             salvage_refusal(*cause, text).with("chunk", chunk.to_string())
         }
         CommandRefusal::Unsettled { volume, .. } => {
-            let text = format!("{text}; see `ashlar status`");
-            ErrorReason::RescuePending
-                .error(text)
-                .with("volume_id", volume.to_string())
-                .retry_after(Duration::from_secs(1))
+            let error = ErrorReason::RescuePending.error(format!("{text}; see `ashlar status`"));
+            error.with("volume_id", volume.to_string()).retry_after(Duration::from_secs(1))
         }
         CommandRefusal::Growth(refusal) => not_grown(refusal),
         CommandRefusal::Quota { project, what, used, limit } => {
@@ -357,6 +356,17 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
 pub(crate) fn wrong_cell(cell: ZoneId) -> ApiError {
     let error = ErrorReason::WrongCell.error(CommandRefusal::WrongCell(cell).to_string());
     error.with("cell", cell.to_string()).retry_after(Duration::from_millis(500))
+}
+
+fn of_layers(refusal: &LayerRefusal, text: String) -> ApiError {
+    match refusal {
+        LayerRefusal::Busy(_) => {
+            ErrorReason::LayersBusy.error(text).retry_after(Duration::from_millis(100))
+        }
+        LayerRefusal::State(_) => ErrorReason::IncorrectState.error(text),
+        LayerRefusal::NotFound => ErrorReason::SnapshotNotFound.error(text),
+        LayerRefusal::Exists(_) => ErrorReason::SnapshotExists.error(text),
+    }
 }
 
 const fn operation_reason(refusal: OperationRefusal) -> ErrorReason {

@@ -8,6 +8,7 @@ pub mod causes;
 mod checks;
 mod config;
 mod containment;
+pub mod hosts;
 pub mod limit;
 pub mod load;
 pub mod networks;
@@ -36,13 +37,17 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_CELL", true, "regional volumes stop if another zone fails, and none can be created"),
     ("ZONE_HEARTBEATS", true, "the node may be taken for dead"),
     ("ZONE_SPARE_NODE", true, "lost replicas cannot be rebuilt"),
+    ("ZONE_HOSTS", true, "the loss of one host can take several replicas of a chunk"),
+    ("ZONE_CLASSES", true, "volumes run on other drives than they ask for, or stay degraded"),
     ("ZONE_STORES", true, "its replicas are rebuilt elsewhere, and its space is missing"),
+    ("ZONE_STORE_FORMAT", true, "these stores need more memory, and start more slowly"),
     ("ZONE_ROOM", true, "writes that need new space block when a store is full"),
     ("ZONE_HEADROOM", true, "after the loss of a node some chunks would stay degraded"),
     ("ZONE_NETWORKS_DIFFER", false, "one network failure cuts a node off entirely"),
     ("ZONE_NETWORKS", true, "I/O may be slow, and replicas may drop out"),
     ("ZONE_CHUNKS_WHOLE", false, "I/O continues, but fewer failures are tolerated"),
     ("ZONE_CHUNKS_STUCK", false, "writes to these chunks wait"),
+    ("ZONE_BLOCKS_LOST", true, "reads of these blocks fail, and their chunks cannot be rebuilt"),
     ("ZONE_CLIENTS", true, "programs that use these volumes wait, or get errors"),
     ("ZONE_STANDBYS", true, "these hosts will not take over if the active one fails"),
     ("ZONE_MASTER_KEYS", false, "a host with one of these keys cannot open all volumes"),
@@ -61,6 +66,11 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_DIRECTORY", true, "calls through these cells may miss projects or cells that are new"),
     ("ZONE_DRILL", false, "other checks may fail meanwhile"),
     ("ZONE_RESTORES", false, "requests for data that is not restored yet wait"),
+    (
+        "ZONE_LAYERS",
+        true,
+        "these reverts wait, or some data of these snapshots and clones cannot be read",
+    ),
     ("ZONE_MAINTENANCE", false, "their replicas are not rebuilt while they are away"),
     (
         "ZONE_RESERVATIONS",

@@ -87,6 +87,8 @@ impl Member {
                 cause: verdict.cause().into(),
                 primary_address: record.primary_address.clone(),
                 rack: record.rack.clone(),
+                host: self.state.labels(record.node).host.clone(),
+                drive_class: self.state.labels(record.node).class.clone(),
                 starved: lead.seen.is_starved(now.time, *id),
                 ..Default::default()
             };

@@ -16,6 +16,7 @@ use super::nodes::relay::Relay;
 use super::nodes::sessions::{NodeSession, SessionNews};
 use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, MemberOutput, Now, SessionKey};
 use crate::admission::{Overload, PENDING_MAX};
+use crate::layers::LeaderLayers;
 use ashlar_controlplane_core::describe;
 use ashlar_controlplane_core::liveness::interruption::{Interruption, lost_nodes};
 use ashlar_controlplane_core::liveness::observe::Observations;
@@ -121,6 +122,7 @@ pub(super) struct LeaderState {
     pub(super) due: SessionNews,
     pub(super) processes: KnownProcesses,
     pub(super) load: LeaderLoad,
+    pub(super) layers: LeaderLayers,
     pub(super) workers: KnownWorkers,
     pub(super) restores: BTreeMap<VolumeId, RestoreProgress>,
     /// A node that has seen a later state than this leader has (`identity.rs`).
@@ -184,6 +186,7 @@ impl LeaderState {
             due: SessionNews::default(),
             processes: KnownProcesses::default(),
             load: LeaderLoad::default(),
+            layers: LeaderLayers::new(term),
             capacity: Default::default(),
             readers: Default::default(),
             standbys: Default::default(),
@@ -462,7 +465,7 @@ impl Member {
         if self.limits_searches
             && let Some(lost) = lost_nodes(now.time, &self.state, &lead.seen, &verdicts)
         {
-            lead.on_losses(now, self.state.nodes().count(), lost);
+            lead.on_losses(now, self.state.host_count(), lost);
             lead.gate.update(now.time, &self.state, || {
                 ZoneSpace::of(&self.state, &lead.seen, &verdicts)
             });
@@ -511,6 +514,7 @@ impl Member {
         lead.next_follow_up = now.time + FOLLOW_UP_EVERY;
         let step = second_step(&self.state, &lead.seen)
             .map(|(volume, change)| ZoneAction::ModifyVolume { token: None, volume, change });
+        let labels = lead.late_labels(&self.state);
         let has_maintenance = self.state.maintenances().next().is_some();
         let end = has_maintenance
             .then(|| self.command_millis(now))
@@ -518,6 +522,7 @@ impl Member {
         let capacity = [self.reservation_step(now), self.usage_step(now)];
         step.into_iter()
             .chain(end)
+            .chain(labels)
             .chain(self.crashes_to_record())
             .chain(
                 capacity

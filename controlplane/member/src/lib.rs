@@ -24,6 +24,7 @@
 //! | `calls` | the lifecycle of a call; handlers in `volumes`, `capacity`, `operations` and `cluster` |
 //! | `view`, `events` | the zone as operators and watchers see it |
 //! | `cells`, `poison` | the directory of cells; what crashes processes |
+//! | `layers` | local snapshots, reverts and linked clones |
 //! | `rescue` | backups, and recovery from the loss of a quorum |
 //!
 //! Path: between `controlplane/src/server.rs` (gRPC) and `controlplane/core`, `controlplane/raft`.
@@ -35,6 +36,7 @@ pub mod errors;
 mod events;
 pub mod health;
 mod incidents;
+mod layers;
 mod leader;
 mod messages;
 pub mod methods;
@@ -51,6 +53,7 @@ use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::state::apply::{ChangeOutcome, CommandEffects};
 use ashlar_controlplane_core::state::cells::CellDirectory;
 use ashlar_controlplane_core::state::clock::CommandClock;
+use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::command::{CommandError, ZoneCommand};
 use ashlar_controlplane_core::state::crashes::CrashRecord;
 use ashlar_controlplane_core::state::settings::SettingChange;
@@ -325,6 +328,9 @@ impl Member {
             MemberInput::NodeCrashed { session, notes } => self.on_node_panic(now, session, &notes),
             MemberInput::NodeStarved { session } => self.on_starved(now, session),
             MemberInput::NodeDescribed { session, kept } => self.on_descriptors(session, kept),
+            MemberInput::LayerReports { session, reports } => {
+                self.on_layer_reports(session, &reports)
+            }
             MemberInput::Survival(summary) => self.on_survival(*summary),
             MemberInput::NodeClosed { session } => self.on_node_closed(now, session),
             MemberInput::Probed { node, network, result } => {
@@ -364,7 +370,8 @@ impl Member {
             self.track_raft_role(now, out);
             let confirmed = self.note_confirmed(raft.confirmed);
             self.update_poison(now);
-            let proposed = self.seek_verdict(now) || self.plan_and_propose(now, out);
+            let proposed = self.seek_verdict(now)
+                || (self.plan_and_propose(now, out) | self.continue_layers(now, out));
             if !self.answer_ready_calls(now, &mut read_budget, out) && !proposed && !confirmed {
                 break;
             }
@@ -374,6 +381,7 @@ impl Member {
         self.expire_unconfirmed_calls(now, out);
         self.finish_attachments(now, out);
         self.flush_sessions(now, out);
+        self.send_layer_orders(now, out);
         self.announce_member_addresses(out);
         self.publish_state(now, out);
         self.check_removed()?;
@@ -449,6 +457,9 @@ impl Member {
         };
         let is_due = applied.changed.iter().any(is_member);
         self.membership.members_due |= is_due;
+        if let (Some(lead), ZoneAction::ChangeLayers { .. }) = (&mut self.lead, &command.action) {
+            lead.layers.on_changed();
+        }
         self.on_applied(now, (index, term), applied, out)
     }
 
@@ -530,7 +541,8 @@ impl Member {
             }
         }
         let attaching = lead.attachments.iter().map(|waiting| waiting.call);
-        for call in attaching.chain(lead.unsure.into_calls()) {
+        let attempts = lead.layers.into_calls().map(|(call, _)| call);
+        for call in attaching.chain(lead.unsure.into_calls()).chain(attempts) {
             out.push(MemberOutput::Answer { call, result: Box::new(Err(error.clone())) });
         }
     }

@@ -7,6 +7,7 @@ use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Registration};
 use ashlar_types::message::data::Network;
+use ashlar_types::message::layers::{LayerOrder, LayerReport};
 use ashlar_types::message::load::IoLimit;
 use ashlar_types::{ControlTerm, NodeId, Time};
 use bytes::Bytes;
@@ -145,6 +146,13 @@ pub enum MemberInput {
         /// Some of them.
         kept: Vec<v1::KeptDescriptor>,
     },
+    /// Answers of a node about layers.
+    LayerReports {
+        /// The stream.
+        session: SessionKey,
+        /// The answers.
+        reports: Vec<LayerReport>,
+    },
     /// The answer for the loss that the zone must survive.
     Survival(Box<v1::SurvivalSummary>),
     /// The free capacity of the queue to a node, in messages.
@@ -213,6 +221,15 @@ pub enum MemberOutput {
         term: ControlTerm,
         /// Those of some volumes.
         kept: Vec<v1::KeptDescriptor>,
+    },
+    /// Orders about layers, delivered likewise.
+    LayerOrders {
+        /// The stream.
+        session: SessionKey,
+        /// Term of the leader that sends them.
+        term: ControlTerm,
+        /// The orders.
+        orders: Vec<LayerOrder>,
     },
     /// End a node's stream with this error. [`MemberInput::NodeClosed`] need not follow.
     CloseNode {

@@ -352,6 +352,36 @@ calls! {
             target: TargetZone::ZoneOrOwn(&request.zone),
             class: Describe, cost: 16, permission: List, revision_field: revision,
         }
+        create_local_snapshot: CreateLocalSnapshot(request: CreateLocalSnapshotRequest) -> CreateLocalSnapshotResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 50,
+            target: TargetZone::volume_or_zone(request.volumes.first().map_or("", String::as_str), ""),
+            class: Change, cost: 4, permission: Provision, revision_field: revision,
+        }
+        list_local_snapshots: ListLocalSnapshots(request: ListLocalSnapshotsRequest) -> ListLocalSnapshotsResponse {
+            kind: CallKind::Read(v1::Consistency::Linearizable),
+            target: TargetZone::volume_or_zone(&request.volume, &request.zone),
+            class: Describe, cost: 4, permission: List, revision_field: revision,
+        }
+        delete_local_snapshot: DeleteLocalSnapshot(request: DeleteLocalSnapshotRequest) -> DeleteLocalSnapshotResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 51,
+            target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
+            class: Change, cost: 4, permission: Provision, revision_field: revision,
+        }
+        revert_volume: RevertVolume(request: RevertVolumeRequest) -> RevertVolumeResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 52,
+            target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
+            class: Change, cost: 4, permission: Provision, revision_field: revision,
+        }
+        create_linked_clone: CreateLinkedClone(request: CreateLinkedCloneRequest) -> CreateLinkedCloneResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 53,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Change, cost: 1, permission: Provision, revision_field: revision,
+        }
+        finish_flatten: FinishFlatten(request: FinishFlattenRequest) -> FinishFlattenResponse {
+            kind: CallKind::Change(&request.client_token),
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Change, cost: 1, permission: Provision, revision_field: revision,
+        }
         set_recycle_bin: SetRecycleBin(request: SetRecycleBinRequest) -> SetRecycleBinResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 22,

@@ -318,6 +318,7 @@ impl World {
             MemberOutput::Published(published) => self.published_zones.push(published),
             MemberOutput::VolumeLimits { .. }
             | MemberOutput::Descriptors { .. }
+            | MemberOutput::LayerOrders { .. }
             | MemberOutput::Probe { .. }
             | MemberOutput::Leader { .. } => {}
         }

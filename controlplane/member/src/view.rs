@@ -160,7 +160,15 @@ impl<'a> View<'a> {
             master_key: self.state.master_key(volume.id).to_owned(),
             copies_target: self.state.copies_target(volume.id).unwrap_or(0),
             generation_floor: self.state.generation_floor(volume.id).0,
+            local_snapshots: self
+                .state
+                .layers(volume.id)
+                .map_or(0, |it| it.snapshots.iter().map(|_| 1).sum()),
+            linked_to: self.state.base_of(volume.id).map(|base| base.id()).unwrap_or_default(),
             locality: None,
+            drive_class: self.state.class_of(volume.id).to_owned(),
+            chunks_off_class: u32::try_from(self.state.off_class_count(volume.id))
+                .unwrap_or(u32::MAX),
             readers: Vec::new(),
             standby_hosts: Vec::new(),
         }
@@ -214,7 +222,11 @@ impl<'a> View<'a> {
             members: self.members.clone(),
         };
         // Chunks of a growth are shown once the new size is.
-        (map, self.state.client_visible_configs(volume).cloned().collect())
+        let narrow = |it: &ChunkConfig| ChunkConfig {
+            blocks: ashlar_types::layers::width_for_clients(it.blocks),
+            ..it.clone()
+        };
+        (map, self.state.client_visible_configs(volume).map(narrow).collect())
     }
 
     pub(super) fn nodes(&self) -> Vec<v1::Node> {
@@ -230,6 +242,7 @@ impl<'a> View<'a> {
         let space = self.seen.map(|seen| {
             ZoneSpace::of(self.state, seen, &self.verdicts).without_headroom(self.headroom_percent)
         });
+        let is_starved = |node| self.seen.is_some_and(|seen| seen.is_starved(self.now.time, node));
         let headroom = |node| space.as_ref().map_or(0, |space| space.headroom_on(node));
         self.state
             .nodes()
@@ -266,6 +279,8 @@ impl<'a> View<'a> {
                     stores: record.stores.iter().map(|id| self.store(record.node, *id)).collect(),
                     drain: self.drain(record.node),
                     rack: record.rack.clone(),
+                    host: self.state.labels(record.node).host.clone(),
+                    drive_class: self.state.labels(record.node).class.clone(),
                     peers: u32::try_from(self.state.peers_of(record.node)).unwrap_or(u32::MAX),
                     promised_bytes: self.promised_on(record),
                     balance: share(record.node).map(wire_share),
@@ -279,9 +294,7 @@ impl<'a> View<'a> {
                     replication_use: replication_use.map(Into::into),
                     quarantine: self.quarantine(record.node),
                     maintenance: self.maintenance(record.node),
-                    starved: self
-                        .seen
-                        .is_some_and(|seen| seen.is_starved(self.now.time, record.node)),
+                    starved: is_starved(record.node),
                     ..Default::default()
                 }
             })
@@ -504,7 +517,7 @@ impl Member {
             directory_faults: self.directory_faults(),
             unfit_standbys: self.unfit_standbys(now),
             mixed_master_keys: self.mixed_master_keys(),
-            ..Default::default()
+            ..self.with_layers(now, self.misplaced(now))
         });
         let catalogue = self.catalogue(now);
         let rest = catalogue.select(Filter::default(), None, usize::MAX);

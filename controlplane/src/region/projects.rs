@@ -71,6 +71,18 @@ pub(crate) async fn check_volume(
     }
 }
 
+/// One more than a group may have: the zone refuses that many.
+async fn check_group(
+    gateway: &Gateway,
+    context: &CallContext,
+    volumes: &[String],
+) -> Result<(), Status> {
+    for volume in volumes.iter().take(33) {
+        check_volume(gateway, context, volume, false).await?;
+    }
+    Ok(())
+}
+
 /// Checks a request, and narrows it if it is a list.
 pub(crate) async fn confine(
     gateway: &Gateway,
@@ -94,10 +106,13 @@ pub(crate) async fn confine(
         Request::CreateVolume(create) => {
             caller.owns(&create.name) && create.restore_source.is_empty()
         }
+        Request::ListLocalSnapshots(list) if list.volume.is_empty() => true,
+        Request::CreateLocalSnapshot(create) => {
+            check_group(gateway, context, &create.volumes).await?;
+            true
+        }
         Request::SetGroup(set) => {
-            for volume in set.volumes.iter().take(33) {
-                check_volume(gateway, context, volume, false).await?;
-            }
+            check_group(gateway, context, &set.volumes).await?;
             caller.owns(&set.name)
         }
         Request::GetCapacity(v1::GetCapacityRequest { project, .. })
@@ -110,9 +125,7 @@ pub(crate) async fn confine(
         Request::DeleteSnapshotSchedule(delete) => caller.owns(&delete.name),
         Request::SetSnapshotSchedule(set) => {
             let schedule = set.schedule.get_or_insert_default();
-            for volume in schedule.volumes.iter().take(33) {
-                check_volume(gateway, context, volume, false).await?;
-            }
+            check_group(gateway, context, &schedule.volumes).await?;
             caller.owns(&schedule.name)
                 && (schedule.group.is_empty() || caller.owns(&schedule.group))
         }
@@ -158,6 +171,10 @@ pub(crate) fn filter(caller: &Principal, reply: &mut Reply) {
             if caller.project().is_some() =>
         {
             (capacity.ledger, capacity.survival) = (None, None);
+            capacity.classes.clear();
+        }
+        Reply::ListLocalSnapshots(list) => {
+            list.snapshots.retain(|one| caller.owns(&one.volume_name))
         }
         Reply::ListGroups(list) => list.groups.retain(|one| caller.owns(&one.name)),
         Reply::ListOperations(list) => list.operations.retain(|one| owns_operation(caller, one)),

@@ -79,11 +79,12 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         drop(task);
         let member = self.member.clone();
         let messages = ReceiverStream::new(messages).map(move |order| {
-            order.map(|(order, stamp, (limited, descriptors))| v1::NodeDown {
+            order.map(|(order, stamp, (limited, descriptors, layer_orders))| v1::NodeDown {
                 config: Some(for_node(node, &member.members())),
                 stamp,
                 limited,
                 descriptors,
+                layer_orders,
                 ..sealed(order, node, relay_key.get())
             })
         });
@@ -216,6 +217,17 @@ async fn listen(
         {
             let kept = std::mem::take(&mut reports.descriptors);
             member.of_node(MemberInput::NodeDescribed { session, kept }).await;
+        }
+        if let Some(v1::node_up::Message::Replicas(said)) = &wire.message
+            && !said.layers.is_empty()
+        {
+            let reports = said
+                .layers
+                .iter()
+                .filter_map(|bytes| ashlar_types::codec::decode(bytes).ok())
+                .collect();
+            member.of_node(MemberInput::LayerReports { session, reports }).await;
+            continue;
         }
         let message = match opened(&wire, member.relay_key.get()) {
             Ok(Some(NodeMessage::Up(message))) => message,

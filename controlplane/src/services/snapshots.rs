@@ -152,7 +152,7 @@ impl SnapshotProxy {
             .any(|values| values.contains_key("snapshots.repository"));
         let Some(worker) = self.worker.clone().filter(|_| has_repository) else {
             let why = "this member has no repository: run `ashlar config set snapshots.repository LOCATION`";
-            return Err(ErrorReason::NoRepository.error(why).into());
+            return Err(ErrorReason::NoRepository.error(why).with("configured", "false").into());
         };
         let left = context.left();
         let call = R::send_with(context.pass_on(request), DefaultDeadline(left * 2).on(worker));

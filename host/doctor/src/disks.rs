@@ -49,6 +49,8 @@ struct FileSystemUse {
 #[derive(Debug)]
 struct CheckedStore<'a> {
     node: &'a str,
+    /// The label of its host, or else its node.
+    host: &'a str,
     folder: &'a Path,
     /// Largest space that it may use, in bytes.
     capacity: u64,
@@ -63,6 +65,7 @@ pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
     let mut missing = Vec::new();
     let mut stores = Vec::new();
     for node in &configs.nodes {
+        let host = if node.config.host.is_empty() { &node.name } else { &node.config.host };
         for folder in &node.config.stores {
             match file_system_of(folder) {
                 Ok(place) => {
@@ -71,7 +74,7 @@ pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
                     // The map needs 8 KiB for each MiB.
                     let beside = (taken / 128).saturating_add(node.config.journal_bytes);
                     let capacity = taken.saturating_add(beside);
-                    stores.push(CheckedStore { node: &node.name, folder, capacity, place });
+                    stores.push(CheckedStore { node: &node.name, host, folder, capacity, place });
                 }
                 Err(error) => missing.push(format!("{}: {}: {error}", node.name, folder.display())),
             }
@@ -152,12 +155,12 @@ fn file_systems(stores: &[CheckedStore<'_>]) -> DoctorCheck {
 fn check_separate_disks(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let mut shared: BTreeMap<(&str, u64), usize> = BTreeMap::new();
     for store in stores {
-        *shared.entry((store.node, store.place.device)).or_default() += 1;
+        *shared.entry((store.host, store.place.device)).or_default() += 1;
     }
     let shared: Vec<String> = shared
         .into_iter()
         .filter(|(_, count)| *count > 1)
-        .map(|((node, _), count)| format!("{node} has {count} stores on one file system"))
+        .map(|((host, _), count)| format!("{host} has {count} stores on one file system"))
         .collect();
     let remedy = "use one store per disk: several on one disk are not faster, and fail together";
     let fine = "every store of a node has its own file system".to_owned();
@@ -271,7 +274,7 @@ mod tests {
     }
 
     fn store(node: &'static str, capacity: u64, place: FileSystemUse) -> CheckedStore<'static> {
-        CheckedStore { node, folder: Path::new("/d"), capacity, place }
+        CheckedStore { node, host: node, folder: Path::new("/d"), capacity, place }
     }
 
     #[test]

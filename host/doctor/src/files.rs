@@ -82,6 +82,9 @@ fn read_one(path: &Path, configs: &mut Configs) -> Result<(), String> {
     let has = |wanted: &str| table.keys().any(|key| key.eq_ignore_ascii_case(wanted));
     if has("node") {
         let config = ashlar_node::NodeSettings::load(path).map_err(|error| error.to_string())?;
+        // The files of all drives have the same name.
+        let is_ambiguous = name == "node" && !config.host.is_empty();
+        let name = if is_ambiguous { config.node.to_string() } else { name };
         configs.nodes.push(NamedConfig { name, config });
     } else if has("member") {
         let config =
@@ -114,7 +117,14 @@ pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
     if configs.is_empty() {
         return Vec::new();
     }
-    vec![private(configs), apart(configs), unique(configs), zone_map(configs), members(configs)]
+    vec![
+        private(configs),
+        apart(configs),
+        unique(configs),
+        zone_map(configs),
+        members(configs),
+        hosts(configs),
+    ]
 }
 
 fn is_private(ip: IpAddr) -> bool {
@@ -175,6 +185,35 @@ fn unique(configs: &Configs) -> DoctorCheck {
     let remedy = "give each process its own number, addresses and folders";
     let fine = "numbers, addresses and folders are unique".to_owned();
     check("CONFIG_CLAIMED_ONCE", &shared, fine, remedy, DoctorCheck::failure)
+}
+
+/// Nodes with one IP address are on one host, and must agree on what they say about it.
+fn hosts(configs: &Configs) -> DoctorCheck {
+    let (mut faults, mut firsts) = (Vec::new(), BTreeMap::new());
+    for node in &configs.nodes {
+        let own = &node.config;
+        let first = *firsts.entry((own.zone, own.primary_address.ip())).or_insert(node);
+        let other = &first.config;
+        let keys = [
+            ("host", own.host == other.host),
+            ("rack", own.rack == other.rack),
+            (
+                "primary_bytes_per_second",
+                own.primary_bytes_per_second == other.primary_bytes_per_second,
+            ),
+            (
+                "replication_bytes_per_second",
+                own.replication_bytes_per_second == other.replication_bytes_per_second,
+            ),
+        ];
+        let has_label = !(own.host.is_empty() && other.host.is_empty());
+        for (key, _) in keys.iter().filter(|(_, is_same)| has_label && !is_same) {
+            faults.push(format!("{} and {} differ in `{key}`", first.name, node.name));
+        }
+    }
+    let remedy = "give all nodes of a host the same value, and restart them";
+    let fine = "the nodes of a host agree on its labels and networks".to_owned();
+    check("CONFIG_HOST", &faults, fine, remedy, DoctorCheck::warning)
 }
 
 fn zone_map(configs: &Configs) -> DoctorCheck {

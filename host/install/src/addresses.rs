@@ -1,11 +1,12 @@
 //! The addresses and the number that a new host gets.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_env::address::{is_private, resolve};
 use ashlar_proto::v1;
 
+use super::files::at;
 use super::{MEMBER_PORT, refusal};
 
 /// Resolves `HOST` or `HOST:PORT`.
@@ -47,14 +48,18 @@ pub(super) fn only_private() -> Result<IpAddr, Failure> {
 }
 
 /// The last byte of the address if that number is free, so that hosts which join at once do not choose the same.
-pub(super) fn node_number(own: IpAddr, nodes: &[v1::Node]) -> Result<u32, Failure> {
-    let is_here = |node: &&v1::Node| {
-        node.primary_address.parse::<SocketAddr>().is_ok_and(|at| at.ip() == own)
-    };
-    let free = |number: &u32| *number > 0 && nodes.iter().all(|node| node.id != *number);
+pub(super) fn free_number(own: IpAddr, is_taken: impl Fn(u32) -> bool) -> u32 {
     let [.., last] = match own {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
         IpAddr::V6(ip) => ip.octets(),
+    };
+    (u32::from(last)..).step_by(256).find(|number| *number > 0 && !is_taken(*number)).unwrap_or(0)
+}
+
+/// The number of the only node of a host.
+pub(super) fn node_number(own: IpAddr, nodes: &[v1::Node]) -> Result<u32, Failure> {
+    let is_here = |node: &&v1::Node| {
+        node.primary_address.parse::<SocketAddr>().is_ok_and(|at| at.ip() == own)
     };
     match nodes.iter().find(is_here) {
         Some(node) if node.state() == v1::NodeState::Up => {
@@ -62,6 +67,23 @@ pub(super) fn node_number(own: IpAddr, nodes: &[v1::Node]) -> Result<u32, Failur
         }
         // The host was installed anew, and replaces its node.
         Some(node) => Ok(node.id),
-        None => Ok((u32::from(last)..).step_by(256).find(free).unwrap_or(0)),
+        None => Ok(free_number(own, |number| nodes.iter().any(|node| node.id == number))),
     }
+}
+
+/// Checks that a node can listen at this `host:port`, and that others would reach it there.
+pub(super) fn check_free(address: &str) -> Result<(), Failure> {
+    let listener = resolve(address).and_then(TcpListener::bind).map_err(|error| {
+        at(address)(error)
+            .try_next("give an address of this host (`ip address`) on which that port is free")
+    })?;
+    // Debian maps a host's own name to 127.0.1.1.
+    if listener
+        .local_addr()
+        .is_ok_and(|found| found.ip().is_loopback() && found.to_string() != *address)
+    {
+        return Err(refusal(FailureKind::Usage, format!("{address} is a loopback address here"))
+            .try_next("correct /etc/hosts, or give the address"));
+    }
+    Ok(())
 }

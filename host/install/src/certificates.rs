@@ -1,4 +1,4 @@
-//! The certificates of an installed host: one for its member, one for its node, and one for its commands and clients.
+//! The certificates of an installed host: one for its member, one for each node, and one for its commands and clients.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ashlar_tls::{
     TlsFolder, TrustPolicy,
 };
 
-use super::files::{self, at};
+use super::files::{self, HostService, at};
 use super::{refusal, trust};
 
 /// The life of the certificate that a join uses for its own calls.
@@ -94,7 +94,7 @@ impl Enrolment {
     /// With this host's authority, which is created if there is none.
     pub(super) fn founding(policy: TrustPolicy, within: Duration) -> Result<Self, Failure> {
         let home = folder(Role::Member);
-        files::give_to_user(&home.0)?;
+        files::give_to(HostService::Member, &home.0)?;
         let authority = CertificateAuthority::found(&home).map_err(at(&home.0))?;
         let (signer, credentials) = (
             CertificateSigner::Own(Box::new(authority), policy),
@@ -170,19 +170,23 @@ impl Enrolment {
         } else {
             "client/"
         };
-        self.provide(of_host(scope)?, address)
+        self.provide(HostService::Renewal, of_host(scope)?, address)
     }
 
     /// Makes sure of a certificate for the process at this address. A token replaces the present one, which may have
     /// expired or been revoked.
-    pub(super) fn provide(&self, subject: Subject, address: &str) -> Result<(), Failure> {
-        let (folder, hosts) = (folder(subject.role()), ashlar_controlplane::hosts_of(address));
+    pub(super) fn provide(
+        &self,
+        service: HostService,
+        subject: Subject,
+        address: &str,
+    ) -> Result<(), Failure> {
+        let (folder, hosts) = (service.tls_folder(), ashlar_controlplane::hosts_of(address));
         let is_server = matches!(subject.role(), Role::Member | Role::Node);
         let present = Credentials::open(folder.0.clone(), false).own().ok().flatten();
         let is_missing = present.is_none_or(|own| is_server && own.subject != subject);
         if is_server && self.has_tls() {
-            let is_node = subject.role() == Role::Node;
-            if is_node { files::give_to_node(&folder.0) } else { files::give_to_user(&folder.0) }?;
+            files::give_to(service, &folder.0)?;
         }
         match &self.signer {
             CertificateSigner::Own(authority, policy) if is_missing => authority

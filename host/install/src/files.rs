@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,50 +12,83 @@ use ashlar_env::mounts;
 use ashlar_node::NodeSettings;
 use ashlar_proto::address::Address;
 use ashlar_proto::v1;
-use ashlar_tls::Role;
+use ashlar_tls::{Role, TlsFolder};
 use nix::unistd::User;
 use toml::{Table, Value, toml};
 
+use super::nodes::{DRIVE_NODES, InstalledNode};
 use super::{HostOptions, addresses, certificates, refusal};
 
 const MEMBER: &str = "/etc/ashlar/member.toml";
-const NODE: &str = "/etc/ashlar/node.toml";
+pub(super) const NODE: &str = "/etc/ashlar/node.toml";
 const CLIENT: &str = "/etc/ashlar/config.toml";
 /// By zone, its members when this host last asked. It tells a removed member from an endpoint that an operator gave.
 const KNOWN_MEMBERS: &str = "/etc/ashlar/known-members";
 /// Only until the zone has formed: later it would let a member whose folder is lost start a second zone.
 const BOOTSTRAP: &str = "bootstrap = true\n";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HostService {
     Member,
+    /// The node of `--store`.
     Node,
+    /// The node with this number, which has one drive.
+    Drive(u32),
     /// Of the certificate and the members that commands use.
     Renewal,
 }
 
 impl HostService {
-    pub(super) const fn unit(self) -> &'static str {
+    pub(super) fn unit(self) -> String {
         match self {
-            Self::Member => "ashlar-member",
-            Self::Node => "ashlar-node",
-            Self::Renewal => "ashlar-renew.timer",
+            Self::Member => "ashlar-member".into(),
+            Self::Node => "ashlar-node".into(),
+            Self::Drive(node) => format!("ashlar-node@{node}"),
+            Self::Renewal => "ashlar-renew.timer".into(),
+        }
+    }
+
+    /// Its configuration.
+    pub(super) fn file(self) -> String {
+        match self {
+            Self::Member => MEMBER.into(),
+            Self::Node => NODE.into(),
+            Self::Drive(node) => format!("{DRIVE_NODES}/{node}/node.toml"),
+            Self::Renewal => CLIENT.into(),
+        }
+    }
+
+    /// Beside its configuration, where a process that runs without TLS looks for its first certificate.
+    pub(super) fn tls_folder(self) -> TlsFolder {
+        match self {
+            Self::Member => certificates::folder(Role::Member),
+            Self::Node | Self::Drive(_) => {
+                TlsFolder(Path::new(&self.file()).with_file_name("tls/node"))
+            }
+            Self::Renewal => certificates::folder(Role::Client),
         }
     }
 
     pub(super) fn start(self) -> Result<(), Failure> {
-        for arguments in [&["daemon-reload"][..], &["enable", "--now", self.unit()]] {
-            let done =
-                Command::new("systemctl").args(arguments).output().map_err(at("systemctl"))?;
-            if !done.status.success() {
-                return Err(refusal(
-                    FailureKind::Error,
-                    String::from_utf8_lossy(&done.stderr).trim(),
-                ));
-            }
-        }
-        Ok(())
+        systemctl(&["daemon-reload"])?;
+        systemctl(&["enable", "--now", &self.unit()])
     }
+
+    pub(super) fn restart(self) -> Result<(), Failure> {
+        systemctl(&["restart", &self.unit()])
+    }
+
+    pub(super) fn disable(self) -> Result<(), Failure> {
+        systemctl(&["disable", "--now", &self.unit()])
+    }
+}
+
+fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
+    let done = Command::new("systemctl").args(arguments).output().map_err(at("systemctl"))?;
+    if done.status.success() {
+        return Ok(());
+    }
+    Err(refusal(FailureKind::Error, String::from_utf8_lossy(&done.stderr).trim()))
 }
 
 pub(super) fn at<E: std::fmt::Display>(path: impl AsRef<Path>) -> impl FnOnce(E) -> Failure {
@@ -64,10 +96,10 @@ pub(super) fn at<E: std::fmt::Display>(path: impl AsRef<Path>) -> impl FnOnce(E)
 }
 
 /// What this host is configured to run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct HostFiles {
     pub(super) member: Option<MemberSettings>,
-    pub(super) node: Option<NodeSettings>,
+    pub(super) nodes: Vec<InstalledNode>,
 }
 
 impl HostFiles {
@@ -78,7 +110,7 @@ impl HostFiles {
         let present = |path| Some(Path::new(path)).filter(|path| path.exists());
         Ok(Self {
             member: present(MEMBER).map(MemberSettings::load).transpose().map_err(at(MEMBER))?,
-            node: present(NODE).map(NodeSettings::load).transpose().map_err(at(NODE))?,
+            nodes: InstalledNode::read_all()?,
         })
     }
 
@@ -98,15 +130,15 @@ impl HostFiles {
                 node.id == own.node.0 && node.primary_address == own.primary_address.to_string()
             })
         };
-        let has_other_node = self.node.as_ref().is_some_and(|node| {
+        let other_node = self.nodes.iter().find(|InstalledNode { settings: node, .. }| {
             node.zone.to_string() != zone || !(node.control.iter().any(knows) || is_listed(node))
         });
         let has_other_member = self
             .member
             .as_ref()
             .is_some_and(|own| own.zone != zone || !members.contains(&own.listen));
-        if has_other_node || has_other_member {
-            let file = if has_other_node { NODE } else { MEMBER };
+        if other_node.is_some() || has_other_member {
+            let file = other_node.map_or(HostService::Member, |node| node.service).file();
             return Err(refusal(
                 FailureKind::Conflict,
                 format!("{file} does not belong to this zone"),
@@ -117,7 +149,7 @@ impl HostFiles {
     }
 }
 
-fn read(path: &str) -> Result<String, Failure> {
+pub(super) fn read(path: &str) -> Result<String, Failure> {
     ashlar_env::text::read(path.as_ref()).map_err(at(path))
 }
 
@@ -132,7 +164,7 @@ fn write_key(path: &str, key: &str, value: Value) -> Result<(), Failure> {
 }
 
 /// Replaces a file whole or not at all.
-fn write(path: &str, text: &str) -> Result<(), Failure> {
+pub(super) fn write(path: &str, text: &str) -> Result<(), Failure> {
     let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
     let written = || -> io::Result<()> {
         fs::create_dir_all(folder)?;
@@ -165,17 +197,17 @@ pub(super) fn write_member(
     if let Some(repository) = host.repository.clone() {
         table.extend(toml! { [snapshots] repository = repository });
     }
-    table.extend(has_tls.then(|| tls_key(Role::Member)));
+    table.extend(has_tls.then(|| tls_key(HostService::Member)));
     write(MEMBER, &table.to_string())
 }
 
-fn tls_key(role: Role) -> (String, Value) {
-    ("tls_dir".to_owned(), certificates::folder(role).to_string().into())
+pub(super) fn tls_key(service: HostService) -> (String, Value) {
+    ("tls_dir".to_owned(), service.tls_folder().to_string().into())
 }
 
-/// Makes a member or node that was installed without TLS refuse to start without its certificate.
-pub(super) fn require_certificate(role: Role) -> Result<(), Failure> {
-    let (file, (key, value)) = (if role == Role::Member { MEMBER } else { NODE }, tls_key(role));
+/// Adds a key to the configuration of a member or node, unless it has that. Comments stay.
+pub(super) fn add_key(service: HostService, (key, value): (String, Value)) -> Result<(), Failure> {
+    let file = &service.file();
     let text = read(file)?;
     if text.parse::<Table>().map_err(at(file))?.contains_key(&key) {
         Ok(())
@@ -184,20 +216,20 @@ pub(super) fn require_certificate(role: Role) -> Result<(), Failure> {
     }
 }
 
-/// Creates a folder for the user that the node runs as: after an upgrade, that changes only with its next start.
-pub(super) fn give_to_node(folder: &Path) -> Result<(), Failure> {
-    let used = HostFiles::read()?.node.and_then(|node| node.data_dir.metadata().ok());
-    match used.filter(|used| used.uid() != 0) {
-        Some(used) => create_for(folder, used.uid(), used.gid()),
-        None => give_to_user(folder),
+/// Creates a folder for the user that a member or node runs as.
+///
+/// The unit `ashlar-node` takes over its folders from the member's user when it starts (`packaging/prepare-node`), so
+/// after an upgrade its user changes only with its next start.
+pub(super) fn give_to(service: HostService, folder: &Path) -> Result<(), Failure> {
+    let node = (service == HostService::Node).then(|| NodeSettings::load(NODE.as_ref()).ok());
+    let used = node.flatten().and_then(|node| node.data_dir.metadata().ok());
+    if let Some(used) = used.filter(|used| used.uid() != 0) {
+        return create_for(folder, used.uid(), used.gid());
     }
-}
-
-/// Creates a folder for the member's user. The node's unit takes over its own when it starts (`packaging/prepare-node`).
-pub(super) fn give_to_user(folder: &Path) -> Result<(), Failure> {
-    let user = User::from_name("ashlar").ok().flatten();
-    let user = user.ok_or_else(|| {
-        refusal(FailureKind::Usage, "there is no user `ashlar`").try_next("install the package")
+    let name = if matches!(service, HostService::Drive(_)) { "ashlar-node" } else { "ashlar" };
+    let user = User::from_name(name).ok().flatten().ok_or_else(|| {
+        refusal(FailureKind::Usage, format!("there is no user `{name}`"))
+            .try_next("install the package")
     })?;
     create_for(folder, user.uid.as_raw(), user.gid.as_raw())
 }
@@ -253,25 +285,8 @@ pub(super) fn node_text(
         .map_or((own, 7001), |other| (other, 7000));
     let [primary, replication] =
         [(own, 7000), replication].map(|(host, port)| addresses::with_port(host, port));
-    for address in [&primary, &replication] {
-        let listener =
-            ashlar_env::address::resolve(address).and_then(TcpListener::bind).map_err(|error| {
-                at(address)(error).try_next(
-                    "give an address of this host (`ip address`) on which that port is free",
-                )
-            })?;
-        // Debian maps a host's own name to 127.0.1.1.
-        if listener
-            .local_addr()
-            .is_ok_and(|found| found.ip().is_loopback() && found.to_string() != *address)
-        {
-            return Err(refusal(
-                FailureKind::Usage,
-                format!("{address} is a loopback address here"),
-            )
-            .try_next("correct /etc/hosts, or give the address"));
-        }
-    }
+    addresses::check_free(&primary)?;
+    addresses::check_free(&replication)?;
     let mut table = toml! {
         zone = zone
         node = number
@@ -282,7 +297,7 @@ pub(super) fn node_text(
         control = (members.to_vec())
     };
     table.extend(host.rack.clone().map(|rack| ("rack".to_owned(), Value::from(rack))));
-    table.extend(has_tls.then(|| tls_key(Role::Node)));
+    table.extend(has_tls.then(|| tls_key(HostService::Node)));
     let text = table.to_string();
     text.parse::<NodeSettings>().map_err(|error| refusal(FailureKind::Usage, error))?;
     Ok(text)
@@ -291,16 +306,16 @@ pub(super) fn node_text(
 /// Creates the folders of the stores, and writes the configuration last.
 pub(super) fn write_node(text: &str) -> Result<(), Failure> {
     let stores: Vec<PathBuf> = text.parse::<NodeSettings>().map_err(at(NODE))?.stores;
-    stores.iter().try_for_each(|store| give_to_user(store))?;
+    stores.iter().try_for_each(|store| give_to(HostService::Node, store))?;
     write(NODE, text)
 }
 
 /// Points the node at these members, if its file has them on one line, as `cluster` writes them.
-pub(super) fn write_control(members: &[String]) -> Result<(), Failure> {
-    let text = read(NODE)?;
+pub(super) fn write_control(node: HostService, members: &[String]) -> Result<(), Failure> {
+    let text = read(&node.file())?;
     match text.lines().find(|line| line.starts_with("control = [") && line.ends_with(']')) {
         Some(line) => write(
-            NODE,
+            &node.file(),
             &text.replacen(line, &format!("control = {}", Value::from(members.to_vec())), 1),
         ),
         None => Ok(()),

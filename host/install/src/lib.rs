@@ -5,7 +5,9 @@
 mod addresses;
 mod cells;
 mod certificates;
+pub mod drives;
 mod files;
+mod nodes;
 mod refresh;
 pub mod secure;
 mod settings;
@@ -24,6 +26,7 @@ use serde::Serialize;
 
 use certificates::Enrolment;
 use files::HostFiles;
+pub use nodes::node_files;
 pub use refresh::refresh;
 use setup::HostSetup;
 
@@ -35,11 +38,18 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 #[allow(missing_docs, reason = "the command's help describes each")]
 pub struct HostOptions {
     pub stores: Vec<PathBuf>,
+    pub drives: Vec<drives::NewDrive>,
     pub address: Option<String>,
     pub replication_address: Option<String>,
     pub rack: Option<String>,
     pub repository: Option<String>,
     pub no_tls: bool,
+}
+
+impl HostOptions {
+    fn has_disks(&self) -> bool {
+        !(self.stores.is_empty() && self.drives.is_empty())
+    }
 }
 
 /// What this host is in its zone.
@@ -52,8 +62,10 @@ pub struct JoinedView {
     pub part_of: String,
     /// The member that it runs.
     pub member: Option<u64>,
-    /// The node that it runs.
+    /// The first node that it runs.
     pub node: Option<u32>,
+    /// All nodes that it runs.
+    pub nodes: Vec<u32>,
     /// The addresses of the zone's members.
     pub members: Vec<String>,
     /// What other hosts pass to `cluster join`.
@@ -123,7 +135,7 @@ pub fn join(
         ));
     }
     if enrolment.is_for_clients()
-        && (!host.stores.is_empty() || files.node.is_some() || files.member.is_some())
+        && (host.has_disks() || !files.nodes.is_empty() || files.member.is_some())
     {
         return Err(refusal(
             FailureKind::Usage,
@@ -138,7 +150,7 @@ pub fn join(
     );
     let new_cell_of =
         cell.map(|cell| cells::zone_of_new(&region, zone, cell)).transpose()?.flatten();
-    let zone = cell.or(zone).or(files.node.as_ref().map(|node| node.zone));
+    let zone = cell.or(zone).or(files.nodes.first().map(|node| node.settings.zone));
     let (setup, zones) = (HostSetup { enrolment, host, own }, zones(&region)?);
     let mut joined = match zone {
         Some(zone) if !zones.contains(&zone.to_string()) => {

@@ -17,13 +17,12 @@ use super::files::{self, HostFiles};
 /// If no member answers, or a file cannot be written.
 pub fn refresh(within: Duration) -> Result<(), Failure> {
     // A mistake in the node's file must not cost commands their members.
-    let HostFiles { member, node } =
-        HostFiles::read().unwrap_or(HostFiles { member: None, node: None });
+    let HostFiles { member, nodes } = HostFiles::read().unwrap_or_default();
     let endpoints = files::endpoints()?;
     let list = endpoints.join(",");
     let control = Enrolment::as_before(&list, within)?.control(&list)?;
     let own = member.as_ref().map(|member| member.zone.clone());
-    let zone = node.as_ref().map(|node| node.zone.to_string()).or(own).unwrap_or_default();
+    let zone = nodes.first().map(|node| node.settings.zone.to_string()).or(own).unwrap_or_default();
     let v1::ListMembersResponse { zone, members, .. } =
         control.ask("list the members", &v1::ListMembersRequest { zone, ..Default::default() })?;
     let now: Vec<String> = members.into_iter().map(|member| member.address).collect();
@@ -31,8 +30,10 @@ pub fn refresh(within: Duration) -> Result<(), Failure> {
     if let Some(endpoints) = followed(&endpoints, &former, &now) {
         files::write_endpoints(&endpoints)?;
     }
-    if let Some(members) = node.and_then(|node| followed(&node.control, &former, &now)) {
-        files::write_control(&members)?;
+    for node in nodes {
+        if let Some(members) = followed(&node.settings.control, &former, &now) {
+            files::write_control(node.service, &members)?;
+        }
     }
     if member.is_some() && !former.is_empty() && former != now {
         block_on(control.at(&now).admin().announce_members(&zone))?;

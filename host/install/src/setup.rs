@@ -12,7 +12,8 @@ use ashlar_types::regional::{CELL, zone_of_rack};
 
 use super::certificates::Enrolment;
 use super::files::{self, HostFiles, HostService};
-use super::{CHECK_EVERY, HostOptions, JoinedView, MEMBER_PORT, addresses, refusal};
+use super::nodes::{InstalledNode, nodes_of};
+use super::{CHECK_EVERY, HostOptions, JoinedView, MEMBER_PORT, addresses, drives, refusal};
 
 /// Hosts with disks also run a member until the zone has this many.
 const MEMBERS_WANTED: usize = 3;
@@ -40,10 +41,11 @@ pub(super) fn check_founder(
             format!("it already runs a member of zone {}", member.zone),
         )),
         Some(_) => Ok(()),
-        None if files.node.is_some() || host.stores.is_empty() => Err(refusal(
+        None if !files.nodes.is_empty() || !host.has_disks() => Err(refusal(
             FailureKind::Usage,
-            format!("the new zone {zone} needs --store, and a host without a node"),
+            format!("the new zone {zone} needs --store or --drive, and a host without a node"),
         )),
+        None if !host.drives.is_empty() => drives::check_first(zone, own, host, has_tls),
         None => files::node_text(
             &zone.to_string(),
             (1, own),
@@ -63,7 +65,7 @@ pub(super) fn members_of(control: &ZoneClient, zone: &str) -> Result<Vec<String>
 }
 
 impl HostSetup<'_> {
-    fn listen(&self) -> String {
+    pub(super) fn listen(&self) -> String {
         addresses::with_port(&self.own, MEMBER_PORT)
     }
 
@@ -73,7 +75,7 @@ impl HostSetup<'_> {
         let listen = known.clone().unwrap_or_else(|| self.listen());
         if known.is_none() {
             self.enrolment.provide_for_host(true, &listen)?;
-            self.enrolment.provide(Subject::member(zone, 1), &listen)?;
+            self.enrolment.provide(HostService::Member, Subject::member(zone, 1), &listen)?;
             files::write_member(
                 &zone.to_string(),
                 (1, &listen),
@@ -97,29 +99,24 @@ impl HostSetup<'_> {
         );
         let members = || control.ask("list the members", &v1::ListMembersRequest::default());
         let (zone, others, listen) = (members()?.zone, members_of(&control, "")?, self.listen());
-        let nodes = || {
-            control.ask(
-                "list the nodes",
-                &v1::ListNodesRequest { zone: zone.clone(), ..Default::default() },
-            )
-        };
-        let listed = files.node.as_ref().map(|_| nodes()).transpose()?.unwrap_or_default();
-        files.check_zone(&zone, &others, &listed.nodes)?;
-        let mut node = files.node.as_ref().map(|node| node.node.0);
-        if node.is_none() && !self.host.stores.is_empty() {
-            let number =
-                addresses::node_number(addresses::of_member(&listen)?.ip(), &nodes()?.nodes)?;
+        let listed = || nodes_of(&control, &zone);
+        let known = files.nodes.first().map(|_| listed()).transpose()?.unwrap_or_default();
+        files.check_zone(&zone, &others, &known)?;
+        if files.nodes.is_empty() && !self.host.stores.is_empty() {
+            let number = addresses::node_number(addresses::of_member(&listen)?.ip(), &listed()?)?;
             files::write_node(&files::node_text(&zone, (number, &self.own), &others, options)?)?;
-            node = Some(number);
         }
+        let named = self.configure_drives(&control, &zone)?;
+        let own = InstalledNode::read_all()?;
+        let nodes: Vec<u32> = own.iter().map(InstalledNode::number).collect();
         let mut member = files.member.as_ref().map(|member| member.member);
         let place = self.host.rack.as_deref().and_then(zone_of_rack).filter(|_| zone == CELL);
         let is_beside =
-            |other: &v1::Node| Some(other.id) != node && zone_of_rack(&other.rack) == place;
+            |other: &v1::Node| !nodes.contains(&other.id) && zone_of_rack(&other.rack) == place;
         // Two members of a cell in one zone would be lost together.
         if member.is_none()
-            && node.is_some()
-            && !(place.is_some() && nodes()?.nodes.iter().any(is_beside))
+            && !nodes.is_empty()
+            && !(place.is_some() && listed()?.iter().any(is_beside))
         {
             member = add_member(&control, &zone, &listen)?;
             let others: Vec<_> = others.into_iter().filter(|other| *other != listen).collect();
@@ -135,30 +132,42 @@ impl HostSetup<'_> {
                 members().is_ok_and(|list| list.members.iter().any(votes))
             })?;
         }
-        if let Some(id) = node {
-            self.start(HostService::Node, Subject::node(&zone, id))?;
-            let is_up = |one: &v1::Node| {
-                one.id == id && one.state() == v1::NodeState::Up && one.capacity_bytes > 0
-            };
-            await_that("its node is up", HostService::Node, || {
-                nodes().is_ok_and(|list| list.nodes.iter().any(is_up))
-            })?;
+        for node in &own {
+            self.start(node.service, Subject::node(&zone, node.number()))?;
+            // Two running nodes that get their first certificates at once may reconnect without TLS, and stay so.
+            if own.len() > 1 && self.enrolment.has_tls() && node.settings.tls_dir.is_none() {
+                node.await_certificate(&control)?;
+            }
         }
+        // A dead drive must not keep the others from getting new certificates.
+        let awaited = own.iter().filter(|node| node.service == HostService::Node);
+        awaited.chain(&named).try_for_each(|node| node.await_up(&control))?;
         let members = members_of(&control, "")?;
         files::write_endpoints(&members)?;
         files::write_known_members(&zone, &members)?;
         let part_of = control.zones()?.part_of;
         let whole = if part_of.is_empty() { &zone } else { &part_of };
         place.or((zone != CELL).then_some(whole.as_str())).map(files::write_zone).transpose()?;
-        node.map(|_| files::write_control(&members)).transpose()?;
+        own.iter().try_for_each(|node| files::write_control(node.service, &members))?;
         HostService::Renewal.start()?;
-        Ok(JoinedView { zone, part_of, member, node, members, token: None })
+        Ok(JoinedView {
+            zone,
+            part_of,
+            member,
+            node: nodes.first().copied(),
+            nodes,
+            members,
+            token: None,
+        })
     }
 
     fn start(&self, service: HostService, subject: Subject) -> Result<(), Failure> {
-        let role = subject.role();
-        self.enrolment.provide(subject, &self.listen())?;
-        self.enrolment.has_tls().then(|| files::require_certificate(role)).transpose()?;
+        self.enrolment.provide(service, subject, &self.listen())?;
+        // If it was installed without TLS, it must not start without its certificate any more.
+        self.enrolment
+            .has_tls()
+            .then(|| files::add_key(service, files::tls_key(service)))
+            .transpose()?;
         service.start()
     }
 
@@ -239,7 +248,7 @@ fn add_member(control: &ZoneClient, zone: &str, listen: &str) -> Result<Option<u
     Ok(Some(control.ask("add a member", &request)?.member))
 }
 
-fn await_that(
+pub(super) fn await_that(
     what: &str,
     service: HostService,
     mut is_so: impl FnMut() -> bool,

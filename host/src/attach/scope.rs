@@ -8,7 +8,7 @@ const ARGUMENTS: [&str; 9] = [
     "--quiet",
     "--collect",
     "--description=Ashlar attach daemon",
-    "--property=After=network-online.target ashlar-member.service ashlar-node.service",
+    "--property=After=network-online.target ashlar-member.service ashlar-node.service ashlar-drives.target",
     // That unit stops only when the users of all volumes have ended (`packaging/stop-users`).
     "--property=Wants=ashlar-shutdown.service",
     "--property=Before=ashlar-shutdown.service",

@@ -50,6 +50,8 @@ pub struct ImportOptions {
     pub size: Option<u64>,
     /// Number of replicas.
     pub copies: u32,
+    /// Class of its drives. `None`: any.
+    pub class: Option<String>,
     /// Format of the file. `None`: detected, and images in other formats are refused.
     pub form: Option<FileFormat>,
     /// Encrypt the volume, with a key that the master key of this process wraps.
@@ -65,6 +67,7 @@ impl ImportOptions {
             zone: None,
             size: None,
             copies: 3,
+            class: None,
             form: None,
             encrypted: false,
         }
@@ -297,6 +300,7 @@ impl ImportPlan<'_> {
             size_bytes: self.total,
             copies: self.arguments.copies,
             chunk_bytes: 0,
+            drive_class: self.arguments.class.clone().unwrap_or_default(),
             client_token: token.to_owned(),
             dry_run: false,
             zone: self.in_zone.clone(),
@@ -310,8 +314,9 @@ impl ImportPlan<'_> {
         } else {
             request
         };
-        let answer = zone.call(&self.what, zone.within(), &request);
-        Ok(answer.await?.volume.unwrap_or_default().id)
+        let made = zone.call(&self.what, zone.within(), &request).await?.volume.unwrap_or_default();
+        ashlar_admin::internal::check_class(&request.drive_class, &made)?;
+        Ok(made.id)
     }
 
     /// Reads every piece of the source, and writes those that are not done yet. Returns the

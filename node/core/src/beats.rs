@@ -12,6 +12,8 @@
 //! - an order to stop granting is in force once the beat core has handled it. The beat core then reports when the last
 //!   grant without the exception expires, and the data core confirms no adoption before that;
 //! - the grants of this node's previous process are unknown, so a full grant is assumed to begin at startup;
+//! - a peer that is not monitored gets beats only while it asks for them with its own. They are marked as passive, and
+//!   ask for none: otherwise two nodes would keep each other beating;
 //! - beats also show whether a path is slow or lossy (`quality.rs`). Leases ignore that.
 //!
 //! The data core decides which peers count as silent, and which reads a lease covers.
@@ -21,7 +23,7 @@ use crate::erased::forget;
 use crate::lease::{BeatAnswer, EXCEPTIONS_MAX, Exceptions};
 use crate::quality::{Quality, WINDOW};
 use crate::timing::NodeTiming;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::PoorPath;
 use ashlar_types::message::data::{DataMessage, Network};
@@ -30,6 +32,10 @@ use core::time::Duration;
 
 /// Number of sent beats that are remembered. A reply to an older one is too late to renew a lease.
 const BEATS_KEPT: usize = 8;
+/// Set in the number of a beat whose sender does not monitor the receiver.
+const PASSIVE: u64 = 1 << 63;
+/// How long a peer gets beats after it has last asked for them.
+const ASKED_FOR: Duration = Duration::from_secs(3);
 
 /// A command from the data core to the beat core.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +70,8 @@ pub enum BeatOrder {
     /// No node has a replica of this volume any more, so its exceptions are dropped. Holders would settle only a few
     /// hundred per second, and get no lease until then.
     Ended(VolumeId),
+    /// The data core needs no beats from these peers. Replaces the previous set.
+    Unmonitored(BTreeSet<NodeId>),
 }
 
 /// An event from the beat core to the data core.
@@ -175,6 +183,9 @@ pub struct BeatCore {
     /// When this process began to grant leases.
     started: Time,
     links: BTreeMap<(NodeId, Network), Quality>,
+    unmonitored: BTreeSet<NodeId>,
+    /// When each peer last sent a beat that was not passive.
+    asked: BTreeMap<NodeId, Time>,
     /// Start of the current measurement window of all paths.
     window_began: Time,
     number: u64,
@@ -198,6 +209,8 @@ impl BeatCore {
             timing,
             started: now,
             links: BTreeMap::new(),
+            unmonitored: BTreeSet::new(),
+            asked: BTreeMap::new(),
             window_began: now,
             number: 0,
             sent: VecDeque::new(),
@@ -214,7 +227,7 @@ impl BeatCore {
     pub fn handle(&mut self, now: Time, input: BeatInput, out: &mut Vec<BeatEffect>) {
         match input {
             BeatInput::Tick => {
-                self.beat(now, out);
+                self.beat(now, false, out);
                 if now.since(self.window_began) >= WINDOW {
                     self.window_began = now;
                     self.report_path_quality(now, out);
@@ -246,7 +259,7 @@ impl BeatCore {
                 (self.short_of_space, self.has_control) = (short_of_space, has_control);
                 if is_news {
                     // Primaries must learn that a store is full before it acknowledges writes that use its spare slots.
-                    self.beat(now, out);
+                    self.beat(now, true, out);
                 }
             }
             BeatOrder::Except { number, peer, chunk, epoch } => {
@@ -259,14 +272,22 @@ impl BeatCore {
             BeatOrder::Settled { peer, adopted } => {
                 self.settled.insert(peer, adopted);
             }
+            BeatOrder::Unmonitored(peers) => self.unmonitored = peers,
             BeatOrder::Ended(volume) => {
                 self.given.values_mut().for_each(|given| forget(&mut given.except, volume));
             }
         }
     }
 
-    /// Sends a beat to every peer, over each network.
-    fn beat(&mut self, now: Time, out: &mut Vec<BeatEffect>) {
+    /// Whether a peer gets regular beats.
+    #[must_use]
+    pub fn beats_to(&self, now: Time, peer: NodeId) -> bool {
+        !self.unmonitored.contains(&peer)
+            || self.asked.get(&peer).is_some_and(|at| now.since(*at) < ASKED_FOR)
+    }
+
+    /// Sends a beat over each network.
+    fn beat(&mut self, now: Time, to_all: bool, out: &mut Vec<BeatEffect>) {
         self.number += 1;
         self.sent.push_back((self.number, now));
         if self.sent.len() > BEATS_KEPT {
@@ -275,9 +296,11 @@ impl BeatCore {
         // If the beat is lost, the granter lists the exceptions again, and the data core repeats the order.
         let settled = core::mem::take(&mut self.settled);
         let behind = now.since(self.progress).as_millis();
-        for (node, network) in self.links.keys() {
+        for (node, network) in
+            self.links.keys().filter(|(node, _)| to_all || self.beats_to(now, *node))
+        {
             let message = DataMessage::Beat {
-                number: self.number,
+                number: self.number | if self.unmonitored.contains(node) { PASSIVE } else { 0 },
                 adopted: settled.get(node).cloned().unwrap_or_default(),
                 short_of_space: self.short_of_space.clone(),
                 has_control: self.has_control,
@@ -305,6 +328,10 @@ impl BeatCore {
     ) {
         match message {
             DataMessage::Beat { number, adopted, short_of_space, has_control, behind_millis } => {
+                if number & PASSIVE == 0 {
+                    self.asked.insert(node, now);
+                }
+                let number = number & !PASSIVE;
                 let (granted, except) = self.grant(now, node, &adopted);
                 let (start, clock) = (self.me.start, now);
                 let reply = DataMessage::BeatReply { number, start, clock, granted, except };

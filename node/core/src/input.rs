@@ -12,7 +12,7 @@ use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::message::load::{IoLimit, LoadReport};
 use ashlar_types::message::marks::MarkReport;
 use ashlar_types::message::sealed::SealedRelay;
-use ashlar_types::{BlockData, NodeId, StoreId, VolumeId};
+use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StoreId, VolumeId};
 
 /// Everything that the data core reacts to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +53,8 @@ pub enum NodeInput {
     KnownPeers(Vec<NodeId>),
     /// An input that concerns snapshots. What follows from it may wait for [`Self::BatchEnd`].
     Snapshot(SnapshotInput),
+    /// An order of the leader about layers.
+    Layers(ashlar_types::message::layers::LayerOrder),
     /// The limits of some volumes. Those without a replica here are ignored.
     VolumeLimits(Vec<(VolumeId, IoLimit)>),
     /// All received frames are handled: queries that serve several of them are sent now.
@@ -107,6 +109,15 @@ pub enum NodeInput {
     ControlUp,
     /// The stream has ended.
     ControlLost,
+    /// A store has found damage without a read. The scrub reads these blocks ahead of their turn.
+    Damaged {
+        /// The store.
+        store: StoreId,
+        /// Their chunk.
+        chunk: ChunkId,
+        /// The blocks; they may exceed the chunk.
+        range: BlockRange,
+    },
     /// A message of the control plane.
     Control(Order),
     /// The feature level of the zone. Until it is known, the core assumes the lowest.

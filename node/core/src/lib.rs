@@ -30,6 +30,7 @@ mod discovered_replicas;
 mod drift;
 mod erased;
 mod inspections;
+mod layers;
 mod lease;
 mod networks;
 mod openings;

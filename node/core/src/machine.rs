@@ -16,7 +16,7 @@ use crate::lease::Leases;
 use crate::networks::NetworkLimiter;
 use crate::openings::Openings;
 use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox};
-use crate::peers::{Peers, RouteChange};
+use crate::peers::{Peers, RouteChange, neighbours};
 use crate::primary::Backlog;
 use crate::record::{JournalSeq, Record};
 use crate::relay::{Uplink, send_replica_reports};
@@ -54,6 +54,7 @@ mod copies;
 mod cuts;
 mod first_writes;
 mod inspect;
+mod layers;
 mod orders;
 mod poison;
 mod queues;
@@ -118,6 +119,7 @@ pub struct DataCore {
     control_term: ControlTerm,
     uplink: Uplink,
     snapshots: Snapshots,
+    layers: layers::LayeredChunks,
     guard: RestoreGuard,
     strangers: StrangerMessages,
     poison: poison::ContainedVolumes,
@@ -169,6 +171,7 @@ impl DataCore {
             control_term: ControlTerm::default(),
             uplink: Uplink::default(),
             snapshots: Snapshots::default(),
+            layers: Default::default(),
             guard: RestoreGuard::new(now, &recovered),
             strangers: StrangerMessages::default(),
             poison: Default::default(),
@@ -297,9 +300,11 @@ impl DataCore {
         self.dispatch(now, input, out);
         (self.note_work)(None, "");
         let mut unseen = before;
-        while self.begin_queued(now, unseen, out) && !is_in_batch {
+        while self.continue_layers(now, out) | self.begin_queued(now, unseen, out) {
             unseen = out.len();
-            self.on_batch_end(now, out);
+            if !is_in_batch {
+                self.on_batch_end(now, out);
+            }
         }
         if is_tick {
             self.report_limit_use(now, out);
@@ -329,10 +334,14 @@ impl DataCore {
             NodeInput::Load { node, report } => self.queues.on_report(now, node, report),
             NodeInput::Marks { node, report } => self.on_marks(now, node, &report, out),
             NodeInput::Sealed { .. } => {}
-            NodeInput::KnownPeers(nodes) => self.guard.known_peers = nodes,
+            NodeInput::KnownPeers(nodes) => {
+                self.peers.neighbours = neighbours(self.me.node, &nodes);
+                self.guard.known_peers = nodes;
+            }
             NodeInput::Snapshot(input) => self.on_snapshot(now, input, out),
             NodeInput::VolumeLimits(limits) => self.on_volume_limits(limits),
             NodeInput::Contain(volumes) => self.contain(now, volumes, out),
+            NodeInput::Layers(order) => self.on_layer_order(now, &order, out),
             NodeInput::BatchEnd => self.on_batch_end(now, out),
             NodeInput::LinkUp { node, network, process } => {
                 self.networks.forget(Endpoint::Peer(node, network));
@@ -358,6 +367,7 @@ impl DataCore {
             NodeInput::ClientGone { connection, volume } => {
                 self.networks.forget(Endpoint::Client(connection));
                 self.queues.forget_client(now, connection, volume);
+                self.layers.end_requests(volume, |io| io.connection == connection);
                 self.with_primaries_of(now, volume, out, |primary, _, _| {
                     primary.forget_client(connection);
                 });
@@ -371,6 +381,7 @@ impl DataCore {
                 self.report_all_replicas(out);
             }
             NodeInput::ControlLost => self.uplink.lost(),
+            NodeInput::Damaged { store, chunk, range } => self.scrub_first(store, chunk, range),
             NodeInput::Control(order) => self.on_order(now, order, ConfigSource::Stream, out),
             NodeInput::Level(level) => self.on_level(now, level, out),
             NodeInput::Space { store, capacity_bytes, used_bytes } => {

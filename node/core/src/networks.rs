@@ -19,7 +19,7 @@ use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
 use crate::primary::SHARED_LINK_TRANSIT_MAX;
 use crate::timing::NodeTiming;
 use alloc::collections::{BTreeMap, VecDeque};
-use ashlar_types::message::cluster::NetworkUse;
+use ashlar_types::message::cluster::{NetworkUse, PeerAddress};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{ChunkId, NodeId, Time};
 use core::ops::Bound;
@@ -54,6 +54,27 @@ impl NetworkLimiter {
         Self {
             primary: paced(timing.primary_bytes_per_second),
             replication: paced(timing.replication_bytes_per_second),
+        }
+    }
+
+    /// Divides each network among the nodes that have this one's IP address on it. Dead nodes count: they may return at
+    /// any moment, also while the control plane is down.
+    pub(crate) fn share(&mut self, me: NodeId, zone: &[PeerAddress], timing: &NodeTiming) {
+        let own = zone.iter().find(|peer| peer.node == me);
+        let Some(own) = own.filter(|_| timing.shares_networks) else { return };
+        let nodes_on = |address_of: fn(&PeerAddress) -> &str| {
+            let ip = |peer| address_of(peer).rsplit_once(':').map(|(ip, _port)| ip);
+            zone.iter().filter(|peer| ip(peer) == ip(own)).count() as u64
+        };
+        if let Some(network) = &mut self.primary {
+            network
+                .budget
+                .resize(timing.primary_bytes_per_second / nodes_on(|peer| &peer.primary_address));
+        }
+        if let Some(network) = &mut self.replication {
+            network.budget.resize(
+                timing.replication_bytes_per_second / nodes_on(|peer| &peer.replication_address),
+            );
         }
     }
 

@@ -1,11 +1,16 @@
 //! The core's effects. The shell executes them in order and makes no decisions.
 
 use crate::beats::BeatOrder;
+use crate::layers::LAYERS;
 use crate::record::{JournalSeq, Record};
 use crate::snapshots::SnapshotEffect;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use ashlar_types::layers::width_for_clients;
 use ashlar_types::message::cluster::{ControlDown, ControlUp};
+use ashlar_types::message::data::Refusal;
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::layers::LayerReport;
 use ashlar_types::message::load::LoadReport;
 use ashlar_types::message::marks::MarkReport;
 use ashlar_types::{BlockRange, ChunkId, Lsn, NodeId, StoreId, VolumeId};
@@ -82,6 +87,8 @@ pub enum NodeEffect {
     Snapshot(SnapshotEffect),
     /// Send a message to the control plane; drop it if that is unreachable.
     Control(ControlUp),
+    /// The same for answers to orders about layers.
+    Layers(Vec<LayerReport>),
     /// Addresses or keys from the control plane that a peer has relayed. The shell uses them; otherwise it gets them
     /// from the node's own stream.
     RelayedOrder(ControlDown),
@@ -178,6 +185,8 @@ pub struct NodeOutbox {
     /// Index of the last effect with proposals.
     proposals: Option<usize>,
     orders: Vec<BeatOrder>,
+    /// What primaries have answered to the layers of their chunks.
+    pub(crate) for_layers: VecDeque<DataMessage>,
 }
 
 impl NodeOutbox {
@@ -193,6 +202,22 @@ impl NodeOutbox {
                 return proposals.append(more);
             }
             self.proposals = Some(self.effects.len());
+        }
+        match effect {
+            NodeEffect::Send { to: Endpoint::Client(LAYERS), message } => {
+                return self.for_layers.push_back(message);
+            }
+            NodeEffect::Send {
+                to: Endpoint::Client(_),
+                message:
+                    DataMessage::ConfigIs { ref mut config, .. }
+                    | DataMessage::Refused {
+                        refusal:
+                            Refusal::WrongEpoch(ref mut config) | Refusal::NotPrimary(ref mut config),
+                        ..
+                    },
+            } => config.blocks = width_for_clients(config.blocks),
+            _ => {}
         }
         self.effects.push(effect);
     }

@@ -13,8 +13,10 @@ use ashlar_types::message::data::Network;
 use ashlar_types::{NodeId, ReplicaId, StartNumber, StoreId, Time};
 use core::time::Duration;
 
+mod monitored;
 mod overflow;
 
+pub(crate) use monitored::neighbours;
 use overflow::Overflow;
 
 /// Unanswered beats in a row after which a network counts as down.
@@ -123,6 +125,8 @@ struct Peer {
     has_control: bool,
     /// It was unresponsive at the last check of all peers.
     is_unresponsive: bool,
+    /// See `peers/monitored.rs`.
+    is_monitored: bool,
     /// Counts changes that may affect the control plane's view of the peer.
     changes: u64,
 }
@@ -140,6 +144,7 @@ impl Default for Peer {
             short_of_space: Vec::new(),
             has_control: false,
             is_unresponsive: false,
+            is_monitored: true,
             changes: 0,
         }
     }
@@ -180,6 +185,8 @@ pub struct Peers {
     listening_since: Time,
     /// The nodes of the zone, as the control plane last listed them to this process.
     pub(crate) listed: Vec<NodeId>,
+    /// Those that this node monitors even if they share no chunk with it. `None`: all.
+    pub(crate) neighbours: Option<Vec<NodeId>>,
     /// Some peer is short of space.
     any_short: bool,
     /// Counts route changes to any peer: a new connection, or a failover to the other network.
@@ -367,7 +374,13 @@ impl Peers {
         let works = |path: &Path| path.works(now, since, timing);
         let mut changed = Vec::new();
         for (node, peer) in &mut self.peers {
-            let (primary, replication) = (works(&peer.primary), works(&peer.replication));
+            let (primary, replication) = match (works(&peer.primary), works(&peer.replication)) {
+                // Without beats, only TCP's keepalive shows that a network is down.
+                (false, false) if !peer.is_monitored => {
+                    (peer.primary.linked, peer.replication.linked)
+                }
+                by_beats => by_beats,
+            };
             let before = peer.network_in_use();
             let has_left = matches!(peer.route, PeerRoute::Replication { overflows: true, .. });
             // A lossy network appears down at times, and still counts as poor then.
@@ -378,6 +391,9 @@ impl Peers {
                 && may_overflow(*node);
             let leaves = peer.overflow.is_due(now, is_better, self.overflowed, timing);
             peer.route = match peer.route {
+                PeerRoute::Primary if !peer.is_monitored && !primary && replication => {
+                    PeerRoute::Replication { good_since: None, overflows: false }
+                }
                 // On first contact use the primary network, even if the other one connects slightly earlier.
                 PeerRoute::Primary if peer.primary.is_first_connect_pending(now, since, timing) => {
                     PeerRoute::Primary
@@ -501,6 +517,7 @@ impl Peers {
         let poor = |path: &Path| path.poor.filter(|_| state(path) == PathState::Up);
         self.peers
             .iter()
+            .filter(|(_, peer)| peer.is_monitored)
             .map(|(node, peer)| PeerEvidence {
                 node: *node,
                 primary_net: state(&peer.primary),

@@ -4,50 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::{BlockRange, Lsn};
 
-/// From the beginning of `first` to the end of both.
-pub(crate) fn joined(first: BlockRange, second: BlockRange) -> BlockRange {
-    BlockRange::new(first.first, first.end().max(second.end()) - first.first)
-}
-
-/// Sorts the ranges, and merges those that overlap or are adjacent.
-pub(crate) fn union(mut ranges: Vec<BlockRange>) -> Vec<BlockRange> {
-    ranges.sort_unstable();
-    let mut whole: Vec<BlockRange> = Vec::with_capacity(ranges.len());
-    for range in ranges {
-        match whole.last_mut() {
-            Some(last) if range.first <= last.end() => *last = joined(*last, range),
-            _ => whole.push(range),
-        }
-    }
-    whole
-}
-
-/// The run of a union that contains the first block of a range, or else the next run.
-fn from(union: &[BlockRange], block: u32) -> &[BlockRange] {
-    union.split_at(union.partition_point(|run| run.end() <= block)).1
-}
-
-/// Whether a [`union`] covers all of a range.
-pub(crate) fn covers(union: &[BlockRange], range: BlockRange) -> bool {
-    let first = from(union, range.first).first();
-    first.is_some_and(|run| run.first <= range.first && range.end() <= run.end())
-}
-
-/// What is left of a range without the runs of a [`union`].
-pub(crate) fn without(range: BlockRange, union: &[BlockRange]) -> Vec<BlockRange> {
-    let mut left = Vec::new();
-    let mut first = range.first;
-    for run in from(union, first).iter().take_while(|run| run.first < range.end()) {
-        if first < run.first {
-            left.push(BlockRange::new(first, run.first - first));
-        }
-        first = run.end();
-    }
-    if first < range.end() {
-        left.push(BlockRange::new(first, range.end() - first));
-    }
-    left
-}
+pub(crate) use ashlar_types::ranges::{covers, joined, union, without};
 
 /// The newest write to each block.
 #[derive(Debug, Default)]

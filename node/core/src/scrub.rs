@@ -12,6 +12,8 @@
 
 use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use ashlar_types::layers::{Lanes, LayerTable};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cluster::ScrubState;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Time};
@@ -23,6 +25,9 @@ const READ_COST: u64 = BLOCK_SIZE as u64;
 
 /// Maximum replicas skipped as not in use in one step.
 const LOOKS_MAX: usize = 256;
+
+/// Most reads ahead of their turn: 16 GiB. The cycle finds the rest.
+const URGENT_MAX: usize = 1 << 16;
 
 /// The result of looking up a chunk for the scrub.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +57,13 @@ pub(crate) struct Scrub {
     next: Option<(ChunkId, u32)>,
     /// The next blocks of replicas that were skipped as not in use.
     postponed: VecDeque<(ChunkId, u32)>,
+    /// Blocks that are probably damaged. Their pace is that of repairs, whatever the budget.
+    urgent: VecDeque<(ChunkId, BlockRange)>,
+    /// When the last of them was read, until the next is due.
+    last_urgent: Option<Time>,
     reading: bool,
+    /// The layered chunk that is being read, and the blocks that its table has in use.
+    lanes: Option<(ChunkId, Lanes, Vec<BlockRange>)>,
     began: Time,
     last_tick: Time,
     /// Bytes that may be read. Any positive budget admits a read; the excess becomes debt.
@@ -74,7 +85,10 @@ impl Scrub {
             at: ScrubCursor::After(None),
             next: None,
             postponed: VecDeque::new(),
+            urgent: VecDeque::new(),
+            last_urgent: None,
             reading: false,
+            lanes: None,
             began: now,
             last_tick: now,
             budget: 0,
@@ -105,6 +119,7 @@ impl Scrub {
     pub(crate) fn on_tick(&mut self, now: Time, work: u64, used: u64, timing: &NodeTiming) {
         let passed = now.since(self.last_tick);
         self.last_tick = now;
+        self.last_urgent.take_if(|at| now.since(*at) >= timing.retry);
         let idle = work == self.seen_work;
         self.seen_work = work;
         let cycle = timing.scrub_cycle.as_secs().max(1);
@@ -124,8 +139,34 @@ impl Scrub {
             self.began = now;
             (self.at, self.next) = (ScrubCursor::After(None), None);
             self.postponed.clear();
+            self.lanes = None;
             self.done = 0;
         }
+    }
+
+    pub(crate) fn put_first(&mut self, chunk: ChunkId, range: BlockRange) {
+        self.urgent.extend(range.pieces(SCRUB_BLOCKS).map(|piece| (chunk, piece)));
+        self.urgent.truncate(URGENT_MAX);
+    }
+
+    fn take_urgent(
+        &mut self,
+        look: impl Fn(ChunkId) -> ScrubResult,
+    ) -> Option<(ChunkId, BlockRange)> {
+        if self.reading || self.last_urgent.is_some() {
+            return None;
+        }
+        let (chunk, range) = self.urgent.pop_front()?;
+        match look(chunk) {
+            ScrubResult::Now(blocks) => {
+                let range = range.intersection(BlockRange::new(0, blocks))?;
+                (self.reading, self.last_urgent) = (true, Some(self.last_tick));
+                return Some((chunk, range));
+            }
+            ScrubResult::Later => self.urgent.push_back((chunk, range)),
+            ScrubResult::Never => {}
+        }
+        None
     }
 
     /// The next read, if any. `after` returns the store's first chunk after the given one, or its first chunk overall.
@@ -134,6 +175,9 @@ impl Scrub {
         after: impl Fn(Option<ChunkId>) -> Option<ChunkId>,
         look: impl Fn(ChunkId) -> ScrubResult,
     ) -> Option<(ChunkId, BlockRange)> {
+        if let Some(read) = self.take_urgent(&look) {
+            return Some(read);
+        }
         if self.reading || self.budget < READ_COST {
             return None;
         }
@@ -143,7 +187,21 @@ impl Scrub {
             let (chunk, first) = self.next.take().or_else(|| self.next_replica(&after))?;
             match look(chunk) {
                 ScrubResult::Now(blocks) if first < blocks => {
-                    let range = BlockRange::new(first, SCRUB_BLOCKS.min(blocks - first));
+                    let rest = BlockRange::new(first, blocks - first);
+                    let rest = match (Lanes::of(blocks), &self.lanes) {
+                        (None, _) => Some(rest),
+                        (_, Some((known, _, used))) if *known == chunk => {
+                            used.iter().find_map(|lane| lane.intersection(rest))
+                        }
+                        (Some(lanes), _) => {
+                            self.lanes = Some((chunk, lanes, Vec::new()));
+                            (self.next, self.reading) = (Some((chunk, first)), true);
+                            return Some((chunk, lanes.table()));
+                        }
+                    };
+                    let Some(range) = rest.and_then(|rest| rest.pieces(SCRUB_BLOCKS).next()) else {
+                        continue;
+                    };
                     self.next = (range.end() < blocks).then_some((chunk, range.end()));
                     self.reading = true;
                     return Some((chunk, range));
@@ -169,6 +227,11 @@ impl Scrub {
     /// Accounts for a completed read.
     pub(crate) fn on_read(&mut self, content: Option<&BlockData>) {
         self.reading = false;
+        if let Some((_, lanes, used)) = self.lanes.as_mut().filter(|(.., used)| used.is_empty()) {
+            used.extend(
+                lanes.used(content.and_then(|table| LayerTable::read(&table.data, false)).as_ref()),
+            );
+        }
         let bytes = content.map_or(0, |data| u64::try_from(data.data.len()).unwrap_or(u64::MAX));
         let cost = READ_COST.saturating_add(bytes);
         self.done = self.done.saturating_add(bytes);

@@ -17,6 +17,8 @@ struct PeerChunks {
     led: ChunkSet,
     /// Chunks whose primary is on the peer.
     followed: ChunkSet,
+    /// Chunks with a replica of any kind on the peer, stale ones included.
+    named: ChunkSet,
 }
 
 impl PeerChunks {
@@ -35,15 +37,24 @@ impl SharedChunks {
         for peer in peers_of(me, config) {
             self.0.entry(peer).or_default().set_of(me, config).insert(config.chunk);
         }
+        for replica in config.replicas().filter(|replica| replica.node != me) {
+            self.0.entry(replica.node).or_default().named.insert(config.chunk);
+        }
     }
 
     /// Removes a configuration that was replaced, or whose replica is gone.
     pub(crate) fn leave(&mut self, me: NodeId, config: &ChunkConfig) {
-        for peer in peers_of(me, config) {
-            if let Some(shared) = self.0.get_mut(&peer) {
+        for replica in config.replicas() {
+            if let Some(shared) = self.0.get_mut(&replica.node) {
+                shared.named.remove(config.chunk);
                 shared.set_of(me, config).remove(config.chunk);
             }
         }
+    }
+
+    /// Whether a configuration on this node names the peer.
+    pub(crate) fn names(&self, peer: NodeId) -> bool {
+        self.0.get(&peer).is_some_and(|shared| shared.named.len() > 0)
     }
 
     /// The chunks with their primary here and a follower on the peer.

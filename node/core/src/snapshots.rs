@@ -21,6 +21,7 @@ use crate::outbox::{Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use ashlar_types::layers::changed_by;
 use ashlar_types::message::cut::{CutId, CutMessage, CutRefusal, ViewNeed, ViewState};
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, ChunkId, Lsn, StoreId, Time, VolumeId};
 use bytes::Bytes;
@@ -98,6 +99,8 @@ pub(crate) struct OpenCut {
 /// A replica that was part of a cut.
 #[derive(Debug, Default)]
 struct TrackedReplica {
+    /// The width of its chunk. Marks are of the blocks that clients see.
+    blocks: u32,
     marks: ChangeMarks,
     views: Vec<ReplicaView>,
 }
@@ -133,6 +136,7 @@ impl Snapshots {
         let Some(replica) = self.replicas.get_mut(&next.chunk) else { return };
         let config = &durable.config;
         let is_same_role = (config.elected, config.generation) == (next.elected, next.generation)
+            && config.blocks == next.blocks
             && config.is_in_sync(durable.replica)
             && next.is_in_sync(durable.replica);
         for view in
@@ -151,7 +155,7 @@ impl Snapshots {
         out: &mut NodeOutbox,
     ) {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
-        replica.marks.note(range);
+        replica.marks.note(changed_by(replica.blocks, range));
         self.reads.note_write(range.count);
         let mut overrun = Vec::new();
         for view in replica.views.iter_mut().filter(|view| view.lost.is_none()) {
@@ -240,7 +244,12 @@ impl Snapshots {
             durable,
             parent.and_then(|parent| replica.marks.any_since(parent)),
         );
-        replica.marks.begin(cut, parent, &view.state.uncommitted);
+        replica.blocks = durable.config.blocks;
+        if parent != Some(CutId::UNMARKED) {
+            let changed =
+                view.state.uncommitted.iter().map(|range| changed_by(replica.blocks, *range));
+            replica.marks.begin(cut, parent, &changed.collect::<Vec<_>>());
+        }
         replica.views.push(view);
     }
 
@@ -271,7 +280,9 @@ impl Snapshots {
         out: &mut NodeOutbox,
     ) {
         let ViewNeed::Changes { also } = need else { return self.close(chunk, cut, out) };
-        let Some(TrackedReplica { marks, views }) = self.replicas.get_mut(&chunk) else { return };
+        let Some(TrackedReplica { marks, views, .. }) = self.replicas.get_mut(&chunk) else {
+            return;
+        };
         if let Some(view) = views.iter_mut().find(|view| view.cut == cut)
             && let Some(changes) = parent.and_then(|parent| marks.between(parent, cut))
         {

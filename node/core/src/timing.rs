@@ -71,6 +71,8 @@ pub struct NodeTiming {
     pub primary_bytes_per_second: u64,
     /// Capacity of the replication network, likewise.
     pub replication_bytes_per_second: u64,
+    /// Those capacities are the host's, and all nodes with the same IP address get equal shares.
+    pub shares_networks: bool,
     /// Scrub rate of an idle node; 0: no scrub.
     pub scrub_bytes_per_second: u64,
     /// Time in which the scrub reads every block once (section 8).
@@ -110,6 +112,7 @@ impl Default for NodeTiming {
             chunk_bytes_max: 64 << 20,
             primary_bytes_per_second: 0,
             replication_bytes_per_second: 0,
+            shares_networks: false,
             scrub_bytes_per_second: 0,
             scrub_cycle: Duration::from_secs(7 * 24 * 3_600),
             learner_lag_max: 4_096,

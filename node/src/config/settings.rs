@@ -116,6 +116,18 @@ keys! {
         "Failure domain of the node (power, switch). Replicas of a chunk are placed under \
          different labels where that is possible.",
     ),
+    host: String = optional(
+        "\"\"",
+        "label",
+        "like `rack`; empty: the node is a host of its own",
+        "The machine of the node. No two replicas of a chunk share a host.",
+    ),
+    class: String = optional(
+        "\"\"",
+        "label",
+        "like `rack`, but not `any`; empty: none",
+        "The class of all the node's stores, such as `nvme` or `hdd`.",
+    ),
     http_listen: String = optional(
         "\"127.0.0.1:7080\"",
         "host:port",
@@ -185,6 +197,13 @@ keys! {
         "from 1 MiB",
         "Journalled data that a store keeps in [memory](../benchmarks/data-path.md#memory) before a checkpoint. More saves \
          disk writes, up to three eighths of the journal.",
+    ),
+    checksum_cache_bytes: u64 = optional(
+        "0",
+        "bytes",
+        "0, or from 4 KiB",
+        "Memory in which each store caches checksums. 1 MiB covers 1 GiB of data; a read beyond that takes a second disk \
+         read. 0: 96 MiB per TiB of capacity, and at least 16 MiB.",
     ),
     io_engine: String = optional(
         "\"auto\"",

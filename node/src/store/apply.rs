@@ -2,8 +2,8 @@
 //! superblock.
 //!
 //! Each step is durable before the next one starts: the state of the replicas, if it has outgrown
-//! the journal; blocks to the data file, sorted and merged; changed map pages, each
-//! over the older of its two copies; the superblock, which names the position where replay begins
+//! the journal; blocks to the data file, sorted and merged; the checksum table and its summaries, or else the changed
+//! map pages; the superblock, which names the position where replay begins
 //! and the number of this checkpoint. After a crash before the last step, the old superblock with
 //! all that it names, the old copy of every page, and every block of the layer in the journal are
 //! still there.
@@ -17,12 +17,12 @@ use ashlar_env::disk::{DiskError, DiskFile, IoBuf, IoEngine, IoOp, RecycledBuf, 
 use ashlar_types::{BLOCK_SIZE, BlockRange};
 
 use super::format::{PAGE, SLOT_BYTES, StateEnd, Superblock, as_u64, as_usize};
-use super::map::{PageState, digest_of};
 use super::overlay::BlockContent;
 use super::plan::{SlotWork, plan};
 use super::publish::Publication;
 use super::shared::{ApplyJob, LockedState, StoreShared};
 use super::state_files::StateFiles;
+use super::table::{SummaryEnd, TableWriter};
 use super::{Reporter, StoreFailure};
 
 /// Operations per batch: enough to keep the engine busy, few enough to report progress.
@@ -45,6 +45,8 @@ pub(crate) struct Applier {
     pub(crate) super_file: Arc<dyn DiskFile>,
     pub(crate) superblock: Superblock,
     pub(crate) state_files: StateFiles,
+    /// Since the conversion has begun.
+    pub(crate) table: Option<TableWriter>,
     /// Progress when the state of the replicas is written.
     pub(crate) begun: u64,
     pub(crate) engine: IoEngine,
@@ -88,12 +90,13 @@ impl Applier {
         self.merge(&mut work);
         // Progress counts runs of blocks and pages alike. A large trim has only pages.
         let runs: usize = work.iter().map(|work| work.writes.len()).sum();
-        let steps = runs + work.len();
+        let steps = runs + if self.superblock.table.is_some() { runs / 16 + 1 } else { work.len() };
         self.write_data(&work, steps)?;
         let (pages, digest) = self.write_map(&work, steps)?;
         // Slots that are only claimed have no page, and the file may end before them.
-        let written = self.shared.lock().map.written();
+        let written = self.superblock.slots_used;
         let used = work.iter().map(|work| work.change.slot + 1).fold(written, u32::max);
+        let table = self.write_table(&work, used, (runs + pages.len(), steps))?;
         let mut superblock = Superblock {
             sequence: self.superblock.sequence + 1,
             tail: job.mark.end,
@@ -105,11 +108,14 @@ impl Applier {
             // The checkpoint contains the replicas' suspect marks.
             suspects: self.superblock.suspects.settled(),
             state,
+            table,
             ..self.superblock
         };
         write_superblock(&*self.super_file, &superblock)?;
-        if state.is_none() && self.superblock.state.is_some() {
-            // Earlier releases refuse a store if either copy has a version that they do not know.
+        // Earlier releases refuse a store if either copy has a version that they do not know. After a conversion, no copy
+        // may refer to the map.
+        let is_converted = table.is_some() && self.superblock.table.is_none();
+        if is_converted || (state.is_none() && self.superblock.state.is_some()) {
             superblock.sequence += 1;
             write_superblock(&*self.super_file, &superblock)?;
         }
@@ -166,45 +172,25 @@ impl Applier {
         if done > 0 { self.shared.data.sync_data() } else { Ok(()) }
     }
 
-    /// Writes the changed map pages and syncs the map file. They are the last of the checkpoint's `steps`. Returns
-    /// the pages, and the new digest of the map.
-    fn write_map(
+    /// See [`TableWriter::write`]. It is the rest of the checkpoint's `steps` after `done`.
+    fn write_table(
         &mut self,
         work: &[SlotWork],
-        steps: usize,
-    ) -> Result<(Vec<PageState>, u64), DiskError> {
-        let (store, number) = (self.superblock.store, self.superblock.checkpoint + 1);
-        let (mut pages, mut digest) = (Vec::with_capacity(work.len()), self.superblock.map_digest);
-        let mut ops = Vec::new();
-        let first_step = steps - work.len();
-        let mut most = self.report_progress(first_step, steps);
-        for work in work {
-            let slot = work.change.slot;
-            let old = self.shared.lock().map.page(slot);
-            let copy = old.map_or(0, |old| old.copy ^ 1);
-            let mut page = RecycledBuf::new(PAGE);
-            let crc = work.change.page(number).encode(store, &mut page);
-            pages.push(PageState { copy, crc, checkpoint: number });
-            let replaced = old.map_or(0, |old| digest_of(slot, old.crc));
-            digest = digest.wrapping_sub(replaced).wrapping_add(digest_of(slot, crc));
-            let offset = (u64::from(slot) * 2 + u64::from(copy)) * as_u64(PAGE);
-            ops.push(IoOp::new(self.shared.map_file.clone(), offset, IoBuf::Write(page)));
-            // Write in batches: a deleted volume may have a million slots.
-            if ops.len() >= most {
-                self.run_batch(std::mem::take(&mut ops))?;
-                most = self.report_progress(first_step + pages.len(), steps);
-            }
-        }
-        self.run_batch(ops)?;
-        if !work.is_empty() {
-            self.shared.map_file.sync_data()?;
-        }
-        Ok((pages, digest))
+        slots: u32,
+        (done, steps): (usize, usize),
+    ) -> Result<Option<SummaryEnd>, DiskError> {
+        let begun = || self.shared.table_files.get().map(TableWriter::empty);
+        let Some(mut table) = self.table.take().or_else(begun) else { return Ok(None) };
+        let end = table.write(&self.shared, (self.superblock.store, slots), work, &|nth, of| {
+            self.report_progress(done * of + (steps - done) * nth, steps * of);
+        });
+        self.table = Some(table);
+        end
     }
 
     /// Reports progress, which lets the journal thread continue up to that point. Returns the size of the next batch:
     /// a large one if the journal is idle, or if it waits for this checkpoint.
-    fn report_progress(&self, done: usize, of: usize) -> usize {
+    pub(super) fn report_progress(&self, done: usize, of: usize) -> usize {
         self.shared.watchdog.apply.note_progress();
         let rest = as_u64(done) * (1000 - self.begun) / as_u64(of.max(1));
         let mut state = self.shared.lock();
@@ -215,7 +201,7 @@ impl Applier {
         if is_polite { POLITE_BATCH_OPS } else { BATCH_OPS }
     }
 
-    fn run_batch(&mut self, ops: Vec<IoOp>) -> Result<(), DiskError> {
+    pub(super) fn run_batch(&mut self, ops: Vec<IoOp>) -> Result<(), DiskError> {
         self.engine.run(ops).into_iter().try_for_each(|op| op.result)
     }
 

@@ -9,17 +9,17 @@ use ashlar_env::disk::{AlignedBuf, IO_ALIGN};
 use ashlar_env::rng::Rng;
 use ashlar_proto::checksum;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
-use ashlar_types::{
-    BLOCK_SIZE, BlockRange, Checksums, ChunkId, NodeId, StartNumber, StoreId, ZoneId,
-};
+use ashlar_types::{BLOCK_SIZE, ChunkId, NodeId, StartNumber, StoreId, ZoneId};
 use bytes::Bytes;
 
 use super::journal_bypass::Bits;
 use super::suspects::Suspects;
+use super::table::SummaryEnd;
 
-/// Newest supported format version. Used only by stores whose state has outgrown the journal ([`Superblock::state`]),
-/// so that earlier releases reject them by their version.
-pub const VERSION: u32 = 5;
+/// Newest supported format version: that of stores with a checksum table.
+pub const VERSION: u32 = 6;
+/// The version of other stores whose state has outgrown the journal ([`Superblock::state`]).
+pub(crate) const VERSION_OUTGROWN: u32 = 5;
 /// The version written for all other stores, and the oldest that was released.
 pub(crate) const VERSION_DEFAULT: u32 = 4;
 /// Blocks per slot; a slot is 1 MiB.
@@ -39,7 +39,7 @@ pub(crate) const PLACED: u32 = 1 << 31;
 const SUPER_MAGIC: [u8; 8] = *b"ASHSTORE";
 const GROUP_MAGIC: [u8; 8] = *b"ASHGROUP";
 const MAP_MAGIC: [u8; 8] = *b"ASHMAPPG";
-/// Offset of the CRC in all three structures. It covers the whole structure, with itself as zero.
+/// Offset of the CRC in all structures. It covers the whole structure, with itself as zero.
 const CRC_AT: usize = 8;
 
 const _: () = assert!(PAGE == BLOCK_SIZE);
@@ -90,6 +90,8 @@ pub(crate) struct Superblock {
     /// here.
     pub(crate) state: Option<StateEnd>,
     pub(crate) secret: JournalSecret,
+    /// `None`: the store has map pages. Earlier versions have a zero here.
+    pub(crate) table: Option<SummaryEnd>,
 }
 
 /// Tells the journal's headers from volume content that imitates them.
@@ -132,7 +134,7 @@ pub(crate) struct StateEnd {
 ashlar_types::wire_struct! {
     Superblock {
         sequence, store, zone, node, start, journal_bytes, tail, tail_number, tail_chain,
-        checkpoint, slots_used, map_digest, capacity_slots, suspects, state, secret,
+        checkpoint, slots_used, map_digest, capacity_slots, suspects, state, secret, table,
     }
     JournalSecret { tag, from }
     StateEnd { copy, whole, end, number, chain }
@@ -143,7 +145,11 @@ impl Superblock {
         let mut body = Vec::with_capacity(PAGE);
         body.put_slice(&SUPER_MAGIC);
         body.put_u32_le(0);
-        body.put_u32_le(if self.state.is_some() { VERSION } else { VERSION_DEFAULT });
+        body.put_u32_le(match (self.table, self.state) {
+            (Some(_), _) => VERSION,
+            (None, Some(_)) => VERSION_OUTGROWN,
+            (None, None) => VERSION_DEFAULT,
+        });
         self.put(&mut body);
         sealed(&body)
     }
@@ -307,26 +313,13 @@ pub(crate) struct SlotBlocks {
 }
 
 /// The checksum of each block of a slot, 0 for a hole.
-type SlotSums = [u32; SLOT_BLOCKS as usize];
+pub(crate) type SlotSums = [u32; SLOT_BLOCKS as usize];
 
-const NO_SUMS: SlotSums = [0; SLOT_BLOCKS as usize];
+pub(crate) const NO_SUMS: SlotSums = [0; SLOT_BLOCKS as usize];
 
 impl SlotBlocks {
-    fn all_sums(&self) -> &SlotSums {
+    pub(crate) fn all_sums(&self) -> &SlotSums {
         self.sums.as_deref().unwrap_or(&NO_SUMS)
-    }
-
-    /// The checksum of a block; `None` for a hole.
-    pub(crate) fn get(&self, block: u32) -> Option<u32> {
-        let word = self.present.get(as_usize(u64::from(block / 64)))?;
-        let there = word & (1 << (block % 64)) != 0;
-        if there { self.all_sums().get(as_usize(u64::from(block))).copied() } else { None }
-    }
-
-    /// The checksums of blocks that are not holes.
-    pub(crate) fn sums(&self, range: BlockRange) -> Checksums {
-        let (front, _) = self.all_sums().split_at(as_usize(u64::from(range.end())));
-        front.split_at(as_usize(u64::from(range.first))).1.into()
     }
 
     /// Sets the checksum of a block, or makes it a hole.
@@ -354,11 +347,6 @@ impl SlotBlocks {
     /// The blocks that are not holes.
     pub(crate) fn present(&self) -> Bits {
         Bits(self.present)
-    }
-
-    /// Number of blocks that are not holes.
-    pub(crate) fn count(&self) -> u32 {
-        self.present.iter().map(|word| word.count_ones()).sum()
     }
 }
 
@@ -414,7 +402,7 @@ impl MapPage {
 const PAGE_U64: u64 = 4096;
 
 /// Copies `body` into a page and sets its CRC.
-fn sealed(body: &[u8]) -> AlignedBuf {
+pub(crate) fn sealed(body: &[u8]) -> AlignedBuf {
     let mut page = AlignedBuf::copied(body);
     debug_assert_eq!(page.len(), PAGE, "the structure must fit one page");
     let crc = crc_of(&page);
@@ -423,7 +411,7 @@ fn sealed(body: &[u8]) -> AlignedBuf {
 }
 
 /// Checks magic and CRC of `bytes`, and returns what follows them.
-fn opened<'a>(bytes: &'a [u8], magic: &[u8; 8]) -> Result<&'a [u8], DecodeFailure> {
+pub(crate) fn opened<'a>(bytes: &'a [u8], magic: &[u8; 8]) -> Result<&'a [u8], DecodeFailure> {
     if bytes.first_chunk() != Some(magic) {
         return Err(DecodeFailure::Damaged);
     }
@@ -503,6 +491,7 @@ mod tests {
             suspects: Suspects::default(),
             state: None,
             secret: JournalSecret { tag: 11, from: 2 },
+            table: None,
         }
     }
 
@@ -526,7 +515,7 @@ mod tests {
             (4, 5),
             "only stores that need it are refused by older releases"
         );
-        for version in [3, 6] {
+        for version in [3, 7] {
             let mut other = page.to_vec();
             other[12] = version;
             let crc = crc_of(&other);
@@ -543,7 +532,7 @@ mod tests {
         blocks.set(255, Some(0));
         blocks.set(7, Some(1));
         blocks.set(7, None);
-        assert_eq!((blocks.get(0), blocks.get(7), blocks.get(255)), (Some(5), None, Some(0)));
+        assert_eq!((blocks.present(), blocks.all_sums()[0]), (Bits([1, 0, 0, 1 << 63]), 5));
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let owner = Some((ChunkId { volume, index: ChunkIndex(3) }, 9));
         let page = MapPage { slot: 4, checkpoint: 8, owner, blocks };

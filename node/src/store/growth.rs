@@ -86,7 +86,7 @@ impl StoreShared {
         self.request_growth(state, 0);
     }
 
-    /// Grows data and map file at once, in steps, until `more` slots fit in addition to those
+    /// Grows the files at once, in steps, until `more` slots fit in addition to those
     /// needed.
     pub(crate) fn grow(&self, map: &mut SlotMap, more: u32) -> Result<(), DiskError> {
         while map.lacks(more) {
@@ -132,7 +132,7 @@ impl StoreShared {
         true
     }
 
-    /// Extends both files by as much of the requested size as the file system has, and returns the
+    /// Extends the files by as much of the requested size as the file system has, and returns the
     /// new number of slots. `failed`: the last attempt found no space, so try only the smallest
     /// step.
     fn extend(&self, grown: u32, wanted: u32, failed: bool) -> Result<u32, DiskError> {
@@ -161,8 +161,10 @@ impl StoreShared {
     }
 
     fn preallocate(&self, slots: u32) -> Result<(), DiskError> {
+        self.table_files.get().map_or(Ok(()), |files| files.reserve(slots))?;
         self.data.preallocate(u64::from(slots) * SLOT_BYTES)?;
-        self.map_file.preallocate(u64::from(slots) * 2 * as_u64(PAGE))
+        let map = self.map_file().clone();
+        map.map_or(Ok(()), |map| map.preallocate(u64::from(slots) * 2 * as_u64(PAGE)))
     }
 }
 
@@ -188,6 +190,9 @@ pub(super) fn grow_thread(shared: &StoreShared, reporter: &Reporter, checks_file
         }
         drop(state);
         shared.grow_if_requested(reporter);
+        if let Err(error) = shared.watchdog.grow.during(|| shared.tend_conversion()) {
+            fail(shared, reporter, error.into());
+        }
         if checks_file && let Err(error) = shared.watchdog.grow.during(|| shared.check_data_file())
         {
             fail(shared, reporter, error.into());

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use ashlar_env::disk::{DiskError, DiskFile, IoBuf, IoEngine, IoOp, RecycledBuf, accepts};
 use ashlar_node_core::record::{JournalSeq, Record};
+use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockRange, ChunkId};
 
 use super::format::{SLOT_BLOCKS, as_u64, as_usize, slice};
@@ -40,7 +41,18 @@ const PERIOD_SLOTS_MAX: u32 = 256;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bits(pub(crate) [u64; 4]);
 
+impl Wire for Bits {
+    fn put(&self, out: &mut impl BufMut) {
+        self.0.iter().for_each(|word| word.put(out));
+    }
+    fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
+        Ok(Self([u64::get(from)?, u64::get(from)?, u64::get(from)?, u64::get(from)?]))
+    }
+}
+
 impl Bits {
+    pub(crate) const ALL: Self = Self([u64::MAX; 4]);
+
     /// The blocks of `range`, which is relative to the start of the slot.
     pub(crate) fn of(range: BlockRange) -> Self {
         let mut bits = Self::default();
@@ -50,6 +62,24 @@ impl Bits {
             }
         }
         bits
+    }
+
+    pub(crate) fn has(&self, block: u32) -> bool {
+        self.0.get(block as usize / 64).is_some_and(|word| word & (1 << (block % 64)) != 0)
+    }
+
+    pub(crate) fn count(self) -> u32 {
+        self.0.iter().map(|word| word.count_ones()).sum()
+    }
+
+    /// The runs of adjacent blocks.
+    pub(crate) fn runs(self) -> impl Iterator<Item = BlockRange> {
+        let mut rest = if self.is_empty() { 0..0 } else { 0..SLOT_BLOCKS };
+        std::iter::from_fn(move || {
+            let first = rest.find(|block| self.has(*block))?;
+            let end = rest.find(|block| !self.has(*block)).unwrap_or(SLOT_BLOCKS);
+            Some(BlockRange::new(first, end - first))
+        })
     }
 
     pub(crate) fn meets(self, other: Self) -> bool {
@@ -174,8 +204,8 @@ impl LockedState {
     /// A slot of the part in which `bits` are fresh, and whether the part has any slot.
     fn slot_of_part(&self, part: (ChunkId, u32), bits: Bits) -> (Option<u32>, bool) {
         let cleared = self.periods.iter().any(|p| p.layer.is_cleared(part.0));
-        let mapped = self.map.get(part.0, part.1).iter().filter(|_| !cleared);
-        let mapped = mapped.map(|m| (m.slot, m.blocks.present()));
+        let mapped = self.map.get(part.0, part.1).into_iter().filter(|_| !cleared);
+        let mapped = mapped.map(|m| (m.slot, m.present));
         let claims = self.periods.iter().rev().flat_map(|p| p.claims.iter());
         let claimed = claims.filter(|(slot, claim)| {
             claim.part == part && !claim.void && !self.map.has(part, **slot)

@@ -10,49 +10,45 @@
 //! writes go to fresh blocks (`journal_bypass.rs`). Blocks freed by a checkpoint are **cooling** until all
 //! reads that began before it have ended; only then may a large write use them.
 //!
-//! Only `apply.rs` writes the map on disk (`format::MapPage`, two copies per slot).
+//! The checksums, and the map's form on disk, are in `table.rs`, or in `map_pages.rs` until the store is converted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile};
-use ashlar_types::{BlockRange, ChunkId, ChunkIndex, VolumeId, ZoneId};
+use ashlar_types::{BlockRange, Checksums, ChunkId};
 use smallvec::SmallVec;
 
-use super::OpenError;
-use super::bad_sectors::BadSectors;
-use super::format::{MapPage, PAGE, SLOT_BLOCKS, SlotBlocks, Superblock, as_u64, as_usize};
-use super::format::{crc_of, stored_crc};
+use super::format::SLOT_BLOCKS;
 use super::journal_bypass::{Bits, Claims};
-use super::map_damage::{self, DamagedPage};
 use super::suspects::Suspects;
 
 mod space;
 
-/// A slot in use.
-#[derive(Clone, Debug)]
+/// A slot of a part.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct MappedSlot {
     pub(crate) slot: u32,
-    pub(crate) blocks: SlotBlocks,
+    pub(crate) present: Bits,
 }
 
-/// The slots of a chunk by part; lists are never empty, and the blocks of their slots never overlap.
-pub(crate) type ChunkSlots = BTreeMap<u32, SmallVec<[MappedSlot; 1]>>;
-
-/// Which of the two copies of a slot's page is current, and how to recognise it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PageState {
-    pub(crate) copy: u8,
-    pub(crate) crc: u32,
-    /// The checkpoint that wrote it.
-    pub(crate) checkpoint: u64,
+/// What a slot holds. There are a million of these per TiB.
+#[derive(Clone, Debug)]
+struct SlotContent {
+    chunk: Arc<ChunkId>,
+    index: u32,
+    present: Bits,
 }
+
+const _: () = assert!(size_of::<Option<SlotContent>>() <= 48);
+
+/// The slots of a chunk, each after the index of its part. The blocks of a part's slots never overlap.
+pub(crate) type ChunkSlots = BTreeSet<(u32, u32)>;
 
 /// Maps the parts of chunks to slots of the data file.
 #[derive(Debug, Default)]
 pub(crate) struct SlotMap {
     /// Shared only while a checkpoint is planned, and never changed then.
-    chunks: BTreeMap<ChunkId, Arc<ChunkSlots>>,
+    chunks: BTreeMap<ChunkId, (Arc<ChunkId>, Arc<ChunkSlots>)>,
     /// Which parts have slots, one bit each, by chunk and group of 64 parts. Every write asks this, and `chunks` does
     /// not fit the CPU's cache.
     allocated: BTreeMap<(ChunkId, u32), u64>,
@@ -66,8 +62,8 @@ pub(crate) struct SlotMap {
     free: BTreeSet<u32>,
     /// Those that are cooling. They are kept apart, or each large write after a deletion would search through them.
     free_cooling: BTreeSet<u32>,
-    /// The current page of each slot that was ever allocated.
-    pages: Vec<Option<PageState>>,
+    /// Each slot that was ever allocated.
+    slots: Vec<Option<SlotContent>>,
     capacity: u32,
     /// Most slots that writes with a position may need.
     in_flight_max: u32,
@@ -75,19 +71,6 @@ pub(crate) struct SlotMap {
     reserved: BTreeSet<(ChunkId, u32)>,
     /// Number of slots for which the data file has space.
     grown: u32,
-    /// Offsets of pages to be wiped: those of an unfinished checkpoint, or outdated ones that damage has resurrected.
-    void: Vec<u64>,
-    /// Pages to be wiped because they could not be loaded.
-    unreadable: BadSectors,
-}
-
-/// Additional results of loading the map.
-#[derive(Debug, Default)]
-struct LoadFindings {
-    /// For each slot in use, the checkpoint that wrote its page.
-    written: BTreeMap<u32, u64>,
-    damaged: Vec<DamagedPage>,
-    suspects: Suspects,
 }
 
 /// The parts that a range of blocks touches, each with its section of the range, counted from the
@@ -108,157 +91,61 @@ const fn allocation_bit((chunk, index): (ChunkId, u32)) -> ((ChunkId, u32), u64)
 }
 
 impl SlotMap {
-    /// An empty map.
-    pub(crate) fn new(capacity: u32) -> Self {
-        Self { capacity, ..Self::default() }
+    /// A map of `used` slots without owners, to be loaded.
+    pub(crate) fn new(capacity: u32, used: u32) -> Self {
+        let mut slots = Vec::new();
+        // Saves copying them under the lock later. Untouched pages take no memory.
+        let _reserved = slots.try_reserve_exact(capacity.max(used) as usize / 8 * 9);
+        slots.resize(used as usize, None);
+        Self { capacity, slots, ..Self::default() }
     }
 
-    /// Loads the map of a store, and marks chunks with damaged pages as suspect. The digest then
-    /// differs from the superblock's, so write a new superblock before anything else.
-    pub(crate) fn load(
-        file: &dyn DiskFile,
-        sb: &Superblock,
-        suspects: &mut Suspects,
-    ) -> Result<Self, OpenError> {
-        const PAGES_PER_BATCH: usize = 512;
-        let mut map = Self::new(sb.capacity_slots);
-        let mut loading = LoadFindings { suspects: *suspects, ..LoadFindings::default() };
-        let mut slot = 0u32;
-        let mut buf = AlignedBuf::zeroed(PAGES_PER_BATCH * PAGE);
-        let used = u64::from(sb.slots_used) * 2 * as_u64(PAGE);
-        // An unfinished checkpoint may have written pages beyond the used slots. The next one does not overwrite them
-        // all, because it skips a slot whose large write is superseded.
-        let bytes = used.max(file.size()? / (2 * as_u64(PAGE)) * 2 * as_u64(PAGE));
-        let mut at = 0u64;
-        while at < bytes {
-            let len = as_usize(bytes - at).min(buf.len());
-            let Some(part) = buf.get_mut(..len) else { break };
-            map.unreadable.read(file, part, at)?;
-            for pair in part.chunks(2 * PAGE) {
-                if slot < sb.slots_used {
-                    map.load_slot(slot, pair, sb, &mut loading);
-                } else {
-                    map.invalidate_slot(slot, pair);
-                }
-                slot += 1;
-            }
-            at += as_u64(len);
-        }
-        let lacking = sb.map_digest.wrapping_sub(map.digest());
-        if lacking != 0 {
-            tracing::error!(
-                undecodable = loading.damaged.len(),
-                "pages of the store's map are damaged or missing"
-            );
-            map_damage::mark_owners_suspect(lacking, &loading.damaged, &mut loading.suspects);
-        }
-        *suspects = loading.suspects;
-        Ok(map)
+    /// After loading: the slots without an owner are free.
+    pub(crate) fn collect_free(&mut self) {
+        self.free = (0..self.used()).filter(|slot| self.content(*slot).is_none()).collect();
     }
 
-    /// Wipes invalid pages: the next checkpoint reuses the number of the unfinished one, and would
-    /// make its pages valid.
-    pub(crate) fn wipe_invalid_pages(&mut self, file: &dyn DiskFile) -> Result<(), DiskError> {
-        std::mem::take(&mut self.unreadable).wipe(file)?;
-        // A power cut may leave a part of a pair, which was not loaded, and would count once the file has grown.
-        let size = file.size()?;
-        let excess = size % (2 * as_u64(PAGE));
-        if excess > 0 {
-            file.truncate(size - excess)?;
-            file.sync_data()?;
-        }
-        let zeros = AlignedBuf::zeroed(PAGE);
-        let places = std::mem::take(&mut self.void);
-        places.iter().try_for_each(|at| file.write_at(&zeros, *at))?;
-        if places.is_empty() { Ok(()) } else { file.sync_data() }
+    /// The part that a slot belongs to, and the blocks of it that it holds.
+    pub(crate) fn content(&self, slot: u32) -> Option<((ChunkId, u32), Bits)> {
+        let SlotContent { chunk, index, present } = self.slots.get(slot as usize)?.as_ref()?;
+        Some(((**chunk, *index), *present))
     }
 
-    /// Marks whatever is in these pages as invalid.
-    fn invalidate_slot(&mut self, slot: u32, pair: &[u8]) {
-        let written = pair.chunks(PAGE).zip(0..).filter(|(page, _)| !is_blank(page));
-        let first = u64::from(slot) * 2 * as_u64(PAGE);
-        self.void.extend(written.map(|(_, copy): (_, u64)| first + copy * as_u64(PAGE)));
-    }
-
-    /// Loads the newer intact copy of a slot's page that a complete checkpoint wrote.
-    fn load_slot(&mut self, slot: u32, pair: &[u8], sb: &Superblock, loading: &mut LoadFindings) {
-        let intact = pair
-            .chunks(PAGE)
-            .zip(0u8..)
-            .filter_map(|(page, copy)| Some((MapPage::decode(page, sb.store)?, copy)))
-            .filter(|((page, _), _)| page.slot == slot);
-        let (complete, unfinished): (Vec<_>, Vec<_>) =
-            intact.partition(|((page, _), _)| page.checkpoint <= sb.checkpoint);
-        let place = |copy: u8| (u64::from(slot) * 2 + u64::from(copy)) * as_u64(PAGE);
-        self.void.extend(unfinished.iter().map(|(_, copy)| place(*copy)));
-        let decoded = complete.len() + unfinished.len();
-        let newest = complete.into_iter().max_by_key(|((page, _), _)| page.checkpoint);
-        if decoded < 2 {
-            let other = newest.as_ref().map(|((p, crc), _)| (*crc, p.owner.map(|(c, _)| c)));
-            for (page, copy) in pair.chunks(PAGE).zip(0u8..) {
-                if self.unreadable.has(place(copy)) {
-                    loading.damaged.push(DamagedPage { slot, sums: None, other });
-                } else if MapPage::decode(page, sb.store).is_none() && !is_blank(page) {
-                    let sums = Some([stored_crc(page), crc_of(page)]);
-                    loading.damaged.push(DamagedPage { slot, sums, other });
-                }
-            }
-        }
-        let Some(((page, crc), copy)) = newest else {
-            // Never written, or lost; the digest shows which.
-            self.pages.push(None);
-            self.free.insert(slot);
+    /// Sets the [`Self::content`] of a slot. That neither allocates nor frees it.
+    pub(crate) fn assign(&mut self, slot: u32, content: Option<((ChunkId, u32), Bits)>) {
+        if let (Some(Some(old)), Some((part, present))) =
+            (self.slots.get_mut(slot as usize), content)
+            && (*old.chunk, old.index) == part
+        {
+            old.present = present;
             return;
-        };
-        self.pages.push(Some(PageState { copy, crc, checkpoint: page.checkpoint }));
-        match page.owner {
-            None => {
-                self.free.insert(slot);
-            }
-            Some((chunk, index)) => {
-                let mapped = MappedSlot { slot, blocks: page.blocks };
-                self.place(chunk, index, mapped, page.checkpoint, loading);
-            }
+        }
+        if let Some((part, _)) = self.content(slot) {
+            self.link(part, slot, false);
+        }
+        let content = content.map(|(part, present)| SlotContent {
+            chunk: self.link(part, slot, true),
+            index: part.1,
+            present,
+        });
+        if let Some(to) = self.slots.get_mut(slot as usize) {
+            *to = content;
         }
     }
 
-    /// Adds a slot of a part. If another slot has some of the same blocks, damage has resurrected an outdated page: the
-    /// later page wins, and the chunk becomes suspect.
-    fn place(
-        &mut self,
-        chunk: ChunkId,
-        index: u32,
-        mapped: MappedSlot,
-        checkpoint: u64,
-        loading: &mut LoadFindings,
-    ) {
-        loading.written.insert(mapped.slot, checkpoint);
-        let present = mapped.blocks.present();
-        let slots = Arc::make_mut(self.chunks.entry(chunk).or_default()).entry(index).or_default();
-        let before = slots.len();
-        slots.push(mapped);
-        let twice = |m: &&MappedSlot| m.blocks.present().meets(present);
-        let mut rivals: Vec<u32> = slots.iter().filter(twice).map(|m| m.slot).collect();
-        rivals.sort_by_key(|slot| loading.written.get(slot).copied());
-        // The slot with the latest page stays.
-        rivals.pop();
-        slots.retain(|m| !rivals.contains(&m.slot));
-        let after = slots.len();
-        self.note_slots((chunk, index), before, after);
-        for slot in rivals {
-            tracing::error!(
-                %chunk, index, slot,
-                "two slots hold the same blocks of a chunk; using the newer one, the replica is \
-                 suspect"
-            );
-            loading.suspects.add(chunk);
-            if let Some(page) = self.pages.get_mut(as_usize(u64::from(slot))) {
-                *page = None;
-            }
-            self.free.insert(slot);
-            let first = u64::from(slot) * 2 * as_u64(PAGE);
-            self.void.extend([first, first + as_u64(PAGE)]);
+    /// Adds a slot to a part, or removes it. Returns the id that the chunk's slots share.
+    fn link(&mut self, (chunk, index): (ChunkId, u32), slot: u32, adds: bool) -> Arc<ChunkId> {
+        let (id, slots) =
+            self.chunks.entry(chunk).or_insert_with(|| (chunk.into(), Arc::default()));
+        let (id, slots) = (id.clone(), Arc::make_mut(slots));
+        let before = slots.range((index, 0)..=(index, u32::MAX)).count();
+        let changed = if adds { slots.insert((index, slot)) } else { slots.remove(&(index, slot)) };
+        assert!(changed, "the map disagrees about the owner of slot {slot}");
+        if slots.is_empty() {
+            self.chunks.remove(&chunk);
         }
+        self.note_slots((chunk, index), before, if adds { before + 1 } else { before - 1 });
+        id
     }
 
     /// Updates the indexes after the number of slots of a part has changed.
@@ -287,19 +174,24 @@ impl SlotMap {
     }
 
     /// The slots of one part of a chunk; empty if it has no content.
-    pub(crate) fn get(&self, chunk: ChunkId, index: u32) -> &[MappedSlot] {
-        self.chunks.get(&chunk).and_then(|slots| slots.get(&index)).map_or(&[], SmallVec::as_slice)
+    pub(crate) fn get(&self, chunk: ChunkId, index: u32) -> SmallVec<[MappedSlot; 2]> {
+        let slots =
+            self.chunks.get(&chunk).into_iter().flat_map(|(_, all)| all.range((index, 0)..));
+        let slots = slots.take_while(|(of, _)| *of == index);
+        slots
+            .map(|&(_, slot)| MappedSlot { slot, present: self.present((chunk, index), slot) })
+            .collect()
     }
 
     /// Whether the slot belongs to the part.
-    pub(crate) fn has(&self, (chunk, index): (ChunkId, u32), slot: u32) -> bool {
-        self.get(chunk, index).iter().any(|m| m.slot == slot)
+    pub(crate) fn has(&self, part: (ChunkId, u32), slot: u32) -> bool {
+        !self.present(part, slot).is_empty()
     }
 
     /// The blocks of the part that the slot holds.
-    pub(crate) fn present(&self, (chunk, index): (ChunkId, u32), slot: u32) -> Bits {
-        let mapped = self.get(chunk, index).iter().find(|m| m.slot == slot);
-        mapped.map_or_else(Bits::default, |m| m.blocks.present())
+    pub(crate) fn present(&self, part: (ChunkId, u32), slot: u32) -> Bits {
+        let content = self.content(slot).filter(|(owner, _)| *owner == part);
+        content.map_or_else(Bits::default, |(_, present)| present)
     }
 
     /// Number of parts that lie in more than one slot.
@@ -319,7 +211,7 @@ impl SlotMap {
 
     /// All slots of a chunk. Drop them before the next [`SlotMap::install`], which would otherwise copy them.
     pub(crate) fn of_chunk(&self, chunk: ChunkId) -> Arc<ChunkSlots> {
-        self.chunks.get(&chunk).cloned().unwrap_or_default()
+        self.chunks.get(&chunk).map(|(_, slots)| slots.clone()).unwrap_or_default()
     }
 
     /// Indexes within `from..to` of the parts of a chunk that have slots.
@@ -329,33 +221,16 @@ impl SlotMap {
         from: u32,
         to: u32,
     ) -> impl DoubleEndedIterator<Item = u32> {
-        let parts = self.chunks.get(&chunk).into_iter();
-        parts.flat_map(move |slots| slots.range(from..to)).map(|(index, _)| *index)
+        self.chunks.get(&chunk).into_iter().flat_map(move |(_, slots)| {
+            // A part in several slots comes once, or postponing a hole might never get past it.
+            let is_first = move |at: &&(u32, u32)| slots.range((at.0, 0)..**at).next().is_none();
+            slots.range((from, 0)..(to, 0)).filter(is_first).map(|(index, _)| *index)
+        })
     }
 
     /// Number of slots that were ever allocated.
     pub(crate) fn used(&self) -> u32 {
-        super::format::as_u32(self.pages.len())
-    }
-
-    /// Number of slots up to the last one with a page.
-    pub(crate) fn written(&self) -> u32 {
-        let last = self.pages.iter().rposition(Option::is_some);
-        last.map_or(0, |last| super::format::as_u32(last + 1))
-    }
-
-    /// Current page of a slot; `None` if there is none.
-    pub(crate) fn page(&self, slot: u32) -> Option<PageState> {
-        self.pages.get(as_usize(u64::from(slot))).copied().flatten()
-    }
-
-    /// Sum over all current pages, as in the superblock.
-    pub(crate) fn digest(&self) -> u64 {
-        self.pages
-            .iter()
-            .zip(0u32..)
-            .filter_map(|(page, slot)| page.map(|p| digest_of(slot, p.crc)))
-            .fold(0, u64::wrapping_add)
+        super::format::as_u32(self.slots.len())
     }
 
     /// Reserves slots for parts. The caller has checked that there is space.
@@ -414,7 +289,7 @@ impl SlotMap {
             let fits = *slot < data_slots && {
                 while self.used() <= *slot {
                     self.free.insert(self.used());
-                    self.pages.push(None);
+                    self.slots.push(None);
                 }
                 let there = self.present(claim.part, *slot);
                 let theirs = self.free.remove(slot) || self.has(claim.part, *slot);
@@ -426,6 +301,8 @@ impl SlotMap {
                     "a journal record refers to a slot that belongs to another chunk"
                 );
                 suspects.add(claim.part.0);
+                // The next checkpoint takes the slot from one of them.
+                self.content(*slot).into_iter().for_each(|((owner, _), _)| suspects.add(owner));
             }
         }
     }
@@ -434,89 +311,54 @@ impl SlotMap {
     #[cfg(test)]
     pub(crate) fn census(&self) -> Vec<(u32, bool, usize)> {
         let mapped = |slot: u32| {
-            let all = self.chunks.values().flat_map(|parts| parts.values()).flatten();
-            all.filter(|m| m.slot == slot).count()
+            let all = self.chunks.values().flat_map(|(_, slots)| slots.iter());
+            all.filter(|(_, held)| *held == slot).count()
         };
         let is_free = |slot| self.free.contains(&slot) || self.free_cooling.contains(&slot);
         (0..self.used()).map(|slot| (slot, is_free(slot), mapped(slot))).collect()
     }
 
-    /// The current content of a slot, as a no-op change.
-    pub(crate) fn unchanged(&self, slot: u32, zone: ZoneId) -> SlotChange {
-        let parts = self.chunks.iter().flat_map(|(chunk, slots)| {
-            let slots = slots.iter().flat_map(|(index, all)| all.iter().map(move |m| (*index, m)));
-            slots.map(move |(index, mapped)| (*chunk, index, mapped))
-        });
-        let owned = parts.into_iter().find(|(_, _, mapped)| mapped.slot == slot);
-        if let Some((chunk, index, mapped)) = owned {
-            return SlotChange { chunk, index, slot, blocks: mapped.blocks.clone() };
-        }
-        // A free slot has no owner, and no chunk has this id.
-        let chunk = ChunkId { volume: VolumeId { zone, uuid: 0 }, index: ChunkIndex(0) };
-        SlotChange { chunk, index: 0, slot, blocks: SlotBlocks::default() }
-    }
-
     /// Applies the result of a completed checkpoint to one slot. Returns `true` if the slot is
     /// empty now; it becomes free only with [`SlotMap::release`].
-    pub(crate) fn install(&mut self, change: SlotChange, page: PageState) -> bool {
-        let SlotChange { chunk, index, slot, blocks } = change;
-        if let Some(to) = self.pages.get_mut(as_usize(u64::from(slot))) {
-            *to = Some(page);
-        }
+    pub(crate) fn install(&mut self, change: &SlotChange) -> bool {
+        let &SlotChange { chunk, index, slot, present, .. } = change;
         let before = self.present((chunk, index), slot);
-        self.defer_reuse(slot, before.without(blocks.present()));
-        let parts = Arc::make_mut(self.chunks.entry(chunk).or_default());
-        let slots = parts.entry(index).or_default();
-        let held = slots.len();
-        slots.retain(|m| m.slot != slot);
-        let emptied = blocks.is_empty();
-        if !emptied {
-            slots.push(MappedSlot { slot, blocks });
-        }
-        let holds = slots.len();
-        if slots.is_empty() {
-            parts.remove(&index);
-        }
-        if parts.is_empty() {
-            self.chunks.remove(&chunk);
-        }
-        self.note_slots((chunk, index), held, holds);
-        emptied
+        self.defer_reuse(slot, before.without(present));
+        self.assign(slot, (!present.is_empty()).then_some(((chunk, index), present)));
+        present.is_empty()
     }
 }
 
-/// How a checkpoint changes one slot. No blocks: the slot is freed.
+/// How a checkpoint changes one slot.
 #[derive(Clone, Debug)]
 pub(crate) struct SlotChange {
     pub(crate) chunk: ChunkId,
     pub(crate) index: u32,
     pub(crate) slot: u32,
-    pub(crate) blocks: SlotBlocks,
+    /// Its blocks afterwards. None: the slot is freed.
+    pub(crate) present: Bits,
+    /// The runs of new blocks, each with its first one.
+    pub(crate) sums: SmallVec<[(u32, Checksums); 1]>,
+    /// The part had this slot before, and loses none of its blocks there.
+    pub(crate) only_adds: bool,
 }
 
 impl SlotChange {
-    /// The map page to be written.
-    pub(crate) fn page(&self, checkpoint: u64) -> MapPage<&SlotBlocks> {
-        let owner = (!self.blocks.is_empty()).then_some((self.chunk, self.index));
-        MapPage { slot: self.slot, checkpoint, owner, blocks: &self.blocks }
+    /// No change yet of a slot that holds `present`. Without blocks it empties the slot.
+    pub(crate) fn new((chunk, index): (ChunkId, u32), slot: u32, present: Bits) -> Self {
+        Self { chunk, index, slot, present, sums: SmallVec::new(), only_adds: !present.is_empty() }
     }
-}
 
-/// Whether the page was never written, or was wiped.
-fn is_blank(page: &[u8]) -> bool {
-    *page == [0; PAGE]
-}
+    pub(crate) fn put(&mut self, range: BlockRange, sums: Checksums) {
+        self.present = self.present.with(Bits::of(range));
+        self.sums.push((range.first, sums));
+    }
 
-/// Contribution of one page to the digest. Slot and CRC are mixed, so that swapped pages are
-/// detected.
-pub(crate) fn digest_of(slot: u32, crc: u32) -> u64 {
-    let both = (u64::from(slot) << 32) | u64::from(crc);
-    both.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
-}
-
-/// The slot of the page with this contribution: the inverse of [`digest_of`].
-pub(crate) const fn slot_of_digest(digest: u64) -> u64 {
-    digest.rotate_right(29).wrapping_mul(0xf1de_83e1_9937_733d) >> 32
+    pub(crate) fn drop_blocks(&mut self, range: BlockRange) {
+        let gone = Bits::of(range);
+        self.only_adds &= !self.present.meets(gone);
+        self.present = self.present.without(gone);
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 
 use ashlar_types::ChunkId;
 
-use super::map::{digest_of, slot_of_digest};
+use super::map_pages::{digest_of, slot_of_digest};
 use super::suspects::Suspects;
 
 /// A page that is neither intact nor blank.

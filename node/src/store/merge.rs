@@ -7,18 +7,17 @@
 
 use std::collections::BTreeSet;
 
-use ashlar_env::disk::{IoBuf, IoOp, RecycledBuf};
-use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
+use ashlar_types::{BlockChecksums, BlockRange, ChunkId};
 
+use super::ReadRequest;
 use super::apply::Applier;
-use super::format::{
-    SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, as_u32, as_u64, as_usize, first_corrupt_block,
-};
-use super::journal_bypass::add_claim;
+use super::format::SLOT_BLOCKS;
+use super::journal_bypass::{Bits, add_claim};
 use super::map::{MappedSlot, SlotChange};
 use super::overlay::BlockContent;
 use super::plan::SlotWork;
-use super::shared::LockedState;
+use super::reader::read_jobs;
+use super::shared::{LockedState, ReadSection};
 
 /// Parts merged by one checkpoint: at most 16 MiB to read and to write.
 const PARTS_MAX: usize = 32;
@@ -56,34 +55,27 @@ impl Applier {
     /// Reads the blocks to be moved; `None` if some of them are damaged.
     fn copies(&mut self, plan: &MergePlan) -> Option<Vec<SlotWork>> {
         let (chunk, index) = plan.part;
-        let mut blocks = plan.into.blocks.clone();
+        let mut change = SlotChange::new(plan.part, plan.into.slot, plan.into.present);
         let (mut writes, mut out) = (Vec::new(), Vec::new());
         for from in &plan.from {
-            let base = u64::from(from.slot) * SLOT_BYTES;
-            for run in runs(&from.blocks) {
-                let buf = RecycledBuf::new(as_usize(u64::from(run.count)) * BLOCK_SIZE);
-                let offset = base + u64::from(run.first) * as_u64(BLOCK_SIZE);
-                let op = IoOp::new(self.shared.data.clone(), offset, IoBuf::Read(buf));
-                let read = self.engine.run(vec![op]).pop()?;
-                let sums: Vec<u32> = run.blocks().filter_map(|b| from.blocks.get(b)).collect();
-                if read.result.is_err()
-                    || first_corrupt_block(&read.buf, sums.iter().copied()).is_some()
-                {
-                    return None;
-                }
-                run.blocks().for_each(|b| blocks.set(b, from.blocks.get(b)));
-                let bytes = read.buf.into_bytes();
-                writes.push((run, BlockContent::Data { sums: sums.into(), bytes }));
+            for run in from.present.runs() {
+                let range = BlockRange::new(index * SLOT_BLOCKS + run.first, run.count);
+                let request = ReadRequest { ticket: 0, chunk, range, status_only: false };
+                let pieces = [(range, ReadSection::on_disk(from.slot, run.first))].into();
+                let job = self.shared.lock().begin_job(request, pieces);
+                let read =
+                    read_jobs(&self.shared, &mut self.engine, vec![job]).pop()?.result.ok()?;
+                let BlockChecksums::Full(sums) = read.sums else {
+                    unreachable!("a run has no holes")
+                };
+                change.put(run, sums.clone());
+                writes.push((run, BlockContent::Data { sums, bytes: read.data }));
             }
-            let change =
-                SlotChange { chunk, index, slot: from.slot, blocks: SlotBlocks::default() };
+            let change = SlotChange::new(plan.part, from.slot, Bits::default());
             out.push(SlotWork { change, writes: Vec::new() });
         }
         writes.sort_by_key(|(range, _)| range.first);
-        out.push(SlotWork {
-            change: SlotChange { chunk, index, slot: plan.into.slot, blocks },
-            writes,
-        });
+        out.push(SlotWork { change, writes });
         Some(out)
     }
 }
@@ -99,21 +91,14 @@ fn plan(state: &mut LockedState, touched: &BTreeSet<(ChunkId, u32)>) -> Vec<Merg
     let mut plans = Vec::new();
     for part in parts {
         let mut from = state.map.get(part.0, part.1).to_vec();
-        from.sort_by_key(|mapped| mapped.blocks.count());
+        from.sort_by_key(|mapped| mapped.present.count());
         let Some(into) = from.pop() else { continue };
         if let Some(applied) = state.periods.front_mut() {
             for mapped in &from {
-                add_claim(&mut applied.claims, into.slot, part, mapped.blocks.present());
+                add_claim(&mut applied.claims, into.slot, part, mapped.present);
             }
         }
         plans.push(MergePlan { part, into, from });
     }
     plans
-}
-
-/// The runs of blocks that are not holes.
-fn runs(blocks: &SlotBlocks) -> Vec<BlockRange> {
-    let all: Vec<(u32, bool)> = (0..SLOT_BLOCKS).map(|b| (b, blocks.get(b).is_some())).collect();
-    let runs = all.chunk_by(|a, b| a.1 == b.1).filter(|run| run.first().is_some_and(|b| b.1));
-    runs.filter_map(|run| Some(BlockRange::new(run.first()?.0, as_u32(run.len())))).collect()
 }

@@ -4,7 +4,7 @@
 //!  append -> queue + overlay (at once readable) -> journal thread: one write, one sync -> Durable
 //!                     |                                   |  when much of the ring or of the memory is used
 //!                     v                                   v
-//!  read  <- overlay, else data file <---- apply thread: data, sync, map, sync, superblock
+//!  read  <- overlay, else data file <---- apply thread: data, sync, table, sync, superblock
 //! ```
 //! Guarantees: a record reported as [`StoreEvent::Durable`] survives any crash; a read sees every
 //! record appended before it and is verified against its checksums; damage leads to an error, never
@@ -27,6 +27,7 @@ mod journal;
 mod journal_bypass;
 mod map;
 mod map_damage;
+mod map_pages;
 mod merge;
 mod open;
 mod overlay;
@@ -41,6 +42,7 @@ mod slabs;
 mod space;
 mod state_files;
 mod suspects;
+mod table;
 mod threads;
 mod verify;
 mod watchdog;
@@ -55,10 +57,11 @@ use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StartNumber, StoreId, ZoneId};
 
 pub use ring_reader::RingReader;
+pub use table::TableStatus;
 pub use threads::Store;
 
 /// Default of [`StoreOptions::checkpoint_bytes`]. It keeps a node with one store below 80 MiB at depth 32. Less would
-/// write more map pages.
+/// cost more syncs.
 pub const CHECKPOINT_BYTES_DEFAULT: u64 = 24 << 20;
 
 /// Default of [`StoreOptions::disk_timeout`]. Linux waits 30 s for a command, then resets the device and tries again.
@@ -81,6 +84,10 @@ pub struct StoreOptions {
     pub disk_timeout: Duration,
     /// The new start number will be higher than this one and than any that the store has seen.
     pub start_above: StartNumber,
+    /// Whether a new store gets a checksum table at once. See [`Store::allow_table`].
+    pub allows_table: bool,
+    /// Memory for pages of that table; 0: by the capacity.
+    pub checksum_cache_bytes: u64,
 }
 
 impl Default for StoreOptions {
@@ -92,6 +99,8 @@ impl Default for StoreOptions {
             engine: EngineChoice::Auto,
             disk_timeout: DISK_TIMEOUT_DEFAULT,
             start_above: StartNumber(0),
+            allows_table: true,
+            checksum_cache_bytes: 0,
         }
     }
 }

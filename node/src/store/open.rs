@@ -7,7 +7,7 @@
 //! superblock, or no checkpoint to start the replay from), its files are renamed and an empty store
 //! with a new id is created; the zone treats it like a replaced disk.
 //!
-//! Files in the folder: `super`, `journal`, `map`, `data`, and those of `state_files.rs`. A new
+//! Files in the folder: `super`, `journal`, `data`, `map` or those of `table.rs`, and those of `state_files.rs`. A new
 //! store's `super` is renamed to its final name last, so a folder without it has no store. If
 //! `data` has content nevertheless, that is damage.
 
@@ -30,12 +30,14 @@ use super::format::{DecodeFailure, JournalSecret, PAGE, SLOT_BYTES, Superblock, 
 use super::journal::{Cursor, Journal, ReplayEnd, ReplayedItem, Replayer, replay, wipe};
 use super::journal_bypass::{Bits, Claims, add_claim, void_claims};
 use super::map::{SlotMap, slots_of};
+use super::map_pages::{MAP, MapPages};
 use super::overlay::Layer;
 use super::reader::StoreReader;
 use super::scan::{JournalScan, groups_from};
 use super::shared::{StoreShared, note_record};
 use super::state_files::{STATE, StateFiles, read_state};
 use super::suspects::Suspects;
+use super::table::{self, FILES, SummaryEnd, TableFiles, TableIndex, TableWriter};
 use super::{OpenError, Owner, Reporter, StoreOptions};
 
 /// A period with several requests of 1 MiB must fit twice. Tests use a smaller journal.
@@ -48,8 +50,9 @@ const LARGE_STATE_BYTES: u64 = 1 << 20;
 const SUPER: &str = "super";
 const SUPER_NEW: &str = "super.new";
 const JOURNAL: &str = "journal";
-const MAP: &str = "map";
 const DATA: &str = "data";
+/// All files but the superblock.
+const CONTENT: [&str; 8] = [JOURNAL, MAP, DATA, STATE[0], STATE[1], FILES[0], FILES[1], FILES[2]];
 
 /// The components of an open store.
 #[derive(Debug)]
@@ -86,18 +89,18 @@ pub(crate) fn open(
 fn move_aside(disk: &dyn Disk, damage: &OpenError) -> Result<(), OpenError> {
     let names = disk.list()?;
     let has = |name: &str| names.iter().any(|n| n == name);
-    const PARTS: [&str; 6] = [JOURNAL, MAP, DATA, STATE[0], STATE[1], SUPER];
+    let parts = || CONTENT.into_iter().chain([SUPER]);
     let aside = |name: &str, number: u32| format!("{name}.damaged-{number}");
     // Choose the same number again after an interruption: files that were already renamed are
     // missing under their old names.
-    let free = |n: &u32| !PARTS.iter().any(|name| has(name) && has(&aside(name, *n)));
+    let free = |n: &u32| !parts().any(|name| has(name) && has(&aside(name, *n)));
     let Some(number) = (1u32..).find(free) else { return Err(damage.clone()) };
     tracing::error!(
         error = %damage, number,
         "the store is damaged; kept its files as *.damaged-{number} and created an empty one; its replicas will \
          be rebuilt; delete the old files when you no longer need them"
     );
-    for name in PARTS.into_iter().filter(|name| has(name)) {
+    for name in parts().filter(|name| has(name)) {
         disk.rename(name, &aside(name, number))?;
     }
     disk.sync_dir()?;
@@ -130,14 +133,12 @@ fn open_found(
     let super_file = disk.open(SUPER, DiskOpenOptions::EXISTING.direct())?;
     let (mut superblock, bad_super) = read_superblock(&*super_file)?;
     check_owner(&superblock, owner)?;
-    let journal_file = part(disk, JOURNAL)?;
-    let map_file = part(disk, MAP)?;
-    let data_file = part(disk, DATA)?;
+    let (journal_file, data_file) = (part(disk, JOURNAL)?, part(disk, DATA)?);
     // The capacity may change with the configuration; below the space in use it only prevents new
     // reservations.
     superblock.capacity_slots = slots(options.capacity_bytes)?;
     let mut suspects = superblock.suspects;
-    let mut map = SlotMap::load(&*map_file, &superblock, &mut suspects)?;
+    let (mut loaded, table) = LoadedMap::read(disk, &mut superblock, options, &mut suspects)?;
 
     let (scanned, outgrown) = read_journal_and_state(disk, &*journal_file, &superblock)
         .map_err(|error| bad_super.explain(error))?;
@@ -152,17 +153,19 @@ fn open_found(
         disk.sync_dir()?;
     }
     replayed.damaged.iter().for_each(|chunk| suspects.add(*chunk));
-    map.set_grown(grown(&*data_file, &*map_file)?);
     let data_slots = u32::try_from(data_file.size()? / SLOT_BYTES).unwrap_or(u32::MAX);
-    map.allocate_replayed_slots(&replayed.claims, data_slots, &mut suspects);
+    loaded.measure(data_slots)?;
+    loaded.map.allocate_replayed_slots(&replayed.claims, data_slots, &mut suspects);
     if end.has_gap {
         suspects.add_gap();
     }
     superblock.suspects = suspects;
-    superblock.map_digest = map.digest();
     superblock.start = superblock.start.max(end.start).max(options.start_above).next();
     write_both_copies(&*super_file, &mut superblock)?;
-    map.wipe_invalid_pages(&*map_file)?;
+    match &mut loaded.pages {
+        Some((file, pages)) => pages.wipe_invalid_pages(&**file)?,
+        None => table::remove(disk, &[MAP])?,
+    }
     wipe(&*journal_file, superblock.journal_bytes, &end.left_over)?;
     bad_journal.wipe(&*journal_file)?;
     ensure_secret(&*super_file, &mut superblock, rng, end.cursor)?;
@@ -170,10 +173,10 @@ fn open_found(
     replayed.end_checkpoint();
     let JournalReplay { mut state, replicas, mut layer, claims, period, .. } = replayed;
     suspects.mark(&mut state);
-    clear_leaked_chunks(&mut layer, &map, &state);
+    clear_leaked_chunks(&mut layer, &loaded.map, &state);
     let journal_bytes = superblock.journal_bytes;
-    let shared =
-        StoreShared::new(data_file, map_file, map, replicas, (layer, claims), journal_bytes);
+    let files = (shared_disk.clone(), data_file);
+    let shared = StoreShared::new(files, loaded, replicas, (layer, claims), journal_bytes);
     // Checkpoint the marks soon: until then a crash would also mark replicas that are created
     // later.
     shared.lock().checkpoint_wanted = suspects.is_open();
@@ -194,12 +197,62 @@ fn open_found(
         super_file,
         superblock,
         state_files: StateFiles::new(shared_disk.clone(), &superblock, outgrown),
+        table,
         begun: 0,
         engine: IoEngine::start(options.engine)?,
         reporter: reporter.clone(),
     };
     let reader = StoreReader { shared: shared.clone(), engine: IoEngine::start(options.engine)? };
     Ok(StoreComponents { shared, committer, applier, reader, state, superblock, new })
+}
+
+/// The map of a store with its checksums, in either format.
+#[derive(Debug)]
+pub(crate) struct LoadedMap {
+    pub(super) map: SlotMap,
+    pub(super) pages: Option<(Arc<dyn DiskFile>, MapPages)>,
+    pub(super) table: TableIndex,
+    pub(super) table_files: Option<TableFiles>,
+}
+
+impl LoadedMap {
+    /// Also updates the digest in the superblock, see [`MapPages::load`].
+    fn read(
+        disk: &dyn Disk,
+        sb: &mut Superblock,
+        options: &StoreOptions,
+        suspects: &mut Suspects,
+    ) -> Result<(Self, Option<TableWriter>), OpenError> {
+        let size = sb.table.unwrap_or_default().size;
+        let mut map = SlotMap::new(sb.capacity_slots, sb.slots_used);
+        let mut table = TableIndex::new(size, options.checksum_cache_bytes, sb.capacity_slots);
+        let (pages, table_files, writer) = if let Some(end) = sb.table {
+            let files = TableFiles::open(size, |name| part(disk, name))?;
+            let writer = table::load(&files, (sb, end), &mut map, &mut table)?;
+            (None, Some(files), Some(writer))
+        } else {
+            let file = part(disk, MAP)?;
+            let pages = MapPages::load(&*file, sb, &mut map, suspects)?;
+            sb.map_digest = pages.digest();
+            (Some((file, pages)), None, None)
+        };
+        map.collect_free();
+        Ok((Self { map, pages, table, table_files }, writer))
+    }
+
+    /// Tells the map for how many slots of the data file the other files have space too.
+    fn measure(&mut self, mut slots: u32) -> Result<(), DiskError> {
+        if let Some((file, _)) = &self.pages {
+            slots = slots.min(u32::try_from(file.size()? / (2 * as_u64(PAGE))).unwrap_or(u32::MAX));
+        }
+        if let Some(files) = self.table_files.as_ref().filter(|_| slots > 0) {
+            // They may have been truncated, or their process killed before it synced their size.
+            files.reserve(slots)?;
+            files.all().try_for_each(|file| file.sync_data())?;
+        }
+        self.map.set_grown(slots);
+        Ok(())
+    }
 }
 
 /// Reads the journal, and the initial state if that is in the state files. The first is I/O-bound and the second
@@ -342,12 +395,6 @@ fn slots(bytes: u64) -> Result<u32, OpenError> {
     u32::try_from(bytes / SLOT_BYTES).ok().filter(|n| *n > 0).ok_or(bad)
 }
 
-/// Number of slots for which both files have space.
-fn grown(data: &dyn DiskFile, map: &dyn DiskFile) -> Result<u32, DiskError> {
-    let slots = (data.size()? / SLOT_BYTES).min(map.size()? / (2 * as_u64(PAGE)));
-    Ok(u32::try_from(slots).unwrap_or(u32::MAX))
-}
-
 /// Creates an empty store.
 fn create(
     disk: &dyn Disk,
@@ -368,14 +415,16 @@ fn create(
         return Err(OpenError::Damaged { what: "superblock", at: 0, why });
     }
     // Left over from an interrupted creation.
-    for name in [JOURNAL, MAP, DATA, STATE[0], STATE[1], SUPER_NEW].into_iter().filter(has) {
+    for name in CONTENT.into_iter().chain([SUPER_NEW]).filter(has) {
         disk.remove(name)?;
     }
     let journal = disk.open(JOURNAL, DiskOpenOptions::CREATE.direct())?;
     journal.preallocate(journal_bytes)?;
     write_zeros(&*journal, 0, journal_bytes)?;
     journal.sync_data()?;
-    disk.open(MAP, DiskOpenOptions::CREATE.direct())?.sync_data()?;
+    for name in if options.allows_table { &FILES[..] } else { &[MAP] } {
+        disk.open(name, DiskOpenOptions::CREATE.direct())?.sync_data()?;
+    }
     disk.open(DATA, DiskOpenOptions::CREATE.direct())?.sync_data()?;
     let superblock = Superblock {
         sequence: 0,
@@ -394,6 +443,7 @@ fn create(
         suspects: Suspects::default(),
         state: None,
         secret: JournalSecret::new(rng, 1),
+        table: options.allows_table.then(SummaryEnd::default),
     };
     let file = disk.open(SUPER_NEW, DiskOpenOptions::CREATE.direct())?;
     for sequence in 0..2 {

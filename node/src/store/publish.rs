@@ -3,7 +3,7 @@
 //! A deleted volume may free a million slots, so the map changes in turns, between which callers get the lock. They see
 //! no difference: the layer hides all blocks that have changed, and the slots of a merged part change in one turn.
 
-use std::iter::{Peekable, Zip};
+use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use ashlar_types::{BlockRange, ChunkId};
@@ -13,31 +13,36 @@ use super::apply::Applier;
 use super::format::SLOT_BLOCKS;
 use super::journal::Mark;
 use super::journal_bypass::Claims;
-use super::map::PageState;
+use super::map_pages::PageState;
 use super::plan::SlotWork;
 use super::shared::LockedState;
+use super::table::Conversion;
 
 /// What a durable checkpoint has not changed in memory yet.
 #[derive(Debug)]
 pub(super) struct Publication {
     mark: Mark,
-    rest: Peekable<Zip<IntoIter<SlotWork>, IntoIter<PageState>>>,
+    rest: Peekable<IntoIter<SlotWork>>,
+    pages: IntoIter<PageState>,
 }
 
 impl Publication {
-    /// `pages` has one for each item of `work`.
+    /// `pages` has one for each item of `work`, if the store has map pages.
     pub(super) fn new(mark: Mark, work: Vec<SlotWork>, pages: Vec<PageState>) -> Self {
-        Self { mark, rest: work.into_iter().zip(pages).peekable() }
+        Self { mark, rest: work.into_iter().peekable(), pages: pages.into_iter() }
     }
 
     /// Changes the slots of up to `parts` parts. Returns whether none is left.
     pub(super) fn install(&mut self, state: &mut LockedState, parts: usize) -> bool {
         let part_of = |work: &SlotWork| (work.change.chunk, work.change.index);
         for _ in 0..parts {
-            let Some(part) = self.rest.peek().map(|(work, _)| part_of(work)) else { break };
-            while let Some((work, page)) = self.rest.next_if(|(work, _)| part_of(work) == part) {
+            let Some(part) = self.rest.peek().map(part_of) else { break };
+            while let Some(work) = self.rest.next_if(|work| part_of(work) == part) {
                 let slot = work.change.slot;
-                if state.map.install(work.change, page) {
+                if let Some(pages) = &mut state.pages {
+                    pages.set(slot, self.pages.next());
+                }
+                if state.map.install(&work.change) {
                     state.release_unless_claimed(slot);
                 }
             }
@@ -49,7 +54,13 @@ impl Publication {
     /// Ends the checkpoint after the last [`Self::install`]: new reservations, one layer less, free space in the journal.
     pub(super) fn finish(self, applier: &Applier) {
         let mut state = applier.shared.lock();
-        debug_assert_eq!(state.map.digest(), applier.superblock.map_digest);
+        debug_assert!(
+            state.pages.as_ref().is_none_or(|it| it.digest() == applier.superblock.map_digest)
+        );
+        let obsolete = state.pages.take_if(|_| applier.superblock.table.is_some());
+        if obsolete.is_some() {
+            state.conversion = Conversion::Done;
+        }
         let applied = state.periods.pop_front();
         let is_idle = applied.as_ref().is_some_and(|period| period.closed_at == Some(state.last));
         state.release_claims(&applied.map_or_else(Claims::new, |period| period.claims));
@@ -65,6 +76,10 @@ impl Publication {
         drop(state);
         applier.shared.journal_wake.notify();
         applier.reporter.report(StoreEvent::Space(space));
+        if let Some(pages) = obsolete {
+            drop(pages);
+            ashlar_env::memory::release_free_pages();
+        }
     }
 }
 

@@ -7,10 +7,12 @@ use ashlar_node_core::LogLine;
 use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange};
 use bytes::Bytes;
+use smallvec::SmallVec;
 
-use super::format::{as_usize, first_corrupt_block};
+use super::format::{PAGE, SLOT_BLOCKS, SLOT_BYTES, as_u32, as_u64, as_usize, first_corrupt_block};
 use super::overlay::BlockContent;
-use super::shared::{ReadSection, ReadSections, StoreShared};
+use super::shared::{LockedState, ReadSection, ReadSections, StoreShared};
+use super::table::{DiskSums, TablePage};
 use crate::log_line::log_line;
 
 use super::{ReadDone, ReadError, ReadRequest};
@@ -27,7 +29,39 @@ pub(crate) struct ReadJob {
     pub(crate) request: ReadRequest,
     pub(crate) pieces: ReadSections,
     /// See `LockedState::reading`.
-    pub(crate) parity: usize,
+    parity: usize,
+    /// The pages of the checksum table that it reads too, each with its content once that is verified.
+    pub(super) pages: SmallVec<[ReadPage; 1]>,
+}
+
+type ReadPage = (TablePage, Option<Box<[u8]>>);
+
+impl LockedState {
+    /// Looks up the checksums of a read, and counts it until [`note_ended`].
+    pub(super) fn begin_job(&mut self, request: ReadRequest, mut pieces: ReadSections) -> ReadJob {
+        let mut pages = SmallVec::new();
+        for (range, piece) in &mut pieces {
+            let ReadSection::Disk { offset, sums: sums @ None } = piece else { continue };
+            let slot = as_u32(as_usize(*offset / SLOT_BYTES));
+            let blocks = BlockRange::new(range.first % SLOT_BLOCKS, range.count);
+            let found = sums.insert(match &self.pages {
+                Some(map) => {
+                    let (front, _) = map.sums(slot).split_at(blocks.end() as usize);
+                    DiskSums::Known(front.split_at(blocks.first as usize).1.into())
+                }
+                None => self.table.sums(slot, blocks),
+            });
+            if let DiskSums::InTable(lookup) = found
+                && !pages.contains(&(lookup.page, None))
+            {
+                pages.push((lookup.page, None));
+            }
+        }
+        if let Some(count) = self.reading.get_mut(self.parity) {
+            *count += 1;
+        }
+        ReadJob { request, pieces, parity: self.parity, pages }
+    }
 }
 
 /// Serves reads from the data file.
@@ -53,34 +87,49 @@ impl StoreReader {
         state.reads.drain(..count.min(BATCH_JOBS_MAX)).collect()
     }
 
-    /// Reads the blocks, verifies them and assembles the results.
-    pub(crate) fn run(&mut self, mut jobs: Vec<ReadJob>) -> Vec<ReadDone> {
-        let mut ops = Vec::new();
-        for (job, tag) in jobs.iter().zip(0u64..) {
-            for (range, piece) in &job.pieces {
-                if let ReadSection::Disk { offset, .. } = piece {
-                    let buf = RecycledBuf::new(as_usize(u64::from(range.count)) * BLOCK_SIZE);
-                    let mut op = IoOp::new(self.shared.data.clone(), *offset, IoBuf::Read(buf));
-                    op.tag = (tag << 32) | u64::from(range.first);
-                    ops.push(op);
-                }
-            }
-        }
-        let mut read = self.engine.run(ops);
-        read.sort_by_key(|op| op.tag);
-        let mut read = read.into_iter();
-        let done = jobs.iter_mut().map(|job| finish(job, &mut read)).collect();
-        note_ended(&self.shared, &jobs);
-        done
+    /// See [`read_jobs`].
+    pub(crate) fn run(&mut self, jobs: Vec<ReadJob>) -> Vec<ReadDone> {
+        read_jobs(&self.shared, &mut self.engine, jobs)
     }
 }
 
+/// Reads the blocks, verifies them and assembles the results.
+pub(super) fn read_jobs(
+    shared: &StoreShared,
+    engine: &mut IoEngine,
+    mut jobs: Vec<ReadJob>,
+) -> Vec<ReadDone> {
+    let mut ops = Vec::new();
+    let mut add = |file, offset, bytes| {
+        let mut op = IoOp::new(Arc::clone(file), offset, IoBuf::Read(RecycledBuf::new(bytes)));
+        op.tag = as_u64(ops.len());
+        ops.push(op);
+    };
+    for job in &jobs {
+        job.pages.iter().for_each(|(page, _)| add(shared.table_file(), page.offset, PAGE));
+        for (range, piece) in &job.pieces {
+            if let ReadSection::Disk { offset, .. } = piece {
+                add(&shared.data, *offset, as_usize(u64::from(range.count)) * BLOCK_SIZE);
+            }
+        }
+    }
+    let mut read = engine.run(ops);
+    read.sort_by_key(|op| op.tag);
+    let mut read = read.into_iter();
+    let done = jobs.iter_mut().map(|job| finish(job, &mut read)).collect();
+    note_ended(shared, &mut jobs);
+    done
+}
+
 /// Records that these jobs no longer use the data file, so that a checkpoint may overwrite their blocks.
-pub(super) fn note_ended(shared: &StoreShared, jobs: &[ReadJob]) {
+pub(super) fn note_ended(shared: &StoreShared, jobs: &mut [ReadJob]) {
     let mut state = shared.lock();
     for job in jobs {
         if let Some(count) = state.reading.get_mut(job.parity) {
             *count -= 1;
+        }
+        for (page, bytes) in job.pages.drain(..).filter_map(|(page, bytes)| Some((page, bytes?))) {
+            state.table.keep(page, bytes, job.request.range.count);
         }
     }
     // The apply thread waits for reads only while it has a checkpoint.
@@ -91,10 +140,13 @@ pub(super) fn note_ended(shared: &StoreShared, jobs: &[ReadJob]) {
     }
 }
 
-/// Completes the pieces of a job with the blocks that were read, which are in the same order.
+/// Completes the pieces of a job with what was read: its pages of the table, then its blocks, each in order.
 pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -> ReadDone {
     let (chunk, ticket) = (job.request.chunk, job.request.ticket);
     let mut failed = None;
+    for ((page, bytes), op) in job.pages.iter_mut().zip(&mut *read) {
+        *bytes = (op.result.is_ok() && page.matches(&op.buf)).then(|| Box::from(&*op.buf));
+    }
     for (range, piece) in &mut job.pieces {
         let ReadSection::Disk { sums, .. } = piece else { continue };
         let Some(op) = read.next() else { break };
@@ -102,14 +154,25 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
             failed = failed.or(Some(ReadError::Disk { chunk, range: *range, cause }));
             continue;
         }
+        let sums = sums.take().and_then(|sums| match sums {
+            DiskSums::Known(sums) => Some(sums),
+            DiskSums::InTable(lookup) => {
+                let (_, bytes) = job.pages.iter().find(|(page, _)| *page == lookup.page)?;
+                Some(lookup.sums(bytes.as_ref()?))
+            }
+        });
+        let Some(sums) = sums else {
+            log_line!(LogLine::Damaged, %chunk, %range, file = "table");
+            failed = failed.or(Some(ReadError::Damaged { chunk, range: *range }));
+            continue;
+        };
         if let Some(bad) = first_corrupt_block(&op.buf, sums.iter().copied()) {
-            let first = range.first + super::format::as_u32(bad);
+            let first = range.first + as_u32(bad);
             let range = BlockRange::new(first, range.end() - first);
             log_line!(LogLine::Damaged, %chunk, %range);
             failed = failed.or(Some(ReadError::Damaged { chunk, range }));
             continue;
         }
-        let sums = sums.clone();
         *piece = ReadSection::Memory(BlockContent::Data { sums, bytes: op.buf.into_bytes() });
     }
     // Freed now, or a batch would hold all of its content twice.

@@ -74,7 +74,10 @@ impl RingReader {
         let now = || Time::from_nanos(self.clock.now_nanos());
         let (began, mut jobs) = (now(), jobs.into_iter());
         if began.as_nanos() >= self.rests_until.load(Ordering::Relaxed) {
-            self.ring().begin(&mut jobs);
+            self.ring().begin(&mut jobs, |job| {
+                let (page, _) = job.pages.first()?;
+                Some((self.shared.table_file().fd()?, page.offset))
+            });
             let ended = now();
             if ended.since(began) >= SUBMIT_STALL_THRESHOLD {
                 self.rests_until.store((ended + REST).as_nanos(), Ordering::Relaxed);
@@ -90,16 +93,16 @@ impl RingReader {
         let ended = self.ring().take();
         let (mut jobs, mut done) = (Vec::new(), Vec::new());
         for (mut job, content) in ended {
-            let Some(content) = content else {
+            let Some((content, page)) = content else {
                 self.pass_to_thread([job]);
                 continue;
             };
-            let read = IoOp::new(self.shared.data.clone(), 0, IoBuf::Read(content));
-            done.push(finish(&mut job, &mut std::iter::once(read)));
+            let op = |buf| IoOp::new(self.shared.data.clone(), 0, IoBuf::Read(buf));
+            done.push(finish(&mut job, &mut page.into_iter().chain([content]).map(op)));
             jobs.push(job);
         }
         if !jobs.is_empty() {
-            note_ended(&self.shared, &jobs);
+            note_ended(&self.shared, &mut jobs);
             self.reporter.report(StoreEvent::Read(done));
         }
     }

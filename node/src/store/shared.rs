@@ -1,14 +1,14 @@
 //! State that the store's threads and callers share, behind one lock that is never held during I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ashlar_env::disk::DiskFile;
+use ashlar_env::disk::{Disk, DiskFile};
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Checksums, ChunkId, ReplicaId};
+use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, ReplicaId};
 use smallvec::SmallVec;
 
 use super::carry::carried_max;
@@ -16,11 +16,14 @@ use super::format::{PAGE, SLOT_BLOCKS, as_u64};
 use super::growth::Growth;
 use super::journal::{Mark, entry_len};
 use super::journal_bypass::{Claims, NewClaim, PLACED_BYTES, QueuedRecord, void_claims};
-use super::map::{MappedSlot, SlotMap, slots_of};
+use super::map::{SlotMap, slots_of};
+use super::map_pages::MapPages;
+use super::open::LoadedMap;
 use super::overlay::{BlockContent, Layer, resolve};
 use super::postpone::has_mapped_holes;
 use super::reader::ReadJob;
 use super::slabs::ContentSlabs;
+use super::table::{Conversion, DiskSums, TableFiles, TableIndex};
 use super::watchdog::DiskWatchdog;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
 use crate::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError, sleep};
@@ -56,7 +59,11 @@ pub(crate) struct StoreShared {
     pub(super) grow_wake: ThreadWaker,
     pub(super) watchdog: DiskWatchdog,
     pub(crate) data: Arc<dyn DiskFile>,
-    pub(crate) map_file: Arc<dyn DiskFile>,
+    pub(super) disk: Arc<dyn Disk>,
+    /// Until the conversion has ended.
+    map_file: Mutex<Option<Arc<dyn DiskFile>>>,
+    /// Since the conversion has begun.
+    pub(super) table_files: OnceLock<TableFiles>,
     /// Size of the queued records, in worst-case journal bytes, at which the newest layer is
     /// closed.
     queue_limit: u64,
@@ -156,6 +163,10 @@ pub(crate) struct LockedState {
     pub(crate) periods: VecDeque<Period>,
     pub(super) slabs: ContentSlabs,
     pub(crate) map: SlotMap,
+    /// The checksums until the store is converted. Then they are in the table.
+    pub(super) pages: Option<MapPages>,
+    pub(super) table: TableIndex,
+    pub(super) conversion: Conversion,
     pub(super) growth: Growth,
     /// Replicas as of the last appended record. A new incarnation starts empty.
     pub(super) replicas: BTreeMap<ChunkId, ReplicaId>,
@@ -209,9 +220,8 @@ fn journal_cost(record: &Record, slots: &[u32]) -> u64 {
 
 impl StoreShared {
     pub(crate) fn new(
-        data: Arc<dyn DiskFile>,
-        map_file: Arc<dyn DiskFile>,
-        map: SlotMap,
+        (disk, data): (Arc<dyn Disk>, Arc<dyn DiskFile>),
+        LoadedMap { map, pages, table, table_files }: LoadedMap,
         replicas: BTreeMap<ChunkId, ReplicaId>,
         (layer, claims): (Layer, Claims),
         journal_bytes: u64,
@@ -220,6 +230,7 @@ impl StoreShared {
         // It is not known any more whether replayed records erased or trimmed anything.
         period.frees = !period.layer.chunks.is_empty();
         period.frees_soon = has_mapped_holes(&period.layer, &map);
+        let (map_file, pages) = pages.unzip();
         let state = LockedState {
             queue: VecDeque::new(),
             queue_bytes: 0,
@@ -233,6 +244,9 @@ impl StoreShared {
             periods: VecDeque::from([period]),
             slabs: ContentSlabs::default(),
             map,
+            conversion: if pages.is_some() { Conversion::Forbidden } else { Conversion::Done },
+            pages,
+            table,
             growth: Growth::default(),
             replicas,
             job: None,
@@ -263,7 +277,9 @@ impl StoreShared {
             grow_wake: ThreadWaker::default(),
             watchdog: DiskWatchdog::default(),
             data,
-            map_file,
+            disk,
+            map_file: Mutex::new(map_file),
+            table_files: table_files.map_or_else(OnceLock::new, OnceLock::from),
             queue_limit: journal_bytes / 4,
         }
     }
@@ -271,6 +287,16 @@ impl StoreShared {
     pub(crate) fn lock(&self) -> MutexGuard<'_, LockedState> {
         // A panic while the lock is held aborts the process (`env::task`).
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn map_file(&self) -> MutexGuard<'_, Option<Arc<dyn DiskFile>>> {
+        self.map_file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The file of the checksum table, for a read that needs it.
+    pub(super) fn table_file(&self) -> &Arc<dyn DiskFile> {
+        let Some(files) = self.table_files.get() else { unreachable!("the store has no table") };
+        &files.table
     }
 
     /// Does work that grows with the store, without keeping the lock from callers for long. `turn` handles up to so many
@@ -384,11 +410,7 @@ impl StoreShared {
         }
         state.locate(request.chunk, request.range, &mut pieces);
         if pieces.iter().any(|(_, piece)| matches!(piece, ReadSection::Disk { .. })) {
-            let parity = state.parity;
-            if let Some(count) = state.reading.get_mut(parity) {
-                *count += 1;
-            }
-            return ResolvedRead::Disk(ReadJob { request, pieces, parity });
+            return ResolvedRead::Disk(state.begin_job(request, pieces));
         }
         ResolvedRead::Memory(super::reader::assemble(request.range, &pieces))
     }
@@ -406,8 +428,9 @@ pub(crate) enum ResolvedRead {
 pub(crate) enum ReadSection {
     /// The content is in memory.
     Memory(BlockContent),
-    /// The content is at `offset` of the data file; one checksum per block.
-    Disk { offset: u64, sums: Checksums },
+    /// The content is at `offset` of the data file; one checksum per block. Those of mapped blocks are looked up
+    /// only for a job: a status query needs none.
+    Disk { offset: u64, sums: Option<DiskSums> },
 }
 
 /// The sections of a read, in order. Most reads have one.
@@ -418,6 +441,12 @@ impl ReadSection {
         matches!(self, Self::Memory(BlockContent::Hole))
     }
 
+    /// Mapped blocks of a slot, from `first` on.
+    pub(super) fn on_disk(slot: u32, first: u32) -> Self {
+        let block = u64::from(slot) * u64::from(SLOT_BLOCKS) + u64::from(first);
+        Self::Disk { offset: block * as_u64(BLOCK_SIZE), sums: None }
+    }
+
     /// Where to read the content of a layer.
     fn of(content: BlockContent) -> Self {
         match content {
@@ -425,7 +454,7 @@ impl ReadSection {
                 Self::Memory(BlockContent::Data { sums, bytes })
             }
             BlockContent::Placed { sums, at, bytes: None } => {
-                Self::Disk { offset: at * as_u64(BLOCK_SIZE), sums }
+                Self::Disk { offset: at * as_u64(BLOCK_SIZE), sums: Some(DiskSums::Known(sums)) }
             }
             content @ (BlockContent::Hole | BlockContent::Data { .. }) => Self::Memory(content),
         }
@@ -553,7 +582,7 @@ impl LockedState {
     fn locate_on_disk(&self, chunk: ChunkId, range: BlockRange, out: &mut ReadSections) {
         for (index, part) in slots_of(range) {
             let mapped = self.map.get(chunk, index);
-            let holder = |block| mapped.iter().position(|m| m.blocks.get(block).is_some());
+            let holder = |block| mapped.iter().position(|m| m.present.has(block));
             let mut first = part.first;
             while first < part.end() {
                 let held_by = holder(first);
@@ -562,11 +591,7 @@ impl LockedState {
                 let end = rest.find(|block| holder(*block) != held_by).unwrap_or(part.end());
                 let run = BlockRange::new(first, end - first);
                 let piece = match held_by.and_then(|nth| mapped.get(nth)) {
-                    Some(MappedSlot { slot, blocks }) => {
-                        let block = u64::from(*slot) * u64::from(SLOT_BLOCKS) + u64::from(first);
-                        let offset = block * as_u64(BLOCK_SIZE);
-                        ReadSection::Disk { offset, sums: blocks.sums(run) }
-                    }
+                    Some(mapped) => ReadSection::on_disk(mapped.slot, first),
                     None => ReadSection::Memory(BlockContent::Hole),
                 };
                 out.push((BlockRange::new(index * SLOT_BLOCKS + first, run.count), piece));

@@ -115,8 +115,7 @@ impl LockedState {
     fn lent(&self) -> u32 {
         let claims = self.periods.iter().flat_map(|period| &period.claims);
         let lent = claims.filter(|(slot, claim)| {
-            !self.map.get(claim.part.0, claim.part.1).is_empty()
-                && !self.map.has(claim.part, **slot)
+            self.map.has_slot(claim.part.0, claim.part.1) && !self.map.has(claim.part, **slot)
         });
         as_u32(lent.count())
     }
@@ -132,8 +131,8 @@ impl LockedState {
         waits
     }
 
-    /// Requests the checkpoint that frees erased and trimmed data; `false` if there is nothing to
-    /// free.
+    /// Requests the checkpoint that frees erased and trimmed data, or continues the table's work; `false` if none is
+    /// needed.
     pub(crate) fn release_space(&mut self) -> bool {
         let short = self.growth.failed && self.map.lacks(1);
         // Content that was carried over gets a slot.
@@ -143,7 +142,7 @@ impl LockedState {
         let is_quiet = std::mem::replace(&mut self.last_at_reclaim, self.last) == self.last;
         let plenty = !self.growth.failed && self.map.free_space() > self.map.capacity() / 8;
         let frees = (is_quiet || !plenty) && self.periods.back().is_some_and(|p| p.frees);
-        let any = settles || merges || frees || self.is_freeing_due();
+        let any = settles || merges || frees || self.is_freeing_due() || self.table_has_work();
         self.checkpoint_wanted |= any;
         any
     }

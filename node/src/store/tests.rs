@@ -1,6 +1,7 @@
 //! Tests of the whole store, run step by step over the in-memory disk.
 
 mod at_once;
+mod convert;
 mod crash;
 mod damage;
 mod faults;
@@ -13,9 +14,12 @@ mod points;
 mod postponed;
 mod random;
 mod running;
+mod scale;
 mod stored;
+mod table;
 mod turns;
 mod unreadable;
+mod with_map;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -50,6 +54,9 @@ pub(super) const SMALL: StoreOptions = StoreOptions {
     engine: EngineChoice::Threads,
     disk_timeout: DISK_TIMEOUT_DEFAULT,
     start_above: StartNumber(0),
+    allows_table: true,
+    // One of the three pages that most tests use.
+    checksum_cache_bytes: 4096,
 };
 
 pub(super) fn owner() -> Owner {
@@ -143,8 +150,11 @@ impl Model {
     }
 }
 
-/// An open store without its threads.
-struct Rig {
+/// `with_map.rs` runs suites again with the other format.
+type Rig = RigOf<true>;
+
+/// An open store without its threads. `TABLE` is the format of a new one.
+struct RigOf<const TABLE: bool> {
     parts: StoreComponents,
     events: Arc<Mutex<Vec<StoreEvent>>>,
     next: u64,
@@ -158,12 +168,16 @@ fn handle(disk: &MemDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
-impl Rig {
+impl<const TABLE: bool> RigOf<TABLE> {
+    /// The files that say what the slots hold.
+    const MAP_FILES: &[&str] = if TABLE { &super::table::FILES } else { &["map"] };
+
     fn try_open(disk: &MemDisk, options: &StoreOptions) -> Result<Self, OpenError> {
         let events = Arc::new(Mutex::new(Vec::new()));
         let sink = events.clone();
         let reporter = Reporter(Arc::new(move |e| sink.lock().unwrap().push(e)));
         let mut rng = SeededRng::new(1);
+        let options = &StoreOptions { allows_table: TABLE, ..*options };
         let parts = open::open(&handle(disk), options, owner(), &mut rng, &reporter)?;
         Ok(Self { parts, events, next: 1, waiting: None, publishing: None })
     }
@@ -289,6 +303,20 @@ impl Rig {
         self.settle()?;
         self.parts.shared.lock().checkpoint_wanted = true;
         self.settle()
+    }
+
+    /// Takes a conversion or a renewal of the table one step further, like the threads. Returns whether there was one.
+    fn tend_table(&mut self) -> Result<bool, StoreFailure> {
+        self.parts.shared.tend_conversion()?;
+        let has_work = self.parts.shared.lock().table_has_work();
+        self.parts.shared.lock().checkpoint_wanted |= has_work;
+        self.settle().map(|()| has_work)
+    }
+
+    fn convert(&mut self) -> Result<(), StoreFailure> {
+        self.parts.shared.lock().allow_table();
+        while self.tend_table()? {}
+        Ok(())
     }
 
     fn durable(&self) -> u64 {

@@ -1,5 +1,6 @@
 //! The handle of a running store, and its threads.
 
+use ashlar_types::{BlockRange, ChunkId};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use super::open::{self, StoreComponents};
 use super::reader::StoreReader;
 use super::ring_reader::RingReader;
 use super::shared::{ApplyJob, GROUP_DELAY_MAX, ResolvedRead, StoreShared};
+use super::table::TableStatus;
 use super::{
     Events, NoSpace, NumberedRecord, OpenError, OpenedStore, Owner, ReadDone, ReadRequest,
     Reporter, StoreEvent, StoreFailure, StoreOptions, StoreUsage,
@@ -241,6 +243,23 @@ impl Store {
             state.checkpoint_wanted = true;
             self.shared.journal_wake.notify();
         }
+    }
+
+    /// Lets the store convert itself to the checksum table, after which no earlier release can open it. It proceeds
+    /// with each call of [`Store::release_space`].
+    pub fn allow_table(&self) {
+        self.shared.lock().allow_table();
+    }
+
+    /// The state of its checksum table.
+    #[must_use]
+    pub fn table_status(&self) -> TableStatus {
+        self.shared.lock().table_status()
+    }
+
+    /// The blocks whose checksums it has found lost since the last call.
+    pub(crate) fn take_damaged(&self) -> Vec<(ChunkId, BlockRange)> {
+        std::mem::take(&mut self.shared.lock().table.lost)
     }
 
     /// Reserves this many slots for writes that already have a position when the file system fills up.

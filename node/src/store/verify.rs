@@ -1,17 +1,16 @@
-//! Verifies the store's metadata once per scrub cycle: the current map page of every slot, both copies of the
+//! Verifies the store's metadata once per scrub cycle: the checksum table or the map pages, both copies of the
 //! superblock, and indirectly the journal.
 //!
 //! The map in memory holds the intact content of all pages. A damaged page is therefore rewritten in place with its
 //! original bytes, and an interruption leaves it no worse. The live part of the journal is not read while the process
 //! runs; instead a checkpoint at the end of each verification makes it obsolete. The same applies to the replica state,
-//! in the journal or in the state files.
+//! in the journal or in the state files, and to the summaries of the table.
 
 use ashlar_env::disk::AlignedBuf;
 
 use super::StoreFailure;
 use super::apply::{Applier, write_superblock};
-use super::bad_sectors::BadSectors;
-use super::format::{MapPage, PAGE, Superblock, as_u64, as_usize};
+use super::format::{PAGE, Superblock, as_u64};
 
 /// Number of slots whose pages are read at once (4 MiB).
 const SLOTS_PER_READ: u32 = 512;
@@ -24,9 +23,12 @@ impl Applier {
             let Some(from) = state.verify_at else { return Ok(()) };
             (from, state.map.used())
         };
-        let to = from.saturating_add(SLOTS_PER_READ).min(used);
-        if from < to {
-            self.verify_pages(from, to)?;
+        let mut to = used;
+        if let Some(file) = self.current_map().filter(|_| from < used) {
+            to = from.saturating_add(SLOTS_PER_READ).min(used);
+            self.verify_pages(&*file, from, to)?;
+        } else if let Some(table) = &mut self.table {
+            table.renew(&mut self.shared.lock().table);
         }
         let done = to >= used;
         if done {
@@ -38,43 +40,6 @@ impl Applier {
         state.checkpoint_wanted |= done;
         drop(state);
         self.shared.journal_wake.notify();
-        Ok(())
-    }
-
-    /// Rewrites damaged current pages of the slots in `from..to`, and wipes other unreadable ones. No checkpoint runs
-    /// meanwhile, because this thread also does those.
-    fn verify_pages(&self, from: u32, to: u32) -> Result<(), StoreFailure> {
-        let file = &self.shared.map_file;
-        let mut pages = AlignedBuf::zeroed(as_usize(u64::from(to - from)) * 2 * PAGE);
-        let mut unreadable = BadSectors::default();
-        let read = unreadable.read(&**file, &mut pages, u64::from(from) * 2 * as_u64(PAGE));
-        let mut written = false;
-        for (pair, slot) in pages.chunks(2 * PAGE).zip(from..to) {
-            let Some(current) = self.shared.lock().map.page(slot) else { continue };
-            let place = (u64::from(slot) * 2 + u64::from(current.copy)) * as_u64(PAGE);
-            unreadable.forget(place);
-            let page = pair.chunks(PAGE).nth(usize::from(current.copy)).unwrap_or_default();
-            let found = MapPage::decode(page, self.superblock.store);
-            let intact = found.is_some_and(|(page, crc)| page.slot == slot && crc == current.crc);
-            if read.is_ok() && intact {
-                continue;
-            }
-            let change = self.shared.lock().map.unchanged(slot, self.superblock.zone);
-            let mut page = AlignedBuf::zeroed(PAGE);
-            if change.page(current.checkpoint).encode(self.superblock.store, &mut page)
-                != current.crc
-            {
-                tracing::error!(slot, "cannot repair a damaged page of the store's map");
-                continue;
-            }
-            tracing::warn!(slot, "repairing a damaged page of the store's map");
-            file.write_at(&page, place)?;
-            written = true;
-        }
-        if written {
-            file.sync_data()?;
-        }
-        unreadable.wipe(&**file)?;
         Ok(())
     }
 

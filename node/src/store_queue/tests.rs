@@ -72,6 +72,8 @@ impl Rig {
             engine: EngineChoice::Threads,
             disk_timeout: Duration::from_secs(600),
             start_above: StartNumber(0),
+            allows_table: true,
+            checksum_cache_bytes: 0,
         };
         let ((sender, events), owner) =
             (mpsc::channel(), Owner { zone: chunk().volume.zone, node: NodeId(1) });

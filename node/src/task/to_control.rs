@@ -10,6 +10,7 @@ use ashlar_proto::v1;
 use ashlar_types::message::cluster::{
     Change, ControlUp, Heartbeat, HeldConfig, Proposal, Relayed, ReplicaReport,
 };
+use ashlar_types::message::layers::LayerReport;
 use ashlar_types::message::sealed::{SealedBytes, SealedRelay};
 use ashlar_types::{ChunkId, NodeId, ReplicaId, StartNumber, StoreId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,6 +30,9 @@ pub(super) struct ToControl {
     stream: Option<PollSender<v1::NodeUp>>,
     waiting: PendingReports,
     sealed: PendingSealed,
+    layers: BTreeMap<ChunkId, LayerReport>,
+    /// They alternate with all other messages.
+    layers_have_turn: bool,
     /// Woken when a pending message can be sent: call [`Self::flush`] then.
     waker: Waker,
     /// The requests of clients so far, for heartbeats.
@@ -44,6 +48,8 @@ impl ToControl {
             stream: None,
             waiting: PendingReports::default(),
             sealed: PendingSealed::default(),
+            layers: BTreeMap::new(),
+            layers_have_turn: false,
             waker,
             io: IoCounts::default(),
             survey: None,
@@ -65,6 +71,7 @@ impl ToControl {
     pub(super) fn close(&mut self) {
         (self.stream, self.waiting) = (None, PendingReports::default());
         self.sealed = PendingSealed::default();
+        self.layers.clear();
     }
 
     /// Sends a message, or queues it until the stream has capacity. Without a stream it is dropped: the core resends
@@ -84,10 +91,18 @@ impl ToControl {
         }
     }
 
+    /// The same for reports about layers.
+    pub(super) fn enqueue_layers(&mut self, reports: Vec<LayerReport>) {
+        if self.stream.is_some() {
+            self.layers.extend(reports.into_iter().map(|report| (report.chunk, report)));
+            self.flush();
+        }
+    }
+
     /// Sends as many pending messages as fit the stream.
     pub(super) fn flush(&mut self) {
         while let Some(stream) = &mut self.stream
-            && !(self.waiting.is_empty() && self.sealed.is_empty())
+            && !(self.waiting.is_empty() && self.sealed.is_empty() && self.layers.is_empty())
         {
             let Poll::Ready(room) = stream.poll_reserve(&mut Context::from_waker(&self.waker))
             else {
@@ -95,6 +110,18 @@ impl ToControl {
             };
             if room.is_err() {
                 return self.close();
+            }
+            self.layers_have_turn = !self.layers_have_turn && !self.layers.is_empty();
+            if self.layers_have_turn {
+                let layers = take_message_batch(&mut self.layers)
+                    .iter()
+                    .map(ashlar_types::codec::encode)
+                    .collect();
+                let reports = v1::ReplicaReports { layers, ..Default::default() };
+                drop(stream.send_item(v1::NodeUp {
+                    message: Some(v1::node_up::Message::Replicas(reports)),
+                }));
+                continue;
             }
             self.sealed.has_turn = !self.sealed.has_turn || self.waiting.is_empty();
             if self.sealed.has_turn

@@ -73,7 +73,7 @@ impl From<&ControlUp> for v1::NodeUp {
             ControlUp::Heartbeat(beat) => Message::Heartbeat(beat.into()),
             ControlUp::Replicas(reports) => Message::Replicas(v1::ReplicaReports {
                 reports: reports.iter().map(Into::into).collect(),
-                descriptors: Vec::new(),
+                ..Default::default()
             }),
             ControlUp::Propose(proposals) => Message::Propose(v1::Proposals {
                 proposals: proposals.iter().map(Into::into).collect(),

@@ -1,5 +1,7 @@
 //! Reads a cut from its views, and keeps them alive meanwhile.
 
+mod layers;
+
 use super::ANSWER_WITHIN;
 use super::connection::NodeCallError;
 use super::links::ZoneLinks;
@@ -10,6 +12,7 @@ use ashlar_client_core::cut::{ChunkGrade, ChunkReadPlan, CutBasis};
 use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
+use ashlar_types::layers::Lanes;
 use ashlar_types::limit::{IO_BLOCKS_MAX, IO_BYTES_MAX};
 use ashlar_types::message::cut::{
     CUT_EXPIRES_AFTER, CutBody, CutId, CutRefusal, RELAYED_BLOCKS_MAX, ViewNeed,
@@ -88,6 +91,17 @@ impl Drop for OpenViews {
     }
 }
 
+/// What is needed to read layered chunks.
+#[derive(Debug, Default)]
+pub(super) struct ViewedLayers {
+    /// The replicas that have layers, with their widths.
+    pub(super) widths: BTreeMap<(NodeId, ChunkIndex), (Lanes, u32)>,
+    /// The local snapshot to read, instead of the head.
+    pub(super) snapshot: Option<u64>,
+    /// Of a linked clone: its parent and snapshot.
+    pub(super) base: Option<(VolumeId, u64)>,
+}
+
 /// The views of one volume.
 pub(super) struct VolumeViews {
     views: Arc<OpenViews>,
@@ -96,6 +110,8 @@ pub(super) struct VolumeViews {
     has_parent: bool,
     chunks: Vec<ChunkReadPlan>,
     opened: Mutex<BTreeMap<ChunkIndex, OpenedChunk>>,
+    layers: ViewedLayers,
+    base: tokio::sync::OnceCell<Box<Self>>,
     pub(super) unreadable: Arc<UnreadableBlocks>,
 }
 
@@ -105,6 +121,8 @@ struct OpenedChunk {
     tried: Vec<NodeId>,
     /// Why they were given up.
     errors: BTreeMap<NodeId, String>,
+    /// If the view that is being read has layers.
+    layout: Option<Arc<layers::ChunkLayout>>,
 }
 
 /// The bytes of a volume that blocks of the chunk at `start` cover.
@@ -118,9 +136,10 @@ impl VolumeViews {
         (volume, geometry): (VolumeId, Geometry),
         has_parent: bool,
         chunks: Vec<ChunkReadPlan>,
+        layers: ViewedLayers,
     ) -> Self {
-        let (opened, unreadable) = Default::default();
-        Self { views, volume, geometry, has_parent, chunks, opened, unreadable }
+        let (opened, unreadable, base) = Default::default();
+        Self { views, volume, geometry, has_parent, chunks, opened, layers, base, unreadable }
     }
 
     /// Tells a node what is needed of its views. If that fails, they only preserve and list more.
@@ -175,7 +194,7 @@ impl VolumeViews {
     async fn candidates(&self, chunk: u64) -> Result<Vec<CandidateRange>, SnapshotError> {
         let (index, plan) = self.plan(chunk)?;
         let runs = loop {
-            if plan.grade == ChunkGrade::Missing {
+            if plan.grade == ChunkGrade::Missing && self.layers.snapshot.is_none() {
                 break vec![(BlockRange::new(0, self.geometry.chunk_blocks()), true)];
             }
             let node = self.next_view(index, plan);
@@ -183,7 +202,19 @@ impl VolumeViews {
                 break Vec::new();
             }
             let node = node.ok_or_else(|| self.lost(index, None))?;
-            match self.list(node, ChunkId { volume: self.volume, index }).await {
+            let (id, mut layout) = (ChunkId { volume: self.volume, index }, None);
+            let runs = match self.layers.widths.get(&(node, index)) {
+                Some(lanes) => match self.layout(node, id, *lanes).await {
+                    Ok(found) => Ok(layout.insert(self.open_base(chunk, found).await?).runs()),
+                    Err(error) => Err(error),
+                },
+                None if self.layers.snapshot.is_some() => {
+                    Err(NodeCallError::Refused(CutRefusal::Unreadable))
+                }
+                None => self.list(node, id, BlockRange::new(0, self.geometry.chunk_blocks())).await,
+            };
+            self.opened().entry(index).or_default().layout = layout;
+            match runs {
                 Ok(runs) => break runs,
                 Err(error) => {
                     tracing::debug!(error = %self.lost(index, Some((node, error))), "a view is lost")
@@ -204,8 +235,9 @@ impl VolumeViews {
         &self,
         node: NodeId,
         chunk: ChunkId,
+        lane: BlockRange,
     ) -> Result<Vec<(BlockRange, bool)>, NodeCallError> {
-        let (mut all, mut next) = (Vec::<(BlockRange, bool)>::new(), Some(0));
+        let (mut all, mut next) = (Vec::<(BlockRange, bool)>::new(), Some(lane.first));
         while let Some(from) = next {
             let CutBody::Listed { runs, next: rest } =
                 self.views.read(node, CutBody::List { chunk, from }).await?
@@ -213,8 +245,8 @@ impl VolumeViews {
                 return Err(NodeCallError::Unexpected);
             };
             for (run, is_hole) in runs {
-                let end = all.last().map_or(0, |(last, _)| last.end());
-                if run.count == 0 || run.first < end || run.end() > self.geometry.chunk_blocks() {
+                let end = all.last().map_or(lane.first, |(last, _)| last.end());
+                if run.count == 0 || run.first < end || run.end() > lane.end() {
                     return Err(NodeCallError::Unexpected);
                 }
                 match all.last_mut() {
@@ -251,15 +283,27 @@ impl VolumeViews {
         };
         let (chunk, blocks) =
             (ChunkId { volume: self.volume, index }, BlockRange::new(first, count));
+        let layout = self.opened().get(&index).and_then(|opened| opened.layout.clone());
+        let view = (node, tried.len() == plan.views.len());
+        match layout {
+            Some(layout) => self.read_layers(view, chunk, &layout, blocks).await,
+            None => self.read_view(view, chunk, blocks).await,
+        }
+    }
+
+    async fn read_view(
+        &self,
+        (node, is_last): (NodeId, bool),
+        chunk: ChunkId,
+        blocks: BlockRange,
+    ) -> Result<Bytes, SnapshotError> {
         let read = match self.read_blocks(node, chunk, blocks).await {
-            Err(NodeCallError::Refused(CutRefusal::Unreadable))
-                if tried.len() == plan.views.len() =>
-            {
+            Err(NodeCallError::Refused(CutRefusal::Unreadable)) if is_last => {
                 self.read_around_damage(node, chunk, blocks).await
             }
             read => read.map(|parts| flatten(&parts)),
         };
-        read.map_err(|error| self.lost(index, Some((node, error))))
+        read.map_err(|error| self.lost(chunk.index, Some((node, error))))
     }
 
     /// Reads block by block, with zeros for those that may be given up.
@@ -276,7 +320,8 @@ impl VolumeViews {
                 Err(error @ NodeCallError::Refused(CutRefusal::Unreadable)) => {
                     // A view that is lost as a whole refuses with the same word, but a list too. A new cut mends that.
                     self.views.read(node, CutBody::List { chunk, from: block.first }).await?;
-                    if !self.unreadable.give_up(bytes_of(start, block).start) {
+                    let seen = Lanes { visible: self.geometry.chunk_blocks() }.seen(block);
+                    if !self.unreadable.give_up(bytes_of(start, seen).start) {
                         return Err(error);
                     }
                     all.put_bytes(0, BLOCK_SIZE);
@@ -341,6 +386,8 @@ impl UploadSource for VolumeViews {
         else {
             return;
         };
+        self.opened().entry(index).and_modify(|opened| opened.layout = None);
+        self.base.get().inspect(|base| base.close(chunk));
         for view in &plan.views {
             let views = vec![(index, ViewNeed::Nothing)];
             self.views.tell(view.basis.source, CutBody::Narrow { volume: self.volume, views });

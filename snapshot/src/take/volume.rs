@@ -123,6 +123,7 @@ impl<'a> GroupMember<'a> {
             chunk_bytes,
             limits: self.volume.limits,
             error_after_millis: self.volume.error_after_millis,
+            drive_class: self.volume.drive_class.clone(),
             volume_schedules: self.volume.schedules.clone(),
             size_bytes: reader.manifest.size,
             changed_bytes,

@@ -67,7 +67,7 @@ pub(super) fn spares(plan: &LeaderPlan) -> usize {
 }
 
 /// The LSN of a learner that has caught up, as far as the control plane can verify.
-fn filled(config: &ChunkConfig) -> Lsn {
+pub(super) fn filled(config: &ChunkConfig) -> Lsn {
     Lsn { term: Term { elected: config.elected, ..FILLED.term }, ..FILLED }
 }
 

@@ -383,6 +383,8 @@ fn the_repository_is_written_as_version_21_has_it() {
 fn descriptors_and_adoptions_are_written_as_version_22_has_them() {
     use ashlar_controlplane_core::state::rescue::{adopt::FoundVolume, descriptor::*};
     let descriptor = VolumeDescriptor {
+        class: String::new(),
+        layers: None,
         name: "n".into(),
         size_bytes: 2,
         growing_to_bytes: 3,
@@ -540,5 +542,35 @@ fn crashes_and_cells_keep_their_bytes() {
         "1b000900000000000000330f0000000a016112001a060a01701201622001",
         27,
         ZoneAction::ChangeCells { change },
+    );
+}
+
+#[test]
+fn labels_keep_their_bytes() {
+    use ashlar_controlplane_core::state::labels::NodeLabels;
+    let labels = NodeLabels { host: "h".into(), class: "c".into() };
+    holds(
+        "1c0009000000000000003407000000060000000a0168120163",
+        28,
+        ZoneAction::LabelNode { node: NodeId(7), labels },
+    );
+    let change = ashlar_controlplane_core::state::modify::VolumeChange {
+        class: Some("c".into()),
+        ..Default::default()
+    };
+    assert_eq!(ashlar_types::codec::encode(&change), b"\x03\0\0\0\x3a\x01c");
+}
+
+#[test]
+fn layers_keep_their_bytes() {
+    use ashlar_controlplane_core::state::layers::LayerChange;
+    let change =
+        LayerChange { event: 1, number: 2, name: "n".into(), revert_to: Some(3), total_bytes: 4 };
+    let action = ZoneAction::ChangeLayers { token: None, volumes: Vec::new(), change };
+    holds("1d0009000000000000003700000000000b000000080110021a016e20032804", 29, action);
+    let table = ashlar_types::layers::LayerTable::read(&[], true).unwrap().block();
+    assert!(
+        table
+            .starts_with(b"\x01\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\x01\x01\0\0\0\0\0\0\0\x01\x01\0\0")
     );
 }

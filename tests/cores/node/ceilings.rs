@@ -2,7 +2,7 @@
 
 use crate::zone::node::*;
 use ashlar_node_core::{NodeInput, NodeTiming};
-use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason};
+use ashlar_types::message::cluster::{Change, ControlDown, PeerAddress, RemovalReason};
 use ashlar_types::message::data::{DataMessage, History, Network, RequestFence};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch,
@@ -83,6 +83,29 @@ fn data_takes_four_fifths_of_a_network_and_no_more_in_any_second() {
     assert!(most <= 8_000_000, "{most} bytes in a second");
     let all: usize = left.iter().map(|(_, bytes)| bytes).sum();
     assert!(all >= 21_000_000, "{all} bytes in three seconds, although more waits");
+}
+
+#[test]
+fn the_nodes_of_a_host_share_its_ceiling_as_drives_come_and_go() {
+    TIMING.set(Some(NodeTiming {
+        primary_bytes_per_second: CAPACITY,
+        shares_networks: true,
+        ..NodeTiming::default()
+    }));
+    let mut node = serving(config(1));
+    write_many(&mut node, 600);
+    for drives in [4, 12, 2] {
+        // Four hosts.
+        let peer = |number: u32| PeerAddress {
+            node: NodeId(number),
+            store: replica(number).store,
+            primary_address: format!("10.1.0.{}:{number}", number % 4),
+            replication_address: format!("10.2.0.{number}:1"),
+        };
+        node.feed(order(ControlDown::Peers((1..=4 * drives).map(peer).collect())));
+        let of_host = bytes(&ticks(&mut node, 20)) * drives as usize;
+        assert!((5_000_000..=8_000_000).contains(&of_host), "{drives} drives send {of_host} bytes");
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod large_trims;
 mod late_messages;
 mod late_reads;
 mod leases;
+mod monitored;
 mod openings;
 mod orders;
 mod overflow;

@@ -100,6 +100,23 @@ fn an_idle_node_reads_everything_once_in_a_cycle_and_then_rests() {
 }
 
 #[test]
+fn blocks_that_the_store_expects_to_be_damaged_are_read_at_the_pace_of_repairs() {
+    scrub_at(0, Duration::from_secs(60));
+    let mut node = serving(large(1));
+    node.feed(NodeInput::Damaged {
+        store: StoreId(1),
+        chunk: chunk(),
+        range: BlockRange::new(0, 256),
+    });
+    for expected in [vec![BlockRange::new(0, 64)], vec![BlockRange::new(64, 64)], vec![]] {
+        node.tick_after(millis(250));
+        assert_eq!(asked(&node), expected);
+        answer(&mut node, Some(0));
+        assert_eq!(asked(&node), []);
+    }
+}
+
+#[test]
 fn a_replica_that_was_not_in_use_at_its_turn_is_read_once_it_is() {
     scrub_at(MIB, Duration::from_secs(60));
     let [learning, _] = without_2_in_sync();

@@ -210,7 +210,8 @@ impl TestNode {
                 }
                 NodeEffect::Snapshot(effect) => self.snapshots.push((self.journal.len(), effect)),
                 NodeEffect::Control(_) => {}
-                NodeEffect::VolumeLeft(_) | NodeEffect::RelayedOrder(_) => {}
+                NodeEffect::VolumeLeft(_) | NodeEffect::Layers(_) | NodeEffect::RelayedOrder(_) => {
+                }
                 NodeEffect::Alarm(alarm) => self.alarms.push(alarm),
             }
         }

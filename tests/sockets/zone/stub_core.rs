@@ -119,6 +119,7 @@ impl<'a> StubCore<'a> {
             }
             ControlEvent::KnownPeers(_)
             | ControlEvent::VolumeLimits(_)
+            | ControlEvent::Layers(_)
             | ControlEvent::ForPeer(..) => {}
         }
     }

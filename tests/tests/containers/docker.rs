@@ -86,6 +86,15 @@ fn a_docker_volume_stays_mounted_for_its_last_user_and_keeps_its_data() {
     plugin.docker("Mount", &by("b"));
     plugin.docker("Unmount", &by("b"));
     write(&file, "kept").unwrap();
+    let copy = json!({ "Name": "copy", "ID": "c", "Opts": { "from": "db" } });
+    assert_eq!(plugin.docker("Create", &copy), json!({}));
+    let linked =
+        Path::new(plugin.docker("Mount", &copy)["Mountpoint"].as_str().unwrap()).join("file");
+    assert_eq!(fs::read_to_string(linked).unwrap(), "kept");
+    assert_eq!(
+        ["Unmount", "Remove"].map(|call| plugin.docker(call, &copy)),
+        [json!({}), json!({})]
+    );
     assert!(plugin.docker("Remove", &by("a"))["Err"].is_string());
     assert_eq!(plugin.docker("Unmount", &by("b")), json!({}));
     assert!(!file.exists());

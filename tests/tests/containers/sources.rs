@@ -186,3 +186,40 @@ fn a_group_snapshot_shows_all_its_volumes_at_one_moment() {
     node.twice::<Empty>(&delete, named(&members));
     assert_eq!(node.refusal(&get, named(&[])), Code::NotFound);
 }
+
+#[test]
+fn a_local_snapshot_gives_linked_clones_and_keeps_its_volume() {
+    let Some(cluster) = zone() else { return };
+    let node = Plugin::csi(&cluster, "one");
+    let id = node.create(volume("db", 16, "", &[])).volume_id;
+    write(&node.publish(&id, "", false).join("file"), "kept").unwrap();
+    let parameters = [("local".to_owned(), "true".to_owned())].into();
+    let take = CreateSnapshotRequest { source_volume_id: id.clone(), name: "s".into(), parameters };
+    let taken = node.twice::<SnapshotEntry>("Controller/CreateSnapshot", take).snapshot.unwrap();
+    assert!(taken.ready_to_use);
+    let whole = Some(ContentSource { snapshot: None, volume: Some(Id { id: id.clone() }) });
+    let clones = [("a", from_snapshot(&taken)), ("b", whole)].map(|(name, source)| {
+        node.create(CreateVolumeRequest { source, ..volume(name, 100, "", &[("linked", "true")]) })
+            .volume_id
+    });
+    assert_eq!(
+        node.twice::<SnapshotList>("Controller/ListSnapshots", ListRequest::default())
+            .entries
+            .len(),
+        1
+    );
+    node.unpublish(&id);
+    assert_eq!(
+        node.refusal("Controller/DeleteVolume", Id { id: id.clone() }),
+        Code::FailedPrecondition
+    );
+    node.twice::<Empty>("Controller/DeleteSnapshot", Id { id: taken.snapshot_id });
+    node.twice::<Empty>("Controller/DeleteVolume", Id { id });
+    for clone in clones {
+        assert!(cluster.json(&format!("volume show {clone}"))["linked_to"].is_string());
+        assert_eq!(
+            fs::read_to_string(node.publish(&clone, "", false).join("file")).unwrap(),
+            "kept"
+        );
+    }
+}

@@ -153,3 +153,54 @@ fn a_group_is_restored_to_the_minute_before_a_table_was_dropped() {
         cluster.line(&format!("detach {name}-then"));
     }
 }
+
+#[test]
+fn a_revert_brings_a_dropped_table_back() {
+    let tools = [Need::Tool("runuser"), Need::Tool("/usr/lib/postgresql/15/bin/postgres")];
+    if !needs::has_all("postgres revert", &[needs::MOUNT, &tools].concat()) {
+        return;
+    }
+    let cluster = Cluster::start(&["--nodes", "3", "--members", "1", "--no-mount"]);
+    for name in VOLUMES {
+        cluster.line(&format!("volume create {name} --size 1GiB --wait"));
+    }
+    mount(&cluster, "a", " --mkfs ext4");
+    let [data, wal] = VOLUMES.map(|name| cluster.folder().join(name));
+    let mut postgres = Postgres::make(&data, Some(&wal));
+    postgres.sql("CREATE EXTENSION amcheck");
+    postgres.sql("CREATE TABLE ledger (n bigint PRIMARY KEY)");
+    run(postgres.client("pgbench").args(["-iq", "-s", &sized(1_u32, 10).to_string(), "postgres"]));
+    let ledger = Ledger::start(postgres.shell(), 0);
+    let measure = |when: &str| {
+        let report = run(postgres.client("pgbench").args([
+            "-c",
+            "4",
+            "-T",
+            &sized(1_u32, 15).to_string(),
+            "postgres",
+        ]));
+        postgres.sql("CHECKPOINT");
+        eprintln!(
+            "{when}: {}, {} MiB",
+            report.lines().last().unwrap(),
+            crate::layers::used_mibs(&cluster) / 3
+        );
+    };
+    measure("before the snapshot");
+    let committed =
+        wait::until("commits", WITHIN, || Some(ledger.count()).filter(|count| *count > 20));
+    cluster.line("snapshot create --local --group tables wal --name good");
+    measure("after it");
+    ledger.end();
+    postgres.sql("DROP TABLE ledger");
+    postgres.cut();
+    detach(&cluster, "a");
+    for name in VOLUMES {
+        cluster.line(&format!("volume revert {name}@good"));
+    }
+    mount(&cluster, "a", "");
+    postgres.start();
+    postgres.check(committed);
+    postgres.cut();
+    detach(&cluster, "a");
+}

@@ -104,7 +104,7 @@ fn a_member_whose_snapshot_is_cut_off_and_loses_its_sender_gets_a_whole_one_and_
     }
     let behind = first_follower(&zone);
     zone.cluster.must(&["dev", "kill", &name(behind)]);
-    zone.must(&["volume", "create", "wide", "--size", "8GiB"]);
+    zone.must(&["volume", "create", "wide", "--size", "8GiB", "--chunk-size", "64MiB"]);
     (0..2 * COMPACT_AFTER).for_each(|number| zone.create(&format!("v{number}")));
     let volumes = zone.volumes();
 

@@ -10,6 +10,7 @@
 )]
 
 mod cells;
+mod drives;
 mod planned;
 
 use std::fs;
@@ -230,7 +231,7 @@ fn three_hosts_are_installed_as_the_page_says() {
         "one network card, and no fourth member: {joined}"
     );
     assert!(one.must("ashlar cert list").contains("node/a/13"));
-    let verify = "systemd-analyze verify --man=no ashlar-member.service ashlar-node.service ashlar-attach@photos.service ashlar-docker.service ashlar-renew.timer";
+    let verify = "systemd-analyze verify --man=no ashlar-member.service ashlar-node.service ashlar-node@1.service ashlar-attach@photos.service ashlar-docker.service ashlar-renew.timer";
     assert_eq!(one.must(&format!("{verify} 2>&1")), "");
     one.must("mount -a -t ashlar && umount /srv/photos && mount -o noexec /srv/photos");
     assert!(one.must("findmnt /srv/photos").contains("noexec"));

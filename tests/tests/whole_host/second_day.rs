@@ -27,12 +27,23 @@ fn installed_hosts_are_upgraded_lose_a_disk_and_are_replaced() {
 #[test]
 #[ignore = "slow"]
 fn containers_and_services_write_through_a_shutdown() {
+    run_on_one_host("shutdown");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_host_with_a_node_per_drive_boots_without_one() {
+    run_on_one_host("drives");
+}
+
+fn run_on_one_host(script: &str) {
     let tools = ["debootstrap", "systemd-nspawn", "dpkg-shlibdeps", "ip", "pgrep"];
-    if !needs::has_all("shutdown", &[needs::MOUNT, &tools.map(Need::Tool)].concat()) {
+    if !needs::has_all(script, &[needs::MOUNT, &tools.map(Need::Tool)].concat()) {
         return;
     }
     let _turn = ClusterPermit::alone();
-    let mut run =
-        Command::new(binary::repository().join("tests/tests/whole_host/second_day/shutdown.sh"));
+    let mut run = Command::new(
+        binary::repository().join(format!("tests/tests/whole_host/second_day/{script}.sh")),
+    );
     assert!(run.arg(binary::ashlar()).arg(env!("CARGO_TARGET_TMPDIR")).status().unwrap().success());
 }

@@ -57,7 +57,10 @@ pub(super) fn rescue(world: &mut World) -> Option<()> {
 
 pub(super) fn restore_control_plane(world: &mut World) -> Option<()> {
     let (file, members) = world.backup.clone()?;
-    recover(world, &format!("restore {file}"), &members, wipe)
+    let linked = super::layers::link(world);
+    recover(world, &format!("restore {file}"), &members, wipe)?;
+    linked.into_iter().for_each(|linked| super::layers::revert_and_flatten(world, linked));
+    Some(())
 }
 
 /// Gives every volume three replicas, so that none is lost with two nodes.

@@ -127,7 +127,8 @@ fn check_volume(world: &mut World, index: usize, shown: &Value) -> Result<(), St
 
 /// Reads every listed snapshot, and adds those to the model that the zone took by itself. Returns the list.
 pub(super) fn read_snapshots(world: &mut World) -> Result<Vec<Value>, String> {
-    let listed = world.list("snapshot list", "snapshots")?;
+    let mut listed = world.list("snapshot list", "snapshots")?;
+    listed.retain(|shown| shown["local"] != true);
     for shown in &listed {
         let id = text(&shown["id"]);
         let index = world.volumes_that(|volume| volume.id == shown["volume_id"])[0];

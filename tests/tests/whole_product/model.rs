@@ -85,6 +85,8 @@ pub(super) struct Volume {
     pub(super) client: Option<Client>,
     /// It was detached since the last judgement. A detach does not wait for nodes, so a rescue may lose it.
     pub(super) was_detached: bool,
+    /// The id and the content of its local snapshot.
+    pub(super) local: Option<(String, Image)>,
     /// How many snapshots its schedule keeps.
     pub(super) keep: Option<usize>,
     /// The lowest `keep` since the last judgement.

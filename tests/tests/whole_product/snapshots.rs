@@ -45,6 +45,7 @@ pub(super) fn take(world: &mut World) -> Option<()> {
         if let Some(damaged) = damaged {
             judge::await_word_of_damage(world, &damaged.id);
         }
+        super::layers::renew(world, index);
     }
     Some(())
 }

@@ -150,7 +150,22 @@ pub(super) fn set_replicas(world: &mut World, index: usize, replicas: u64) {
 pub(super) fn change_replicas(world: &mut World) -> Option<()> {
     let ((index, _), replicas) = (world.pick_volume()?, world.pick(&[1, 2, 3])?);
     set_replicas(world, index, replicas);
+    visit_class(world, index);
     Some(())
+}
+
+/// Moves a volume to a class, and frees it again: that class has no node to spare for a drain.
+fn visit_class(world: &mut World, index: usize) {
+    end_drain(world);
+    let id = world.volumes[index].id.clone();
+    world.must(&format!("volume modify {id} --class nvme"));
+    world.until(|world| {
+        let shown = world.ask(&format!("volume show {id}"))?;
+        require(shown["class"] == "nvme" && shown["chunks_off_class"] == 0, || {
+            format!("{id} is still moving")
+        })
+    });
+    world.must(&format!("volume modify {id} --class any"));
 }
 
 pub(super) fn purge(world: &mut World, index: usize) {

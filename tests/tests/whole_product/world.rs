@@ -87,8 +87,12 @@ impl World {
             names: 0,
             waits_for: String::new(),
         };
-        world.dev("kill", &world.members);
-        world.dev("start", &world.members);
+        for (node, class) in NODES.iter().zip(["hdd", "nvme", "nvme", "nvme"]) {
+            world.cluster.label(node, &format!("host-of-{node}"), class);
+        }
+        let all = [&world.members[..], &NODES.map(String::from)].concat();
+        world.dev("kill", &all);
+        world.dev("start", &all);
         world
     }
 

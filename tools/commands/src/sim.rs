@@ -85,7 +85,8 @@ pub enum SimCommand {
 /// Options that define the simulation, except for the seed.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct SimulationOptions {
-    /// Cluster and workload: `busy` (4 nodes, a full queue), `zone` (5 nodes, 50 writes per second) or `region` (three
+    /// Cluster and workload: `busy` (4 nodes, a full queue), `hosts` (the same on 3 hosts with 2 nodes each),
+    /// `zone` (5 nodes, 50 writes per second) or `region` (three
     /// zones of 4 nodes with the same workload, plus cross-zone calls; faults affect one zone).
     #[arg(long, default_value_t = Topology::Busy)]
     scene: Topology,

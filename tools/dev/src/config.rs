@@ -78,6 +78,8 @@ struct NodeConfig<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     rack: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     scrub_cycle_seconds: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     http_listen: Option<SocketAddr>,
@@ -191,9 +193,10 @@ fn node_config<'a>(
         rack: ZONE_NAMES
             .into_iter()
             .cycle()
-            .nth(usize::from(node.id) + 2)
+            .nth(usize::from(node.host.unwrap_or(node.id)) + 2)
             .filter(|_| zone.name == CELL)
             .map(rack_in),
+        host: node.host.map(|_| zone.host_name(node)),
         http_listen: None,
         tls_dir: folder_of(layout, &zone.node_name(node)),
         scrub_cycle_seconds: disk_of(layout, &zone.node_name(node)).map(|_| SCRUB_CYCLE_SECONDS),

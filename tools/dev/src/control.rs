@@ -11,7 +11,7 @@ use ashlar_admin::{Failure, FailureKind};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::layout::Layout;
+use super::layout::{ClusterSpec, Layout};
 
 /// Sends `signal` to processes, and prevents their restart.
 ///
@@ -60,10 +60,25 @@ pub fn start(root: &Path, names: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Resolves process names. Fails before anything is done if one of them is unknown or ambiguous.
+/// Resolves names of processes and hosts. Fails before anything is done if one of them is unknown or ambiguous.
 fn full_names(layout: &Layout, names: &[String]) -> Result<Vec<String>, Failure> {
-    let known = layout.processes();
-    names.iter().map(|name| full_name(&known, name, layout.root())).collect()
+    let cluster = layout.read_cluster().ok().flatten();
+    let shared: Vec<_> = cluster
+        .iter()
+        .flat_map(ClusterSpec::node_hosts)
+        .filter(|(node, host)| node != host)
+        .collect();
+    let mut known = layout.processes();
+    known.extend(shared.iter().map(|(_, host)| host.clone()));
+    known.dedup();
+    let mut processes = Vec::new();
+    for name in names {
+        let name = full_name(&known, name, layout.root())?;
+        let nodes: Vec<_> =
+            shared.iter().filter(|(_, host)| *host == name).map(|(node, _)| node.clone()).collect();
+        processes.extend(if nodes.is_empty() { vec![name] } else { nodes });
+    }
+    Ok(processes)
 }
 
 /// Accepts `a-node-1`, and also `node-1` if only one zone has such a process.

@@ -98,6 +98,9 @@ pub(crate) struct NodeEntry {
     pub(crate) primary: SocketAddr,
     /// Listener on the replication network.
     pub(crate) replication: SocketAddr,
+    /// Number of the host whose IP addresses it shares with other nodes, from 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) host: Option<u8>,
 }
 
 /// A zone.
@@ -130,6 +133,16 @@ impl ZoneEntry {
     pub(crate) fn node_name(&self, node: &NodeEntry) -> String {
         format!("{}node-{}", self.prefix, node.id)
     }
+
+    /// Name of a node's host, which is its own unless it shares one.
+    pub(crate) fn host_name(&self, node: &NodeEntry) -> String {
+        node.host.map_or_else(|| self.node_name(node), |host| format!("{}host-{host}", self.prefix))
+    }
+
+    /// The nodes of each host.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &[NodeEntry]> {
+        self.nodes.chunk_by(|one, next| one.host.is_some() && one.host == next.host)
+    }
 }
 
 /// Properties that are fixed when a cluster is created.
@@ -151,8 +164,10 @@ pub(crate) struct Sizes {
     pub(crate) zones: Option<u8>,
     /// Members of each zone's control plane.
     pub(crate) members: Option<u8>,
-    /// Nodes of each zone.
+    /// Hosts with nodes in each zone.
     pub(crate) nodes: Option<NodeCounts>,
+    /// Nodes of each of them.
+    pub(crate) drives: Option<u8>,
     /// Whether it gets its own networks.
     pub(crate) netns: bool,
     /// Whether it gets a regional cell.
@@ -188,6 +203,20 @@ impl ClusterSpec {
         })
     }
 
+    /// The name of each node's process, with that of its host.
+    pub(crate) fn node_hosts(&self) -> impl Iterator<Item = (String, String)> {
+        self.zones.iter().flat_map(|zone| {
+            zone.nodes.iter().map(|node| (zone.node_name(node), zone.host_name(node)))
+        })
+    }
+
+    /// The name that the namespace and the interfaces of a process have.
+    pub(crate) fn host_of(&self, process: &str) -> String {
+        self.node_hosts()
+            .find(|(node, _)| node == process)
+            .map_or_else(|| process.to_owned(), |(_, host)| host)
+    }
+
     /// Number of zones, and of members and nodes in the first one.
     pub(crate) fn sizes(&self) -> [usize; 3] {
         let first = self.zones.first();
@@ -213,10 +242,15 @@ impl ClusterSpec {
         let has_nodes = |wanted: NodeCounts| {
             let mut each =
                 self.zones.iter().take(zones).filter(|zone| zone.name != CELL).enumerate();
-            each.all(|(at, zone)| usize::from(wanted.of_zone(at)) == zone.nodes.len())
+            each.all(|(at, zone)| usize::from(wanted.of_zone(at)) == zone.hosts().count())
         };
         (has_cell || !wanted.regional)
             && is(wanted.zones, zones - usize::from(has_cell))
+            && self
+                .zones
+                .iter()
+                .flat_map(ZoneEntry::hosts)
+                .all(|host| is(wanted.drives, host.len()))
             && is(wanted.members, members)
             && is(wanted.cells, 1 + self.later_cells().count())
             && wanted.nodes.is_none_or(has_nodes)
@@ -575,12 +609,21 @@ fn new_cluster(sizes: Sizes) -> anyhow::Result<ClusterSpec> {
                 zones.len()
             })
         };
-        for id in 1..=nodes {
+        let drives = sizes.drives.unwrap_or(1);
+        for id in 1..=nodes.checked_mul(drives).context("a zone has at most 255 drives here")? {
+            let (host, drive) = ((id - 1) / drives + 1, (id - 1) % drives);
             let (primary, replication) = match &networks {
-                Some(networks) => networks.node(zone, id),
-                None => (ports.free(loopback(1, zone, id))?, ports.free(loopback(2, zone, id))?),
+                Some(networks) => networks.node(zone, host, drive),
+                None => {
+                    (ports.free(loopback(1, zone, host))?, ports.free(loopback(2, zone, host))?)
+                }
             };
-            entry.nodes.push(NodeEntry { id, primary, replication });
+            entry.nodes.push(NodeEntry {
+                id,
+                primary,
+                replication,
+                host: sizes.drives.map(|_| host),
+            });
         }
         zones.push(entry);
     }
@@ -671,6 +714,7 @@ mod tests {
         zones: None,
         members: None,
         nodes: None,
+        drives: None,
         netns: false,
         regional: false,
         cells: None,

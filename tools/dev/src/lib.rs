@@ -70,6 +70,7 @@ pub struct DevOptions {
     pub nodes: Option<NodeCounts>,
     pub members: Option<u8>,
     pub stores: Option<u8>,
+    pub drives: Option<u8>,
     pub regional: bool,
     pub cells: Option<u8>,
     pub small: bool,
@@ -105,11 +106,12 @@ pub fn run_cluster(arguments: &DevOptions, metrics: ServeMetrics) -> Result<(), 
     let began = Instant::now();
     let layout = Layout::new(&absolute(&arguments.dir)?);
     let _lock = layout.lock()?;
-    let DevOptions { zones, members, nodes, netns, regional, cells, .. } = *arguments;
+    let DevOptions { zones, members, nodes, drives, netns, regional, cells, .. } = *arguments;
     if netns {
         networks::check_rights()?;
     }
-    let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns, regional, cells })?;
+    let cluster =
+        layout.open_cluster(Sizes { zones, members, nodes, drives, netns, regional, cells })?;
     clocks::prepare(&layout, &cluster, arguments.clocks)?;
     releases::prepare(&layout, arguments.other_release.as_deref())?;
     certificates::issue_all(&layout, &cluster, arguments.tls).map_err(|error| {
@@ -278,7 +280,8 @@ fn start_processes(
     let mut start = |name: String, noun: &str| {
         let config = layout.config(&name).display().to_string();
         let arguments = [noun, "run", "--config", &config].map(str::to_owned).to_vec();
-        let namespace = cluster.networks.as_ref().map(|networks| networks.namespace(&name));
+        let namespace =
+            cluster.networks.as_ref().map(|networks| networks.namespace(&cluster.host_of(&name)));
         supervisor.start(&name, namespace, arguments)
     };
     for zone in &cluster.zones {
@@ -436,6 +439,7 @@ mod tests {
             zones: Some(1),
             members: Some(1),
             nodes: Some(NodeCounts::each(1)),
+            drives: None,
             netns: false,
             regional: false,
             cells: None,

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::layout::{ClusterSpec, Layout};
 
-/// The port of a process that has an address of its own.
+/// The port of the first process in a namespace.
 const PORT: u16 = 7180;
 
 /// The HTTP address of the member or node that listens at `main`: 127.4.zone.node, or 127.6.zone.member.
@@ -16,7 +16,7 @@ pub(super) fn http_address(main: SocketAddr) -> SocketAddr {
         IpAddr::V4(ip) if let [127, network, zone, number] = ip.octets() => {
             (Ipv4Addr::new(127, network.wrapping_add(3), zone, number), main.port()).into()
         }
-        ip => (ip, PORT).into(),
+        ip => (ip, main.port().saturating_add(PORT - super::networks::PORT)).into(),
     }
 }
 

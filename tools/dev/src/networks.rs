@@ -1,6 +1,7 @@
 //! Separate networks for a cluster (`ashlar dev --netns`). Each process gets a network namespace,
 //! as if it had its own host, connected to the primary network and, for nodes, to the replication
-//! network. These networks can be cut, delayed and captured with the usual tools.
+//! network. These networks can be cut, delayed and captured with the usual tools. With `--drives`, the nodes of a host
+//! share a namespace.
 //!
 //! ```text
 //! this host ──┐                       namespace ashlar-<tag>-switch
@@ -34,8 +35,8 @@ const RANGES: std::ops::Range<u8> = 64..128;
 /// Prefix length of the ranges.
 const PREFIX_BITS: u8 = 16;
 
-/// Port of all processes, since each has its own address.
-const PORT: u16 = 7_000;
+/// Port of the first process at each address.
+pub(super) const PORT: u16 = 7_000;
 
 /// The networks of a cluster; fixed when the cluster is created.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -84,8 +85,9 @@ impl DevNetworks {
     }
 
     /// Addresses of a node on the primary and the replication network.
-    pub(crate) fn node(&self, zone: u8, id: u8) -> (SocketAddr, SocketAddr) {
-        (address(self.range, zone, id), address(self.range + 1, zone, id))
+    pub(crate) fn node(&self, zone: u8, host: u8, drive: u8) -> (SocketAddr, SocketAddr) {
+        let on = |range| (ip(range, zone, host), PORT + u16::from(drive)).into();
+        (on(self.range), on(self.range + 1))
     }
 
     /// Name of the namespace of a process.
@@ -211,7 +213,7 @@ pub(crate) fn plug(network: &str, process: &str) -> String {
     format!("{}-{process}", network.get(..1).unwrap_or_default())
 }
 
-/// All processes that get a namespace, with their addresses by network.
+/// All processes and hosts that get a namespace, with their addresses by network.
 fn processes(
     cluster: &ClusterSpec,
 ) -> impl Iterator<Item = (String, Vec<(&'static str, SocketAddr)>)> + '_ {
@@ -220,9 +222,9 @@ fn processes(
             .members
             .iter()
             .map(|member| (zone.member_name(member), vec![("primary", member.address)]));
-        let nodes = zone.nodes.iter().map(|node| {
+        let nodes = zone.hosts().filter_map(<[_]>::first).map(|node| {
             let cables = vec![("primary", node.primary), ("replication", node.replication)];
-            (zone.node_name(node), cables)
+            (zone.host_name(node), cables)
         });
         members.chain(nodes)
     })

@@ -38,10 +38,11 @@ fn region_of(layout: &Layout, cluster: &ClusterSpec) -> RunningRegion {
     let processes = processes(cluster);
     let files = |process: &RegionProcess| {
         let name = process.name.clone();
-        let namespace = cluster.networks.as_ref().map(|networks| networks.namespace(&name));
+        let host = cluster.host_of(&name);
+        let namespace = cluster.networks.as_ref().map(|networks| networks.namespace(&host));
         let plugs = process.links.iter().filter_map(|(network, _)| {
             let namespace = cluster.networks.as_ref()?.switch();
-            Some((*network, Interface { namespace, name: plug(network.name(), &name) }))
+            Some((*network, Interface { namespace, name: plug(network.name(), &host) }))
         });
         let plugs = plugs.collect();
         let (lock, pid, hold) = (layout.root().join("lock"), layout.pid(&name), layout.hold(&name));

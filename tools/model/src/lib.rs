@@ -1,6 +1,6 @@
 //! A model of one chunk's protocol (design.md sections 3 and 4): replication, elections and terms, read leases,
 //! filling and promotion of a learner, retirement. A checker explores all its states within given budgets. The cut
-//! of a snapshot has a small model of its own (`cut.rs`).
+//! of a snapshot and the layers of a chunk have small models of their own (`cut.rs`, `layers.rs`).
 //!
 //! The model does not run the real cores. It implements the same rules in less code, with the same names, so that
 //! message loss, reordering, crashes and pauses can be tried in every order. `tools/sim/` runs the real cores, in some
@@ -16,6 +16,7 @@ mod checker;
 mod control;
 mod cut;
 mod explore;
+mod layers;
 mod lease;
 mod messages;
 mod mutation;
@@ -28,6 +29,7 @@ mod zone;
 
 pub use cut::{CutRule, LOG_BEFORE_PAGE, POWER_CUT, explore_cut};
 pub use explore::{Counterexample, ModelReport, explore, seek};
+pub use layers::{LayerRule, explore_layers};
 pub use mutation::Mutation;
 pub use properties::{
     ELECTED_IN_SYNC, IDENTICAL, LINEARIZABLE, MEMBERS_KEPT, NOTHING_LOST, ONE_ACKNOWLEDGES,

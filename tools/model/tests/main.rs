@@ -3,5 +3,6 @@
 #![allow(clippy::print_stdout, reason = "prints state counts and timings")]
 
 mod cut;
+mod layers;
 mod mutants;
 mod scenes;

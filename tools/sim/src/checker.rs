@@ -22,6 +22,7 @@ pub(crate) mod ceilings;
 pub(crate) mod effects;
 mod end;
 pub(crate) mod erased;
+mod hosts;
 mod leaks;
 mod order;
 pub(crate) mod racks;

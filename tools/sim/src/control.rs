@@ -353,8 +353,9 @@ impl World {
                 self.node_message_arrives(session, message)
             }
             ControlPlaneEvent::Down { session, order, .. } => self.order_arrives(session, order),
-            ControlPlaneEvent::Limits { session, limits, .. } => {
-                self.limits_arrive(session, limits)
+            ControlPlaneEvent::Extra { session, inputs, .. } => self.extra_arrives(session, inputs),
+            ControlPlaneEvent::LayerReports { session, member, reports } => {
+                self.member_input(member, MemberInput::LayerReports { session, reports })
             }
             ControlPlaneEvent::Close { session, leader } => self.end_session(session, leader),
             ControlPlaneEvent::Gone { session, member, life } => {
@@ -547,7 +548,12 @@ impl World {
                     SimEvent::Control(ControlPlaneEvent::Down { session, node, order }),
                 );
             }
-            MemberOutput::VolumeLimits { session, limits, .. } => self.send_limits(session, limits),
+            MemberOutput::VolumeLimits { session, limits, .. } => {
+                self.send_extra(session, vec![node::NodeInput::VolumeLimits(limits)])
+            }
+            MemberOutput::LayerOrders { session, orders, .. } => {
+                self.send_extra(session, orders.into_iter().map(node::NodeInput::Layers).collect())
+            }
             // Only the shell of a node keeps them.
             MemberOutput::Descriptors { .. } => {}
             MemberOutput::CloseNode { session, error } => {

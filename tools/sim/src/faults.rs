@@ -131,6 +131,8 @@ pub(crate) enum SimFault {
     LimitVolume { iops: u64, bytes_per_second: u64 },
     /// The first volume gets this many replicas, and a node is in maintenance for a while.
     PlannedWork { copies: u32, node: u32, length: Duration },
+    /// An operator deletes this local snapshot, or takes one if there are fewer.
+    Layers { nth: u64 },
     /// The first client runs on the host of a node for a while.
     ShareHost { node: NodeId, length: Duration },
     /// An operator drains a node, or cancels that.
@@ -219,6 +221,7 @@ impl SimFault {
             Self::ShareHost { .. } => "share host",
             Self::Limit(_) | Self::LimitVolume { .. } => "limit",
             Self::PlannedWork { .. } => "planned-work",
+            Self::Layers { .. } => "layers",
             Self::LookAtStatus => "look at status",
             Self::Drain { cancel: false, .. } => "drain",
             Self::RemoveNode { .. } => "remove node",
@@ -288,6 +291,7 @@ impl World {
             SimFault::Strand => self.strand(),
             SimFault::Salvage => self.begin_salvage(),
             SimFault::Limit(limit) => self.begin_limit(limit),
+            SimFault::Layers { nth } => self.change_layers(nth),
             SimFault::PlannedWork { copies, node, length } => self.tend(copies, node, length),
             SimFault::LimitVolume { iops, bytes_per_second: rate } => self.limit_volume(iops, rate),
             SimFault::ShareHost { node, length } => self.poll_beside(node, length),

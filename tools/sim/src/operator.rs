@@ -4,6 +4,7 @@ pub(crate) mod balance;
 pub(crate) mod drain;
 pub(crate) mod former;
 pub(crate) mod grow;
+pub(crate) mod layers;
 pub(crate) mod limit;
 mod planned_work;
 pub(crate) mod renewal;

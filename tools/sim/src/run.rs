@@ -83,6 +83,8 @@ pub enum Topology {
     Zone,
     /// Three zones of 4 nodes with the same load, and calls between them. Faults occur in one zone.
     Region,
+    /// 3 hosts with 2 nodes each, and a full queue. Replicas can move only within their host.
+    Hosts,
 }
 
 impl Topology {
@@ -93,12 +95,13 @@ impl Topology {
             Self::Busy => "busy",
             Self::Zone => "zone",
             Self::Region => "region",
+            Self::Hosts => "hosts",
         }
     }
 
     pub(crate) const fn load(self) -> ClientLoad {
         match self {
-            Self::Busy => ClientLoad::USUAL,
+            Self::Busy | Self::Hosts => ClientLoad::USUAL,
             Self::Zone | Self::Region => ClientLoad::ZONE,
         }
     }
@@ -107,12 +110,13 @@ impl Topology {
         match self {
             Self::Busy | Self::Region => 4,
             Self::Zone => 5,
+            Self::Hosts => 6,
         }
     }
 
     const fn zones(self) -> u32 {
         match self {
-            Self::Busy | Self::Zone => 1,
+            Self::Busy | Self::Zone | Self::Hosts => 1,
             Self::Region => 3,
         }
     }
@@ -121,7 +125,7 @@ impl Topology {
     #[must_use]
     pub const fn storm(self) -> Duration {
         match self {
-            Self::Busy | Self::Region => Duration::from_secs(10),
+            Self::Busy | Self::Region | Self::Hosts => Duration::from_secs(10),
             Self::Zone => Duration::from_secs(60),
         }
     }
@@ -131,10 +135,10 @@ impl FromStr for Topology {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut all = [Self::Busy, Self::Zone, Self::Region].into_iter();
+        let mut all = [Self::Busy, Self::Zone, Self::Region, Self::Hosts].into_iter();
         let found = all.find(|scene| scene.name() == text);
         found.ok_or_else(|| {
-            format!("there is no scene {text:?}; expected one of: busy, zone, region")
+            format!("there is no scene {text:?}; expected one of: busy, zone, region, hosts")
         })
     }
 }
@@ -160,6 +164,8 @@ pub struct SimOptions {
     pub stores: u32,
     /// Number of racks, to which nodes belong in turn; 0: nodes have no rack labels.
     pub racks: u32,
+    /// Likewise for hosts.
+    pub hosts: u32,
     /// Simulated time during which faults occur.
     pub storm: Duration,
     /// Simulated time after the last fault within which everything must be writable, and every request answered.
@@ -196,6 +202,7 @@ impl SimOptions {
             nodes: Topology::Busy.nodes(),
             stores: 1,
             racks: 0,
+            hosts: 0,
             storm: Topology::Busy.storm(),
             calm: Duration::from_secs(60),
             kinds: Kinds::ALL,
@@ -220,7 +227,8 @@ impl SimOptions {
     #[must_use]
     pub const fn of_scene(scene: Topology, seed: u64) -> Self {
         let (zones, nodes, storm) = (scene.zones(), scene.nodes(), scene.storm());
-        Self { scene, zones, nodes, storm, ..Self::of_many(seed) }
+        let hosts = if matches!(scene, Topology::Hosts) { 3 } else { 0 };
+        Self { scene, hosts, zones, nodes, storm, ..Self::of_many(seed) }
     }
 
     /// A run of a scenario, without a digest.
@@ -231,6 +239,7 @@ impl SimOptions {
             nodes: scenario.nodes,
             stores: scenario.stores,
             racks: scenario.racks,
+            hosts: scenario.hosts,
             storm: scenario.storm.max(longest(&scenario.steps)),
             kinds: Kinds::NONE,
             ceilings: scenario.ceilings,
@@ -276,6 +285,7 @@ impl SimOptions {
                 FaultKind::Restore,
                 FaultKind::LimitVolume,
                 FaultKind::PlannedWork,
+                FaultKind::Layers,
                 FaultKind::Snapshots,
             ];
             kinds = others.into_iter().fold(kinds, Kinds::without);
@@ -526,6 +536,7 @@ impl World {
                 self.schedule_volume_limits(options.seed, options.storm);
                 self.schedule_planned_work(options.seed, options.storm);
                 self.schedule_snapshots(options.storm);
+                self.schedule_layers(options.seed, options.storm);
                 if self.swarm.kinds.contains(FaultKind::CloneClient) {
                     let (at, length) = (self.draw_fault_time(options.storm / 2), options.storm);
                     self.schedule_in(at, SimEvent::Fault(SimFault::CloneClient { length }));

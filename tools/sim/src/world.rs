@@ -80,6 +80,8 @@ pub(crate) struct World {
     pub(crate) nodes: BTreeMap<NodeId, SimNode>,
     /// Number of racks; 0: nodes have no rack labels.
     pub(crate) racks: u32,
+    /// Likewise for hosts.
+    pub(crate) host_count: u32,
     /// Stores of each.
     pub(crate) stores_each: u32,
     /// Capacity of each store.
@@ -96,6 +98,7 @@ pub(crate) struct World {
     pub(crate) salvages: Salvages,
     pub(crate) drains: Drains,
     pub(crate) growth: GrowthRequests,
+    pub(crate) layers: crate::operator::layers::AskedSnapshots,
     pub(crate) limits: LimitRequests,
     pub(crate) limited: LimitedRate,
     pub(crate) passing: VolumeChurn,
@@ -165,6 +168,7 @@ impl World {
             net,
             nodes: BTreeMap::new(),
             racks: options.racks,
+            host_count: options.hosts,
             stores_each: options.stores,
             capacity_bytes: capacity_bytes.unwrap_or(CAPACITY_USUAL),
             late: options.late_nodes().collect(),
@@ -176,6 +180,7 @@ impl World {
             salvages: Salvages::default(),
             drains: Drains::default(),
             growth: GrowthRequests::default(),
+            layers: Default::default(),
             limits: LimitRequests::default(),
             limited: LimitedRate::default(),
             passing: VolumeChurn::default(),
@@ -507,6 +512,7 @@ impl World {
                 node::NodeEffect::Snapshot(effect) => self.snapshot_effect(id, effect),
                 node::NodeEffect::Control(message) => self.send_to_control_plane(id, message),
                 node::NodeEffect::RelayedOrder(message) => self.control.note_told(id, &message),
+                node::NodeEffect::Layers(reports) => self.send_layer_reports(id, reports),
                 // Tokens are checked by the shells.
                 node::NodeEffect::VolumeLeft(_) => {}
                 node::NodeEffect::Alarm(alarm) => {

@@ -193,6 +193,7 @@ fn no_seed_that_failed_once_fails_again() {
             .without(FaultKind::CloneClient)
             .without(FaultKind::LimitVolume)
             .without(FaultKind::PlannedWork)
+            .without(FaultKind::Layers)
             .without(FaultKind::Snapshots)
             .without(FaultKind::Restore);
         passes(SimOptions { kinds, ..SimOptions::of_many(*seed) }, found);
@@ -222,9 +223,12 @@ fn a_cut_is_not_proven_by_a_replica_that_was_removed_unawares() {
     );
 }
 
-/// For seeds that were recorded before that kind existed.
+/// For seeds that were recorded before that kind and layers existed.
 fn without_planned_work(seed: u64) -> SimOptions {
-    SimOptions { kinds: Kinds::ALL.without(FaultKind::PlannedWork), ..SimOptions::of_many(seed) }
+    SimOptions {
+        kinds: Kinds::ALL.without(FaultKind::PlannedWork).without(FaultKind::Layers),
+        ..SimOptions::of_many(seed)
+    }
 }
 
 #[test]

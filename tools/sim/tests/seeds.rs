@@ -3,7 +3,9 @@
 #![allow(clippy::print_stdout, reason = "tests print the seed that sufficed")]
 
 use crate::size::{is_night, seeds};
-use ashlar_sim::{FaultKind, InjectedBug, Kinds, SimOptions, run, run_logged, run_stepped};
+use ashlar_sim::{
+    FaultKind, InjectedBug, Kinds, SimOptions, Topology, run, run_logged, run_stepped,
+};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -34,6 +36,19 @@ fn no_seed_breaks_a_rule() {
     }
     assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
     assert!(unaligned > 0, "no write began or ended within a block");
+}
+
+#[test]
+fn replicas_move_within_hosts_and_break_no_rule() {
+    let mut moves = 0;
+    // In seed 22 a node registers before the zone has its level.
+    for options in (21..21 + seeds(2, 100)).map(|seed| SimOptions::of_scene(Topology::Hosts, seed))
+    {
+        let outcome = run(options);
+        assert!(outcome.violations.is_empty(), "{}", options.replay_command());
+        moves += outcome.tally.of("moves within a host");
+    }
+    assert!(moves > 0);
 }
 
 #[test]

@@ -37,6 +37,11 @@ pub const RELAYED_BLOCKS_MAX: u32 = 32;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CutId(pub u128);
 
+impl CutId {
+    /// As the parent of a cut: it only reads the base of a clone, and leaves the marks of that volume alone.
+    pub const UNMARKED: Self = Self(u128::MAX);
+}
+
 /// A request or its reply, which repeats all fields but the body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutMessage {
@@ -82,7 +87,7 @@ pub enum CutBody {
     List {
         /// The chunk.
         chunk: ChunkId,
-        /// The first block of interest.
+        /// The first block of interest. In a layered chunk, the list ends with its lane.
         from: u32,
     },
     /// Reads blocks that a view preserves.

@@ -6,6 +6,8 @@ pub mod cluster;
 pub mod cut;
 pub mod data;
 #[doc(hidden)]
+pub mod layers;
+#[doc(hidden)]
 pub mod load;
 #[doc(hidden)]
 pub mod marks;

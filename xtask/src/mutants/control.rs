@@ -224,7 +224,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "new volumes leave headroom for lost replicas",
         changes: &[(
             "controlplane/core/src/place/headroom.rs",
-            "self.needed_by_lost_replicas()",
+            "self.needed_by_lost_replicas(&own)",
             "0",
         )],
         noticed_by: &[CORE],

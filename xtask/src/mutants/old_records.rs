@@ -13,7 +13,7 @@ const ADOPT: &str = "controlplane/core/src/plan/adopt.rs";
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "the recycle bin is not emptied during a hold",
-        changes: &[(HOLD, "kept.purge_millis <= at_millis && «!self.is_on_hold()»", "true")],
+        changes: &[(HOLD, "&& «!self.is_on_hold()»", "true")],
         noticed_by: CORE,
     },
     Mutant {

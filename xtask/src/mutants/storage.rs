@@ -45,7 +45,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "crash points: map pages of a checkpoint are synced before the superblock",
-        changes: &[("node/src/store/apply.rs", "self.shared.map_file.sync_data()?", "")],
+        changes: &[(
+            "node/src/store/map_pages.rs",
+            "«file.sync_data()?»;\n        }\n        Ok((pages",
+            "",
+        )],
         noticed_by: &[POINTS],
     },
     Mutant {
@@ -121,7 +125,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a checkpoint writes one page for a slot",
-        changes: &[("node/src/store/plan.rs", "!is_used(mapped.slot)", "true")],
+        changes: &[("node/src/store/plan.rs", "!is_used(slot)", "true")],
         noticed_by: &[POSTPONED],
     },
     Mutant {

@@ -80,6 +80,8 @@ const TESTS: &[LongTest] = &[
     test("outages", 22, LIVE, "outages::"),
     test("full-stores", 20, LIVE, "space::"),
     test("real-sizes", 9, LIVE, "real_sizes::"),
+    test("lost-host", 3, LIVE, "drives::no_chunk"),
+    test("drives", 2, LIVE, "drives::throughput"),
     test("network-table", 5, LIVE, "network_table::"),
     test("recovery", 10, LIVE, "recovery"),
     test("many-chunks", 95, LIVE, "many_chunks::"),

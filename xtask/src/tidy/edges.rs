@@ -162,7 +162,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["ashlar-types", "ashlar-node-core", "ashlar-controlplane-core", "ashlar-client-core"],
     ),
     // Restates the protocol independently, so that it does not repeat a mistake in the cores.
-    ("ashlar-model", &[]),
+    ("ashlar-model", &["ashlar-types"]),
     // Its ladder measures the parts of a node one by one.
     (
         "ashlar-bench",

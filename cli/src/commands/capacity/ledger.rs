@@ -3,6 +3,7 @@
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_cli_base::render::{Show, columns};
 use ashlar_cli_base::{duration, size};
+use ashlar_proto::v1;
 use serde::Serialize;
 
 use super::RegionCapacity;
@@ -11,6 +12,8 @@ use crate::output::unreachable_zones::{self, MissingZone};
 #[derive(Debug, Default, Serialize)]
 struct LedgerRow {
     zone: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    class: String,
     physical_bytes: u64,
     quarantined_bytes: u64,
     allocated_bytes: u64,
@@ -24,9 +27,30 @@ struct LedgerRow {
     throughput_units: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     cells: Vec<Self>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    classes: Vec<Self>,
 }
 
 impl LedgerRow {
+    fn of(zone: &str, ledger: v1::CapacityLedger) -> Self {
+        Self {
+            zone: zone.to_owned(),
+            physical_bytes: ledger.physical,
+            quarantined_bytes: ledger.quarantined,
+            allocated_bytes: ledger.allocated,
+            headroom_bytes: ledger.headroom,
+            reserved_bytes: ledger.reserved,
+            free_bytes: ledger.free,
+            fits_bytes: ledger.fits,
+            written_bytes: ledger.written,
+            rebuild_bytes_per_second: Some(ledger.rebuild_bytes_per_second)
+                .filter(|rate| *rate > 0),
+            full_in_millis: ledger.full_in_millis,
+            throughput_units: ledger.throughput_units,
+            ..Self::default()
+        }
+    }
+
     /// A volume must fit into one cell, and the zone counts as full when any cell is.
     fn add(&mut self, cell: Self) {
         self.physical_bytes += cell.physical_bytes;
@@ -55,26 +79,12 @@ impl LedgerList {
     pub(super) fn of(region: RegionCapacity) -> Result<Self, Failure> {
         let is_one = region.zones.len() + region.missing.len() == 1;
         let rows = region.zones.into_iter().filter_map(|(zone, answer)| {
-            let ledger = answer.capacity?.ledger?;
-            Some((
-                answer.part_of,
-                LedgerRow {
-                    zone,
-                    physical_bytes: ledger.physical,
-                    quarantined_bytes: ledger.quarantined,
-                    allocated_bytes: ledger.allocated,
-                    headroom_bytes: ledger.headroom,
-                    reserved_bytes: ledger.reserved,
-                    free_bytes: ledger.free,
-                    fits_bytes: ledger.fits,
-                    written_bytes: ledger.written,
-                    rebuild_bytes_per_second: Some(ledger.rebuild_bytes_per_second)
-                        .filter(|rate| *rate > 0),
-                    full_in_millis: ledger.full_in_millis,
-                    throughput_units: ledger.throughput_units,
-                    cells: Vec::new(),
-                },
-            ))
+            let capacity = answer.capacity?;
+            let of_class = |one: v1::ClassCapacity| {
+                Some(LedgerRow { class: one.drive_class, ..LedgerRow::of(&zone, one.ledger?) })
+            };
+            let classes = capacity.classes.into_iter().filter_map(of_class).collect();
+            Some((answer.part_of, LedgerRow { classes, ..LedgerRow::of(&zone, capacity.ledger?) }))
         });
         let mut zones = Vec::<LedgerRow>::new();
         for (zone, row) in rows {
@@ -98,9 +108,13 @@ impl Show for LedgerList {
         let rows = self.zones.iter().flat_map(|zone| {
             [("", zone)].into_iter().chain(zone.cells.iter().map(|cell| ("  cell ", cell)))
         });
-        let rows = rows.map(|(prefix, row)| {
+        let rows = rows.flat_map(|(prefix, row)| {
+            let classes = row.classes.iter().map(|one| (format!("  class {}", one.class), one));
+            [(format!("{prefix}{}", row.zone), row)].into_iter().chain(classes)
+        });
+        let rows = rows.map(|(name, row)| {
             [
-                format!("{prefix}{}", row.zone),
+                name,
                 size::show(row.physical_bytes),
                 size::show(row.quarantined_bytes),
                 size::show(row.allocated_bytes),

@@ -19,10 +19,10 @@ const VOLUMES_NAMED_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AnyLoss {
-    /// Lose any so many nodes at once, up to 8.
+    /// Lose any so many hosts at once, up to 8. A node without a host label is a host of its own.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(0..=8))]
     lose: Option<u32>,
-    /// Lose any one rack. A node without a label is a rack of its own.
+    /// Lose any one rack. A host without a label is a rack of its own.
     #[arg(long, conflicts_with = "lose")]
     lose_any_rack: bool,
     /// The zone (default: the configured one, or that of the member asked).
@@ -48,6 +48,9 @@ pub(crate) struct WhatIfArgs {
     /// Lose these nodes, by name or number.
     #[arg(long, value_name = "NODE", group = "named", value_delimiter = ',', add = completion::nodes())]
     lose_node: Vec<String>,
+    /// Lose the nodes with this host label; repeat for several.
+    #[arg(long, value_name = "LABEL", group = "named")]
+    lose_host: Vec<String>,
     /// Lose the nodes with this rack label; repeat for several.
     #[arg(long, value_name = "LABEL", group = "named")]
     lose_rack: Vec<String>,
@@ -57,12 +60,15 @@ pub(crate) struct WhatIfArgs {
     /// Lose this zone of the region, and ask about regional volumes. Its zonal volumes are lost in any case.
     #[arg(long, value_name = "ZONE", group = "named", conflicts_with = "zone")]
     lose_zone: Option<String>,
-    /// First add so many empty nodes.
+    /// First add so many empty hosts.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     add: u32,
-    /// The capacity of added nodes, also of those that it advises (default: that of the largest node).
+    /// The capacity of added hosts, also of those that it advises (default: that of the largest host).
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     node_size: Option<u64>,
+    /// Leave out the volumes of other classes. Added hosts get this class (default: that of the largest node).
+    #[arg(long)]
+    class: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -150,6 +156,8 @@ pub(super) fn run(
     let WhatIfArgs {
         any,
         lose_node,
+        lose_host,
+        class,
         lose_rack: mut racks,
         lose_disk: stores,
         lose_zone,
@@ -161,17 +169,18 @@ pub(super) fn run(
         racks.push(ashlar_types::regional::rack_in(&lost));
         zone = Some(ashlar_types::regional::CELL.to_owned());
     }
-    let loss = Some(v1::CapacityLoss {
-        nodes: node::numbers(lose_node, &mut zone, global)?,
-        racks,
-        stores,
-        ..any.loss()
-    });
+    let mut nodes = node::numbers(lose_node, &mut zone, global)?;
+    for host in &lose_host {
+        nodes
+            .extend(node::hosts::nodes_of(host, &mut zone, global)?.iter().map(|node| node.number));
+    }
+    let loss = Some(v1::CapacityLoss { nodes, racks, stores, ..any.loss() });
     let zone = control.meant(zone)?;
     let request = v1::WhatIfRequest {
         zone: zone.clone(),
         loss,
         added_nodes: add,
+        drive_class: class.unwrap_or_default(),
         added_bytes: node_size.unwrap_or(0),
     };
     let answer = control.ask(&format!("ask zone {zone} what a loss would do"), &request)?;

@@ -11,15 +11,15 @@ use ashlar_cli_base::size;
 use ashlar_proto::v1;
 use serde::Serialize;
 
+use super::NodeView;
+use super::hosts::NodeOrHost;
 use super::wait::with_progress;
-use super::{NodeSelector, NodeView};
-use crate::output::consistency::ReadOptions;
 
 /// Options of `ashlar node drain`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DrainArgs {
     #[command(flatten)]
-    which: NodeSelector,
+    which: NodeOrHost,
     /// Wait until the node is empty, with no timeout. The drain continues if you interrupt the command.
     #[arg(long, conflicts_with_all = ["dry_run", "cancel"])]
     wait: bool,
@@ -44,20 +44,36 @@ pub(super) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let DrainArgs { which, wait, cancel, dry_run, client_token: token } = arguments;
-    let known = which.find("drain", ReadOptions::default(), global)?;
-    let request = v1::DrainNodeRequest {
-        node: known.number,
-        cancel,
-        client_token: token.unwrap_or_else(client_token),
-        dry_run,
-        zone: known.zone.clone(),
+    let (nodes, control) = (which.find("drain", global)?, connect::find(global)?);
+    let (token, mut results) = (token.unwrap_or_else(client_token), Vec::new());
+    for known in &nodes {
+        let request = v1::DrainNodeRequest {
+            node: known.number,
+            cancel,
+            client_token: if nodes.len() > 1 {
+                format!("{token}-{}", known.number)
+            } else {
+                token.clone()
+            },
+            dry_run,
+            zone: known.zone.clone(),
+            together: nodes
+                .iter()
+                .map(|node| node.number)
+                .filter(|node| *node != known.number)
+                .collect(),
+        };
+        let what = if cancel { "cancel the drain of" } else { "drain" };
+        let answer = control.ask(&format!("{what} {}", known.id), &request)?;
+        let node = NodeView::from(&answer.node.unwrap_or_default());
+        let (copies, bytes, dry_run) = (answer.copies, answer.bytes, answer.dry_run);
+        results.push(DrainResultView { node, cancel, copies, bytes, dry_run });
+    }
+    let finish = |begun: DrainResultView| {
+        let node = if wait { wait_drained(begun.node, global)? } else { begun.node };
+        Ok(DrainResultView { node, ..begun })
     };
-    let what = if cancel { "cancel the drain of" } else { "drain" };
-    let answer = connect::find(global)?.ask(&format!("{what} {}", known.id), &request)?;
-    let node = NodeView::from(&answer.node.unwrap_or_default());
-    let node = if wait { wait_drained(node, global)? } else { node };
-    let (copies, bytes, dry_run) = (answer.copies, answer.bytes, answer.dry_run);
-    output.show(&DrainResultView { node, cancel, copies, bytes, dry_run })
+    which.show(results.into_iter().map(finish).collect::<Result<_, Failure>>()?, output)
 }
 
 /// Waits until the node is drained; returns its final state.

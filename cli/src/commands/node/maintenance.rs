@@ -11,14 +11,18 @@ use ashlar_env::address::resolve;
 use ashlar_proto::v1;
 use serde::Serialize;
 
+use super::hosts::{self, NodeOrHost};
 use super::{NodeSelector, NodeView, wait};
 use crate::output::consistency::ReadOptions;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OkToStopArgs {
-    /// Nodes of one zone that would stop together, by name or number.
-    #[arg(required = true, add = completion::nodes())]
+    /// Nodes of one zone whose hosts would stop together, by name or number.
+    #[arg(required_unless_present = "host", add = completion::nodes())]
     nodes: Vec<String>,
+    /// A host that would stop, by its label; repeat for several.
+    #[arg(long, value_name = "LABEL")]
+    host: Vec<String>,
     /// Their zone, if several zones have nodes with these numbers.
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
@@ -27,7 +31,7 @@ pub(crate) struct OkToStopArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct MaintenanceArgs {
     #[command(flatten)]
-    which: NodeSelector,
+    which: NodeOrHost,
     /// How long it lasts, up to a week. Repeat the command to extend it.
     #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration::parse_span)]
     left: u64,
@@ -106,8 +110,15 @@ pub(super) fn ok_to_stop(
         zone = Some(node.zone.clone());
         nodes.push(node);
     }
-    let (control, zone) = (connect::find(global)?, zone.unwrap_or_default());
-    let members = members_beside(&control, &zone, &nodes)?;
+    for host in &arguments.host {
+        nodes.extend(hosts::nodes_of(host, &mut zone, global)?);
+    }
+    output.show(&check_stop(&connect::find(global)?, &hosts::beside(&nodes, global)?)?)
+}
+
+fn check_stop(control: &ZoneClient, nodes: &[NodeView]) -> Result<MayStopView, Failure> {
+    let zone = nodes.first().map(|node| node.zone.clone()).unwrap_or_default();
+    let members = members_beside(control, &zone, nodes)?;
     let may_stop: Vec<_> = nodes
         .iter()
         .map(|node| node.id.clone())
@@ -120,7 +131,7 @@ pub(super) fn ok_to_stop(
         members,
     };
     match &control.ask(&what, &request)?.problems[..] {
-        [] => output.show(&MayStopView { may_stop }),
+        [] => Ok(MayStopView { may_stop }),
         problems => Err(problems.iter().fold(
             Failure::new(FailureKind::Conflict, what).with_reason("COPIES_AT_RISK"),
             Failure::because,
@@ -134,26 +145,42 @@ pub(super) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let MaintenanceArgs { which, left, reason, force, end } = arguments;
-    let (node, control) =
-        (which.find("maintain", ReadOptions::default(), global)?, connect::find(global)?);
-    let what = format!("{} the maintenance of {}", if end { "end" } else { "begin" }, node.id);
-    let request = v1::SetMaintenanceRequest {
-        zone: node.zone.clone(),
-        node: node.number,
-        maintenance: (!end).then_some(v1::Maintenance { left_millis: left, reason }),
-        members: members_beside(&control, &node.zone, std::slice::from_ref(&node))?,
-        force,
-        client_token: client_token(),
-        dry_run: false,
-    };
-    control.ask(&what, &request)?;
+    let (nodes, control) = (which.find("maintain", global)?, connect::find(global)?);
+    // Otherwise a refusal would leave half of a host in maintenance.
+    if nodes.len() > 1 && !end && !force && nodes.iter().any(|node| node.maintenance.is_none()) {
+        check_stop(&control, &nodes)?;
+    }
+    for node in &nodes {
+        let what = format!("{} the maintenance of {}", if end { "end" } else { "begin" }, node.id);
+        let request = v1::SetMaintenanceRequest {
+            zone: node.zone.clone(),
+            node: node.number,
+            maintenance: (!end)
+                .then_some(v1::Maintenance { left_millis: left, reason: reason.clone() }),
+            members: members_beside(&control, &node.zone, std::slice::from_ref(node))?,
+            force,
+            client_token: client_token(),
+            dry_run: false,
+        };
+        control.ask(&what, &request)?;
+    }
+    let ready = nodes.into_iter().map(|node| await_handover(node, force, &control, global));
+    which.show(ready.collect::<Result<_, _>>()?, output)
+}
+
+fn await_handover(
+    node: NodeView,
+    force: bool,
+    control: &ZoneClient,
+    global: &GlobalArgs,
+) -> Result<NodeView, Failure> {
     let node = NodeSelector { node: node.id, zone: Some(node.zone) }.find(
         "show",
         ReadOptions::default(),
         global,
     )?;
     let mut fewest = (u32::MAX, Instant::now());
-    output.show(&wait::with_progress(node, global, |node| {
+    wait::with_progress(node, global, |node| {
         if node.primaries < fewest.0 {
             fewest = (node.primaries, Instant::now());
         }
@@ -167,5 +194,5 @@ pub(super) fn run(
             .try_next("repeat the command")),
             waits => Ok(waits.then_some(text)),
         }
-    })?)
+    })
 }

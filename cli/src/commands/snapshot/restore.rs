@@ -12,7 +12,7 @@ use super::view::SnapshotView;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CloneArgs {
-    /// Volume to copy, by id, name or ZONE/NAME.
+    /// Volume to copy, by id, name or ZONE/NAME. With --linked also a local snapshot, as VOLUME@NAME.
     #[arg(add = completion::volumes())]
     source: String,
     /// Name of the new volume.
@@ -20,9 +20,15 @@ pub(crate) struct CloneArgs {
     /// Zone of the new volume (default: that of the source).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
+    /// Class of its drives, or `any` (default: that of the source).
+    #[arg(long)]
+    class: Option<String>,
     /// Wait until the clone holds all its data.
     #[arg(long)]
     wait: bool,
+    /// Copy nothing: share the data of the source until it is overwritten. Needs no repository.
+    #[arg(long, conflicts_with_all = ["zone", "class", "wait"])]
+    linked: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -115,8 +121,13 @@ pub(crate) fn clone(
     arguments: CloneArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
+    if arguments.linked {
+        let clone = block_on(zone.admin().linked_clone(&arguments.source, &arguments.name, 0))?;
+        return output.show(&crate::commands::volume::VolumeView::from(&clone));
+    }
     let mut options = CloneOptions::default();
     (options.zone, options.wait) = (arguments.zone, arguments.wait);
+    options.class = arguments.class;
     let admin = with_bars(zone, output);
     let clone = block_on(admin.clone_volume(&arguments.source, &arguments.name, options))?;
     output.show(&view(clone, arguments.name, arguments.wait))

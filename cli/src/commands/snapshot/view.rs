@@ -24,6 +24,9 @@ pub(super) struct SnapshotView {
     #[serde(skip_serializing_if = "Option::is_none")]
     purge_unix_millis: Option<u64>,
     used_by: Vec<String>,
+    /// It lies on the disks of its volume.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    local: bool,
     /// Another installation has taken it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) foreign: bool,
@@ -82,6 +85,7 @@ impl From<v1::Snapshot> for SnapshotView {
             purge_unix_millis: Some(snapshot.purge_unix_millis).filter(|time| *time > 0),
             used_by: snapshot.used_by,
             foreign: snapshot.foreign,
+            local: snapshot.local,
             damage: snapshot.damage,
             master_key: snapshot.master_key,
         }
@@ -90,8 +94,8 @@ impl From<v1::Snapshot> for SnapshotView {
 
 impl SnapshotView {
     /// What users type for it.
-    fn reference(&self) -> String {
-        let tag = self.id.rsplit('-').next().unwrap_or_default();
+    pub(super) fn reference(&self) -> String {
+        let tag = self.id.rsplit(if self.local { '@' } else { '-' }).next().unwrap_or_default();
         match (self.volume_name.as_str(), self.name.as_str()) {
             ("", _) => self.id.clone(),
             (volume, "") => format!("{volume}@{tag}"),
@@ -102,6 +106,10 @@ impl SnapshotView {
     fn state(&self) -> String {
         let state = match self.purge_unix_millis {
             None if !self.damage.is_empty() => "damaged".to_owned(),
+            None if self.local => "local, no backup".to_owned(),
+            Some(_) if self.local && !self.used_by.is_empty() => {
+                "deleted; its linked clones keep its data".to_owned()
+            }
             None => self.grade.to_owned(),
             Some(purge) if purge > unix_millis() => {
                 format!("in the recycle bin until {}", date(purge))
@@ -157,6 +165,7 @@ impl Show for SnapshotView {
         let lines = fields
             .iter()
             .filter(|(_, value)| !value.is_empty())
+            .filter(|(name, _)| !(self.local && ["changed", "uploaded", "pause"].contains(name)))
             .map(|(name, value)| format!("{name:<10}{}", value.trim_end()));
         lines.collect::<Vec<_>>().join("\n") + &self.doubtful_ranges()
     }
@@ -189,7 +198,7 @@ impl Show for SnapshotList {
                 one.reference(),
                 date(one.taken_unix_millis),
                 size,
-                changed,
+                if one.local { "-".to_owned() } else { changed },
                 one.state(),
                 one.id.clone(),
             ]

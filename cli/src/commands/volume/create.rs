@@ -42,7 +42,10 @@ pub(crate) struct CreateVolumeArgs {
     /// Number of replicas, 1 to 5 (default: 3, or as many as the snapshot's volume had).
     #[arg(long)]
     copies: Option<u32>,
-    /// Chunk size, a power of two (default: chosen by the zone, at least 64MiB).
+    /// Use only drives of this class (default: `any`, or the class of the snapshot's volume).
+    #[arg(long)]
+    class: Option<String>,
+    /// Chunk size, a power of two (default: a 64th of the volume, from 64MiB to 1GiB; more above 1TiB).
     #[arg(long, value_parser = size::parse)]
     chunk_size: Option<u64>,
     /// Fail blocked requests after this time, from 5s to 24h, for example 30s (default: never).
@@ -95,6 +98,7 @@ pub(super) fn run(
             bytes_per_second: arguments.limits.bandwidth,
             error_after_millis: arguments.error_after,
             chunk_bytes: arguments.chunk_size.unwrap_or(0),
+            drive_class: arguments.class.unwrap_or_default(),
         };
         return snapshot::restore::restore(zone, request, output);
     }
@@ -103,6 +107,7 @@ pub(super) fn run(
         size_bytes: arguments.size.unwrap_or(0),
         copies: copies.unwrap_or(COPIES_USUAL),
         chunk_bytes: arguments.chunk_size.unwrap_or(0),
+        drive_class: arguments.class.unwrap_or_default(),
         client_token,
         dry_run: arguments.dry_run,
         zone: target,
@@ -120,6 +125,7 @@ pub(super) fn run(
     let answer =
         answer.map_err(|failure| advise(failure, request.size_bytes, request.chunk_bytes))?;
     let made = answer.volume.unwrap_or_default();
+    ashlar_admin::internal::check_class(&request.drive_class, &made)?;
     if request.limits.is_some() && made.limits.is_none() {
         return Err(Failure::new(FailureKind::Usage, format!("limit the new volume {}", made.id))
             .because("it has no limits: members of an earlier release ignore them")

@@ -40,7 +40,7 @@ fn bandwidth(text: &str) -> Result<u64, String> {
 
 /// Options of `ashlar volume modify`.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("change").args(["iops", "bandwidth", "copies"]).required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("change").args(["iops", "bandwidth", "copies", "class"]).required(true).multiple(true))]
 pub(crate) struct ModifyArgs {
     /// Volume, by id or name.
     #[arg(add = completion::volumes())]
@@ -50,6 +50,9 @@ pub(crate) struct ModifyArgs {
     /// Number of replicas, 1 to 5. They are added or removed in the background: see `volume show`.
     #[arg(long)]
     copies: Option<u32>,
+    /// Move it to drives of this class in the background: see `volume show`. `any` lets it use all drives.
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    class: Option<String>,
     /// Validate, but change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -70,13 +73,14 @@ pub(super) fn modify(
         client_token: arguments.client_token.unwrap_or_else(client_token),
         dry_run: arguments.dry_run,
         copies: arguments.copies,
+        drive_class: arguments.class.clone().unwrap_or_default(),
     };
     let answer = block_on(zone.admin().modify(request))?;
     let volume = VolumeView::from(&answer.volume.unwrap_or_default());
     output.show(&ModifyView {
         volume,
         dry_run: answer.dry_run,
-        has_copies: arguments.copies.is_some(),
+        has_copies: arguments.copies.is_some() || arguments.class.is_some(),
     })
 }
 
@@ -113,7 +117,15 @@ impl VolumeView {
         } else {
             String::new()
         };
-        format!("{} wanted, {} needed to write{target}", self.copies_wanted, self.copies_min)
+        let class = match (self.class.as_str(), self.chunks_off_class) {
+            ("", _) => String::new(),
+            (class, 0) => format!(", in class {class}"),
+            (class, left) => format!(
+                ", moving to class {class} ({left} of {} chunks left)",
+                self.size_bytes.div_ceil(self.chunk_bytes.max(1)).max(left.into())
+            ),
+        };
+        format!("{} wanted, {} needed to write{target}{class}", self.copies_wanted, self.copies_min)
     }
 
     pub(super) fn limits(&self) -> String {

@@ -203,7 +203,9 @@ impl RemirrorContext<'_> {
     /// A replica is missing, but none is being filled.
     fn wait(&self, config: &ChunkConfig) -> (RemirrorState, Vec<NodeId>, String) {
         let may_return = config.stale.iter().map(|(replica, _)| *replica);
-        let may_return = may_return.filter(|replica| !self.has_lost_disk(*replica));
+        let may_return = may_return.filter(|replica| {
+            !self.has_lost_disk(*replica) && self.state.siblings_in(config, replica.node) == 0
+        });
         let (back, away): (Vec<NodeId>, Vec<NodeId>) =
             may_return.map(|replica| replica.node).partition(|node| self.follows(*node));
         let primary = config.primary.node;
@@ -229,7 +231,7 @@ impl RemirrorContext<'_> {
                 "waiting for the nodes to return; rebuilds start when the large interruption ends";
             return (RemirrorState::Parked, away, next.into());
         }
-        let not = targets::excluded_targets(config, self.state, self.seen);
+        let not = targets::wanted(config, self.state, self.seen).not;
         let bytes = self.state.bytes_of(config.chunk);
         let target = if self.space.fits(bytes, &not) {
             "another node".into()
@@ -242,7 +244,7 @@ impl RemirrorContext<'_> {
                         node back online or add one";
             return (RemirrorState::Parked, away, next.into());
         };
-        if !urgent && self.space.is_reserved(bytes) {
+        if !urgent && self.space.is_reserved_for(config.chunk.volume, bytes) {
             let next = "the remaining space is reserved for chunks with a single replica: bring a \
                         node back online or add one";
             return (RemirrorState::Parked, away, next.into());

@@ -5,7 +5,7 @@
 
 use crate::liveness::has_vote;
 use crate::liveness::observe::{Observations, ObservedNode, SILENT_TIEBREAK_MILLIS};
-use crate::liveness::votes::votes;
+use crate::liveness::votes::host_votes;
 use crate::state::ZoneState;
 use ashlar_types::{ChunkConfig, NodeId, Time};
 
@@ -32,7 +32,7 @@ impl Blame {
             return Self::None;
         };
         let lost_by_peers = |about, without| {
-            votes(now, about, Some(without), SILENT_TIEBREAK_MILLIS, state, seen).down
+            host_votes(now, about, Some(without), SILENT_TIEBREAK_MILLIS, state, seen).down
         };
         let against_secondary = lost_by_peers(secondary, primary);
         let accuses_back = accused.has_lost(primary);
@@ -40,9 +40,11 @@ impl Blame {
             return Self::Unreachable;
         }
         let peers_lost = |node: NodeId| {
-            let is_third = |peer: &NodeId| *peer != primary && *peer != secondary;
+            let is_third = |peer: &NodeId| {
+                [primary, secondary].iter().all(|one| state.host_of(*one) != state.host_of(*peer))
+            };
             let lost = seen.node(node).into_iter().flat_map(ObservedNode::lost_peers);
-            lost.filter(is_third).filter(|peer| has_vote(now, *peer, seen)).count()
+            state.hosts_of(lost.filter(is_third).filter(|peer| has_vote(now, *peer, seen))).len()
         };
         let is_deaf = peers_lost(primary) > peers_lost(secondary).max(against_secondary as usize);
         if is_deaf { Self::Deaf } else { Self::None }

@@ -15,7 +15,7 @@ use thiserror::Error;
 /// Most descriptors that are kept: those of the zone's volumes, and as many of unknown ones.
 const KEPT_MAX: usize = 2 * VOLUMES_MAX;
 /// Most volumes that one command changes, and most restores that advance at a time.
-const FOLLOWED_MAX: usize = 256;
+const FOLLOWED_MAX: usize = 128;
 
 /// Why a volume's record cannot be relied on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

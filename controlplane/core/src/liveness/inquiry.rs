@@ -13,6 +13,7 @@ use crate::state::rescue::SettledChunk;
 use crate::state::{VolumeRecord, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use ashlar_types::layers::visible_blocks;
 use ashlar_types::message::cluster::{HeldConfig, ReplicaReport, ReplicaState};
 use ashlar_types::{ChunkConfig, ChunkId, Geometry, NodeId, ReplicaId, Time, VolumeId};
 use core::time::Duration;
@@ -153,7 +154,7 @@ impl RescueQueries {
             };
             let is_newer = |config: &ChunkConfig| {
                 config.chunk == chunk
-                    && config.blocks == known.blocks
+                    && visible_blocks(config.blocks) == visible_blocks(known.blocks)
                     && config.epoch > known.epoch
                     && !state.is_settled(config)
                     && config.check().is_ok()

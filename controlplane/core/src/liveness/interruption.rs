@@ -22,6 +22,8 @@
 //! count as lost when it starts to judge, so that an interruption outlives the leader. The cost: if enough nodes have
 //! been lost for long and still hold replicas, non-urgent chunks wait five minutes after each leader change.
 //!
+//! The nodes of one host count as one, which is lost while any of them is.
+//!
 //! Pure and volatile: the leader drives it at every plan.
 
 use crate::liveness::observe::Observations;
@@ -149,6 +151,7 @@ impl Interruption {
 /// Nodes whose replicas are lost to their peers: dead, cut off, without a primary network, or unreachable for half of
 /// the voters. (A tie keeps a primary. Here it counts as a loss, which costs only a pause, and a zone split in halves
 /// must not copy itself twice.) None if the leader may not judge yet: it does not know whether lost nodes are back.
+/// Of a host, only its first node is returned.
 #[must_use]
 pub fn lost_nodes(
     now: Time,
@@ -163,13 +166,13 @@ pub fn lost_nodes(
     let is_lost = |node: NodeId, verdict: &Verdict| match verdict {
         Verdict::Dead { .. } | Verdict::Hidden { .. } | Verdict::Up { cut: true } => true,
         Verdict::Up { cut: false } | Verdict::Relayed { .. } | Verdict::Unknown { .. } => {
-            let votes = ballot.about(node);
+            let votes = ballot.deciding(node);
             votes.down >= ACCUSERS_MIN && votes.down >= votes.up
         }
     };
     let holding = verdicts.iter().filter(|(node, _)| state.replicas_on(**node) > 0);
     let lost = holding.filter(|(node, verdict)| is_lost(**node, verdict));
-    Some(lost.map(|(node, _)| *node).collect())
+    Some(state.hosts_of(lost.map(|(node, _)| *node)))
 }
 
 #[cfg(test)]

@@ -119,7 +119,8 @@ impl RemirrorProgress {
     /// Time until all learners of a chunk are in sync. An upper bound, because a former in-sync replica needs less than
     /// the whole chunk. `None` unless it is known for each.
     pub(crate) fn left(&self, now: Time, config: &ChunkConfig) -> Option<Duration> {
-        let fills = self.fills.get(&config.chunk)?;
+        // Most lanes of a layered chunk are empty, so its blocks say nothing about the time.
+        let fills = self.fills.get(&config.chunk).filter(|_| config.blocks.is_power_of_two())?;
         let left = |learner: &ReplicaId| {
             let (_, fill) = fills.iter().find(|(replica, _)| replica == learner)?;
             fill.left(now, config.blocks)

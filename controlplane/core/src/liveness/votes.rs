@@ -126,6 +126,9 @@ impl VoteTally {
 /// The votes about all nodes at one moment.
 #[derive(Debug)]
 pub struct Ballot<'a> {
+    now: Time,
+    state: &'a ZoneState,
+    seen: &'a Observations,
     tally: &'a VoteTally,
     /// Nodes whose vote is awaited.
     unheard: BTreeSet<NodeId>,
@@ -137,7 +140,7 @@ pub struct Ballot<'a> {
 
 impl<'a> Ballot<'a> {
     /// Tallies what all voters say now.
-    pub fn new(now: Time, state: &ZoneState, seen: &'a Observations) -> Self {
+    pub fn new(now: Time, state: &'a ZoneState, seen: &'a Observations) -> Self {
         let nodes = || state.nodes().map(|record| record.node);
         let is_awaited = |node: &NodeId| {
             let speaks = is_fresh(now, *node, seen);
@@ -149,11 +152,23 @@ impl<'a> Ballot<'a> {
             |node: &NodeId| !has_vote(now, *node, seen) || state.node(*node).is_none();
         let void = seen.tally().counted().filter(has_no_vote);
         Self {
+            now,
+            state,
+            seen,
             tally: seen.tally(),
             unheard: nodes().filter(is_awaited).collect(),
             void: void.filter_map(|node| Some((node, seen.node(node)?))).collect(),
             is_leader_stalled: has_streams && !nodes().any(|node| is_fresh(now, node, seen)),
         }
+    }
+
+    /// The votes that decide about a node: those of [`host_votes`]. Nearly always nobody accuses it, and no scan is needed.
+    pub(crate) fn deciding(&self, node: NodeId) -> Votes {
+        let votes = self.about(node);
+        if votes.down + votes.hidden == 0 || !self.state.has_shared_hosts() {
+            return votes;
+        }
+        host_votes(self.now, node, None, SILENT_VOTE_MILLIS, self.state, self.seen)
     }
 
     /// The votes about a node.
@@ -180,23 +195,60 @@ pub fn votes(
     state: &ZoneState,
     seen: &Observations,
 ) -> Votes {
-    let mut votes = Votes::default();
-    for voter in state.nodes().map(|record| record.node) {
-        if voter == about || Some(voter) == without {
-            continue;
-        }
-        count_lookup();
-        if !is_fresh(now, voter, seen) {
-            votes.unheard += u32::from(seen.is_awaited(now, voter));
-            continue;
-        }
-        let Some(view) = seen.node(voter).filter(|_| has_vote(now, voter, seen)) else {
-            votes.unheard += 1;
-            continue;
-        };
-        if let Some(said) = view.evidence_about(about) {
-            votes = votes.and(Votes::of(&said, view.has_primary_network(), silent_millis));
-        }
+    let voters = state.nodes().map(|record| record.node);
+    voters
+        .filter(|voter| *voter != about && Some(*voter) != without)
+        .map(|voter| vote_of(now, voter, about, silent_millis, seen))
+        .fold(Votes::default(), Votes::and)
+}
+
+/// The same with one vote for each host, because its nodes share their networks. A host reaches the node if any of its
+/// nodes does. The node's own host reaches it without a network, so it can only accuse it.
+pub(crate) fn host_votes(
+    now: Time,
+    about: NodeId,
+    without: Option<NodeId>,
+    silent_millis: u32,
+    state: &ZoneState,
+    seen: &Observations,
+) -> Votes {
+    let mut hosts = BTreeMap::<NodeId, Votes>::new();
+    for voter in state.nodes().map(|record| record.node).filter(|voter| *voter != about) {
+        let any = hosts.entry(state.host_of(voter)).or_default();
+        *any = any.each(vote_of(now, voter, about, silent_millis, seen), u32::max);
     }
-    votes
+    without.and_then(|node| hosts.remove(&state.host_of(node)));
+    let of_host = |(host, any): (NodeId, Votes)| {
+        let vote = any.without(Votes {
+            down: any.up,
+            refused: any.up,
+            hidden: any.served,
+            unheard: any.up + any.down,
+            ..Votes::default()
+        });
+        if host == state.host_of(about) {
+            Votes { up: 0, served: 0, unheard: 0, ..vote }
+        } else {
+            vote
+        }
+    };
+    hosts.into_iter().map(of_host).fold(Votes::default(), Votes::and)
+}
+
+fn vote_of(
+    now: Time,
+    voter: NodeId,
+    about: NodeId,
+    silent_millis: u32,
+    seen: &Observations,
+) -> Votes {
+    count_lookup();
+    if !is_fresh(now, voter, seen) {
+        return Votes { unheard: seen.is_awaited(now, voter).into(), ..Votes::default() };
+    }
+    let Some(view) = seen.node(voter).filter(|_| has_vote(now, voter, seen)) else {
+        return Votes { unheard: 1, ..Votes::default() };
+    };
+    let said = view.evidence_about(about);
+    said.map(|said| Votes::of(&said, view.has_primary_network(), silent_millis)).unwrap_or_default()
 }

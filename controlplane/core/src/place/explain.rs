@@ -66,49 +66,54 @@ pub struct Explanation {
 pub fn explain_chunk(
     config: &ChunkConfig,
     seen: &Observations,
-    mut space: ZoneSpace<'_>,
+    space: ZoneSpace<'_>,
 ) -> Explanation {
     let state = space.state;
+    let mut space = space.of_class(state.class_of(config.chunk.volume));
     let wanted = targets::wanted(config, state, seen);
     let mut sharing = space.sharing();
     let beside = space.beside(&wanted, &mut sharing);
     let found = space.choose(&wanted, &RULES, &sharing, &beside);
     let rule = found.map_or(LAST_RULE, |(rule, _)| rule);
-    let best = found.and_then(|(_, at)| space.hosts.get(at)).map(|host| host.node);
+    let best = found.and_then(|(_, at)| space.targets.get(at)).map(|target| target.node);
     let erasing = targets::holders(config, state);
-    let explain = |(at, host): (usize, &NodeSpace)| {
-        let node = host.node;
+    let explain = |(at, target): (usize, &NodeSpace)| {
+        let node = target.node;
         let unusable = space.unusable_reason(node);
         if let Some(role) = role(config, node) {
             let away = unusable.map(|why| format!("; the node is unusable: {why}"));
-            return host
+            return target
                 .explained(NodeOutcome::Holds, format!("{role}{}", away.unwrap_or_default()));
         }
         if let Some(why) = unusable {
-            return host.explained(NodeOutcome::Refused, why.into());
+            return target.explained(NodeOutcome::Refused, why.into());
+        }
+        if state.siblings_in(config, node) > 0 {
+            return target
+                .explained(NodeOutcome::Refused, target.words(PlacementObstacle::Host, 0));
         }
         if erasing.contains(&node) {
             let why = "it still has to erase an older replica of the chunk";
-            return host.explained(NodeOutcome::Refused, why.into());
+            return target.explained(NodeOutcome::Refused, why.into());
         }
         if wanted.not.contains(&node) {
             let why = format!("the primary on {} cannot reach it", config.primary.node);
-            return host.explained(NodeOutcome::Refused, why);
+            return target.explained(NodeOutcome::Refused, why);
         }
         if let Some(obstacle) =
-            obstacle(&sharing, &beside, space.strictest(rule), wanted.bytes, (at, host))
+            obstacle(&sharing, &beside, space.strictest(rule), wanted.bytes, (at, target))
         {
-            return host.explained(NodeOutcome::Refused, host.words(obstacle, wanted.bytes));
+            return target.explained(NodeOutcome::Refused, target.words(obstacle, wanted.bytes));
         }
         match best {
-            Some(best) if best != node && host.is_quarantined => {
-                host.explained(NodeOutcome::Possible, QUARANTINED.into())
+            Some(best) if best != node && target.is_quarantined => {
+                target.explained(NodeOutcome::Possible, QUARANTINED.into())
             }
-            Some(best) if best != node => host.explained(NodeOutcome::Possible, preferred(best)),
-            _itself => host.explained(NodeOutcome::Chosen, relaxed_rule_text(rule).into()),
+            Some(best) if best != node => target.explained(NodeOutcome::Possible, preferred(best)),
+            _itself => target.explained(NodeOutcome::Chosen, relaxed_rule_text(rule).into()),
         }
     };
-    let nodes: Vec<NodeExplanation> = space.hosts.iter().enumerate().map(explain).collect();
+    let nodes: Vec<NodeExplanation> = space.targets.iter().enumerate().map(explain).collect();
     let problem = if best.is_none() { "no node can take another replica of the chunk" } else { "" };
     Explanation { bytes: wanted.bytes, nodes, problem: problem.into() }
 }
@@ -129,28 +134,32 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
     let first = run.chunk(&space, &mut sharing);
     let rule = RULES.get(run.rule).copied().filter(|_| first.is_some()).unwrap_or(LAST_RULE);
     let first = first.unwrap_or_default();
-    let explain = |(at, host): (usize, &NodeSpace)| {
-        if let Some(copies) = taken.get(&host.node) {
+    let explain = |(at, target): (usize, &NodeSpace)| {
+        if let Some(copies) = taken.get(&target.node) {
             let why = format!("it gets a replica of {copies} of {} chunks", geometry.chunk_count());
-            return NodeExplanation { copies: *copies, ..host.explained(NodeOutcome::Chosen, why) };
+            return NodeExplanation {
+                copies: *copies,
+                ..target.explained(NodeOutcome::Chosen, why)
+            };
         }
-        if let Some(why) = space.unusable_reason(host.node) {
-            return host.explained(NodeOutcome::Refused, why.into());
+        if let Some(why) = space.unusable_reason(target.node) {
+            return target.explained(NodeOutcome::Refused, why.into());
         }
-        if let Some(obstacle) = obstacle(&sharing, &first, space.strictest(rule), bytes, (at, host))
+        if let Some(obstacle) =
+            obstacle(&sharing, &first, space.strictest(rule), bytes, (at, target))
         {
-            return host.explained(NodeOutcome::Refused, host.words(obstacle, bytes));
+            return target.explained(NodeOutcome::Refused, target.words(obstacle, bytes));
         }
-        let why = if problem.is_empty() && host.is_quarantined {
+        let why = if problem.is_empty() && target.is_quarantined {
             QUARANTINED
         } else if problem.is_empty() {
             "eligible, but the chosen nodes have more free space or share fewer chunks"
         } else {
             "eligible, but too few other nodes are"
         };
-        host.explained(NodeOutcome::Possible, why.into())
+        target.explained(NodeOutcome::Possible, why.into())
     };
-    let nodes = space.hosts.iter().enumerate().map(explain).collect();
+    let nodes = space.targets.iter().enumerate().map(explain).collect();
     Explanation { bytes, nodes, problem }
 }
 
@@ -174,6 +183,7 @@ impl NodeSpace {
     fn words(&self, obstacle: PlacementObstacle, bytes: u64) -> String {
         match obstacle {
             PlacementObstacle::Room => self.no_space_message(self.free(), bytes, "next"),
+            PlacementObstacle::Host => "its host already has a replica".into(),
             PlacementObstacle::Rack => {
                 "its rack already has a replica, and another rack has free space".into()
             }

@@ -3,17 +3,19 @@
 //!
 //! Without it, volumes would fill the zone and leave no space for the replicas of a lost node.
 //!
-//! - It equals the capacity of the largest node. While nodes are away or drained, it is the total promised on them if
+//! - It equals the capacity of the largest host. While nodes are away or drained, it is the total promised on them if
 //!   that is more, as their replicas need a place now.
 //! - Operators cap it at a share of the zone's capacity (`placement.headroom_percent`).
 //! - Each store reserves the same share of its capacity. A lost replica needs a node without another replica of its
 //!   chunk, so space on a single node would not do. When volumes have taken all they can, the other nodes have exactly
 //!   as much left as is promised on the largest one.
-//! - A zone with no more nodes than the usual replica count has none: a lost replica has no other node to go to. Racks
-//!   do not matter: a replica is rebuilt in a shared rack rather than not at all.
+//! - With no more hosts than the usual replica count, a lost replica can only go to another node of its host. Each host
+//!   with several then counts its largest. Racks do not matter: a replica is rebuilt in a shared rack if need be.
+//! - All this holds for each class by itself. The nodes without one are a class too.
 
 use super::{NoPlacement, NodeSpace, ZoneSpace};
 use crate::state::command::{Placement, StoreLocation};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -30,13 +32,17 @@ impl ZoneSpace<'_> {
     /// The space available to new and growing volumes. At most `percent` of the capacity is reserved.
     #[must_use]
     pub fn without_headroom(mut self, percent: u8) -> Self {
-        let capacity: u64 = self.hosts.iter().map(NodeSpace::capacity).sum();
-        let kept = self.needed_by_lost_replicas().min(share(capacity, percent.into(), 100));
-        for host in &mut self.hosts {
-            for room in &mut host.stores {
-                room.headroom = share(room.capacity, kept, capacity);
+        let classes: BTreeSet<usize> = self.targets.iter().map(|target| target.class).collect();
+        for class in classes {
+            let own: Vec<_> = self.targets.iter().filter(|target| target.class == class).collect();
+            let capacity: u64 = own.iter().map(|target| target.capacity()).sum();
+            let kept = self.needed_by_lost_replicas(&own).min(share(capacity, percent.into(), 100));
+            for target in self.targets.iter_mut().filter(|target| target.class == class) {
+                for room in &mut target.stores {
+                    room.headroom = share(room.capacity, kept, capacity);
+                }
+                target.update_best_store();
             }
-            host.update_best_store();
         }
         self
     }
@@ -54,11 +60,11 @@ impl ZoneSpace<'_> {
             learners.flat_map(|one| one.places.iter().map(|place| (*place, one.bytes))).collect();
         for (place, bytes) in leaving.chain(proposed) {
             let at = self.position(place.node);
-            if let Some(host) = at.and_then(|at| self.hosts.get_mut(at)) {
-                for room in host.stores.iter_mut().filter(|room| room.store == place.store) {
+            if let Some(target) = at.and_then(|at| self.targets.get_mut(at)) {
+                for room in target.stores.iter_mut().filter(|room| room.store == place.store) {
                     room.headroom = room.headroom.saturating_sub(bytes);
                 }
-                host.update_best_store();
+                target.update_best_store();
             }
         }
         self
@@ -66,32 +72,36 @@ impl ZoneSpace<'_> {
 
     /// Makes the headroom available again.
     fn with_headroom(mut self) -> Self {
-        for host in &mut self.hosts {
-            host.stores.iter_mut().for_each(|room| room.headroom = 0);
-            host.update_best_store();
+        for target in &mut self.targets {
+            target.stores.iter_mut().for_each(|room| room.headroom = 0);
+            target.update_best_store();
         }
         self
     }
 
-    fn needed_by_lost_replicas(&self) -> u64 {
-        let (mut nodes, mut largest, mut away) = (0, 0, 0);
-        for host in &self.hosts {
+    fn needed_by_lost_replicas(&self, targets: &[&NodeSpace]) -> u64 {
+        let (mut hosts, mut away) = (BTreeMap::<usize, Vec<u64>>::new(), 0);
+        for target in targets {
             // Unusable nodes have no stores here.
             let promised =
-                if host.stores.is_empty() { self.state.promised_on(host.node) } else { 0 };
-            let capacity = host.capacity();
-            nodes += usize::from(capacity > 0 || promised > 0);
-            largest = capacity.max(largest);
+                if target.stores.is_empty() { self.state.promised_on(target.node) } else { 0 };
+            let capacity = target.capacity();
+            if capacity > 0 || promised > 0 {
+                hosts.entry(target.host).or_default().push(capacity);
+            }
             away += promised;
         }
-        if nodes > COPIES_USUAL { largest.max(away) } else { 0 }
+        if hosts.len() > COPIES_USUAL {
+            return hosts.values().map(|nodes| nodes.iter().sum()).fold(away, u64::max);
+        }
+        hosts.values().filter(|nodes| nodes.len() > 1).filter_map(|nodes| nodes.iter().max()).sum()
     }
 
     /// Free bytes of a node that are kept for lost replicas.
     #[must_use]
     pub fn headroom_on(&self, node: NodeId) -> u64 {
-        let host = self.position(node).and_then(|at| self.hosts.get(at));
-        host.map_or(0, NodeSpace::headroom)
+        let target = self.position(node).and_then(|at| self.targets.get(at));
+        target.map_or(0, NodeSpace::headroom)
     }
 }
 
@@ -107,7 +117,7 @@ impl NodeSpace {
 }
 
 /// `whole * part / of`
-fn share(whole: u64, part: u64, of: u64) -> u64 {
+pub(super) fn share(whole: u64, part: u64, of: u64) -> u64 {
     let share = (u128::from(whole) * u128::from(part)).checked_div(of.into()).unwrap_or(0);
     u64::try_from(share).unwrap_or(u64::MAX)
 }
@@ -118,7 +128,7 @@ pub(super) fn place<'a>(
     space: ZoneSpace<'a>,
     find: impl Fn(ZoneSpace<'a>) -> Result<Placement, NoPlacement>,
 ) -> Result<Placement, NoPlacement> {
-    let headroom_bytes: u64 = space.hosts.iter().map(NodeSpace::headroom).sum();
+    let headroom_bytes: u64 = space.targets.iter().map(NodeSpace::headroom).sum();
     let all = (headroom_bytes > 0).then(|| space.clone().with_headroom());
     let reclaiming_nodes = space.reclaiming_nodes();
     let soon = (!reclaiming_nodes.is_empty()).then(|| space.clone().after_reclaim());

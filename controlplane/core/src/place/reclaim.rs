@@ -10,18 +10,18 @@ impl ZoneSpace<'_> {
     /// Nodes that have yet to free space.
     #[must_use]
     pub fn reclaiming_nodes(&self) -> Vec<NodeId> {
-        let gives_back = |host: &&NodeSpace| host.stores.iter().any(|room| room.returning > 0);
-        self.hosts.iter().filter(gives_back).map(|host| host.node).collect()
+        let gives_back = |target: &&NodeSpace| target.stores.iter().any(|room| room.returning > 0);
+        self.targets.iter().filter(gives_back).map(|target| target.node).collect()
     }
 
     /// The same space once they have.
     #[must_use]
     pub fn after_reclaim(mut self) -> Self {
-        for host in &mut self.hosts {
-            for room in &mut host.stores {
+        for target in &mut self.targets {
+            for room in &mut target.stores {
                 room.free += core::mem::take(&mut room.returning);
             }
-            host.update_best_store();
+            target.update_best_store();
         }
         self
     }

@@ -29,39 +29,50 @@ pub(crate) fn unreachable_from(
         .map(|peer| peer.node)
 }
 
-/// Nodes that cannot be filled: holders, and those that the primary does not reach.
-pub(crate) fn excluded_targets(
+/// The nodes that are in sync or being filled, except the one that `leaves`.
+fn staying(config: &ChunkConfig, leaves: Option<NodeId>) -> impl Iterator<Item = NodeId> {
+    let nodes = config.in_sync.iter().chain(&config.learners).map(|replica| replica.node);
+    nodes.filter(move |node| Some(*node) != leaves)
+}
+
+/// The placement request for a spare that may be on any host: one beside another replica replaces that one. Not on
+/// nodes that hold the chunk, cannot be filled or are of another class, and outside the racks of the replicas that stay.
+pub(crate) fn wanted_spare(
     config: &ChunkConfig,
     state: &ZoneState,
     seen: &Observations,
-) -> Vec<NodeId> {
-    let unreached = unreachable_from(config.primary.node, seen);
-    holders(config, state).into_iter().chain(unreached).collect()
-}
-
-/// The placement request for one more replica of a chunk: not on nodes that hold it or cannot be filled, and outside
-/// the racks of the replicas that stay.
-pub fn wanted(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> WantedReplica {
-    let stays = config.in_sync.iter().chain(&config.learners).map(|replica| replica.node);
+) -> WantedReplica {
+    let (class, mut not) = (state.class_of(config.chunk.volume), holders(config, state));
+    not.extend(unreachable_from(config.primary.node, seen).chain(state.outside_class(class)));
+    let nodes = config.replicas().map(|replica| replica.node);
     WantedReplica {
         bytes: state.bytes_of(config.chunk),
-        not: excluded_targets(config, state, seen),
-        holders: config.replicas().map(|replica| replica.node).collect(),
-        apart: stays.filter(|node| !state.is_draining(*node)).collect(),
+        not,
+        // The others are leaving, and would tie the copysets of two classes together.
+        holders: nodes.filter(|node| state.is_in_class(*node, class)).collect(),
+        apart: staying(config, None).filter(|node| !state.is_draining(*node)).collect(),
     }
 }
 
-/// The same for a missing replica, or instead of the one that `leaves`. In a regional cell no other frees its zone.
+/// The same for one more replica, which needs a host of its own.
+pub fn wanted(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> WantedReplica {
+    wanted_instead(config, None, state, seen)
+}
+
+/// The same instead of the replica that `leaves`, which frees its host. In a regional cell no other frees its zone.
 pub(crate) fn wanted_instead(
     config: &ChunkConfig,
     leaves: Option<NodeId>,
     state: &ZoneState,
     seen: &Observations,
 ) -> WantedReplica {
-    let mut wanted = wanted(config, state, seen);
+    let mut wanted = wanted_spare(config, state, seen);
+    if state.has_shared_hosts() {
+        wanted.not.extend(state.nodes_beside(staying(config, leaves)));
+    }
+    wanted.apart.retain(|node| Some(*node) != leaves);
     if state.is_regional() {
-        let nodes = config.in_sync.iter().chain(&config.learners).map(|replica| replica.node);
-        wanted.apart = nodes.filter(|node| Some(*node) != leaves).collect();
+        wanted.apart = staying(config, leaves).collect();
     }
     wanted
 }

@@ -3,7 +3,7 @@
 //! Rebuilds happen in no fixed order, so a placement alone proves little. "Yes" needs a bound that holds in every order;
 //! "no" needs a set of nodes that must take more than it has room for.
 
-use super::{NodeSpace, StoreSpace, WantedReplica, ZoneSpace};
+use super::{NodeSpace, StoreSpace, WantedReplica, ZoneSpace, by_host};
 use crate::liveness::{Verdict, Verdicts};
 use crate::state::ZoneState;
 use crate::state::command::StoreLocation;
@@ -12,8 +12,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, NodeId, StoreId, VolumeId, ZoneId};
+use bounds::{is_proven, is_refuted};
 use core::cmp::Reverse;
 use core::ops::Range;
+
+mod bounds;
 
 /// The effort for one question, in looks at a chunk. Placing a replica counts as [`LOOKS_PER_PLACEMENT`].
 const LOOKS_MAX: usize = 8_000_000;
@@ -28,20 +31,30 @@ struct ChunkSketch {
     bytes: u64,
     wanted: usize,
     needed: usize,
+    /// As in [`NodeSpace`]; none: any.
+    class: Option<usize>,
     /// In `ZoneSketch::replicas`. Those in sync come first.
     replicas: Range<usize>,
     in_sync: usize,
+}
+
+impl NodeSpace {
+    fn is_in(&self, class: Option<usize>) -> bool {
+        class.is_none_or(|class| class == self.class)
+    }
 }
 
 /// What placement depends on, without the replicas that are lost already.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ZoneSketch {
     zone: ZoneId,
-    hosts: Vec<NodeSpace>,
+    targets: Vec<NodeSpace>,
     shared: SharedChunkCounts,
     peers_max: usize,
     are_racks_zones: bool,
-    /// The stores that work, each with the position of its node in `hosts`.
+    /// The class of added nodes.
+    added_class: usize,
+    /// The stores that work, each with the position of its node in `targets`.
     stores: Vec<(StoreLocation, usize)>,
     chunks: Vec<ChunkSketch>,
     /// Positions in `stores`.
@@ -51,7 +64,7 @@ pub struct ZoneSketch {
 /// The cases to try.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LossCases {
-    /// Every set of so many nodes.
+    /// Every set of so many hosts.
     AnyNodes(usize),
     /// Each of these sets.
     Each(Vec<BTreeSet<StoreLocation>>),
@@ -98,9 +111,23 @@ pub struct LossOutcome {
 }
 
 impl ZoneSpace<'_> {
+    /// Finds the number of a volume's class, which no node may have any more.
+    fn class_numbers(&self) -> impl Fn(&str) -> Option<usize> {
+        let label = |one: &NodeSpace| (self.state.labels(one.node).class.as_str(), one.class);
+        let known: BTreeMap<_, _> = self.targets.iter().map(label).collect();
+        move |class| (!class.is_empty()).then(|| known.get(class).copied().unwrap_or(usize::MAX))
+    }
+
     /// A copy of what [`ZoneSketch::what_if`] needs.
     #[must_use]
     pub fn sketch(&self, verdicts: &Verdicts) -> ZoneSketch {
+        self.sketch_of_class(verdicts, "")
+    }
+
+    /// The same without the volumes of other classes. Added nodes get this class, or else that of the largest node.
+    #[must_use]
+    pub fn sketch_of_class(&self, verdicts: &Verdicts, only: &str) -> ZoneSketch {
+        let class_number = self.class_numbers();
         let lives = |node| !matches!(verdicts.get(&node), None | Some(Verdict::Dead { .. }));
         let records = self.state.nodes().enumerate().filter(|(_, record)| lives(record.node));
         let stores = records.flat_map(|(at, one)| {
@@ -123,6 +150,10 @@ impl ZoneSpace<'_> {
             .volumes()
             .filter_map(|one| Some((one.id, self.state.largest_geometry(one.id)?)))
         {
+            let class = class_number(self.state.class_of(volume));
+            if !bounds::compete(class, class_number(only)) {
+                continue;
+            }
             for config in self.state.volume_configs(volume) {
                 let first = replicas.len();
                 replicas.extend(config.in_sync.iter().filter_map(number));
@@ -141,15 +172,18 @@ impl ZoneSpace<'_> {
                     bytes,
                     wanted: config.copies_wanted.into(),
                     needed: config.copies_min.into(),
+                    class,
                     replicas: first..replicas.len(),
                     in_sync,
                 });
             }
         }
-        let (hosts, shared) = (self.hosts.clone(), self.state.index.shared.clone());
+        let (targets, shared) = (self.targets.clone(), self.state.index.shared.clone());
+        let largest = targets.iter().max_by_key(|one| one.capacity()).map_or(0, |one| one.class);
         ZoneSketch {
             zone: self.state.zone(),
-            hosts,
+            added_class: class_number(only).unwrap_or(largest),
+            targets,
             shared,
             peers_max: self.peers_max,
             are_racks_zones: self.are_racks_zones,
@@ -165,7 +199,7 @@ struct ShortChunk<'a> {
     chunk: &'a ChunkSketch,
     missing: usize,
     in_sync: usize,
-    /// Positions in `hosts`.
+    /// Positions in `targets`.
     holders: Vec<usize>,
 }
 
@@ -178,36 +212,40 @@ struct LossTrial<'a> {
 }
 
 impl ZoneSketch {
-    /// The same with more empty nodes, each a rack of its own or in a cell's smallest zone. With 0 bytes they are like the largest.
+    /// The same with more empty hosts, each a rack of its own or in a cell's smallest zone. With 0 bytes they are like the largest.
     #[must_use]
     pub fn with_nodes(mut self, count: u32, bytes: u64) -> Self {
         let capacity = if bytes > 0 {
             bytes
         } else {
-            self.hosts.iter().map(NodeSpace::capacity).max().unwrap_or(0)
+            let alike = self.targets.iter().filter(|target| target.class == self.added_class);
+            by_host(alike, NodeSpace::capacity).into_values().max().unwrap_or(0)
         };
         for _ in 0..count {
-            let node = NodeId(self.hosts.last().map_or(1, |last| last.node.0.saturating_add(1)));
+            let node = NodeId(self.targets.last().map_or(1, |last| last.node.0.saturating_add(1)));
             let size = |rack: &usize| {
-                self.hosts
+                self.targets
                     .iter()
-                    .filter(|host| host.rack == *rack)
+                    .filter(|target| target.rack == *rack)
                     .map(NodeSpace::capacity)
                     .sum::<u64>()
             };
             let smallest = self
-                .hosts
+                .targets
                 .iter()
-                .map(|host| host.rack)
+                .map(|target| target.rack)
                 .filter(|_| self.are_racks_zones)
                 .min_by_key(size);
-            let (store, rack) = (StoreId(node.0.into()), smallest.unwrap_or(self.hosts.len()));
+            let (store, rack) = (StoreId(node.0.into()), smallest.unwrap_or(self.targets.len()));
             let stores =
                 vec![StoreSpace { store, capacity, free: capacity, headroom: 0, returning: 0 }];
-            self.stores.push((StoreLocation { node, store }, self.hosts.len()));
-            self.hosts.push(NodeSpace {
+            self.stores.push((StoreLocation { node, store }, self.targets.len()));
+            self.targets.push(NodeSpace {
                 node,
                 rack,
+                host: self.targets.len(),
+                class: self.added_class,
+                drive: 0,
                 stores,
                 best: Some((store, capacity)),
                 replicas: 0,
@@ -245,6 +283,21 @@ impl ZoneSketch {
         outcome
     }
 
+    fn host_at(&self, target: usize) -> usize {
+        self.targets.get(target).map_or(target, |one| one.host)
+    }
+
+    /// How many of a chunk's replicas in sync are left at worst after the loss of so many hosts.
+    fn left_without(&self, chunk: &ChunkSketch, hosts: usize) -> usize {
+        let stores = self.stores_of(chunk).iter().take(chunk.in_sync);
+        let mut all: Vec<_> =
+            stores.filter_map(|store| Some(self.host_at(self.stores.get(*store)?.1))).collect();
+        all.sort_unstable();
+        let mut counts: Vec<_> = all.chunk_by(usize::eq).map(<[_]>::len).collect();
+        counts.sort_unstable();
+        counts.iter().rev().skip(hosts).sum()
+    }
+
     fn stores_of(&self, chunk: &ChunkSketch) -> &[usize] {
         self.replicas.get(chunk.replicas.clone()).unwrap_or_default()
     }
@@ -265,7 +318,7 @@ fn next_set(set: &[usize], end: usize) -> Option<Vec<usize>> {
 }
 
 /// What a node is sure to take of replicas up to this size. With one size for all, no more than the rest is wasted.
-fn sure_room(host: &NodeSpace, (smallest, largest): (u64, u64)) -> u64 {
+fn sure_room(target: &NodeSpace, (smallest, largest): (u64, u64)) -> u64 {
     let of_store = |left: u64| {
         if smallest == largest {
             left - left % largest.max(1)
@@ -273,7 +326,7 @@ fn sure_room(host: &NodeSpace, (smallest, largest): (u64, u64)) -> u64 {
             left.saturating_sub(largest)
         }
     };
-    host.stores.iter().map(|room| of_store(room.left())).sum()
+    target.stores.iter().map(|room| of_store(room.left())).sum()
 }
 
 fn sizes<'a>(chunks: impl Iterator<Item = &'a ChunkSketch>) -> (u64, u64) {
@@ -328,27 +381,32 @@ impl<'a> LossTrial<'a> {
     }
 
     fn any_nodes(&mut self, count: usize, outcome: &mut LossOutcome) {
-        let mut by_host = BTreeMap::<usize, u64>::new();
-        for (store, (_, host)) in self.sketch.stores.iter().enumerate() {
-            *by_host.entry(*host).or_default() +=
+        let mut loads = BTreeMap::<usize, u64>::new();
+        for (store, (_, target)) in self.sketch.stores.iter().enumerate() {
+            *loads.entry(self.sketch.host_at(*target)).or_default() +=
                 self.chunks_of(store).map(|chunk| chunk.bytes).sum::<u64>();
         }
-        let mut heaviest: Vec<(usize, u64)> = by_host.into_iter().collect();
+        let mut heaviest: Vec<(usize, u64)> = loads.into_iter().collect();
         heaviest.sort_by_key(|(_, bytes)| Reverse(*bytes));
         let (count, chunks) = (count.min(heaviest.len()), &self.sketch.chunks);
-        chunks.iter().for_each(|chunk| outcome.note(chunk, chunk.in_sync.saturating_sub(count)));
+        chunks.iter().for_each(|chunk| outcome.note(chunk, self.sketch.left_without(chunk, count)));
         // Whichever are lost: the emptiest of the other nodes that may not hold a chunk can take everything.
         let (sizes, copies) =
             (sizes(chunks.iter()), chunks.iter().map(|chunk| chunk.wanted).max().unwrap_or(1));
-        let mut rooms: Vec<u64> =
-            self.sketch.hosts.iter().map(|host| sure_room(host, sizes)).collect();
-        rooms.sort_unstable();
+        let spare_in = |class| {
+            let own = self.sketch.targets.iter().filter(|target| target.is_in(class));
+            let mut rooms: Vec<u64> =
+                by_host(own, |target| sure_room(target, sizes)).into_values().collect();
+            rooms.sort_unstable();
+            rooms.iter().rev().skip(count + copies - 1).sum::<u64>()
+        };
+        let classes: BTreeSet<_> = chunks.iter().map(|chunk| chunk.class).collect();
         let short = self
             .chunks_of(self.chunks_on.len() - 1)
             .map(|chunk| chunk.bytes * (chunk.wanted - chunk.in_sync) as u64);
         let most: u64 = heaviest.iter().take(count).map(|(_, bytes)| *bytes).chain(short).sum();
         let is_ample = !self.sketch.are_racks_zones
-            && rooms.iter().rev().skip(count + copies - 1).sum::<u64>() >= most;
+            && classes.into_iter().all(|class| spare_in(class) >= most);
         for (nth, set) in core::iter::successors(Some((0..count).collect::<Vec<_>>()), |set| {
             next_set(set, heaviest.len())
         })
@@ -363,21 +421,25 @@ impl<'a> LossTrial<'a> {
             }
             let hosts: Vec<usize> =
                 set.iter().filter_map(|at| heaviest.get(*at)).map(|(host, _)| *host).collect();
-            self.one(&self.stores_where(|(_, host)| hosts.contains(host)), nth == 0, outcome);
+            self.one(
+                &self.stores_where(|(_, target)| hosts.contains(&self.sketch.host_at(*target))),
+                nth == 0,
+                outcome,
+            );
         }
     }
 
     /// Judges one case. Its plan is kept if it `is_first`, or worse than those before.
     fn one(&mut self, lost: &BTreeSet<usize>, is_first: bool, outcome: &mut LossOutcome) {
-        let (sketch, mut hosts) = (self.sketch, self.sketch.hosts.clone());
+        let (sketch, mut targets) = (self.sketch, self.sketch.targets.clone());
         let places: Vec<_> = lost.iter().filter_map(|store| sketch.stores.get(*store)).collect();
-        for (place, host) in &places {
-            hosts
-                .get_mut(*host)
+        for (place, target) in &places {
+            targets
+                .get_mut(*target)
                 .into_iter()
-                .for_each(|host| host.stores.retain(|room| room.store != place.store));
+                .for_each(|target| target.stores.retain(|room| room.store != place.store));
         }
-        hosts.iter_mut().for_each(NodeSpace::update_best_store);
+        targets.iter_mut().for_each(NodeSpace::update_best_store);
         let mut touched: Vec<_> = lost
             .iter()
             .copied()
@@ -386,7 +448,7 @@ impl<'a> LossTrial<'a> {
             .collect();
         touched.sort_by_key(|chunk| chunk.replicas.start);
         touched.dedup_by_key(|chunk| chunk.id);
-        self.looks += touched.len() + hosts.len() + sketch.stores.len();
+        self.looks += touched.len() + targets.len() + sketch.stores.len();
         let describe = |chunk: &'a ChunkSketch| {
             let left = || {
                 sketch
@@ -399,7 +461,7 @@ impl<'a> LossTrial<'a> {
                 left().filter_map(|(_, store)| Some(sketch.stores.get(*store)?.1)).collect();
             ShortChunk {
                 chunk,
-                missing: chunk.wanted.saturating_sub(holders.len()),
+                missing: chunk.wanted.saturating_sub(bounds::hosts_at(&targets, &holders).len()),
                 in_sync: left().filter(|(nth, _)| *nth < chunk.in_sync).count(),
                 holders,
             }
@@ -408,16 +470,16 @@ impl<'a> LossTrial<'a> {
         short.iter().for_each(|one| outcome.note(one.chunk, one.in_sync));
         short.retain(|one| one.missing > 0 && one.in_sync > 0);
         if sketch.are_racks_zones {
-            short = by_zone(&hosts, &short, outcome);
+            short = by_zone(&targets, &short, outcome);
         }
-        let is_proven = fits_in_any_order(&hosts, &short);
+        let is_proven = is_proven(&targets, &short);
         if !is_first && (is_proven || outcome.survival == Survival::No) {
             return;
         }
-        let plan = self.best_plan(&hosts, &short, is_first);
+        let plan = self.best_plan(&targets, &short, is_first);
         let has_no_place = plan
             .as_ref()
-            .is_some_and(|plan| plan.unplaced_bytes > 0 && fits_in_no_order(&hosts, &short, plan));
+            .is_some_and(|plan| plan.unplaced_bytes > 0 && is_refuted(&targets, &short, plan));
         let survival = if has_no_place {
             Survival::No
         } else if is_proven {
@@ -438,7 +500,7 @@ impl<'a> LossTrial<'a> {
     /// Of several orders. Once the effort is used up, only the first case gets one.
     fn best_plan(
         &mut self,
-        hosts: &[NodeSpace],
+        targets: &[NodeSpace],
         short: &[ShortChunk<'_>],
         is_first: bool,
     ) -> Option<RebuildPlan> {
@@ -453,35 +515,41 @@ impl<'a> LossTrial<'a> {
             self.looks += short.len() * LOOKS_PER_PLACEMENT;
             plan = plan
                 .into_iter()
-                .chain([self.place(hosts, short, order)])
+                .chain([self.place(targets, short, order)])
                 .min_by_key(|plan| plan.unplaced_bytes);
         }
         plan
     }
 
     /// Runs the placement code, for chunks with one replica first.
-    fn place(&self, hosts: &[NodeSpace], short: &[ShortChunk<'_>], order: u64) -> RebuildPlan {
+    fn place(&self, targets: &[NodeSpace], short: &[ShortChunk<'_>], order: u64) -> RebuildPlan {
         let mut state = ZoneState::new(self.sketch.zone);
         state.index.shared = self.sketch.shared.clone();
         let mut space = ZoneSpace {
             state: &state,
-            hosts: hosts.to_vec(),
+            targets: targets.to_vec(),
             unusable: Vec::new(),
             are_racks_zones: false,
             peers_max: self.sketch.peers_max,
             placing: Vec::new(),
             sharing: None,
+            lacking: Default::default(),
         };
         let mut queue: Vec<_> = (0_u64..).zip(short).collect();
         queue.sort_by_key(|(nth, one)| (one.in_sync > 1, nth.wrapping_mul(order)));
         let mut plan = RebuildPlan::default();
         for (_, ShortChunk { chunk, missing, holders, .. }) in queue {
             let mut nodes: Vec<NodeId> =
-                holders.iter().filter_map(|at| Some(hosts.get(*at)?.node)).collect();
+                holders.iter().filter_map(|at| Some(targets.get(*at)?.node)).collect();
             for _ in 0..*missing {
+                let taken: Vec<_> = nodes.iter().filter_map(|node| space.position(*node)).collect();
+                let hosts = bounds::hosts_at(targets, &taken);
+                let not = targets
+                    .iter()
+                    .filter(|one| hosts.contains(&one.host) || !one.is_in(chunk.class));
                 let wanted = WantedReplica {
                     bytes: chunk.bytes,
-                    not: nodes.clone(),
+                    not: not.map(|one| one.node).collect(),
                     holders: nodes.clone(),
                     apart: nodes.clone(),
                 };
@@ -500,19 +568,22 @@ impl<'a> LossTrial<'a> {
 
 /// In a regional cell, one entry for each zone that lacks its replica, with all other zones' nodes as holders.
 fn by_zone<'a>(
-    hosts: &[NodeSpace],
+    targets: &[NodeSpace],
     short: &[ShortChunk<'a>],
     outcome: &mut LossOutcome,
 ) -> Vec<ShortChunk<'a>> {
-    let zones: BTreeSet<usize> =
-        hosts.iter().filter(|host| !host.stores.is_empty()).map(|host| host.rack).collect();
+    let zones: BTreeSet<usize> = targets
+        .iter()
+        .filter(|target| !target.stores.is_empty())
+        .map(|target| target.rack)
+        .collect();
     let mut all = Vec::new();
     for one in short {
         let lacks = |zone: &&usize| {
-            one.holders.iter().filter_map(|at| hosts.get(*at)).all(|host| host.rack != **zone)
+            one.holders.iter().filter_map(|at| targets.get(*at)).all(|target| target.rack != **zone)
         };
         let outside = |zone| {
-            (0..).zip(hosts).filter(|(_, host)| host.rack != zone).map(|(at, _)| at).collect()
+            (0..).zip(targets).filter(|(_, target)| target.rack != zone).map(|(at, _)| at).collect()
         };
         let before = all.len();
         all.extend(zones.iter().filter(lacks).take(one.missing).map(|zone| ShortChunk {
@@ -525,65 +596,4 @@ fn by_zone<'a>(
         }
     }
     all
-}
-
-/// Whether some nodes must take more than they have room for, because too few others may. Tries the full ones, all, and
-/// those that the plan leaves full.
-fn fits_in_no_order(hosts: &[NodeSpace], short: &[ShortChunk<'_>], plan: &RebuildPlan) -> bool {
-    let (smallest, largest) = sizes(short.iter().map(|one| one.chunk));
-    let of_store = |left: u64| {
-        if smallest == largest || left < smallest { left - left % smallest.max(1) } else { left }
-    };
-    let rooms: Vec<u64> = hosts
-        .iter()
-        .map(|host| host.stores.iter().map(|room| of_store(room.left())).sum())
-        .collect();
-    let mut taken = BTreeMap::<NodeId, u64>::new();
-    plan.placed.iter().for_each(|(_, node, bytes)| *taken.entry(*node).or_default() += bytes);
-    let left = |at: usize| {
-        Some(rooms.get(at)?.saturating_sub(taken.get(&hosts.get(at)?.node).copied().unwrap_or(0)))
-    };
-    let is_overrun = |is_in: &dyn Fn(usize) -> bool| {
-        let set: BTreeSet<usize> = (0..hosts.len()).filter(|at| is_in(*at)).collect();
-        let forced = short.iter().map(|one| {
-            let others = hosts.len()
-                - set.len()
-                - one.holders.iter().filter(|at| !set.contains(at)).collect::<BTreeSet<_>>().len();
-            one.chunk.bytes * one.missing.saturating_sub(others) as u64
-        });
-        forced.sum::<u64>() > set.iter().filter_map(|at| rooms.get(*at)).sum()
-    };
-    is_overrun(&|at| rooms.get(at) == Some(&0))
-        || is_overrun(&|_| true)
-        || is_overrun(&|at| left(at) < Some(largest))
-}
-
-/// A chunk finds no place only if all nodes that may take it are full. That cannot be if enough of them have room for all
-/// that they may take, or if together they have room for everything.
-fn fits_in_any_order(hosts: &[NodeSpace], short: &[ShortChunk<'_>]) -> bool {
-    let sizes = sizes(short.iter().map(|one| one.chunk));
-    let rooms: Vec<u64> = hosts.iter().map(|host| sure_room(host, sizes)).collect();
-    let mut demands = vec![short.iter().map(|one| one.chunk.bytes).sum::<u64>(); hosts.len()];
-    for (one, holder) in
-        short.iter().flat_map(|one| one.holders.iter().map(move |holder| (one, *holder)))
-    {
-        demands
-            .get_mut(holder)
-            .into_iter()
-            .for_each(|demand| *demand = demand.saturating_sub(one.chunk.bytes));
-    }
-    let is_safe: Vec<bool> =
-        rooms.iter().zip(demands).map(|(room, demand)| *room >= demand).collect();
-    let (safe, all_room, largest_room) = (
-        is_safe.iter().filter(|safe| **safe).count(),
-        rooms.iter().sum::<u64>(),
-        rooms.iter().copied().max().unwrap_or(0),
-    );
-    let total: u64 = short.iter().map(|one| one.chunk.bytes * one.missing as u64).sum();
-    short.iter().all(|one| {
-        let excluded = one.holders.iter().filter_map(|at| rooms.get(*at)).sum::<u64>()
-            + largest_room * (one.missing as u64 - 1);
-        let safe_holders = one.holders.iter().filter(|at| is_safe.get(**at) == Some(&true)).count();
-        safe >= safe_holders + one.missing || all_room.saturating_sub(excluded) >= total
-    })
 }

@@ -9,6 +9,7 @@ use crate::state::command::StoreLocation;
 use crate::state::rescue::adopt::FoundVolume;
 use crate::state::rescue::descriptor::VolumeDescriptor;
 use alloc::collections::{BTreeMap, BTreeSet};
+use ashlar_types::layers::visible_blocks;
 use ashlar_types::limit::CHUNK_BYTES_MIN;
 use ashlar_types::{BLOCK_SIZE, Geometry, NodeId, Time, VolumeId};
 use thiserror::Error;
@@ -108,7 +109,8 @@ pub fn plan_adoption(
         Some(found) => found.clone(),
         None if !consent.plain => return Err(AdoptionObstacle::Undescribed),
         None => {
-            let chunk_bytes = configs().next().map(|it| u64::from(it.blocks) * BLOCK_SIZE as u64);
+            let chunk_bytes =
+                configs().next().map(|it| u64::from(visible_blocks(it.blocks)) * BLOCK_SIZE as u64);
             let chunk_bytes = chunk_bytes.unwrap_or(CHUNK_BYTES_MIN);
             VolumeDescriptor { chunk_bytes, created_millis: u64::MAX, ..Default::default() }
         }
@@ -142,5 +144,7 @@ fn geometry(descriptor: &VolumeDescriptor, held: &BTreeMap<u32, UnknownChunk>) -
     let whole = descriptor.geometry(u64::from(chunks).checked_mul(descriptor.chunk_bytes)?);
     let geometry = descriptor.geometry_with(chunks).or(whole)?;
     let mut configs = held.values().filter_map(|chunk| chunk.config.as_ref());
-    configs.all(|config| config.blocks == geometry.chunk_blocks()).then_some(geometry)
+    configs
+        .all(|config| visible_blocks(config.blocks) == geometry.chunk_blocks())
+        .then_some(geometry)
 }

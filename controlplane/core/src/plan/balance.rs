@@ -11,6 +11,7 @@
 //!   on such nodes;
 //! - the source is fuller by more than [`GAP_MIN`], and stays at least as full as the target. Each move thus reduces
 //!   the sum of capacity times fill level squared, so balancing terminates and no move is undone;
+//! - each class is balanced by itself;
 //! - rack diversity is preserved, and the bound on sharing nodes is always kept: only a lost replica justifies relaxing
 //!   it;
 //! - at most [`BALANCE_MOVES_MAX`] moves are in flight per zone, and [`MOVES_PER_NODE_MAX`] per node.
@@ -171,13 +172,18 @@ impl FillLevels {
     }
 }
 
-/// The node's rack. A node without a label is its own rack.
+/// The node's rack. A host without a label is its own rack.
 fn rack(node: NodeId, state: &ZoneState) -> Result<&str, NodeId> {
-    state.node(node).map(|record| record.rack.as_str()).filter(|rack| !rack.is_empty()).ok_or(node)
+    state
+        .node(node)
+        .map(|record| record.rack.as_str())
+        .filter(|rack| !rack.is_empty())
+        .ok_or(state.host_of(node))
 }
 
-/// Picks the replica that leaves a chunk with one surplus in-sync replica, counting `also` as in sync. A replica on a
-/// drained node goes first. Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
+/// Picks the replica that leaves a chunk with one surplus in-sync replica, counting `also` as in sync. One of two on a host
+/// goes first, then one on a drained node, then one outside the class.
+/// Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
 /// one on the fullest node leaves; on a tie, the one that joined last. The primary leaves only if its node is fuller
 /// than every other by more than [`GAP_MIN`], because it has to agree and writers wait meanwhile.
 /// A replica that its client or its group has asked for stays, even if the primary must leave instead.
@@ -188,6 +194,9 @@ pub(crate) fn replica_to_release(
     levels: &FillLevels,
 ) -> Option<NodeId> {
     let nodes: Vec<NodeId> = config.in_sync.iter().map(|r| r.node).chain(also).collect();
+    if let Some(sibling) = sibling_to_release(config, &nodes, state, levels) {
+        return Some(sibling);
+    }
     let primary = config.primary.node;
     let shares = |one: &&NodeId| {
         let same = |other: &&NodeId| other != one && rack(**other, state) == rack(**one, state);
@@ -198,6 +207,13 @@ pub(crate) fn replica_to_release(
         .find(|node| state.is_draining(**node) && (!state.is_regional() || shares(node)))
     {
         return Some(*drained);
+    }
+    let class = state.class_of(config.chunk.volume);
+    let strays = nodes
+        .iter()
+        .filter(|node| !state.is_in_class(**node, class) && (!state.is_regional() || shares(node)));
+    if let Some(stray) = strays.min_by_key(|node| (!shares(node), **node == primary)) {
+        return Some(*stray);
     }
     if let Some(anchor) = groups::anchor_of(config.chunk.volume, state) {
         let is_crowded = nodes.iter().any(|node| shares(&node));
@@ -222,6 +238,41 @@ pub(crate) fn replica_to_release(
     let replica_to_release = secondaries().max_by_key(fullest)?;
     let outweighs = levels.ppm(primary) > levels.ppm(*replica_to_release).saturating_add(GAP_MIN);
     Some(if outweighs && kept != Some(&primary) { primary } else { *replica_to_release })
+}
+
+/// Which of the replicas that share a host leaves, by the same preferences.
+fn sibling_to_release(
+    config: &ChunkConfig,
+    nodes: &[NodeId],
+    state: &ZoneState,
+    levels: &FillLevels,
+) -> Option<NodeId> {
+    let volume = config.chunk.volume;
+    let all = || nodes.iter().copied().chain(config.learners.iter().map(|replica| replica.node));
+    let sharing =
+        nodes.iter().copied().filter(|one| all().any(|other| state.are_siblings(*one, other)));
+    sharing.max_by_key(|&node| {
+        let is_in_its_rack = |other| {
+            state.host_of(other) != state.host_of(node) && rack(other, state) == rack(node, state)
+        };
+        (
+            state.is_draining(node),
+            !state.is_in_class(node, state.class_of(volume)),
+            all().any(is_in_its_rack),
+            groups::anchor_of(volume, state)
+                .is_some_and(|anchor| !groups::is_in_sync_on(anchor, node)),
+            levels.ppm(node).saturating_add(if node == config.primary.node { 0 } else { GAP_MIN }),
+        )
+    })
+}
+
+/// These nodes by their class, in the same order.
+fn by_class(nodes: &[NodeId], state: &ZoneState) -> Vec<Vec<NodeId>> {
+    let mut classes = BTreeMap::<_, Vec<_>>::new();
+    nodes
+        .iter()
+        .for_each(|node| classes.entry(&state.labels(*node).class).or_default().push(*node));
+    classes.into_values().collect()
 }
 
 /// Nodes between which replicas may move.
@@ -267,7 +318,9 @@ struct BalanceRound {
     promised: FillLevels,
     /// Levels after the moves in flight, used to evaluate new moves.
     expected: FillLevels,
-    /// Nodes that take part, the fullest first.
+    /// Nodes that take part.
+    partners: Vec<NodeId>,
+    /// Those of the class that is being balanced, the fullest first.
     nodes: Vec<NodeId>,
     tries: usize,
     /// Move only to the emptiest node. An intermediate hop is for chunks that it cannot take, not for when it is
@@ -279,7 +332,7 @@ struct BalanceRound {
 
 impl BalanceRound {
     /// Candidate targets for a replica from a node, best first.
-    fn hosts(&self, from: NodeId, bytes: u64) -> Vec<NodeId> {
+    fn targets(&self, from: NodeId, bytes: u64) -> Vec<NodeId> {
         let emptiest = self.nodes.iter().min_by_key(|node| self.expected.ppm(**node));
         let is_worth = |to: &NodeId| self.expected.is_better(from, *to, bytes);
         if self.straight {
@@ -308,12 +361,23 @@ impl ProposalValidator<'_> {
         let expected = promised.expected(state);
         nodes.retain(|node| expected.level(*node).capacity > 0);
         nodes.sort_by_key(|node| Reverse(expected.ppm(*node)));
-        let mut look =
-            BalanceRound { promised, expected, nodes, tries: 0, straight: true, waits: false };
-        let is_unequal = look.expected.spread(&look.nodes) > SPREAD_MAX;
+        let mut classes = by_class(&nodes, state);
+        classes.retain(|class| expected.spread(class) > SPREAD_MAX);
+        let is_unequal = !classes.is_empty();
+        let (partners, nodes) = (nodes, Vec::new());
+        let mut look = BalanceRound {
+            promised,
+            expected,
+            partners,
+            nodes,
+            tries: 0,
+            straight: true,
+            waits: false,
+        };
         let places = BALANCE_MOVES_MAX.saturating_sub(under_way(state));
         let allowed = seen.moves_allowed(self.now, self.search).min(places);
-        if is_unequal && allowed > 0 {
+        for class in classes.into_iter().filter(|_| allowed > 0) {
+            (look.nodes, look.tries, look.straight) = (class, 0, true);
             self.scan(&mut look, allowed, busy, plan);
             look.straight = false;
             if plan.moves == 0 && !look.waits {
@@ -345,7 +409,7 @@ impl ProposalValidator<'_> {
                 {
                     return;
                 }
-                if self.is_movable(config, &look.nodes, plan) {
+                if self.is_movable(config, &look.partners, plan) {
                     self.try_balance_move(config, from, look, busy, plan);
                 }
             }
@@ -363,6 +427,8 @@ impl ProposalValidator<'_> {
         config.in_sync.len() == usize::from(config.copies_wanted)
             && config.learners.is_empty()
             && config.stale.is_empty()
+            && !self.state.sharing_hosts().contains(&config.chunk)
+            && !self.state.off_class().contains(&config.chunk)
             && !plan.is_busy(config, self.seen)
             && config.in_sync.iter().all(|replica| takes_part(replica.node))
     }
@@ -378,8 +444,8 @@ impl ProposalValidator<'_> {
     ) {
         let has_time = |node| busy.get(&node).copied().unwrap_or(0) < MOVES_PER_NODE_MAX;
         let primary = config.primary.node;
-        let wanted = targets::wanted(config, self.state, self.seen);
-        for to in look.hosts(from, wanted.bytes) {
+        let wanted = targets::wanted_spare(config, self.state, self.seen);
+        for to in look.targets(from, wanted.bytes) {
             look.tries += 1;
             if wanted.not.contains(&to) {
                 continue;
@@ -445,7 +511,7 @@ pub fn shares(
     let mut shares: BTreeMap<NodeId, NodeBalance> = BTreeMap::new();
     for config in state.configs_with_surplus() {
         let Some(leaves) = replica_to_release(config, None, state, &promised) else { continue };
-        if state.is_draining(leaves) {
+        if state.is_draining(leaves) || state.off_class().contains(&config.chunk) {
             continue;
         }
         shares.entry(leaves).or_default().leaving += 1;
@@ -460,7 +526,10 @@ pub fn shares(
     nodes.retain(|node| {
         kept.get(node).is_none_or(|kept| !(1..=*kept).contains(&state.replicas_on(*node)))
     });
-    due(promised.expected(state), nodes, state, &mut shares);
+    let expected = promised.expected(state);
+    for class in by_class(&nodes, state) {
+        due(expected.clone(), class, state, &mut shares);
+    }
     shares
 }
 

@@ -7,27 +7,35 @@ use crate::plan::{moves, owns};
 use crate::state::ZoneState;
 use crate::state::modify::VolumeChange;
 use alloc::string::String;
-use ashlar_types::{ChunkConfig, VolumeId};
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, VolumeId};
 
-/// Checks that every chunk of a volume can get this many replicas.
+/// Checks that every chunk of a volume can get this many replicas in a class, after the volumes that are moving there.
 ///
 /// # Errors
 /// Why a node cannot be found.
 pub fn check_room(
     volume: VolumeId,
-    copies: usize,
+    (copies, class): (usize, &str),
     (state, seen): (&ZoneState, &Observations),
-    mut space: ZoneSpace<'_>,
+    space: ZoneSpace<'_>,
 ) -> Result<(), String> {
-    for config in state.volume_configs(volume) {
-        let mut wanted = targets::wanted(config, state, seen);
+    let mut space = space.of_class(class);
+    let is_ahead =
+        |chunk: &&ChunkId| chunk.volume != volume && state.class_of(chunk.volume) == class;
+    let ahead = state.off_class().iter().filter(is_ahead).filter_map(|chunk| state.config(*chunk));
+    let ahead = ahead.map(|config| (config, config.copies_wanted.into()));
+    for (config, copies) in ahead.chain(state.volume_configs(volume).map(|one| (one, copies))) {
         // Those on a draining node need another place too.
-        let staying = config.replicas().filter(|replica| !state.is_draining(replica.node)).count();
-        for _ in staying..copies {
+        let stays = |node: &NodeId| !state.is_draining(*node) && state.is_in_class(*node, class);
+        let staying = state.hosts_of(config.replicas().map(|replica| replica.node).filter(stays));
+        let mut wanted = targets::wanted(config, state, seen);
+        wanted.not = state.nodes_beside(staying.iter().copied());
+        wanted.not.extend(targets::unreachable_from(config.primary.node, seen));
+        for _ in staying.len()..copies {
             let place = space
                 .claim_any_place(&wanted)
                 .ok_or_else(|| moves::no_target_message(wanted.bytes, &wanted.not, &space))?;
-            wanted.not.push(place.node);
+            wanted.not.extend(state.nodes_beside([place.node]));
         }
     }
     Ok(())

@@ -102,6 +102,20 @@ pub fn check(
     state: &ZoneState,
     space: ZoneSpace<'_>,
 ) -> Result<ExpectedMoves, DrainRefusal> {
+    check_together(node, &[], state, space)
+}
+
+/// The same if other nodes are drained with it, such as the rest of its host.
+///
+/// # Errors
+/// The first chunk that prevents the drain.
+pub fn check_together(
+    node: NodeId,
+    others: &[NodeId],
+    state: &ZoneState,
+    space: ZoneSpace<'_>,
+) -> Result<ExpectedMoves, DrainRefusal> {
+    let (leave, space) = (leaving(node, others, state), space.without(others, "it is drained too"));
     if let Some(config) = first_below_minimum(node, state) {
         return Err(DrainRefusal::BelowMinimum {
             node,
@@ -111,11 +125,16 @@ pub fn check(
             copies_min: config.copies_min,
         });
     }
-    let (expected, needed) = needs(node, state);
+    let (expected, needed) = needs(node, &leave, state);
     if !has_ample_space(node, needed, state, &space) {
-        check_replicas_placeable(node, state, space)?;
+        place_replicas(node, &leave, state, space)?;
     }
     Ok(expected)
+}
+
+/// These nodes, and those that are drained already.
+fn leaving(node: NodeId, others: &[NodeId], state: &ZoneState) -> BTreeSet<NodeId> {
+    state.draining().map(|record| record.node).chain(others.iter().copied()).chain([node]).collect()
 }
 
 /// The first chunk that lacks a replica, and would have fewer in sync than writes need without the one on a node.
@@ -129,14 +148,14 @@ fn first_below_minimum(node: NodeId, state: &ZoneState) -> Option<&ChunkConfig> 
 }
 
 /// What a drain of the node moves, and an upper bound on the bytes that then need a new place.
-fn needs(node: NodeId, state: &ZoneState) -> (ExpectedMoves, u64) {
+fn needs(node: NodeId, leave: &BTreeSet<NodeId>, state: &ZoneState) -> (ExpectedMoves, u64) {
     let (copies, bytes) = (count(state.replicas_on(node)), state.promised_on(node));
     let mut expected = ExpectedMoves { copies, bytes };
-    let others = state.draining().map(|record| record.node).filter(|other| *other != node);
-    let mut needed = bytes + others.map(|other| state.promised_on(other)).sum::<u64>();
+    let mut needed: u64 = leave.iter().map(|one| state.promised_on(*one)).sum();
     // Every other chunk has exactly its wanted number of replicas, and needs a new place for each that leaves.
     for config in state.configs_with_wrong_count() {
-        let (hosts, bytes) = (placements_needed(config, node, state), state.bytes_of(config.chunk));
+        let (hosts, bytes) =
+            (placements_needed(config, leave, state), state.bytes_of(config.chunk));
         needed += bytes * hosts as u64;
         if hosts == 0 && config.replicas().any(|replica| replica.node == node) {
             expected.copies = expected.copies.saturating_sub(1);
@@ -151,7 +170,11 @@ fn has_ample_space(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpa
     let largest = state.volumes().map(|volume| volume.geometry.chunk_bytes()).max();
     let copies = state.volumes().map(|volume| usize::from(volume.copies_wanted)).max();
     let others = copies.unwrap_or(0).saturating_sub(1);
-    space.has_ample_space(needed, largest.unwrap_or(0), others, node)
+    let classes: BTreeSet<_> =
+        state.classed_volumes().map(|(_, class)| class).chain([""]).collect();
+    classes.into_iter().all(|class| {
+        space.clone().of_class(class).has_ample_space(needed, largest.unwrap_or(0), others, node)
+    })
 }
 
 /// Finds a place for each replica that needs one. Takes a second for a quarter of a million replicas.
@@ -161,31 +184,45 @@ fn has_ample_space(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpa
 pub fn check_replicas_placeable(
     node: NodeId,
     state: &ZoneState,
+    space: ZoneSpace<'_>,
+) -> Result<(), DrainRefusal> {
+    place_replicas(node, &leaving(node, &[], state), state, space)
+}
+
+fn place_replicas(
+    node: NodeId,
+    leave: &BTreeSet<NodeId>,
+    state: &ZoneState,
     mut space: ZoneSpace<'_>,
 ) -> Result<(), DrainRefusal> {
-    let leave = state.draining().map(|record| record.node).chain([node]);
-    let mut chunks: BTreeSet<ChunkId> = leave.flat_map(|node| state.chunks_of_node(node)).collect();
+    let mut chunks: BTreeSet<ChunkId> =
+        leave.iter().flat_map(|node| state.chunks_of_node(*node)).collect();
     chunks.extend(state.configs_with_wrong_count().map(|config| config.chunk));
     for config in chunks.into_iter().filter_map(|chunk| state.config(chunk)) {
         let (chunk, bytes) = (config.chunk, state.bytes_of(config.chunk));
-        let not = targets::holders(config, state).into_iter().chain([node]).collect();
+        let mut not = state.nodes_beside(staying(config, leave));
+        not.extend(targets::holders(config, state).into_iter().chain([node]));
+        not.extend(state.outside_class(state.class_of(chunk.volume)));
         let mut wanted = WantedReplica { bytes, not, ..WantedReplica::default() };
-        for _ in 0..placements_needed(config, node, state) {
+        for _ in 0..placements_needed(config, leave, state) {
             let Some(place) = space.claim_any_place(&wanted) else {
                 let candidates = space.rejected(bytes, &wanted.not).collect();
                 return Err(DrainRefusal::NoHome { node, chunk, bytes, candidates });
             };
-            wanted.not.push(place.node);
+            wanted.not.extend(state.nodes_beside([place.node]));
         }
     }
     Ok(())
 }
 
-/// How many new places a chunk needs to do without a node and without the nodes that are drained
-/// already: the wanted replicas less those on other nodes, in whatever state (one that is away may
-/// come back).
-fn placements_needed(config: &ChunkConfig, node: NodeId, state: &ZoneState) -> usize {
-    let stays = config.replicas().filter(|r| r.node != node && !state.is_draining(r.node)).count();
+/// The other nodes with a replica, in whatever state: one that is away may come back.
+fn staying(config: &ChunkConfig, leave: &BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> {
+    config.replicas().map(|replica| replica.node).filter(|node| !leave.contains(node))
+}
+
+/// How many new places a chunk needs to do without these nodes.
+fn placements_needed(config: &ChunkConfig, leave: &BTreeSet<NodeId>, state: &ZoneState) -> usize {
+    let stays = state.hosts_of(staying(config, leave)).len();
     usize::from(config.copies_wanted).saturating_sub(stays)
 }
 
@@ -226,7 +263,7 @@ pub fn progress(
         with_room += u32::from(stage == MoveStage::Due);
         without += u32::from(stage == MoveStage::NoSpace);
         if progress.named.len() < BLOCKED_NAMED_MAX
-            && let Some(cause) = cause(stage, config, state, seen, verdicts, &space)
+            && let Some(cause) = cause(stage, config, node, state, seen, verdicts, &space)
         {
             progress.named.push(BlockedReplica { chunk, cause });
         }

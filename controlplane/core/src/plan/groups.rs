@@ -94,7 +94,7 @@ impl ProposalValidator<'_> {
             {
                 continue;
             }
-            let wanted = targets::wanted(config, state, seen);
+            let wanted = targets::wanted_spare(config, state, seen);
             let helps = |to: &NodeId| {
                 !wanted.not.contains(to)
                     && levels.level(*to).with(wanted.bytes).ppm() <= FILL_PERCENT_MAX * 10_000

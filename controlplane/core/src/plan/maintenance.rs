@@ -23,7 +23,8 @@ pub fn blocked_without(
                 && !state.is_store_gone(**replica)
                 && !seen.reports_unusable(config.chunk, **replica, config.epoch)
         };
-        if config.in_sync.iter().filter(stays).count() < config.copies_min.into() {
+        let left = config.in_sync.iter().filter(stays).map(|replica| replica.node);
+        if state.hosts_of(left).len() < config.copies_min.into() {
             blocked.insert(config.chunk.volume);
         }
     }

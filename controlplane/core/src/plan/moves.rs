@@ -1,5 +1,6 @@
-//! Moves of replicas between working nodes (decisions/0014): off drained nodes, out of a rack that holds two replicas
-//! of a chunk once another rack has space, and from full nodes to empty ones (`balance.rs`).
+//! Moves of replicas between working nodes (decisions/0014): off drained nodes, off a host that holds two replicas of a
+//! chunk, into the volume's class, out of a shared rack once another has space, and from full nodes to empty ones
+//! (`balance.rs`).
 //!
 //! ```text
 //! whole --AddSpare--> one is being filled --promoted--> one more in sync than wanted
@@ -27,7 +28,7 @@ use crate::plan::{LeaderPlan, ProposalValidator, owns};
 use crate::state::ZoneState;
 use crate::state::chunk::crowding;
 use crate::state::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, StoreLocation};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -56,6 +57,24 @@ pub(crate) fn no_target_message(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_
         reasons.push("`ashlar place explain` lists all nodes".into());
     }
     format!("no node can take another replica: {}", reasons.join("; "))
+}
+
+/// The classes into which replicas cannot move for lack of a place, judged by the first chunks that wait.
+#[must_use]
+pub fn classes_without_room<'a>(
+    state: &'a ZoneState,
+    seen: &Observations,
+    verdicts: &Verdicts,
+) -> BTreeSet<&'a str> {
+    let space = ZoneSpace::of(state, seen, verdicts);
+    let is_stalled = |config: &&ChunkConfig| {
+        state.stray_node(config).is_some_and(|node| {
+            stage(config, node, state, seen, verdicts, &space) == MoveStage::NoSpace
+        })
+    };
+    let first =
+        state.off_class().iter().take(TRIES_PER_PLAN).filter_map(|chunk| state.config(*chunk));
+    first.filter(is_stalled).map(|config| state.class_of(config.chunk.volume)).collect()
 }
 
 /// The replica that leaves a chunk with a surplus in-sync replica. None while that is the primary, which must first
@@ -99,7 +118,7 @@ pub(crate) fn release(
 }
 
 impl<'a> ProposalValidator<'a> {
-    /// Begins moves away from drained nodes, then out of crowded racks, then to clients and for balance, as many as
+    /// Begins moves away from drained nodes, then of misplaced replicas, then to clients and for balance, as many as
     /// the budget allows.
     pub(crate) fn begin_moves(&mut self, plan: &mut LeaderPlan) {
         let (state, seen) = (self.state, self.seen);
@@ -115,12 +134,15 @@ impl<'a> ProposalValidator<'a> {
             let Some(config) = state.config(chunk) else {
                 unreachable!("{chunk} is indexed, but has no configuration")
             };
-            let take = if drained.is_some() {
+            let bound = drained
+                .or_else(|| state.second_on_host(config).map(|replica| replica.node))
+                .or_else(|| state.stray_node(config));
+            let take = if bound.is_some() {
                 ZoneSpace::claim_any_place
             } else {
                 ZoneSpace::claim_in_new_rack
             };
-            let leaves = drained.or_else(|| crowding(config, state).map(|replica| replica.node));
+            let leaves = bound.or_else(|| crowding(config, state).map(|replica| replica.node));
             let Some(node) = leaves else { continue };
             self.begin_move(config, node, take as FindPlace<'a>, &mut busy, plan);
         }
@@ -129,19 +151,20 @@ impl<'a> ProposalValidator<'a> {
         self.begin_balance(&mut busy, plan);
     }
 
-    /// Chunks of drained nodes, each with that node, then chunks of crowded racks. Of many, a rotating subset, so that
+    /// Chunks of drained nodes, each with that node, then misplaced chunks. Of many, a rotating subset, so that
     /// chunks that cannot move now do not starve the rest.
     fn due_to_move(&self) -> Vec<(ChunkId, Option<NodeId>)> {
         let state = self.state;
         let draining = || state.draining().filter(|record| !state.holds_drain(record));
+        let misplaced = [state.sharing_hosts(), state.off_class(), state.crowded()];
         let all = || {
             let drained = draining().flat_map(|record| {
                 state.chunks_of_node(record.node).map(|chunk| (chunk, Some(record.node)))
             });
-            drained.chain(state.crowded().iter().map(|chunk| (*chunk, None)))
+            drained.chain(misplaced.into_iter().flatten().map(|chunk| (*chunk, None)))
         };
         let drained: usize = draining().map(|record| state.replicas_on(record.node)).sum();
-        let count = drained + state.crowded().len();
+        let count = drained + misplaced.iter().map(|set| set.len()).sum::<usize>();
         if count <= TRIES_PER_PLAN {
             return all().collect();
         }

@@ -37,10 +37,13 @@ impl ProposalValidator<'_> {
         if reached >= needed && self.state.awaits_maintenance(config) {
             return Err("waiting for a node in maintenance".into());
         }
-        let wanted = targets::wanted_instead(config, None, self.state, self.seen);
+        let wanted = targets::wanted(config, self.state, self.seen);
         let can_wait = reached + config.learners.len() >= needed && urgently_missing(config) == 0;
         let space = self.space();
-        if can_wait && space.fits(wanted.bytes, &[]) && space.is_reserved(wanted.bytes) {
+        if can_wait
+            && space.fits(wanted.bytes, &[])
+            && space.is_reserved_for(config.chunk.volume, wanted.bytes)
+        {
             return Err("the remaining space is reserved for chunks with a single replica".into());
         }
         if let Some(place) = self.space().claim_any_place(&wanted) {
@@ -50,6 +53,21 @@ impl ProposalValidator<'_> {
             return Ok(ChangeKind::AddLearnerInstead { proposer, place, away });
         }
         Err(moves::no_target_message(wanted.bytes, &wanted.not, self.space()))
+    }
+
+    /// The answer to a stale replica whose host has another by now. Unless a third may return, waiting gains nothing.
+    pub(crate) fn search_beyond_host(
+        &mut self,
+        config: &ChunkConfig,
+        proposer: ReplicaId,
+    ) -> Result<ChangeKind, String> {
+        let may_return = |one: ReplicaId| {
+            !self.state.is_store_gone(one) && self.state.siblings_in(config, one.node) == 0
+        };
+        if config.stale.iter().any(|(replica, _)| may_return(*replica)) {
+            return Err("its host has another replica".into());
+        }
+        self.search_for_space(config, proposer)
     }
 
     /// How many of the replicas in sync the primary reaches. With fewer than writes need, it asks for another one only
@@ -97,6 +115,8 @@ pub(crate) fn replaceable_in_place(
         .stale
         .iter()
         .filter(|(replica, _)| state.is_store_gone(*replica))
+        .filter(|(replica, _)| state.siblings_in(config, replica.node) == 0)
+        .filter(|(replica, _)| state.is_in_class(replica.node, state.class_of(config.chunk.volume)))
         .filter(|(replica, _)| !unreached.contains(&replica.node) && !is_erasing(replica.node))
         .map(|(replica, info)| (!info.suspect, info.last_in_sync, *replica))
         .collect();

@@ -8,7 +8,7 @@
 use crate::liveness::Verdicts;
 use crate::liveness::observe::Observations;
 use crate::place::ZoneSpace;
-use crate::place::targets::excluded_targets;
+use crate::place::targets::wanted_instead;
 use crate::plan::moves::no_target_message;
 use crate::state::ZoneState;
 pub use crate::state::stage_counts::MoveStage;
@@ -43,20 +43,21 @@ pub fn stage(
         return MoveStage::NoSource;
     }
     let bytes = state.bytes_of(config.chunk);
-    let fits =
-        space.fits(bytes, &excluded_targets(config, state, seen)) && !is_kept(bytes, state, space);
+    let fits = space.fits(bytes, &wanted_instead(config, Some(node), state, seen).not)
+        && !is_kept(config, bytes, state, space);
     if fits { MoveStage::Due } else { MoveStage::NoSpace }
 }
 
 /// Whether a move would take space that missing replicas need.
-fn is_kept(bytes: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
-    state.lacking().smallest().is_some() && space.is_reserved(bytes)
+fn is_kept(config: &ChunkConfig, bytes: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
+    state.lacking().smallest().is_some() && space.is_reserved_for(config.chunk.volume, bytes)
 }
 
 /// Why a replica at this stage cannot move now, and what will let it; none: it can.
 pub(crate) fn cause(
     stage: MoveStage,
     config: &ChunkConfig,
+    node: NodeId,
     state: &ZoneState,
     seen: &Observations,
     verdicts: &Verdicts,
@@ -78,7 +79,7 @@ pub(crate) fn cause(
         }
         MoveStage::NoSpace => {
             let (bytes, not) =
-                (state.bytes_of(config.chunk), excluded_targets(config, state, seen));
+                (state.bytes_of(config.chunk), wanted_instead(config, Some(node), state, seen).not);
             let kept = || "the remaining space is reserved for rebuilding missing replicas".into();
             Some(if space.fits(bytes, &not) {
                 kept()

@@ -25,6 +25,8 @@ use crate::state::drill::FaultRecord;
 use crate::state::events::EventRecord;
 use crate::state::group::GroupRecord;
 use crate::state::incident::record::IncidentChange;
+use crate::state::labels::NodeLabels;
+use crate::state::layers::LayerChange;
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
 use crate::state::modify::VolumeChange;
@@ -478,7 +480,10 @@ commands! { |action, state, changed, outcomes, note|
         change: VolumeChange,
     }
     version: 17, level: 3, token: Normal(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
-    apply: state.modify(*volume, change, changed);
+    apply: {
+        change.copies.map(|copies| state.check_linked_copies(*volume, copies)).transpose()?;
+        state.modify(*volume, change, changed)
+    };
 
     /// [`ZoneAction::CreateVolume`] with limits or a key, or from a snapshot.
     26 => CreateLimitedVolume {
@@ -506,7 +511,10 @@ commands! { |action, state, changed, outcomes, note|
     version: 18, level: 3, token: Normal(token), reserves: Volume(*geometry, placement), in_rescue: Kept,
     quota: state.check_quota(name, 1, restore.as_ref().map_or(geometry.size_bytes(), |whole| whole.size_bytes)),
     apply: {
+        let base = change.as_ref().and_then(|change| change.base.as_ref());
+        base.map(|base| state.check_base(base, name)).transpose()?;
         let created = state.create(action, changed)?;
+        base.into_iter().for_each(|base| state.link(*volume, base, changed));
         restore.iter().for_each(|restore| state.put_restore(*volume, restore.clone(), changed));
         change.as_ref().map_or(Ok(created), |change| state.modify(*volume, change, changed))
     };
@@ -783,6 +791,28 @@ commands! { |action, state, changed, outcomes, note|
     }
     version: 27, level: 4, token: Untracked, reserves: Nothing, in_rescue: Kept, quota: FREE,
     apply: state.change_cells(change, changed).and(DONE);
+
+    /// Sets the host and the class of a node, which may be about to register: see [`crate::state::labels`].
+    52 => LabelNode {
+        /// The node.
+        node: NodeId,
+        /// They replace those before.
+        labels: NodeLabels,
+    }
+    version: 28, level: 4, token: Untracked, reserves: Nothing, in_rescue: Kept, quota: FREE,
+    apply: { state.label_node(*node, labels, changed); DONE };
+
+    /// Takes or deletes local snapshots, reverts or flattens: see [`crate::state::layers`].
+    55 => ChangeLayers {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volumes.
+        volumes: Vec<VolumeId>,
+        /// The change.
+        change: LayerChange,
+    }
+    version: 29, level: 4, token: Normal(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: state.change_layers(volumes, change, changed);
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

@@ -9,7 +9,9 @@ use crate::state::command::{
     ChunkChange, NodeRecord, StoreLocation, TokenUse, ZoneAction, ZoneCommand,
 };
 use crate::state::grow::GrowthRefusal;
+use crate::state::layers::{LayerRecord, LayerRefusal};
 use crate::state::operation::OperationRefusal;
+use crate::state::recycle_bin::RecycledRecord;
 use crate::state::removal::RemovalObstacle;
 use crate::state::rescue::descriptor::FollowedRecord;
 use crate::state::restore::RestoreRefusal;
@@ -184,6 +186,9 @@ pub enum CommandRefusal {
     /// The volume cannot grow as requested.
     #[error(transparent)]
     Growth(GrowthRefusal),
+    /// Its layers do not allow this.
+    #[error(transparent)]
+    Layers(#[from] LayerRefusal),
     /// The volume's restore does not allow this.
     #[error(transparent)]
     Restore(RestoreRefusal),
@@ -552,7 +557,8 @@ impl ZoneState {
             copies_min: volume.copies_min,
         };
         let whole = config.in_sync.len() == usize::from(config.copies_wanted);
-        (whole && config.check().is_ok()).then_some(Chunk { config, readopting: Vec::new() })
+        (whole && !self.shares_a_host(&config) && config.check().is_ok())
+            .then_some(Chunk { config, readopting: Vec::new() })
     }
 
     pub(super) fn delete(
@@ -563,6 +569,9 @@ impl ZoneState {
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         refuse_attached(volume, force)?;
+        if self.clones_of(id).next().is_some() {
+            return self.hide_parent(id, changed);
+        }
         self.take_chunks_of(id, changed);
         self.forget_growth(id, changed);
         if let Some(volume) = self.volumes.remove(&id) {
@@ -580,6 +589,9 @@ impl ZoneState {
         self.forget_publication(id, changed);
         self.forget_schedules_of(id, changed);
         self.leave_group(id, changed);
+        self.set_class(id, "", changed);
+        self.remove_record::<LayerRecord>(&codec::encode(&id), changed);
+        self.remove_record::<RecycledRecord>(&codec::encode(&id), changed);
         self.remove_record::<FollowedRecord>(&codec::encode(&id), changed);
         changed.insert(Key::Volume(id));
         Ok(CommandResult::Deleted { volume: id })
@@ -594,6 +606,7 @@ impl ZoneState {
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         refuse_attached(volume, force)?;
+        self.check_not_reverting(id)?;
         self.check_attach_in_restore(volume).map_err(CommandRefusal::Restore)?;
         let attachment =
             AttachmentRecord { client_name: client_name.into(), since_millis: self.clock_millis };
@@ -704,6 +717,8 @@ impl ZoneState {
                 let node = |node| self.nodes.get(&node);
                 let next = change::next(chunk, change, node, |replica| self.is_store_gone(replica));
                 next.and_then(|mut next| {
+                    self.check_hosts(&chunk.config, &change.kind, &next.chunk.config)?;
+                    self.keep_hosts_apart(&chunk.config, &mut next.chunk.config);
                     self.keep_zones_apart(&mut next.chunk.config, change.epoch).map(|()| next)
                 })
             }

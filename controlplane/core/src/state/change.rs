@@ -66,6 +66,9 @@ pub enum ChangeRefusal {
     /// The node holds a replica of the chunk.
     #[error("the node already holds a replica of the chunk")]
     HoldsReplica,
+    /// See `hosts.rs`.
+    #[error("two replicas of the chunk would share a host")]
+    SharesHost,
     /// Too few replicas are in sync to drop one.
     #[error("fewer than {copies_wanted} replicas are in sync")]
     NotWhole {

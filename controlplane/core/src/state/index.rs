@@ -76,8 +76,10 @@ pub(crate) struct Indexes {
     blocked: BTreeSet<ChunkId>,
     /// Chunks that name more or fewer replicas, of whatever kind, than are wanted.
     uneven: BTreeSet<ChunkId>,
-    /// Chunks with two replicas in sync in one rack.
-    crowded: BTreeSet<ChunkId>,
+    /// Chunks by what is wrong with their places, in the order of `misplacements`.
+    misplaced: [BTreeSet<ChunkId>; 3],
+    /// The host of each node that is not the first of its host.
+    pub(super) hosts: BTreeMap<NodeId, NodeId>,
     /// Totals of missing replicas.
     lacking: MissingReplicas,
     /// What each store of a node holds.
@@ -101,7 +103,8 @@ impl Indexes {
             short: BTreeSet::new(),
             blocked: BTreeSet::new(),
             uneven: BTreeSet::new(),
-            crowded: BTreeSet::new(),
+            misplaced: [const { BTreeSet::new() }; 3],
+            hosts: BTreeMap::new(),
             lacking: MissingReplicas::new(),
             held: BTreeMap::new(),
             shared: SharedChunkCounts::new(),
@@ -245,9 +248,7 @@ impl ZoneState {
             self.take_chunk(id);
             self.index.add(&chunk.config, bytes);
             self.index.lacking.add(&chunk, bytes);
-            if crowding(&chunk.config, self).is_some() {
-                self.index.crowded.insert(id);
-            }
+            self.note_misplaced(id, self.misplacements(&chunk.config));
             self.chunks.insert(id, chunk);
         }
         if is_settled {
@@ -263,7 +264,7 @@ impl ZoneState {
         let bytes = self.bytes_of(id);
         let chunk = self.chunks.remove(&id)?;
         self.unsettled.remove(&id);
-        self.index.crowded.remove(&id);
+        self.note_misplaced(id, [false; 3]);
         self.index.remove(&chunk.config, bytes);
         self.index.lacking.remove(&chunk, bytes);
         Some(chunk)
@@ -274,33 +275,76 @@ impl ZoneState {
         let id = node.node;
         let rack = node.rack.clone();
         let before = self.nodes.insert(id, node).map(|known| known.rack);
-        if before.unwrap_or_default() != rack {
-            self.find_crowded(self.chunks_of_node(id).collect());
+        if before != Some(rack) {
+            self.on_relabelled(id);
         }
     }
 
-    /// Completes the index after loading: racks were not yet known when the chunks were loaded.
+    pub(super) fn on_relabelled(&mut self, node: NodeId) {
+        self.index.hosts = self.find_hosts();
+        self.find_misplaced(self.chunks_of_node(node).collect());
+    }
+
+    /// Completes the index after loading: labels were not yet known when the chunks were loaded.
     pub(crate) fn finish_loading(&mut self) {
-        if self.nodes.values().any(|node| !node.rack.is_empty()) {
-            self.find_crowded(self.chunks.keys().copied().collect());
+        self.index.hosts = self.find_hosts();
+        if self.nodes.values().any(|node| !node.rack.is_empty())
+            || self.has_shared_hosts()
+            || self.classed_volumes().next().is_some()
+        {
+            self.find_misplaced(self.chunks.keys().copied().collect());
         }
     }
 
-    fn find_crowded(&mut self, chunks: BTreeSet<ChunkId>) {
-        for id in chunks {
-            let crowded = self.config(id).is_some_and(|c| crowding(c, self).is_some());
-            if crowded {
-                self.index.crowded.insert(id);
+    fn misplacements(&self, config: &ChunkConfig) -> [bool; 3] {
+        [
+            self.shares_a_host(config),
+            self.stray_node(config).is_some(),
+            crowding(config, self).is_some(),
+        ]
+    }
+
+    fn note_misplaced(&mut self, id: ChunkId, found: [bool; 3]) {
+        for (set, belongs) in self.index.misplaced.iter_mut().zip(found) {
+            if belongs {
+                set.insert(id);
             } else {
-                self.index.crowded.remove(&id);
+                set.remove(&id);
             }
         }
+    }
+
+    pub(super) fn find_misplaced(&mut self, chunks: Vec<ChunkId>) {
+        for id in chunks {
+            self.note_misplaced(
+                id,
+                self.config(id).map_or([false; 3], |one| self.misplacements(one)),
+            );
+        }
+    }
+
+    /// Chunks that count on two replicas of one host.
+    #[must_use]
+    pub const fn sharing_hosts(&self) -> &BTreeSet<ChunkId> {
+        &self.index.misplaced[0]
+    }
+
+    /// Chunks with a replica in sync outside their volume's class.
+    #[must_use]
+    pub const fn off_class(&self) -> &BTreeSet<ChunkId> {
+        &self.index.misplaced[1]
+    }
+
+    /// How many of them a volume has.
+    #[must_use]
+    pub fn off_class_count(&self, volume: VolumeId) -> usize {
+        self.off_class().range(chunks_of(volume)).count()
     }
 
     /// Chunks with two replicas in sync in one rack.
     #[must_use]
     pub const fn crowded(&self) -> &BTreeSet<ChunkId> {
-        &self.index.crowded
+        &self.index.misplaced[2]
     }
 
     /// Adds an erase order.

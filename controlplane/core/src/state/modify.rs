@@ -1,4 +1,4 @@
-//! What a volume can have besides its size: limits, a key, and another number of replicas.
+//! What a volume can have besides its size: limits, a key, a class, and another number of replicas.
 //!
 //! Writes need two replicas if three or more are wanted, and otherwise one. So a change across that line takes two steps
 //! (design.md section 3):
@@ -38,6 +38,12 @@ pub struct VolumeChange {
     /// The fingerprint of the master key that wraps `key`. From feature level 4.
     #[prost(string, tag = "6")]
     pub master_key: String,
+    /// The class of its drives; empty: any. From feature level 4.
+    #[prost(string, optional, tag = "7")]
+    pub class: Option<String>,
+    /// The base of a new linked clone. From feature level 4.
+    #[prost(message, optional, tag = "10")]
+    pub base: Option<super::layers::CloneBase>,
 }
 
 impl From<VolumeLimitRecord> for VolumeChange {
@@ -150,6 +156,9 @@ impl ZoneState {
         let found =
             |state: &Self| state.volume(id).cloned().ok_or(CommandRefusal::VolumeNotFound(id));
         let (volume, record) = (found(self)?, codec::encode(&id));
+        if change.class.is_some() {
+            self.check_settled(id)?;
+        }
         if let Some(target) = change.copies {
             self.check_settled(id)?;
             // After a rescue the chunks may be further than the volume.
@@ -175,6 +184,7 @@ impl ZoneState {
             );
             self.remove_record::<CopiesRecord>(&record, changed);
         }
+        change.class.iter().for_each(|class| self.set_class(id, class, changed));
         if !change.key.is_empty() {
             self.put_key(id, &change.key, &change.master_key, changed);
         }
@@ -195,12 +205,14 @@ impl ZoneState {
             .filter_map(|config| self.chunks.get(&config.chunk).cloned())
             .collect();
         for mut chunk in chunks {
+            let old = chunk.config.clone();
             chunk.config = ChunkConfig {
                 epoch: chunk.config.epoch.next(),
                 copies_wanted,
                 copies_min,
                 ..chunk.config
             };
+            self.keep_hosts_apart(&old, &mut chunk.config);
             changed.insert(Key::Chunk(chunk.config.chunk));
             self.put_chunk(chunk);
         }

@@ -4,6 +4,7 @@
 //! choice. Storing, loading and snapshots follow from the row.
 
 use crate::state::cells::{CellChange, CellRecord, PlacedRecord};
+use crate::state::classes::ClassRecord;
 use crate::state::config::ConfigRecord;
 use crate::state::crashes::CrashRecord;
 use crate::state::drill::FaultRecord;
@@ -11,6 +12,8 @@ use crate::state::events::EventRecord;
 use crate::state::group::GroupRecord;
 use crate::state::incident::periods::PeriodSet;
 use crate::state::incident::record::{ImpactRecord, IncidentChange, IncidentRecord};
+use crate::state::labels::NodeLabels;
+use crate::state::layers::{LayerChange, LayerRecord};
 use crate::state::level::LevelRecord;
 use crate::state::modify::keys::{KeyChange, MasterKeyRecord};
 use crate::state::modify::{CopiesRecord, VolumeChange, VolumeKeyRecord};
@@ -87,6 +90,7 @@ tagged_wire!(
     CellChange,
     IncidentChange,
     KeyChange,
+    LayerChange,
     OperationChange,
     PublicationChange,
     RestoreChange,
@@ -174,4 +178,7 @@ records! {
     36 => crashes: CrashRecord,
     37 => cells: CellRecord,
     38 => placed: PlacedRecord,
+    39 => labels: NodeLabels,
+    40 => classes: ClassRecord,
+    45 => layers: LayerRecord,
 }

@@ -130,7 +130,6 @@ impl ZoneState {
         // It may have been taken out since this was proposed.
         self.recycled(id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         self.check_settled(id)?;
-        self.remove_record::<RecycledRecord>(&codec::encode(&id), changed);
         self.delete(id, true, changed)
     }
 }

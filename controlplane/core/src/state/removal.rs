@@ -118,6 +118,7 @@ impl ZoneState {
         // Another node may get its number.
         self.clear_throttles(|throttle| throttle.node == node.0, changed);
         self.nodes.remove(&node);
+        self.label_node(node, &Default::default(), changed);
         changed.insert(Key::Node(node));
         Ok(CommandResult::Done {})
     }

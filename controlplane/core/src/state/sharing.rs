@@ -265,6 +265,11 @@ impl Sharing {
         self.peers_of(node) + fresh <= self.peers_max
     }
 
+    /// With how many nodes of `chunk_nodes` a node shares nothing yet.
+    pub(crate) fn new_pairs(&self, chunk_nodes: &ChunkNodes, node: usize) -> usize {
+        chunk_nodes.members.iter().filter(|member| self.row(**member).get(node) == Some(&0)).count()
+    }
+
     /// How many chunks a node shares with the nodes of `chunk_nodes`.
     pub(crate) fn shared(&self, chunk_nodes: &ChunkNodes, node: usize) -> u64 {
         let of = |member: &usize| self.row(*member).get(node).copied().unwrap_or(0);

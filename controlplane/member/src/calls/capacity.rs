@@ -7,7 +7,9 @@
 //! | `whatif.rs` | losses, and the one that the zone must survive |
 //! | `networks.rs` | whether a change of networks is safe |
 //! | `place.rs` | why replicas are where they are |
+//! | `misplaced.rs` | replicas that share a host, or are outside their class |
 
+mod misplaced;
 mod networks;
 mod place;
 pub(crate) mod reservations;
@@ -48,46 +50,68 @@ impl Member {
     pub(crate) fn capacity_summary(&self, now: Now) -> Option<v1::CapacitySummary> {
         let (lead, verdicts) = self.informed(now).ok()?;
         let space = self.unpromised_space(lead, &verdicts);
-        let (totals, throughput_units) =
-            (space.totals(), lead.capacity.throughput_units(&verdicts));
-        let shares = reservations::shares(&self.state, space.holdable(), throughput_units);
-        let rest = space.holding(shares.iter().map(|share| share.unspent_bytes).sum());
-        let (reserved, fits) = (totals.left - rest.totals().left, rest.holdable());
-        let reported = self
-            .state
-            .nodes()
-            .filter_map(|record| lead.seen.node(record.node))
-            .map(|node| node.space());
+        let shares = reservations::shares(
+            &self.state,
+            space.holdable(),
+            lead.capacity.throughput_units(&verdicts),
+        );
+        let rest = space.clone().holding(shares.iter().map(|share| share.unspent_bytes).sum());
+        let ledger_of = |class| self.ledger(lead, verdicts.clone(), [&space, &rest], class);
+        let mut ledger = ledger_of("");
+        ledger.full_in_millis =
+            lead.capacity.full_in_millis(now.time, self.promised_bytes(), ledger.free);
+        let copies = self.copies_by_class();
+        let classes = self.state.classes().into_iter().map(|class| v1::ClassCapacity {
+            drive_class: class.into(),
+            ledger: Some(ledger_of(class)),
+            copies_max: copies.get(class).map_or(0, |most| (*most).into()),
+        });
+        let at_millis = self.state.clock_millis().max(now.wall_millis);
+        let mut projects: Vec<_> = shares.iter().map(|share| share.describe(at_millis)).collect();
+        projects.sort_by(|one, other| one.project.cmp(&other.project));
+        Some(v1::CapacitySummary {
+            conversions: lead.capacity.conversions(),
+            lost_chunks: lead.capacity.lost_chunks(),
+            ledger: Some(ledger),
+            classes: classes.collect(),
+            projects,
+            survival: self.survival_summary(lead),
+        })
+    }
+
+    /// The ledger of a class, or of the zone, from the space before and after reservations.
+    fn ledger(
+        &self,
+        lead: &LeaderState,
+        mut verdicts: Verdicts,
+        spaces: [&ZoneSpace<'_>; 2],
+        class: &str,
+    ) -> v1::CapacityLedger {
+        verdicts.retain(|node, _| self.state.is_in_class(*node, class));
+        let [space, rest] = spaces.map(|space| space.clone().of_class(class));
+        let (totals, free) = (space.totals(), rest.totals().left);
+        let reported = verdicts.keys().filter_map(|node| Some(lead.seen.node(*node)?.space()));
         let (physical, written) = reported.fold((0_u64, 0_u64), |sum, (capacity, used)| {
             (sum.0.saturating_add(capacity), sum.1.saturating_add(used))
         });
-        let (allocated, free) = (
-            totals.capacity.saturating_sub(totals.headroom + totals.left).max(totals.promised),
-            totals.left - reserved,
-        );
-        let ledger = v1::CapacityLedger {
+        v1::CapacityLedger {
             physical,
             quarantined: physical.saturating_sub(totals.capacity),
-            allocated,
+            allocated: totals
+                .capacity
+                .saturating_sub(totals.headroom + totals.left)
+                .max(totals.promised),
             headroom: totals.headroom,
-            reserved,
+            reserved: totals.left - free,
             free,
             written,
             rebuild_bytes_per_second: lead
                 .capacity
                 .sum(&verdicts, |survey| survey.rebuild_bytes_per_second),
-            full_in_millis: lead.capacity.full_in_millis(now.time, self.promised_bytes(), free),
-            throughput_units,
-            fits,
-        };
-        let at_millis = self.state.clock_millis().max(now.wall_millis);
-        let mut projects: Vec<_> = shares.iter().map(|share| share.describe(at_millis)).collect();
-        projects.sort_by(|one, other| one.project.cmp(&other.project));
-        Some(v1::CapacitySummary {
-            ledger: Some(ledger),
-            projects,
-            survival: self.survival_summary(lead),
-        })
+            full_in_millis: None,
+            throughput_units: lead.capacity.throughput_units(&verdicts),
+            fits: rest.holdable(),
+        }
     }
 
     /// The space for volumes, without that of the replicas that they have been granted and do not have yet.

@@ -1,6 +1,7 @@
 //! Calls that create and delete volumes.
 
 mod attachments;
+mod classes;
 mod groups;
 mod grow;
 pub(crate) mod key;
@@ -29,6 +30,7 @@ use ashlar_controlplane_core::state::command::{ErrorAfter, Placement, TokenUse, 
 use ashlar_controlplane_core::state::modify::VolumeChange;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_types::level::Feature;
 use ashlar_types::limit::{
     CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, ERROR_AFTER_MILLIS_MAX, ERROR_AFTER_MILLIS_MIN,
     VOLUME_NAME_BYTES_MAX,
@@ -48,6 +50,24 @@ impl Member {
         now: Now,
         request: &v1::CreateVolumeRequest,
     ) -> Result<CallStep, ApiError> {
+        let chunk_bytes = self.chunk_bytes_for(request);
+        self.create_with_chunks(now, request, chunk_bytes).or_else(|error| {
+            // The ledger and reservations promise space in the smallest chunks.
+            if error.reason != Reason::InsufficientVolumeCapacity
+                || chunk_bytes <= request.chunk_bytes.max(CHUNK_BYTES_MIN)
+            {
+                return Err(error);
+            }
+            self.create_with_chunks(now, request, 0).or(Err(error))
+        })
+    }
+
+    fn create_with_chunks(
+        &mut self,
+        now: Now,
+        request: &v1::CreateVolumeRequest,
+        chunk_bytes: u64,
+    ) -> Result<CallStep, ApiError> {
         let change = volume_limits::requested(request)?;
         let token = creation_token(request, change.as_ref())?;
         if let Some(answer) = self.replayed(token.as_ref())? {
@@ -57,11 +77,13 @@ impl Member {
         self.check_quota_of_volumes(now)?;
         check_name(&request.name)?;
         let error_after = error_after(request.error_after_millis)?;
-        let visible = geometry(request.size_bytes, request.chunk_bytes, self.options.small_chunks)?;
+        let visible = geometry(request.size_bytes, chunk_bytes, self.options.small_chunks)?;
         let (geometry, restore) =
             restore::requested(&request.restore_source, visible, self.state.level())?;
         let copies_wanted = copies_wanted(request.copies)?;
         self.check_regional_copies(copies_wanted)?;
+        let class = self.known_class(&request.drive_class)?;
+        self.check_host_count(class, copies_wanted)?;
         let copies_min = if copies_wanted >= 3 { 2 } else { 1 };
         if let Some(taken) = self.state.find_volume(&request.name)
             && !request.name.is_empty()
@@ -76,8 +98,8 @@ impl Member {
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let (space, held) = self.space_for(lead, &verdicts, &request.name);
-        let placement =
-            place::place_volume(geometry, usize::from(copies_wanted), space).map_err(|error| {
+        let placement = place::place_volume(geometry, copies_wanted.into(), space.of_class(class))
+            .map_err(|error| {
                 beside_held(self.placement_error(now, lead, &verdicts, &error), held)
             })?;
         let volume = self.draw_volume_id(now);
@@ -107,6 +129,18 @@ impl Member {
             error_after,
         };
         Ok(CallStep::commit(volume_limits::extended(action, change, restore), Self::created))
+    }
+
+    /// 0 stands for the smallest chunks. Members of earlier releases choose those, and so did the volumes of snapshots
+    /// that name no size.
+    pub(crate) fn chunk_bytes_for(&self, request: &v1::CreateVolumeRequest) -> u64 {
+        let is_open = request.chunk_bytes == 0 && request.restore_source.is_empty();
+        match is_open && self.state.level().allows(Feature::LargerChunks) {
+            true => {
+                Geometry::with_default_chunks(request.size_bytes).map_or(0, Geometry::chunk_bytes)
+            }
+            false => request.chunk_bytes,
+        }
     }
 
     pub(super) fn check_regional_copies(&self, copies: u8) -> Result<(), ApiError> {
@@ -182,6 +216,7 @@ impl Member {
                 error_after_millis: request.error_after_millis,
                 encryption_key: request.encryption_key.clone(),
                 master_key: request.master_key.clone(),
+                drive_class: classes::stored(&request.drive_class).into(),
                 limits: request.limits.and_then(|limits| volume_limits::shown(limits.into())),
                 ..self.view(now).volume(volume)
             }),
@@ -204,7 +239,7 @@ impl Member {
 
     pub(crate) fn delete_volume(
         &mut self,
-        _now: Now,
+        now: Now,
         request: &v1::DeleteVolumeRequest,
     ) -> Result<CallStep, ApiError> {
         let flags = u8::from(request.force) | u8::from(request.purge) << 1;
@@ -224,6 +259,10 @@ impl Member {
                 "a snapshot of {} is not uploaded yet, and would be lost: wait for operation {operation}, cancel it, or add --force",
                 volume.id
             );
+            return Err(ApiError::new(Reason::IncorrectState, why));
+        }
+        if self.may_have_unknown_clones(now, volume.id) {
+            let why = "since the rescue, the volume may have linked clones that the zone does not know; run `ashlar volume adopt` and `ashlar controlplane resume` first";
             return Err(ApiError::new(Reason::IncorrectState, why));
         }
         let schedules = self.schedules_by_volume().remove(&volume.id).unwrap_or_default();
@@ -272,6 +311,7 @@ impl Member {
         Reply::DeleteVolume(v1::DeleteVolumeResponse {
             volume_id: id.to_string(),
             dry_run,
+            linked_clones: self.state.clones_of(id).map(|_| 1).sum(),
             erasing_replicas: u32::try_from(erasing).unwrap_or(u32::MAX),
             purge_unix_millis: self.state.recycled(id).map_or(0, |kept| kept.purge_millis),
             schedules,

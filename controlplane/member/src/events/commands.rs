@@ -92,6 +92,18 @@ fn of_volume(action: &ZoneAction, before: &VolumeRecord, state: &ZoneState) -> O
                 if *force { " by force" } else { "" }
             ),
         ),
+        ZoneAction::ModifyVolume { change, .. } if let Some(class) = &change.class => {
+            let class =
+                if class.is_empty() { "any class".into() } else { format!("class {class}") };
+            let copies = change.copies.unwrap_or(before.copies_wanted.into());
+            (
+                Kind::VolumeCopies,
+                format!(
+                    "{name} is to have {} on drives of {class}",
+                    counted(copies, "replica", "replicas")
+                ),
+            )
+        }
         ZoneAction::ModifyVolume { change, .. }
             if change.copies.is_some() || change.limits().is_none() =>
         {

@@ -1,12 +1,16 @@
-//! The checks of reservations, and of the loss that a zone must survive.
+//! The checks of reservations, of what nodes report of their stores, and of the loss that a zone must survive.
 
 use super::words::{age, counted};
-use super::{check, ok, risk, warning};
+use super::{check, failure, ok, risk, warning};
 use ashlar_controlplane_core::state::projects::SurvivalRecord;
 use ashlar_proto::v1;
+use ashlar_types::ByteSize;
 
 /// A reservation that ends sooner is shown.
 const REMINDER_MILLIS: u64 = 24 * 3_600_000;
+
+pub(crate) const LOST_BLOCKS_REMEDY: &str =
+    "restore the volume from a snapshot, or overwrite the blocks that its primary logs";
 
 /// The loss that a zone must survive, as the API names it.
 pub fn loss_of(record: SurvivalRecord) -> v1::CapacityLoss {
@@ -19,7 +23,7 @@ pub fn loss_words(loss: &v1::CapacityLoss) -> String {
     if loss.any_rack {
         "any rack".to_owned()
     } else {
-        format!("any {}", counted(loss.any_nodes, "node", "nodes"))
+        format!("any {}", counted(loss.any_nodes, "host", "hosts"))
     }
 }
 
@@ -32,6 +36,23 @@ pub const fn parts(ledger: &v1::CapacityLedger) -> [(&'static str, u64); 5] {
         ("quarantined", ledger.quarantined),
         ("free", ledger.free),
     ]
+}
+
+fn store_format(conversions: &[v1::StoreConversion]) -> Option<v1::HealthCheck> {
+    let slowest = conversions.iter().map(|one| one.percent).min()?;
+    let waiting = conversions.iter().filter(|one| one.awaited_bytes > 0).map(|one| {
+        let bytes = ByteSize(one.awaited_bytes.saturating_add(1 << 20) >> 20 << 20);
+        format!(
+            "store {} of node-{} needs {bytes} of free space to convert itself",
+            one.store, one.node
+        )
+    });
+    Some(risk(check(
+        "ZONE_STORE_FORMAT",
+        &waiting.collect::<Vec<_>>(),
+        &format!("stores are converting themselves; the slowest is at {slowest} %"),
+        "enlarge its file system, delete other files there, or drain and replace the drive",
+    )))
 }
 
 pub(super) fn checks(capacity: &v1::CapacitySummary) -> Vec<v1::HealthCheck> {
@@ -53,7 +74,14 @@ pub(super) fn checks(capacity: &v1::CapacitySummary) -> Vec<v1::HealthCheck> {
         ))
     });
     let ending: Vec<_> = ending.collect();
-    let mut checks = Vec::new();
+    let mut checks = Vec::from_iter(store_format(&capacity.conversions));
+    if !capacity.lost_chunks.is_empty() {
+        checks.push(failure(
+            "ZONE_BLOCKS_LOST",
+            format!("no replica can read some blocks of {}", capacity.lost_chunks.join(", ")),
+            LOST_BLOCKS_REMEDY,
+        ));
+    }
     if reserving().next().is_some() {
         checks.push(check(
             "ZONE_RESERVATIONS",

@@ -14,6 +14,11 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
+/// The label of a node's host, or else its address.
+fn place_of(node: &v1::Node) -> &str {
+    if node.host.is_empty() { host_of(&node.primary_address) } else { &node.host }
+}
+
 fn is_down(node: &v1::Node) -> bool {
     node.state() == v1::NodeState::Dead && !is_retired(node)
 }
@@ -40,14 +45,13 @@ fn sentence(names: &[String], [one, many]: [&str; 2]) -> Option<String> {
 fn down(nodes: &[v1::Node], members: &[v1::Member]) -> Vec<String> {
     let mut hosts = BTreeMap::<_, Vec<_>>::new();
     for node in nodes.iter().filter(|node| !is_retired(node)) {
-        hosts
-            .entry(host_of(&node.primary_address))
-            .or_default()
-            .push((format!("node-{}", node.id), is_down(node)));
+        hosts.entry(place_of(node)).or_default().push((format!("node-{}", node.id), is_down(node)));
     }
     for member in members {
+        let address = host_of(&member.address);
+        let beside = nodes.iter().find(|node| host_of(&node.primary_address) == address);
         hosts
-            .entry(host_of(&member.address))
+            .entry(beside.map_or(address, place_of))
             .or_default()
             .push((format!("member-{}", member.id), is_away(member)));
     }
@@ -56,7 +60,7 @@ fn down(nodes: &[v1::Node], members: &[v1::Member]) -> Vec<String> {
         nodes.iter().filter(|node| is_down(node)).map(|node| &node.rack).collect();
     for rack in racks.into_iter().filter(|rack| !rack.is_empty()) {
         let own = || nodes.iter().filter(|node| node.rack == *rack && !is_retired(node));
-        let own_hosts: BTreeSet<_> = own().map(|node| host_of(&node.primary_address)).collect();
+        let own_hosts: BTreeSet<_> = own().map(place_of).collect();
         if own_hosts.len() > 1 && own().all(is_down) {
             names.push(format!("rack {rack} ({} nodes)", own().count()));
             hosts.retain(|host, _| !own_hosts.contains(host));
@@ -71,6 +75,9 @@ fn down(nodes: &[v1::Node], members: &[v1::Member]) -> Vec<String> {
         match away.len() {
             all @ 2..=NAMED_MAX if all == processes.len() => {
                 names.push(format!("host {host} ({})", away.join(", ")))
+            }
+            all @ 2.. if all == processes.len() && nodes.iter().any(|node| node.host == host) => {
+                names.push(format!("host {host} ({all} processes)"))
             }
             _ => names.extend(away),
         }

@@ -7,9 +7,9 @@ use super::space::{self, FullStores};
 use super::stuck::{self, StuckChunks, StuckGroup};
 use super::unavailable::{AwayNode, is_retired};
 use super::words::{age, counted};
-use super::{check, failed_store_sentences, failure, load, ok, risk, unanswered, warning};
+use super::{check, failed_store_sentences, failure, hosts, load, ok, risk, unanswered, warning};
 use ashlar_proto::v1;
-use ashlar_types::ByteSize;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -56,7 +56,7 @@ pub(super) fn all(status: &v1::GetStatusResponse, now: u64) -> Vec<v1::HealthChe
         spare_node(status),
         stores(status),
         check_space(status),
-        headroom(status),
+        hosts::headroom(status, copies_wanted(status)),
         risk(networks(status)),
         check_networks_healthy(status),
         degraded(status),
@@ -87,6 +87,7 @@ pub(super) fn all(status: &v1::GetStatusResponse, now: u64) -> Vec<v1::HealthChe
     }
     checks.extend(super::operations::checks(status));
     checks.extend(super::regional::checks(status));
+    checks.extend(hosts::checks(status));
     checks.extend(status.health.iter().flat_map(client_hosts));
     if !status.missed_growths.is_empty() {
         let found = format!("a rescue missed the growth of {}", status.missed_growths.join(", "));
@@ -114,7 +115,7 @@ fn client_hosts(gathered: &v1::ZoneHealth) -> impl Iterator<Item = v1::HealthChe
         "see `ashlar key check`; `ashlar key rotate` on a host with all these keys leaves one";
     standbys
         .into_iter()
-        .chain(found("ZONE_MASTER_KEYS", &gathered.mixed_master_keys, remedy).map(risk))
+        .chain(found("ZONE_MASTER_KEYS", &gathered.mixed_master_keys, remedy).map(risk)).chain(found("ZONE_LAYERS", &gathered.layer_faults, "bring back their nodes and free space; delete what `ashlar snapshot list --local` shows as damaged, and its clones"))
 }
 
 fn maintenance(status: &v1::GetStatusResponse) -> Option<v1::HealthCheck> {
@@ -252,27 +253,34 @@ fn copies_wanted(status: &v1::GetStatusResponse) -> usize {
 /// without that node, such as one of three hosts, waits for the lost node instead.
 fn spare_node(status: &v1::GetStatusResponse) -> v1::HealthCheck {
     let (code, wanted) = ("ZONE_SPARE_NODE", copies_wanted(status));
-    let up = status.nodes.iter().filter(|node| is_up(node)).count();
+    let (up, [one, many]) =
+        (hosts::count(status.nodes.iter().filter(|node| is_up(node))), hosts::unit_of(status));
     let found = format!(
-        "{}, volumes need {}",
-        counted(up, "node is up", "nodes are up"),
+        "{} up, volumes need {}",
+        counted(up, &format!("{one} is"), &format!("{many} are")),
         counted(wanted, "replica", "replicas")
     );
     if up < wanted && status.volumes.is_empty() {
         return risk(warning(
             code,
             found,
-            "add nodes before you create volumes with that many replicas",
+            format!("add {many} before you create volumes with that many replicas"),
         ));
     }
     if up < wanted {
-        return warning(code, found, "start or add nodes: there are not enough for all replicas");
-    }
-    if up == wanted && !status.nodes.iter().all(|node| is_up(node) || is_retired(node)) {
         return warning(
             code,
             found,
-            "start or add a node: otherwise a lost replica cannot be rebuilt",
+            format!("start or add {many}: there are not enough for all replicas"),
+        );
+    }
+    if up == wanted
+        && up < hosts::count(status.nodes.iter().filter(|node| is_up(node) || !is_retired(node)))
+    {
+        return warning(
+            code,
+            found,
+            format!("start or add a {one}: otherwise a lost replica cannot be rebuilt"),
         );
     }
     ok(code, found)
@@ -304,34 +312,6 @@ fn check_space(status: &v1::GetStatusResponse) -> v1::HealthCheck {
             ok(code, fine)
         }
     }
-}
-
-/// Whether the other nodes have space for all replicas of the fullest node.
-fn headroom(status: &v1::GetStatusResponse) -> v1::HealthCheck {
-    let code = "ZONE_HEADROOM";
-    let up: Vec<&v1::Node> = status.nodes.iter().filter(|node| is_up(node)).collect();
-    // As in placement, each replica counts at its full size, however little is written. The headroom is available
-    // to these replicas.
-    let taken = |node: &v1::Node| node.used_bytes.max(node.promised_bytes);
-    let free = |node: &v1::Node| node.capacity_bytes.saturating_sub(taken(node));
-    let Some(fullest) = up.iter().max_by_key(|node| taken(node)) else {
-        return ok(code, "no node is up");
-    };
-    if up.len() <= copies_wanted(status) {
-        return ok(code, "too few nodes are up to rebuild on another one");
-    }
-    let others: u64 = up.iter().filter(|node| node.id != fullest.id).map(|node| free(node)).sum();
-    let found = format!(
-        "{} holds {}, the other nodes have {} free",
-        node_name(fullest.id),
-        ByteSize(taken(fullest)),
-        ByteSize(others)
-    );
-    if others >= taken(fullest) {
-        return ok(code, found);
-    }
-    let remedy = "add nodes: if this one is lost, its replicas cannot be rebuilt";
-    warning(code, found, remedy)
 }
 
 fn networks(status: &v1::GetStatusResponse) -> v1::HealthCheck {
@@ -394,7 +374,7 @@ fn stuck(status: &v1::GetStatusResponse, now_millis: u64) -> v1::HealthCheck {
 }
 
 fn interruption(status: &v1::GetStatusResponse) -> v1::HealthCheck {
-    let code = "ZONE_INTERRUPTION";
+    let (code, [one, many]) = ("ZONE_INTERRUPTION", hosts::unit_of(status));
     if let Some(limit) = LimitView::of(status) {
         // A limit is easily forgotten once the emergency is over.
         return warning(code, limit.words(), LimitView::REMEDY);
@@ -402,7 +382,10 @@ fn interruption(status: &v1::GetStatusResponse) -> v1::HealthCheck {
     match &status.interruption {
         Some(now) if now.on && now.lost > 0 => warning(
             code,
-            format!("large interruption: {}", counted(now.lost, "node is lost", "nodes are lost")),
+            format!(
+                "large interruption: {}",
+                counted(now.lost, &format!("{one} is lost"), &format!("{many} are lost"))
+            ),
             "restart the lost nodes; until then only chunks with a single replica are rebuilt",
         ),
         // Nothing is left to be done.

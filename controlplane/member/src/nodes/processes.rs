@@ -1,6 +1,7 @@
 //! What nodes and clients have told the leader about themselves, for operators: builds, failed stores, refusals.
 
 use ashlar_controlplane_core::describe::events::{EventKind, ZoneEvent};
+use ashlar_controlplane_core::state::labels::NodeLabels;
 use ashlar_env::crash::CrashNote;
 use ashlar_proto::v1;
 use ashlar_types::limit::STORES_PER_NODE_MAX;
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 /// Longest folder or error that is kept of a failed store.
 const TEXT_CHARS_MAX: usize = 512;
 
-/// The part of a node's registration that is not committed.
+/// The part of a node's registration that is not in its record.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeDetails {
     pub(crate) build: v1::Build,
@@ -19,6 +20,7 @@ pub struct NodeDetails {
     pub(crate) failed_stores: Vec<v1::FailedStore>,
     discarded_writes: Option<v1::DiscardedWrites>,
     pub(crate) crashes: Vec<CrashNote>,
+    pub(crate) labels: NodeLabels,
 }
 
 impl Default for NodeDetails {
@@ -31,6 +33,7 @@ impl Default for NodeDetails {
             failed_stores: Vec::new(),
             discarded_writes: None,
             crashes: Vec::new(),
+            labels: NodeLabels::default(),
         }
     }
 }
@@ -50,6 +53,7 @@ impl From<&v1::Registration> for NodeDetails {
             build: v1::Build::reported(wire.build.as_ref()),
             installation: InstallationId::parse(&wire.installation),
             stamp: wire.stamp,
+            labels: NodeLabels { host: wire.host.clone(), class: wire.drive_class.clone() },
             crashes: CrashNote::parse_all(&wire.crashes),
             failed_stores: wire
                 .failed_stores
@@ -145,6 +149,11 @@ impl KnownProcesses {
     pub(crate) fn describe(&self, view: &mut v1::Node) {
         let node = NodeId(view.id);
         view.build = self.build_of(node).cloned();
+        if let Some(NodeLabels { host, class }) = self.nodes.get(&node).map(|it| it.labels.clone())
+        {
+            view.labels_pending = view.host != host || view.drive_class != class;
+            (view.host, view.drive_class) = (host, class);
+        }
         view.failed_stores = self.failed_stores_of(node).to_vec();
         view.discarded_writes = self.discarded_by(node).cloned();
         if let Some(why) = self.refusals.get(&node).filter(|_| view.state() != v1::NodeState::Up) {

@@ -14,9 +14,10 @@ use crate::{Member, MemberOutput, NodeDetails, Now, SessionKey};
 use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction};
+use ashlar_controlplane_core::state::labels::NodeLabels;
 use ashlar_controlplane_core::state::{NODES_MAX, ZoneState};
 use ashlar_proto::reason::{ApiError, Reason};
-use ashlar_types::limit::{STORES_PER_NODE_MAX, is_rack_label};
+use ashlar_types::limit::{ANY_CLASS, STORES_PER_NODE_MAX, is_rack_label};
 use ashlar_types::message::cluster::{
     CLUSTER_PROTOCOL_VERSION, ControlDown, ControlUp, PeerAddress, Registration, SearchBudget,
 };
@@ -139,7 +140,8 @@ impl Member {
         if registration.zone != self.options.zone || self.state.node(node).is_none() {
             return;
         }
-        let is_ours = details.installation.is_none_or(|theirs| Some(theirs) == self.installation());
+        let is_ours = check_labels(&details.labels).is_ok()
+            && details.installation.is_none_or(|theirs| Some(theirs) == self.installation());
         let lead = leading(&mut self.lead);
         let events =
             if is_ours && registration.stores.is_empty() && !details.failed_stores.is_empty() {
@@ -172,6 +174,11 @@ impl Member {
             return Err(ApiError::new(Reason::UnsupportedVersion, text));
         }
         self.check_words(registration)?;
+        check_labels(&details.labels)?;
+        // A new zone gets its level before its key. Its first volumes must not be placed without the labels.
+        if self.state.zone_key().is_none() && details.labels != NodeLabels::default() {
+            return Err(errors::api_error::just_elected());
+        }
         self.check_identity(now, registration.node, details)?;
         let record = NodeRecord::from(registration);
         self.state
@@ -180,10 +187,13 @@ impl Member {
         self.check_number_of_nodes(&record)?;
         self.check_store(now, &record)?;
         self.check_copy(now, &record)?;
-        if self.state.node(record.node) == Some(&record) {
+        let labelling = labelling(record.node, details, &self.state);
+        if self.state.node(record.node) == Some(&record) && labelling.is_none() {
             return Ok(true);
         }
         self.check_pending()?;
+        // The labels come first, so that the node never takes a replica without them.
+        labelling.map(|action| self.propose(now, action)).transpose()?;
         let index = self.propose(now, ZoneAction::RegisterNode { node: record })?;
         let term = self.role.term;
         let pending = CommitWaiter::Node { term, session };
@@ -520,7 +530,27 @@ impl Member {
     }
 }
 
+fn check_labels(NodeLabels { host, class }: &NodeLabels) -> Result<(), ApiError> {
+    if is_rack_label(host) && is_rack_label(class) && class != ANY_CLASS {
+        return Ok(());
+    }
+    let text = "host, class: a label has at most 64 characters of a-z A-Z 0-9 . _ -, and no class is named `any`";
+    Err(ApiError::new(Reason::InvalidRegistration, text))
+}
+
+fn labelling(node: NodeId, details: &NodeDetails, state: &ZoneState) -> Option<ZoneAction> {
+    state
+        .takes_labels(node, &details.labels)
+        .then(|| ZoneAction::LabelNode { node, labels: details.labels.clone() })
+}
+
 impl LeaderState {
+    /// Commands for the labels that the zone could not take when their nodes registered.
+    pub(crate) fn late_labels(&self, state: &ZoneState) -> Vec<ZoneAction> {
+        let active = self.sessions.values().filter(|session| session.active);
+        active.filter_map(|session| labelling(session.node(), &session.details, state)).collect()
+    }
+
     /// How many messages of pending orders each node gets at a time.
     fn messages_per_node(&self) -> usize {
         let streams = self.sessions.values().map(|session| &session.due);

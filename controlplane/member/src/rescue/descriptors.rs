@@ -14,8 +14,8 @@ use ashlar_types::VolumeId;
 use prost::Message;
 use std::time::Duration;
 
-/// Longest descriptor. Its key and its snapshot's id are far shorter.
-const CONTENT_BYTES_MAX: usize = 4 << 10;
+/// Longest descriptor. Most of it is the names of local snapshots.
+const CONTENT_BYTES_MAX: usize = 6 << 10;
 
 /// What nodes are to keep of these volumes.
 pub(crate) fn for_nodes(

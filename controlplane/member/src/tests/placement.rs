@@ -63,6 +63,17 @@ fn new_volumes_leave_a_part_of_each_node_to_lost_copies_and_get_it_if_members_ke
 }
 
 #[test]
+fn a_volume_gets_the_smallest_chunks_if_only_those_fit() {
+    // Each node has room for 102 chunks of 64 MiB, but only for 25 of 256 MiB.
+    let mut world = World::new(46);
+    keep(&mut world, HEADROOM_PERCENT);
+    world.settle();
+    let create = v1::CreateVolumeRequest { size_bytes: 136 << 26, ..Default::default() };
+    let Ok(Reply::CreateVolume(made)) = world.ask(&Request::CreateVolume(create)) else { panic!() };
+    assert_eq!(made.volume.unwrap().geometry.unwrap().chunk_bytes, 64 << 20);
+}
+
+#[test]
 fn a_rack_is_kept_shown_and_changed_and_one_that_is_no_label_is_refused() {
     let mut world = World::new(42);
     world.settle();

@@ -150,6 +150,7 @@ fn refused_proposals_take_no_room_from_configurations() {
     world.feed(leader, MemberInput::NodeRoom { session, messages: 0 });
     let create = v1::CreateVolumeRequest {
         name: "v".into(),
+        chunk_bytes: 64 << 20,
         size_bytes: 10 << 30,
         client_token: "create".into(),
         ..Default::default()

@@ -105,3 +105,53 @@ fn fingerprints_and_rewraps_wait_for_level_4_and_a_rewrap_needs_its_proof() {
         }
     }
 }
+
+#[test]
+fn labels_classes_and_larger_chunks_wait_for_level_4() {
+    let mut world = World::at_lowest_level(97);
+    let chunk_mib = |world: &mut World, class: &str, mib: u64, copies| {
+        let create = v1::CreateVolumeRequest {
+            size_bytes: mib << 20,
+            drive_class: class.into(),
+            copies,
+            dry_run: true,
+            ..Default::default()
+        };
+        let Reply::CreateVolume(made) =
+            world.ask(&Request::CreateVolume(create)).map_err(|error| error.reason)?
+        else {
+            panic!()
+        };
+        Ok(made.volume.unwrap().geometry.unwrap().chunk_bytes >> 20)
+    };
+    let remedy = |world: &mut World| {
+        let Ok(Reply::GetStatus(status)) = world.ask(&Request::GetStatus(Default::default()))
+        else {
+            panic!()
+        };
+        health::evaluate(&status, 0)
+            .checks
+            .into_iter()
+            .find(|check| check.code == "ZONE_HOSTS")
+            .unwrap()
+            .remedy
+    };
+    assert_eq!(chunk_mib(&mut world, "", 5_120, 3), Ok(64));
+    assert_eq!(chunk_mib(&mut world, "hdd", 1, 1), Err(Reason::UnsupportedVersion));
+    let details = (&v1::Registration { host: "h".into(), ..(&registration(4)).into() }).into();
+    world.dies(NodeId(4));
+    world.feed(
+        world.serving().unwrap(),
+        MemberInput::NodeIntroduced {
+            session: SessionKey(9_000),
+            registration: registration(4),
+            details,
+        },
+    );
+    assert!(remedy(&mut world).contains("upgrade finalize"));
+    others_run(&mut world, &v1::Build::current());
+    world.ask(&finalize(true)).unwrap();
+    world.until("the label is committed", |world| remedy(world).is_empty());
+    assert_eq!(chunk_mib(&mut world, "", 5_120, 3), Ok(128));
+    assert_eq!(chunk_mib(&mut world, "hdd", 1, 1), Err(Reason::InvalidParameter));
+}

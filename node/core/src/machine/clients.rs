@@ -2,11 +2,13 @@
 
 use super::DataCore;
 use super::queues::prospect;
+use crate::layers::snapshot_of;
 use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
 use crate::replica::ReplicaRole;
 use crate::volume_queues::{Prospect, QueuedIo};
 use alloc::boxed::Box;
 use ashlar_types::Time;
+use ashlar_types::layers::{Lanes, has_base};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 
 impl DataCore {
@@ -50,7 +52,9 @@ impl DataCore {
         if !self.accepts(now, &io, out) {
             return;
         }
-        if self.queues.on_request(now, stamp.chunk.volume)
+        // The limits of a volume do not apply to its clones.
+        if snapshot_of(stamp).is_none()
+            && self.queues.on_request(now, stamp.chunk.volume)
             && prospect(&self.replicas, &io) != Prospect::Refused
         {
             self.queues.push(now, io);
@@ -68,8 +72,10 @@ impl DataCore {
         } else if self.may_be_outdated(io.stamp.chunk) && self.is_primary_of(io.stamp.chunk) {
             Some(Refusal::NotReady(NotReady::OpeningTerm))
         } else if io.stamp.generation.is_readers() {
-            // A reader has no session, and does not end another client's.
-            io.is_write().then_some(Refusal::BadRequest)
+            // A reader has no session, and does not end another client's. One that flattens a clone writes its base.
+            let has_base =
+                || self.config(io.stamp.chunk).is_some_and(|config| has_base(config.blocks));
+            (io.is_write() && !has_base()).then_some(Refusal::BadRequest)
         } else {
             self.admit_session(now, io.stamp, out)
         };
@@ -81,12 +87,18 @@ impl DataCore {
 
     pub(super) fn pass_to_replica(&mut self, now: Time, io: QueuedIo, out: &mut NodeOutbox) {
         let (is_write, bytes, mut is_taken) = (io.is_write(), io.bytes, false);
-        let QueuedIo { connection, id, stamp, message, .. } = io;
+        let (connection, id, stamp, mut for_layers) = (io.connection, io.id, io.stamp, None);
         self.touched.push(stamp.chunk);
         self.with_replica(now, stamp.chunk, out, |replica, context| match &mut replica.role {
             ReplicaRole::Primary(primary) => {
                 is_taken = true;
-                primary.on_client(connection, message, &mut replica.durable, context);
+                let config = &replica.durable.config;
+                // The primary has the right refusal for any other epoch.
+                if Lanes::of(config.blocks).is_some() && stamp.epoch == config.epoch {
+                    for_layers = Some(io);
+                } else {
+                    primary.on_client(connection, io.message, &mut replica.durable, context);
+                }
             }
             // If this replica was the primary, the chunk is unavailable until another one is elected.
             ReplicaRole::Suspect if replica.durable.config.primary == replica.durable.replica => {
@@ -99,6 +111,11 @@ impl DataCore {
                 context.reply(connection, DataMessage::Refused { id, refusal });
             }
         });
+        if let Some(io) = for_layers {
+            self.with_layers(now, stamp.chunk, out, |layers, context| {
+                layers.on_request(io, context)
+            });
+        }
         if is_taken {
             self.io.entry(stamp.chunk.volume).or_default().count(is_write, bytes);
         }
@@ -116,6 +133,9 @@ impl DataCore {
         let newest = self.sessions.entry(volume).or_default();
         if session > *newest {
             *newest = session;
+            self.layers.end_requests(volume, |QueuedIo { stamp, .. }| {
+                !stamp.generation.is_readers() && (stamp.generation, stamp.session) < session
+            });
             self.with_primaries_of(now, volume, out, |primary, _, context| {
                 primary.reject_older_sessions(session, context);
             });

@@ -2,10 +2,11 @@
 
 use super::{ConfigSource, DataCore};
 use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
+use crate::peers::neighbours;
 use crate::replica::{Replica, ReplicaRole};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Relayed};
+use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, PeerAddress, Relayed};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkConfig, NodeId, StoreId, Time};
 
@@ -93,6 +94,11 @@ impl DataCore {
         }
     }
 
+    /// Takes this node's share of its host's networks, given all nodes of the zone.
+    pub fn share_networks(&mut self, zone: &[PeerAddress]) {
+        self.networks.share(self.me.node, zone, &self.timing);
+    }
+
     pub(super) fn on_control(
         &mut self,
         now: Time,
@@ -110,6 +116,8 @@ impl DataCore {
             }
             ControlDown::Peers(peers) => {
                 self.peers.listed = peers.iter().map(|peer| peer.node).collect();
+                self.peers.neighbours = neighbours(self.me.node, &self.peers.listed);
+                self.share_networks(&peers);
                 let storeless = peers.iter().filter(|peer| peer.store == StoreId(0));
                 self.peers.storeless = storeless.map(|peer| peer.node).collect();
                 for peer in peers.iter().filter(|peer| peer.node != self.me.node) {

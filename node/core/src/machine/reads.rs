@@ -33,6 +33,12 @@ impl DataCore {
         });
     }
 
+    pub(super) fn scrub_first(&mut self, store: StoreId, chunk: ChunkId, range: BlockRange) {
+        if let Some(part) = self.stores.get_mut(store) {
+            part.scrub.put_first(chunk, range);
+        }
+    }
+
     /// Completed scrub cycles of a store since the process started.
     #[must_use]
     pub fn scrub_cycles(&self, store: StoreId) -> u64 {

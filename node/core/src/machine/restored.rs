@@ -182,8 +182,11 @@ impl DataCore {
         if now.since(self.guard.reported) < interval {
             return;
         }
-        (self.guard.reported, self.guard.marks.has_news) = (now, false);
-        for node in self.peers.nodes().filter(|node| self.peers.reachable(*node)) {
+        self.guard.reported = now;
+        let has_news = core::mem::take(&mut self.guard.marks.has_news);
+        let is_due =
+            |node| has_news || self.peers.is_monitored(node) || !self.guard.marks.has_heard(node);
+        for node in self.peers.nodes().filter(|node| self.peers.reachable(*node) && is_due(*node)) {
             self.send_marks(node, self.peers.network_in_use(node), out);
         }
         if now.since(self.guard.started) >= COMPARED_FOR && self.unheard_peers().next().is_none() {

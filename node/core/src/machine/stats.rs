@@ -5,7 +5,7 @@ use crate::replica::{Replica, ReplicaRole};
 use crate::stats::{CoreStats, IoCounts, QueueState};
 use alloc::collections::BTreeMap;
 use alloc::vec;
-use ashlar_types::{Time, VolumeId};
+use ashlar_types::{ChunkId, Time, VolumeId};
 
 impl DataCore {
     /// The requests that primaries have taken since the last call.
@@ -19,6 +19,13 @@ impl DataCore {
         if saved_bytes > 0 {
             self.networks.refund(saved_bytes);
         }
+    }
+
+    /// Whether it is the primary of a chunk with blocks that it has found lost, and that nothing has overwritten.
+    #[must_use]
+    pub fn has_lost_blocks(&self, chunk: ChunkId) -> bool {
+        let role = self.replicas.get(&chunk).map(|replica| &replica.role);
+        matches!(role, Some(ReplicaRole::Primary(primary)) if primary.has_lost_blocks())
     }
 
     /// Its state now.

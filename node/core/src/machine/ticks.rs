@@ -7,6 +7,7 @@ use crate::replica::Replica;
 use crate::urgency::Urgency;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::{ControlUp, Heartbeat};
 use ashlar_types::{ChunkId, Time};
 use core::cmp::Reverse;
@@ -24,6 +25,12 @@ impl DataCore {
         self.last_tick = now;
         self.networks.on_tick(now);
         self.copy_pace.on_tick(now);
+        // Releases before level 4 take any silence for a failure.
+        let needs_all = !self.level.allows(Feature::HostsAndClasses);
+        let is_required = |node| needs_all || self.shared.names(node);
+        if let Some(others) = self.peers.choose_monitored(now, is_required) {
+            out.order(BeatOrder::Unmonitored(others));
+        }
         let (networks, peers) = (&self.networks, self.shared.peers());
         let may_overflow = |node| networks.may_overflow(node, peers);
         for change in self.peers.choose_routes(now, &self.timing, may_overflow) {
@@ -41,6 +48,7 @@ impl DataCore {
         self.continue_copies(now, out);
         self.continue_view_reads(now, out);
         self.tick_queues(now, out);
+        self.tick_layers(now, out);
         self.tick_replicas(now, out);
         self.begin_next_openings(now, out);
         for store in self.stores.ids() {

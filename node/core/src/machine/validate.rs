@@ -5,6 +5,7 @@
 use super::DataCore;
 use crate::durable::ReplicaDurable;
 use crate::outbox::{Alarm, NodeEffect, NodeOutbox};
+use ashlar_types::layers::visible_blocks;
 use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockRange, ChunkConfig, ChunkId, Lsn, Term};
@@ -41,8 +42,8 @@ impl DataCore {
         }
     }
 
-    /// Whether this can be a configuration of the chunk: its size is fixed, its generation never decreases, and a primary
-    /// opens only terms above the one that it has followed. Raises an alarm if not.
+    /// Whether this can be a configuration of the chunk: its size is fixed, its width and generation never decrease,
+    /// and a primary opens only terms above the one that it has followed. Raises an alarm if not.
     pub(super) fn is_valid_config(
         &self,
         chunk: ChunkId,
@@ -53,10 +54,11 @@ impl DataCore {
         let can_follow = |held: &ReplicaDurable| {
             let stays_primary = held.config.primary == held.replica && opened == held.term;
             config.generation >= held.config.generation
+                && config.blocks >= held.config.blocks
                 && (config.primary != held.replica || opened > held.term || stays_primary)
         };
         let fits = |held: &ReplicaDurable| {
-            config.blocks == held.config.blocks
+            visible_blocks(config.blocks) == visible_blocks(held.config.blocks)
                 && (config.epoch <= held.config.epoch || can_follow(held))
         };
         let is_valid = config.chunk == chunk

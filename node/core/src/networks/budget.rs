@@ -43,6 +43,15 @@ impl Budget {
         Self { capacity, per_second, busy_until: Time::ZERO, copies_due: Time::ZERO }
     }
 
+    /// Changes the capacity. What has been sent stays charged.
+    pub(super) const fn resize(&mut self, capacity: u64) {
+        *self = Self {
+            busy_until: self.busy_until,
+            copies_due: self.copies_due,
+            ..Self::new(capacity)
+        };
+    }
+
     /// Maximum bytes sent in any second.
     pub(super) const fn ceiling(&self) -> u64 {
         ceiling(self.capacity)

@@ -106,6 +106,11 @@ impl Repairs {
         present.into_iter().chain(waiting).any(|held| held.overlaps(range))
     }
 
+    /// These blocks can be read again.
+    pub(super) fn forget_lost(&mut self, range: BlockRange) {
+        self.lost.retain(|(block, _)| !block.overlaps(range));
+    }
+
     /// Whether there is nothing to repair.
     pub(super) fn is_idle(&self) -> bool {
         self.present.is_none() && self.waiting.is_empty()
@@ -127,6 +132,10 @@ impl Repairs {
 }
 
 impl Primary {
+    pub(crate) fn has_lost_blocks(&self) -> bool {
+        !self.repairs.lost.is_empty()
+    }
+
     /// Queues a range for repair.
     pub(super) fn queue_repair(
         &mut self,

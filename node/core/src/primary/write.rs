@@ -46,6 +46,7 @@ impl Primary {
         let (chunk, epoch, committed) =
             (durable.config.chunk, durable.config.epoch, self.committed);
         assert!(lsn.term == self.term, "{chunk}: a write outside the open term");
+        self.repairs.forget_lost(data.range);
         for follower in self.followers.iter() {
             let node = follower.replica.node;
             let is_open = follower.acked.term == self.term && follower.failback.is_none();

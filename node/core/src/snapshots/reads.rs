@@ -135,12 +135,12 @@ impl ViewRead {
             let last = runs.last().filter(|_| runs.len() == RUNS_MAX);
             from = last.map_or(status.range, |(run, _)| *run).end();
         }
-        let next = view.needed_in(view.rest(from)).next().map(|run| run.first);
+        let next = view.needed_in(view.rest(self.range.first, from)).next().map(|run| run.first);
         let Some(first) = next.filter(|_| runs.len() < RUNS_MAX && *queries < QUERIES_MAX) else {
             return ReadStep::Answered(Ok(CutBody::Listed { runs: core::mem::take(runs), next }));
         };
         *queries += 1;
-        self.range = view.rest(first);
+        self.range = view.rest(first, first);
         self.begin(view, tickets, out)
     }
 

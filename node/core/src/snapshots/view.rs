@@ -9,6 +9,7 @@ use crate::primary::PieceSet;
 use crate::ranges::{union, without};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use ashlar_types::layers::{LAYERS_MAX, changed_by, visible_blocks};
 use ashlar_types::message::cut::{CutId, CutRefusal, ViewState};
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, StoreId, Term};
 use core::mem::take;
@@ -67,20 +68,33 @@ impl ReplicaView {
             == (self.state.epoch, self.term, self.state.last.term)
     }
 
-    /// The blocks of the chunk from this one on.
-    pub(super) const fn rest(&self, from: u32) -> BlockRange {
-        BlockRange::new(from, self.blocks.saturating_sub(from))
+    /// The blocks from this one to the end of the lane that `start` is in.
+    pub(super) fn rest(&self, start: u32, from: u32) -> BlockRange {
+        let end = (start | (visible_blocks(self.blocks) - 1)).saturating_add(1).min(self.blocks);
+        BlockRange::new(from, end.saturating_sub(from))
     }
 
-    /// The preserved runs within a range, in order.
+    /// The preserved runs within a range, in order: the needed blocks in every lane, and all metadata of layers.
     pub(super) fn needed_in(&self, range: BlockRange) -> impl Iterator<Item = BlockRange> + '_ {
-        let range = range.intersection(self.rest(0));
-        let some = self.needed.iter().zip(range).flat_map(|(needed, range)| needed.runs_in(range));
-        range.filter(|_| self.needed.is_none()).into_iter().chain(some)
+        let visible = visible_blocks(self.blocks);
+        (range.first / visible..range.end().min(self.blocks).div_ceil(visible)).flat_map(
+            move |lane| {
+                let start = lane * visible;
+                let range = range.intersection(BlockRange::new(start, visible));
+                let needed = self.needed.as_ref().filter(|_| lane < LAYERS_MAX.into());
+                let some = needed.into_iter().zip(range).flat_map(move |(needed, range)| {
+                    needed.runs_in(BlockRange::new(range.first - start, range.count))
+                });
+                let some = some.map(move |run| BlockRange::new(start + run.first, run.count));
+                range.filter(|_| needed.is_none()).into_iter().chain(some)
+            },
+        )
     }
 
     pub(super) fn narrow(&mut self, mut changes: PieceSet, also: &[BlockRange]) {
-        let also = also.iter().filter_map(|range| range.intersection(self.rest(0)));
+        let also =
+            also.iter().filter_map(|range| range.intersection(BlockRange::new(0, self.blocks)));
+        let also = also.map(|range| changed_by(self.blocks, range));
         union(also.collect()).into_iter().for_each(|range| changes.note(range));
         self.needed.get_or_insert(changes);
     }

@@ -123,7 +123,7 @@ impl SlotMap {
         if slot >= self.grown {
             return None;
         }
-        self.pages.push(None);
+        self.slots.push(None);
         Some(slot)
     }
 
@@ -138,7 +138,7 @@ impl SlotMap {
         if slot >= self.capacity || (self.grown > 0 && slot >= self.grown) {
             return None;
         }
-        self.pages.push(None);
+        self.slots.push(None);
         Some(slot)
     }
 
@@ -151,6 +151,6 @@ impl SlotMap {
     /// Removes free slots that had never been allocated before, from `used` on.
     pub(crate) fn forget_above(&mut self, used: u32) {
         self.free.split_off(&used);
-        self.pages.truncate(as_usize(u64::from(used)));
+        self.slots.truncate(as_usize(u64::from(used)));
     }
 }

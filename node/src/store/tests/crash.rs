@@ -406,7 +406,7 @@ fn moving_the_tail_before_the_blocks_are_synced_is_noticed() {
 
 #[test]
 fn moving_the_tail_before_the_map_is_synced_is_noticed() {
-    assert!(noticed_without_sync_of("map"));
+    Rig::MAP_FILES.iter().for_each(|file| assert!(noticed_without_sync_of(file), "{file}"));
 }
 
 #[test]

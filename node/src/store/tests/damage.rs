@@ -23,14 +23,6 @@ pub(super) fn suspects(rig: &Rig) -> Vec<u32> {
     replicas.map(|(chunk, _)| chunk.index.0).collect()
 }
 
-fn map_page(disk: &MemDisk, slot: u64, copy: u64) -> u64 {
-    let at = (slot * 2 + copy) * 4096;
-    let mut page = vec![0; 4096];
-    disk.open("map", DiskOpenOptions::EXISTING).unwrap().read_at(&mut page, at).unwrap();
-    assert!(page.iter().any(|byte| *byte != 0), "nothing was written there");
-    at
-}
-
 #[test]
 fn damage_to_a_head_ends_the_replay_there_and_no_replica_is_believed() {
     for (at, blocks, known) in [(0, 0, 0), (4096 + 30, 0, 1), (2 * 4096 + 100, 0, 2)] {
@@ -182,11 +174,10 @@ fn bytes_of(disk: &MemDisk, name: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-const PARTS: [&str; 4] = ["super", "journal", "map", "data"];
-
 /// The files of a store, or of one that was moved aside.
 fn files(disk: &MemDisk, ending: &str) -> Vec<Option<Vec<u8>>> {
-    PARTS.map(|name| bytes_of(disk, &format!("{name}{ending}"))).to_vec()
+    let names = ["super", "journal", "data"].iter().chain(Rig::MAP_FILES);
+    names.map(|name| bytes_of(disk, &format!("{name}{ending}"))).collect()
 }
 
 /// Stores damaged so that it is unknown which replicas they held.
@@ -257,84 +248,14 @@ fn setting_a_store_aside_may_be_cut_off_anywhere() {
     }
 }
 
-#[test]
-fn a_damaged_page_of_the_map_concerns_the_owner_that_its_older_copy_names() {
-    // A checksum in the page; the checksum of the page itself.
-    for byte in [200, 9] {
-        let disk = two_replicas();
-        let mut rig = Rig::open(&disk);
-        rig.checkpoint().unwrap();
-        rig.append([fill(0, 1, 1, 7)]).unwrap();
-        rig.checkpoint().unwrap();
-        // Slot 0 belongs to chunk 0 and was written twice, the second time to copy 1.
-        disk.flip("map", map_page(&disk, 0, 1) + byte).unwrap();
-        let mut rig = Rig::open(&disk);
-        assert_eq!(suspects(&rig), [0], "byte {byte}");
-        assert_eq!(rig.read(1, 0, 1).unwrap().data_blocks(), 1, "the other is whole");
-        rig.append([fill(1, 1, 1, 3)]).unwrap();
-        rig.checkpoint().unwrap();
-        let mut rig = Rig::open(&disk);
-        assert_eq!(suspects(&rig), [0], "byte {byte}");
-        assert_eq!(rig.read(1, 0, 2).unwrap().data_blocks(), 2);
-    }
-}
-
-#[test]
-fn a_damaged_page_of_the_map_without_an_older_owner_concerns_all() {
-    let disk = two_replicas();
-    let mut rig = Rig::open(&disk);
-    rig.checkpoint().unwrap();
-    disk.flip("map", map_page(&disk, 1, 0) + 100).unwrap();
-    let mut rig = Rig::open(&disk);
-    assert_eq!(suspects(&rig), [0, 1]);
-    assert!(!rig.parts.state.has_gaps(), "the records are all there");
-    rig.checkpoint().unwrap();
-    assert_eq!(suspects(&Rig::open(&disk)), [0, 1]);
-}
-
-#[test]
-fn two_damaged_pages_are_not_pinned_on_one() {
-    let disk = two_replicas();
-    let mut rig = Rig::open(&disk);
-    rig.checkpoint().unwrap();
-    rig.append([fill(0, 1, 1, 7), fill(1, 1, 1, 7)]).unwrap();
-    rig.checkpoint().unwrap();
-    for slot in 0..2 {
-        disk.flip("map", map_page(&disk, slot, 1) + 100).unwrap();
-    }
-    assert_eq!(suspects(&Rig::open(&disk)), [0, 1]);
-}
-
-#[test]
-fn a_slot_that_damage_brings_back_does_not_take_the_place_of_a_later_one() {
-    let disk = two_replicas();
-    let mut rig = Rig::open(&disk);
-    rig.checkpoint().unwrap();
-    for n in [0, 1] {
-        rig.append([Record::Erase { chunk: chunk(n) }]).unwrap();
-    }
-    rig.checkpoint().unwrap();
-    rig.append([adopt(1, 3, 3), fill(1, 0, 1, 4)]).unwrap();
-    rig.checkpoint().unwrap();
-    // Chunk 1 is in slot 0 now; the page that marks slot 1 as free gets damaged.
-    disk.flip("map", map_page(&disk, 1, 1) + 100).unwrap();
-    let mut rig = Rig::open(&disk);
-    assert_eq!(suspects(&rig), [1]);
-    assert_eq!(rig.read(1, 0, 1).unwrap().data.first(), Some(&4));
-    rig.append([adopt(1, 5, 5), fill(1, 0, 1, 6)]).unwrap();
-    rig.checkpoint().unwrap();
-    let mut rig = Rig::open(&disk);
-    assert_eq!(suspects(&rig), [0; 0], "it is doubted once");
-    assert_eq!(rig.read(1, 0, 1).unwrap().data.first(), Some(&6));
-}
-
 /// Runs a complete verification and everything that follows from it.
 pub(super) fn verify(rig: &mut Rig) -> Result<(), StoreFailure> {
     rig.parts.shared.lock().verify_at = Some(0);
     while rig.parts.shared.lock().verify_at.is_some() {
         rig.parts.applier.verify_some()?;
     }
-    rig.settle()
+    while rig.tend_table()? {}
+    Ok(())
 }
 
 /// Two replicas in the data file, a freed slot, and records after the checkpoint.
@@ -349,14 +270,18 @@ pub(super) fn used(disk: &MemDisk) -> Rig {
     rig
 }
 
-/// One byte of everything that a start depends on: current map pages (of a slot in use and of a
-/// freed one), both superblocks, the first checkpoint, and a record after it.
-pub(super) fn relied_upon(disk: &MemDisk, rig: &Rig) -> Vec<(&'static str, u64)> {
+/// One byte of everything that a start depends on: the table and both copies of a summary, or current map pages (of a
+/// slot in use and of a freed one), both superblocks, the first checkpoint, and a record after it.
+pub(super) fn relied_upon(rig: &Rig) -> Vec<(&'static str, u64)> {
     let tail = rig.parts.applier.superblock.tail % SMALL.journal_bytes;
+    let [first, second, third] = match rig.parts.applier.superblock.table {
+        Some(_) => [("table", 1), ("summary-1", 50), ("summary-1", 4096 + 9)],
+        None => [("map", 4096 + 200), ("map", 2 * 4096 + 9), ("map", 5 * 4096 + 50)],
+    };
     vec![
-        ("map", map_page(disk, 0, 1) + 200),
-        ("map", map_page(disk, 1, 0) + 9),
-        ("map", map_page(disk, 2, 1) + 50),
+        first,
+        second,
+        third,
         ("super", 70),
         ("super", 4096 + 70),
         ("journal", tail + 120),
@@ -371,7 +296,7 @@ fn whatever_rots_while_the_store_runs_is_found_by_a_verification_and_written_ane
         let disk = two_replicas();
         let mut rig = used(&disk);
         let expected = rig.blocks().unwrap();
-        let (file, at) = relied_upon(&disk, &rig)[nth];
+        let (file, at) = relied_upon(&rig)[nth];
         disk.flip(file, at).unwrap();
         verify(&mut rig).unwrap();
         let mut rig = Rig::open(&disk);
@@ -390,37 +315,14 @@ fn without_a_verification_the_same_damage_shows_at_the_next_start() {
     let damaged = (0..8).filter(|nth| {
         let disk = two_replicas();
         let rig = used(&disk);
-        let (file, at) = relied_upon(&disk, &rig)[*nth];
+        let (file, at) = relied_upon(&rig)[*nth];
         disk.flip(file, at).unwrap();
-        let rig = Rig::open(&disk);
-        rig.parts.new || !suspects(&rig).is_empty()
-    });
-    // One superblock is enough; a freed slot has no owner; the last group looks torn.
-    assert_eq!(damaged.collect::<Vec<_>>(), [0, 1, 5]);
-}
-
-#[test]
-fn a_verification_may_be_cut_off_anywhere() {
-    let mut stop = 1;
-    loop {
-        let disk = two_replicas();
-        let mut rig = used(&disk);
-        let expected = rig.blocks().unwrap();
-        disk.flip("map", map_page(&disk, 0, 1) + 200).unwrap();
-        disk.flip("super", 70).unwrap();
-        disk.stop_after(stop);
-        let cut = verify(&mut rig).is_err();
-        disk.crash(&mut SeededRng::new(stop));
         let mut rig = Rig::open(&disk);
-        let marked = suspects(&rig);
-        assert!(marked.is_empty() || (cut && marked == [0]), "change {stop}: {marked:?}");
-        if marked.is_empty() {
-            assert_eq!(rig.blocks().unwrap(), expected, "change {stop}");
-        }
-        if !cut {
-            break;
-        }
-        stop += 1;
-    }
-    assert!(stop > 4, "the verification has only {stop} changes");
+        rig.parts.new || !suspects(&rig).is_empty() || rig.blocks().is_err()
+    });
+    // One superblock or summary is enough; a freed slot has no owner; the last group looks torn.
+    assert_eq!(
+        damaged.collect::<Vec<_>>(),
+        if Rig::MAP_FILES == ["map"] { &[0, 1, 5][..] } else { &[0, 5] }
+    );
 }

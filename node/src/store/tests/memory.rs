@@ -55,7 +55,7 @@ fn a_checkpoint_that_only_frees_slots_reports_its_progress_by_pages() {
     const CHUNKS: u32 = 150;
     let options = StoreOptions { journal_bytes: 16 << 20, capacity_bytes: 1 << 30, ..SMALL };
     let disk = MemDisk::new();
-    let mut rig = Rig::try_open(&disk, &options).unwrap();
+    let mut rig = RigOf::<false>::try_open(&disk, &options).unwrap();
     for slot in 0..4 * CHUNKS {
         while rig.append([fill(slot / 4, slot % 4 * 256, 1, 2)]).is_err() {
             assert!(rig.grow());

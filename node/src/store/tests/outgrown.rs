@@ -7,9 +7,12 @@ use ashlar_env::disk::DiskOpenOptions;
 use ashlar_env::disk::mem::Survivors;
 use ashlar_types::{Lsn, Term};
 
-use super::super::format::{PAGE, StateEnd, VERSION, VERSION_DEFAULT};
+use super::super::format::{PAGE, StateEnd, VERSION_DEFAULT, VERSION_OUTGROWN};
 use super::stored::disk_of;
 use super::*;
+
+/// Only these stores show by their version where the state is.
+type Rig = RigOf<false>;
 
 /// More replicas than fit a journal of this size, at about 300 bytes of state each.
 const MANY: u32 = 1_200;
@@ -155,7 +158,7 @@ fn both_superblocks_are_of_the_usual_version_once_the_state_is_back_in_the_journ
     rig.outgrow_at(0);
     rig.append([adopt(0, 1, 1)]).unwrap();
     rig.checkpoint().unwrap();
-    assert!(versions().contains(&VERSION));
+    assert!(versions().contains(&VERSION_OUTGROWN));
     rig.outgrow_at(128 << 10);
     rig.checkpoint().unwrap();
     assert_eq!(state_end(&rig), None);

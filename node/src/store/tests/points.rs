@@ -464,6 +464,30 @@ fn power_may_go_while_content_waits_for_a_slot() {
     }
 }
 
+/// A store that has the table already renews it instead.
+#[test]
+fn power_may_go_at_every_step_of_a_conversion_under_writes() {
+    for seed in 0..sized(1, 40) {
+        let mut load = Load::new(seed);
+        for part in 0..12 {
+            load.offer(fill(part / 4, part % 4 * 256, 1, 1));
+        }
+        load.rig.checkpoint().unwrap();
+        load.rig.parts.shared.lock().verify_at = Some(0);
+        loop {
+            (0..nightly(4, 12)).for_each(|_| load.run_one());
+            load.rig.settle().unwrap();
+            load.rig.parts.shared.lock().allow_table();
+            if !load.rig.tend_table().unwrap() {
+                break;
+            }
+        }
+        load.disk.sync_dir().unwrap();
+        assert!(load.rig.parts.applier.superblock.table.is_some());
+        crash_everywhere(&load.made, Depth { opening: nightly(97, 11), going_on: nightly(13, 5) });
+    }
+}
+
 #[test]
 fn a_store_whose_maker_was_killed_before_it_synced_the_folder_stays() {
     let disk = MemDisk::new();

@@ -7,19 +7,20 @@
 //! pages, each preceded by its offset (8 bytes). Numbers are little-endian, and everything is
 //! compressed with zstd. Supported versions stay in this list, and every new one is added. Versions
 //! 4 and 5 are both written: 5 if the state of the replicas has outgrown the journal. Each exists
-//! without and with tags in its groups.
+//! without and with tags in its groups. Version 6 has the checksum table.
 
-use super::super::format::{Superblock, VERSION, VERSION_DEFAULT};
+use super::super::format::{Superblock, VERSION, VERSION_DEFAULT, VERSION_OUTGROWN};
 use super::*;
 use ashlar_env::disk::{Disk, DiskOpenOptions};
 
 const PAGE: usize = 4096;
 
-const STORED: [(u32, &[u8]); 4] = [
+const STORED: [(u32, &[u8]); 5] = [
     (4, include_bytes!("stored/version-4.zst")),
     (5, include_bytes!("stored/version-5.zst")),
     (4, include_bytes!("stored/version-4-tagged.zst")),
     (5, include_bytes!("stored/version-5-tagged.zst")),
+    (6, include_bytes!("stored/version-6.zst")),
 ];
 
 fn applied() -> Vec<Record> {
@@ -73,7 +74,7 @@ pub(super) fn disk_of(packed: &[u8]) -> MemDisk {
 }
 
 /// The version in the superblock of a store.
-fn version(disk: &MemDisk) -> u32 {
+pub(super) fn version(disk: &MemDisk) -> u32 {
     let newest = |at| {
         let mut page = vec![0; PAGE];
         disk.open("super", DiskOpenOptions::EXISTING).unwrap().read_at(&mut page, at).unwrap();
@@ -105,7 +106,10 @@ fn stores_of_all_versions_are_read_and_written_on() {
         let mut rig = Rig::open(&disk);
         assert!(rig.parts.state.iter().eq(model.state.iter()), "version {number}, written on");
         assert_eq!(rig.blocks().unwrap(), model.blocks, "version {number}, written on");
-        assert_eq!(version(&disk), VERSION_DEFAULT);
+        assert_eq!(version(&disk), if number == VERSION { VERSION } else { VERSION_DEFAULT });
+        rig.convert().unwrap();
+        assert_eq!(Rig::open(&disk).blocks().unwrap(), model.blocks, "version {number}, converted");
+        assert_eq!(version(&disk), VERSION);
     }
 }
 
@@ -114,11 +118,24 @@ fn stores_of_all_versions_are_read_and_written_on() {
 /// able to read what this one writes.
 #[test]
 fn todays_versions_are_kept() {
-    for number in [VERSION_DEFAULT, VERSION] {
+    for number in [VERSION_DEFAULT, VERSION_OUTGROWN, VERSION] {
         let disk = MemDisk::new();
-        let mut rig = Rig::open(&disk);
-        if number == VERSION {
+        let journal_bytes = if number == VERSION { 1 << 20 } else { SMALL.journal_bytes };
+        let mut rig =
+            RigOf::<false>::try_open(&disk, &StoreOptions { journal_bytes, ..SMALL }).unwrap();
+        if number == VERSION_OUTGROWN {
             rig.outgrow_at(0);
+        }
+        if number == VERSION {
+            // Segments of the real size, and summaries with every kind of entry.
+            rig.parts.shared.lock().table.size = super::super::table::SegmentSize::MAX;
+            rig.convert().unwrap();
+            rig.append([adopt(0, 1, 1), adopt(1, 1, 2), fill(0, 0, 2, 9)]).unwrap();
+            for first in (0..256).step_by(8) {
+                rig.append([fill(2, first, 8, 9)]).unwrap();
+                rig.settle().unwrap();
+            }
+            rig.checkpoint().unwrap();
         }
         rig.append(applied()).unwrap();
         rig.checkpoint().unwrap();

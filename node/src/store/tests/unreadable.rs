@@ -1,5 +1,6 @@
 //! Sectors that cannot be read: each costs no more than what it held, and a dead disk is left as it is.
 
+use ashlar_env::disk::DiskOpenOptions;
 use ashlar_env::disk::mem::FaultOn;
 
 use super::damage::{relied_upon, suspects, two_replicas, two_replicas_at_rest, used, verify};
@@ -17,7 +18,9 @@ fn an_unreadable_sector_that_holds_nothing_needed_costs_nothing_and_is_rewritten
         ("map", 3),
         ("map", 50),
     ];
-    for (file, page) in pages {
+    for (file, page) in
+        pages.into_iter().filter(|(file, _)| *file != "map" || Rig::MAP_FILES == ["map"])
+    {
         let disk = two_replicas();
         let expected = used(&disk).blocks().unwrap();
         disk.make_unreadable(file, page * 4096).unwrap();
@@ -29,22 +32,8 @@ fn an_unreadable_sector_that_holds_nothing_needed_costs_nothing_and_is_rewritten
 }
 
 fn is_readable(disk: &MemDisk, file: &str, at: u64) -> bool {
-    let file = disk.open(file, ashlar_env::disk::DiskOpenOptions::EXISTING).unwrap();
+    let file = disk.open(file, DiskOpenOptions::EXISTING).unwrap();
     file.read_at(&mut [0], at).is_ok()
-}
-
-#[test]
-fn an_unreadable_page_of_the_map_costs_its_owner_unless_that_is_unknown() {
-    // Page 1 has an older copy with an owner, and page 2 has none.
-    for (pages, expected) in [(&[1][..], &[0][..]), (&[2], &[0, 1]), (&[1, 2], &[0, 1])] {
-        let disk = two_replicas();
-        used(&disk);
-        pages.iter().for_each(|page| disk.make_unreadable("map", page * 4096).unwrap());
-        let mut rig = Rig::open(&disk);
-        assert_eq!(suspects(&rig), expected, "{pages:?}");
-        rig.checkpoint().unwrap();
-        assert_eq!(suspects(&Rig::open(&disk)), expected, "{pages:?}");
-    }
 }
 
 #[test]
@@ -86,7 +75,8 @@ fn an_unreadable_last_group_is_noticed_where_the_ring_wraps() {
 fn a_store_that_cannot_be_read_is_refused_and_not_changed() {
     let disk = two_replicas();
     let tail = used(&disk).parts.applier.superblock.tail / 4096;
-    for (file, pages) in [("super", 0..2), ("journal", tail..tail + 1), ("map", 0..100)] {
+    let map = if Rig::MAP_FILES == ["map"] { ("map", 0..100) } else { ("summary-1", 0..2) };
+    for (file, pages) in [("super", 0..2), ("journal", tail..tail + 1), map] {
         let disk = disk.fork();
         pages.for_each(|page| disk.make_unreadable(file, page * 4096).unwrap());
         let before = disk.changes();
@@ -111,11 +101,15 @@ fn a_verification_makes_up_for_any_unreadable_sector() {
         let disk = two_replicas();
         let mut rig = used(&disk);
         let expected = rig.blocks().unwrap();
-        let older_copy = ("map", 0);
-        let (file, at) = relied_upon(&disk, &rig).get(nth).copied().unwrap_or(older_copy);
+        let older_copy = (Rig::MAP_FILES[0], 0);
+        let (file, at) = relied_upon(&rig).get(nth).copied().unwrap_or(older_copy);
         disk.make_unreadable(file, at).unwrap();
         verify(&mut rig).unwrap();
-        assert!(file == "journal" || is_readable(&disk, file, at), "{file} at {at}");
+        // Only these are repaired in place.
+        assert!(
+            !["super", "map"].contains(&file) || is_readable(&disk, file, at),
+            "{file} at {at}"
+        );
         let mut rig = Rig::open(&disk);
         assert_eq!(suspects(&rig), [0; 0], "{file} at {at}");
         assert_eq!(rig.blocks().unwrap(), expected, "{file} at {at}");

@@ -154,3 +154,20 @@ fn a_restore_advances_as_its_nodes_or_its_client_say() {
         assert_eq!(rescued.zone.state.restoring(volume), None);
     }
 }
+
+#[test]
+fn nodes_bring_back_a_class() {
+    let mut rescued = Rescued::at(
+        4,
+        |_| (),
+        |zone| {
+            let change = ashlar_controlplane_core::state::modify::VolumeChange {
+                class: Some("hdd".into()),
+                ..Default::default()
+            };
+            zone.apply(ZoneAction::ModifyVolume { token: None, volume: volume_id(1), change });
+        },
+    );
+    rescued.hear_all();
+    assert_eq!(rescued.zone.state.class_of(volume_id(1)), "hdd");
+}

@@ -27,13 +27,14 @@ start() {
   mkdir "/var/lib/$1.started" 2>/dev/null || return 0
   program="$(sed -n 's/^ExecStart=//p' "$file" | sed "s/%i/${1#*@}/g")"
   user="$(sed -n 's/^User=//p' "$file")"
-  USER="$user" sh -c "$(sed -n 's/^ExecStartPre=-+//p' "$file")"
+  USER="$user" sh -c "$(sed -n 's/^ExecStartPre=-+//p' "$file" | sed "s/%i/${1#*@}/g")"
   # Without the rights of root, as systemd does it.
   if [ -n "$user" ]; then program="setpriv --reuid=$user --regid=$user --init-groups $program"; fi
   setsid sh -c "while :; do $program; sleep 1; done" </dev/null >"/var/lib/$1.log" 2>&1 &
   echo $! >"/var/lib/$1.started/group"
 }
 [ "$1" = daemon-reload ] && exit
+[ "$1" = restart ] && "$0" disable --now "$2" && exec "$0" enable --now "$2"
 if [ "$1 $2" = "disable --now" ]; then
   shift 2
   for unit; do kill -9 "-$(cat "/var/lib/$unit.started/group")" && rm -r "/var/lib/$unit.started"; done

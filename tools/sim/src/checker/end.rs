@@ -107,6 +107,10 @@ impl World {
             self.check_liveness("a member not replaced");
             return;
         }
+        if self.control.state().is_some_and(|state| !state.off_class().is_empty()) {
+            self.check_liveness("replicas outside their class");
+            return;
+        }
         if !self.is_apart() {
             self.check_liveness("replicas share a rack");
             return;
@@ -131,6 +135,7 @@ impl World {
             self.checker.violated(self.now, "replicas differ", detail);
         }
         self.check_content();
+        self.check_layers();
     }
 
     /// Checks that all acknowledged or read content is present, including blocks not read since.
@@ -149,7 +154,7 @@ impl World {
             let blocks = client.block(first)..client.block(first + client.chunk_blocks());
             for (block, floor) in self.checker.settled_in(blocks) {
                 let number = u32::try_from(block.number - first).unwrap_or(u32::MAX);
-                let content = store.live.get(config.chunk, number).map(|(_, bytes)| bytes);
+                let content = store.live.through_layers(config, None, number).flatten();
                 let versions = client.content().versions_of(block.number, &floor, content);
                 looked_at += 1;
                 let is_older =

@@ -17,10 +17,10 @@ impl World {
         }
     }
 
-    /// All nodes in the same rack as `node`.
-    pub(crate) fn beside(&self, node: NodeId) -> Vec<SimHost> {
-        let rack = self.rack_of(node);
-        let same = |other: &NodeId| !rack.is_empty() && self.rack_of(*other) == rack;
+    /// All nodes with the same label as `node`.
+    pub(crate) fn beside(&self, node: NodeId, label: fn(&Self, NodeId) -> String) -> Vec<SimHost> {
+        let own = label(self, node);
+        let same = |other: &NodeId| !own.is_empty() && label(self, *other) == own;
         self.nodes.keys().copied().filter(same).map(SimHost::Node).collect()
     }
 

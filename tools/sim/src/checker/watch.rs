@@ -152,6 +152,7 @@ impl World {
             }
         }
         let known = known.clone();
+        self.check_hosts(&config);
         // An operator who lowers the replicas starts the count again.
         if config.copies_wanted < known.copies_wanted {
             self.watch.placements.retain(|(chunk, ..), _| *chunk != config.chunk);

@@ -99,6 +99,8 @@ impl World {
         }
         let Some(node) = self.nodes.get(&id) else { return };
         match asked.write.map(|mark| node.position(asked.chunk, mark)) {
+            // Layers move a write, so its mark may be that of an earlier one.
+            Some(_) if self.swarm.kinds.contains(crate::FaultKind::Layers) => {}
             Some(Some(lsn)) => {
                 self.checker.node_acknowledges(self.now, asked.chunk, lsn, id);
                 self.moment(asked.chunk, ProtocolTrigger::Committed);

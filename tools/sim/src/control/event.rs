@@ -5,8 +5,7 @@ use ashlar_controlplane::member::{CallId, Reply, Request, SessionKey};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlUp, Order};
 use ashlar_types::message::data::Network;
-use ashlar_types::message::load::IoLimit;
-use ashlar_types::{NodeId, Time, VolumeId};
+use ashlar_types::{NodeId, Time};
 use bytes::Bytes;
 
 /// Events of the control plane.
@@ -39,10 +38,16 @@ pub(crate) enum ControlPlaneEvent {
         node: NodeId,
         order: Order,
     },
-    Limits {
+    /// What a stream carries besides orders.
+    Extra {
         session: SessionKey,
         node: NodeId,
-        limits: Vec<(VolumeId, IoLimit)>,
+        inputs: Vec<ashlar_node_core::NodeInput>,
+    },
+    LayerReports {
+        session: SessionKey,
+        member: u64,
+        reports: Vec<ashlar_types::message::layers::LayerReport>,
     },
     Close {
         session: SessionKey,
@@ -114,10 +119,10 @@ impl ControlPlaneEvent {
             | Self::Call { member, .. } => Some(SimHost::Member(*member)),
             Self::Raft { to, .. } => Some(SimHost::Member(*to)),
             Self::Notified { member, .. } => Some(SimHost::Member(*member)),
-            Self::Open { node, .. } | Self::Down { node, .. } | Self::Limits { node, .. } | Self::Lost { node, .. } => {
+            Self::Open { node, .. } | Self::Down { node, .. } | Self::Extra { node, .. } | Self::Lost { node, .. } => {
                 Some(SimHost::Node(*node))
             }
-            Self::Up { member, .. } => Some(SimHost::Member(*member)),
+            Self::Up { member, .. } | Self::LayerReports { member, .. } => Some(SimHost::Member(*member)),
             Self::Start { .. }
             | Self::Close { .. }
             | Self::Missed { .. }

@@ -6,10 +6,9 @@ use crate::node::SimNode;
 use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{MemberInput, SessionKey};
 use ashlar_node_core as node;
+use ashlar_types::NodeId;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, ControlUp, Registration};
 use ashlar_types::message::data::Network;
-use ashlar_types::message::load::IoLimit;
-use ashlar_types::{NodeId, VolumeId};
 use std::time::Duration;
 
 /// Timeout of a node's registration at a member that accepts the connection and does not answer.
@@ -106,7 +105,11 @@ impl World {
         let known = NodeStream { node: id, node_life: life, member, member_life, spoken: false };
         self.control.sessions.insert(session, known);
         self.control.stream_of.insert(id, session);
-        self.member_input(member, MemberInput::NodeOpened { session, registration });
+        let (host, drive_class) = (self.host_label(id), self.class_label(id));
+        let details =
+            (&ashlar_proto::v1::Registration { host, drive_class, ..(&registration).into() })
+                .into();
+        self.member_input(member, MemberInput::NodeIntroduced { session, registration, details });
     }
 
     /// A node reports the space of its stores.
@@ -146,7 +149,7 @@ impl World {
         }
     }
 
-    pub(super) fn send_limits(&mut self, session: SessionKey, limits: Vec<(VolumeId, IoLimit)>) {
+    pub(super) fn send_extra(&mut self, session: SessionKey, inputs: Vec<node::NodeInput>) {
         let Some(&NodeStream { member, node, .. }) = self.control.sessions.get(&session) else {
             return;
         };
@@ -154,13 +157,13 @@ impl World {
             return self.control_in(REDIAL_MAX, ControlPlaneEvent::Close { session, leader: None });
         }
         let at = self.arrival(SimHost::Member(member), SimHost::Node(node));
-        self.schedule(at, SimEvent::Control(ControlPlaneEvent::Limits { session, node, limits }));
+        self.schedule(at, SimEvent::Control(ControlPlaneEvent::Extra { session, node, inputs }));
     }
 
-    pub(super) fn limits_arrive(&mut self, session: SessionKey, limits: Vec<(VolumeId, IoLimit)>) {
+    pub(super) fn extra_arrives(&mut self, session: SessionKey, inputs: Vec<node::NodeInput>) {
         let known = self.control.sessions.get(&session).copied();
         if let Some(known) = known.filter(|known| self.lives(known.node, known.node_life)) {
-            self.input(known.node, node::NodeInput::VolumeLimits(limits));
+            inputs.into_iter().for_each(|input| self.input(known.node, input));
         }
     }
 
@@ -178,6 +181,22 @@ impl World {
         if from == node {
             self.watch_reports(said);
         }
+        self.send_up(node, |session, member| ControlPlaneEvent::Up { session, member, message });
+    }
+
+    pub(crate) fn send_layer_reports(
+        &mut self,
+        node: NodeId,
+        reports: Vec<ashlar_types::message::layers::LayerReport>,
+    ) {
+        self.send_up(node, |session, member| ControlPlaneEvent::LayerReports {
+            session,
+            member,
+            reports,
+        });
+    }
+
+    fn send_up(&mut self, node: NodeId, event: impl FnOnce(SessionKey, u64) -> ControlPlaneEvent) {
         let Some(session) = self.control.stream_of.get(&node).copied() else { return };
         let Some(known) = self.control.sessions.get(&session).copied() else { return };
         if !known.spoken {
@@ -189,6 +208,6 @@ impl World {
         }
         let member = known.member;
         let at = self.arrival(SimHost::Node(node), SimHost::Member(member));
-        self.schedule(at, SimEvent::Control(ControlPlaneEvent::Up { session, member, message }));
+        self.schedule(at, SimEvent::Control(event(session, member)));
     }
 }

@@ -107,6 +107,8 @@ pub enum FaultKind {
     Snapshots,
     /// An operator changes the number of the first volume's replicas, and puts nodes into maintenance.
     PlannedWork,
+    /// An operator takes and deletes local snapshots of the first volume.
+    Layers,
 }
 
 /// The node's log line when it continues without a store.
@@ -122,7 +124,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -173,6 +175,7 @@ impl FaultKind {
         Self::LimitVolume,
         Self::Snapshots,
         Self::PlannedWork,
+        Self::Layers,
     ];
 
     /// Kinds that give a zone its size and age (`age.rs`).
@@ -243,6 +246,7 @@ impl FaultKind {
             Self::Restore => "restore",
             Self::LimitVolume => "limit-volume",
             Self::PlannedWork => "planned-work",
+            Self::Layers => "layers",
             Self::Snapshots => "snapshots",
         }
     }
@@ -341,6 +345,7 @@ impl FaultKind {
             | Self::Restore
             | Self::LimitVolume
             | Self::PlannedWork
+            | Self::Layers
             | Self::Snapshots
             | Self::YearsWrong => 0,
         }

@@ -89,6 +89,12 @@ impl Swarm {
         if rng.chance(1, PLANNED_WORK_ONE_IN) {
             kinds = kinds.with(FaultKind::PlannedWork);
         }
+        // The simulated worker reads no layers, and simulated stores are too dense for wide chunks of real size.
+        let mut others =
+            FaultKind::LOADS.into_iter().chain([FaultKind::Snapshots, FaultKind::ManyChunks]);
+        if rng.chance(1, 2) && !others.any(|kind| kinds.and(allowed).contains(kind)) {
+            kinds = kinds.with(FaultKind::Layers);
+        }
         Self { kinds: kinds.and(allowed), calm_max, away_max }
     }
 

@@ -1,6 +1,8 @@
 //! Blocks of all replicas of a simulated node.
 
 use ashlar_node_core::Record;
+use ashlar_types::ChunkConfig;
+use ashlar_types::layers::{Lanes, LayerTable, masked_runs};
 use ashlar_types::{BlockChecksums, BlockData, BlockRange, ChunkId};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
@@ -48,6 +50,35 @@ impl Blocks {
     /// A block, if it was written.
     pub(crate) fn get(&self, chunk: ChunkId, block: u32) -> Option<&Block> {
         self.chunks.get(&chunk)?.get(at(block))?.as_ref()
+    }
+
+    /// What a block reads as in the head or in a local snapshot; `None` if the chunk lacks that.
+    pub(crate) fn through_layers(
+        &self,
+        config: &ChunkConfig,
+        name: Option<u64>,
+        block: u32,
+    ) -> Option<Option<&Bytes>> {
+        let (at, block) = (
+            |range: BlockRange| self.get(config.chunk, range.first).map(|(_, bytes)| bytes),
+            BlockRange::new(block, 1),
+        );
+        let Some((lanes, table)) = self.table(config) else {
+            return name.is_none().then(|| at(block));
+        };
+        let top = name.map_or(Some(table.head()), |name| table.named(name))?;
+        let decides = |lane: &u8| {
+            at(lanes.in_lane(*lane, block)).is_some()
+                || at(lanes.mask(*lane, block.first))
+                    .is_some_and(|mask| !masked_runs(mask, block).is_empty())
+        };
+        let lane = std::iter::successors(Some(top), |lane| table.parent(*lane)).find(decides);
+        Some(lane.and_then(|lane| at(lanes.in_lane(lane, block))))
+    }
+
+    pub(crate) fn table(&self, config: &ChunkConfig) -> Option<(Lanes, LayerTable)> {
+        let lanes = Lanes::of(config.blocks)?;
+        Some((lanes, LayerTable::read(&self.read(config.chunk, lanes.table()).data, false)?))
     }
 
     /// Whether any block of a range has content.

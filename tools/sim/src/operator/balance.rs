@@ -49,17 +49,23 @@ impl World {
         else {
             return true;
         };
-        let promised = || {
+        let promised = |beside: NodeId| {
             // Drained nodes have to be empty instead.
             let used = state.nodes().filter(|node| !state.is_draining(node.node));
+            // With as many hosts as replicas, nothing can move between them.
+            let used =
+                used.filter(move |node| self.host_label(node.node) == self.host_label(beside));
             used.map(|node| {
                 let stores = node.stores.iter();
                 stores.map(|store| state.allocated_on(node.node, *store)).sum::<u64>()
             })
         };
         let room = self.capacity_bytes * u64::from(self.stores_each);
-        let (most, least) = (promised().max().unwrap_or(0), promised().min().unwrap_or(0));
-        (most - least) * 1_000_000 <= room * SPREAD_MAX
+        self.nodes.keys().all(|node| {
+            let (most, least) =
+                (promised(*node).max().unwrap_or(0), promised(*node).min().unwrap_or(0));
+            (most - least) * 1_000_000 <= room * SPREAD_MAX
+        })
     }
 
     /// Measures the difference between the highest and lowest number of primaries per node.

@@ -1,4 +1,4 @@
-//! An operator changes the number of the first volume's replicas, and puts nodes into maintenance.
+//! An operator changes the number of the first volume's replicas and their class, and puts nodes into maintenance.
 
 use crate::faults::SimFault;
 use crate::faults::kinds::FaultKind;
@@ -46,6 +46,7 @@ impl World {
         let modify = v1::ModifyVolumeRequest {
             volume: DEMO.into(),
             copies: Some(copies),
+            drive_class: self.class_label(ashlar_types::NodeId(node)),
             client_token: token("copies"),
             ..Default::default()
         };

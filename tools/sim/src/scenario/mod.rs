@@ -49,6 +49,8 @@ pub struct SimScenario {
     pub(crate) stores: u32,
     /// Number of racks, to which nodes belong in turn; 0: nodes have no rack labels.
     pub(crate) racks: u32,
+    /// Likewise for hosts.
+    pub(crate) hosts: u32,
     /// Number of nodes that join later, in a step: the last ones.
     pub(crate) late: u32,
     /// Chunks of the volume.

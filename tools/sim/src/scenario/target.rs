@@ -26,6 +26,8 @@ pub(crate) enum StepTarget {
     Latecomer,
     /// Every node in the rack of the primary.
     RackOfPrimary,
+    /// Every node on its host.
+    HostOfPrimary,
     /// Every node with a replica in sync.
     Holders,
     Leader,
@@ -68,9 +70,12 @@ impl World {
             StepTarget::Latecomer => one(self.nodes.keys().next_back().copied()),
             StepTarget::Drained => one(self.drains.nodes().next()),
             StepTarget::Outsider => of_config(&|config| self.outsiders(config).first().copied()),
-            StepTarget::RackOfPrimary => {
-                config.map(|config| self.beside(config.primary.node)).unwrap_or_default()
-            }
+            StepTarget::HostOfPrimary => config
+                .map(|config| self.beside(config.primary.node, Self::host_label))
+                .unwrap_or_default(),
+            StepTarget::RackOfPrimary => config
+                .map(|config| self.beside(config.primary.node, Self::rack_of))
+                .unwrap_or_default(),
             StepTarget::Holders => config
                 .iter()
                 .flat_map(|config| config.in_sync.iter().map(|r| SimHost::Node(r.node)))

@@ -149,6 +149,8 @@ struct File {
     #[serde(default)]
     racks: u32,
     #[serde(default)]
+    hosts: u32,
+    #[serde(default)]
     late: u32,
     #[serde(default = "usual_chunks")]
     chunks: u64,
@@ -307,6 +309,7 @@ fn scenario_of(name: &'static str, text: &str) -> Result<SimScenario, String> {
         nodes: file.nodes,
         stores: file.stores,
         racks: file.racks,
+        hosts: file.hosts,
         late: file.late,
         chunks: file.chunks,
         chunk_bytes: file.chunk_kib << 10,

@@ -52,7 +52,7 @@ impl Indexes {
         for (set, _) in self.condition_sets(any) {
             take_from(set, volume);
         }
-        take_from(&mut self.crowded, volume);
+        self.misplaced.iter_mut().for_each(|set| take_from(set, volume));
         let mut stores: BTreeMap<(NodeId, StoreId), u64> = BTreeMap::new();
         for config in chunks {
             let bytes = bytes_of(config.chunk.index);

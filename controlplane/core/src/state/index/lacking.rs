@@ -2,7 +2,7 @@
 
 use crate::state::Chunk;
 use alloc::collections::BTreeMap;
-use ashlar_types::{ChunkConfig, NodeId};
+use ashlar_types::{ChunkConfig, NodeId, VolumeId};
 
 /// Totals over all degraded chunks. Zero counts are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,6 +12,8 @@ pub(crate) struct MissingReplicas {
     /// Bytes of unplaced replicas: the urgent ones (needed for writes, or a chunk's second replica), and the others.
     urgent_bytes: u128,
     other_bytes: u128,
+    /// The same for each volume.
+    by_volume: BTreeMap<VolumeId, [u128; 2]>,
     /// Per node: chunks still missing a replica that the node held.
     holding_back: BTreeMap<NodeId, usize>,
     /// Per node: non-urgent chunks in which it fills a replica as the primary.
@@ -36,6 +38,7 @@ impl MissingReplicas {
             by_size: BTreeMap::new(),
             urgent_bytes: 0,
             other_bytes: 0,
+            by_volume: BTreeMap::new(),
             holding_back: BTreeMap::new(),
             sources: BTreeMap::new(),
         }
@@ -58,13 +61,20 @@ impl MissingReplicas {
             (usize::from(config.copies_wanted).saturating_sub(begun), urgently_missing(config));
         if missing > 0 {
             count(&mut self.by_size, bytes, adds);
-        }
-        for (sum, replicas) in
-            [(&mut self.urgent_bytes, urgent), (&mut self.other_bytes, missing - urgent)]
-        {
-            let bytes = u128::from(bytes) * replicas as u128;
-            debug_assert!(adds || *sum >= bytes, "more bytes removed than were added");
-            *sum = if adds { *sum + bytes } else { sum.saturating_sub(bytes) };
+            let [own_urgent, own_other] = self.by_volume.entry(config.chunk.volume).or_default();
+            for (sum, replicas) in [
+                (&mut *own_urgent, urgent),
+                (&mut *own_other, missing - urgent),
+                (&mut self.urgent_bytes, urgent),
+                (&mut self.other_bytes, missing - urgent),
+            ] {
+                let bytes = u128::from(bytes) * replicas as u128;
+                debug_assert!(adds || *sum >= bytes, "more bytes removed than were added");
+                *sum = if adds { *sum + bytes } else { sum.saturating_sub(bytes) };
+            }
+            if *own_urgent + *own_other == 0 {
+                self.by_volume.remove(&config.chunk.volume);
+            }
         }
         nodes_of_missing_replicas(chunk).for_each(|node| count(&mut self.holding_back, node, adds));
         if !config.learners.is_empty() && !crate::state::chunk::is_urgent(config) {
@@ -78,9 +88,13 @@ impl MissingReplicas {
     }
 
     /// Total size of unplaced replicas: the urgent ones, and the others.
-    pub(crate) fn bytes(&self) -> (u64, u64) {
-        let fitting = |bytes| u64::try_from(bytes).unwrap_or(u64::MAX);
-        (fitting(self.urgent_bytes), fitting(self.other_bytes))
+    pub(crate) const fn bytes(&self) -> [u128; 2] {
+        [self.urgent_bytes, self.other_bytes]
+    }
+
+    /// The same for each volume that has any.
+    pub(crate) const fn by_volume(&self) -> &BTreeMap<VolumeId, [u128; 2]> {
+        &self.by_volume
     }
 
     /// How many chunks keep a node in quarantine.

@@ -14,7 +14,7 @@ use crate::state::{Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
-use ashlar_types::limit::VOLUME_NAME_BYTES_MAX;
+use ashlar_types::limit::{VOLUME_NAME_BYTES_MAX, is_rack_label};
 use ashlar_types::{Generation, Geometry, VolumeId, codec};
 
 /// A volume without its chunks.
@@ -62,6 +62,12 @@ pub struct VolumeDescriptor {
     /// The fingerprint of the master key that wraps `key`; empty if it is not known.
     #[prost(string, tag = "14")]
     pub master_key: String,
+    /// The class of its drives; empty: any.
+    #[prost(string, tag = "15")]
+    pub class: String,
+    /// Its layers, if it ever had any.
+    #[prost(message, optional, tag = "20")]
+    pub layers: Option<crate::state::layers::LayerRecord>,
 }
 
 /// Descriptors up to this revision are no newer than a volume's record. Its id is the volume's.
@@ -78,6 +84,7 @@ impl VolumeDescriptor {
         let found = Self { revision, ..prost::Message::decode(content).ok()? };
         let is_sound = found.name.len() <= VOLUME_NAME_BYTES_MAX
             && found.name.is_ascii()
+            && is_rack_label(&found.class)
             && found.master_key.bytes().all(|byte| byte.is_ascii_hexdigit())
             && found.generation < u64::MAX / 2
             && found.geometry(found.size_bytes).is_some();
@@ -109,11 +116,13 @@ impl ZoneState {
             client_name: volume.attachment.as_ref().map(|one| one.client_name.clone()),
             key: self.volume_key(id).into(),
             master_key: self.master_key(id).into(),
+            class: self.class_of(id).into(),
             restore: self.records.restores.get(&record).cloned(),
             purge_millis: kept.map(|kept| kept.purge_millis),
             limits: self.records.volume_limits.get(&record).copied(),
             error_after_millis: self.error_after_millis(id),
             created_millis: volume.created_millis,
+            layers: self.layers(id).cloned(),
             revision: 0,
         })
     }
@@ -190,6 +199,10 @@ impl ZoneState {
                 known.purge_millis.unwrap_or(self.clock_millis + self.recycle_millis());
             next.purge_millis = found.purge_millis.map(|millis| millis.max(kept_until));
             next.limits = found.limits.or(known.limits);
+            next.class.clone_from(&found.class);
+            if found.layers.as_ref().map(|it| it.last) >= known.layers.as_ref().map(|it| it.last) {
+                next.layers.clone_from(&found.layers);
+            }
             // The earlier master key may be gone. But no node turns encryption on or off.
             if !known.key.is_empty() && !found.key.is_empty() {
                 (next.key, next.master_key) = (found.key.clone(), found.master_key.clone());
@@ -226,7 +239,7 @@ impl ZoneState {
         self.put_described(id, &next, changed);
     }
 
-    /// Gives a volume the name, the client, the limits and the place in the recycle bin that a descriptor has.
+    /// Gives a volume the name, client, limits, class and the place in the recycle bin that a descriptor has.
     pub(super) fn put_described(
         &mut self,
         id: VolumeId,
@@ -250,6 +263,8 @@ impl ZoneState {
             None => self.remove_record::<RecycledRecord>(&record, changed),
         }
         next.limits.into_iter().for_each(|limits| self.put_record(&record, limits, changed));
+        self.set_class(id, &next.class, changed);
+        next.layers.iter().for_each(|layers| self.put_record(&record, layers.clone(), changed));
         self.names.remove(&volume.name);
         let (generation, client) = (Generation(next.generation), next.client_name.as_deref());
         let known_client = volume.attachment.as_ref().map(|one| one.client_name.as_str());

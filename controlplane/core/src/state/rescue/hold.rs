@@ -78,6 +78,7 @@ impl ZoneState {
     #[must_use]
     pub fn due_by_time(&self, at_millis: u64) -> Vec<ZoneAction> {
         let settled = self.recycled_volumes().filter(|(one, _)| self.check_settled(one.id).is_ok());
+        let parents = core::cell::LazyCell::new(|| self.clones());
         let of_bin = settled.filter_map(|(volume, kept)| {
             // Only a later generation on its nodes attaches a volume in the bin: it was undeleted.
             if volume.attachment.is_some() {
@@ -85,7 +86,9 @@ impl ZoneState {
                 let undelete = ZoneAction::UndeleteVolume { token: None, volume, name };
                 return undelete.check_quota(self).is_ok().then_some(undelete);
             }
-            let is_due = kept.purge_millis <= at_millis && !self.is_on_hold();
+            let is_due = kept.purge_millis <= at_millis
+                && !self.is_on_hold()
+                && !parents.contains_key(&volume.id);
             is_due.then_some(ZoneAction::PurgeVolume { token: None, volume: volume.id })
         });
         let runs_schedules = !self.is_on_hold()
@@ -114,6 +117,7 @@ impl ZoneState {
             return Vec::new();
         }
         let expired = self.recycled_volumes().filter(|(_, kept)| kept.purge_millis <= at_millis);
+        let expired = expired.filter(|(volume, _)| self.clones_of(volume.id).next().is_none());
         let purges = expired.map(|(volume, kept)| {
             format!("volume {} is purged from the recycle bin", both_names(volume, &kept.name))
         });

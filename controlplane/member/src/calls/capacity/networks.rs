@@ -1,6 +1,7 @@
 //! `CheckNetworks`: whether both networks are sound, and whether one would do where the other is taken away.
 //!
 //! A node without its primary network hands its primaries over, and takes all writes to its replicas over the other one.
+//! The nodes of a host lose a network together.
 
 use crate::calls::CallStep;
 use crate::errors::api_error;
@@ -27,7 +28,9 @@ impl Member {
         request: &v1::CheckNetworksRequest,
     ) -> Result<CallStep, ApiError> {
         let [no_primary, no_replication] = [&request.without_primary, &request.without_replication]
-            .map(|nodes| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>());
+            .map(|nodes| {
+                BTreeSet::from_iter(self.state.nodes_beside(nodes.iter().copied().map(NodeId)))
+            });
         if let Some(unknown) =
             no_primary.union(&no_replication).find(|node| self.state.node(**node).is_none())
         {

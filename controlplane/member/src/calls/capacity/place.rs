@@ -40,10 +40,17 @@ impl Member {
         }
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         if request.volume.is_empty() {
-            let geometry = geometry(request.size_bytes, 0, self.options.small_chunks)?;
+            let new =
+                v1::CreateVolumeRequest { size_bytes: request.size_bytes, ..Default::default() };
             let copies = usize::from(copies_wanted(request.copies)?);
             let (space, _held) = self.space_for(lead, &verdicts, "");
-            return Ok(explain_volume(geometry, copies, space));
+            let space = space.of_class(self.known_class(&request.drive_class)?);
+            let explain = |chunk_bytes| {
+                geometry(request.size_bytes, chunk_bytes, false)
+                    .map(|chunks| explain_volume(chunks, copies, space.clone()))
+            };
+            let usual = explain(self.chunk_bytes_for(&new))?;
+            return if usual.problem.is_empty() { Ok(usual) } else { explain(0) };
         }
         let volume = self.find(&request.volume)?;
         let chunk = ChunkId { volume: volume.id, index: ChunkIndex(request.chunk) };

@@ -42,6 +42,14 @@ impl CapacityWatch {
         self.surveys.get(&node).map(|(_, survey)| survey)
     }
 
+    pub(super) fn conversions(&self) -> Vec<v1::StoreConversion> {
+        self.surveys.values().flat_map(|(_, survey)| survey.conversions.clone()).collect()
+    }
+
+    pub(crate) fn lost_chunks(&self) -> Vec<String> {
+        self.surveys.values().flat_map(|(_, survey)| survey.lost_chunks.clone()).collect()
+    }
+
     /// False while a new leader awaits surveys: it would take every reservation for degraded.
     pub(super) fn has_heard_all(&self, now: Time, seen: &Observations, state: &ZoneState) -> bool {
         now.since(seen.leads_since()) > SURVEYED_WITHIN * 2
@@ -138,6 +146,13 @@ impl Member {
         }
         survey.limits.truncate(ITEMS_MAX);
         survey.limits.iter_mut().for_each(|limit| tidy(&mut limit.what));
+        survey.lost_chunks.truncate(ITEMS_MAX);
+        survey.lost_chunks.retain(|id| id.len() < 128 && !id.contains(char::is_control));
+        survey.conversions.truncate(ITEMS_MAX);
+        for conversion in &mut survey.conversions {
+            conversion.node = node.0;
+            tidy(&mut conversion.store);
+        }
         survey.networks.truncate(2);
         for network in &mut survey.networks {
             network.routes.truncate(ITEMS_MAX);

@@ -3,6 +3,7 @@
 use crate::calls::CallStep;
 use crate::errors::api_error;
 use crate::health::capacity::loss_of;
+use crate::health::hosts;
 use crate::health::words::counted;
 use crate::leader::LeaderState;
 use crate::methods::TokenNumber;
@@ -29,6 +30,7 @@ const PLACEMENT_MAX: usize = 10_000;
 pub(crate) struct LossQuestion {
     sketch: ZoneSketch,
     cases: LossCases,
+    unit: [&'static str; 2],
     added_bytes: u64,
     names: BTreeMap<VolumeId, String>,
     /// Bytes per second at which each node can be filled, where that is measured.
@@ -58,11 +60,11 @@ impl Member {
             return Ok(LossCases::AnyNodes(loss.any_nodes as usize));
         }
         if loss.any_rack {
-            // A node without a label is a rack of its own.
+            // A host without a label is a rack of its own.
             let mut racks = BTreeMap::<_, BTreeSet<_>>::new();
             self.state.nodes().for_each(|one| {
                 racks
-                    .entry((&one.rack, one.rack.is_empty().then_some(one.node)))
+                    .entry((&one.rack, one.rack.is_empty().then(|| self.state.host_of(one.node))))
                     .or_default()
                     .extend(stores(one))
             });
@@ -126,9 +128,12 @@ impl Member {
                 .max_by_key(|nodes| nodes.iter().map(capacity).sum::<u64>())
                 .unwrap_or_default(),
             LossCases::AnyNodes(count) => {
-                let mut nodes: Vec<_> = self.state.nodes().map(|one| one.node).collect();
-                nodes.sort_by_key(capacity);
-                nodes.split_off(nodes.len().saturating_sub(*count))
+                let mut hosts =
+                    Vec::from_iter(self.state.hosts_of(self.state.nodes().map(|one| one.node)));
+                hosts.sort_by_cached_key(|host| {
+                    self.state.nodes_beside([*host]).iter().map(capacity).sum::<u64>()
+                });
+                self.state.nodes_beside(hosts.into_iter().rev().take(*count))
             }
         }
     }
@@ -146,8 +151,9 @@ impl Member {
         }
         let cases = self.cases(&request.loss.clone().unwrap_or_default())?;
         let (lead, verdicts) = self.informed(now)?;
-        let sketch =
-            lead.space(&self.state, &verdicts, self.options.peers_per_node_max).sketch(&verdicts);
+        let sketch = lead
+            .space(&self.state, &verdicts, self.options.peers_per_node_max)
+            .sketch_of_class(&verdicts, self.known_class(&request.drive_class)?);
         let nodes = || {
             self.state
                 .nodes()
@@ -172,6 +178,7 @@ impl Member {
             Vec::new()
         };
         let question = LossQuestion {
+            unit: hosts::unit(self.state.has_shared_hosts()),
             sketch: sketch.with_nodes(request.added_nodes, request.added_bytes),
             cases,
             added_bytes: request.added_bytes,
@@ -263,7 +270,8 @@ impl LossQuestion {
             (plan.placed.len() as u64, plan.placed.iter().map(|(.., bytes)| bytes).sum());
         (reply.unplaced_bytes, reply.nodes_to_add) =
             (plan.unplaced_bytes, outcome.nodes_to_add.unwrap_or(0));
-        (reply.finding, reply.rebuild_millis) = (finding(&outcome), self.rebuild_millis(plan));
+        (reply.finding, reply.rebuild_millis) =
+            (finding(&outcome, self.unit), self.rebuild_millis(plan));
     }
 
     /// Until the slowest node has its share. One that has no rate is taken to be like the slowest.
@@ -283,6 +291,7 @@ impl LossQuestion {
 
 fn finding(
     LossOutcome { survival, lost, plan, nodes_to_add, zones_left, .. }: &LossOutcome,
+    [one, many]: [&str; 2],
 ) -> String {
     let nodes: Vec<String> = plan.nodes.iter().map(ToString::to_string).collect();
     let case = if nodes.is_empty() {
@@ -291,11 +300,11 @@ fn finding(
         format!("after the loss at {}, ", nodes.join(", "))
     };
     let add = nodes_to_add
-        .map_or("add nodes".to_owned(), |count| format!("add {}", counted(count, "node", "nodes")));
+        .map_or(format!("add {many}"), |count| format!("add {}", counted(count, one, many)));
     let verb = if *survival == Survival::No { "would" } else { "may" };
     let parts = [
         (!lost.is_empty()).then(|| format!("{} may be lost, having too few replicas or racks", counted(u32::try_from(lost.len()).unwrap_or(u32::MAX), "volume", "volumes"))),
-        (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas {verb} find no node that has room and no replica of their chunk: {add}", ByteSize(plan.unplaced_bytes))),
+        (plan.unplaced_bytes > 0).then(|| format!("{case}{} of replicas {verb} find no {one} that has room and no replica of their chunk: {add}", ByteSize(plan.unplaced_bytes))),
         (*survival == Survival::Unproven && plan.unplaced_bytes == 0).then(|| format!("{case}every replica has a place, but so little is spare that this is not proven for every order of rebuilds")),
         zones_left.map(|left| if left < 2 { "writes would wait until a second zone returns" } else { "two zones go on, and the third catches up when it returns" }.to_owned()),
         (*survival == Survival::Yes && zones_left.is_none()).then(|| "every replica can be rebuilt".to_owned()),

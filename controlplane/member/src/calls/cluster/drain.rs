@@ -42,7 +42,11 @@ impl Member {
         if self.state.node(node).is_none() {
             return Err(api_error::node_not_found(node));
         }
-        let expected = if cancel { ExpectedMoves::default() } else { self.check_drain(now, node)? };
+        let is_together = |other: &NodeId| request.together.contains(&other.0);
+        let together: Vec<_> =
+            self.state.nodes().map(|record| record.node).filter(is_together).collect();
+        let expected =
+            if cancel { ExpectedMoves::default() } else { self.check_drain(now, node, &together)? };
         if request.dry_run {
             return Ok(CallStep::Done(self.drain_answer(now, node, expected, true)));
         }
@@ -78,11 +82,16 @@ impl Member {
         Ok(lead)
     }
 
-    fn check_drain(&self, now: Now, node: NodeId) -> Result<ExpectedMoves, ApiError> {
+    fn check_drain(
+        &self,
+        now: Now,
+        node: NodeId,
+        together: &[NodeId],
+    ) -> Result<ExpectedMoves, ApiError> {
         let lead = self.lead_for_leaving(now, node)?;
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = || lead.space(&self.state, &verdicts, self.options.peers_per_node_max);
-        drain::check(node, &self.state, space()).map_err(|refusal| {
+        drain::check_together(node, together, &self.state, space()).map_err(|refusal| {
             let chunk = match &refusal {
                 DrainRefusal::NoHome { chunk, .. } => chunk,
                 DrainRefusal::BelowMinimum { chunk, .. } => {
@@ -92,8 +101,9 @@ impl Member {
                 }
             };
             let reclaiming_nodes = space().reclaiming_nodes();
-            let has_homes_soon =
-                || drain::check(node, &self.state, space().after_reclaim()).is_ok();
+            let has_homes_soon = || {
+                drain::check_together(node, together, &self.state, space().after_reclaim()).is_ok()
+            };
             if !reclaiming_nodes.is_empty() && has_homes_soon() {
                 return api_error::space_being_reclaimed(&reclaiming_nodes);
             }

@@ -100,9 +100,15 @@ impl Member {
             master_key: self.state.master_key(volume.id).to_owned(),
             snapshot_quota: project_of(&volume.name)
                 .and_then(|name| self.state.project(name)?.quota.snapshots),
+            linked_to: self.state.base_of(volume.id).map(|base| base.id()).unwrap_or_default(),
+            revert_steps: self
+                .state
+                .layers(volume.id)
+                .map_or(0, |it| 2 * it.reverts + u64::from(it.reverting_to.is_some())),
             last_replica: self.state.is_on_last_replica(volume),
             limits: self.state.own_limits(volume.id).and_then(volume_limits::shown),
             error_after_millis: self.state.error_after_millis(volume.id),
+            drive_class: self.state.class_of(volume.id).to_owned(),
             schedules,
         }
     }

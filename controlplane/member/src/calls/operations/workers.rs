@@ -221,6 +221,7 @@ impl Member {
         let mut actions: Vec<_> =
             overdue.map(|change| ZoneAction::Operate { token: None, change }).collect();
         actions.extend(state.due_by_time(at_millis).into_iter().filter(|_| is_confirmed));
+        actions.retain(|it| !matches!(it, ZoneAction::PurgeVolume { volume, .. } if self.may_have_unknown_clones(now, *volume)));
         actions.into_iter().filter_map(|action| self.propose(now, action).ok()).count() > 0
     }
 }

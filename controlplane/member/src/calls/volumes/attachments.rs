@@ -53,6 +53,7 @@ impl Member {
         let volume = self.find(&request.volume)?;
         self.check_restore_role(volume, request.restore_role())?;
         self.check_record(volume)?;
+        self.check_link_role(volume, request)?;
         self.check_key(volume, request)?;
         if let Some(attachment) = volume.attachment.as_ref().filter(|_| !request.force) {
             return Err(attached(volume, &attachment.client_name));
@@ -81,9 +82,15 @@ impl Member {
                            and old_client_fenced";
             return Err(api_error::invalid("read_only", problem));
         }
+        if let (role @ (v1::LinkRole::Base | v1::LinkRole::Filler), false) =
+            (request.link_role(), request.dry_run)
+        {
+            return self.attach_link(now, &request.volume, role);
+        }
         let volume = self.find(&request.volume)?;
         self.check_restore_role(volume, v1::RestoreRole::Unspecified)?;
         self.check_record(volume)?;
+        self.check_link_role(volume, request)?;
         self.check_key(volume, request)?;
         let right = (Generation::READER, Rights::Read);
         // Nodes admit no client before the zone has its key.

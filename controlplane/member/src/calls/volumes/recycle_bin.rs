@@ -44,11 +44,13 @@ impl Member {
         _now: Now,
         _request: &v1::ListDeletedVolumesRequest,
     ) -> Result<CallStep, ApiError> {
+        let clones = self.state.clones();
         let volumes = self.state.recycled_volumes().map(|(volume, kept)| v1::DeletedVolume {
             id: volume.id.to_string(),
             name: kept.name.clone(),
             size_bytes: self.state.visible_geometry(volume).size_bytes(),
             purge_unix_millis: kept.purge_millis,
+            linked_clones: clones.get(&volume.id).into_iter().flatten().map(|_| 1).sum(),
             encryption_key: self.state.volume_key(volume.id).to_owned(),
             master_key: self.state.master_key(volume.id).to_owned(),
         });
@@ -92,7 +94,7 @@ impl Member {
         Reply::UndeleteVolume(v1::UndeleteVolumeResponse { volume, revision: None })
     }
 
-    pub(super) fn find_recycled(
+    pub(crate) fn find_recycled(
         &self,
         id: &str,
     ) -> Result<(&VolumeRecord, &RecycledRecord), ApiError> {

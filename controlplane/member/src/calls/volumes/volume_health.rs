@@ -1,6 +1,7 @@
 //! `GetVolumeHealth`: one answer from what the leader knows of a volume's chunks, and from what its client reports.
 
 use crate::calls::cluster::remirror::millis;
+use crate::health::capacity::LOST_BLOCKS_REMEDY;
 use crate::health::stuck::AFTER_MILLIS;
 use crate::health::words::{age, counted};
 use crate::health::{CLIENT_SILENT_AFTER, client_silence};
@@ -233,6 +234,13 @@ impl Member {
             let impaired =
                 finding(Condition::Impaired, stuck.cause, stuck.since_millis, &stuck.next_action);
             found.insert(index, v1::VolumeFinding { left_millis, ..impaired });
+        }
+        let prefix = format!("{id}/");
+        for chunk in self.lead.iter().flat_map(|lead| lead.capacity.lost_chunks()) {
+            if let Some(Ok(index)) = chunk.strip_prefix(&prefix).map(str::parse) {
+                let cause = "no replica can read some blocks".to_owned();
+                found.insert(index, finding(Condition::Impaired, cause, 0, LOST_BLOCKS_REMEDY));
+            }
         }
         Ok(found.into_values().collect())
     }

@@ -1,6 +1,6 @@
 //! `ModifyVolume`, and the limits and key of a new volume.
 
-use crate::calls::volumes::copies_wanted;
+use crate::calls::volumes::{classes, copies_wanted};
 use crate::calls::{self, CallStep, volume_of};
 use crate::errors::api_error;
 use crate::methods::TokenNumber;
@@ -15,6 +15,7 @@ use ashlar_controlplane_core::state::restore::RestoreRecord;
 use ashlar_controlplane_core::state::volume_limits::VolumeLimitRecord;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_types::level::Feature;
 use ashlar_types::message::load::IoLimit;
 use ashlar_types::{ChunkConfig, codec};
 use std::ops::RangeInclusive;
@@ -32,11 +33,21 @@ impl Member {
         now: Now,
         request: &v1::ModifyVolumeRequest,
     ) -> Result<CallStep, ApiError> {
-        if request.iops.or(request.bytes_per_second).is_none() && request.copies.is_none() {
-            return Err(api_error::invalid("iops", "give iops, bytes_per_second or copies"));
+        let class = Some(request.drive_class.as_str())
+            .filter(|class| !class.is_empty())
+            .map(classes::stored);
+        if request.iops.or(request.bytes_per_second).is_none()
+            && request.copies.is_none()
+            && class.is_none()
+        {
+            return Err(api_error::invalid(
+                "iops",
+                "give iops, bytes_per_second, copies or drive_class",
+            ));
         }
         let limits = checked(request.iops, request.bytes_per_second)?;
-        let change = VolumeChange { copies: request.copies, ..limits.into() };
+        let change =
+            VolumeChange { copies: request.copies, class: class.map(Into::into), ..limits.into() };
         let parameters: &[&[u8]] = &[request.volume.as_bytes(), &codec::encode(&change)];
         let token = calls::token(&request.client_token, TokenNumber::ModifyVolume, parameters)?;
         if let Some(answer) = self.replayed(token.as_ref())? {
@@ -45,7 +56,18 @@ impl Member {
         let volume = self.find(&request.volume)?;
         let action = ZoneAction::ModifyVolume { token, volume: volume.id, change };
         self.check_ceilings(&action)?;
-        request.copies.map(|copies| self.check_copies(now, volume, copies)).transpose()?;
+        class
+            .map(|class| self.check_feature(Feature::HostsAndClasses).and(self.known_class(class)))
+            .transpose()?;
+        let present = self.state.class_of(volume.id);
+        let class = class.unwrap_or(present);
+        // Leaving a class needs nothing, and is the way out when it is full.
+        let kept = (class != present && !class.is_empty()).then_some(volume.copies_wanted.into());
+        request
+            .copies
+            .or(kept)
+            .map(|copies| self.check_copies(now, volume, copies, class))
+            .transpose()?;
         if !request.dry_run {
             return Ok(CallStep::commit(action, Self::modified));
         }
@@ -55,6 +77,7 @@ impl Member {
         let volume = Some(v1::Volume {
             limits,
             copies_target: request.copies.unwrap_or(0),
+            drive_class: class.into(),
             ..self.view(now).volume(volume)
         });
         Ok(CallStep::Done(Reply::ModifyVolume(v1::ModifyVolumeResponse {
@@ -64,7 +87,13 @@ impl Member {
         })))
     }
 
-    fn check_copies(&self, now: Now, volume: &VolumeRecord, copies: u32) -> Result<(), ApiError> {
+    fn check_copies(
+        &self,
+        now: Now,
+        volume: &VolumeRecord,
+        copies: u32,
+        class: &str,
+    ) -> Result<(), ApiError> {
         let wanted = copies_wanted(if copies == 0 { u32::MAX } else { copies })?;
         self.check_regional_copies(wanted)?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
@@ -92,8 +121,9 @@ impl Member {
             return Err(ApiError::new(Reason::IncorrectState, "other changes are being committed")
                 .retry_after(Duration::from_millis(200)));
         }
-        let room = if wanted > volume.copies_wanted {
-            check_room(volume.id, wanted.into(), (&self.state, &lead.seen), space)
+        let room = if wanted > volume.copies_wanted || class != self.state.class_of(volume.id) {
+            self.check_host_count(class, wanted)?;
+            check_room(volume.id, (wanted.into(), class), (&self.state, &lead.seen), space)
         } else {
             Ok(())
         };
@@ -129,7 +159,7 @@ pub(crate) fn checked(
     Ok(VolumeLimitRecord { iops, bytes_per_second })
 }
 
-/// The limits and the key that a create asks for, if any.
+/// The limits, the class and the key that a create asks for, if any.
 pub(super) fn requested(
     request: &v1::CreateVolumeRequest,
 ) -> Result<Option<VolumeChange>, ApiError> {
@@ -144,12 +174,17 @@ pub(super) fn requested(
     let limits = limits
         .map(|limits| checked(Some(limits.iops), Some(limits.bytes_per_second)))
         .transpose()?;
-    Ok((limits.is_some() || !key.is_empty())
-        .then(|| VolumeChange { key, ..limits.unwrap_or_default().into() }))
+    let class =
+        Some(classes::stored(&request.drive_class).to_owned()).filter(|class| !class.is_empty());
+    Ok((limits.is_some() || class.is_some() || !key.is_empty()).then(|| VolumeChange {
+        key,
+        class,
+        ..limits.unwrap_or_default().into()
+    }))
 }
 
 /// Adds these and a restore to a create. Without any it stays the command that earlier releases read.
-pub(super) fn extended(
+pub(crate) fn extended(
     action: ZoneAction,
     change: Option<VolumeChange>,
     restore: Option<RestoreRecord>,

@@ -1,0 +1,244 @@
+//! Local snapshots, reverts and linked clones.
+
+mod rewrite;
+
+use crate::connect::{client_token, ensure_token, from_control};
+use crate::failure::{self, Failure, FailureKind};
+use crate::snapshots::ProgressSink;
+use crate::{Admin, ErrorReason, v1, wait};
+use ashlar_client::ClientError;
+use ashlar_types::layers::LOCAL_LABEL;
+use std::time::{Duration, Instant};
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+impl Failure {
+    /// Whether the members have no repository in their configuration, as opposed to one that fails.
+    #[doc(hidden)]
+    pub fn is_without_repository(&self) -> bool {
+        self.exact_reason() == Some(ErrorReason::NoRepository)
+            && self
+                .refusal()
+                .and_then(|it| it.metadata.get("configured"))
+                .is_some_and(|it| it == "false")
+    }
+}
+
+fn label(snapshot: &v1::Snapshot) -> String {
+    snapshot.id.rsplit('@').next().unwrap_or_default().to_owned()
+}
+
+fn from_client(what: &str, error: impl Into<ClientError>) -> Failure {
+    match error.into() {
+        ClientError::Control(error) => from_control(what, &error),
+        error => Failure::new(FailureKind::Unavailable, what)
+            .because(error)
+            .try_next("see `ashlar health`, then run the command again"),
+    }
+}
+
+fn show(sink: &mut ProgressSink, phase: &str, done: u64, total: u64) {
+    sink(&v1::SnapshotProgress { phase: phase.to_owned(), done, total, ..Default::default() });
+}
+
+impl Admin {
+    /// Takes a local snapshot of each of the volumes at one moment. It copies nothing, and is no backup.
+    ///
+    /// # Errors
+    /// If a chunk takes no writes, or a volume has too many.
+    pub async fn local_snapshot(
+        &self,
+        mut request: v1::CreateLocalSnapshotRequest,
+    ) -> Result<Vec<v1::Snapshot>, Failure> {
+        ensure_token(&mut request.client_token);
+        let what = format!("take a local snapshot of {}", request.volumes.join(" "));
+        Ok(self.control.request(&what, &request).await?.snapshots)
+    }
+
+    /// The local snapshots of a volume, or with `""` of all. Cells that do not answer are left out, with a warning.
+    ///
+    /// # Errors
+    /// If there is no such volume.
+    pub async fn local_snapshots(&self, volume: &str) -> Result<Vec<v1::Snapshot>, Failure> {
+        let of = |zone| async move {
+            let (mut request, mut all) = (
+                v1::ListLocalSnapshotsRequest { zone, volume: volume.into(), ..Default::default() },
+                Vec::new(),
+            );
+            loop {
+                let page = match self.control.request("list local snapshots", &request).await {
+                    Err(failure) if failure.is_unknown_call => Default::default(),
+                    page => page?,
+                };
+                all.extend(page.snapshots);
+                request.page_token = page.next_page_token;
+                if request.page_token.is_empty() {
+                    return Ok::<_, Failure>(all);
+                }
+            }
+        };
+        if !volume.is_empty() {
+            return of(String::new()).await;
+        }
+        let lists =
+            futures::future::join_all(self.control.cell_names(None).await?.into_iter().map(of))
+                .await;
+        let warn = |failure: &Failure| {
+            failure::warn(&format!("the list is incomplete: {}", failure.summary()))
+        };
+        Ok(lists.into_iter().flat_map(|list| list.inspect_err(warn).unwrap_or_default()).collect())
+    }
+
+    /// The local snapshot with this id or `VOLUME@NAME`, if there is one.
+    ///
+    /// # Errors
+    /// If the volume's zone cannot tell.
+    pub async fn find_local_snapshot(
+        &self,
+        snapshot: &str,
+    ) -> Result<Option<v1::Snapshot>, Failure> {
+        let Some((volume, wanted)) =
+            snapshot.split_once('@').filter(|(a, b)| !a.is_empty() && !b.is_empty())
+        else {
+            return Ok(None);
+        };
+        match self.local_snapshots(volume).await {
+            Err(failure) if failure.kind() == FailureKind::NotFound => Ok(None),
+            all => Ok(all?.into_iter().find(|one| one.name == wanted || label(one) == wanted)),
+        }
+    }
+
+    /// A snapshot of either kind. A name that both have is refused: it could be taken for either.
+    #[doc(hidden)]
+    pub async fn find_any_snapshot(
+        &self,
+        what: &str,
+        snapshot: &str,
+    ) -> Result<v1::Snapshot, Failure> {
+        let local = self.find_local_snapshot(snapshot).await?;
+        if let Some(local) = local.clone().filter(|_| snapshot.contains(&format!("@{LOCAL_LABEL}")))
+        {
+            return Ok(local);
+        }
+        match (local, self.find(what, snapshot).await) {
+            (Some(local), Ok(other))
+                if other.purge_unix_millis == 0 && other.volume_id == local.volume_id =>
+            {
+                Err(Failure::new(FailureKind::Conflict, what)
+                    .because("a local snapshot and one in the repository have this name")
+                    .try_next(format!("use {} or {}", local.id, other.id)))
+            }
+            (Some(local), _) => Ok(local),
+            (None, Err(failure)) if failure.is_without_repository() => {
+                Err(no_local(what, snapshot))
+            }
+            (None, other) => other,
+        }
+    }
+
+    /// Deletes a local snapshot for good. Its linked clones keep their data.
+    ///
+    /// # Errors
+    /// If there is no such snapshot.
+    pub async fn delete_local_snapshot(&self, snapshot: &v1::Snapshot) -> Result<(), Failure> {
+        let request = v1::DeleteLocalSnapshotRequest {
+            volume: snapshot.volume_id.clone(),
+            snapshot: label(snapshot),
+            client_token: client_token(),
+            dry_run: false,
+        };
+        self.control.request(&format!("delete {}", snapshot.id), &request).await.map(drop)
+    }
+
+    /// Gives a detached volume the content of one of its snapshots, and returns the local snapshot that undoes that.
+    ///
+    /// With a snapshot in the repository, this process writes what differs, and nothing undoes it. If that is
+    /// interrupted, the volume stays attached until the call is repeated.
+    ///
+    /// # Errors
+    /// If the volume is attached, or the snapshot is damaged. After a timeout, a local revert goes on.
+    pub async fn revert(&self, snapshot: &str) -> Result<Option<v1::Snapshot>, Failure> {
+        let what = &format!("revert to {snapshot}");
+        let to = self.find_any_snapshot(what, snapshot).await?;
+        if !to.local {
+            return Box::pin(self.rewrite(what, &to)).await.map(|()| None);
+        }
+        let request = v1::RevertVolumeRequest {
+            volume: to.volume_id.clone(),
+            snapshot: label(&to),
+            client_token: client_token(),
+            dry_run: false,
+        };
+        let (undo, began) = (self.control.request(what, &request).await?.undo, Instant::now());
+        let look = v1::ListLocalSnapshotsRequest { volume: to.volume_id, ..Default::default() };
+        while self.control.request(what, &look).await?.chunks_to_revert > 0 {
+            if began.elapsed() > self.control.within() {
+                return Err(Failure::new(FailureKind::Timeout, what)
+                    .because("some chunks have not followed yet; the revert goes on, and attaches wait for it")
+                    .try_next("ashlar health"));
+            }
+            tokio::time::sleep(LOOK_EVERY.max(began.elapsed() / 10)).await;
+        }
+        Ok(undo)
+    }
+
+    /// Creates a volume that shares the data of a local snapshot. With a volume as `source`, it shares that of one
+    /// which is taken now and not listed. `size_bytes` may be larger than the source's, or 0.
+    ///
+    /// # Errors
+    /// If the source is a linked clone itself, or the zone refuses the volume.
+    pub async fn linked_clone(
+        &self,
+        source: &str,
+        name: &str,
+        size_bytes: u64,
+    ) -> Result<v1::Volume, Failure> {
+        let (what, is_volume) = (&format!("clone {source}"), !source.contains('@'));
+        let take =
+            v1::CreateLocalSnapshotRequest { volumes: vec![source.into()], ..Default::default() };
+        let base = if is_volume {
+            self.local_snapshot(take).await?.pop()
+        } else {
+            self.find_local_snapshot(source).await?
+        };
+        let base = base.ok_or_else(|| no_local(what, source))?;
+        let request = v1::CreateLinkedCloneRequest {
+            volume: base.volume_id.clone(),
+            snapshot: label(&base),
+            name: name.into(),
+            size_bytes,
+            client_token: client_token(),
+            dry_run: false,
+        };
+        let created = self.control.request(what, &request).await;
+        if is_volume && let Err(failure) = self.delete_local_snapshot(&base).await {
+            failure::warn(&failure.summary());
+        }
+        Ok(wait::get(&self.control, &created?.volume_id).await?.volume.unwrap_or_default())
+    }
+
+    /// Copies into a linked clone what it shares, so that it no longer needs its parent. It may be in use. The data
+    /// passes through this process. Does nothing for any other volume.
+    ///
+    /// # Errors
+    /// If a chunk of either is stuck for a minute. It then stays a linked clone.
+    pub async fn flatten(&self, volume: &str) -> Result<v1::Volume, Failure> {
+        let (what, mut sink) = (&format!("flatten {volume}"), (self.progress)());
+        let found = wait::get(&self.control, volume).await?.volume.unwrap_or_default();
+        if let (Ok(id), false) = (found.id.parse(), found.linked_to.is_empty()) {
+            let copy =
+                ashlar_client::linked::flatten(self.control.for_data(what)?, id, |done, total| {
+                    show(&mut sink, "flatten", done, total)
+                });
+            Box::pin(copy).await.map_err(|error| from_client(what, error))?;
+        }
+        Ok(v1::Volume { linked_to: String::new(), ..found })
+    }
+}
+
+fn no_local(what: &str, snapshot: &str) -> Failure {
+    Failure::new(FailureKind::NotFound, what)
+        .with_reason(ErrorReason::SnapshotNotFound.text())
+        .because(format!("{snapshot} is no local snapshot; they are named VOLUME@NAME"))
+        .try_next("ashlar snapshot list --local")
+}

@@ -1,0 +1,148 @@
+//! Reverts a volume to a snapshot in the repository: attaches it, and writes what differs.
+
+use super::{from_client, show};
+use crate::connect::client_token;
+use crate::failure::{Failure, FailureKind};
+use crate::{Admin, v1, wait};
+use ashlar_client::control::Attached;
+use ashlar_client::linked::written_parts;
+use ashlar_client::volume::{Attachment, Volume, VolumeOptions};
+use ashlar_types::SessionId;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeSet;
+
+/// How the name of its attachment begins. That keeps others from a volume that is half reverted, and tells them why.
+const CLIENT_NAME: &str = "unfinished `ashlar volume revert";
+const PART_BYTES: u32 = 1 << 20;
+/// What a coarse difference lists.
+const SEGMENT_BYTES: u32 = 64 << 20;
+const PARTS_MAX: usize = 8;
+
+impl Admin {
+    /// Refuses before anything is written. Returns how to attach.
+    async fn check_rewrite(
+        &self,
+        what: &str,
+        to: &v1::Snapshot,
+    ) -> Result<v1::AttachVolumeRequest, Failure> {
+        let (zone, found) = (
+            &self.control,
+            wait::get(&self.control, &to.volume_id).await?.volume.unwrap_or_default(),
+        );
+        let size = found.geometry.unwrap_or_default().size_bytes;
+        let is_sound = to.grade() == v1::SnapshotGrade::Consistent
+            && to.damage.is_empty()
+            && to.purge_unix_millis == 0;
+        if !is_sound || to.size_bytes > size || found.restore.is_some() {
+            return Err(Failure::new(FailureKind::Conflict, what)
+                .because("the snapshot is deleted, damaged, not proven consistent or larger than the volume, or that is being restored")
+                .try_next("ashlar volume create --from-snapshot"));
+        }
+        let is_resumed = found.attachment.is_some_and(|it| it.client_name.starts_with(CLIENT_NAME));
+        let trial = v1::AttachVolumeRequest {
+            volume: found.id,
+            client_name: format!("{CLIENT_NAME} {}`", to.id),
+            force: is_resumed,
+            client_token: client_token(),
+            dry_run: true,
+            ..Default::default()
+        };
+        zone.request(what, &trial).await?;
+        if !is_resumed {
+            // Damage that showed halfway would leave neither the old content nor the new.
+            self.follow(
+                what,
+                v1::VerifySnapshotRequest {
+                    snapshot: to.id.clone(),
+                    client_token: client_token(),
+                    dry_run: false,
+                },
+            )
+            .await?;
+        }
+        Ok(trial)
+    }
+
+    pub(super) async fn rewrite(&self, what: &str, to: &v1::Snapshot) -> Result<(), Failure> {
+        let (zone, trial) = (&self.control, self.check_rewrite(what, to).await?);
+        let diff = v1::DiffSnapshotsRequest {
+            snapshot: to.id.clone(),
+            coarse: true,
+            ..Default::default()
+        };
+        let ranges = zone.request(what, &diff).await?.ranges;
+        let held: BTreeSet<u64> = ranges
+            .iter()
+            .flat_map(|it| (it.offset..it.offset + it.length).step_by(SEGMENT_BYTES as usize))
+            .collect();
+        let (mut control, mut sink) = (zone.for_data(what)?, (self.progress)());
+        let attached = control
+            .attach(
+                &trial.volume,
+                &trial.client_name,
+                &trial.client_token,
+                trial.force,
+                None,
+                zone.within(),
+            )
+            .await;
+        let Attached { map, token } = attached.map_err(|error| from_client(what, error))?;
+        let volume = Volume::open(
+            control,
+            Attachment { map, token, first_session: SessionId(1) },
+            &VolumeOptions::default(),
+        );
+        let size = volume.geometry().size_bytes();
+        for start in (0..size).step_by(SEGMENT_BYTES as usize) {
+            show(&mut sink, "revert", start, size);
+            let len = upto(start, size, SEGMENT_BYTES);
+            let parts = match held.contains(&start) {
+                true => (start..start + u64::from(len)).step_by(PART_BYTES as usize).collect(),
+                false => written_parts(&volume, start, len)
+                    .await
+                    .map_err(|error| from_client(what, error))?,
+            };
+            let work =
+                stream::iter(parts).map(|offset| self.rewrite_part(what, to, &volume, offset));
+            let done = work.buffer_unordered(PARTS_MAX).try_collect::<()>().await;
+            done.map_err(|failure| {
+                failure.try_next(
+                    "the volume is reverted in part, and stays attached: run the command again",
+                )
+            })?;
+        }
+        volume.detach(zone.within()).await.map_err(|error| from_client(what, error))
+    }
+
+    async fn rewrite_part(
+        &self,
+        what: &str,
+        to: &v1::Snapshot,
+        volume: &Volume,
+        offset: u64,
+    ) -> Result<(), Failure> {
+        let read = v1::ReadSnapshotRequest {
+            snapshot: to.id.clone(),
+            offset,
+            length: upto(offset, to.size_bytes, PART_BYTES).into(),
+        };
+        let mut wanted = if read.length == 0 {
+            Vec::new()
+        } else {
+            self.control.request(what, &read).await?.data.to_vec()
+        };
+        let (len, is_hole) =
+            (upto(offset, volume.geometry().size_bytes(), PART_BYTES), wanted.is_empty());
+        wanted.resize(len as usize, 0);
+        let written = match volume.read(offset, len).await {
+            Ok(present) if present == wanted => Ok(()),
+            _ if is_hole => volume.discard(offset, len.into()).await,
+            _ => volume.write(offset, wanted.into()).await,
+        };
+        written.map_err(|error| from_client(what, error))
+    }
+}
+
+fn upto(at: u64, end: u64, most: u32) -> u32 {
+    u32::try_from(end.saturating_sub(at)).unwrap_or(most).min(most)
+}

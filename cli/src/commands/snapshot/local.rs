@@ -1,0 +1,98 @@
+//! Local snapshots in the commands for all snapshots, and `volume revert`.
+
+use super::calls::SnapshotCalls;
+use super::restore::with_bars;
+use super::view::{SnapshotList, SnapshotView};
+use ashlar_admin::connect::{ZoneClient, block_on};
+use ashlar_admin::{Admin, Failure, FailureKind, internal, v1};
+use ashlar_cli_base::render::{Renderer, Show};
+use serde::Serialize;
+use std::time::Duration;
+
+/// A repository is needed most when its zone is down, so that is not waited for longer.
+const GLANCE_WITHIN: Duration = Duration::from_secs(2);
+
+impl SnapshotCalls {
+    pub(super) fn admin(&self) -> Result<Admin, Failure> {
+        match self {
+            Self::Zone(zone) => Ok(zone.admin()),
+            Self::Direct(_) => Err(Failure::new(FailureKind::Usage, "use --repository")
+                .because("local snapshots belong to zones")),
+        }
+    }
+
+    /// The local snapshots that go with a list of the repository.
+    pub(super) async fn glance(&self, volume: &str) -> Vec<v1::Snapshot> {
+        let Ok(admin) = self.admin() else { return Vec::new() };
+        admin.timeout(GLANCE_WITHIN).local_snapshots(volume).await.unwrap_or_else(|failure| {
+            if matches!(
+                failure.kind(),
+                FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Throttled
+            ) {
+                internal::warn(&format!("local snapshots are left out: {}", failure.summary()));
+            }
+            Vec::new()
+        })
+    }
+
+    /// The local snapshot that a command means, if any.
+    pub(super) async fn local(&self, snapshot: &str) -> Result<Option<v1::Snapshot>, Failure> {
+        let Ok(admin) = self.admin() else { return Ok(None) };
+        match admin.clone().timeout(GLANCE_WITHIN).find_local_snapshot(snapshot).await {
+            Ok(Some(_)) => {
+                Ok(Some(admin.find_any_snapshot(&format!("find {snapshot}"), snapshot).await?)
+                    .filter(|it| it.local))
+            }
+            Ok(None) | Err(_) => Ok(None),
+        }
+    }
+}
+
+/// Takes a snapshot into the repository, or a local one if that is asked for or the members have no repository.
+pub(crate) async fn either<F: Future<Output = Result<Vec<v1::Snapshot>, Failure>>>(
+    is_local: bool,
+    backup: impl Future<Output = Result<SnapshotList, Failure>>,
+    local: impl FnOnce() -> F,
+) -> Result<SnapshotList, Failure> {
+    if !is_local {
+        match backup.await {
+            Err(failure) if failure.is_without_repository() => {
+                internal::warn(
+                    "the members have no `snapshots.repository`, so the snapshot is a local one, and no backup",
+                );
+            }
+            taken => return taken,
+        }
+    }
+    Ok(local().await?.into_iter().collect())
+}
+
+#[derive(Debug, Serialize)]
+struct RevertedView {
+    snapshot: String,
+    /// Null after a revert to a snapshot in the repository.
+    undo: Option<SnapshotView>,
+}
+
+impl Show for RevertedView {
+    fn table(&self) -> String {
+        let undo = |undo: &SnapshotView| {
+            format!(
+                "\n`ashlar volume revert {0}` undoes this; `ashlar snapshot delete {0}` frees its space",
+                undo.reference()
+            )
+        };
+        format!("reverted to {}{}", self.snapshot, self.undo.as_ref().map(undo).unwrap_or_default())
+    }
+}
+
+pub(crate) fn revert(
+    zone: &ZoneClient,
+    snapshot: String,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let undo = block_on(async {
+        with_bars(zone, output).revert(&internal::qualified(zone, &snapshot).await).await
+    })?;
+    output.show(&RevertedView { snapshot, undo: undo.map(Into::into) })
+}

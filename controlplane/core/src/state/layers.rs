@@ -1,0 +1,310 @@
+//! Local snapshots, reverts and linked clones (docs/internals/layers.md).
+//!
+//! These records say which snapshots are wanted. What they contain is in the tables of the chunks, which
+//! `plan/layers.rs` makes follow. A snapshot is recorded only after every chunk has it, and a revert before any has.
+
+mod clones;
+
+pub use clones::CloneBase;
+
+use crate::state::apply::{CommandRefusal, CommandResult, refuse_attached};
+use crate::state::{Key, ZoneState};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use ashlar_types::layers::{
+    LAYERED_CHUNK_BYTES_MAX, LAYERED_WIDTH, LOCAL_LABEL, has_base, visible_blocks,
+};
+use ashlar_types::{ByteSize, VolumeId, codec};
+use thiserror::Error;
+
+/// Most local snapshots of a volume.
+pub const LOCAL_SNAPSHOTS_MAX: usize = 32;
+/// Reverts may add this many more, so that a full list does not stand in their way.
+const UNDOS_MAX: usize = 8;
+
+/// The layers of a volume, whose id it has.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct LayerRecord {
+    /// Oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub snapshots: Vec<LocalSnapshot>,
+    /// The number of the last attempt at one.
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+    /// Of a linked clone.
+    #[prost(message, optional, tag = "3")]
+    pub base: Option<CloneBase>,
+    /// The snapshot that a revert has yet to bring to all chunks. `last` undoes it.
+    #[prost(uint64, optional, tag = "4")]
+    pub reverting_to: Option<u64>,
+    /// Reverts that have ended.
+    #[prost(uint64, tag = "5")]
+    pub reverts: u64,
+}
+
+/// A snapshot that every chunk has had.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct LocalSnapshot {
+    /// Its name in the tables. The time in milliseconds since 1970, so that a rescued zone repeats none.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// May be empty.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// Of the volume at that time.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+}
+
+/// What a [`LayerChange`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum LayerEvent {
+    /// Begins an attempt at a snapshot or a revert, and widens the chunks.
+    Begin = 0,
+    /// Records its snapshot, and begins its revert.
+    Commit = 1,
+    /// Every chunk has reverted, under the generation `number`.
+    Reverted = 2,
+    /// Deletes a snapshot.
+    Delete = 3,
+    /// A clone has all the data of its base.
+    Flatten = 4,
+}
+
+/// A change of the layers of some volumes: of all, or of none.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct LayerChange {
+    /// What happens.
+    #[prost(enumeration = "LayerEvent", tag = "1")]
+    pub event: i32,
+    /// The snapshot.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// The name of a new one.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// The snapshot to go back to.
+    #[prost(uint64, optional, tag = "4")]
+    pub revert_to: Option<u64>,
+    /// The sizes of all volumes together when the attempt began. They only grow.
+    #[prost(uint64, tag = "5")]
+    pub total_bytes: u64,
+}
+
+/// Why layers do not allow a call.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum LayerRefusal {
+    /// It passes by itself.
+    #[error("{0}")]
+    Busy(String),
+    /// Somebody has to act first.
+    #[error("{0}")]
+    State(String),
+    /// No such snapshot.
+    #[error("the volume has no such local snapshot; see `ashlar snapshot list`")]
+    NotFound,
+    /// The name is taken.
+    #[error("the volume has a local snapshot named {0} already")]
+    Exists(String),
+}
+
+fn refuse<T>(why: impl Into<String>) -> Result<T, CommandRefusal> {
+    Err(LayerRefusal::State(why.into()).into())
+}
+
+impl LayerChange {
+    /// One that needs no other field.
+    #[must_use]
+    pub fn of(event: LayerEvent, number: u64) -> Self {
+        Self { event: event.into(), number, ..Self::default() }
+    }
+}
+
+impl LayerRecord {
+    /// The snapshot with this number.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn numbered(&self, number: u64) -> Result<&LocalSnapshot, LayerRefusal> {
+        self.snapshots.iter().find(|one| one.number == number).ok_or(LayerRefusal::NotFound)
+    }
+
+    /// The snapshot with this name, or this end of its id.
+    #[must_use]
+    pub fn labelled(&self, label: &str) -> Option<&LocalSnapshot> {
+        match label.strip_prefix(LOCAL_LABEL) {
+            Some(number) => self.numbered(u64::from_str_radix(number, 16).ok()?).ok(),
+            None => self.snapshots.iter().find(|one| one.name == label && !label.is_empty()),
+        }
+    }
+}
+
+impl ZoneState {
+    /// The layers of a volume, if it ever had any.
+    #[must_use]
+    pub fn layers(&self, volume: VolumeId) -> Option<&LayerRecord> {
+        Some(&self.records.layers).filter(|all| !all.is_empty())?.get(&codec::encode(&volume))
+    }
+
+    /// The same for all volumes, with those in the recycle bin.
+    pub fn layered_volumes(&self) -> impl Iterator<Item = (VolumeId, &LayerRecord)> {
+        self.records
+            .layers
+            .iter()
+            .filter_map(|(id, record)| Some((codec::decode(id).ok()?, record)))
+    }
+
+    /// How many chunks hold the first bytes of a volume.
+    #[must_use]
+    pub fn chunks_within(&self, volume: VolumeId, bytes: u64) -> u32 {
+        let count = self.volume(volume).map(|volume| bytes.div_ceil(volume.geometry.chunk_bytes()));
+        count.and_then(|count| count.try_into().ok()).unwrap_or(0)
+    }
+
+    /// The size of some volumes together, as users see them.
+    #[must_use]
+    pub fn visible_bytes(&self, volumes: &[VolumeId]) -> u64 {
+        volumes
+            .iter()
+            .filter_map(|id| Some(self.visible_geometry(self.volume(*id)?).size_bytes()))
+            .sum()
+    }
+
+    /// Checks that a volume's chunks are all of one time.
+    ///
+    /// # Errors
+    /// A revert has not reached all of them.
+    pub fn check_not_reverting(&self, volume: VolumeId) -> Result<(), CommandRefusal> {
+        match self.layers(volume).and_then(|layers| layers.reverting_to) {
+            Some(_) => {
+                Err(LayerRefusal::Busy("the volume is being reverted; see `ashlar health`".into())
+                    .into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The records after a change.
+    ///
+    /// # Errors
+    /// A volume does not allow it.
+    pub fn check_layers(
+        &self,
+        volumes: &[VolumeId],
+        change: &LayerChange,
+    ) -> Result<Vec<LayerRecord>, CommandRefusal> {
+        let next = |&id: &VolumeId| {
+            let mut next = self.layers(id).cloned().unwrap_or_default();
+            let volume = self.volume(id).ok_or(CommandRefusal::VolumeNotFound(id))?;
+            self.check_settled(id)?;
+            let is_current = change.total_bytes == self.visible_bytes(volumes);
+            match change.event() {
+                LayerEvent::Begin if change.number > next.last => {
+                    next.last = self.new_snapshot(id, &next, change)?.number
+                }
+                LayerEvent::Commit if change.number == next.last && is_current => {
+                    next.snapshots.push(self.new_snapshot(id, &next, change)?);
+                    next.reverting_to = change.revert_to;
+                }
+                LayerEvent::Reverted if change.number == volume.generation.0 => {
+                    next.reverts += u64::from(next.reverting_to.take().is_some());
+                }
+                LayerEvent::Begin | LayerEvent::Commit | LayerEvent::Reverted => {
+                    return Err(LayerRefusal::Busy(
+                        "another call has changed the volume meanwhile".into(),
+                    )
+                    .into());
+                }
+                LayerEvent::Delete => {
+                    self.check_not_reverting(id)?;
+                    next.numbered(change.number)?;
+                    next.snapshots.retain(|one| one.number != change.number);
+                }
+                LayerEvent::Flatten if self.at_risk(id).next().is_some() => {
+                    return refuse(
+                        "a salvage may have lost what was copied: run `ashlar volume salvage --acknowledge`, then flatten again",
+                    );
+                }
+                LayerEvent::Flatten => next.base = None,
+            }
+            Ok(next)
+        };
+        volumes.iter().map(next).collect()
+    }
+
+    fn new_snapshot(
+        &self,
+        id: VolumeId,
+        layers: &LayerRecord,
+        change: &LayerChange,
+    ) -> Result<LocalSnapshot, CommandRefusal> {
+        let volume = self.listed_volume(id).ok_or(CommandRefusal::VolumeNotFound(id))?;
+        self.check_not_reverting(id)?;
+        if let Some(to) = change.revert_to {
+            layers.numbered(to)?;
+            refuse_attached(volume, false)?;
+        }
+        if layers.labelled(&change.name).is_some() {
+            return Err(LayerRefusal::Exists(change.name.clone()).into());
+        }
+        if self.restoring(id).is_some() {
+            return refuse(format!(
+                "{id} is being restored; it can have local snapshots once that has finished"
+            ));
+        }
+        if volume.geometry.chunk_bytes() > LAYERED_CHUNK_BYTES_MAX {
+            return refuse(format!(
+                "local snapshots need chunks of at most {}",
+                ByteSize(LAYERED_CHUNK_BYTES_MAX)
+            ));
+        }
+        if layers.snapshots.len() >= LOCAL_SNAPSHOTS_MAX + change.revert_to.map_or(0, |_| UNDOS_MAX)
+        {
+            return refuse(format!(
+                "a volume has at most {LOCAL_SNAPSHOTS_MAX} local snapshots; delete some of {id}"
+            ));
+        }
+        Ok(LocalSnapshot {
+            number: change.number,
+            name: change.name.clone(),
+            size_bytes: self.visible_bytes(&[id]),
+        })
+    }
+
+    pub(super) fn change_layers(
+        &mut self,
+        volumes: &[VolumeId],
+        change: &LayerChange,
+        changed: &mut BTreeSet<Key>,
+    ) -> Result<CommandResult, CommandRefusal> {
+        for (&id, next) in volumes.iter().zip(self.check_layers(volumes, change)?) {
+            match change.event() {
+                LayerEvent::Begin => self.widen(id, u32::is_power_of_two, changed),
+                LayerEvent::Flatten => self.widen(id, has_base, changed),
+                // A primary that has adopted it takes no write of any client.
+                LayerEvent::Commit if next.reverting_to.is_some() => {
+                    drop(self.raise_generation(id, None, changed)?)
+                }
+                LayerEvent::Commit | LayerEvent::Reverted | LayerEvent::Delete => {}
+            }
+            self.put_record(&codec::encode(&id), next, changed);
+            changed.insert(Key::Volume(id));
+        }
+        Ok(CommandResult::Operation { number: change.number })
+    }
+
+    fn widen(&mut self, id: VolumeId, is_meant: fn(u32) -> bool, changed: &mut BTreeSet<Key>) {
+        let meant = self.volume_configs(id).filter(|config| is_meant(config.blocks));
+        for mut chunk in
+            meant.filter_map(|config| self.chunks.get(&config.chunk).cloned()).collect::<Vec<_>>()
+        {
+            chunk.config.blocks = visible_blocks(chunk.config.blocks) * LAYERED_WIDTH;
+            chunk.config.epoch = chunk.config.epoch.next();
+            changed.insert(Key::Chunk(chunk.config.chunk));
+            self.put_chunk(chunk);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Carries out the rounds of `controlplane/core/src/plan/layers.rs`. The calls are in `layers/`.
+
+mod clones;
+mod shown;
+mod snapshots;
+
+use crate::calls::{self, CallStep};
+use crate::leader::leading;
+use crate::{CallId, Member, MemberOutput, Now, SessionKey, errors};
+use ashlar_controlplane_core::plan::adopt;
+use ashlar_controlplane_core::plan::layers::LayerRounds;
+use ashlar_controlplane_core::state::apply::CommandRefusal;
+use ashlar_proto::reason::ApiError;
+use ashlar_types::message::layers::LayerReport;
+use ashlar_types::{ControlTerm, Time, VolumeId};
+
+/// Each call with its deadline.
+pub(crate) type LeaderLayers = LayerRounds<(CallId, Time)>;
+
+fn refused(refusal: impl Into<CommandRefusal>) -> ApiError {
+    errors::refusal(&refusal.into(), None)
+}
+
+impl Member {
+    pub(crate) fn on_layer_reports(&mut self, session: SessionKey, reports: &[LayerReport]) {
+        if let Some(lead) = &mut self.lead
+            && let Some(session) = lead.sessions.get(&session).filter(|it| it.active)
+        {
+            reports
+                .iter()
+                .for_each(|report| lead.layers.on_report(&self.state, session.node(), report));
+        }
+    }
+
+    /// False while this state may have forgotten a clone. No layer and no parent may be erased then.
+    fn knows_all_clones(&self, now: Now) -> bool {
+        self.lead.as_ref().is_some_and(|lead| {
+            let has_unknown = adopt::unknown_volumes(&lead.seen).len() > 0;
+            !(self.state.is_on_hold()
+                || has_unknown
+                || adopt::awaits_reports(now.time, &self.state, &lead.seen))
+        })
+    }
+
+    pub(crate) fn may_have_unknown_clones(&self, now: Now, volume: VolumeId) -> bool {
+        self.state.layers(volume).is_some_and(|layers| layers.last > 0)
+            && !self.knows_all_clones(now)
+    }
+
+    /// True if it has proposed anything.
+    pub(crate) fn continue_layers(&mut self, now: Now, out: &mut Vec<MemberOutput>) -> bool {
+        if !self.is_serving() || leading(&mut self.lead).behind_node.is_some() {
+            return false;
+        }
+        let ended = leading(&mut self.lead).layers.continue_attempts(now.time, &self.state);
+        let has_ended = !ended.is_empty();
+        for (call, outcome) in ended {
+            let attempt = match outcome {
+                Ok(attempt) => attempt,
+                Err(refusal) => {
+                    calls::refuse(call.0, refused(refusal), out);
+                    continue;
+                }
+            };
+            let (volumes, is_revert) =
+                (attempt.volumes.clone(), attempt.change.revert_to.is_some());
+            let shown = volumes.clone();
+            let step = CallStep::commit(attempt.commit(), move |member, _, answer| {
+                member.attempted(&shown, is_revert, &answer)
+            });
+            self.continue_call(now, call, step, out);
+            let lead = leading(&mut self.lead);
+            lead.layers
+                .on_proposed(&volumes, lead.pending.keys().next_back().copied().unwrap_or(0));
+        }
+        let may_drop = self.knows_all_clones(now);
+        let actions = leading(&mut self.lead).layers.keep_up(
+            now.time,
+            (&self.state, self.applied.0),
+            may_drop,
+        );
+        actions.into_iter().filter_map(|action| self.propose(now, action).ok()).count() > 0
+            || has_ended
+    }
+
+    /// Call it after configurations are sent: a primary ignores an order until its chunk is wide.
+    pub(crate) fn send_layer_orders(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
+        let Some(lead) = self.lead.as_mut().filter(|lead| lead.behind_node.is_none()) else {
+            return;
+        };
+        for (node, orders) in lead.layers.orders(now.time, &self.state) {
+            let session = lead.sessions.values_mut().find(|it| it.active && it.node() == node);
+            if let Some(session) = session
+                && session.take_room()
+            {
+                out.push(MemberOutput::LayerOrders {
+                    session: session.key,
+                    term: ControlTerm(lead.term),
+                    orders,
+                });
+            }
+        }
+    }
+}

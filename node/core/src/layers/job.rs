@@ -1,0 +1,277 @@
+//! A job: reads, one at a time, and then stages of writes. A refusal ends it.
+
+use super::masks::mask_with;
+use super::merge::MergeStep;
+use super::walk::LayerWalk;
+use super::{ChunkLayers, FULL, LayerContext, TRY_AGAIN};
+use crate::volume_queues::QueuedIo;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use ashlar_types::layers::{Lanes, LayerTable, by_mask_block, has_base};
+use ashlar_types::message::data::{DataMessage, Refusal, RequestFence};
+use ashlar_types::message::layers::LayerOutcome;
+use ashlar_types::ranges::without;
+use ashlar_types::{BlockData, BlockRange, RequestId};
+
+/// Most writes of a job that are in flight.
+const WRITES_MAX: usize = 16;
+
+/// The read that a job needs next.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LayerFetch {
+    Content(BlockRange),
+    Status(BlockRange),
+}
+
+/// What a job has read.
+#[derive(Debug, Default)]
+pub(super) struct LayerReads {
+    content: BTreeMap<BlockRange, BlockData>,
+    pub(super) written: Option<Vec<BlockRange>>,
+}
+
+impl LayerReads {
+    pub(super) fn content(&self, range: BlockRange) -> Result<&BlockData, LayerFetch> {
+        self.content.get(&range).ok_or(LayerFetch::Content(range))
+    }
+
+    fn take(&mut self, answer: DataMessage) {
+        match answer {
+            DataMessage::ReadDone { data, .. } => drop(self.content.insert(data.range, data)),
+            DataMessage::BlockStatusReply { written, .. } => self.written = Some(written),
+            _write_done => {}
+        }
+    }
+}
+
+/// The writes of a stage begin once all earlier ones are committed.
+pub(super) type WriteStages = VecDeque<Vec<BlockData>>;
+
+#[derive(Debug)]
+pub(super) enum LayerWork {
+    /// With the version of its table.
+    Read(u64, LayerWalk),
+    Write(BlockData),
+    /// A write with holes, to a lane that has a parent.
+    Trim(u8, BlockData),
+    Load,
+    Store(LayerTable, BlockData),
+    Merge(MergeStep),
+}
+
+#[derive(Debug)]
+pub(super) struct LayerJob {
+    /// The client's own, so that the primary fences each step.
+    stamp: RequestFence,
+    client: Option<QueuedIo>,
+    range: BlockRange,
+    work: LayerWork,
+    fetched: LayerReads,
+    /// `None` while it reads.
+    writes: Option<WriteStages>,
+    unanswered: usize,
+    refusal: Option<Refusal>,
+}
+
+impl LayerJob {
+    pub(super) fn new(
+        stamp: RequestFence,
+        client: Option<QueuedIo>,
+        range: BlockRange,
+        work: LayerWork,
+    ) -> Self {
+        Self {
+            stamp,
+            client,
+            range,
+            work,
+            fetched: LayerReads::default(),
+            writes: None,
+            unanswered: 0,
+            refusal: None,
+        }
+    }
+
+    pub(super) const fn is_running(&self) -> bool {
+        self.unanswered > 0
+    }
+
+    pub(super) fn abandon_if(&mut self, is_meant: impl Fn(&QueuedIo) -> bool) -> Option<QueuedIo> {
+        self.client.take_if(|io| is_meant(io)).inspect(|_| self.refusal = Some(TRY_AGAIN))
+    }
+
+    fn send_next_writes(&mut self, id: RequestId, out: &mut Vec<DataMessage>) {
+        let Some(stage) = self.writes.iter_mut().flatten().find(|stage| !stage.is_empty()) else {
+            return;
+        };
+        self.unanswered = stage.len().min(WRITES_MAX);
+        let stamp = self.stamp;
+        out.extend(stage.drain(..self.unanswered).map(|data| DataMessage::Write {
+            id,
+            stamp,
+            data,
+        }));
+    }
+}
+
+/// Masks first: a hole that is not masked shows the parent.
+fn plan_trim(
+    lanes: Lanes,
+    lane: u8,
+    data: &BlockData,
+    fetched: &LayerReads,
+) -> Result<WriteStages, LayerFetch> {
+    let mask = |part: BlockRange| Ok((part, fetched.content(lanes.mask(lane, part.first))?));
+    let old = by_mask_block(data.range).map(mask).collect::<Result<Vec<_>, _>>()?;
+    let written = data.written();
+    let masks =
+        old.into_iter().filter_map(|(part, old)| mask_with(old, &without(part, &written), true));
+    let punch = BlockData { range: lanes.in_lane(lane, data.range), ..data.clone() };
+    Ok([masks.collect(), [punch].into()].into())
+}
+
+impl ChunkLayers {
+    /// Whether a plain write to this range is under way.
+    pub(super) fn is_written(&self, range: BlockRange) -> bool {
+        self.jobs
+            .values()
+            .any(|job| matches!(job.work, LayerWork::Write(_)) && job.range.overlaps(range))
+    }
+
+    pub(super) fn start(&mut self, job: LayerJob, context: &mut LayerContext<'_>) {
+        self.last_job = self.last_job.wrapping_add(1);
+        let (locks, range) =
+            (!matches!(job.work, LayerWork::Read(..) | LayerWork::Write(_)), job.range);
+        self.jobs.insert(self.last_job, job);
+        if locks {
+            assert!(
+                self.lock.replace((self.last_job, range)).is_none(),
+                "two jobs change layers at once"
+            );
+        }
+        if !(locks && self.is_written(range)) {
+            self.run(self.last_job, context);
+        }
+    }
+
+    /// Takes the primary's answer to a request of this job.
+    pub(crate) fn on_answer(
+        &mut self,
+        number: u32,
+        answer: DataMessage,
+        context: &mut LayerContext<'_>,
+    ) {
+        let Some(job) = self.jobs.get_mut(&number) else { return };
+        match (answer, &mut job.work) {
+            (DataMessage::Refused { refusal, .. }, _) => job.refusal = Some(refusal),
+            (answer, LayerWork::Read(_, walk)) => walk.take(answer, self.lanes, &mut self.masks),
+            (answer, _) => job.fetched.take(answer),
+        }
+        job.unanswered -= 1;
+        if job.unanswered == 0 {
+            self.run(number, context);
+        }
+    }
+
+    /// Sends a job's next requests, or ends it.
+    pub(super) fn run(&mut self, number: u32, context: &mut LayerContext<'_>) {
+        let Some(job) = self.jobs.get_mut(&number) else { unreachable!("job {number} has ended") };
+        let (id, stamp, lanes) =
+            (RequestId(u64::from(self.number) << 32 | u64::from(number)), job.stamp, self.lanes);
+        if job.refusal.is_none() && job.writes.is_none() {
+            let plan = match (&mut job.work, &self.table) {
+                (LayerWork::Read(version, walk), Some(table)) if *version == self.version => {
+                    walk.next(lanes, table, &self.masks).map_or(Ok(WriteStages::new()), Err)
+                }
+                (LayerWork::Read(..), _) => Ok(WriteStages::new()),
+                (LayerWork::Write(data) | LayerWork::Store(_, data), _) => {
+                    Ok([[data.clone()].into()].into())
+                }
+                (LayerWork::Trim(lane, data), _) => plan_trim(lanes, *lane, data, &job.fetched),
+                (LayerWork::Load, _) => {
+                    job.fetched.content(lanes.table()).map(|_| WriteStages::new())
+                }
+                (LayerWork::Merge(step), _) => step.plan(lanes, job.range, &job.fetched),
+            };
+            match plan {
+                Ok(stages) => {
+                    let masks = stages
+                        .iter()
+                        .flatten()
+                        .filter(|write| write.range.first > lanes.table().first);
+                    masks.for_each(|write| self.masks.begin_change(write.range));
+                    job.writes = Some(stages);
+                }
+                Err(fetch) => {
+                    job.unanswered = 1;
+                    return context.out.requests.push(match fetch {
+                        LayerFetch::Content(range) => DataMessage::Read { id, stamp, range },
+                        LayerFetch::Status(range) => DataMessage::BlockStatus { id, stamp, range },
+                    });
+                }
+            }
+        }
+        if job.refusal.is_none() {
+            job.send_next_writes(id, &mut context.out.requests);
+        }
+        if !job.is_running()
+            && let Some(job) = self.jobs.remove(&number)
+        {
+            if self.lock.take_if(|(holder, _)| *holder == number).is_some() {
+                self.masks.end_changes();
+            }
+            self.finish(job, context);
+        }
+    }
+
+    fn finish(&mut self, job: LayerJob, context: &mut LayerContext<'_>) {
+        match (job.work, job.client, job.refusal) {
+            (_, Some(io), Some(refusal)) => context.out.refuse(&io, refusal),
+            (LayerWork::Read(version, _), Some(io), None) if version != self.version => {
+                self.on_request(io, context)
+            }
+            (LayerWork::Read(_, walk), Some(io), None) => {
+                context.out.replies.push((io.connection, walk.answer(io.id, job.range)));
+            }
+            (_, Some(io), None) => {
+                context.out.replies.push((io.connection, DataMessage::WriteDone { id: io.id }))
+            }
+            (LayerWork::Merge(step), _, refusal) => {
+                self.on_merge_step(job.range, &step, refusal.is_none(), context.now)
+            }
+            (LayerWork::Load, _, None) => {
+                let Ok(block) = job.fetched.content(self.lanes.table()) else {
+                    unreachable!("the table was read")
+                };
+                self.is_stored = !block.data.is_empty();
+                self.set_table(LayerTable::read(&block.data, has_base(context.config.blocks)));
+                if self.table.is_none() {
+                    self.on_table_refused(&Refusal::Unreadable(block.range), context);
+                }
+            }
+            (LayerWork::Store(table, _), _, None) => {
+                self.is_stored = true;
+                self.set_table(Some(table));
+            }
+            (LayerWork::Load | LayerWork::Store(..), _, Some(refusal)) => {
+                self.on_table_refused(&refusal, context)
+            }
+            (LayerWork::Read(..) | LayerWork::Write(_) | LayerWork::Trim(..), None, _) => {}
+        }
+    }
+
+    /// Clients and the leader try again by themselves.
+    fn on_table_refused(&mut self, refusal: &Refusal, context: &mut LayerContext<'_>) {
+        if *refusal != FULL {
+            // A write that is refused for its generation may still be committed.
+            self.set_table(None);
+        } else if !self.is_stored && self.table.is_some() {
+            self.report(LayerOutcome::NoSpace, context);
+        }
+        (self.order, self.may_merge) = (None, false);
+        let is_theirs = matches!(refusal, Refusal::NotReady(_) | Refusal::Unreadable(_));
+        for io in self.take_waiting(|_| true) {
+            context.out.refuse(&io, if is_theirs { refusal.clone() } else { TRY_AGAIN });
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The leader's rounds for local snapshots and reverts.
+
+use super::*;
+use ashlar_controlplane_core::plan::layers::{LayerAttempt, LayerRounds};
+use ashlar_controlplane_core::state::layers::{LayerChange, LayerRefusal};
+use ashlar_types::message::layers::{LayerOutcome, LayerReport, LayerStep};
+
+struct LayeredZone {
+    zone: Zone,
+    rounds: LayerRounds<()>,
+}
+
+impl LayeredZone {
+    fn new() -> Self {
+        let mut zone = Zone::new();
+        balance::fill(&mut zone, 2, 64 * MIB, None);
+        Self { zone, rounds: LayerRounds::new(1) }
+    }
+
+    fn begin(&mut self, number: u64, revert_to: Option<u64>) {
+        let (volumes, change) = (
+            vec![volume_id(1)],
+            LayerChange { number, revert_to, total_bytes: 128 * MIB, ..Default::default() },
+        );
+        self.zone
+            .apply(ZoneAction::ChangeLayers {
+                token: None,
+                volumes: volumes.clone(),
+                change: change.clone(),
+            })
+            .answer
+            .unwrap();
+        self.rounds.begin(
+            self.zone.now,
+            &self.zone.state,
+            (),
+            LayerAttempt { token: None, volumes, change },
+        );
+    }
+
+    /// The first chunks answer the orders that are due. Returns what those ask.
+    fn answer(&mut self, chunks: u32, outcome: LayerOutcome, lacks: &[u64]) -> Option<LayerStep> {
+        let mut step = None;
+        for (node, orders) in self.rounds.orders(self.zone.now, &self.zone.state) {
+            for order in orders {
+                for index in order.chunks.iter().filter(|index| index.0 < chunks) {
+                    let report = LayerReport {
+                        chunk: self.zone.config(index.0).chunk,
+                        round: order.round,
+                        outcome,
+                        lacks: lacks.into(),
+                    };
+                    self.rounds.on_report(&self.zone.state, node, &report);
+                }
+                step = Some(order.step);
+            }
+        }
+        step
+    }
+
+    fn round(
+        &mut self,
+        chunks: u32,
+        outcome: LayerOutcome,
+        lacks: &[u64],
+    ) -> Option<Result<LayerAttempt, LayerRefusal>> {
+        self.answer(chunks, outcome, lacks);
+        Some(self.rounds.continue_attempts(self.zone.now, &self.zone.state).pop()?.1)
+    }
+
+    fn attempt(&mut self, number: u64, revert_to: Option<u64>) -> ZoneAction {
+        self.begin(number, revert_to);
+        (0..3).find_map(|_| self.round(2, LayerOutcome::Done, &[])).unwrap().unwrap().commit()
+    }
+
+    fn keep_up(&mut self, applied: u64, may_drop: bool) -> Vec<ZoneAction> {
+        self.rounds.on_changed();
+        self.rounds.keep_up(self.zone.now, (&self.zone.state, applied), may_drop)
+    }
+}
+
+#[test]
+fn a_snapshot_needs_one_unbroken_pause_of_all_chunks() {
+    let mut it = LayeredZone::new();
+    it.begin(5, None);
+    assert!(it.round(2, LayerOutcome::Done, &[]).is_none());
+    assert!(it.round(1, LayerOutcome::Done, &[]).is_none());
+    it.zone.run(600);
+    assert_eq!(it.answer(2, LayerOutcome::Done, &[]), None, "neither a second pause nor a freeze");
+    it.zone.run(600);
+    assert!(matches!(it.round(2, LayerOutcome::Done, &[]), Some(Err(LayerRefusal::Busy(_)))));
+    it.begin(6, None);
+    (0..2).for_each(|_| assert!(it.round(2, LayerOutcome::Done, &[]).is_none()));
+    assert!(matches!(it.round(2, LayerOutcome::Broken, &[]), Some(Err(LayerRefusal::Busy(_)))));
+}
+
+#[test]
+fn no_name_is_dropped_that_may_yet_be_recorded_or_have_an_unknown_clone() {
+    let mut it = LayeredZone::new();
+    let commit = it.attempt(5, None);
+    it.rounds.on_proposed(&[volume_id(1)], 9);
+    it.keep_up(8, true);
+    assert_eq!(it.answer(2, LayerOutcome::Done, &[]), None);
+    it.zone.apply(commit).answer.unwrap();
+    for (may_drop, upto) in [(false, 0), (true, 5)] {
+        it.keep_up(9, may_drop);
+        assert_eq!(
+            it.answer(2, LayerOutcome::Done, &[]),
+            Some(LayerStep::Keep { names: vec![5], upto })
+        );
+    }
+}
+
+#[test]
+fn a_revert_needs_the_snapshot_in_all_chunks_and_keeps_clients_out_until_all_have_followed() {
+    let mut it = LayeredZone::new();
+    let commit = it.attempt(5, None);
+    it.zone.apply(commit).answer.unwrap();
+    it.begin(6, Some(5));
+    assert!(matches!(it.round(2, LayerOutcome::Done, &[5]), Some(Err(LayerRefusal::State(_)))));
+    let commit = it.attempt(7, Some(5));
+    it.zone.apply(commit).answer.unwrap();
+    // Another leader finishes it.
+    it.rounds = LayerRounds::new(2);
+    it.keep_up(0, true);
+    for chunks in [1, 2] {
+        it.zone.run(300);
+        it.answer(chunks, LayerOutcome::Done, &[]);
+        it.keep_up(0, true).into_iter().for_each(|action| drop(it.zone.apply(action)));
+        let attach = ZoneAction::Attach {
+            token: None,
+            volume: volume_id(1),
+            client_name: "c".into(),
+            force: true,
+        };
+        assert_eq!(it.zone.apply(attach).answer.is_ok(), chunks == 2);
+    }
+}

@@ -1,0 +1,195 @@
+//! Where the layers of local snapshots and linked clones lie in a chunk (docs/internals/layers.md).
+//!
+//! A layered chunk is many lanes wide, each of the size that clients see. To replication and to the store, all of it is
+//! ordinary blocks.
+//!
+//! | lanes | content |
+//! |---|---|
+//! | 0 to 55 | one layer each. Lane 0 has what the chunk held before it was widened |
+//! | from 56 | the table, the block that a revert writes, then the masks of each lane: a bit for each trimmed block |
+
+mod table;
+
+pub use table::{BASE_NAME, LayerMerge, LayerTable};
+
+use crate::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, SessionId, VolumeId};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// Most layers of a chunk.
+pub const LAYERS_MAX: u8 = 56;
+/// The blocks that one block of a mask covers.
+pub const MASKED_BLOCKS: u32 = 8 * 4096;
+/// The largest chunk whose lanes have 32-bit block numbers.
+pub const LAYERED_CHUNK_BYTES_MAX: u64 = 256 << 30;
+/// The lanes of a layered chunk. An odd number, so that the width alone tells the size of a lane.
+pub const LAYERED_WIDTH: u32 = 63;
+/// The same while its holes stand for its base. Smaller, so that flattening is a growth too.
+pub const LINKED_WIDTH: u32 = 61;
+/// In the session of a reader's request: the other bits name the snapshot to read.
+const SNAPSHOT_SESSION: u64 = 1 << 63;
+
+/// The blocks that clients see of a chunk of this width.
+#[must_use]
+pub const fn visible_blocks(width: u32) -> u32 {
+    width & width.wrapping_neg()
+}
+
+/// Whether the holes of a chunk of this width stand for the content of its base.
+#[must_use]
+pub const fn has_base(width: u32) -> bool {
+    width.unbounded_shr(width.trailing_zeros()) == LINKED_WIDTH
+}
+
+/// The width that clients are told. Only a base concerns them, so earlier releases can use all other volumes.
+#[must_use]
+pub const fn width_for_clients(width: u32) -> u32 {
+    if has_base(width) { width } else { visible_blocks(width) }
+}
+
+/// The session by which a reader asks for a snapshot.
+#[must_use]
+pub const fn session_of_snapshot(name: u64) -> SessionId {
+    SessionId(name | SNAPSHOT_SESSION)
+}
+
+/// The snapshot that a reader's session asks for.
+#[must_use]
+pub const fn snapshot_of_session(session: SessionId) -> Option<u64> {
+    session.0.checked_sub(SNAPSHOT_SESSION)
+}
+
+/// How the label of a local snapshot begins, before its number in hexadecimal.
+pub const LOCAL_LABEL: &str = "local-";
+
+/// The id of a local snapshot.
+#[must_use]
+pub fn local_snapshot_id(volume: VolumeId, number: u64) -> String {
+    format!("{volume}@{LOCAL_LABEL}{number:x}")
+}
+
+/// The reverse.
+#[must_use]
+pub fn parse_local_snapshot_id(id: &str) -> Option<(VolumeId, u64)> {
+    let (volume, label) = id.split_once('@')?;
+    Some((volume.parse().ok()?, u64::from_str_radix(label.strip_prefix(LOCAL_LABEL)?, 16).ok()?))
+}
+
+/// The addresses within a layered chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lanes {
+    /// The blocks of one lane.
+    pub visible: u32,
+}
+
+impl Lanes {
+    /// `None` if a chunk of this width has no layers.
+    #[must_use]
+    #[inline]
+    pub fn of(width: u32) -> Option<Self> {
+        let (visible, lanes) = (visible_blocks(width), width.unbounded_shr(width.trailing_zeros()));
+        // Smaller lanes would not hold the masks.
+        (matches!(lanes, LAYERED_WIDTH | LINKED_WIDTH) && visible >= 16).then_some(Self { visible })
+    }
+
+    /// All that clients see.
+    #[must_use]
+    pub const fn whole(self) -> BlockRange {
+        BlockRange::new(0, self.visible)
+    }
+
+    /// Where a layer keeps visible blocks.
+    #[must_use]
+    pub const fn in_lane(self, lane: u8, range: BlockRange) -> BlockRange {
+        BlockRange::new(lane as u32 * self.visible + range.first, range.count)
+    }
+
+    /// The reverse.
+    #[must_use]
+    pub const fn seen(self, range: BlockRange) -> BlockRange {
+        BlockRange::new(range.first % self.visible, range.count)
+    }
+
+    /// The block of the table.
+    #[must_use]
+    pub const fn table(self) -> BlockRange {
+        self.in_lane(LAYERS_MAX, BlockRange::new(0, 1))
+    }
+
+    /// The table and all masks.
+    #[must_use]
+    pub const fn metadata(self) -> BlockRange {
+        let first = self.table().first;
+        BlockRange::new(first, self.mask(LAYERS_MAX, 0).first - first)
+    }
+
+    /// The block of a layer's mask that covers a visible block.
+    #[must_use]
+    pub const fn mask(self, lane: u8, block: u32) -> BlockRange {
+        let before = lane as u32 * self.visible.div_ceil(MASKED_BLOCKS) + block / MASKED_BLOCKS;
+        BlockRange::new(self.table().first + 2 + before, 1)
+    }
+
+    /// The blocks that can have content under a table, in order; without one, all.
+    pub fn used(self, table: Option<&LayerTable>) -> impl Iterator<Item = BlockRange> {
+        let lanes = (0..LAYERS_MAX).filter(move |lane| table.is_none_or(|it| it.uses(*lane)));
+        lanes.map(move |lane| self.in_lane(lane, self.whole())).chain([self.metadata()])
+    }
+}
+
+/// The visible blocks whose content a write may change, in a chunk of this width, also once that is widened.
+#[must_use]
+pub fn changed_by(width: u32, write: BlockRange) -> BlockRange {
+    let lanes = Lanes { visible: visible_blocks(width) };
+    if write.end() <= lanes.visible {
+        return write;
+    }
+    if write.end() <= lanes.table().first && lanes.seen(write).end() <= lanes.visible {
+        return lanes.seen(write);
+    }
+    match write.first.checked_sub(lanes.mask(0, 0).first) {
+        None if write == lanes.table() => BlockRange::new(0, 0),
+        Some(nth) if write.count == 1 => {
+            let first = nth % lanes.visible.div_ceil(MASKED_BLOCKS) * MASKED_BLOCKS;
+            BlockRange::new(first, MASKED_BLOCKS.min(lanes.visible))
+        }
+        _ => lanes.whole(),
+    }
+}
+
+/// A range in parts that one block of a mask covers each.
+pub fn by_mask_block(range: BlockRange) -> impl Iterator<Item = BlockRange> {
+    let all = range.first / MASKED_BLOCKS..range.end().div_ceil(MASKED_BLOCKS);
+    all.filter_map(move |nth| {
+        range.intersection(BlockRange::new(nth * MASKED_BLOCKS, MASKED_BLOCKS))
+    })
+}
+
+/// The trimmed runs within such a part. A hole of the mask is empty.
+#[must_use]
+pub fn masked_runs(mask: &[u8], part: BlockRange) -> Vec<BlockRange> {
+    let is_set = |block: &u32| {
+        mask.get((block % MASKED_BLOCKS / 8) as usize)
+            .is_some_and(|byte| byte >> (block % 8) & 1 == 1)
+    };
+    let blocks = part.blocks().take_while(|_| !mask.is_empty()).filter(is_set);
+    crate::ranges::union(blocks.map(|block| BlockRange::new(block, 1)).collect())
+}
+
+/// The content of a range from parts of it that do not overlap. The rest is holes.
+#[must_use]
+pub fn assemble(range: BlockRange, mut parts: Vec<BlockData>) -> BlockData {
+    if parts.iter().all(|part| part.range == range) {
+        return parts.pop().unwrap_or(BlockData::holes(range));
+    }
+    parts.sort_unstable_by_key(|part| part.range);
+    let (mut sums, mut data) = (Vec::new(), Vec::with_capacity(range.count as usize * BLOCK_SIZE));
+    for part in parts {
+        sums.resize((part.range.first - range.first) as usize, None);
+        sums.extend(part.iter().map(|(_, block)| block.map(|(sum, _)| sum)));
+        data.extend_from_slice(&part.data);
+    }
+    sums.resize(range.count as usize, None);
+    BlockData { range, sums: BlockChecksums::Mixed(sums), data: data.into() }
+}
