@@ -232,6 +232,22 @@ fn of_capacity(out: &mut Exposition, capacity: &v1::CapacitySummary) {
         &[],
         ledger.throughput_units,
     );
+    if let Some(overcommit) = &capacity.overcommit {
+        out.gauge(
+            "zone_promised_bytes",
+            "With overcommit, what replicas may come to hold.",
+            &[],
+            overcommit.promised_bytes,
+        );
+    }
+    if let Some(spare) = capacity.survival.as_ref().and_then(|it| it.spare_bytes) {
+        out.gauge(
+            "zone_survival_spare_bytes",
+            "What can be written while the required loss is survived.",
+            &[],
+            spare,
+        );
+    }
     for one in &capacity.classes {
         for (part, bytes) in crate::health::capacity::parts(&one.ledger.unwrap_or_default()) {
             out.gauge(

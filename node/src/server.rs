@@ -497,6 +497,10 @@ impl Storage for Store {
         Self::space(self)
     }
 
+    fn take_sizes(&mut self, anew: bool, most: usize) -> crate::store::ChunkSizes {
+        Self::take_sizes(self, anew, most)
+    }
+
     fn release_space(&mut self) {
         Self::release_space(self);
     }

@@ -34,6 +34,9 @@ const USE_RESERVE_AFTER_TICKS: u32 = 6;
 /// happened already.
 const RECLAIM_INTERVAL_TICKS: u32 = 10;
 
+/// Scattered writes take fewer slots between two ticks. With less left, they could use up the room for resyncs unnoticed.
+const SLOTS_PER_TICK_MAX: u32 = 8_192;
+
 /// A store, with the records and reads that wait for it.
 #[derive(Debug)]
 pub(crate) struct StoreQueue<S> {
@@ -43,6 +46,7 @@ pub(crate) struct StoreQueue<S> {
     pub(crate) store: S,
     /// Space as last reported to the core.
     space: Option<StoreUsage>,
+    pub(crate) has_write_limit: bool,
     ticks: u32,
     /// Number of scrub cycles at the end of which the store last verified its metadata.
     scrubbed: u64,
@@ -128,6 +132,7 @@ impl<S: Storage> StoreQueue<S> {
             id,
             store,
             space: None,
+            has_write_limit: false,
             ticks: 0,
             scrubbed: 0,
             records: Vec::new(),
@@ -146,6 +151,7 @@ impl<S: Storage> StoreQueue<S> {
         }
         if self.full.records.is_empty() {
             match self.store.append(&mut self.records) {
+                Ok(()) if self.is_near_write_limit() => return self.report_space(inputs),
                 Ok(()) => return,
                 Err(full) => self.note_full(full, inputs),
             }
@@ -160,6 +166,13 @@ impl<S: Storage> StoreQueue<S> {
             self.full.records.push_back((seq, record));
         }
         self.retry_full(inputs);
+    }
+
+    fn is_near_write_limit(&self) -> bool {
+        let is_near = |space: StoreUsage| {
+            space.total_slots.saturating_sub(space.used_slots) < SLOTS_PER_TICK_MAX
+        };
+        self.has_write_limit && self.space.is_some_and(is_near)
     }
 
     fn note_full(&mut self, full: NoSpace, inputs: &mut Vec<NodeInput>) {

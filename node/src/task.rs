@@ -102,6 +102,11 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// Space for data, minus what is reserved for content in memory.
     fn space(&self) -> StoreUsage;
 
+    /// What the chunks take that have changed since the last call; `anew`, all.
+    fn take_sizes(&mut self, _anew: bool, _most: usize) -> crate::store::ChunkSizes {
+        Default::default()
+    }
+
     /// Reclaims the space of erased and trimmed data, if there is any.
     fn release_space(&mut self);
 
@@ -399,18 +404,22 @@ impl<S: Storage + 'static> NodeLoop<S> {
             Some(MemoryStep::Release) => ashlar_env::memory::release_free_pages(),
             None => {}
         }
+        let write_limit = self.zone.config.borrow().write_limit();
         let slots_to_keep = self.core.slots_to_keep();
         for queue in &mut self.stores {
             queue.store.reserve_for_writes(slots_to_keep);
             if self.zone.level().allows(Feature::ChecksumTable) {
                 queue.store.allow_table();
             }
+            queue.has_write_limit = write_limit.is_some();
             queue.report_space(&mut self.inputs);
             queue.verify_after_scrub(&self.core);
             for (chunk, range) in queue.store.take_damaged() {
                 self.inputs.push(NodeInput::Damaged { store: queue.id, chunk, range });
             }
         }
+        self.control.prepare_sizes(&mut self.stores);
+        self.inputs.push(NodeInput::WriteLimit(write_limit));
         self.inputs.extend([NodeInput::Level(self.zone.level()), NodeInput::Tick]);
         self.beats.flush();
         self.stores.iter_mut().for_each(|queue| queue.on_tick(&mut self.inputs));

@@ -23,6 +23,10 @@ impl ZoneConfig {
         hint::load(folder, NAME).unwrap_or_default()
     }
 
+    pub(crate) fn write_limit(&self) -> Option<u64> {
+        ashlar_types::overcommit::write_limit(|key| self.values.get(key)?.parse().ok())
+    }
+
     /// Applies and saves each change.
     pub(crate) async fn follow(
         mut news: watch::Receiver<Self>,

@@ -48,6 +48,7 @@ mod network_table;
 mod networks;
 mod operations;
 mod outages;
+mod overcommit;
 mod pauses;
 mod poison;
 mod readers;

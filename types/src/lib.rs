@@ -21,6 +21,8 @@ pub mod layers;
 pub mod level;
 pub mod limit;
 pub mod message;
+#[doc(hidden)]
+pub mod overcommit;
 pub mod pace;
 #[doc(hidden)]
 pub mod project;

@@ -24,6 +24,7 @@ mod hosts;
 mod keys;
 mod least_power;
 mod old_records;
+mod overcommit;
 mod protocol;
 mod recovery;
 mod region;
@@ -64,6 +65,7 @@ fn rows() -> Vec<&'static Mutant> {
         copies::MUTANTS,
         regional::MUTANTS,
         hosts::MUTANTS,
+        overcommit::MUTANTS,
         standby::MUTANTS,
         restore::MUTANTS,
         restored_stores::MUTANTS,

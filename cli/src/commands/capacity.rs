@@ -4,6 +4,7 @@ mod estimate;
 mod ledger;
 pub(crate) mod limits;
 pub(crate) mod network;
+mod overcommit;
 pub(crate) mod quota;
 mod reservations;
 mod whatif;
@@ -37,6 +38,10 @@ pub(crate) enum CapacityCommand {
     Whatif(whatif::WhatIfArgs),
     /// Name the loss that a zone must survive. `ashlar health` warns when it would not.
     Require(whatif::RequireArgs),
+    /// Let volumes promise more space than the stores have.
+    ///
+    /// Rebuilds, headroom and `whatif` then count written bytes. Writes that need new space wait once a store is 95 % full.
+    Overcommit(overcommit::OvercommitArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -103,6 +108,9 @@ pub(crate) fn run(
             .show(&estimate::UsageList::of(of.zones.capacity(&control()?, Some(&of.project))?)),
         CapacityCommand::Estimate(arguments) => output.show(&estimate::run(arguments, global)?),
         CapacityCommand::Whatif(arguments) => whatif::run(arguments, global, output),
+        CapacityCommand::Overcommit(arguments) => {
+            output.show(&overcommit::set(&control()?, arguments)?)
+        }
         CapacityCommand::Require(arguments) => {
             output.show(&whatif::require(&control()?, arguments)?)
         }

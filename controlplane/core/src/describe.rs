@@ -119,7 +119,7 @@ pub fn health(
     let short: Vec<NodeId> = config
         .in_sync
         .iter()
-        .filter(|r| seen.node(r.node).is_some_and(|node| node.is_short_of_space(r.store)))
+        .filter(|r| seen.store(r.node, r.store).is_some_and(|it| state.stops_first_writes(it)))
         .map(|replica| replica.node)
         .collect();
     let opening = seen
@@ -297,7 +297,7 @@ fn stuck_chunks_in(
                 state.is_gone(node, store)
             }
         };
-        let is_full = seen.node(node).is_some_and(|view| view.is_short_of_space(store));
+        let is_full = seen.store(node, store).is_some_and(|it| state.stops_first_writes(it));
         if is_away || is_full {
             add(&held.leads);
         }

@@ -42,6 +42,7 @@ pub(crate) mod reports;
 pub(crate) mod starvation;
 pub(crate) mod unknown;
 pub mod votes;
+pub mod written;
 
 use crate::liveness::observe::{HEARTBEAT_TIMEOUT, Observations, is_down};
 use crate::liveness::votes::{Ballot, Votes};

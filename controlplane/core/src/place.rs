@@ -10,7 +10,7 @@
 //! - free space, counted in chunks of the size being placed. On a tie, the node that shares least with the chunk's
 //!   other nodes, which spreads a node's replicas over all its peers.
 //!
-//! Space is accounted by bytes promised, not bytes written: volumes are thin, and a broken promise would surface as a
+//! Without overcommit (`place/sizes.rs`), space is accounted by bytes promised: a broken promise would surface as a
 //! full disk under a client's file system. Promised bytes cover every replica that a configuration names, including
 //! learners and stale ones, and placements that this leader has in flight in Raft. A replica in a configuration is thus
 //! its own reservation. New volumes cannot use the headroom (`place/headroom.rs`).
@@ -20,15 +20,14 @@ pub(crate) mod targets;
 
 use crate::liveness::Verdicts;
 use crate::liveness::observe::Observations;
-use crate::state::command::{Placement, StoreLocation};
+use crate::state::ZoneState;
+use crate::state::command::StoreLocation;
 use crate::state::sharing::{ChunkNodes, PEERS_PER_NODE_MAX, Sharing, SharingStrictness};
-use crate::state::{VolumeRecord, ZoneState};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
-use ashlar_types::{ByteSize, ChunkIndex, Geometry, NodeId, StoreId};
+use ashlar_types::{ByteSize, ChunkIndex, NodeId, StoreId};
 use core::cell::OnceCell;
 use core::cmp::Reverse;
 use thiserror::Error;
@@ -38,10 +37,14 @@ pub mod headroom;
 pub mod ledger;
 mod reclaim;
 mod reserve;
+pub mod sizes;
+mod volumes;
 pub mod whatif;
 
-use crate::state::pending::last_chunk_growth;
-pub use crate::state::pending::{PendingPlacements, placing};
+pub use crate::state::pending::{PendingPlacements, placing, placing_by};
+use sizes::ReplicaSizes;
+use volumes::Relaxations;
+pub use volumes::{place_growth, place_volume};
 
 /// Nodes tried for one replica of a chunk before backtracking: if the first few do not fit, the next rarely do.
 const TRIES_MAX: usize = 4;
@@ -93,7 +96,7 @@ pub struct WantedReplica {
 }
 
 /// A store that can take replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct StoreSpace {
     store: StoreId,
     capacity: u64,
@@ -102,6 +105,8 @@ struct StoreSpace {
     headroom: u64,
     /// Bytes that will be freed soon (`reclaim.rs`).
     returning: u64,
+    /// With overcommit, the free bytes above the fill limit, which are not in `free` (`sizes.rs`).
+    margin: u64,
 }
 
 impl StoreSpace {
@@ -140,6 +145,7 @@ impl NodeSpace {
     fn claim(&mut self, store: StoreId, bytes: u64) {
         self.replicas += 1;
         for room in self.stores.iter_mut().filter(|room| room.store == store) {
+            room.margin = room.margin.saturating_sub(bytes.saturating_sub(room.free));
             room.free = room.free.saturating_sub(bytes);
         }
         self.update_best_store();
@@ -178,6 +184,7 @@ fn by_host<'a>(
 #[derive(Clone, Debug)]
 pub struct ZoneSpace<'a> {
     state: &'a ZoneState,
+    pub(crate) sizes: ReplicaSizes<'a>,
     /// All nodes of the zone, in order; those that are not usable without stores.
     targets: Vec<NodeSpace>,
     unusable: Vec<RejectedNode>,
@@ -196,6 +203,7 @@ impl<'a> ZoneSpace<'a> {
     #[must_use]
     pub fn of(state: &'a ZoneState, seen: &'a Observations, verdicts: &Verdicts) -> Self {
         let (mut targets, mut unusable) = (Vec::new(), Vec::new());
+        let sizes = ReplicaSizes::of(state, seen);
         let (mut racks, mut hosts, mut classes) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (number, record) in state.nodes().enumerate() {
@@ -224,7 +232,10 @@ impl<'a> ZoneSpace<'a> {
             };
             match unusable_reason(node, state, seen, verdicts) {
                 Some(why) => unusable.push(RejectedNode { node, why }),
-                None => target.stores = free_space_by_store(node, state, seen),
+                None => {
+                    target.stores =
+                        record.stores.iter().map(|store| sizes.space_of(node, *store)).collect()
+                }
             }
             target.update_best_store();
             targets.push(target);
@@ -234,6 +245,7 @@ impl<'a> ZoneSpace<'a> {
         let are_racks_zones = state.is_regional();
         let mut space = Self {
             state,
+            sizes,
             targets,
             unusable,
             peers_max,
@@ -243,7 +255,8 @@ impl<'a> ZoneSpace<'a> {
             lacking: OnceCell::new(),
         };
         for one in seen.placing() {
-            one.places.iter().for_each(|place| space.claim(*place, one.bytes));
+            let bytes = if sizes.is_thin && one.holders.is_empty() { 0 } else { one.bytes };
+            one.places.iter().for_each(|place| space.claim(*place, bytes));
         }
         space
     }
@@ -633,180 +646,4 @@ fn unusable_reason(
         "" => Some("no heartbeat received yet".into()),
         cause => Some(cause.into()),
     }
-}
-
-/// Free bytes on each store of a node. A store not reported yet has none.
-fn free_space_by_store(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<StoreSpace> {
-    let stores = state.node(node).map(|record| record.stores.as_slice()).unwrap_or_default();
-    let free = |store: &StoreId| {
-        let told = seen.node(node).and_then(|view| view.store(*store));
-        let (capacity, used) = told.map_or((0, 0), |s| (s.capacity_bytes, s.used_bytes));
-        let promised = state.allocated_on(node, *store);
-        let free = capacity.saturating_sub(promised.max(used));
-        let gives_back = state.is_erasing_on(node, *store) || seen.is_freeing_space(node);
-        let returning = if gives_back { used.min(capacity).saturating_sub(promised) } else { 0 };
-        StoreSpace { store: *store, capacity, free, headroom: 0, returning }
-    };
-    stores.iter().map(free).collect()
-}
-
-/// How far the placement rules had to be relaxed for a volume.
-#[derive(Debug)]
-struct Relaxations {
-    bytes: u64,
-    copies: usize,
-    /// The rule in use, of [`RULES`].
-    rule: usize,
-    /// Nodes that cannot be a chunk's first choice under that rule. Further placements do not change this.
-    ineligible_first: Vec<bool>,
-}
-
-impl Relaxations {
-    fn of(space: &ZoneSpace<'_>, bytes: u64, copies: usize) -> Self {
-        // With fewer racks than replicas they cannot be kept apart, which need not be tried node by node.
-        let mut racks: Vec<usize> = space
-            .targets
-            .iter()
-            .filter(|target| target.fits(bytes))
-            .map(|target| target.rack)
-            .collect();
-        racks.sort_unstable();
-        racks.dedup();
-        let rule = if racks.len() < copies { SharingStrictness::ALL.len() } else { 0 };
-        Self { bytes, copies, rule, ineligible_first: vec![false; space.targets.len()] }
-    }
-
-    fn chunk(&mut self, space: &ZoneSpace<'_>, sharing: &mut Sharing) -> Option<ChunkChoice> {
-        while let Some(rule) = RULES.get(self.rule) {
-            let ineligible_first = &mut self.ineligible_first;
-            let start = ChunkChoice::default();
-            while let Some(first) = {
-                let skip = |at: usize| ineligible_first.get(at).copied().unwrap_or(true);
-                space.next(sharing, &start, *rule, self.bytes, &skip)
-            } {
-                let mut chosen = ChunkChoice::default();
-                space.widen(&mut chosen, first, sharing);
-                let size = (self.bytes, self.copies);
-                if space.complete(&mut chosen, *rule, size, sharing) {
-                    return Some(chosen);
-                }
-                // Its group is too small, or it has none: the bound is kept if it joins a larger one.
-                if rule.1 == SharingStrictness::Group
-                    && space.complete(
-                        &mut chosen,
-                        (rule.0, SharingStrictness::Largest),
-                        size,
-                        sharing,
-                    )
-                {
-                    return Some(chosen);
-                }
-                if let Some(ineligible_first) = ineligible_first.get_mut(first) {
-                    *ineligible_first = true;
-                }
-            }
-            self.rule += 1;
-            self.ineligible_first.fill(false);
-        }
-        None
-    }
-}
-
-/// Places for every chunk of a new volume, primary first: the one of the chosen whose node is primary
-/// of the fewest chunks.
-///
-/// # Errors
-/// If a chunk finds too few nodes, with the reason for each candidate.
-pub fn place_volume(
-    geometry: Geometry,
-    copies: usize,
-    space: ZoneSpace<'_>,
-) -> Result<Placement, NoPlacement> {
-    headroom::place(space, |space| place_chunks(0, geometry, copies, space))
-}
-
-/// The same for the new chunks of a growing volume. The holders of its last chunk must have space for that chunk's
-/// growth.
-///
-/// # Errors
-/// If a chunk finds too few nodes, or a holder of the last one lacks space.
-pub fn place_growth(
-    volume: &VolumeRecord,
-    to: Geometry,
-    space: ZoneSpace<'_>,
-) -> Result<Placement, NoPlacement> {
-    headroom::place(space, |space| place_added_chunks(volume, to, space))
-}
-
-fn place_added_chunks(
-    volume: &VolumeRecord,
-    to: Geometry,
-    mut space: ZoneSpace<'_>,
-) -> Result<Placement, NoPlacement> {
-    let (places, bytes) = last_chunk_growth(volume, to, space.state);
-    // An absent holder does not block growth: it keeps its promised space, and is replaced if it stays away.
-    let short: Vec<RejectedNode> =
-        places.iter().filter_map(|place| space.short_of(*place, bytes)).collect();
-    let had = volume.geometry.chunk_count();
-    if !short.is_empty() {
-        return Err(NoPlacement {
-            chunk: ChunkIndex(had.saturating_sub(1)),
-            chunks: to.chunk_count(),
-            found: places.len().saturating_sub(short.len()),
-            wanted: places.len(),
-            candidates: short,
-            headroom_bytes: 0,
-            reclaiming_nodes: Vec::new(),
-        });
-    }
-    places.iter().filter(|_| bytes > 0).for_each(|place| space.claim(*place, bytes));
-    let class = space.state.class_of(volume.id);
-    place_chunks(had, to, usize::from(volume.copies_wanted), space.of_class(class))
-}
-
-fn place_chunks(
-    first: u32,
-    geometry: Geometry,
-    copies: usize,
-    mut space: ZoneSpace<'_>,
-) -> Result<Placement, NoPlacement> {
-    let state = space.state;
-    let mut primaries: BTreeMap<NodeId, u32> =
-        state.nodes().map(|record| (record.node, state.primaries_on(record.node))).collect();
-    let mut sharing = space.sharing();
-    let mut run = Relaxations::of(&space, 0, copies);
-    let mut placement = Vec::new();
-    for index in (first..geometry.chunk_count()).map(ChunkIndex) {
-        let bytes = ZoneState::chunk_bytes(geometry, index);
-        if bytes != run.bytes {
-            run = Relaxations::of(&space, bytes, copies);
-        }
-        let fitting = space.targets.iter().filter(|target| target.fits(bytes));
-        let mut domains = alloc::collections::BTreeSet::new();
-        let is_new = |one: &&NodeSpace| {
-            domains.insert(if space.are_racks_zones { one.rack } else { one.host })
-        };
-        let found = fitting.filter(is_new).take(copies).count();
-        let chosen = if found == copies { run.chunk(&space, &mut sharing) } else { None };
-        let Some(ChunkChoice { mut places, chunk_nodes, .. }) = chosen else {
-            return Err(NoPlacement {
-                chunk: index,
-                chunks: geometry.chunk_count(),
-                found,
-                wanted: copies,
-                candidates: space.rejected(bytes, &[]).collect(),
-                headroom_bytes: 0,
-                reclaiming_nodes: Vec::new(),
-            });
-        };
-        sharing.place(&chunk_nodes, state);
-        let load = |place: &StoreLocation| primaries.get(&place.node).copied().unwrap_or(0);
-        places.sort_unstable_by_key(|place| (load(place), *place));
-        if let Some(primary) = places.first() {
-            *primaries.entry(primary.node).or_default() += 1;
-        }
-        places.iter().for_each(|place| space.claim(*place, bytes));
-        placement.push(places);
-    }
-    Ok(Placement(placement))
 }

@@ -18,6 +18,7 @@ pub mod maintenance;
 pub mod moves;
 pub mod primary_balance;
 mod regional;
+mod relief;
 pub mod salvage_plan;
 pub(crate) mod space_search;
 pub mod stages;

@@ -79,6 +79,8 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ),
     ("ZONE_RESERVATIONS_END", true, "others can then take its space and throughput"),
     ("ZONE_SURVIVAL", true, "after that loss, volumes would be lost or stay degraded"),
+    ("ZONE_SURVIVAL_ENDS", true, "then a loss may leave volumes degraded, and creates are refused"),
+    ("ZONE_OVERCOMMIT", true, "writes that need new space wait; reads, overwrites and trims go on"),
     ("ZONE_CERTIFICATES", true, "once they expire, their holders can open no connection"),
     ("ZONE_REVOCATIONS", true, "revoked certificates may still work in these zones"),
     ("ZONE_AUTHORITY", false, "whoever has the old authority's key has every right"),

@@ -238,7 +238,7 @@ impl LeaderState {
         ZoneSpace::of(state, &self.seen, verdicts).with_peers_max(peers_per_node_max)
     }
 
-    /// The free space available to new and growing volumes.
+    /// The same without the headroom.
     pub(super) fn space_for_volumes<'a>(
         &'a self,
         state: &'a ZoneState,
@@ -248,7 +248,7 @@ impl LeaderState {
         let space = self.space(state, verdicts, options.peers_per_node_max);
         space
             .without_headroom(options.headroom_percent)
-            .with_moves_in_headroom(FillLevels::of(state, &self.seen).leaving(state))
+            .with_moves_in_headroom(FillLevels::of(state, &self.seen).leaving(state, &self.seen))
             .with_replicas_max(REPLICAS_PER_NODE_MAX)
     }
 
@@ -349,6 +349,7 @@ impl LeaderState {
         let mut configs: BTreeMap<NodeId, Vec<ChunkId>> = BTreeMap::new();
         let mut erase: BTreeMap<NodeId, Vec<(ChunkId, ReplicaId)>> = BTreeMap::new();
         for key in changed {
+            self.seen.written.on_changed(state, key);
             match key {
                 Key::Chunk(chunk) => {
                     for replica in state.config(*chunk).into_iter().flat_map(ChunkConfig::replicas)
@@ -451,6 +452,7 @@ impl Member {
         let found = self.note_lost_member_returned(now);
         let lead = leading(&mut self.lead);
         lead.plan_due = false;
+        lead.seen.note_sizes(now.time, &self.state);
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let hidden = |(node, verdict): (&NodeId, &Verdict)| {
             matches!(verdict, Verdict::Hidden { .. }).then_some(*node)
@@ -711,7 +713,10 @@ impl Member {
             }
         })?;
         let lead = leading(&mut self.lead);
-        lead.seen.on_placement_proposed(index, place::placing(&command.action, &self.state));
+        let sizes = place::sizes::ReplicaSizes::of(&self.state, &lead.seen);
+        let placing =
+            place::placing_by(&command.action, &self.state, |chunk| sizes.of_chunk(chunk));
+        lead.seen.on_placement_proposed(index, placing);
         Ok(index)
     }
 

@@ -324,6 +324,7 @@ impl Member {
             MemberInput::NodeRoom { session, messages } => {
                 self.on_node_queue_capacity(session, messages)
             }
+            MemberInput::NodeSized { session, sizes } => self.on_sizes(session, &sizes),
             MemberInput::NodeSurveyed { session, survey } => self.on_survey(now, session, *survey),
             MemberInput::NodeCrashed { session, notes } => self.on_node_panic(now, session, &notes),
             MemberInput::NodeStarved { session } => self.on_starved(now, session),

@@ -127,6 +127,13 @@ pub enum MemberInput {
         /// What.
         survey: Box<v1::NodeSurvey>,
     },
+    /// What a node's replicas take of its stores.
+    NodeSized {
+        /// The stream.
+        session: SessionKey,
+        /// For each store.
+        sizes: Vec<v1::StoreSizes>,
+    },
     /// A node has panicked, and is about to end.
     NodeCrashed {
         /// Its stream.

@@ -232,17 +232,15 @@ impl<'a> View<'a> {
     pub(super) fn nodes(&self) -> Vec<v1::Node> {
         let shares =
             self.seen.map(|seen| balance::shares(self.now.time, self.state, seen, &self.verdicts));
-        let cut = self
-            .seen
-            .map(|seen| {
-                liveness::nodes_without_replication_network(self.now.time, self.state, seen)
-            })
-            .unwrap_or_default();
+        let find_cut =
+            |seen| liveness::nodes_without_replication_network(self.now.time, self.state, seen);
+        let cut = self.seen.map(find_cut).unwrap_or_default();
         let share = |node| shares.as_ref().and_then(|shares| shares.get(&node)).copied();
         let space = self.seen.map(|seen| {
             ZoneSpace::of(self.state, seen, &self.verdicts).without_headroom(self.headroom_percent)
         });
         let is_starved = |node| self.seen.is_some_and(|seen| seen.is_starved(self.now.time, node));
+        let rebuild_room = |node| space.as_ref()?.rebuild_room_on(node);
         let headroom = |node| space.as_ref().map_or(0, |space| space.headroom_on(node));
         self.state
             .nodes()
@@ -251,7 +249,7 @@ impl<'a> View<'a> {
                 let state = node_state(verdict);
                 let seen = self.seen.and_then(|seen| seen.node(record.node));
                 let beat = seen.and_then(|view| view.last_beat);
-                let space = seen.map_or((0, 0), |view| view.space());
+                let (capacity_bytes, used_bytes) = seen.map_or((0, 0), |view| view.space());
                 let [primary_use, replication_use] =
                     seen.map_or([None; 2], |view| view.network_use);
                 v1::Node {
@@ -267,8 +265,8 @@ impl<'a> View<'a> {
                     },
                     primary_address: record.primary_address.clone(),
                     replication_address: record.replication_address.clone(),
-                    capacity_bytes: space.0,
-                    used_bytes: space.1,
+                    capacity_bytes,
+                    used_bytes,
                     heartbeat_millis_ago: beat.map_or(0, |at| self.millis_since(at)),
                     start: record.start.0,
                     replicas: u32::try_from(self.state.replicas_on(record.node))
@@ -285,6 +283,7 @@ impl<'a> View<'a> {
                     promised_bytes: self.promised_on(record),
                     balance: share(record.node).map(wire_share),
                     headroom_bytes: headroom(record.node),
+                    rebuild_room_bytes: rebuild_room(record.node),
                     readopt_window_millis: seen.map_or(0, |view| {
                         u64::try_from(view.readopt_window.as_millis()).unwrap_or(u64::MAX)
                     }),

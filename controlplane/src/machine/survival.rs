@@ -20,13 +20,15 @@ pub(crate) async fn watch(member: MemberHandle) {
         if loss.is_some() && member.leadership().borrow().serving {
             let request =
                 Request::WhatIf(v1::WhatIfRequest { loss: loss.clone(), ..Default::default() });
-            if let Ok(Reply::WhatIf(v1::WhatIfResponse { verdict, finding, .. })) =
+            if let Ok(Reply::WhatIf(v1::WhatIfResponse { verdict, finding, spare_bytes, .. })) =
                 member.call(request, Default::default(), EVERY_MIN).await
             {
                 member.input(MemberInput::Survival(Box::new(v1::SurvivalSummary {
                     loss,
                     verdict,
                     finding,
+                    spare_bytes,
+                    lasts_millis: None,
                 })));
             }
         }

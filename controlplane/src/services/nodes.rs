@@ -14,6 +14,7 @@ use ashlar_proto::v1;
 use ashlar_tls::Subject;
 use ashlar_types::NodeId;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Registration};
+use ashlar_types::overcommit::OVERCOMMIT_KEY;
 use futures::StreamExt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -95,8 +96,27 @@ impl v1::node_service_server::NodeService for NodeReceiver {
     }
 }
 
+/// What a heartbeat carries beside the sign of life.
+async fn pass_on_measurements(
+    beat: &mut v1::Heartbeat,
+    session: SessionKey,
+    member: &MemberHandle,
+) {
+    if beat.starved {
+        member.of_node(MemberInput::NodeStarved { session }).await;
+    }
+    if !beat.sizes.is_empty() {
+        let sizes = std::mem::take(&mut beat.sizes);
+        member.of_node(MemberInput::NodeSized { session, sizes }).await;
+    }
+    if let Some(survey) = beat.survey.take() {
+        member.of_node(MemberInput::NodeSurveyed { session, survey }).await;
+    }
+}
+
 fn for_node(node: NodeId, zone: &MemberAddresses) -> v1::ConfigValues {
-    let values = zone.config.iter().filter(|(key, _)| key.starts_with("node."));
+    let values =
+        zone.config.iter().filter(|(key, _)| key.starts_with("node.") || *key == OVERCOMMIT_KEY);
     let hint = zone.fault_hint(&node.to_string()).map(|hint| (drill::HINT_KEY.to_owned(), hint));
     let poison = zone.poison.hint(node).map(|hint| (ashlar_env::crash::HINT_KEY.to_owned(), hint));
     v1::ConfigValues {
@@ -205,12 +225,7 @@ async fn listen(
             if let Some(totals) = beat.io {
                 io.add(reported.replace(totals).unwrap_or(totals), totals);
             }
-            if beat.starved {
-                member.of_node(MemberInput::NodeStarved { session }).await;
-            }
-            if let Some(survey) = beat.survey.take() {
-                member.of_node(MemberInput::NodeSurveyed { session, survey }).await;
-            }
+            pass_on_measurements(beat, session, &member).await;
         }
         if let Some(v1::node_up::Message::Replicas(reports)) = &mut wire.message
             && !reports.descriptors.is_empty()

@@ -165,6 +165,7 @@ impl NodeContext<'_> {
             leases: self.leases,
             shared: self.shared,
             short_of_space: part.is_short_of_space(),
+            takes_first_writes: part.shortage().is_none(),
             gate: &mut part.gate,
             is_rolled_back: &mut part.is_rolled_back,
             announced_early: &mut part.announced_early,
@@ -219,6 +220,8 @@ pub(crate) struct Context<'a> {
     pub(crate) networks: &'a mut NetworkLimiter,
     /// This store is low on free space.
     pub(crate) short_of_space: bool,
+    /// It is neither that, nor at its write limit.
+    pub(crate) takes_first_writes: bool,
     /// Rate limit for searches.
     pub(crate) searches: &'a mut SearchLimiter,
     /// Rate limit for proposals that block no client.

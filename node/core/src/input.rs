@@ -122,6 +122,8 @@ pub enum NodeInput {
     Control(Order),
     /// The feature level of the zone. Until it is known, the core assumes the lowest.
     Level(FeatureLevel),
+    /// In an overcommitted zone, the percentage from which a store takes no first writes.
+    WriteLimit(Option<u64>),
     /// The volumes that crash nodes. See [`crate::DataCore::must_reconnect`].
     Contain(alloc::collections::BTreeSet<VolumeId>),
     /// Space usage of a store.

@@ -61,6 +61,7 @@ mod queues;
 mod reads;
 mod replica_lifecycle;
 mod restored;
+mod space;
 mod stats;
 mod strangers;
 mod ticks;
@@ -387,6 +388,7 @@ impl DataCore {
             NodeInput::Space { store, capacity_bytes, used_bytes } => {
                 self.on_space(now, store, (capacity_bytes, used_bytes), out);
             }
+            NodeInput::WriteLimit(percent) => self.on_write_limit(now, percent, out),
         }
     }
 
@@ -510,16 +512,6 @@ impl DataCore {
             for point in durable.resumed.all().to_vec() {
                 common.at(store).persist(durable, Record::Resume { chunk, point });
             }
-        }
-    }
-
-    fn on_space(&mut self, now: Time, store: StoreId, space: (u64, u64), out: &mut NodeOutbox) {
-        let Some(part) = self.stores.get_mut(store) else { return };
-        let was_short = part.is_short_of_space();
-        part.space = space;
-        if part.is_short_of_space() != was_short {
-            self.snapshots.give_up_scratch(store, out);
-            self.update_beat_core(now, out);
         }
     }
 

@@ -12,6 +12,7 @@ use crate::scrub::Scrub;
 use alloc::vec::Vec;
 use ashlar_types::limit::is_short_of_space;
 use ashlar_types::message::cluster::StoreState;
+use ashlar_types::overcommit::reaches;
 use ashlar_types::{ChunkId, ChunkIndex, Epoch, StoreId, Time, VolumeId};
 
 /// One store.
@@ -23,6 +24,8 @@ pub(crate) struct StoreContext {
     pub(crate) inspections: Inspections,
     /// Capacity and used space, in bytes.
     pub(crate) space: (u64, u64),
+    /// See [`crate::NodeInput::WriteLimit`].
+    pub(crate) write_limit: Option<u64>,
     /// The store has lost records. It may have had chunks that it does not know any more.
     pub(crate) has_gaps: bool,
     /// One of its replicas was found to lack committed writes, so others may too.
@@ -49,9 +52,24 @@ impl StoreContext {
         self.refuse(ChunkId { volume, index: ChunkIndex(0) }, ENDED, out);
     }
 
-    pub(crate) const fn is_short_of_space(&self) -> bool {
+    /// Whether it takes neither first writes nor fills.
+    pub(crate) fn is_short_of_space(&self) -> bool {
         is_short_of_space(self.space.0, self.space.1)
+            || self.write_limit.is_some() && reaches(100, self.space)
     }
+
+    /// How beats name it while it takes no first writes.
+    pub(crate) fn shortage(&self) -> Option<StoreId> {
+        if self.is_short_of_space() {
+            return Some(self.id);
+        }
+        reaches(self.write_limit?, self.space).then(|| at_write_limit(self.id))
+    }
+}
+
+/// How beats name a store that still takes fills, so that its replicas are resynced after a restart (wire.md).
+pub(crate) const fn at_write_limit(store: StoreId) -> StoreId {
+    StoreId(!store.0)
 }
 
 /// The stores that have not failed. There are few, so a linear search is enough.
@@ -70,6 +88,7 @@ impl Stores {
             scrub,
             inspections,
             space: (0, 0),
+            write_limit: None,
             has_gaps,
             is_rolled_back: false,
             announced_early: now,
@@ -112,8 +131,7 @@ impl Stores {
 
     /// The stores that are low on free space.
     pub(crate) fn short_of_space(&self) -> Vec<StoreId> {
-        let short = self.parts.iter().filter(|part| part.is_short_of_space());
-        short.map(|part| part.id).collect()
+        self.parts.iter().filter_map(StoreContext::shortage).collect()
     }
 
     /// The state of all stores, as reported in a heartbeat.

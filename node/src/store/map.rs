@@ -22,7 +22,10 @@ use super::format::SLOT_BLOCKS;
 use super::journal_bypass::{Bits, Claims};
 use super::suspects::Suspects;
 
+mod sizes;
 mod space;
+
+pub(crate) use sizes::ChunkSizes;
 
 /// A slot of a part.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +74,8 @@ pub(crate) struct SlotMap {
     reserved: BTreeSet<(ChunkId, u32)>,
     /// Number of slots for which the data file has space.
     grown: u32,
+    /// Absent until sizes are asked for, so that a start does not pay for it.
+    untold: Option<sizes::UntoldSizes>,
 }
 
 /// The parts that a range of blocks touches, each with its section of the range, counted from the
@@ -157,6 +162,7 @@ impl SlotMap {
         } else {
             self.split.remove(&part);
         }
+        self.untold.iter_mut().for_each(|untold| untold.changed.extend([part.0]));
         let (group, bit) = allocation_bit(part);
         let bits = self.allocated.entry(group).or_default();
         *bits = if after > 0 { *bits | bit } else { *bits & !bit };

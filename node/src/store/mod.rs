@@ -47,6 +47,8 @@ mod threads;
 mod verify;
 mod watchdog;
 
+pub(crate) use map::ChunkSizes;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;

@@ -226,6 +226,13 @@ impl Store {
         self.shared.lock().space()
     }
 
+    pub(crate) fn take_sizes(&self, anew: bool, most: usize) -> super::ChunkSizes {
+        let mut state = self.shared.lock();
+        let claims = state.periods.iter().flat_map(|period| period.claims.values());
+        let claimed = claims.map(|claim| claim.part).collect();
+        state.map.take_sizes(claimed, anew, most)
+    }
+
     /// Frees the space of erased and trimmed data, if there is any. Call it periodically; a busy store does it
     /// automatically.
     pub fn release_space(&self) {

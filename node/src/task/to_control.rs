@@ -5,6 +5,7 @@
 //! chunk (plus one to follow). The queue is bounded by what the node holds, not by its rate of change, and nothing is
 //! sent twice. No entry is starved, however often the others change.
 
+use crate::store_queue::StoreQueue;
 use ashlar_node_core::stats::IoCounts;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{
@@ -23,6 +24,8 @@ use tokio_util::sync::PollSender;
 const ITEMS_PER_MESSAGE_MAX: usize = 1_024;
 /// Memory for the sealed messages of peers. They repeat what is dropped.
 const SEALED_BYTES_MAX: usize = 4 << 20;
+/// Sizes of replicas in one heartbeat.
+const SIZES_MAX: usize = 4_096;
 
 /// The node's end of the stream.
 #[derive(Debug)]
@@ -39,6 +42,8 @@ pub(super) struct ToControl {
     pub(super) io: IoCounts,
     /// For the next heartbeat.
     pub(super) survey: Option<v1::NodeSurvey>,
+    /// Likewise. Absent while the stream has had none.
+    sizes: Option<Vec<v1::StoreSizes>>,
     run_delay: super::starvation::RunDelay,
 }
 
@@ -53,6 +58,7 @@ impl ToControl {
             waker,
             io: IoCounts::default(),
             survey: None,
+            sizes: None,
             run_delay: Default::default(),
         }
     }
@@ -72,6 +78,29 @@ impl ToControl {
         (self.stream, self.waiting) = (None, PendingReports::default());
         self.sealed = PendingSealed::default();
         self.layers.clear();
+        self.sizes = None;
+    }
+
+    /// Collects the sizes of replicas, once a heartbeat has taken the previous ones.
+    pub(super) fn prepare_sizes(&mut self, stores: &mut [StoreQueue<impl super::Storage>]) {
+        if !self.is_open() || self.sizes.as_ref().is_some_and(|sizes| !sizes.is_empty()) {
+            return;
+        }
+        let wire = |(chunk, bytes): (ChunkId, u64)| v1::ReplicaSize {
+            volume: chunk.volume.to_string(),
+            chunk: chunk.index.0,
+            bytes,
+        };
+        let (anew, most) = (self.sizes.is_none(), SIZES_MAX / stores.len().max(1));
+        let all = stores.iter_mut().map(|queue| {
+            let sizes = queue.store.take_sizes(anew, most);
+            v1::StoreSizes {
+                store: queue.id.to_string(),
+                replicas: sizes.bytes.into_iter().map(wire).collect(),
+                is_complete: !sizes.has_more,
+            }
+        });
+        self.sizes = Some(all.collect());
     }
 
     /// Sends a message, or queues it until the stream has capacity. Without a stream it is dropped: the core resends
@@ -138,6 +167,7 @@ impl ToControl {
                         beat.io = Some(v1::IoTotals { reads, writes, read_bytes, written_bytes });
                         beat.starved = self.run_delay.is_starved();
                         beat.survey = self.survey.take().map(Box::new);
+                        beat.sizes = self.sizes.as_mut().map(std::mem::take).unwrap_or_default();
                     }
                     // There is room, so this cannot fail.
                     drop(stream.send_item(wire));

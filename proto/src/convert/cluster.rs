@@ -320,6 +320,7 @@ impl From<&Heartbeat> for v1::Heartbeat {
             replication_use: beat.replication_use.map(Into::into),
             io: None,
             survey: None,
+            sizes: Vec::new(),
             starved: false,
         }
     }

@@ -79,6 +79,25 @@ fn a_store_that_is_filled_to_what_it_promised_takes_writes() {
     assert_eq!(mirrored(&node.client_says(write(1, 1, block(0, 1)))), [1]);
 }
 
+#[test]
+fn first_writes_wait_at_the_write_limit_of_any_replica() {
+    let mut node = serving(config(1));
+    let peer_names = |node: &mut TestNode, number, short_of_space| {
+        let (adopted, has_control, behind_millis) = (vec![], false, 0);
+        node.peer_says(
+            2,
+            DataMessage::Beat { number, adopted, short_of_space, has_control, behind_millis },
+        );
+        mirrored(&node.tick_after(Duration::from_millis(50)))
+    };
+    node.feed(NodeInput::WriteLimit(Some(95)));
+    reports_space(&mut node, CAPACITY / 100 * 96);
+    assert!(mirrored(&node.client_says(write(1, 1, block(0, 1)))).is_empty());
+    node.feed(NodeInput::WriteLimit(Some(98)));
+    assert!(peer_names(&mut node, 1_000, vec![StoreId(!2)]).is_empty());
+    assert_eq!(peer_names(&mut node, 1_001, vec![]), [1]);
+}
+
 fn refused(sent: &[(NodeId, DataMessage)]) -> Vec<u64> {
     let id = |(_, message): &(NodeId, DataMessage)| match message {
         DataMessage::Refused { id, refusal: Refusal::NotReady(NotReady::QueueFull) } => Some(id.0),

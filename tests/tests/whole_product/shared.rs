@@ -12,8 +12,11 @@ pub(super) fn change_setting(world: &mut World) -> Option<()> {
         ("placement.headroom_percent", world.pick(&["0", "10"])?.to_owned()),
     ];
     let (key, value) = world.pick(&choices)?;
-    world.must(&format!("config set {key} {value}"));
-    world.settings.insert(key, value);
+    // So the later steps place replicas by what they have written.
+    for (key, value) in [(key, value), ("placement.overcommit_percent", "300".into())] {
+        world.must(&format!("config set {key} {value}"));
+        world.settings.insert(key, value);
+    }
     Some(())
 }
 

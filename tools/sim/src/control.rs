@@ -483,7 +483,7 @@ impl World {
     }
 
     /// Gives a member an input, and executes the outputs.
-    fn member_input(&mut self, id: u64, input: MemberInput) {
+    pub(crate) fn member_input(&mut self, id: u64, input: MemberInput) {
         self.spend(SimHost::Member(id), member_micros(&input));
         let mut out = Vec::new();
         let now = self.now;

@@ -19,6 +19,8 @@ mod faults;
 mod net;
 mod node;
 mod operator;
+#[cfg(test)]
+mod overcommit;
 mod queue;
 mod region;
 #[cfg(test)]

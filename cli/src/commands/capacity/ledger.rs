@@ -7,6 +7,7 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 use super::RegionCapacity;
+use super::overcommit::OvercommitView;
 use crate::output::unreachable_zones::{self, MissingZone};
 
 #[derive(Debug, Default, Serialize)]
@@ -25,6 +26,8 @@ struct LedgerRow {
     rebuild_bytes_per_second: Option<u64>,
     full_in_millis: Option<u64>,
     throughput_units: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overcommit: Option<OvercommitView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     cells: Vec<Self>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -83,8 +86,12 @@ impl LedgerList {
             let of_class = |one: v1::ClassCapacity| {
                 Some(LedgerRow { class: one.drive_class, ..LedgerRow::of(&zone, one.ledger?) })
             };
+            let overcommit = OvercommitView::of(&capacity);
             let classes = capacity.classes.into_iter().filter_map(of_class).collect();
-            Some((answer.part_of, LedgerRow { classes, ..LedgerRow::of(&zone, capacity.ledger?) }))
+            Some((
+                answer.part_of,
+                LedgerRow { classes, overcommit, ..LedgerRow::of(&zone, capacity.ledger?) },
+            ))
         });
         let mut zones = Vec::<LedgerRow>::new();
         for (zone, row) in rows {
@@ -108,6 +115,12 @@ impl Show for LedgerList {
         let rows = self.zones.iter().flat_map(|zone| {
             [("", zone)].into_iter().chain(zone.cells.iter().map(|cell| ("  cell ", cell)))
         });
+        let notes: String = rows
+            .clone()
+            .filter_map(|(_, row)| {
+                Some(format!("\n{}: {}", row.zone, row.overcommit.as_ref()?.sentence()))
+            })
+            .collect();
         let rows = rows.flat_map(|(prefix, row)| {
             let classes = row.classes.iter().map(|one| (format!("  class {}", one.class), one));
             [(format!("{prefix}{}", row.zone), row)].into_iter().chain(classes)
@@ -143,6 +156,6 @@ impl Show for LedgerList {
             "FULL IN",
             "THROUGHPUT",
         ];
-        unreachable_zones::below(columns(header, rows), &self.unreachable_zones)
+        unreachable_zones::below(columns(header, rows) + &notes, &self.unreachable_zones)
     }
 }

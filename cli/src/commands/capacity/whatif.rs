@@ -92,6 +92,8 @@ struct WhatIfView {
     placed_bytes: u64,
     unplaced_bytes: u64,
     nodes_to_add: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spare_bytes: Option<u64>,
     wait_millis: u64,
     rebuild_millis: Option<u64>,
     placement: Vec<PlannedReplicaRow>,
@@ -113,6 +115,12 @@ impl Show for WhatIfView {
                 if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
             lines
                 .extend((!named.is_empty()).then(|| format!("{what}: {}{more}", named.join(", "))));
+        }
+        if let Some(spare) = self.spare_bytes.filter(|_| self.survives == "yes") {
+            lines.push(format!(
+                "the zone is overcommitted: this holds until {} more are written",
+                size::show(spare)
+            ));
         }
         if self.placed > 0 {
             let nodes: Vec<_> =
@@ -211,6 +219,7 @@ pub(super) fn run(
         placed_bytes: answer.placed_bytes,
         unplaced_bytes: answer.unplaced_bytes,
         nodes_to_add: answer.nodes_to_add,
+        spare_bytes: answer.spare_bytes,
         wait_millis: answer.wait_millis,
         rebuild_millis: answer.rebuild_millis,
         placement: placement.collect(),

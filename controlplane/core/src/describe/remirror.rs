@@ -232,18 +232,19 @@ impl RemirrorContext<'_> {
             return (RemirrorState::Parked, away, next.into());
         }
         let not = targets::wanted(config, self.state, self.seen).not;
-        let bytes = self.state.bytes_of(config.chunk);
-        let target = if self.space.fits(bytes, &not) {
-            "another node".into()
-        } else if let Some(lost) = replaceable_in_place(config, self.state, self.seen)
-            .find(|lost| self.space.fits_on(lost.node, bytes))
-        {
-            format!("another disk of {}", lost.node)
-        } else {
-            let next = "no other node can take a replica (see `ashlar place explain`): bring a \
+        let bytes = self.space.sizes.of_chunk(config.chunk);
+        let target =
+            if self.space.fits(bytes, &not) || urgent && self.space.fits_in_margin(bytes, &not) {
+                "another node".into()
+            } else if let Some(lost) = replaceable_in_place(config, self.state, self.seen)
+                .find(|lost| self.space.fits_on(lost.node, bytes))
+            {
+                format!("another disk of {}", lost.node)
+            } else {
+                let next = "no other node can take a replica (see `ashlar place explain`): bring a \
                         node back online or add one";
-            return (RemirrorState::Parked, away, next.into());
-        };
+                return (RemirrorState::Parked, away, next.into());
+            };
         if !urgent && self.space.is_reserved_for(config.chunk.volume, bytes) {
             let next = "the remaining space is reserved for chunks with a single replica: bring a \
                         node back online or add one";

@@ -14,17 +14,18 @@ use crate::liveness::proposals::PendingProposals;
 pub use crate::liveness::reports::ReportBody;
 use crate::liveness::reports::Reports;
 use crate::liveness::votes::VoteTally;
+use crate::liveness::written::WrittenChunks;
 use crate::state::ZoneState;
 use crate::state::pending::PendingPlacements;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{
-    Change, Heartbeat, Proposal, ReplicaReport, ReplicaState, SearchBudget,
+    Change, Heartbeat, Proposal, ReplicaReport, ReplicaState, SearchBudget, StoreState,
 };
 use ashlar_types::message::data::Network;
 use ashlar_types::pace::Pace;
 use ashlar_types::{
-    ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, NodeId, ReplicaId, Time, VolumeId,
+    ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, NodeId, ReplicaId, StoreId, Time, VolumeId,
 };
 use core::ops::RangeBounds;
 use core::time::Duration;
@@ -129,6 +130,8 @@ pub struct Observations {
     pub descriptors: ReturnedDescriptors,
     /// Where the next plan begins to look at new volumes and growths.
     pub unserved: BTreeMap<VolumeId, ChunkIndex>,
+    /// What chunks have written.
+    pub written: WrittenChunks,
 }
 
 impl Observations {
@@ -168,6 +171,7 @@ impl Observations {
             inquiry: RescueQueries::new(),
             descriptors: ReturnedDescriptors::new(),
             unserved: BTreeMap::new(),
+            written: WrittenChunks::NONE,
         }
     }
 
@@ -393,6 +397,10 @@ impl Observations {
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<&ObservedNode> {
         self.nodes.get(&node)
+    }
+
+    pub(crate) fn store(&self, node: NodeId, store: StoreId) -> Option<&StoreState> {
+        self.node(node)?.store(store)
     }
 
     /// A node's stream opened.
@@ -634,6 +642,7 @@ impl Observations {
             self.electing.remove(chunk);
             self.agreed.remove(chunk);
             self.asked.remove(chunk);
+            self.written.on_chunk_changed(state, *chunk);
             match state.config(*chunk) {
                 None => {
                     self.proposals.take(*chunk);

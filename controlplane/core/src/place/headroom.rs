@@ -84,7 +84,7 @@ impl ZoneSpace<'_> {
         for target in targets {
             // Unusable nodes have no stores here.
             let promised =
-                if target.stores.is_empty() { self.state.promised_on(target.node) } else { 0 };
+                if target.stores.is_empty() { self.sizes.on_node(target.node) } else { 0 };
             let capacity = target.capacity();
             if capacity > 0 || promised > 0 {
                 hosts.entry(target.host).or_default().push(capacity);

@@ -16,7 +16,7 @@ pub struct SpaceTotals {
     pub capacity: u64,
     /// Kept for rebuilds.
     pub headroom: u64,
-    /// Of their replicas, at full size.
+    /// Of their replicas, as placement counts them.
     pub promised: u64,
     /// Available to volumes.
     pub left: u64,
@@ -40,12 +40,13 @@ impl ZoneSpace<'_> {
             |of: fn(&NodeSpace) -> u64| self.targets.iter().map(of).fold(0, u64::saturating_add);
         SpaceTotals {
             capacity: sum(NodeSpace::capacity),
-            headroom: sum(NodeSpace::headroom),
+            headroom: sum(NodeSpace::headroom)
+                + sum(|target| target.stores.iter().map(|room| room.margin).sum()),
             promised: self
                 .targets
                 .iter()
                 .filter(|target| !target.stores.is_empty())
-                .map(|target| self.state.promised_on(target.node))
+                .map(|target| self.sizes.on_node(target.node))
                 .sum(),
             left: sum(|target| target.stores.iter().map(super::StoreSpace::left).sum()),
         }

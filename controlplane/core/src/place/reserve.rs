@@ -7,7 +7,7 @@
 //!   two replicas. With three nodes or fewer, a third replica protects as much as the space it takes, so this part is
 //!   not reserved.
 //!
-//! Volumes of a class reserve only the space of that class.
+//! Volumes of a class reserve only the space of that class. With overcommit, the margin is the reserve (`sizes.rs`).
 
 use super::{NodeSpace, ZoneSpace, by_host};
 use alloc::collections::BTreeMap;
@@ -44,6 +44,9 @@ impl<'a> ZoneSpace<'a> {
     }
 
     fn is_reserved_in(&self, class: &str, bytes: u64) -> bool {
+        if self.sizes.is_thin {
+            return false;
+        }
         let Some(lacking) = self.lacking.get_or_init(|| self.lacking_by_class()).get(class) else {
             return false;
         };

@@ -51,9 +51,13 @@ impl SearchGate {
             return;
         }
         self.looked = now;
-        let missing = state.lacking().smallest().map(|bytes| (bytes, space()));
+        let missing = state.lacking().smallest().map(|_| space());
+        let missing = missing.map(|space| (space.sizes.least_unplaced(), space));
         self.position = match (missing, self.position) {
-            (Some((bytes, space)), _) if !space.fits(bytes, &[]) => GatePosition::Closed,
+            (Some((bytes, space)), _) if !space.fits(bytes, &[]) => {
+                let has_margin = space.fits_in_margin(bytes, &[]);
+                if has_margin { GatePosition::OnlyUrgent } else { GatePosition::Closed }
+            }
             (Some((bytes, space)), _) if space.is_reserved(bytes) => GatePosition::OnlyUrgent,
             (_, GatePosition::Closed | GatePosition::OnlyUrgent) => GatePosition::Opening(now),
             (_, GatePosition::Opening(since)) if per_second(now, since).is_some() => self.position,

@@ -3,6 +3,7 @@
 use crate::liveness::observe::Observations;
 use crate::liveness::observe::{SILENT_TIEBREAK_MILLIS, is_down};
 use crate::place::WantedReplica;
+use crate::place::sizes::ReplicaSizes;
 use crate::state::ZoneState;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, NodeId, ReplicaId};
@@ -46,7 +47,7 @@ pub(crate) fn wanted_spare(
     not.extend(unreachable_from(config.primary.node, seen).chain(state.outside_class(class)));
     let nodes = config.replicas().map(|replica| replica.node);
     WantedReplica {
-        bytes: state.bytes_of(config.chunk),
+        bytes: ReplicaSizes::of(state, seen).of_chunk(config.chunk),
         not,
         // The others are leaving, and would tie the copysets of two classes together.
         holders: nodes.filter(|node| state.is_in_class(*node, class)).collect(),

@@ -3,7 +3,9 @@
 //! Rebuilds happen in no fixed order, so a placement alone proves little. "Yes" needs a bound that holds in every order;
 //! "no" needs a set of nodes that must take more than it has room for.
 
+use super::sizes::{ReplicaSizes, fill_limit};
 use super::{NodeSpace, StoreSpace, WantedReplica, ZoneSpace, by_host};
+use crate::liveness::observe::Observations;
 use crate::liveness::{Verdict, Verdicts};
 use crate::state::ZoneState;
 use crate::state::command::StoreLocation;
@@ -11,12 +13,13 @@ use crate::state::sharing::SharedChunkCounts;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
-use ashlar_types::{ChunkId, NodeId, StoreId, VolumeId, ZoneId};
+use ashlar_types::{ChunkId, NodeId, StoreId, Time, VolumeId, ZoneId};
 use bounds::{is_proven, is_refuted};
 use core::cmp::Reverse;
 use core::ops::Range;
 
 mod bounds;
+mod spare;
 
 /// The effort for one question, in looks at a chunk. Placing a replica counts as [`LOOKS_PER_PLACEMENT`].
 const LOOKS_MAX: usize = 8_000_000;
@@ -29,6 +32,8 @@ const NODES_ADDED_MAX: u32 = 64;
 struct ChunkSketch {
     id: ChunkId,
     bytes: u64,
+    /// With overcommit, what it can still write.
+    unwritten: u64,
     wanted: usize,
     needed: usize,
     /// As in [`NodeSpace`]; none: any.
@@ -52,6 +57,7 @@ pub struct ZoneSketch {
     shared: SharedChunkCounts,
     peers_max: usize,
     are_racks_zones: bool,
+    is_thin: bool,
     /// The class of added nodes.
     added_class: usize,
     /// The stores that work, each with the position of its node in `targets`.
@@ -145,11 +151,7 @@ impl ZoneSpace<'_> {
             numbers.get(&(replica.node, replica.store)).copied()
         };
         let (mut chunks, mut replicas) = (Vec::new(), Vec::new());
-        for (volume, geometry) in self
-            .state
-            .volumes()
-            .filter_map(|one| Some((one.id, self.state.largest_geometry(one.id)?)))
-        {
+        for volume in self.state.volumes().map(|one| one.id) {
             let class = class_number(self.state.class_of(volume));
             if !bounds::compete(class, class_number(only)) {
                 continue;
@@ -165,11 +167,11 @@ impl ZoneSpace<'_> {
                         .chain(config.stale.iter().map(|(replica, _)| replica))
                         .filter_map(number),
                 );
-                let (id, bytes) =
-                    (config.chunk, ZoneState::chunk_bytes(geometry, config.chunk.index));
+                let (id, bytes) = (config.chunk, self.sizes.of_chunk(config.chunk));
                 chunks.push(ChunkSketch {
                     id,
                     bytes,
+                    unwritten: self.sizes.promised_to(id).saturating_sub(bytes),
                     wanted: config.copies_wanted.into(),
                     needed: config.copies_min.into(),
                     class,
@@ -187,6 +189,7 @@ impl ZoneSpace<'_> {
             shared,
             peers_max: self.peers_max,
             are_racks_zones: self.are_racks_zones,
+            is_thin: self.sizes.is_thin,
             stores,
             chunks,
             replicas,
@@ -209,6 +212,8 @@ struct LossTrial<'a> {
     /// By store, the positions of its chunks; last, of those that lack replicas already.
     chunks_on: &'a [Vec<usize>],
     looks: usize,
+    /// Only the bounds are tried, and no placement.
+    only_proof: bool,
 }
 
 impl ZoneSketch {
@@ -237,8 +242,8 @@ impl ZoneSketch {
                 .filter(|_| self.are_racks_zones)
                 .min_by_key(size);
             let (store, rack) = (StoreId(node.0.into()), smallest.unwrap_or(self.targets.len()));
-            let stores =
-                vec![StoreSpace { store, capacity, free: capacity, headroom: 0, returning: 0 }];
+            let free = fill_limit(capacity, self.is_thin);
+            let stores = vec![StoreSpace { store, capacity, free, ..Default::default() }];
             self.stores.push((StoreLocation { node, store }, self.targets.len()));
             self.targets.push(NodeSpace {
                 node,
@@ -247,7 +252,7 @@ impl ZoneSketch {
                 class: self.added_class,
                 drive: 0,
                 stores,
-                best: Some((store, capacity)),
+                best: Some((store, free)),
                 replicas: 0,
                 replicas_max: usize::MAX,
                 is_quarantined: false,
@@ -259,20 +264,16 @@ impl ZoneSketch {
     /// Tries the cases. If space is short, also finds how many nodes of `added_bytes` would do.
     #[must_use]
     pub fn what_if(&self, cases: &LossCases, added_bytes: u64) -> LossOutcome {
-        let mut chunks_on = vec![Vec::new(); self.stores.len() + NODES_ADDED_MAX as usize + 1];
-        for (at, chunk) in self.chunks.iter().enumerate() {
-            let is_short = (chunk.in_sync < chunk.wanted).then_some(chunks_on.len() - 1);
-            for store in self.stores_of(chunk).iter().copied().chain(is_short) {
-                chunks_on.get_mut(store).into_iter().for_each(|list| list.push(at));
-            }
-        }
-        let mut trial = LossTrial { sketch: self, chunks_on: &chunks_on, looks: 0 };
+        let chunks_on = self.chunks_by_store();
+        let mut trial =
+            LossTrial { sketch: self, chunks_on: &chunks_on, looks: 0, only_proof: false };
         let mut outcome = trial.all(cases);
         if outcome.plan.unplaced_bytes > 0 {
             let (mut larger, mut looks) = (self.clone(), 0);
             for count in 1..=NODES_ADDED_MAX {
                 larger = larger.with_nodes(1, added_bytes);
-                let mut trial = LossTrial { sketch: &larger, chunks_on: &chunks_on, looks };
+                let mut trial =
+                    LossTrial { sketch: &larger, chunks_on: &chunks_on, looks, only_proof: false };
                 outcome.nodes_to_add = (trial.all(cases).plan.unplaced_bytes == 0).then_some(count);
                 looks = trial.looks;
                 if outcome.nodes_to_add.is_some() || looks > LOOKS_MAX {
@@ -281,6 +282,17 @@ impl ZoneSketch {
             }
         }
         outcome
+    }
+
+    fn chunks_by_store(&self) -> Vec<Vec<usize>> {
+        let mut chunks_on = vec![Vec::new(); self.stores.len() + NODES_ADDED_MAX as usize + 1];
+        for (at, chunk) in self.chunks.iter().enumerate() {
+            let is_short = (chunk.in_sync < chunk.wanted).then_some(chunks_on.len() - 1);
+            for store in self.stores_of(chunk).iter().copied().chain(is_short) {
+                chunks_on.get_mut(store).into_iter().for_each(|list| list.push(at));
+            }
+        }
+        chunks_on
     }
 
     fn host_at(&self, target: usize) -> usize {
@@ -374,7 +386,8 @@ impl<'a> LossTrial<'a> {
             LossCases::AnyNodes(count) => self.any_nodes(*count, &mut outcome),
         }
         outcome.blocked = &outcome.blocked - &outcome.lost;
-        if !outcome.lost.is_empty() || outcome.zones_left.is_some_and(|left| left < 2) {
+        let is_lost = !outcome.lost.is_empty() || outcome.zones_left.is_some_and(|left| left < 2);
+        if is_lost && !self.only_proof {
             outcome.survival = Survival::No;
         }
         outcome
@@ -476,7 +489,7 @@ impl<'a> LossTrial<'a> {
         if !is_first && (is_proven || outcome.survival == Survival::No) {
             return;
         }
-        let plan = self.best_plan(&targets, &short, is_first);
+        let plan = (!self.only_proof).then(|| self.best_plan(&targets, &short, is_first)).flatten();
         let has_no_place = plan
             .as_ref()
             .is_some_and(|plan| plan.unplaced_bytes > 0 && is_refuted(&targets, &short, plan));
@@ -525,8 +538,10 @@ impl<'a> LossTrial<'a> {
     fn place(&self, targets: &[NodeSpace], short: &[ShortChunk<'_>], order: u64) -> RebuildPlan {
         let mut state = ZoneState::new(self.sketch.zone);
         state.index.shared = self.sketch.shared.clone();
+        let seen = Observations::new(Time::ZERO);
         let mut space = ZoneSpace {
             state: &state,
+            sizes: ReplicaSizes::of(&state, &seen),
             targets: targets.to_vec(),
             unusable: Vec::new(),
             are_racks_zones: false,

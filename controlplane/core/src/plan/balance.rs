@@ -1,8 +1,8 @@
 //! Balancing: moves replicas (`moves.rs`) from the fullest nodes to the emptiest, until all fill levels are within
 //! [`SPREAD_MAX`] of each other (decisions/0014).
 //!
-//! A node's fill level is the bytes that configurations promise on its stores, divided by their capacity. This is what
-//! placement counts. Written bytes are not used, because they lag behind an erasure.
+//! A node's fill level is what placement counts for its replicas (`place/sizes.rs`), divided by its capacity. The bytes
+//! that its stores use would lag behind an erasure.
 //!
 //! Rules:
 //! - it has the lowest priority: nothing moves while any replica is missing, a drained node holds replicas, searches
@@ -22,10 +22,11 @@
 pub use crate::liveness::observe::BALANCE_BACKOFF;
 use crate::liveness::observe::Observations;
 use crate::liveness::{Verdict, Verdicts};
+use crate::place::sizes::ReplicaSizes;
 use crate::place::targets;
-use crate::plan::groups;
 use crate::plan::moves::MOVES_PER_NODE_MAX;
 use crate::plan::{LeaderPlan, ProposalValidator};
+use crate::plan::{groups, relief};
 use crate::state::ZoneState;
 use crate::state::command::{CHANGES_PER_COMMAND_MAX, StoreLocation};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -76,7 +77,7 @@ impl FillLevel {
         Self { promised: self.promised.saturating_add(bytes), ..self }
     }
 
-    const fn without(self, bytes: u64) -> Self {
+    pub(super) const fn without(self, bytes: u64) -> Self {
         Self { promised: self.promised.saturating_sub(bytes), ..self }
     }
 }
@@ -87,18 +88,21 @@ pub struct FillLevels {
     nodes: BTreeMap<NodeId, FillLevel>,
     /// Of chunks with a surplus, the replica that stays however full its node is (`locality/replicas.rs`).
     kept: BTreeMap<ChunkId, NodeId>,
+    /// The stores beyond the fill limit, with their levels in millionths (`relief.rs`).
+    overfull: BTreeMap<StoreLocation, u64>,
 }
 
 impl FillLevels {
     /// Counts all promised bytes, including replicas that are about to leave.
     #[must_use]
     pub fn of(state: &ZoneState, seen: &Observations) -> Self {
+        let sizes = ReplicaSizes::of(state, seen);
         let level = |record: &crate::state::command::NodeRecord| {
             let node = record.node;
             let told = |store| seen.node(node).and_then(|view| view.store(store));
             let stores = record.stores.iter();
             FillLevel {
-                promised: stores.clone().map(|store| state.allocated_on(node, *store)).sum(),
+                promised: stores.clone().map(|store| sizes.on_store(node, *store)).sum(),
                 capacity: stores.map(|store| told(*store).map_or(0, |s| s.capacity_bytes)).sum(),
             }
         };
@@ -108,20 +112,25 @@ impl FillLevels {
         Self {
             nodes: state.nodes().map(|record| (record.node, level(record))).collect(),
             kept: surplus.filter_map(kept).collect(),
+            overfull: relief::overfull(state, seen),
         }
     }
 
     /// The fill levels once all moves in flight have finished and released replicas are gone.
     #[must_use]
-    pub fn expected(&self, state: &ZoneState) -> Self {
+    pub fn expected(&self, state: &ZoneState, seen: &Observations) -> Self {
         let mut after = self.clone();
-        self.leaving(state).for_each(|(place, bytes)| after.take_away(place.node, bytes));
+        self.leaving(state, seen).for_each(|(place, bytes)| after.take_away(place.node, bytes));
         after
     }
 
     /// The places and sizes of the replicas that are gone by then.
     #[doc(hidden)]
-    pub fn leaving(&self, state: &ZoneState) -> impl Iterator<Item = (StoreLocation, u64)> {
+    pub fn leaving<'a>(
+        &self,
+        state: &'a ZoneState,
+        seen: &'a Observations,
+    ) -> impl Iterator<Item = (StoreLocation, u64)> {
         let released = state.configs_with_surplus().filter_map(|config| {
             let node = replica_to_release(config, None, state, self)?;
             Some((config.chunk, *config.in_sync.iter().find(|replica| replica.node == node)?))
@@ -133,13 +142,22 @@ impl FillLevels {
             .chain(state.configs_with_surplus().filter(is_filled))
             .flat_map(|config| config.stale.iter().map(|(replica, _)| (config.chunk, *replica)))
             .filter(|(_, replica)| !state.is_store_gone(*replica));
-        released.chain(stale).map(|(chunk, one)| (StoreLocation::of(one), state.bytes_of(chunk)))
+        let sizes = ReplicaSizes::of(state, seen);
+        released
+            .chain(stale)
+            .map(move |(chunk, one)| (StoreLocation::of(one), sizes.of_chunk(chunk)))
     }
 
     /// How full a node is.
     #[must_use]
     pub fn level(&self, node: NodeId) -> FillLevel {
         self.nodes.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The level of the store of a node's replica, if that is beyond the fill limit.
+    fn overfull_on(&self, config: &ChunkConfig, node: NodeId) -> Option<u64> {
+        let replica = config.in_sync.iter().find(|replica| replica.node == node)?;
+        self.overfull.get(&StoreLocation::of(*replica)).copied()
     }
 
     fn ppm(&self, node: NodeId) -> u64 {
@@ -182,7 +200,7 @@ fn rack(node: NodeId, state: &ZoneState) -> Result<&str, NodeId> {
 }
 
 /// Picks the replica that leaves a chunk with one surplus in-sync replica, counting `also` as in sync. One of two on a host
-/// goes first, then one on a drained node, then one outside the class.
+/// goes first, then one on a drained node, then one outside the class, then one beyond the fill limit.
 /// Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
 /// one on the fullest node leaves; on a tie, the one that joined last. The primary leaves only if its node is fuller
 /// than every other by more than [`GAP_MIN`], because it has to agree and writers wait meanwhile.
@@ -214,6 +232,12 @@ pub(crate) fn replica_to_release(
         .filter(|node| !state.is_in_class(**node, class) && (!state.is_regional() || shares(node)));
     if let Some(stray) = strays.min_by_key(|node| (!shares(node), **node == primary)) {
         return Some(*stray);
+    }
+    let overfull = nodes.iter().filter(|node| !state.is_regional() || shares(node));
+    let overfull = overfull
+        .filter_map(|node| Some((shares(&node), levels.overfull_on(config, *node)?, *node)));
+    if let Some((.., node)) = overfull.max() {
+        return Some(node);
     }
     if let Some(anchor) = groups::anchor_of(config.chunk.volume, state) {
         let is_crowded = nodes.iter().any(|node| shares(&node));
@@ -258,6 +282,7 @@ fn sibling_to_release(
         (
             state.is_draining(node),
             !state.is_in_class(node, state.class_of(volume)),
+            levels.overfull_on(config, node),
             all().any(is_in_its_rack),
             groups::anchor_of(volume, state)
                 .is_some_and(|anchor| !groups::is_in_sync_on(anchor, node)),
@@ -358,7 +383,7 @@ impl ProposalValidator<'_> {
         }
         let mut nodes = partners(self.now, state, seen, self.verdicts);
         let promised = FillLevels::of(state, seen);
-        let expected = promised.expected(state);
+        let expected = promised.expected(state, seen);
         nodes.retain(|node| expected.level(*node).capacity > 0);
         nodes.sort_by_key(|node| Reverse(expected.ppm(*node)));
         let mut classes = by_class(&nodes, state);
@@ -445,6 +470,10 @@ impl ProposalValidator<'_> {
         let has_time = |node| busy.get(&node).copied().unwrap_or(0) < MOVES_PER_NODE_MAX;
         let primary = config.primary.node;
         let wanted = targets::wanted_spare(config, self.state, self.seen);
+        // Moves that change no level would never end.
+        if self.space().sizes.is_empty(config.chunk) {
+            return;
+        }
         for to in look.targets(from, wanted.bytes) {
             look.tries += 1;
             if wanted.not.contains(&to) {
@@ -526,7 +555,7 @@ pub fn shares(
     nodes.retain(|node| {
         kept.get(node).is_none_or(|kept| !(1..=*kept).contains(&state.replicas_on(*node)))
     });
-    let expected = promised.expected(state);
+    let expected = promised.expected(state, seen);
     for class in by_class(&nodes, state) {
         due(expected.clone(), class, state, &mut shares);
     }

@@ -29,6 +29,7 @@ pub fn check_room(
         let stays = |node: &NodeId| !state.is_draining(*node) && state.is_in_class(*node, class);
         let staying = state.hosts_of(config.replicas().map(|replica| replica.node).filter(stays));
         let mut wanted = targets::wanted(config, state, seen);
+        wanted.bytes = space.sizes.of_chunk(config.chunk);
         wanted.not = state.nodes_beside(staying.iter().copied());
         wanted.not.extend(targets::unreachable_from(config.primary.node, seen));
         for _ in staying.len()..copies {

@@ -125,8 +125,8 @@ pub fn check_together(
             copies_min: config.copies_min,
         });
     }
-    let (expected, needed) = needs(node, &leave, state);
-    if !has_ample_space(node, needed, state, &space) {
+    let (expected, needed) = needs(node, &leave, state, &space);
+    if !has_ample_space(node, needed.max(1), state, &space) {
         place_replicas(node, &leave, state, space)?;
     }
     Ok(expected)
@@ -148,14 +148,19 @@ fn first_below_minimum(node: NodeId, state: &ZoneState) -> Option<&ChunkConfig> 
 }
 
 /// What a drain of the node moves, and an upper bound on the bytes that then need a new place.
-fn needs(node: NodeId, leave: &BTreeSet<NodeId>, state: &ZoneState) -> (ExpectedMoves, u64) {
-    let (copies, bytes) = (count(state.replicas_on(node)), state.promised_on(node));
+fn needs(
+    node: NodeId,
+    leave: &BTreeSet<NodeId>,
+    state: &ZoneState,
+    space: &ZoneSpace<'_>,
+) -> (ExpectedMoves, u64) {
+    let (copies, bytes) = (count(state.replicas_on(node)), space.sizes.on_node(node));
     let mut expected = ExpectedMoves { copies, bytes };
-    let mut needed: u64 = leave.iter().map(|one| state.promised_on(*one)).sum();
+    let mut needed: u64 = leave.iter().map(|one| space.sizes.on_node(*one)).sum();
     // Every other chunk has exactly its wanted number of replicas, and needs a new place for each that leaves.
     for config in state.configs_with_wrong_count() {
         let (hosts, bytes) =
-            (placements_needed(config, leave, state), state.bytes_of(config.chunk));
+            (placements_needed(config, leave, state), space.sizes.of_chunk(config.chunk));
         needed += bytes * hosts as u64;
         if hosts == 0 && config.replicas().any(|replica| replica.node == node) {
             expected.copies = expected.copies.saturating_sub(1);
@@ -199,7 +204,7 @@ fn place_replicas(
         leave.iter().flat_map(|node| state.chunks_of_node(*node)).collect();
     chunks.extend(state.configs_with_wrong_count().map(|config| config.chunk));
     for config in chunks.into_iter().filter_map(|chunk| state.config(chunk)) {
-        let (chunk, bytes) = (config.chunk, state.bytes_of(config.chunk));
+        let (chunk, bytes) = (config.chunk, space.sizes.of_chunk(config.chunk));
         let mut not = state.nodes_beside(staying(config, leave));
         not.extend(targets::holders(config, state).into_iter().chain([node]));
         not.extend(state.outside_class(state.class_of(chunk.volume)));

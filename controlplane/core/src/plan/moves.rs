@@ -20,6 +20,7 @@
 
 use crate::liveness::observe::Observations;
 use crate::liveness::{Verdict, Verdicts};
+use crate::place::sizes::ReplicaSizes;
 pub use crate::place::targets::wanted;
 use crate::place::{WantedReplica, ZoneSpace};
 use crate::plan::balance::{self, FillLevels};
@@ -118,15 +119,16 @@ pub(crate) fn release(
 }
 
 impl<'a> ProposalValidator<'a> {
-    /// Begins moves away from drained nodes, then of misplaced replicas, then to clients and for balance, as many as
+    /// Begins moves away from full stores and drained nodes, then of misplaced replicas, then to clients and for balance, as many as
     /// the budget allows.
     pub(crate) fn begin_moves(&mut self, plan: &mut LeaderPlan) {
         let (state, seen) = (self.state, self.seen);
         let allowed = seen.moves_allowed(self.now, self.search);
-        if allowed == 0 {
+        if allowed == 0 || ReplicaSizes::of(state, seen).are_awaited {
             return;
         }
         let mut busy = state.filling().clone();
+        self.begin_relief(allowed, &mut busy, plan);
         for (chunk, drained) in self.due_to_move() {
             if plan.moves >= allowed || plan.changes.len() >= CHANGES_PER_COMMAND_MAX {
                 return;

@@ -52,6 +52,9 @@ impl ProposalValidator<'_> {
         if let Some((place, away)) = self.place_over_absent_replica(config, wanted.bytes) {
             return Ok(ChangeKind::AddLearnerInstead { proposer, place, away });
         }
+        if !can_wait && let Some(place) = self.space().claim_in_margin(&wanted) {
+            return Ok(ChangeKind::AddLearnerOn { proposer, place });
+        }
         Err(moves::no_target_message(wanted.bytes, &wanted.not, self.space()))
     }
 

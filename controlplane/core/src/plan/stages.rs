@@ -42,7 +42,7 @@ pub fn stage(
     if copy_blocked_reason(config.primary.node, verdicts).is_some() {
         return MoveStage::NoSource;
     }
-    let bytes = state.bytes_of(config.chunk);
+    let bytes = space.sizes.of_chunk(config.chunk);
     let fits = space.fits(bytes, &wanted_instead(config, Some(node), state, seen).not)
         && !is_kept(config, bytes, state, space);
     if fits { MoveStage::Due } else { MoveStage::NoSpace }
@@ -78,8 +78,10 @@ pub(crate) fn cause(
             Some(format!("its primary on {primary} cannot copy it now: {cause}"))
         }
         MoveStage::NoSpace => {
-            let (bytes, not) =
-                (state.bytes_of(config.chunk), wanted_instead(config, Some(node), state, seen).not);
+            let (bytes, not) = (
+                space.sizes.of_chunk(config.chunk),
+                wanted_instead(config, Some(node), state, seen).not,
+            );
             let kept = || "the remaining space is reserved for rebuilding missing replicas".into();
             Some(if space.fits(bytes, &not) {
                 kept()

@@ -4,6 +4,9 @@ use crate::state::{Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use ashlar_types::limit::is_short_of_space;
+use ashlar_types::message::cluster::StoreState;
+use ashlar_types::overcommit::{OVERCOMMIT_KEY, WRITE_LIMIT_PERCENT, reaches, write_limit};
 
 /// Older changes are kept only while they hold.
 const CHANGES_KEPT: usize = 256;
@@ -51,6 +54,21 @@ impl ZoneState {
             };
         }
         values
+    }
+
+    /// How much may be promised on a store, in percent of its capacity, if that is more than all.
+    #[must_use]
+    pub fn overcommit_percent(&self) -> Option<u64> {
+        self.number_setting(OVERCOMMIT_KEY).filter(|percent| *percent > 100)
+    }
+
+    /// Whether writes that need new space wait for a store.
+    #[must_use]
+    pub fn stops_first_writes(&self, store: &StoreState) -> bool {
+        let space = (store.capacity_bytes, store.used_bytes);
+        let limit = || write_limit(|key| self.number_setting(key));
+        is_short_of_space(space.0, space.1)
+            || reaches(WRITE_LIMIT_PERCENT, space) && limit().is_some_and(|it| reaches(it, space))
     }
 
     pub(super) fn number_setting(&self, key: &str) -> Option<u64> {

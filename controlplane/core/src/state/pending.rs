@@ -21,6 +21,16 @@ pub struct PendingPlacements {
 /// The replicas that a command places, of chunks as they are now.
 #[must_use]
 pub fn placing(action: &ZoneAction, state: &ZoneState) -> Vec<PendingPlacements> {
+    placing_by(action, state, |chunk| state.bytes_of(chunk))
+}
+
+/// The same with other sizes for the replicas of existing chunks.
+#[must_use]
+pub fn placing_by(
+    action: &ZoneAction,
+    state: &ZoneState,
+    size: impl Fn(ChunkId) -> u64,
+) -> Vec<PendingPlacements> {
     match action.reserves() {
         Reserved::Nothing => Vec::new(),
         Reserved::Volume(geometry, placement) => (0..)
@@ -35,11 +45,15 @@ pub fn placing(action: &ZoneAction, state: &ZoneState) -> Vec<PendingPlacements>
         Reserved::Growth(volume, size_bytes, placement) => {
             placing_growth(volume, size_bytes, placement, state)
         }
-        Reserved::Learners(changes) => placing_learners(changes, state),
+        Reserved::Learners(changes) => placing_learners(changes, state, size),
     }
 }
 
-fn placing_learners(changes: &[ChunkChange], state: &ZoneState) -> Vec<PendingPlacements> {
+fn placing_learners(
+    changes: &[ChunkChange],
+    state: &ZoneState,
+    size: impl Fn(ChunkId) -> u64,
+) -> Vec<PendingPlacements> {
     let of = |change: &ChunkChange| {
         let (ChangeKind::AddLearnerOn { place, .. }
         | ChangeKind::AddLearnerInstead { place, .. }
@@ -48,11 +62,7 @@ fn placing_learners(changes: &[ChunkChange], state: &ZoneState) -> Vec<PendingPl
             return None;
         };
         let holders = state.config(change.chunk)?.replicas().map(|replica| replica.node).collect();
-        Some(PendingPlacements {
-            places: vec![*place],
-            bytes: state.bytes_of(change.chunk),
-            holders,
-        })
+        Some(PendingPlacements { places: vec![*place], bytes: size(change.chunk), holders })
     };
     changes.iter().filter_map(of).collect()
 }

@@ -5,12 +5,14 @@
 //! | `reservations.rs` | reservations and quotas |
 //! | `usage.rs` | what nodes report, and the peaks of projects |
 //! | `whatif.rs` | losses, and the one that the zone must survive |
+//! | `overcommit.rs` | what replicas have written, and what a zone refuses because of it |
 //! | `networks.rs` | whether a change of networks is safe |
 //! | `place.rs` | why replicas are where they are |
 //! | `misplaced.rs` | replicas that share a host, or are outside their class |
 
 mod misplaced;
 mod networks;
+mod overcommit;
 mod place;
 pub(crate) mod reservations;
 mod usage;
@@ -26,6 +28,7 @@ use crate::leader::LeaderState;
 use crate::{Member, Now, Reply};
 use ashlar_controlplane_core::liveness::{self, Verdicts};
 use ashlar_controlplane_core::place::ZoneSpace;
+use ashlar_controlplane_core::place::sizes::ReplicaSizes;
 use ashlar_controlplane_core::state::{
     CHUNKS_PER_ZONE_MAX, NODES_MAX, REPLICAS_PER_NODE_MAX, VOLUMES_MAX,
 };
@@ -39,6 +42,7 @@ impl Member {
     fn informed(&self, now: Now) -> Result<(&LeaderState, Verdicts), ApiError> {
         let lead = self.lead.as_ref().ok_or_else(|| self.not_leader())?;
         if !lead.seen.is_grace_period_over(now.time)
+            || ReplicaSizes::of(&self.state, &lead.seen).are_awaited
             || !lead.capacity.has_heard_all(now.time, &lead.seen, &self.state)
         {
             return Err(api_error::just_elected());
@@ -58,8 +62,11 @@ impl Member {
         let rest = space.clone().holding(shares.iter().map(|share| share.unspent_bytes).sum());
         let ledger_of = |class| self.ledger(lead, verdicts.clone(), [&space, &rest], class);
         let mut ledger = ledger_of("");
-        ledger.full_in_millis =
-            lead.capacity.full_in_millis(now.time, self.promised_bytes(), ledger.free);
+        let overcommit = self.overcommit_summary(lead);
+        ledger.full_in_millis = match overcommit {
+            Some(_) => lead.capacity.written.millis_for(ledger.free),
+            None => lead.capacity.allocated.millis_for(ledger.free),
+        };
         let copies = self.copies_by_class();
         let classes = self.state.classes().into_iter().map(|class| v1::ClassCapacity {
             drive_class: class.into(),
@@ -75,6 +82,7 @@ impl Member {
             ledger: Some(ledger),
             classes: classes.collect(),
             projects,
+            overcommit,
             survival: self.survival_summary(lead),
         })
     }
@@ -89,7 +97,12 @@ impl Member {
     ) -> v1::CapacityLedger {
         verdicts.retain(|node, _| self.state.is_in_class(*node, class));
         let [space, rest] = spaces.map(|space| space.clone().of_class(class));
-        let (totals, free) = (space.totals(), rest.totals().left);
+        let (totals, free) = if self.state.overcommit_percent().is_some() {
+            let totals = lead.space_for_volumes(&self.state, &verdicts, &self.options).totals();
+            (totals, totals.left)
+        } else {
+            (space.totals(), rest.totals().left)
+        };
         let reported = verdicts.keys().filter_map(|node| Some(lead.seen.node(*node)?.space()));
         let (physical, written) = reported.fold((0_u64, 0_u64), |sum, (capacity, used)| {
             (sum.0.saturating_add(capacity), sum.1.saturating_add(used))
@@ -121,7 +134,7 @@ impl Member {
             .volumes()
             .map(|one| one.geometry.size_bytes() * u64::from(one.copies_wanted));
         let owed = wanted.sum::<u64>().saturating_sub(self.promised_bytes());
-        let space = lead.space_for_volumes(&self.state, verdicts, &self.options);
+        let space = lead.space_for_volumes(&self.state, verdicts, &self.options).for_promises();
         let fitting = owed.div_ceil(UNIT_COPIES).min(space.holdable());
         space.holding(fitting)
     }

@@ -97,6 +97,7 @@ impl Member {
         copies.map_err(|refusal| errors::refusal(&refusal, None))?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
+        self.check_survives_promise(lead, visible.size_bytes() * u64::from(copies_wanted))?;
         let (space, held) = self.space_for(lead, &verdicts, &request.name);
         let placement = place::place_volume(geometry, copies_wanted.into(), space.of_class(class))
             .map_err(|error| {
@@ -185,7 +186,7 @@ impl Member {
         if !settling.is_empty() && is_for_them {
             return api_error::nodes_not_yet_eligible(&settling);
         }
-        errors::no_placement(error, &self.options.zone.to_string())
+        self.beside_overcommit(errors::no_placement(error, &self.options.zone.to_string()))
     }
 
     /// Nodes that are not eligible now but may have free space shortly.

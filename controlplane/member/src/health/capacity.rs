@@ -5,9 +5,12 @@ use super::{check, failure, ok, risk, warning};
 use ashlar_controlplane_core::state::projects::SurvivalRecord;
 use ashlar_proto::v1;
 use ashlar_types::ByteSize;
+use ashlar_types::overcommit::WRITE_LIMIT_KEY;
 
 /// A reservation that ends sooner is shown.
 const REMINDER_MILLIS: u64 = 24 * 3_600_000;
+/// Time to add a host.
+const SURVIVAL_NOTICE_MILLIS: u64 = 14 * REMINDER_MILLIS;
 
 pub(crate) const LOST_BLOCKS_REMEDY: &str =
     "restore the volume from a snapshot, or overwrite the blocks that its primary logs";
@@ -55,6 +58,30 @@ fn store_format(conversions: &[v1::StoreConversion]) -> Option<v1::HealthCheck> 
     )))
 }
 
+fn overcommit(summary: &v1::OvercommitSummary) -> v1::HealthCheck {
+    let code = "ZONE_OVERCOMMIT";
+    if summary.full_nodes.is_empty() {
+        return ok(
+            code,
+            format!(
+                "{} are promised, and no store is at its write limit",
+                ByteSize(summary.promised_bytes)
+            ),
+        );
+    }
+    let nodes: Vec<_> = summary.full_nodes.iter().map(|node| format!("node-{node}")).collect();
+    let purge = summary
+        .recycled_volumes
+        .iter()
+        .map(|name| format!("`ashlar volume purge {name}` (in the recycle bin), "));
+    let remedy = format!(
+        "{}delete volumes with `--purge` or local snapshots, run fstrim, or add a node. If fstrim waits too, \
+         `ashlar config set {WRITE_LIMIT_KEY} 98` until it is done",
+        purge.collect::<String>()
+    );
+    failure(code, format!("at the write limit: {}", nodes.join(", ")), &remedy)
+}
+
 pub(super) fn checks(capacity: &v1::CapacitySummary) -> Vec<v1::HealthCheck> {
     let reserving = || capacity.projects.iter().filter(|one| one.units > 0);
     let short = reserving().filter(|one| !one.lacks.is_empty());
@@ -75,6 +102,7 @@ pub(super) fn checks(capacity: &v1::CapacitySummary) -> Vec<v1::HealthCheck> {
     });
     let ending: Vec<_> = ending.collect();
     let mut checks = Vec::from_iter(store_format(&capacity.conversions));
+    checks.extend(capacity.overcommit.as_ref().map(overcommit));
     if !capacity.lost_chunks.is_empty() {
         checks.push(failure(
             "ZONE_BLOCKS_LOST",
@@ -110,6 +138,15 @@ pub(super) fn checks(capacity: &v1::CapacitySummary) -> Vec<v1::HealthCheck> {
             v1::SurvivalVerdict::Unproven => risk(problem),
             _ => ok("ZONE_SURVIVAL", found),
         });
+        if let Some(left) =
+            survival.lasts_millis.filter(|left| (1..SURVIVAL_NOTICE_MILLIS).contains(left))
+        {
+            let found = format!(
+                "at the last day's rate of writes, the room for that loss ends in {}",
+                age(left)
+            );
+            checks.push(risk(warning("ZONE_SURVIVAL_ENDS", found, super::space::REMEDY)));
+        }
     }
     checks
 }

@@ -103,12 +103,10 @@ fn headroom_in(status: &v1::GetStatusResponse, class: &str, copies: usize) -> v1
     let mut hosts = BTreeMap::<_, (u64, u64)>::new();
     let up = status.nodes.iter().filter(|node| node.state() == v1::NodeState::Up);
     for node in up.filter(|node| class.is_empty() || node.drive_class == class) {
-        // As in placement, each replica counts at its full size, however little is written. The headroom is available
-        // to these replicas.
-        let (own, (taken, free)) =
-            (node.used_bytes.max(node.promised_bytes), hosts.entry(name(node)).or_default());
+        let ((own, room), (taken, free)) =
+            (super::space::taken_and_free(node), hosts.entry(name(node)).or_default());
         *taken = taken.saturating_add(own);
-        *free = free.saturating_add(node.capacity_bytes.saturating_sub(own));
+        *free = free.saturating_add(room);
     }
     let Some((fullest, (taken, _))) = hosts.iter().max_by_key(|(_, (taken, _))| *taken) else {
         return ok(code, "no node is up");

@@ -19,13 +19,19 @@ pub const URGENT_PERCENT: u64 = 95;
 pub const REMEDY: &str = "add nodes or stores, delete volumes, or free unused blocks of \
                                  file systems on them with fstrim";
 
-/// Bytes available to new volumes on a node. Each replica counts at its full size, however little is written. Excludes
-/// headroom. A node that is down, cut off or drained accepts no replicas.
+/// Bytes available to new volumes on a node. Excludes headroom.
+/// A node that is down, cut off or drained accepts no replicas.
 pub fn free_bytes(node: &v1::Node) -> u64 {
     let takes_copies =
         node.state() == v1::NodeState::Up && node.cause.is_empty() && node.drain.is_none();
-    let taken = node.used_bytes.max(node.promised_bytes).saturating_add(node.headroom_bytes);
-    if takes_copies { node.capacity_bytes.saturating_sub(taken) } else { 0 }
+    if takes_copies { taken_and_free(node).1.saturating_sub(node.headroom_bytes) } else { 0 }
+}
+
+/// As placement counts them: without overcommit, each replica at its full size.
+pub(super) fn taken_and_free(node: &v1::Node) -> (u64, u64) {
+    let taken = node.used_bytes.max(node.promised_bytes);
+    let thin = node.rebuild_room_bytes.map(|room| (node.used_bytes, room));
+    thin.unwrap_or((taken, node.capacity_bytes.saturating_sub(taken)))
 }
 
 /// Free bytes on these nodes that are reserved for rebuilding lost replicas.

@@ -124,6 +124,10 @@ impl Member {
             .filter_map(|id| self.state.volume(*id))
             .try_for_each(|it| self.check_record(it))?;
         self.state.check_layers(volumes, change).map_err(refused)?;
+        // A revert may be the way out of an accident, so it is never refused for space.
+        if change.revert_to.is_none() {
+            self.check_room_to_freeze(now, volumes)?;
+        }
         if dry_run {
             return Ok(CallStep::Done(self.attempted(
                 &[],

@@ -2,8 +2,8 @@
 //! work.
 //!
 //! A store allocates a slot for each part of a chunk on the first write to it. If the node of any required replica
-//! reports a full file system, first writes get no position: they would block a later trim that frees space. They are
-//! rejected, and the client retries. Queued here, they would fill its connection and block all other requests.
+//! reports a full file system or its write limit, first writes get no position: they would block a later trim that frees
+//! space. They are rejected, and the client retries. Queued here, they would fill its connection and block all other requests.
 //!
 //! If it is unknown whether a part has content (`parts.rs`), the write waits for a status query of the local store. So
 //! a file system on a full volume can still write its journal and delete files.
@@ -17,6 +17,7 @@ use super::parts::PartAllocation;
 use super::{ClientRequest, Fill, Primary};
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
+use crate::stores::at_write_limit;
 use ashlar_types::{BlockData, BlockRange, ReplicaId, Time};
 
 /// Maximum status queries issued per tick.
@@ -126,11 +127,14 @@ impl Primary {
 
     fn is_short_of_space(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
         let required = |follower: &&Follower| self.is_required(follower.replica, durable);
-        context.short_of_space
-            || self
-                .followers
-                .iter()
-                .filter(required)
-                .any(|follower| context.is_short_of_space(follower.replica))
+        let is_full = |replica: ReplicaId| {
+            context.is_short_of_space(replica)
+                || context.is_short_of_space(ReplicaId {
+                    store: at_write_limit(replica.store),
+                    ..replica
+                })
+        };
+        !context.takes_first_writes
+            || self.followers.iter().filter(required).any(|follower| is_full(follower.replica))
     }
 }

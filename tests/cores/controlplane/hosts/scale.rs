@@ -84,7 +84,7 @@ fn make_moves(zone: &mut Zone) -> usize {
             change(zone, chunk, promotion);
             let levels =
                 ashlar_controlplane_core::plan::balance::FillLevels::of(&zone.state, &zone.seen);
-            let (leaves, _) = levels.leaving(&zone.state).next().unwrap();
+            let (leaves, _) = levels.leaving(&zone.state, &zone.seen).next().unwrap();
             change(zone, chunk, |config| removal(config, leaves.node.0));
             finish(zone, chunk);
         }

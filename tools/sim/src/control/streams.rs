@@ -123,6 +123,45 @@ impl World {
         }
     }
 
+    /// Each node that has a stream reports these sizes for its replicas in sync, and their sum as used.
+    #[cfg(test)]
+    pub(crate) fn report_sizes(&mut self, size_of: impl Fn(ashlar_types::ChunkId) -> u64) {
+        use ashlar_proto::v1;
+        for (id, session) in self.control.stream_of.clone() {
+            let mut sizes = Vec::new();
+            for store in self.nodes.get(&id).map(SimNode::living).unwrap_or_default() {
+                let held = self
+                    .control
+                    .configs()
+                    .filter(|it| it.in_sync.iter().any(|one| one.store == store));
+                let replicas = Vec::from_iter(held.map(|it| v1::ReplicaSize {
+                    volume: it.chunk.volume.to_string(),
+                    chunk: it.chunk.index.0,
+                    bytes: size_of(it.chunk),
+                }));
+                let (capacity_bytes, used_bytes) =
+                    (self.capacity_bytes, replicas.iter().map(|it| it.bytes).sum());
+                self.input(
+                    id,
+                    node::NodeInput::WriteLimit(Some(
+                        ashlar_types::overcommit::WRITE_LIMIT_PERCENT,
+                    )),
+                );
+                self.input(id, node::NodeInput::Space { store, capacity_bytes, used_bytes });
+                sizes.push(v1::StoreSizes {
+                    store: store.to_string(),
+                    replicas,
+                    is_complete: true,
+                });
+            }
+            if let Some(known) = self.control.sessions.get(&session).copied()
+                && self.control.is_up(known.member, known.member_life)
+            {
+                self.member_input(known.member, MemberInput::NodeSized { session, sizes });
+            }
+        }
+    }
+
     /// A node registers again, because its stores have changed.
     pub(crate) fn register_again(&mut self, id: NodeId) {
         if let Some(session) = self.control.stream_of.get(&id).copied() {

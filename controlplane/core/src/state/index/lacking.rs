@@ -82,6 +82,11 @@ impl MissingReplicas {
         }
     }
 
+    /// How many chunks have an unplaced replica.
+    pub(crate) fn chunks(&self) -> usize {
+        self.by_size.values().sum()
+    }
+
     /// Size of the smallest unplaced replica.
     pub(crate) fn smallest(&self) -> Option<u64> {
         self.by_size.keys().next().copied()

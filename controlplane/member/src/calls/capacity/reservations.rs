@@ -226,6 +226,9 @@ impl Member {
             if units > UNITS_MAX {
                 return Err(api_error::invalid("units", format!("at most {UNITS_MAX}")));
             }
+            if units > 0 && self.state.overcommit_percent().is_some() {
+                return Err(ErrorReason::IncorrectState.error(super::overcommit::NO_RESERVATIONS));
+            }
             if life_millis > 366 * DAY_MILLIS {
                 return Err(api_error::invalid("life_millis", "at most a year, or no end"));
             }
@@ -271,7 +274,10 @@ impl Member {
         name: &str,
     ) -> (ZoneSpace<'a>, u64) {
         if self.state.projects().all(|project| project.provisioned == 0) {
-            return (lead.space_for_volumes(&self.state, verdicts, &self.options), 0);
+            return (
+                lead.space_for_volumes(&self.state, verdicts, &self.options).for_promises(),
+                0,
+            );
         }
         let space = self.unpromised_space(lead, verdicts);
         let (own, others): (Vec<_>, Vec<_>) = shares(&self.state, space.holdable(), 0)

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Nodes send a survey every second; those of earlier releases never do.
 const SURVEYED_WITHIN: Duration = Duration::from_secs(2);
 const MINUTE: Duration = Duration::from_secs(60);
-const ALLOCATIONS_KEPT: usize = 24 * 60;
+const MINUTES_KEPT: usize = 24 * 60;
 /// The share of what nodes deliver that can be reserved.
 const RESERVABLE_PERCENT: u64 = 80;
 /// A lower rate shows only how little there was to copy.
@@ -26,14 +26,35 @@ const REBUILD_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Of each list and text in a survey.
 const ITEMS_MAX: usize = 32;
 
+/// A number of bytes at each minute of the last day.
+#[derive(Debug, Default)]
+pub(super) struct GrowthTrend(VecDeque<(Time, u64)>);
+
+impl GrowthTrend {
+    fn note(&mut self, now: Time, bytes: u64) {
+        self.0.push_back((now, bytes));
+        self.0.drain(..self.0.len().saturating_sub(MINUTES_KEPT));
+    }
+
+    /// How long it takes to grow by so much.
+    pub(super) fn millis_for(&self, bytes: u64) -> Option<u64> {
+        // One volume in a minute is no trend.
+        let ((then, before), (now, after)) =
+            self.0.front().zip(self.0.back()).filter(|_| self.0.len() > 10)?;
+        let millis = (u128::from(bytes) * now.since(*then).as_millis())
+            .checked_div(after.saturating_sub(*before).into())?;
+        u64::try_from(millis).ok()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct CapacityWatch {
     surveys: BTreeMap<NodeId, (Time, v1::NodeSurvey)>,
     /// By node and project, requests and bytes per second.
     rates: BTreeMap<NodeId, BTreeMap<String, (u64, u64)>>,
     peaks: BTreeMap<String, UsageRecord>,
-    /// The bytes allocated at each minute.
-    allocations: VecDeque<(Time, u64)>,
+    pub(super) allocated: GrowthTrend,
+    pub(super) written: GrowthTrend,
     pub(super) survival: Option<v1::SurvivalSummary>,
 }
 
@@ -71,14 +92,6 @@ impl CapacityWatch {
         }
         units(|survey| survey.deliverable_iops, UNIT_IOPS)
             .min(units(|survey| survey.deliverable_bytes_per_second, UNIT_BYTES_PER_SECOND))
-    }
-
-    pub(super) fn full_in_millis(&self, now: Time, allocated: u64, free: u64) -> Option<u64> {
-        // One volume in a minute is no trend.
-        let (then, before) = self.allocations.front().filter(|_| self.allocations.len() > 10)?;
-        let millis = (u128::from(free) * now.since(*then).as_millis())
-            .checked_div(allocated.saturating_sub(*before).into())?;
-        u64::try_from(millis).ok()
     }
 
     pub(super) fn usage_of(&self, state: &ZoneState, project: &str) -> Vec<v1::ProjectUsage> {
@@ -164,6 +177,7 @@ impl Member {
 
     /// Follows the peaks of projects. Once a minute, returns those that have risen.
     pub(crate) fn usage_step(&mut self, now: Now) -> Option<SettingChange> {
+        let written = leading(&mut self.lead).seen.written.total();
         let (promised, watch) = (self.promised_bytes(), &mut leading(&mut self.lead).capacity);
         let at_millis = self.state.clock_millis().max(now.wall_millis) / HOUR_MILLIS * HOUR_MILLIS;
         watch.surveys.retain(|node, _| self.state.node(*node).is_some());
@@ -178,7 +192,7 @@ impl Member {
                 sum.bytes_per_second.saturating_add(*bytes_per_second),
             );
         }
-        let is_due = watch.allocations.back().is_none_or(|(at, _)| now.time.since(*at) >= MINUTE);
+        let is_due = watch.allocated.0.back().is_none_or(|(at, _)| now.time.since(*at) >= MINUTE);
         if is_due {
             self.state
                 .projects()
@@ -190,8 +204,8 @@ impl Member {
         if !is_due {
             return None;
         }
-        watch.allocations.push_back((now.time, promised));
-        watch.allocations.drain(..watch.allocations.len().saturating_sub(ALLOCATIONS_KEPT));
+        watch.allocated.note(now.time, promised);
+        written.into_iter().for_each(|bytes| watch.written.note(now.time, bytes));
         let volumes = (!watch.peaks.is_empty()).then(|| self.state.project_volumes())?;
         let allocated = |name: &str| volumes.get(name).map_or(0, |volumes| volumes.allocated_bytes);
         let peaks = std::mem::take(&mut watch.peaks)

@@ -9,6 +9,7 @@ use crate::leader::LeaderState;
 use crate::methods::TokenNumber;
 use crate::view::maps::ReplyRest;
 use crate::{Member, MemberReply, Now, Reply};
+use ashlar_controlplane_core::place::sizes::ReplicaSizes;
 use ashlar_controlplane_core::place::whatif::{
     LossCases, LossOutcome, RebuildPlan, Survival, ZoneSketch,
 };
@@ -35,7 +36,7 @@ pub(crate) struct LossQuestion {
     names: BTreeMap<VolumeId, String>,
     /// Bytes per second at which each node can be filled, where that is measured.
     rates: BTreeMap<NodeId, u64>,
-    /// The bytes that replicas have written, and their full size: only data is copied.
+    /// The bytes that replicas have written, and what placement counts for them: only data is copied.
     written: (u64, u64),
 }
 
@@ -186,7 +187,10 @@ impl Member {
             rates: nodes().filter_map(|(node, _)| rate(node)).collect(),
             written: (
                 nodes().map(|(_, seen)| seen.space().1).fold(0, u64::saturating_add),
-                self.promised_bytes(),
+                self.state
+                    .nodes()
+                    .map(|one| ReplicaSizes::of(&self.state, &lead.seen).on_node(one.node))
+                    .sum(),
             ),
         };
         let wait = nodes().map(|(_, seen)| seen.readopt_window).max().unwrap_or_default();
@@ -218,8 +222,14 @@ impl Member {
         })
     }
 
-    pub(crate) fn on_survival(&mut self, summary: v1::SurvivalSummary) {
+    pub(crate) fn on_survival(&mut self, mut summary: v1::SurvivalSummary) {
         if let Some(lead) = &mut self.lead {
+            summary.lasts_millis = match summary.verdict() {
+                v1::SurvivalVerdict::Yes => {
+                    summary.spare_bytes.and_then(|spare| lead.capacity.written.millis_for(spare))
+                }
+                _ => Some(0),
+            };
             lead.capacity.survival = Some(summary);
         }
     }
@@ -255,6 +265,7 @@ impl LossQuestion {
                 bytes: *bytes,
             };
         let plan = &outcome.plan;
+        reply.spare_bytes = self.sketch.spare_bytes(&self.cases);
         reply.set_verdict(match outcome.survival {
             Survival::Yes => v1::SurvivalVerdict::Yes,
             Survival::Unproven => v1::SurvivalVerdict::Unproven,

@@ -13,6 +13,7 @@ use ashlar_controlplane_core::state::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NOD
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
 use ashlar_types::ZoneId;
+use ashlar_types::overcommit::{OVERCOMMIT_KEY, WRITE_LIMIT_KEY, WRITE_LIMIT_PERCENT};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -40,7 +41,12 @@ enum ValueKind {
     Location,
 }
 
-const KEYS: [(&str, ValueKind); 9] = [
+const KEYS: [(&str, ValueKind); 11] = [
+    (OVERCOMMIT_KEY, ValueKind::Number { default: 100, least: 100, most: 2_000 }),
+    (
+        WRITE_LIMIT_KEY,
+        ValueKind::Number { default: WRITE_LIMIT_PERCENT, least: WRITE_LIMIT_PERCENT, most: 99 },
+    ),
     (FAULT_SECONDS_MAX, ValueKind::Number { default: 0, least: 0, most: 600 }),
     ("node.compress_cpu_percent", ValueKind::Number { default: 25, least: 0, most: 90 }),
     ("member.http_listen", ValueKind::Listener("127.0.0.1:7180")),
@@ -249,6 +255,9 @@ impl Member {
         }
         if key == REPOSITORY && !is_repeated {
             self.check_repository_change(now, value.as_ref())?;
+        }
+        if key == OVERCOMMIT_KEY && !is_repeated {
+            self.check_overcommit_change(now, value.as_ref().is_some_and(|value| value != "100"))?;
         }
         let change = ConfigRecord { key, value, set_by, ..Default::default() };
         let reply = Reply::SetConfig(Default::default());

@@ -71,6 +71,8 @@ impl Member {
             error.with("volume_id", volume.id.to_string()).retry_after(Duration::from_secs(1))
         })?;
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let more = to.size_bytes().saturating_sub(volume.geometry.size_bytes());
+        self.check_survives_promise(lead, more * u64::from(volume.copies_wanted))?;
         let (space, held) = self.space_for(lead, &verdicts, &volume.name);
         let placed = place::place_growth(volume, to, space);
         placed

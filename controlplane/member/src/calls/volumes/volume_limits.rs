@@ -123,7 +123,14 @@ impl Member {
         }
         let room = if wanted > volume.copies_wanted || class != self.state.class_of(volume.id) {
             self.check_host_count(class, wanted)?;
-            check_room(volume.id, (wanted.into(), class), (&self.state, &lead.seen), space)
+            // With overcommit, both the promise and the data need room.
+            let for_data = self
+                .state
+                .overcommit_percent()
+                .map(|_| lead.space_for_volumes(&self.state, &verdicts, &self.options));
+            for_data.into_iter().chain([space]).try_for_each(|space| {
+                check_room(volume.id, (wanted.into(), class), (&self.state, &lead.seen), space)
+            })
         } else {
             Ok(())
         };

@@ -1,0 +1,177 @@
+//! Overcommit: the sizes that nodes report, and what an overcommitted zone refuses (docs/operate/overcommit.md).
+
+use crate::errors::api_error;
+use crate::health::capacity::loss_words;
+use crate::leader::LeaderState;
+use crate::{Member, Now, SessionKey};
+use ashlar_controlplane_core::liveness;
+use ashlar_controlplane_core::place::sizes::{FILL_LIMIT_PERCENT, ReplicaSizes};
+use ashlar_controlplane_core::state::command::StoreLocation;
+use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
+use ashlar_proto::v1;
+use ashlar_types::message::cluster::StoreState;
+use ashlar_types::overcommit::reaches;
+use ashlar_types::{ByteSize, ChunkId, ChunkIndex, NodeId, VolumeId};
+use std::cmp::Reverse;
+
+pub(super) const NO_RESERVATIONS: &str =
+    "overcommit and reservations exclude each other, as a full store stops all projects";
+const RECYCLED_NAMED_MAX: usize = 3;
+
+impl Member {
+    /// Also on a stream whose registration is not committed yet, as the node will not repeat them.
+    pub(crate) fn on_sizes(&mut self, session: SessionKey, stores: &[v1::StoreSizes]) {
+        let Some(lead) = &mut self.lead else { return };
+        let Some(node) = lead.sessions.get(&session).map(|session| session.node()) else { return };
+        for sizes in stores {
+            let Ok(store) = sizes.store.parse() else { continue };
+            for size in &sizes.replicas {
+                let Ok(volume) = size.volume.parse() else { continue };
+                let chunk = ChunkId { volume, index: ChunkIndex(size.chunk) };
+                lead.seen.written.on_size(
+                    &self.state,
+                    StoreLocation { node, store },
+                    chunk,
+                    size.bytes,
+                );
+            }
+        }
+        if stores.iter().all(|sizes| sizes.is_complete) {
+            lead.seen.written.on_complete(node);
+        }
+    }
+
+    fn reported_stores<'a>(
+        &self,
+        lead: &'a LeaderState,
+    ) -> impl Iterator<Item = (NodeId, &'a StoreState)> {
+        let nodes =
+            self.state.nodes().filter_map(|one| Some((one.node, lead.seen.node(one.node)?)));
+        nodes.flat_map(|(node, seen)| seen.stores.iter().map(move |store| (node, store)))
+    }
+
+    /// Refuses to turn overcommit on or off where that would stop writes or rebuilds.
+    pub(crate) fn check_overcommit_change(&self, now: Now, is_on: bool) -> Result<(), ApiError> {
+        if is_on == self.state.overcommit_percent().is_some() {
+            return Ok(());
+        }
+        let (lead, _) = self.informed(now)?;
+        let reserving = self.state.projects().find(|one| is_on && one.units > 0);
+        let reserving =
+            reserving.map(|one| format!("{NO_RESERVATIONS}: `ashlar capacity reset {}`", one.name));
+        let obstacle = reserving.or_else(|| self.reported_stores(lead).find_map(|(node, told)| {
+            let promised = ReplicaSizes::of(&self.state, &lead.seen).promised_on(node, told.store);
+            if is_on {
+                reaches(FILL_LIMIT_PERCENT, (told.capacity_bytes, told.used_bytes))
+                    .then(|| format!("{node} is {FILL_LIMIT_PERCENT} % full, and would soon stop writes: add a node first"))
+            } else {
+                (promised > told.capacity_bytes).then(|| format!(
+                    "{} are promised on a store of {} of {node}: delete volumes or add nodes first. \
+                     `ashlar capacity overcommit 1.01` stops further promises",
+                    ByteSize(promised), ByteSize(told.capacity_bytes)))
+            }
+        }));
+        obstacle.map_or(Ok(()), |why| Err(ErrorReason::IncorrectState.error(why)))
+    }
+
+    /// Refuses to promise more bytes of replicas if the zone would then not survive the loss that it must. They are
+    /// expected to be written as far as the others are, but no further than the ratio of overcommit allows.
+    pub(crate) fn check_survives_promise(
+        &self,
+        lead: &LeaderState,
+        bytes: u64,
+    ) -> Result<(), ApiError> {
+        let Some(percent) = self.state.overcommit_percent() else { return Ok(()) };
+        let written = lead.seen.written.total().ok_or_else(api_error::just_elected)?;
+        let Some(survival) = self.survival_summary(lead) else { return Ok(()) };
+        if survival.verdict() == v1::SurvivalVerdict::Unspecified {
+            return Err(api_error::just_elected());
+        }
+        let as_others =
+            u128::from(bytes) * u128::from(written) / u128::from(self.promised_bytes().max(1));
+        let expected = u64::try_from(as_others).unwrap_or(u64::MAX).min(bytes * 100 / percent);
+        let Some(spare) = survival.spare_bytes.filter(|spare| *spare <= expected) else {
+            return Ok(());
+        };
+        Err(ApiError::new(
+            Reason::InsufficientVolumeCapacity,
+            format!(
+                "the zone must survive the loss of {}, which leaves {} to be written, and these replicas are expected to \
+             write {}: add a node, free space, or change `ashlar capacity require`",
+                loss_words(&survival.loss.unwrap_or_default()),
+                ByteSize(spare),
+                ByteSize(expected)
+            ),
+        ))
+    }
+
+    /// After a local snapshot, all that a volume has may be written once more.
+    pub(crate) fn check_room_to_freeze(
+        &self,
+        now: Now,
+        volumes: &[VolumeId],
+    ) -> Result<(), ApiError> {
+        let lead = self.lead.as_ref().ok_or_else(|| self.not_leader())?;
+        if ReplicaSizes::of(&self.state, &lead.seen).are_awaited {
+            return Err(api_error::just_elected());
+        }
+        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
+        let first = volumes.first().and_then(|id| self.state.volume(*id));
+        let (space, held) = self.space_for(lead, &verdicts, first.map_or("", |it| &it.name));
+        let Some((node, bytes)) = space.lacks_room_to_freeze(volumes) else { return Ok(()) };
+        let text = format!(
+            "{node} has no room for {} more, which the snapshot holds once the volume is overwritten: delete \
+             local snapshots or volumes, add a node, or raise `ashlar capacity overcommit`",
+            ByteSize(bytes)
+        );
+        Err(super::beside_held(
+            self.beside_overcommit(ApiError::new(Reason::InsufficientVolumeCapacity, text)),
+            held,
+        ))
+    }
+
+    /// Explains what free space means in an overcommitted zone.
+    pub(crate) fn beside_overcommit(&self, mut error: ApiError) -> ApiError {
+        if let Some(percent) = self.state.overcommit_percent() {
+            error.message += &format!(
+                "; a store is promised at most {percent} % of its capacity, and nothing more once it is written up \
+                 to its headroom (`ashlar capacity show`)"
+            );
+        }
+        error
+    }
+
+    pub(super) fn overcommit_summary(&self, lead: &LeaderState) -> Option<v1::OvercommitSummary> {
+        let percent = u32::try_from(self.state.overcommit_percent()?).ok()?;
+        let sizes = ReplicaSizes::of(&self.state, &lead.seen);
+        let full = self.reported_stores(lead).filter(|(node, store)| {
+            self.state.stops_first_writes(store)
+                && lead.seen.node(*node).is_some_and(|it| it.connected)
+        });
+        let mut full_nodes: Vec<_> = full.map(|(node, _)| node.0).collect();
+        full_nodes.dedup();
+        let recycled = self.state.recycled_volumes().take_while(|_| !full_nodes.is_empty());
+        let mut recycled: Vec<_> = recycled.map(|(volume, _)| volume.id).collect();
+        let clones = std::cell::LazyCell::new(|| self.state.clones());
+        recycled.retain(|id| !clones.contains_key(id));
+        recycled.sort_by_cached_key(|id| {
+            Reverse(
+                self.state.volume_configs(*id).map(|one| sizes.of_chunk(one.chunk)).sum::<u64>(),
+            )
+        });
+        let promised = self
+            .state
+            .nodes()
+            .flat_map(|one| one.stores.iter().map(|store| sizes.promised_on(one.node, *store)));
+        Some(v1::OvercommitSummary {
+            percent,
+            promised_bytes: promised.sum(),
+            full_nodes,
+            recycled_volumes: recycled
+                .iter()
+                .take(RECYCLED_NAMED_MAX)
+                .map(ToString::to_string)
+                .collect(),
+        })
+    }
+}

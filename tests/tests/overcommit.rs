@@ -1,0 +1,202 @@
+//! Zones that have promised three times their capacity (docs/operate/overcommit.md).
+//!
+//! A block in each MiB takes as much of a store as the whole MiB, so the stores fill quickly.
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "tests panic on failure and print diagnostics"
+)]
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use ashlar_proto::v1;
+use ashlar_tests::cluster::Cluster;
+use ashlar_tests::load::{self, BLOCK, MIB, VolumeLoad};
+use ashlar_tests::wait;
+
+use crate::many_chunks::api::{self, Api};
+
+const WITHIN: Duration = Duration::from_secs(100);
+const STORE_MIBS: u64 = 256;
+const CHUNK_MIBS: u64 = 8;
+const NODES: [&str; 6] = ["node-1", "node-2", "node-3", "node-4", "node-5", "node-6"];
+
+fn zone(nodes: &[&str], readopt_seconds: u64) -> Cluster {
+    let count = nodes.len().to_string();
+    let cluster = Cluster::start(&["--no-mount", "--small", "--members", "1", "--nodes", &count]);
+    cluster.line("volume delete demo --force --wait");
+    nodes
+        .iter()
+        .for_each(|node| cluster.configure(node, "readopt_window_seconds", readopt_seconds));
+    cluster.set_capacity(nodes, STORE_MIBS * MIB, WITHIN);
+    cluster
+}
+
+fn create(name: &str, mibs: u64) -> String {
+    format!("volume create {name} --size {mibs}MiB --chunk-size {CHUNK_MIBS}MiB --wait")
+}
+
+fn nodes(cluster: &Cluster) -> Vec<v1::Node> {
+    let members = cluster.members();
+    api::run(async { Api::new(&members).status().await }).nodes
+}
+
+fn copied_blocks(cluster: &Cluster) -> u64 {
+    nodes(cluster).iter().map(|node| node.copied_bytes / BLOCK).sum()
+}
+
+/// A volume whose chunks are written evenly.
+#[derive(Clone)]
+struct ThinVolume {
+    load: Arc<VolumeLoad>,
+    chunks: u64,
+}
+
+impl ThinVolume {
+    fn new(cluster: &Cluster, name: &str, mibs: u64) -> Self {
+        cluster.line(&create(name, mibs));
+        Self { load: VolumeLoad::attach(cluster, name).into(), chunks: mibs / CHUNK_MIBS }
+    }
+
+    fn write(&self, parts: Range<u64>, version: u8) {
+        let mibs = parts.map(|nth| nth % self.chunks * CHUNK_MIBS + nth / self.chunks);
+        self.load.write(load::last_blocks(mibs), 2, version);
+    }
+
+    /// Returns while these writes wait for space.
+    fn overfill(&self, cluster: &Cluster, parts: Range<u64>) -> JoinHandle<()> {
+        let own = self.clone();
+        let writes =
+            ashlar_env::task::spawn_thread("overfill", move || own.write(parts, 1)).unwrap();
+        cluster.await_health("at the write limit", true);
+        writes
+    }
+}
+
+fn lose_a_node_at(percent: u64, survives: bool) {
+    let cluster = zone(&NODES, 1);
+    let (mibs, parts) = (6 * STORE_MIBS, 2 * STORE_MIBS * percent / 100);
+    cluster.refuses(&create("v", mibs), "cannot hold");
+    cluster.line("capacity overcommit 3");
+    let volume = ThinVolume::new(&cluster, "v", mibs);
+    cluster.refuses(&create("w", CHUNK_MIBS), "at most 300 %");
+    cluster.refuses("capacity overcommit 1", "are promised");
+    let waiting = (percent == 100).then(|| volume.overfill(&cluster, 0..parts));
+    if waiting.is_none() {
+        volume.write(0..parts, 1);
+    }
+    // A new leader knows the sizes too.
+    cluster.kill("member-1");
+    let (code, answer, _) = cluster.answer(&["capacity", "whatif", "--lose-node", "node-6"]);
+    assert!(answer.contains(if survives { ": yes:" } else { ": no:" }), "{code}: {answer}");
+
+    let (lost, before) = (nodes(&cluster)[5].used_bytes / MIB, copied_blocks(&cluster));
+    cluster.line("dev stop node-6");
+    let is_rebuilt = || {
+        let chunks = cluster.chunks("v");
+        let mut all = chunks.iter().map(|chunk| chunk["in_sync"].as_array().unwrap());
+        all.all(|nodes| nodes.len() >= 3 && !nodes.contains(&"node-6".into()))
+    };
+    wait::until("the rebuilds to end", WITHIN, || {
+        volume.write(0..8, 2);
+        let is_parked = || cluster.line("remirror list -o json").contains("no other node can take");
+        if survives { is_rebuilt() } else { is_parked() }.then_some(())
+    });
+    (3..8).for_each(|version| volume.write(0..volume.chunks, version));
+    let copied = copied_blocks(&cluster) - before;
+    eprintln!("at {percent} %: {lost} blocks lost, {copied} copied");
+    assert!(is_rebuilt() == survives && copied * 10 <= lost * 11);
+    let most = if waiting.is_some() { 99 } else { 92 };
+    for node in nodes(&cluster) {
+        assert!(node.used_bytes * 100 <= node.capacity_bytes * most, "{node:?}");
+    }
+    volume.load.assert_content();
+
+    // What the zone could not rebuild, it does once there is room.
+    (0..volume.chunks).for_each(|at| volume.load.discard(at * CHUNK_MIBS..at * CHUNK_MIBS + 1));
+    waiting.into_iter().for_each(|writes| writes.join().unwrap());
+    wait::until("the other rebuilds", WITHIN, || is_rebuilt().then_some(()));
+    volume.load.assert_content();
+}
+
+#[test]
+fn a_node_lost_at_70_percent_is_rebuilt_as_whatif_says() {
+    lose_a_node_at(70, true);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_lost_at_90_percent_fills_no_other() {
+    lose_a_node_at(90, false);
+}
+
+#[test]
+fn a_node_lost_in_a_full_zone_is_rebuilt_after_a_trim() {
+    lose_a_node_at(100, false);
+}
+
+#[test]
+fn a_full_zone_resyncs_and_each_way_out_works() {
+    let cluster = zone(&NODES[..4], 600);
+    for line in ["node drain node-4", "capacity overcommit 3", "volume recycle-bin 1h"] {
+        cluster.line(line);
+    }
+    let volume = ThinVolume::new(&cluster, "v", 2 * STORE_MIBS);
+    ThinVolume::new(&cluster, "old", 32).write(0..32, 1);
+    let id = cluster.json("volume show old")["id"].as_str().unwrap().to_owned();
+    cluster.line("volume delete old --force");
+
+    let waiting = volume.overfill(&cluster, 0..230);
+    cluster.refuses("snapshot create v --local", "no room");
+    cluster.line("dev stop node-1");
+    volume.write(0..64, 2);
+    cluster.line("dev start node-1");
+    wait::until("the resync", WITHIN, || {
+        cluster.chunks("v").iter().all(|chunk| chunk["in_sync"][2].is_string()).then_some(())
+    });
+    assert!(copied_blocks(&cluster) < 128 && !waiting.is_finished());
+    cluster.await_health(&format!("volume purge {id}"), true);
+    cluster.line(&format!("volume purge {id}"));
+    waiting.join().unwrap();
+    cluster.await_health("at the write limit", false);
+
+    let waiting = volume.overfill(&cluster, 230..251);
+    cluster.line("config set node.write_limit_percent 99");
+    waiting.join().unwrap();
+    cluster.line("config set node.write_limit_percent --unset");
+
+    let waiting = volume.overfill(&cluster, 251..280);
+    cluster.line("node drain node-4 --cancel");
+    waiting.join().unwrap();
+    volume.load.assert_content();
+}
+
+#[test]
+fn snapshots_and_creates_are_refused_before_they_break_a_promise() {
+    let cluster = zone(&NODES[..4], 600);
+    let volume = ThinVolume::new(&cluster, "v", 192);
+    volume.write(0..192, 1);
+    wait::until("the sizes", WITHIN, || {
+        (crate::layers::used_mibs(&cluster) == 3 * 192).then_some(())
+    });
+    cluster.refuses("snapshot create v --local", "raise `ashlar capacity overcommit`");
+    for line in [
+        "config set placement.headroom_percent 0",
+        "capacity overcommit 3",
+        "capacity require --lose 1",
+    ] {
+        cluster.line(line);
+    }
+    cluster.refuses("capacity reserve shop --size 4GiB", "exclude each other");
+    cluster.line("snapshot create v --local");
+    wait::until("a forecast", WITHIN, || {
+        cluster.line("capacity show").contains("more are written").then_some(())
+    });
+    cluster.refuses(&create("w", 400), "must survive the loss of any 1 host");
+    cluster.line("capacity require --lose 0");
+    cluster.line(&create("w", 400));
+}
