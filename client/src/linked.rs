@@ -26,19 +26,23 @@ pub(crate) struct CloneLink {
     pub(crate) snapshot: u64,
 }
 
+fn request(clone: VolumeId, role: v1::LinkRole) -> v1::AttachVolumeRequest {
+    v1::AttachVolumeRequest {
+        volume: clone.to_string(),
+        client_token: client_token(),
+        read_only: true,
+        link_role: role.into(),
+        ..Default::default()
+    }
+}
+
 impl CloneLink {
     pub(crate) async fn attach(
         &mut self,
         control: &mut ControlPlane,
         within: Duration,
     ) -> Result<Attachment, ControlError> {
-        let request = v1::AttachVolumeRequest {
-            volume: self.clone.to_string(),
-            client_token: client_token(),
-            read_only: true,
-            link_role: self.role.into(),
-            ..Default::default()
-        };
+        let request = request(self.clone, self.role);
         let answer = control.call(within, per_member_timeout(within), &request).await?;
         self.snapshot = answer.base_snapshot;
         let map = VolumeMap {
@@ -84,12 +88,15 @@ pub async fn written_parts(volume: &Volume, start: u64, len: u32) -> Result<Vec<
 /// are done, and all.
 ///
 /// # Errors
-/// It is no linked clone, or a chunk is stuck or lost. It then stays a clone.
+/// It is no linked clone, its stores lack the room, or a chunk is stuck or lost. It then stays a clone.
 pub async fn flatten(
     mut control: ControlPlane,
     clone: VolumeId,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<(), ClientError> {
+    let check_room =
+        v1::AttachVolumeRequest { dry_run: true, ..request(clone, v1::LinkRole::Filler) };
+    control.call(CALL_WITHIN, per_member_timeout(CALL_WITHIN), &check_room).await?;
     let (base, _) = open(control.clone(), clone, v1::LinkRole::Base, STUCK_MAX).await?;
     let (filler, token) = open(control.clone(), clone, v1::LinkRole::Filler, STUCK_MAX).await?;
     let (size, base, filler) = (base.geometry().size_bytes(), &base, &filler);

@@ -35,7 +35,7 @@ masked! {
         created_unix_millis, chunks_at_risk, at_risk, error_after_millis, growing_to_bytes, limits,
         restore, encryption_key, copies_target, generation_floor, master_key, readers,
         standby_hosts, locality, part_of, drive_class, chunks_off_class,
-        local_snapshots, linked_to,
+        local_snapshots, linked_to, written_bytes,
     }
     Node {
         id, store, state, cause, primary_address, replication_address, capacity_bytes, used_bytes,

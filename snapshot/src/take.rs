@@ -242,7 +242,7 @@ impl SnapshotRun<'_> {
             access.volumes.iter().zip(&after.volumes).zip(&mut cut.volumes)
         {
             // A revert reaches one chunk after another.
-            let is_torn = after.revert_steps > before.revert_steps & !1;
+            let is_torn = after.revert_steps.max(before.revert_steps) > before.revert_steps & !1;
             let torn: Vec<u32> = (0..u32::MAX)
                 .take_while(|at| is_torn && u64::from(*at) * cut.chunk_bytes < cut.size)
                 .collect();

@@ -55,6 +55,10 @@ fn a_volume_moves_to_another_class_under_load() {
     assert_eq!(cluster.json("volume show v")["chunks_off_class"], 0);
     cluster.line("volume clone v w --wait");
     assert_eq!(cluster.json("volume show w")["class"], "hdd");
+    let image = cluster.folder().join("image");
+    std::fs::write(&image, [1; 4_096]).unwrap();
+    cluster.line(&format!("volume import {} --name i --class hdd", image.display()));
+    assert!(is_on(&cluster, "i", &NODES[3..]));
     let hdd = &cluster.json("capacity show")["zones"][0]["classes"][0];
     assert!(hdd["class"] == "hdd" && hdd["allocated_bytes"].as_u64() >= Some(768 << 20), "{hdd}");
 

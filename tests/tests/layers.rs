@@ -6,6 +6,7 @@
     reason = "tests panic on failure and print diagnostics"
 )]
 
+mod bad_days;
 mod speed;
 
 use std::collections::BTreeMap;

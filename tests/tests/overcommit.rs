@@ -23,7 +23,7 @@ use crate::many_chunks::api::{self, Api};
 const WITHIN: Duration = Duration::from_secs(100);
 const STORE_MIBS: u64 = 256;
 const CHUNK_MIBS: u64 = 8;
-const NODES: [&str; 6] = ["node-1", "node-2", "node-3", "node-4", "node-5", "node-6"];
+const NODES: [&str; 7] = ["node-1", "node-2", "node-3", "node-4", "node-5", "node-6", "node-7"];
 
 fn zone(nodes: &[&str], readopt_seconds: u64) -> Cluster {
     let count = nodes.len().to_string();
@@ -79,7 +79,7 @@ impl ThinVolume {
 
 fn lose_a_node_at(percent: u64, survives: bool) {
     let cluster = zone(&NODES, 1);
-    let (mibs, parts) = (6 * STORE_MIBS, 2 * STORE_MIBS * percent / 100);
+    let (mibs, parts) = (7 * STORE_MIBS, 7 * STORE_MIBS * percent / 300);
     cluster.refuses(&create("v", mibs), "cannot hold");
     cluster.line("capacity overcommit 3");
     let volume = ThinVolume::new(&cluster, "v", mibs);
@@ -103,7 +103,7 @@ fn lose_a_node_at(percent: u64, survives: bool) {
     };
     wait::until("the rebuilds to end", WITHIN, || {
         volume.write(0..8, 2);
-        let is_parked = || cluster.line("remirror list -o json").contains("no other node can take");
+        let is_parked = || cluster.line("remirror list").contains("parked");
         if survives { is_rebuilt() } else { is_parked() }.then_some(())
     });
     (3..8).for_each(|version| volume.write(0..volume.chunks, version));
@@ -159,6 +159,7 @@ fn a_full_zone_resyncs_and_each_way_out_works() {
         cluster.chunks("v").iter().all(|chunk| chunk["in_sync"][2].is_string()).then_some(())
     });
     assert!(copied_blocks(&cluster) < 128 && !waiting.is_finished());
+    cluster.await_health("largest volumes: v ", true);
     cluster.await_health(&format!("volume purge {id}"), true);
     cluster.line(&format!("volume purge {id}"));
     waiting.join().unwrap();
@@ -193,10 +194,51 @@ fn snapshots_and_creates_are_refused_before_they_break_a_promise() {
     }
     cluster.refuses("capacity reserve shop --size 4GiB", "exclude each other");
     cluster.line("snapshot create v --local");
+    assert!(cluster.json("volume show v")["written_bytes"].as_u64() >= Some(192 * MIB));
     wait::until("a forecast", WITHIN, || {
         cluster.line("capacity show").contains("more are written").then_some(())
     });
     cluster.refuses(&create("w", 400), "must survive the loss of any 1 host");
     cluster.line("capacity require --lose 0");
     cluster.line(&create("w", 400));
+}
+
+#[test]
+fn layers_are_trimmed_and_merged_in_a_full_zone_but_not_flattened() {
+    let cluster = zone(&NODES[..3], 600);
+    cluster.line("capacity overcommit 3");
+    let [parent, merged] = ["p", "m"].map(|name| ThinVolume::new(&cluster, name, CHUNK_MIBS));
+    parent.write(0..8, 1);
+    cluster.line("volume clone --linked p c");
+    // Both volumes, and the snapshot that only the clone keeps.
+    wait::until("the promises", WITHIN, || {
+        let promised = &cluster.json("capacity show")["zones"][0]["overcommit"]["promised_bytes"];
+        (promised.as_u64() >= Some(3 * 4 * CHUNK_MIBS * MIB)).then_some(())
+    });
+    merged.write(4..8, 1);
+    cluster.line("snapshot create m --local --name s");
+    merged.write(0..4, 2);
+    let waiting = ThinVolume::new(&cluster, "v", STORE_MIBS).overfill(&cluster, 0..234);
+
+    cluster.refuses("volume flatten c", "no room");
+    VolumeLoad::attach(&cluster, "c").discard(0..1);
+    cluster.line("snapshot delete m@s");
+    merged.write(0..8, 3);
+    merged.load.assert_content();
+    for name in ["c", "p", "m"] {
+        cluster.line(&format!("volume delete {name} --force --purge"));
+    }
+    waiting.join().unwrap();
+}
+
+#[test]
+fn undos_do_not_pile_up_beyond_the_capacity() {
+    let cluster = zone(&NODES[..3], 600);
+    ThinVolume::new(&cluster, "v", 96).write(0..96, 1);
+    for line in ["detach v --force", "snapshot create v --local --name s", "volume revert v@s"] {
+        cluster.line(line);
+    }
+    VolumeLoad::attach(&cluster, "v").write(load::last_blocks(0..96), 2, 2);
+    cluster.line("detach v --force");
+    cluster.refuses_soon("volume revert v@s", "once undo-1");
 }

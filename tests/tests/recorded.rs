@@ -55,6 +55,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("capacity usage", "tests/tests/capacity.rs"),
     ("capacity estimate", "tests/tests/capacity.rs"),
     ("capacity whatif", "tests/tests/capacity.rs"),
+    ("capacity overcommit", "tests/tests/overcommit.rs"),
     ("capacity require", "tests/tests/capacity.rs"),
     ("quota set", "tests/tests/capacity.rs"),
     ("quota list", "tests/tests/capacity.rs"),

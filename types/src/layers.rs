@@ -62,6 +62,9 @@ pub const fn snapshot_of_session(session: SessionId) -> Option<u64> {
 
 /// How the label of a local snapshot begins, before its number in hexadecimal.
 pub const LOCAL_LABEL: &str = "local-";
+/// How the attachment of a revert to the repository is named. That keeps others from a volume that is half reverted, and
+/// tells them why.
+pub const REWRITE_CLIENT: &str = "unfinished `ashlar volume revert";
 
 /// The id of a local snapshot.
 #[must_use]

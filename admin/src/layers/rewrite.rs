@@ -8,11 +8,10 @@ use ashlar_client::control::Attached;
 use ashlar_client::linked::written_parts;
 use ashlar_client::volume::{Attachment, Volume, VolumeOptions};
 use ashlar_types::SessionId;
+use ashlar_types::layers::REWRITE_CLIENT;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 
-/// How the name of its attachment begins. That keeps others from a volume that is half reverted, and tells them why.
-const CLIENT_NAME: &str = "unfinished `ashlar volume revert";
 const PART_BYTES: u32 = 1 << 20;
 /// What a coarse difference lists.
 const SEGMENT_BYTES: u32 = 64 << 20;
@@ -38,17 +37,17 @@ impl Admin {
                 .because("the snapshot is deleted, damaged, not proven consistent or larger than the volume, or that is being restored")
                 .try_next("ashlar volume create --from-snapshot"));
         }
-        let is_resumed = found.attachment.is_some_and(|it| it.client_name.starts_with(CLIENT_NAME));
+        let holder = found.attachment.unwrap_or_default().client_name;
         let trial = v1::AttachVolumeRequest {
             volume: found.id,
-            client_name: format!("{CLIENT_NAME} {}`", to.id),
-            force: is_resumed,
+            client_name: format!("{REWRITE_CLIENT} {}`", to.id),
+            force: holder.starts_with(REWRITE_CLIENT),
             client_token: client_token(),
             dry_run: true,
             ..Default::default()
         };
         zone.request(what, &trial).await?;
-        if !is_resumed {
+        if holder != trial.client_name {
             // Damage that showed halfway would leave neither the old content nor the new.
             self.follow(
                 what,

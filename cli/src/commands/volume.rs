@@ -340,6 +340,8 @@ pub(crate) struct VolumeView {
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<restore::RestoreView>,
     local_snapshots: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written_bytes: Option<u64>,
     /// Of a linked clone: the snapshot whose data it shares.
     #[serde(skip_serializing_if = "String::is_empty")]
     linked_to: String,
@@ -474,6 +476,7 @@ impl From<&v1::Volume> for VolumeView {
             bytes_per_second_max: volume.limits.unwrap_or_default().bytes_per_second,
             restore: volume.restore.clone().map(Into::into),
             local_snapshots: volume.local_snapshots,
+            written_bytes: Some(volume.written_bytes).filter(|bytes| *bytes > 0),
             linked_to: volume.linked_to.clone(),
             chunks_at_risk: volume.chunks_at_risk,
             at_risk: volume.at_risk.iter().map(RiskView::from).collect(),
@@ -536,7 +539,8 @@ impl VolumeView {
     fn layer_rows(&self) -> impl Iterator<Item = [String; 2]> {
         let snapshots = (self.local_snapshots > 0)
             .then(|| ["local snapshots".into(), self.local_snapshots.to_string()]);
-        snapshots.into_iter().chain(
+        let written = self.written_bytes.map(|bytes| ["written".into(), size::show(bytes)]);
+        written.into_iter().chain(snapshots).chain(
             (!self.linked_to.is_empty()).then(|| ["linked to".into(), self.linked_to.clone()]),
         )
     }

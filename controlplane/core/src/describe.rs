@@ -183,9 +183,9 @@ fn no_space(mut short: Vec<NodeId>) -> StuckReason {
     StuckReason {
         cause: format!("out of space: the disk of {} is full", names.join(", ")),
         blocked_on: short,
-        next_action:
-            "free space by trimming or deleting volumes; writes to unwritten ranges then resume"
-                .into(),
+        next_action: "free space by trimming, or deleting volumes or local snapshots; writes to \
+             unwritten ranges then resume"
+            .into(),
     }
 }
 

@@ -97,7 +97,26 @@ impl<'a> View<'a> {
         Self { stuck: view.seen.map(stuck).map(Arc::new), ..view }
     }
 
+    /// A linked clone is as stuck as its parent.
     pub(super) fn counts(&self, volume: &VolumeRecord) -> HealthCounts {
+        let own = self.own_counts(volume);
+        let stuck = self
+            .parent_counts(volume)
+            .map_or(0, |(_, it)| it.stuck)
+            .clamp(own.stuck, own.total.max(own.stuck));
+        let degraded = own.degraded.min(own.total.saturating_sub(stuck));
+        HealthCounts { whole: own.total.saturating_sub(stuck + degraded), degraded, stuck, ..own }
+    }
+
+    pub(super) fn parent_counts(
+        &self,
+        clone: &VolumeRecord,
+    ) -> Option<(&'a VolumeRecord, HealthCounts)> {
+        let parent = self.state.volume(self.state.base_of(clone.id)?.parent()?)?;
+        Some((parent, self.own_counts(parent)))
+    }
+
+    fn own_counts(&self, volume: &VolumeRecord) -> HealthCounts {
         if let Some(stuck) = &self.stuck {
             return describe::volume_counts_by(volume.id, self.state, stuck);
         }
@@ -164,6 +183,7 @@ impl<'a> View<'a> {
                 .state
                 .layers(volume.id)
                 .map_or(0, |it| it.snapshots.iter().map(|_| 1).sum()),
+            written_bytes: 0,
             linked_to: self.state.base_of(volume.id).map(|base| base.id()).unwrap_or_default(),
             locality: None,
             drive_class: self.state.class_of(volume.id).to_owned(),

@@ -225,7 +225,7 @@ async fn listen(
             if let Some(totals) = beat.io {
                 io.add(reported.replace(totals).unwrap_or(totals), totals);
             }
-            pass_on_measurements(beat, session, &member).await;
+            pass_on_measurements(beat, session, member).await;
         }
         if let Some(v1::node_up::Message::Replicas(reports)) = &mut wire.message
             && !reports.descriptors.is_empty()

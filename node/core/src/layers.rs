@@ -31,6 +31,7 @@ use walk::LayerWalk;
 
 /// The connection under which layers use their primary.
 pub(crate) const LAYERS: ConnectionId = ConnectionId(u64::MAX);
+const OWN_SESSION: SessionId = SessionId(u64::MAX);
 pub(crate) const TRY_AGAIN: Refusal = Refusal::NotReady(NotReady::OpeningTerm);
 const FULL: Refusal = Refusal::NotReady(NotReady::QueueFull);
 
@@ -96,6 +97,12 @@ fn range_of(io: &QueuedIo) -> BlockRange {
 /// The snapshot that a request reads.
 pub(crate) fn snapshot_of(stamp: RequestFence) -> Option<u64> {
     snapshot_of_session(stamp.session).filter(|_| stamp.generation.is_readers())
+}
+
+/// Whether a write of layers holds no new data of a client.
+pub(crate) fn is_upkeep(stamp: RequestFence, range: BlockRange, config: &ChunkConfig) -> bool {
+    stamp.session == OWN_SESSION
+        || Lanes::of(config.blocks).is_some_and(|lanes| range.first >= lanes.table().first)
 }
 
 impl ChunkLayers {
@@ -199,7 +206,7 @@ impl ChunkLayers {
 
     fn start_own(&mut self, range: BlockRange, work: LayerWork, context: &mut LayerContext<'_>) {
         let ChunkConfig { chunk, epoch, generation, .. } = *context.config;
-        let stamp = RequestFence { chunk, epoch, generation, session: SessionId(u64::MAX) };
+        let stamp = RequestFence { chunk, epoch, generation, session: OWN_SESSION };
         self.start(LayerJob::new(stamp, None, range, work), context);
     }
 

@@ -2,7 +2,7 @@
 
 use ashlar_proto::v1;
 use ashlar_types::BLOCK_SIZE;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -17,6 +17,8 @@ struct GivenUp {
     /// Blocks from this offset on must be read.
     below: u64,
     offsets: BTreeSet<u64>,
+    /// What a clone shares with chunks of its parent that no replica has; at most one for each chunk.
+    inherited: BTreeMap<u64, u64>,
 }
 
 impl UnreadableBlocks {
@@ -37,21 +39,33 @@ impl UnreadableBlocks {
         is_allowed
     }
 
+    /// The same for what a clone inherits within these bytes.
+    pub(super) fn give_up_inherited(&self, bytes: Range<u64>) -> bool {
+        let mut all = self.lock();
+        let length = bytes.end.min(all.below).saturating_sub(bytes.start);
+        all.inherited.extend((length > 0).then_some((bytes.start, length)));
+        length > 0
+    }
+
     pub(super) fn has_any_in(&self, bytes: Range<u64>) -> bool {
-        self.lock().offsets.range(bytes).next().is_some()
+        let all = self.lock();
+        all.offsets.range(bytes.clone()).next().is_some()
+            || all.inherited.range(bytes).next().is_some()
     }
 
     pub(crate) fn doubts(&self) -> Vec<v1::DoubtfulRange> {
         let (mut doubts, length) = (Vec::<v1::DoubtfulRange>::new(), BLOCK_SIZE as u64);
+        let kind = v1::DoubtKind::Missing.into();
+        let missing =
+            |offset, length| v1::DoubtfulRange { offset, length, kind, ..Default::default() };
         for &offset in &self.lock().offsets {
             match doubts.last_mut().filter(|last| last.offset + last.length == offset) {
                 Some(last) => last.length += length,
-                None => {
-                    let kind = v1::DoubtKind::Missing.into();
-                    doubts.push(v1::DoubtfulRange { offset, length, kind, ..Default::default() });
-                }
+                None => doubts.push(missing(offset, length)),
             }
         }
+        doubts
+            .extend(self.lock().inherited.iter().map(|(offset, length)| missing(*offset, *length)));
         doubts
     }
 }

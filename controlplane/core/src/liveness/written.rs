@@ -11,7 +11,7 @@ use crate::state::records::TaggedRecord;
 use crate::state::{Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use ashlar_types::{BLOCK_SIZE, ChunkId, NodeId, Time, codec};
+use ashlar_types::{BLOCK_SIZE, ChunkId, NodeId, Time, VolumeId, codec};
 
 /// Bytes of a replica, or of all on a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,16 +21,6 @@ pub(crate) struct SpaceCharge {
     pub(crate) excess: u64,
     /// At most so much is held by local snapshots, and may be written once more.
     pub(crate) frozen: u64,
-}
-
-impl SpaceCharge {
-    /// Of a chunk, if its volume had `more` local snapshots.
-    pub(crate) fn of(chunk: ChunkId, written: u64, more: usize, state: &ZoneState) -> Self {
-        let layers = state.layers(chunk.volume);
-        let (size, snapshots) = (state.bytes_of(chunk), layers.map_or(0, |it| it.snapshots.len()));
-        let excess = layers.map_or(0, |_| written.saturating_sub(size));
-        Self { written, excess, frozen: written.min(size * (snapshots + more) as u64).max(excess) }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +39,9 @@ pub struct WrittenChunks {
     /// Those that lack a place for a replica, smallest first.
     unplaced: BTreeSet<(u64, ChunkId)>,
     total: u64,
+    /// How many deleted snapshots each parent keeps for its clones, unless `has_new_links`.
+    unlisted: BTreeMap<VolumeId, usize>,
+    has_new_links: bool,
     /// Nodes that have named all their replicas.
     complete: BTreeSet<NodeId>,
     pub(crate) is_known: bool,
@@ -60,6 +53,8 @@ impl WrittenChunks {
         stores: BTreeMap::new(),
         unplaced: BTreeSet::new(),
         total: 0,
+        unlisted: BTreeMap::new(),
+        has_new_links: true,
         complete: BTreeSet::new(),
         is_known: false,
     };
@@ -83,6 +78,38 @@ impl WrittenChunks {
             Key::Record(LayerRecord::KIND, id) if let Ok(volume) = codec::decode(id) => volume,
             _ => return,
         };
+        self.has_new_links = true;
+        self.charge_anew(state, volume);
+    }
+
+    fn follow_links(&mut self, state: &ZoneState) {
+        let unlisted = state.clones().into_iter().filter_map(|(parent, clones)| {
+            Some((parent, state.layers(parent)?.unlisted(clones.into_iter().map(|(_, base)| base))))
+        });
+        let before = core::mem::replace(&mut self.unlisted, unlisted.collect());
+        let parents = before.keys().chain(self.unlisted.keys()).copied();
+        let changed: BTreeSet<_> =
+            parents.filter(|it| before.get(it) != self.unlisted.get(it)).collect();
+        changed.into_iter().for_each(|parent| self.charge_anew(state, parent));
+    }
+
+    /// Of a chunk, if its volume had `more` local snapshots.
+    pub(crate) fn charge(
+        &self,
+        chunk: ChunkId,
+        written: u64,
+        more: usize,
+        state: &ZoneState,
+    ) -> SpaceCharge {
+        let (layers, size) = (state.layers(chunk.volume), state.bytes_of(chunk));
+        let snapshots = layers.map_or(0, |it| it.snapshots.len())
+            + self.unlisted.get(&chunk.volume).unwrap_or(&0)
+            + more;
+        let excess = layers.map_or(0, |_| written.saturating_sub(size));
+        SpaceCharge { written, excess, frozen: written.min(size * snapshots as u64).max(excess) }
+    }
+
+    fn charge_anew(&mut self, state: &ZoneState, volume: VolumeId) {
         let chunks: Vec<_> = self.chunks.range(chunks_of(volume)).map(|(id, _)| *id).collect();
         chunks.into_iter().for_each(|chunk| self.on_chunk_changed(state, chunk));
     }
@@ -96,6 +123,12 @@ impl WrittenChunks {
     #[must_use]
     pub fn total(&self) -> Option<u64> {
         self.is_known.then_some(self.total)
+    }
+
+    /// Of one replica of each chunk.
+    #[must_use]
+    pub fn of_volume(&self, volume: VolumeId) -> u64 {
+        self.chunks.range(chunks_of(volume)).map(|(_, chunk)| chunk.charge.written).sum()
     }
 
     pub(crate) fn of(&self, chunk: ChunkId) -> SpaceCharge {
@@ -126,8 +159,7 @@ impl WrittenChunks {
         let report = |place| *reports.iter().rfind(|(of, _)| *of == place).unwrap_or(&(place, 0));
         let reports: Vec<_> = config.replicas().map(StoreLocation::of).map(report).collect();
         let in_sync = reports.iter().take(config.in_sync.len());
-        let charge =
-            SpaceCharge::of(id, in_sync.map(|(_, bytes)| *bytes).max().unwrap_or(0), 0, state);
+        let charge = self.charge(id, in_sync.map(|(_, bytes)| *bytes).max().unwrap_or(0), 0, state);
         if config.in_sync.len() + config.learners.len() < config.copies_wanted.into() {
             self.unplaced.insert((charge.written, id));
         }
@@ -150,6 +182,9 @@ impl WrittenChunks {
 impl Observations {
     /// Decides whether a chunk without a report is empty: only if no node that speaks has more to name.
     pub fn note_sizes(&mut self, now: Time, state: &ZoneState) {
+        if core::mem::take(&mut self.written.has_new_links) {
+            self.written.follow_links(state);
+        }
         let has_more = |node: NodeId| {
             let heard = self.node(node).and_then(|view| view.last_contact);
             !self.written.complete.contains(&node)

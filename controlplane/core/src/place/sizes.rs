@@ -75,6 +75,26 @@ impl<'a> ReplicaSizes<'a> {
         self.state.bytes_of(chunk) + self.seen.written.of(chunk).frozen
     }
 
+    /// A node that has no room for its part of a clone's base, and that size. Until the link ends, the copy also has
+    /// what the clone has overwritten.
+    #[must_use]
+    pub fn lacks_room_to_flatten(self, clone: VolumeId) -> Option<(NodeId, u64)> {
+        let (parent, mut needs) = (self.state.base_of(clone)?.parent()?, BTreeMap::<_, u64>::new());
+        for config in self.state.volume_configs(clone) {
+            let written = self.seen.written.of(ChunkId { volume: parent, ..config.chunk }).written;
+            for replica in &config.in_sync {
+                *needs.entry((replica.node, replica.store)).or_default() +=
+                    written.min(self.state.bytes_of(config.chunk));
+            }
+        }
+        needs.into_iter().find_map(|((node, store), bytes)| {
+            let told = self.seen.store(node, store)?;
+            let left =
+                fill_limit(told.capacity_bytes, self.is_thin).saturating_sub(told.used_bytes);
+            (bytes > left).then_some((node, bytes))
+        })
+    }
+
     /// Of the smallest replica that lacks a place.
     pub(super) fn least_unplaced(self) -> u64 {
         let written = self.is_thin.then(|| self.seen.written.least_unplaced(self.state));
@@ -166,13 +186,13 @@ impl ZoneSpace<'_> {
         self
     }
 
-    /// A node that cannot be promised what a local snapshot of these volumes would hold, and that size.
+    /// A node that cannot be promised what a local snapshot of these volumes would hold.
     #[must_use]
-    pub fn lacks_room_to_freeze(&self, volumes: &[VolumeId]) -> Option<(NodeId, u64)> {
+    pub fn lacks_room_to_freeze(&self, volumes: &[VolumeId]) -> Option<NodeId> {
         let mut needs = BTreeMap::<StoreLocation, u64>::new();
         for config in volumes.iter().flat_map(|volume| self.state.volume_configs(*volume)) {
             let now = self.sizes.seen.written.of(config.chunk);
-            let then = SpaceCharge::of(config.chunk, now.written, 1, self.state);
+            let then = self.sizes.seen.written.charge(config.chunk, now.written, 1, self.state);
             for replica in config.replicas().filter(|_| now.written > 0) {
                 *needs.entry(StoreLocation::of(replica)).or_default() +=
                     then.frozen.saturating_sub(now.frozen);
@@ -180,6 +200,6 @@ impl ZoneSpace<'_> {
         }
         // Earlier snapshots are charged for the head too, which may have taken more than was left.
         let mut needs = needs.into_iter().map(|(place, bytes)| (place, bytes.max(EMPTY_BYTES)));
-        needs.find_map(|(place, bytes)| Some((self.short_of(place, bytes)?.node, bytes)))
+        needs.find_map(|(place, bytes)| Some(self.short_of(place, bytes)?.node))
     }
 }

@@ -14,7 +14,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::layers::{
-    LAYERED_CHUNK_BYTES_MAX, LAYERED_WIDTH, LOCAL_LABEL, has_base, visible_blocks,
+    LAYERED_CHUNK_BYTES_MAX, LAYERED_WIDTH, LAYERS_MAX, LOCAL_LABEL, REWRITE_CLIENT, has_base,
+    visible_blocks,
 };
 use ashlar_types::{ByteSize, VolumeId, codec};
 use thiserror::Error;
@@ -23,6 +24,8 @@ use thiserror::Error;
 pub const LOCAL_SNAPSHOTS_MAX: usize = 32;
 /// Reverts may add this many more, so that a full list does not stand in their way.
 const UNDOS_MAX: usize = 8;
+/// With those that only clones keep. The other lanes are for undos, the head and a merge.
+const FROZEN_MAX: usize = LAYERS_MAX as usize - UNDOS_MAX - 2;
 
 /// The layers of a volume, whose id it has.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -56,6 +59,9 @@ pub struct LocalSnapshot {
     /// Of the volume at that time.
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
+    /// A salvage was not acknowledged then.
+    #[prost(bool, tag = "4")]
+    pub is_at_risk: bool,
 }
 
 /// What a [`LayerChange`] does.
@@ -132,6 +138,12 @@ impl LayerRecord {
         self.snapshots.iter().find(|one| one.number == number).ok_or(LayerRefusal::NotFound)
     }
 
+    /// How many deleted snapshots these clones keep.
+    pub(crate) fn unlisted<'a>(&self, bases: impl Iterator<Item = &'a CloneBase>) -> usize {
+        let numbers: BTreeSet<_> = bases.map(|base| base.number).collect();
+        numbers.into_iter().filter(|number| self.numbered(*number).is_err()).count()
+    }
+
     /// The snapshot with this name, or this end of its id.
     #[must_use]
     pub fn labelled(&self, label: &str) -> Option<&LocalSnapshot> {
@@ -185,6 +197,14 @@ impl ZoneState {
             }
             None => Ok(()),
         }
+    }
+
+    /// Whether a revert of either kind is unfinished.
+    #[must_use]
+    pub fn is_half_reverted(&self, volume: VolumeId) -> bool {
+        let holder = self.volume(volume).and_then(|it| it.attachment.as_ref());
+        self.check_not_reverting(volume).is_err()
+            || holder.is_some_and(|it| it.client_name.starts_with(REWRITE_CLIENT))
     }
 
     /// The records after a change.
@@ -267,10 +287,20 @@ impl ZoneState {
                 "a volume has at most {LOCAL_SNAPSHOTS_MAX} local snapshots; delete some of {id}"
             ));
         }
+        if self.is_half_reverted(id) {
+            return refuse(format!("{id} is reverted in part; let `ashlar volume revert` finish"));
+        }
+        let unlisted = layers.unlisted(self.clones_of(id).filter_map(|clone| self.base_of(clone)));
+        if change.revert_to.is_none() && layers.snapshots.len() + unlisted >= FROZEN_MAX {
+            return refuse(format!(
+                "{id} has {FROZEN_MAX} snapshots with those that its clones keep; clone one snapshot many times, or flatten clones"
+            ));
+        }
         Ok(LocalSnapshot {
             number: change.number,
             name: change.name.clone(),
             size_bytes: self.visible_bytes(&[id]),
+            is_at_risk: self.at_risk(id).next().is_some(),
         })
     }
 

@@ -36,7 +36,10 @@ impl Member {
         {
             self.on_client_activity(now, id, activity);
         }
-        let mut volume = self.view(now).whole_volume(self.find(&request.volume)?);
+        let record = self.find(&request.volume)?;
+        let mut volume = self.view(now).whole_volume(record);
+        volume.written_bytes =
+            self.observations().map_or(0, |seen| seen.written.of_volume(record.id));
         match (&mut self.lead, &request.reader) {
             (Some(lead), Some(reader)) => lead.readers.on_poll(now.time, id, reader),
             // The polls of clients need no lists.

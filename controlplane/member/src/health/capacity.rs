@@ -76,10 +76,15 @@ fn overcommit(summary: &v1::OvercommitSummary) -> v1::HealthCheck {
         .map(|name| format!("`ashlar volume purge {name}` (in the recycle bin), "));
     let remedy = format!(
         "{}delete volumes with `--purge` or local snapshots, run fstrim, or add a node. If fstrim waits too, \
-         `ashlar config set {WRITE_LIMIT_KEY} 98` until it is done",
+         stop the writers and `ashlar config set {WRITE_LIMIT_KEY} 98` until it is done",
         purge.collect::<String>()
     );
-    failure(code, format!("at the write limit: {}", nodes.join(", ")), &remedy)
+    let largest = summary.largest_volumes.join(", ");
+    failure(
+        code,
+        format!("at the write limit: {}; largest volumes: {largest}", nodes.join(", ")),
+        &remedy,
+    )
 }
 
 pub(super) fn checks(capacity: &v1::CapacitySummary) -> Vec<v1::HealthCheck> {

@@ -16,7 +16,7 @@ pub const WARNING_PERCENT: u64 = 85;
 pub const URGENT_PERCENT: u64 = 95;
 
 /// What to do about full stores.
-pub const REMEDY: &str = "add nodes or stores, delete volumes, or free unused blocks of \
+pub const REMEDY: &str = "add nodes, delete volumes or local snapshots, or free unused blocks of \
                                  file systems on them with fstrim";
 
 /// Bytes available to new volumes on a node. Excludes headroom.

@@ -38,7 +38,12 @@ impl Member {
             volume_name: state.recycled(id).map_or(&volume.name, |kept| &kept.name).clone(),
             taken_unix_millis: one.number,
             size_bytes: one.size_bytes,
-            grade: v1::SnapshotGrade::Consistent.into(),
+            grade: if one.is_at_risk {
+                v1::SnapshotGrade::Unproven
+            } else {
+                v1::SnapshotGrade::Consistent
+            }
+            .into(),
             damage: lost
                 .map(|chunk| format!("chunk {} has lost the snapshot in a salvage", chunk.0))
                 .unwrap_or_default(),

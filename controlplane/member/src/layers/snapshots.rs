@@ -92,6 +92,19 @@ impl Member {
                 client.client_name
             )));
         }
+        // A revert may be the way out of an accident, so only an earlier undo can stand in its way.
+        let mut listed = self.state.layers(id).into_iter().flat_map(|layers| &layers.snapshots);
+        if let Some(undo) =
+            listed.find(|it| it.name.starts_with("undo-") && Some(it.number) != revert_to)
+        {
+            self.check_room_to_freeze(now, &[id]).map_err(|mut error| {
+                error.message += &format!(
+                    "; the revert needs no room once {} and other undos are deleted",
+                    undo.name
+                );
+                error
+            })?;
+        }
         let names = (self.state.layers(id).map_or(0, |layers| layers.reverts) + 1..u64::MAX)
             .map(|nth| format!("undo-{nth}"));
         let name =
@@ -124,7 +137,6 @@ impl Member {
             .filter_map(|id| self.state.volume(*id))
             .try_for_each(|it| self.check_record(it))?;
         self.state.check_layers(volumes, change).map_err(refused)?;
-        // A revert may be the way out of an accident, so it is never refused for space.
         if change.revert_to.is_none() {
             self.check_room_to_freeze(now, volumes)?;
         }

@@ -18,7 +18,7 @@ use super::{ClientRequest, Fill, Primary};
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::stores::at_write_limit;
-use ashlar_types::{BlockData, BlockRange, ReplicaId, Time};
+use ashlar_types::{BlockData, BlockRange, ReplicaId, StoreId, Time};
 
 /// Maximum status queries issued per tick.
 const STATUS_QUERIES_MAX: usize = 16;
@@ -32,6 +32,22 @@ pub(super) enum SpaceCheck {
     Full,
     /// A store is full, and too few replicas respond. Writes stay queued, so that the chunk counts as blocking clients.
     FullAndStuck,
+    /// A store is at its write limit.
+    AtLimit {
+        is_busy: bool,
+    },
+}
+
+impl SpaceCheck {
+    /// For one request. The upkeep of layers passes the write limit: trims and merges need it to free space.
+    pub(super) const fn of(self, is_upkeep: bool) -> Self {
+        match self {
+            Self::AtLimit { .. } if !is_upkeep => Self::Full,
+            Self::AtLimit { is_busy: true } => Self::Busy,
+            Self::AtLimit { is_busy: false } => Self::Free,
+            other => other,
+        }
+    }
 }
 
 impl Primary {
@@ -40,10 +56,20 @@ impl Primary {
         durable: &ReplicaDurable,
         context: &Context<'_>,
     ) -> SpaceCheck {
-        if self.is_short_of_space(durable, context) {
+        let is_short = context.short_of_space || self.is_named(|store| store, durable, context);
+        if is_short
+            || !context.takes_first_writes
+            || self.is_named(at_write_limit, durable, context)
+        {
             let is_stuck = !durable.config.may_acknowledge()
                 || self.too_few_replicas_respond(durable, context);
-            if is_stuck { SpaceCheck::FullAndStuck } else { SpaceCheck::Full }
+            if is_stuck {
+                SpaceCheck::FullAndStuck
+            } else if is_short {
+                SpaceCheck::Full
+            } else {
+                SpaceCheck::AtLimit { is_busy: !self.may_allocate(durable, context) }
+            }
         } else if self.may_allocate(durable, context) {
             SpaceCheck::Free
         } else {
@@ -125,16 +151,16 @@ impl Primary {
         self.begin_waiting(durable, context);
     }
 
-    fn is_short_of_space(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
-        let required = |follower: &&Follower| self.is_required(follower.replica, durable);
-        let is_full = |replica: ReplicaId| {
-            context.is_short_of_space(replica)
-                || context.is_short_of_space(ReplicaId {
-                    store: at_write_limit(replica.store),
-                    ..replica
-                })
-        };
-        !context.takes_first_writes
-            || self.followers.iter().filter(required).any(|follower| is_full(follower.replica))
+    /// Whether beats name the store of a required follower in this way.
+    fn is_named(
+        &self,
+        name: fn(StoreId) -> StoreId,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> bool {
+        self.followers.iter().map(|follower| follower.replica).any(|replica| {
+            context.is_short_of_space(ReplicaId { store: name(replica.store), ..replica })
+                && self.is_required(replica, durable)
+        })
     }
 }

@@ -5,7 +5,7 @@ use super::full_disks::SpaceCheck;
 use super::parts::PartAllocation;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
-use crate::layers::{LAYERS, TRY_AGAIN, snapshot_of};
+use crate::layers::{LAYERS, TRY_AGAIN, is_upkeep, snapshot_of};
 use crate::outbox::ConnectionId;
 use alloc::boxed::Box;
 use ashlar_types::layers::Lanes;
@@ -20,6 +20,8 @@ pub(super) struct WaitingRequest {
     pub(super) id: RequestId,
     pub(super) stamp: RequestFence,
     pub(super) what: ClientRequest,
+    /// A write of a table, a mask or a merge.
+    is_upkeep: bool,
 }
 
 impl WaitingRequest {
@@ -108,14 +110,17 @@ impl Primary {
             let refusal = Refusal::NotReady(NotReady::QueueFull);
             return context.reply(connection, DataMessage::Refused { id, refusal });
         }
-        let request = WaitingRequest { connection, id, stamp, what };
+        let is_upkeep = connection == LAYERS
+            && matches!(&what, ClientRequest::Write(data) if is_upkeep(stamp, data.range, &durable.config));
+        let request = WaitingRequest { connection, id, stamp, what, is_upkeep };
         // Fast path: most reads find no waiting write, and need not check all stores.
         let is_lone_read =
             self.waiting.is_empty() && !matches!(request.what, ClientRequest::Write(_));
         let space_check =
             if is_lone_read { SpaceCheck::Free } else { self.check_space(durable, context) };
-        let held = |request: &WaitingRequest| self.is_held(&request.what, space_check);
+        let held = |request: &WaitingRequest| self.is_held(request, space_check, &durable.config);
         let first = !held(&request) && self.waiting.iter().all(held);
+        let space_check = space_check.of(is_upkeep);
         if first && self.may_begin(&request.what, durable, context) {
             self.begin(request, durable, context);
         } else if !self.is_out_of_space(&request.what, space_check)
@@ -185,9 +190,17 @@ impl Primary {
     }
 
     /// Whether a request is blocked by something that does not block other requests.
-    fn is_held(&self, what: &ClientRequest, space_check: SpaceCheck) -> bool {
+    fn is_held(
+        &self,
+        request: &WaitingRequest,
+        space_check: SpaceCheck,
+        config: &ChunkConfig,
+    ) -> bool {
+        let WaitingRequest { what, is_upkeep, .. } = request;
         let repaired = matches!(what, ClientRequest::Write(data) if self.repairs.hold(data.range));
-        repaired || self.lacks_space(what, space_check)
+        repaired
+            || *is_upkeep && !config.may_acknowledge()
+            || self.lacks_space(what, space_check.of(*is_upkeep))
     }
 
     /// Begins waiting requests in order. First writes that wait are skipped, and so are writes over a range that is
@@ -200,10 +213,11 @@ impl Primary {
         let (mut held, mut first_writes_wait) = (0, false);
         let mut known_space = None;
         while let Some(next) = self.waiting.get(held) {
-            let space_check =
-                *known_space.get_or_insert_with(|| self.check_space(durable, context));
+            let space_check = known_space
+                .get_or_insert_with(|| self.check_space(durable, context))
+                .of(next.is_upkeep);
             let is_refused = self.is_out_of_space(&next.what, space_check);
-            if !is_refused && self.is_held(&next.what, space_check) {
+            if !is_refused && self.is_held(next, space_check, &durable.config) {
                 first_writes_wait |=
                     space_check == SpaceCheck::Busy && self.lacks_space(&next.what, space_check);
                 held += 1;

@@ -105,8 +105,19 @@ impl VolumeViews {
             let run = |CandidateRange { range, .. }| {
                 BlockRange::new(block(range.start), block(range.end) - block(range.start))
             };
-            let written: Vec<_> =
-                self.base().await?.open(chunk).await?.into_iter().map(run).collect();
+            let base = self.base().await;
+            let plan = base.as_ref().ok().and_then(|base| base.plan(chunk).ok());
+            let lost = inherited
+                .iter()
+                .copied()
+                .reduce(joined)
+                .filter(|_| plan.is_none_or(|(_, plan)| plan.views.is_empty()));
+            let written: Vec<_> = match lost {
+                Some(lost) if self.unreadable.give_up_inherited(super::bytes_of(start, lost)) => {
+                    Vec::new()
+                }
+                _ => base?.open(chunk).await?.into_iter().map(run).collect(),
+            };
             *inherited = take_out(inherited, &written);
         }
         Ok(Arc::new(layout))

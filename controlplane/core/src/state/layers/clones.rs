@@ -84,7 +84,11 @@ impl ZoneState {
         let parent = base.parent().and_then(|id| self.listed_volume(id).zip(self.layers(id)));
         let (parent, layers) = parent.ok_or(LayerRefusal::NotFound)?;
         self.check_settled(parent.id)?;
-        layers.numbered(base.number)?;
+        if layers.numbered(base.number)?.is_at_risk && self.at_risk(parent.id).next().is_some() {
+            return refuse(
+                "the parent may have lost writes in a salvage: check it, and run `ashlar volume salvage --acknowledge`",
+            );
+        }
         if layers.base.is_some() {
             return refuse(format!(
                 "the parent is a linked clone itself; run `ashlar volume flatten {}` first",

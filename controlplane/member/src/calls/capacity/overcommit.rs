@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 
 pub(super) const NO_RESERVATIONS: &str =
     "overcommit and reservations exclude each other, as a full store stops all projects";
-const RECYCLED_NAMED_MAX: usize = 3;
+const NAMED_MAX: usize = 3;
 
 impl Member {
     /// Also on a stream whose registration is not committed yet, as the node will not repeat them.
@@ -118,16 +118,26 @@ impl Member {
         let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
         let first = volumes.first().and_then(|id| self.state.volume(*id));
         let (space, held) = self.space_for(lead, &verdicts, first.map_or("", |it| &it.name));
-        let Some((node, bytes)) = space.lacks_room_to_freeze(volumes) else { return Ok(()) };
+        let Some(node) = space.lacks_room_to_freeze(volumes) else { return Ok(()) };
         let text = format!(
-            "{node} has no room for {} more, which the snapshot holds once the volume is overwritten: delete \
-             local snapshots or volumes, add a node, or raise `ashlar capacity overcommit`",
-            ByteSize(bytes)
+            "{node} has no room for the volume to be written once more: delete local snapshots or volumes, add a \
+             node, or if little is written raise `ashlar capacity overcommit`"
         );
         Err(super::beside_held(
             self.beside_overcommit(ApiError::new(Reason::InsufficientVolumeCapacity, text)),
             held,
         ))
+    }
+
+    /// A flattening that ran out of space would keep what it has copied.
+    pub(crate) fn check_room_to_flatten(&self, now: Now, clone: VolumeId) -> Result<(), ApiError> {
+        let sizes = ReplicaSizes::of(&self.state, &self.informed(now)?.0.seen);
+        let Some((node, bytes)) = sizes.lacks_room_to_flatten(clone) else { return Ok(()) };
+        let text = format!(
+            "{node} has no room for {} of the parent: free space, or add a node",
+            ByteSize(bytes)
+        );
+        Err(ApiError::new(Reason::InsufficientVolumeCapacity, text))
     }
 
     /// Explains what free space means in an overcommitted zone.
@@ -150,14 +160,17 @@ impl Member {
         });
         let mut full_nodes: Vec<_> = full.map(|(node, _)| node.0).collect();
         full_nodes.dedup();
-        let recycled = self.state.recycled_volumes().take_while(|_| !full_nodes.is_empty());
-        let mut recycled: Vec<_> = recycled.map(|(volume, _)| volume.id).collect();
-        let clones = std::cell::LazyCell::new(|| self.state.clones());
-        recycled.retain(|id| !clones.contains_key(id));
-        recycled.sort_by_cached_key(|id| {
-            Reverse(
-                self.state.volume_configs(*id).map(|one| sizes.of_chunk(one.chunk)).sum::<u64>(),
-            )
+        let volumes = self.state.volumes().take_while(|_| !full_nodes.is_empty());
+        let mut volumes: Vec<_> =
+            volumes.map(|it| (it, lead.seen.written.of_volume(it.id))).collect();
+        volumes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        let (recycled, listed): (Vec<_>, Vec<_>) =
+            volumes.into_iter().partition(|(it, _)| self.state.recycled(it.id).is_some());
+        let recycled =
+            recycled.iter().filter(|(it, _)| self.state.clones_of(it.id).next().is_none());
+        let largest = listed.iter().map(|(it, bytes)| {
+            let name = if it.name.is_empty() { it.id.to_string() } else { it.name.clone() };
+            format!("{name} {}", ByteSize(*bytes))
         });
         let promised = self
             .state
@@ -167,11 +180,8 @@ impl Member {
             percent,
             promised_bytes: promised.sum(),
             full_nodes,
-            recycled_volumes: recycled
-                .iter()
-                .take(RECYCLED_NAMED_MAX)
-                .map(ToString::to_string)
-                .collect(),
+            recycled_volumes: recycled.take(NAMED_MAX).map(|(it, _)| it.id.to_string()).collect(),
+            largest_volumes: largest.take(NAMED_MAX).collect(),
         })
     }
 }

@@ -101,10 +101,8 @@ impl Member {
             snapshot_quota: project_of(&volume.name)
                 .and_then(|name| self.state.project(name)?.quota.snapshots),
             linked_to: self.state.base_of(volume.id).map(|base| base.id()).unwrap_or_default(),
-            revert_steps: self
-                .state
-                .layers(volume.id)
-                .map_or(0, |it| 2 * it.reverts + u64::from(it.reverting_to.is_some())),
+            revert_steps: self.state.layers(volume.id).map_or(0, |it| 2 * it.reverts)
+                + u64::from(self.state.is_half_reverted(volume.id)),
             last_replica: self.state.is_on_last_replica(volume),
             limits: self.state.own_limits(volume.id).and_then(volume_limits::shown),
             error_after_millis: self.state.error_after_millis(volume.id),

@@ -88,6 +88,10 @@ impl Member {
             return self.attach_link(now, &request.volume, role);
         }
         let volume = self.find(&request.volume)?;
+        if request.link_role() == v1::LinkRole::Filler {
+            self.check_room_to_flatten(now, volume.id)?;
+            return Ok(Reply::AttachVolume(Default::default()).into());
+        }
         self.check_restore_role(volume, v1::RestoreRole::Unspecified)?;
         self.check_record(volume)?;
         self.check_link_role(volume, request)?;

@@ -127,6 +127,7 @@ impl Member {
     ) -> Result<v1::GetVolumeHealthResponse, ApiError> {
         let record = self.find(volume)?.clone();
         let mut findings: Vec<_> = merged(self.findings_of_chunks(now, record.id)?).collect();
+        findings.extend(self.finding_of_parent(now, &record));
         let (zone_millis, volume) =
             (self.command_millis(now), self.view(now).whole_volume(&record));
         if let Some(waits) =
@@ -187,6 +188,17 @@ impl Member {
             client,
             revision: None,
         })
+    }
+
+    fn finding_of_parent(&self, now: Now, clone: &VolumeRecord) -> Option<v1::VolumeFinding> {
+        let (parent, counts) = self.view(now).parent_counts(clone)?;
+        let (condition, how) = match (counts.stuck, counts.degraded) {
+            (0, 0) => return None,
+            (0, _) => (Condition::Degraded, "lacks replicas"),
+            _ => (Condition::Impaired, "has stuck chunks"),
+        };
+        let cause = format!("its parent {}, whose data it shares, {how}", parent.id);
+        Some(finding(condition, cause, 0, "see `ashlar status`"))
     }
 
     /// No chunk is known to be stuck while its primary is only silent, as all are just after an election.
