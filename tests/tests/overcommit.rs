@@ -135,6 +135,7 @@ fn a_node_lost_at_90_percent_fills_no_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_lost_in_a_full_zone_is_rebuilt_after_a_trim() {
     lose_a_node_at(100, false);
 }

@@ -110,7 +110,7 @@ impl WrittenChunks {
     }
 
     fn charge_anew(&mut self, state: &ZoneState, volume: VolumeId) {
-        let chunks: Vec<_> = self.chunks.range(chunks_of(volume)).map(|(id, _)| *id).collect();
+        let chunks: Vec<_> = self.in_volume(volume).map(|(id, _)| id).collect();
         chunks.into_iter().for_each(|chunk| self.on_chunk_changed(state, chunk));
     }
 
@@ -128,7 +128,14 @@ impl WrittenChunks {
     /// Of one replica of each chunk.
     #[must_use]
     pub fn of_volume(&self, volume: VolumeId) -> u64 {
-        self.chunks.range(chunks_of(volume)).map(|(_, chunk)| chunk.charge.written).sum()
+        self.in_volume(volume).map(|(_, charge)| charge.written).sum()
+    }
+
+    pub(crate) fn in_volume(
+        &self,
+        volume: VolumeId,
+    ) -> impl Iterator<Item = (ChunkId, SpaceCharge)> {
+        self.chunks.range(chunks_of(volume)).map(|(id, chunk)| (*id, chunk.charge))
     }
 
     pub(crate) fn of(&self, chunk: ChunkId) -> SpaceCharge {

@@ -10,7 +10,7 @@ use crate::liveness::written::SpaceCharge;
 use crate::state::ZoneState;
 use crate::state::command::StoreLocation;
 use alloc::collections::BTreeMap;
-use ashlar_types::{BLOCK_SIZE, ChunkId, NodeId, StoreId, VolumeId};
+use ashlar_types::{BLOCK_SIZE, ChunkConfig, ChunkId, NodeId, StoreId, VolumeId};
 
 /// With overcommit, rebuilds and moves fill a store only so far. Otherwise a lost node would stop the writes of all
 /// volumes.
@@ -70,9 +70,23 @@ impl<'a> ReplicaSizes<'a> {
             + self.seen.written.on(StoreLocation { node, store }).frozen
     }
 
-    /// The same for one replica.
-    pub(super) fn promised_to(self, chunk: ChunkId) -> u64 {
-        self.state.bytes_of(chunk) + self.seen.written.of(chunk).frozen
+    /// The chunks of a volume, each with the room that a replica needs and what it can still write. The leader does this
+    /// for a whole zone in one step, so nothing is looked up.
+    pub(super) fn of_chunks(
+        self,
+        volume: VolumeId,
+    ) -> impl Iterator<Item = (&'a ChunkConfig, u64, u64)> {
+        let geometry = self.state.largest_geometry(volume);
+        let mut charges = self.seen.written.in_volume(volume).peekable();
+        self.state.volume_configs(volume).map(move |config| {
+            let size = geometry.map_or(0, |it| ZoneState::chunk_bytes(it, config.chunk.index));
+            let charge = charges
+                .next_if(|(id, _)| *id == config.chunk)
+                .map(|(_, it)| it)
+                .unwrap_or_default();
+            let bytes = self.counted(size, charge).max(EMPTY_BYTES);
+            (config, bytes, (size + charge.frozen).saturating_sub(bytes))
+        })
     }
 
     /// A node that has no room for its part of a clone's base, and that size. Until the link ends, the copy also has

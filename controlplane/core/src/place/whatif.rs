@@ -156,7 +156,7 @@ impl ZoneSpace<'_> {
             if !bounds::compete(class, class_number(only)) {
                 continue;
             }
-            for config in self.state.volume_configs(volume) {
+            for (config, bytes, unwritten) in self.sizes.of_chunks(volume) {
                 let first = replicas.len();
                 replicas.extend(config.in_sync.iter().filter_map(number));
                 let in_sync = replicas.len() - first;
@@ -167,11 +167,10 @@ impl ZoneSpace<'_> {
                         .chain(config.stale.iter().map(|(replica, _)| replica))
                         .filter_map(number),
                 );
-                let (id, bytes) = (config.chunk, self.sizes.of_chunk(config.chunk));
                 chunks.push(ChunkSketch {
-                    id,
+                    id: config.chunk,
                     bytes,
-                    unwritten: self.sizes.promised_to(id).saturating_sub(bytes),
+                    unwritten,
                     wanted: config.copies_wanted.into(),
                     needed: config.copies_min.into(),
                     class,
@@ -425,7 +424,8 @@ impl<'a> LossTrial<'a> {
         })
         .enumerate()
         {
-            if nth > 0 && (is_ample || outcome.survival == Survival::No) {
+            let decisive = if self.only_proof { Survival::Unproven } else { Survival::No };
+            if nth > 0 && (is_ample || outcome.survival >= decisive) {
                 return;
             }
             if nth > 0 && self.looks > LOOKS_MAX {
