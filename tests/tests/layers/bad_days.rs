@@ -68,8 +68,12 @@ fn a_salvaged_volume_gets_no_clone_until_it_is_acknowledged() {
     cluster.line("dev kill node-1 node-2");
     cluster.line("dev start node-3");
     wait::until_ok("the salvage", WITHIN, || {
-        let (code, _, error) =
-            cluster.ashlar(&["volume", "salvage", "v", "--fenced", "node-1", "--fenced", "node-2"]);
+        // The node that died last may still have had the other removed.
+        let chunks = cluster.chunks("v");
+        let in_sync = chunks[0]["in_sync"].as_array().unwrap();
+        let mut salvage = vec!["volume", "salvage", "v"];
+        salvage.extend(in_sync.iter().flat_map(|node| ["--fenced", node.as_str().unwrap()]));
+        let (code, _, error) = cluster.ashlar(&salvage);
         if code == 0 { Ok(()) } else { Err(error) }
     });
     for node in ["node-1", "node-2"] {
