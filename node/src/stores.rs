@@ -125,7 +125,22 @@ impl StoreOpener {
                     all.push((number, opened));
                 }
                 Err(error) => {
-                    let Some(cause) = cause_of_skipping(&error) else { return Err(error) };
+                    let Some(cause) = cause_of_skipping(&error) else {
+                        // The node ends, and tells the zone why if this was its only store.
+                        if let NodeError::Store {
+                            cause: cause @ OpenError::Foreign { .. }, ..
+                        } = &error
+                        {
+                            self.failed.add(
+                                number,
+                                id,
+                                &format!(
+                                    "{cause}; if drives have changed places, mount them by UUID"
+                                ),
+                            );
+                        }
+                        return Err(error);
+                    };
                     self.failed.add(number, id, &cause);
                     last_error = Some(error);
                 }

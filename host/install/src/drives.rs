@@ -167,7 +167,7 @@ fn replacement(
     let mut new = new.unwrap_or_else(|| NewDrive { folder: drive_of(store).into(), class: None });
     new.class.get_or_insert_with(|| old.settings.class.clone());
     let is_in_place = is_on(old, &new.folder);
-    if is_in_place && plan::has_files(store) {
+    if is_in_place && crate::stores::has_files(store) {
         warn(&format!("{} is not empty, and stays in use as it is", store.display()));
     }
     Ok((vec![new], (!is_in_place).then_some(old)))

@@ -17,9 +17,10 @@ use nix::unistd::User;
 use toml::{Table, Value, toml};
 
 use super::nodes::{DRIVE_NODES, InstalledNode};
-use super::{HostOptions, addresses, certificates, refusal};
+use super::{HostOptions, addresses, certificates, refusal, stores};
 
 const MEMBER: &str = "/etc/ashlar/member.toml";
+pub(super) const MEMBER_DATA: &str = "/var/lib/ashlar/member";
 pub(super) const NODE: &str = "/etc/ashlar/node.toml";
 const CLIENT: &str = "/etc/ashlar/config.toml";
 /// By zone, its members when this host last asked. It tells a removed member from an endpoint that an operator gave.
@@ -188,7 +189,8 @@ pub(super) fn write_member(
     (host, has_tls): (&HostOptions, bool),
 ) -> Result<(), Failure> {
     let (id, listen) = (i64::try_from(id).unwrap_or(0), listen.to_owned());
-    let mut table = toml! { zone = zone  member = id  data_dir = "/var/lib/ashlar/member"  listen = (listen.clone()) };
+    let mut table =
+        toml! { zone = zone  member = id  data_dir = MEMBER_DATA  listen = (listen.clone()) };
     if others.is_empty() {
         table.extend(toml! { bootstrap = true  [peers] "1" = listen });
     } else {
@@ -254,7 +256,7 @@ pub(super) fn end_bootstrap() -> Result<(), Failure> {
 pub(super) fn node_text(
     zone: &str,
     (number, own): (u32, &str),
-    members: &[String],
+    (members, listed): (&[String], &[v1::Node]),
     (host, has_tls): (&HostOptions, bool),
 ) -> Result<String, Failure> {
     let (mut stores, mut devices) = (Vec::new(), Vec::new());
@@ -266,15 +268,14 @@ pub(super) fn node_text(
         }
         let disk = disk.canonicalize().map_err(at(disk))?;
         let (device, store) = (fs::metadata(&disk).map_err(at(&disk))?.dev(), disk.join("store"));
-        if devices.contains(&device)
-            || store.read_dir().is_ok_and(|mut files| files.next().is_some())
-        {
-            let why = format!(
-                "{} must be a folder on a file system of its own, without a `store`",
-                disk.display()
-            );
+        if devices.contains(&device) {
+            let why = format!("{} must be a folder on a file system of its own", disk.display());
             return Err(refusal(FailureKind::Usage, why));
         }
+        stores::check_access(&disk)?;
+        stores::former_node(&store, (listed, own), FailureKind::Usage, |former, port| {
+            (former, port) == (number, 7000)
+        })?;
         devices.push(device);
         stores.push(store.display().to_string());
     }
@@ -306,7 +307,7 @@ pub(super) fn node_text(
 /// Creates the folders of the stores, and writes the configuration last.
 pub(super) fn write_node(text: &str) -> Result<(), Failure> {
     let stores: Vec<PathBuf> = text.parse::<NodeSettings>().map_err(at(NODE))?.stores;
-    stores.iter().try_for_each(|store| give_to(HostService::Node, store))?;
+    stores.iter().try_for_each(|store| stores::give_to(HostService::Node, store))?;
     write(NODE, text)
 }
 

@@ -12,6 +12,7 @@ mod refresh;
 pub mod secure;
 mod settings;
 mod setup;
+mod stores;
 pub mod trust;
 
 use std::net::IpAddr;

@@ -34,7 +34,7 @@ impl HostSetup<'_> {
             .extend(self.host.repository.clone().map(|location| (REPOSITORY.to_owned(), location)));
         if region.is_some() && !wanted.contains_key(REPOSITORY) {
             warn(
-                "the new zone takes no snapshots until `ashlar config set snapshots.repository LOCATION`",
+                "the new zone takes only local snapshots until `ashlar config set snapshots.repository LOCATION`",
             );
         }
         let control = self.enrolment.control(&joined.members.join(","))?;

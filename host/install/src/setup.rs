@@ -13,12 +13,16 @@ use ashlar_types::regional::{CELL, zone_of_rack};
 use super::certificates::Enrolment;
 use super::files::{self, HostFiles, HostService};
 use super::nodes::{InstalledNode, nodes_of};
-use super::{CHECK_EVERY, HostOptions, JoinedView, MEMBER_PORT, addresses, drives, refusal};
+use super::{
+    CHECK_EVERY, HostOptions, JoinedView, MEMBER_PORT, addresses, drives, refusal, stores,
+};
 
 /// Hosts with disks also run a member until the zone has this many.
 const MEMBERS_WANTED: usize = 3;
 /// A node allocates its journals before it registers.
 const STARTED_WITHIN: Duration = Duration::from_secs(120);
+
+const START_OVER: &str = "To start over without its data, stop the services, and delete /etc/ashlar, /var/lib/ashlar and each disk's `store`; then install the package again";
 
 pub(super) struct HostSetup<'a> {
     pub(super) enrolment: Enrolment,
@@ -40,7 +44,13 @@ pub(super) fn check_founder(
             FailureKind::Conflict,
             format!("it already runs a member of zone {}", member.zone),
         )),
-        Some(_) => Ok(()),
+        Some(_) => {
+            ashlar_admin::internal::warn(&format!(
+                "zone {zone} exists on this host already, and is kept. {START_OVER}"
+            ));
+            Ok(())
+        }
+        None if stores::has_files(files::MEMBER_DATA.as_ref()) => Err(leftover_member()),
         None if !files.nodes.is_empty() || !host.has_disks() => Err(refusal(
             FailureKind::Usage,
             format!("the new zone {zone} needs --store or --drive, and a host without a node"),
@@ -49,11 +59,19 @@ pub(super) fn check_founder(
         None => files::node_text(
             &zone.to_string(),
             (1, own),
-            &[addresses::with_port(own, MEMBER_PORT)],
+            (&[addresses::with_port(own, MEMBER_PORT)], &[]),
             (host, has_tls),
         )
         .map(drop),
     }
+}
+
+/// A new member would take it for its own state.
+fn leftover_member() -> Failure {
+    refusal(FailureKind::Conflict, format!("{} holds an earlier member", files::MEMBER_DATA))
+        .try_next(
+            "put its /etc/ashlar back; or move that folder away, if its zone no longer needs it",
+        )
 }
 
 pub(super) fn members_of(control: &ZoneClient, zone: &str) -> Result<Vec<String>, Failure> {
@@ -104,7 +122,12 @@ impl HostSetup<'_> {
         files.check_zone(&zone, &others, &known)?;
         if files.nodes.is_empty() && !self.host.stores.is_empty() {
             let number = addresses::node_number(addresses::of_member(&listen)?.ip(), &listed()?)?;
-            files::write_node(&files::node_text(&zone, (number, &self.own), &others, options)?)?;
+            files::write_node(&files::node_text(
+                &zone,
+                (number, &self.own),
+                (&others, &listed()?),
+                options,
+            )?)?;
         }
         let named = self.configure_drives(&control, &zone)?;
         let own = InstalledNode::read_all()?;
@@ -237,6 +260,7 @@ fn add_member(control: &ZoneClient, zone: &str, listen: &str) -> Result<Option<u
                 .try_next(format!("`ashlar controlplane remove {}` first", own.id)));
         }
         None if members.len() >= MEMBERS_WANTED => return Ok(None),
+        None if stores::has_files(files::MEMBER_DATA.as_ref()) => return Err(leftover_member()),
         None => {}
     }
     let request = v1::AddMemberRequest {

@@ -58,6 +58,7 @@ use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StartNumber, StoreId, ZoneId};
 
+pub use open::id_in;
 pub use ring_reader::RingReader;
 pub use table::TableStatus;
 pub use threads::Store;

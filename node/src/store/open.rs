@@ -454,6 +454,17 @@ fn create(
     Ok(())
 }
 
+/// The id of the store in a folder, which it leaves untouched.
+#[doc(hidden)]
+#[must_use]
+pub fn id_in(folder: &std::path::Path) -> Option<StoreId> {
+    let (mut file, mut page) = (std::fs::File::open(folder.join(SUPER)).ok()?, [0; PAGE]);
+    (0..2).find_map(|_| {
+        std::io::Read::read_exact(&mut file, &mut page).ok()?;
+        Some(Superblock::decode(&page).ok()?.store)
+    })
+}
+
 /// Reads the newer intact copy.
 fn read_superblock(file: &dyn DiskFile) -> Result<(Superblock, BadSectors), OpenError> {
     let mut unreadable = BadSectors::default();

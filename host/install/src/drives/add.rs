@@ -8,11 +8,13 @@ use ashlar_admin::{Failure, FailureKind};
 use ashlar_proto::v1;
 use ashlar_tls::Subject;
 
-use super::plan::{DrivePlan, has_files};
+use super::STORE;
+use super::plan::DrivePlan;
 use crate::files::{self, HostService, at};
 use crate::nodes::{InstalledNode, nodes_of};
 use crate::refusal;
 use crate::setup::{HostSetup, await_that, members_of};
+use crate::stores::{self, has_files};
 
 /// Locked, so that two commands do not choose the same number and ports.
 const SETTINGS: &str = "/etc/ashlar";
@@ -39,8 +41,11 @@ impl HostSetup<'_> {
         let (members, listed) = (members_of(control, zone)?, nodes_of(control, zone)?);
         let options = (self.host, self.enrolment.has_tls());
         let mut plan = DrivePlan::new((zone, members, &listed), &self.own, options)?;
+        // An empty drive must not take the place of a node that returns.
+        let mut drives = Vec::from_iter(&self.host.drives);
+        drives.sort_by_key(|drive| !has_files(&drive.folder.join(STORE)));
         let planned: Vec<_> =
-            self.host.drives.iter().map(|drive| plan.add(drive)).collect::<Result<_, _>>()?;
+            drives.into_iter().map(|drive| plan.add(drive)).collect::<Result<_, _>>()?;
         // First, as the caller may lack the right.
         for (node, _) in planned.iter().filter(|(_, text)| text.is_some()) {
             files::give_to(node.service, &node.service.tls_folder().0)?;
@@ -66,6 +71,10 @@ impl HostSetup<'_> {
                 }
             }
             if let Some(text) = text {
+                node.settings
+                    .stores
+                    .iter()
+                    .try_for_each(|store| stores::give_to(node.service, store))?;
                 files::give_to(node.service, &node.settings.data_dir)?;
                 files::write(&node.service.file(), text)?;
             }

@@ -13,6 +13,7 @@ use super::{NewDrive, STORE, has_several, is_on};
 use crate::addresses::{self, host_of, with_port};
 use crate::files::{self, HostService, at};
 use crate::nodes::InstalledNode;
+use crate::stores::{self, has_files};
 use crate::{HostOptions, MEMBER_PORT, refusal};
 
 const DRIVES_MAX: u16 = 64;
@@ -38,6 +39,7 @@ pub(super) struct DrivePlan<'a> {
     /// The keys that all have in common.
     common: Table,
     listed: &'a [v1::Node],
+    own: String,
     has_tls: bool,
 }
 
@@ -51,10 +53,6 @@ pub(crate) fn check_first(
     let members = vec![with_port(own, MEMBER_PORT)];
     let mut plan = DrivePlan::new((&zone.to_string(), members, &[]), own, (host, has_tls))?;
     host.drives.iter().try_for_each(|drive| plan.add(drive).map(drop))
-}
-
-pub(super) fn has_files(folder: &Path) -> bool {
-    folder.read_dir().is_ok_and(|mut files| files.next().is_some())
 }
 
 /// Machines may have the same name, and join at the same moment. Their addresses differ.
@@ -85,7 +83,7 @@ impl<'a> DrivePlan<'a> {
             nodes.iter().map(|node| node.settings.host.clone()).find(|label| !label.is_empty());
         let label = known.map_or_else(|| new_label(own), Ok)?;
         common.extend(toml! { zone = zone  host = (label.clone())  control = members });
-        Ok(Self { label, nodes, common, listed, has_tls })
+        Ok(Self { label, nodes, common, listed, own: own.to_owned(), has_tls })
     }
 
     /// The node of a drive, with the text of its configuration if it is new.
@@ -98,24 +96,28 @@ impl<'a> DrivePlan<'a> {
         }
         let folder = drive.folder.canonicalize().map_err(at(&drive.folder))?;
         self.check_file_system(&folder)?;
+        stores::check_access(&folder)?;
         if let Some(node) = self.nodes.iter().find(|node| is_on(node, &folder)) {
             return self.check_known(node, drive).map(|()| (node.clone(), None));
         }
         let store = folder.join(STORE);
-        if has_files(&store) {
-            return Err(refusal(
-                FailureKind::Conflict,
-                format!("{} is not empty", store.display()),
-            )
-            .try_next("if no zone needs its replicas any more, delete it"));
-        }
-        let (mut table, number) = self.next_place()?;
+        let fits = |number, port: u16| {
+            self.is_free(port.wrapping_sub(PRIMARY_PORT))
+                && self.nodes.iter().all(|node| node.number() != number)
+        };
+        let former =
+            stores::former_node(&store, (self.listed, &self.own), FailureKind::Conflict, fits)?;
+        let (mut table, number) =
+            self.next_place(former.map_or(0, |(_, port)| port - PRIMARY_PORT))?;
+        let number = former.map_or(number, |(number, _)| number);
+        let known = self.listed.iter().find(|one| former.is_some() && one.id == number);
+        let class = drive.class.clone().or(known.map(|one| one.drive_class.clone()));
         let (service, data_dir) =
             (HostService::Drive(number), format!("/var/lib/ashlar/node-{number}"));
         table.extend(
             toml! { node = number  data_dir = data_dir  stores = [(store.display().to_string())] },
         );
-        table.extend(drive.class.clone().map(|class| ("class".to_owned(), class.into())));
+        table.extend(class.map(|class| ("class".to_owned(), class.into())));
         table.extend(self.has_tls.then(|| files::tls_key(service)));
         let text = table.to_string();
         let settings =
@@ -156,7 +158,11 @@ impl<'a> DrivePlan<'a> {
                 FailureKind::Conflict,
                 format!("{id} has that drive, with another class"),
             )
-            .try_next(format!("`ashlar cluster drive remove {id}` first")));
+            .try_next(format!(
+                "change `class` in {}, and restart {}",
+                node.service.file(),
+                node.service.unit()
+            )));
         }
         let is_up = |one: &v1::Node| node.is(one) && one.state() == v1::NodeState::Up;
         if !has_files(store) && self.listed.iter().any(is_up) {
@@ -169,14 +175,17 @@ impl<'a> DrivePlan<'a> {
         Ok(())
     }
 
-    /// The common keys with the first unused ports, and the number of the node there.
-    fn next_place(&self) -> Result<(Table, u32), Failure> {
-        let is_free = |slot: &u16| {
-            self.nodes
+    fn is_free(&self, slot: u16) -> bool {
+        slot < DRIVES_MAX
+            && self
+                .nodes
                 .iter()
                 .all(|node| node.settings.primary_address.port() != PRIMARY_PORT + slot)
-        };
-        let slot = (0..DRIVES_MAX).find(is_free).ok_or_else(|| {
+    }
+
+    /// The common keys with the first unused ports from this slot on, and the number of the node there.
+    fn next_place(&self, from: u16) -> Result<(Table, u32), Failure> {
+        let slot = (from..DRIVES_MAX).find(|slot| self.is_free(*slot)).ok_or_else(|| {
             refusal(FailureKind::Usage, format!("a host has at most {DRIVES_MAX} drives"))
         })?;
         let mut table = self.common.clone();

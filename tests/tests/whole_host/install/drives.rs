@@ -110,3 +110,49 @@ fn drives_are_added_replaced_and_removed_under_a_writer() {
     assert_eq!(seen.error, None);
     writer::assert_there(&file, &seen);
 }
+
+#[test]
+fn a_reinstalled_host_returns_with_its_replicas_and_mistakes_are_named() {
+    let Some(machines) = machines() else { return };
+    let [one, two, three, _] = &machines.0;
+    for host in [one, two, three] {
+        host.must("apt install ./ashlar.deb");
+        host.must("for n in 1 2 3; do mkdir /srv/$n && mount -t tmpfs none /srv/$n; done");
+    }
+    let init = "ashlar cluster init --address 10.1.0.11 --store /srv/1";
+    let join = format!("ashlar cluster join {}", token_in(&one.must(init)));
+    two.must(&format!("{join} --drive /srv/1 fast=/srv/2"));
+    three.must(&format!("{join} --store /srv/1"));
+    one.must("head -c 1M /dev/urandom >image && ashlar volume import image --name only --copies 1 --class fast");
+    let stores = |node| {
+        json(one, &format!("node show node-{node}"))["stores"][0]["id"].as_str().unwrap().to_owned()
+    };
+    let before = [12, 268, 13].map(stores);
+    for (host, units, disks) in [
+        (two, "ashlar-node@12 ashlar-node@268", "--drive /srv/3 /srv/2 /srv/1"),
+        (three, "ashlar-node", "--store /srv/1"),
+    ] {
+        let member = host.must("sed -n 's/^member = //p' /etc/ashlar/member.toml");
+        host.must(&format!(
+            "systemctl disable --now ashlar-member {units} && rm -rf /etc/ashlar /var/lib/ashlar"
+        ));
+        host.must("chown -R 4711 /srv/*/store && apt install ./ashlar.deb");
+        await_output(
+            one,
+            &format!("ashlar controlplane remove {} && echo gone", member.trim()),
+            "gone",
+        );
+        await_output(host, &format!("{join} {disks} 2>&1"), "this host is");
+    }
+    assert_eq!([12, 268, 13].map(stores), before);
+    one.must("ashlar volume export only copy && cmp image copy");
+
+    two.must(
+        "systemctl disable --now ashlar-node@12 ashlar-node@268 && mount --bind /srv/2 /srv/1",
+    );
+    two.must("systemctl enable --now ashlar-node@12");
+    await_output(one, "ashlar health", "the store belongs to node-268");
+    refused(two, "chmod 750 /srv/3 && ashlar cluster drive add /srv/3", 2, "chmod o+x /srv/3");
+    assert!(one.must(&format!("{init} 2>&1")).contains("exists on this host already"));
+    refused(one, &format!("rm /etc/ashlar/*.toml && {init}"), 4, "holds an earlier member");
+}
