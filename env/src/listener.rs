@@ -18,9 +18,21 @@ const TRY_EVERY: Duration = Duration::from_millis(20);
 /// # Errors
 /// The OS error: the address is in use, or is not an address of this host.
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    listen_when_free(address, false).await
+}
+
+/// The same on an address that this host may get only later.
+///
+/// # Errors
+/// The address is in use.
+pub async fn listen_ahead(address: SocketAddr) -> io::Result<TcpListener> {
+    listen_when_free(address, true).await
+}
+
+async fn listen_when_free(address: SocketAddr, may_lack: bool) -> io::Result<TcpListener> {
     let deadline = Instant::now() + FREE_WITHIN;
     loop {
-        match try_listen(address) {
+        match try_listen(address, may_lack) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
                 // Poll: there is no notification when the kernel frees the address.
                 tokio::time::sleep(TRY_EVERY).await;
@@ -30,10 +42,14 @@ pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-fn try_listen(address: SocketAddr) -> io::Result<TcpListener> {
+fn try_listen(address: SocketAddr, may_lack: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // A restarted process must not wait until its old connections have timed out.
     socket.set_reuseaddr(true)?;
+    if may_lack {
+        // Linux applies it to IPv6 too.
+        socket2::SockRef::from(&socket).set_freebind_v4(true)?;
+    }
     socket.bind(address).map_err(|error| {
         let why = match error.kind() {
             io::ErrorKind::AddrNotAvailable => {

@@ -335,7 +335,7 @@ async fn start(
     let folders = folders(config, &opened);
     let (working_stores, stores) = watch::channel(ids.clone());
     let primary = listener(config.primary_address, Network::Primary).await?;
-    let replication = listener(config.replication_address, Network::Replication).await?;
+    let replication = replication_listener(config.replication_address, serves).await?;
     let addresses = (primary.local_addr()?, replication.local_addr()?);
     log_start(me, addresses, &opened, &folders);
 
@@ -474,6 +474,24 @@ fn machine(
 async fn listener(address: SocketAddr, network: Network) -> Result<TcpListener, NodeError> {
     let network = crate::net::name(network);
     listener::listen(address).await.map_err(|cause| NodeError::Listen { address, network, cause })
+}
+
+/// A dead card or switch may leave the host without this address, which must not take replicas away. On a node that has
+/// none, it is more likely a mistake.
+async fn replication_listener(address: SocketAddr, serves: bool) -> Result<TcpListener, NodeError> {
+    match listener(address, Network::Replication).await {
+        Err(NodeError::Listen { cause, network, .. })
+            if serves && cause.kind() == io::ErrorKind::AddrNotAvailable =>
+        {
+            tracing::warn!(%address, "this host lacks its replication address; serving without that network until it returns");
+            listener::listen_ahead(address).await.map_err(|cause| NodeError::Listen {
+                address,
+                network,
+                cause,
+            })
+        }
+        other => other,
+    }
 }
 
 impl Storage for Store {

@@ -259,3 +259,25 @@ fn a_network_that_loses_packets_is_named_with_its_node() {
     cluster.wait_whole(WITHIN);
     cluster.stop();
 }
+
+#[test]
+fn a_node_that_starts_without_its_replication_address_serves_and_uses_it_when_it_comes() {
+    if !needs::has_all("missing address", needs::NETWORK) {
+        return;
+    }
+    let cluster =
+        Cluster::start_in(Some(Netns::new()), &["--no-mount", "--members", "1", "--nodes", "3"]);
+    let address = || cluster.json("node show node-1")["replication_address"].clone();
+    let (old, new) = (address(), "10.2.0.1:7000");
+    cluster.line("dev stop node-1");
+    let file = cluster.folder().join("config/node-1.toml");
+    let text = std::fs::read_to_string(&file).unwrap().replace(old.as_str().unwrap(), new);
+    std::fs::write(file, text).unwrap();
+    cluster.line("dev start node-1");
+    wait::until("it to register", WITHIN, || (address() == new).then_some(()));
+    cluster.line("volume create v --size 4MiB --wait");
+    cluster.await_health("ZONE_NETWORKS", true);
+    let mut ip = cluster.netns().command("ip");
+    assert!(ip.args(["address", "add", "10.2.0.1/32", "dev", "lo"]).status().unwrap().success());
+    cluster.await_health("ZONE_NETWORKS", false);
+}

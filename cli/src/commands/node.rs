@@ -249,7 +249,7 @@ fn run_node(path: &Path, stores: Vec<PathBuf>, rack: Option<String>) -> Result<(
                 if cause.kind() == std::io::ErrorKind::AddrNotAvailable =>
             {
                 failure.try_next(format!(
-                    "behind NAT, put that address into `{network}_advertised`, and this host's into `{network}_address`"
+                    "bring its interface up; behind NAT, put that address into `{network}_advertised`, and this host's into `{network}_address`"
                 ))
             }
             _ => failure,
