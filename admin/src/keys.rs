@@ -157,14 +157,14 @@ impl KeyScope<'_> {
             .map_err(|error| from_control(what, &error))
     }
 
-    /// The wrapped keys of this installation, and a report without counts.
-    async fn survey(&self) -> Result<(Vec<WrappedKey>, KeyReport), Failure> {
+    /// The wrapped keys of this installation, those of others, and a report without counts.
+    async fn survey(&self) -> Result<(Vec<WrappedKey>, Vec<WrappedKey>, KeyReport), Failure> {
         // First, so that what an operation stores is either noted or found.
         let carriers = match self.region {
             Some(admin) => admin.key_carriers().await,
             None => Ok(Vec::new()),
         };
-        let KeyInventory { mut keys, mut gaps, no_repository } = KeyInventory::of(self).await?;
+        let KeyInventory { keys, mut gaps, no_repository } = KeyInventory::of(self).await?;
         let mut notes =
             Vec::from_iter(no_repository.map(|why| format!("snapshots are left out: {why}")));
         match carriers {
@@ -175,14 +175,18 @@ impl KeyScope<'_> {
             )),
             Err(failure) => gaps.push(failure),
         }
-        if keys.iter().any(|key| key.is_foreign) {
+        let (foreign, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| key.is_foreign);
+        if !foreign.is_empty() {
             notes.push(
-                "snapshots of other installations are left out; --repository includes them".into(),
+                "snapshots of other installations, and of removed zones or cells, count only if this host opens them; only `key rotate --repository` rewraps them".into(),
             );
         }
-        keys.retain(|key| !key.is_foreign);
         notes.extend(gaps.iter().map(|gap| format!("cannot {}", gap.summary())));
-        Ok((keys, KeyReport { notes, failure: gaps.into_iter().next(), ..KeyReport::default() }))
+        Ok((
+            keys,
+            foreign,
+            KeyReport { notes, failure: gaps.into_iter().next(), ..KeyReport::default() },
+        ))
     }
 
     /// As [`Admin::check_keys`].
@@ -190,8 +194,10 @@ impl KeyScope<'_> {
     /// # Errors
     /// The same.
     pub async fn check(&self, volumes: &[String]) -> Result<KeyReport, Failure> {
-        let (mut found, report) = self.survey().await?;
-        found.retain(|key| volumes.is_empty() || volumes.iter().any(|name| key.is_named(name)));
+        let (mut found, mut foreign, report) = self.survey().await?;
+        for keys in [&mut found, &mut foreign] {
+            keys.retain(|key| volumes.is_empty() || volumes.iter().any(|name| key.is_named(name)));
+        }
         let unknown = volumes.iter().find(|name| !found.iter().any(|key| key.is_named(name)));
         let unknown = unknown.map(|name| {
             Failure::new(FailureKind::NotFound, CHECK)
@@ -205,7 +211,7 @@ impl KeyScope<'_> {
         let lacking = found.iter().find(|key| opener(&own, key).is_none());
         let lacking = lacking.map(|key| unread.unwrap_or_else(|| locked(CHECK, &own, key)));
         let failure = lacking.or(report.failure).or(unknown);
-        Ok(KeyReport { keys: uses(&own, &found), failure, ..report })
+        Ok(KeyReport { keys: uses(&own, &found, &foreign), failure, ..report })
     }
 
     /// As [`Admin::rotate_key`].
@@ -213,7 +219,7 @@ impl KeyScope<'_> {
     /// # Errors
     /// The same.
     pub async fn rotate(&self, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<KeyReport, Failure> {
-        let (mut found, mut report) = self.survey().await?;
+        let (mut found, mut foreign, mut report) = self.survey().await?;
         self.promote(&found).await?;
         let own = self.own_keys(ROTATE).await?;
         let Some(new) = own.first() else { unreachable!("the current key has been read") };
@@ -239,7 +245,7 @@ impl KeyScope<'_> {
                     }
                 }
             }
-            (found, report) = self.survey().await?;
+            (found, foreign, report) = self.survey().await?;
         }
         let left = found.iter().find(is_due).map(|key| {
             let failure = refused.unwrap_or_else(|| Failure::new(FailureKind::Conflict, ROTATE));
@@ -251,7 +257,7 @@ impl KeyScope<'_> {
             report.notes.push("what this host cannot open keeps its master key".into());
         }
         Ok(KeyReport {
-            keys: uses(&own, &found),
+            keys: uses(&own, &found, &foreign),
             rewrapped,
             failure: left.or(report.failure),
             ..report
@@ -333,7 +339,8 @@ fn is_overtaken(failure: &Failure) -> bool {
 }
 
 /// A row for each of this host's keys in their order, and then for each fingerprint that it lacks.
-fn uses(own: &[MasterKey], found: &[WrappedKey]) -> Vec<MasterKeyUse> {
+/// A key that counts nothing gets deleted, so it also counts the `foreign` snapshots that it opens.
+fn uses(own: &[MasterKey], found: &[WrappedKey], foreign: &[WrappedKey]) -> Vec<MasterKeyUse> {
     let mut rows = BTreeMap::new();
     for (at, MasterKey { fingerprint, source, .. }) in own.iter().enumerate() {
         let row = MasterKeyUse {
@@ -343,7 +350,7 @@ fn uses(own: &[MasterKey], found: &[WrappedKey]) -> Vec<MasterKeyUse> {
         };
         rows.insert((at, fingerprint), row);
     }
-    for key in found {
+    for key in found.iter().chain(foreign.iter().filter(|key| opener(own, key).is_some())) {
         let by = own.iter().enumerate().find(|(_, master)| master.opens(&key.wrapped));
         let place = by.map_or((own.len(), &key.master_key), |(at, by)| (at, &by.fingerprint));
         let row = rows.entry(place).or_default();

@@ -124,7 +124,7 @@ impl Admin {
         if let Some(removed) = removed.first().filter(|_| !force) {
             let (control, next) = (
                 self.control.at(&removed.members),
-                "delete and purge its volumes, or give them up with --force",
+                "delete its volumes, and purge those in `ashlar volume list --deleted`; or give them up with --force",
             );
             let list =
                 v1::ListVolumesRequest { zone: zone.into(), page_size: 1, ..Default::default() };

@@ -3,7 +3,7 @@
 use super::{from_client, show};
 use crate::connect::client_token;
 use crate::failure::{Failure, FailureKind};
-use crate::{Admin, v1, wait};
+use crate::{Admin, ErrorReason, v1, wait};
 use ashlar_client::control::Attached;
 use ashlar_client::linked::written_parts;
 use ashlar_client::volume::{Attachment, Volume, VolumeOptions};
@@ -24,10 +24,14 @@ impl Admin {
         what: &str,
         to: &v1::Snapshot,
     ) -> Result<v1::AttachVolumeRequest, Failure> {
-        let (zone, found) = (
-            &self.control,
-            wait::get(&self.control, &to.volume_id).await?.volume.unwrap_or_default(),
-        );
+        let zone = &self.control;
+        let found = wait::get(zone, &to.volume_id).await.map_err(|failure| match failure.kind() {
+            FailureKind::NotFound => Failure::new(FailureKind::NotFound, what)
+                .with_reason(ErrorReason::VolumeNotFound.text())
+                .because("its volume was deleted, or is not in this region; a later one of that name is another volume")
+                .try_next(format!("ashlar volume create NAME --from-snapshot {}", to.id)),
+            _ => failure,
+        })?.volume.unwrap_or_default();
         let size = found.geometry.unwrap_or_default().size_bytes;
         let is_sound = to.grade() == v1::SnapshotGrade::Consistent
             && to.damage.is_empty()

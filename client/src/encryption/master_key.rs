@@ -14,6 +14,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -37,6 +38,8 @@ const TRIMMED_BYTES_MIN: usize = 26;
 const HUNG_MAX: usize = 16;
 
 static HUNG: Mutex<Vec<Receiver<io::Result<Vec<u8>>>>> = Mutex::new(Vec::new());
+/// The last pipe that was read, and its key. `--key-file <(...)` gives it once, and a command may need it again.
+static PIPED: Mutex<((u64, u64), Vec<u8>)> = Mutex::new(((0, 0), Vec::new()));
 
 /// Where the master key comes from.
 #[derive(Clone, Debug)]
@@ -61,7 +64,19 @@ impl KeySource {
     fn content(&self) -> io::Result<Vec<u8>> {
         let (mut bytes, limit) = (Vec::new(), *MASTER_BYTES.end() as u64 + 1);
         match self {
-            Self::File(path) => drop(File::open(path)?.take(limit).read_to_end(&mut bytes)?),
+            Self::File(path) => {
+                let file = File::open(path)?;
+                (&file).take(limit).read_to_end(&mut bytes)?;
+                let found = file.metadata()?;
+                if found.file_type().is_fifo() {
+                    let mut last = PIPED.lock().unwrap_or_else(PoisonError::into_inner);
+                    let pipe = (found.dev(), found.ino());
+                    if !bytes.is_empty() || last.0 != pipe {
+                        *last = (pipe, bytes);
+                    }
+                    return Ok(last.1.clone());
+                }
+            }
             Self::Command(command) | Self::OtherOfCommand(command) => {
                 let mut child = Command::new("sh")
                     .arg("-c")

@@ -308,3 +308,28 @@ fn a_rotation_misses_no_repository_and_no_late_host_undoes_it() {
     crate::snapshots::bad_days::exchange(&own, &empty);
     cluster.refuses_soon("key check", "NO_REPOSITORY");
 }
+
+#[test]
+fn a_key_from_a_pipe_imports_and_still_counts_for_the_backups_of_a_removed_zone() {
+    let cluster = Cluster::start_region(&[&["--zones", "2", "--small"][..], &SMALL].concat());
+    soon(&cluster, "volume create first --size 4MiB --zone a --encrypted");
+    fs::write(path(&cluster, "image"), content("secret", MIB)).unwrap();
+    let import = "$0 --timeout 60 --key-file <(cat volume.key) volume import image --name db --zone b --encrypted";
+    let mut shell = Command::new("bash");
+    shell.args(["-c", import]).arg(ashlar_tests::binary::ashlar()).current_dir(cluster.folder());
+    assert!(shell.env("ASHLAR_DEV_DIR", cluster.folder()).output().unwrap().status.success());
+    cluster.line("snapshot create b/db --name last");
+    cluster.line("volume delete b/db --purge");
+    cluster.refuses("volume revert db@last", "--from-snapshot snap-b-");
+
+    cluster.line("zone remove b");
+    cluster.line("dev stop b-member-1");
+    let report = wait::until("the snapshot to be a stranger's", WITHIN, || {
+        Some(cluster.answer(&["key", "check", "-o", "json"]).1)
+            .filter(|said| said.contains("other installations"))
+    });
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&report).unwrap()["keys"][0]["snapshots"],
+        1
+    );
+}
