@@ -3,6 +3,7 @@
 use crate::connect::client_token;
 use crate::{Admin, Failure, FailureKind};
 use ashlar_proto::v1;
+use ashlar_types::level::FeatureLevel;
 use std::time::Duration;
 
 /// Long enough for nodes to learn a new level, and for the leader to miss one that has crashed on it.
@@ -83,7 +84,7 @@ impl Admin {
         let last = cells.pop().map_or(request.zone.clone(), |(_, cell)| cell);
         for (_, cell) in cells {
             (request.zone, request.client_token) = (cell.clone(), client_token());
-            let answer = self.control.request(&format!("{what} of cell {cell}"), &request).await?;
+            let answer = self.finalize_cell(&format!("{what} of cell {cell}"), &request).await?;
             if answer.previous_level < answer.feature_level && !request.dry_run {
                 tokio::time::sleep(WATCHED_FOR).await;
             }
@@ -101,12 +102,33 @@ impl Admin {
                 if request.dry_run { answer.previous_level } else { answer.feature_level }
             ));
         }
-        self.control
-            .request(
-                what,
-                &v1::FinalizeUpgradeRequest { zone: last, client_token: client_token(), ..request },
-            )
-            .await
+        self.finalize_cell(
+            what,
+            &v1::FinalizeUpgradeRequest { zone: last, client_token: client_token(), ..request },
+        )
+        .await
+    }
+
+    async fn finalize_cell(
+        &self,
+        what: &str,
+        request: &v1::FinalizeUpgradeRequest,
+    ) -> Result<v1::FinalizeUpgradeResponse, Failure> {
+        let answer = self.control.request(what, request).await?;
+        // A leader of an earlier release knows no higher level, and reports success.
+        if answer.previous_level == answer.feature_level
+            && FeatureLevel(answer.feature_level) < FeatureLevel::HIGHEST
+        {
+            return Err(Failure::new(FailureKind::Conflict, what)
+                .because(format!(
+                    "its leader runs an earlier release, so it stays at feature level {}",
+                    answer.feature_level
+                ))
+                .try_next(
+                    "upgrade the hosts that `ashlar upgrade status` shows with that release",
+                ));
+        }
+        Ok(answer)
     }
 }
 

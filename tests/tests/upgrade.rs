@@ -58,7 +58,7 @@ fn a_zone_is_upgraded_rolled_back_and_finalized_under_a_released_client() {
     }
     SERVERS.iter().for_each(|process| restart(&cluster, process, true));
     cluster.wait_whole(WITHIN);
-    wait_for_output(&cluster, &["upgrade", "finalize", "-o", "json"], r#""feature_level": 3"#);
+    wait_for_output(&cluster, &["upgrade", "finalize"], "so it stays at feature level 3");
     as_released(&["attach", "kept"]);
     let file = cluster.fuse_file("kept");
     let writer = Writer::start_apart(&file, 256, 127);
