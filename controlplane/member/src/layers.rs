@@ -43,8 +43,12 @@ impl Member {
     }
 
     pub(crate) fn may_have_unknown_clones(&self, now: Now, volume: VolumeId) -> bool {
+        // Nothing is left of it that a clone could read, and the end of the hold would give it up as well.
+        let has_vanished =
+            |chunk| self.lead.as_ref().is_some_and(|lead| lead.seen.inquiry.has_vanished(chunk));
         self.state.layers(volume).is_some_and(|layers| layers.last > 0)
             && !self.knows_all_clones(now)
+            && !self.state.volume_configs(volume).all(|config| has_vanished(config.chunk))
     }
 
     /// True if it has proposed anything.

@@ -438,3 +438,18 @@ fn a_backup_from_before_the_upgrade_undoes_no_rotation_of_the_master_key() {
         (cluster.json("volume show mine")["master_key"] == new).then_some(())
     });
 }
+
+#[test]
+fn a_purged_volume_with_layers_is_deleted_again_but_not_the_parent_of_an_unknown_clone() {
+    let cluster = start(&[
+        "volume create gone --size 4MiB --wait",
+        "volume create parent --size 4MiB --wait",
+        "snapshot create --local --group gone parent --name s",
+    ]);
+    back_up(&cluster);
+    run(&cluster, &["volume clone --linked parent@s child", "volume delete gone --purge --wait"]);
+    start_restored(&cluster);
+    cluster.await_health("if the volume was deleted, repeat that", true);
+    cluster.refuses("volume delete parent --force --purge", "may have linked clones");
+    cluster.line("volume delete gone --force --purge");
+}

@@ -322,6 +322,12 @@ impl RescueQueries {
         self.vanished.iter().map(|chunk| chunk.volume).collect()
     }
 
+    /// Whether that is so for this chunk.
+    #[must_use]
+    pub fn has_vanished(&self, chunk: ChunkId) -> bool {
+        self.vanished.contains(&chunk)
+    }
+
     /// Ends that wait for a volume.
     pub fn give_up(&mut self, volume: VolumeId) {
         for chunk in self.vanished.range(chunks_of(volume)) {
