@@ -92,6 +92,8 @@ struct WantedVolume {
     parent: Option<CutBasis>,
     parent_size: u64,
     known: Option<Geometry>,
+    /// A finished restore may have left a chunk beyond the known size.
+    known_chunks: u32,
     base: Option<(VolumeId, u64)>,
 }
 
@@ -173,6 +175,7 @@ impl WantedVolume {
             has_parent: request.parent_basis.is_some(),
             parent: request.parent_basis.as_deref().and_then(CutBasis::decode),
             parent_size: request.parent_size,
+            known_chunks: known.map_or(0, |volume| volume.chunks),
             base: known.and_then(|volume| parse_local_snapshot_id(&volume.linked_to)),
             known: known
                 .and_then(|volume| Geometry::new(volume.stored_bytes, volume.chunk_bytes).ok()),
@@ -200,9 +203,9 @@ impl WantedVolume {
         if let Some(parent) = &mut parent {
             parent.forget(self.parent_size..geometry.size_bytes(), geometry.chunk_bytes());
         }
-        let known = self
-            .known
-            .filter(|known| map.is_none() && known.chunk_count() == geometry.chunk_count());
+        let known = self.known.filter(|known| {
+            map.is_none() && known.chunk_count().max(self.known_chunks) >= geometry.chunk_count()
+        });
         let least_size = known.unwrap_or(geometry).size_bytes();
         Some(VolumePlan::new(
             geometry,
@@ -357,6 +360,7 @@ async fn base(
 ) -> Result<Box<VolumeViews>, SnapshotError> {
     let parent = Some(CutBasis { cut: CutId::UNMARKED, ..Default::default() });
     let wanted = WantedVolume {
+        known_chunks: 0,
         volume,
         has_parent: false,
         parent,

@@ -109,7 +109,7 @@ impl Show for SettingList {
             let members: String = one.members.iter().map(|id| format!(" member-{id}")).collect();
             let note = match one.source {
                 _ if one.overridden => " (overridden)",
-                "default" if one.key.starts_with("node.") => ", unless a node's file has it",
+                "default" if one.key == "node.http_listen" => ", unless a node's file has it",
                 _ => "",
             };
             let on = if members.is_empty() { "" } else { " on" };

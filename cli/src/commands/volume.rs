@@ -45,7 +45,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) enum VolumeCommand {
     /// Create a volume.
     ///
-    /// Disk space is allocated on write, but the full size is reserved on the volume's nodes.
+    /// Disk space is allocated on write. The full size is reserved on the volume's nodes, unless the zone overcommits.
     Create(create::CreateVolumeArgs),
     /// Copy a volume, even while it is in use, through a snapshot. The clone is usable once that is uploaded.
     Clone(snapshot::restore::CloneArgs),

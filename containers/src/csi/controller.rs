@@ -197,7 +197,11 @@ impl CsiDriver {
         }
         let copies = u64::from(parameters.copies.unwrap_or(3));
         // `fits` is 0 with fewer than three nodes, and Kubernetes would schedule no pod.
-        let room = if copies < 3 { ledger.free } else { ledger.fits.saturating_mul(3) };
+        let room = if copies < 3 {
+            ledger.promisable.unwrap_or(ledger.free)
+        } else {
+            ledger.fits.saturating_mul(3)
+        };
         Ok(wire::Capacity { bytes: room / copies })
     }
 

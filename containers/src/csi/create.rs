@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use ashlar_admin::connect::{block_on, client_token};
 use ashlar_admin::wait::zone_of;
 use ashlar_proto::v1;
+use ashlar_types::limit::ANY_CLASS;
 use ashlar_types::regional::CELL;
 use ashlar_types::restore::Bitmap;
 use ashlar_types::{BLOCK_SIZE, Geometry};
@@ -31,6 +32,22 @@ struct VolumeClaim {
     is_unique: bool,
     /// Readers cannot attach a volume before it is filled.
     is_for_readers: bool,
+}
+
+impl VolumeClaim {
+    /// The storage class decides, not the source.
+    fn drive_class(&self) -> String {
+        match self.parameters.class.as_str() {
+            "" => ANY_CLASS.into(),
+            class => class.into(),
+        }
+    }
+
+    fn is_placed_like(&self, volume: &v1::Volume) -> bool {
+        let VolumeParameters { copies, class, .. } = &self.parameters;
+        copies.unwrap_or(3) == volume.copies_wanted
+            && (["", ANY_CLASS, &volume.drive_class].contains(&class.as_str()))
+    }
 }
 
 impl CsiDriver {
@@ -139,6 +156,9 @@ impl CsiDriver {
         if size_of(&volume) > *wanted.sizes.end() {
             return Err(differs(&volume));
         }
+        if linked_to.is_some() && !wanted.is_placed_like(&volume) {
+            self.place_apart(&volume, wanted)?;
+        }
         // A purge waits for the restores that have pinned the snapshot.
         if source.volume.is_some()
             && linked_to.is_none()
@@ -213,18 +233,39 @@ impl CsiDriver {
         let parent = self.volumes.get(source.split('@').next().unwrap_or_default())?;
         let size = self.find_local(source)?.map_or(size_of(&parent), |found| found.size_bytes);
         self.check_source(wanted, size, &parent.encryption_key)?;
-        if ![zone_of(&parent.id), parent.part_of].contains(&wanted.zone) {
+        if ![zone_of(&parent.id), parent.part_of.clone()].contains(&wanted.zone) {
             return Err(Status::resource_exhausted(
                 "a linked clone must be in the zone of its source",
             ));
         }
-        if wanted.parameters.copies.is_some_and(|copies| copies != parent.copies_wanted) {
-            return Err(Status::invalid_argument("parameter copies: it must be as in the source"));
+        // Once it is flattened, only a unique name tells a repeated call that the volume is its own.
+        if !wanted.is_unique && !wanted.is_placed_like(&parent) {
+            return Err(Status::invalid_argument(format!(
+                "parameters copies and class: they must be as in the source, {} and {:?}",
+                parent.copies_wanted, parent.drive_class
+            )));
         }
         let admin = self.volumes.control.admin();
+        // A linked clone has no linked clones, and an orchestrator has no call that flattens.
+        block_on(admin.flatten(&parent.id)).map_err(status)?;
         block_on(admin.linked_clone(source, &wanted.name, size.max(*wanted.sizes.start())))
             .map(drop)
             .map_err(status)
+    }
+
+    /// Gives a linked clone the replicas and drives of its claim. What it shares would keep those of its parent.
+    fn place_apart(&self, clone: &v1::Volume, wanted: &VolumeClaim) -> Result<(), Status> {
+        let admin = self.volumes.control.admin();
+        let request = v1::ModifyVolumeRequest {
+            volume: clone.id.clone(),
+            copies: Some(wanted.parameters.copies.unwrap_or(3)),
+            drive_class: wanted.drive_class(),
+            ..Default::default()
+        };
+        let placed =
+            block_on(admin.flatten(&clone.id)).and_then(|_| block_on(admin.modify(request)));
+        // Only so does the caller come back for the id.
+        placed.map(drop).map_err(|failure| Status::aborted(failure.summary()))
     }
 
     fn purge_snapshot(&self, taken: v1::Snapshot) -> Result<(), Status> {
@@ -273,11 +314,7 @@ impl CsiDriver {
             zone: wanted.zone.clone(),
             name: wanted.name.clone(),
             copies: wanted.parameters.copies.unwrap_or(3),
-            // The storage class decides, not the source.
-            drive_class: match wanted.parameters.class.as_str() {
-                "" => ashlar_types::limit::ANY_CLASS.into(),
-                class => class.into(),
-            },
+            drive_class: wanted.drive_class(),
             allow_unpinned: wanted.parameters.unpinned,
             client_token: client_token(),
             ..Default::default()

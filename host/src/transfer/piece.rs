@@ -50,12 +50,18 @@ impl TransferPiece {
 
     /// A piece with what was read of a volume.
     pub(super) fn of_content(content: Content) -> Self {
-        let (mut len, mut parts) = (0, Vec::new());
+        Self::default().followed_by(content)
+    }
+
+    /// Zero blocks become holes here too: a linked clone returns what it has trimmed as zeros.
+    fn followed_by(mut self, content: Content) -> Self {
         for part in content.pieces {
-            parts.extend(part.data.map(|data| (len, data)));
-            len += u64::from(part.len);
+            let (start, len) = (self.len, u64::from(part.len));
+            let runs = Self::of(&part.data.unwrap_or_default(), len).parts;
+            self.parts.extend(runs.into_iter().map(|(at, data)| (start + at, data)));
+            self.len += len;
         }
-        Self { len, parts }
+        self
     }
 
     /// CRC32C of the whole piece.
@@ -107,21 +113,9 @@ impl TransferPiece {
         let offsets = (0..len).step_by(usize::try_from(REQUEST_BYTES).unwrap_or(1 << 20));
         let reads = offsets.map(|offset| {
             let bytes = u32::try_from(REQUEST_BYTES.min(len - offset)).unwrap_or(u32::MAX);
-            async move {
-                let content = volume.read_content(start + offset, bytes).await;
-                content.map(|content| (offset, content))
-            }
+            volume.read_content(start + offset, bytes)
         });
-        let mut parts = Vec::new();
-        for (mut at, content) in try_join_all(reads).await? {
-            for part in content.pieces {
-                if let Some(data) = part.data {
-                    parts.push((at, data));
-                }
-                at += u64::from(part.len);
-            }
-        }
-        Ok(Self { len, parts })
+        Ok(try_join_all(reads).await?.into_iter().fold(Self::default(), Self::followed_by))
     }
 
     /// Writes the data; the rest of a new volume is already zero.

@@ -223,3 +223,31 @@ fn a_local_snapshot_gives_linked_clones_and_keeps_its_volume() {
         );
     }
 }
+
+#[test]
+fn a_linked_claim_gets_the_replicas_and_the_room_of_its_class_and_is_cloned_again() {
+    let Some(cluster) = zone() else { return };
+    let node = Plugin::csi(&cluster, "one");
+    let id = node.create(volume("db", 16, "", &[("copies", "1")])).volume_id;
+    write(&node.publish(&id, "", false).join("file"), "kept").unwrap();
+    let clone = |id: &str, name: &str, more: &[(&str, &str)]| CreateVolumeRequest {
+        source: Some(ContentSource { snapshot: None, volume: Some(Id { id: id.into() }) }),
+        ..volume(name, 16, "", &[&[("linked", "true")], more].concat())
+    };
+    assert_eq!(
+        node.refusal("Controller/CreateVolume", clone(&id, "three", &[])),
+        Code::InvalidArgument
+    );
+    let child = node.create(clone(&id, "child", &[("copies", "1")])).volume_id;
+    let last =
+        node.create(clone(&child, "pvc-00000000-0000-4000-8000-000000000001", &[])).volume_id;
+    wait::until("three replicas", WITHIN, || cluster.chunks(&last)[0]["in_sync"].get(2).map(drop));
+    assert_eq!(fs::read_to_string(node.publish(&last, "", false).join("file")).unwrap(), "kept");
+
+    let request =
+        CapacityRequest { parameters: [("copies".into(), "2".into())].into(), topology: None };
+    let room = || node.call::<Capacity>("Controller/GetCapacity", request.clone()).unwrap().bytes;
+    let before = room();
+    cluster.line("capacity overcommit 3");
+    wait::until("more room", WITHIN, || (room() > 2 * before).then_some(()));
+}

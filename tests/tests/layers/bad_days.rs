@@ -97,3 +97,22 @@ fn clones_leave_the_layers_that_a_revert_needs() {
     cluster.refuses("volume clone --linked v c", "clone one snapshot many times");
     cluster.line("volume revert v@s");
 }
+
+#[test]
+fn a_trimmed_clone_is_exported_sparse_and_its_deleted_parent_says_why_it_stays() {
+    use std::os::unix::fs::MetadataExt;
+    let cluster = zone();
+    cluster.line("volume create p --size 16MiB --wait");
+    VolumeLoad::attach(&cluster, "p").write(load::whole(0..2), 1, 1);
+    cluster.line("volume clone --linked p c");
+    let load = VolumeLoad::attach(&cluster, "c");
+    load.discard(1..16);
+    detach(&cluster, "c", load);
+    let file = cluster.folder().join("image");
+    cluster.line(&format!("volume export c {}", file.display()));
+    assert!(file.metadata().unwrap().blocks() * 512 < 2 * MIB);
+    assert_has(&cluster, "c", &blocks(0..1, 1));
+    cluster.line("volume clone --linked p d --wait");
+    cluster.line("volume delete p --force");
+    assert!(cluster.line("volume list --deleted").contains("its linked clones (2)"));
+}

@@ -103,6 +103,19 @@ fn a_snapshot_without_a_control_plane_keeps_the_size() {
         serde_json::from_str(&cluster.answer(&line.split(' ').collect::<Vec<_>>()).1).ok()
     });
     assert_eq!(taken["snapshots"][0]["size_bytes"], 100 * MIB);
+
+    // Its bitmap leaves a second chunk.
+    volume(&cluster, "whole", "64MiB").write(whole(63..64), 1, 1);
+    cluster.line("volume clone whole twin --wait");
+    let line = line.replacen(" db ", " twin ", 1);
+    let taken = wait::until("the repository to know that it is restored", WITHIN, || {
+        let said: Value =
+            serde_json::from_str(&cluster.answer(&line.split(' ').collect::<Vec<_>>()).1).ok()?;
+        Some(said["snapshots"][0].clone()).filter(|taken| taken["grade"] == "consistent")
+    });
+    assert_eq!(taken["size_bytes"], 64 * MIB);
+    take(&cluster, "twin");
+    assert_eq!(versions(&cluster, "snapshot export twin@latest"), blocks(63..64, 1));
 }
 
 #[test]

@@ -23,11 +23,11 @@ pub(crate) struct CloneArgs {
     /// Class of its drives, or `any` (default: that of the source).
     #[arg(long)]
     class: Option<String>,
-    /// Wait until the clone holds all its data.
+    /// Wait until the clone holds all its data. A linked clone has nothing to wait for.
     #[arg(long)]
     wait: bool,
     /// Copy nothing: share the data of the source until it is overwritten. Needs no repository.
-    #[arg(long, conflicts_with_all = ["zone", "class", "wait"])]
+    #[arg(long, conflicts_with_all = ["zone", "class"])]
     linked: bool,
 }
 

@@ -266,7 +266,11 @@ impl Show for ScheduleList {
                 "{text}\n{} copies to {}; its age there counts from {}",
                 one.name,
                 one.copy_to,
-                date(one.copied_unix_millis)
+                if self.dry_run && one.copied_unix_millis == 0 {
+                    "now".into()
+                } else {
+                    date(one.copied_unix_millis)
+                }
             )
         });
         if self.dry_run { format!("dry run: this would be set\n{table}") } else { table }

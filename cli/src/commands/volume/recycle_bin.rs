@@ -83,9 +83,12 @@ pub(super) fn list(zone: &ZoneClient, named: Option<String>) -> Result<RecycledL
     for answer in ask_zones(zone, "list the recycle bin", named, |zone| {
         v1::ListDeletedVolumesRequest { zone }
     })? {
-        let view = |v1::DeletedVolume { id, name, size_bytes, purge_unix_millis, .. }| {
-            RecycledView { id, name, size_bytes, purge_unix_millis }
-        };
+        let view =
+            |v1::DeletedVolume {
+                 id, name, size_bytes, purge_unix_millis, linked_clones, ..
+             }| {
+                RecycledView { id, name, size_bytes, purge_unix_millis, linked_clones }
+            };
         list.volumes.extend(answer.volumes.into_iter().map(view));
         let zone = answer.revision.unwrap_or_default().zone;
         list.zones.push(RecycleBinView { zone, keep_millis: answer.keep_millis, dry_run: false });
@@ -171,6 +174,7 @@ struct RecycledView {
     name: String,
     size_bytes: u64,
     purge_unix_millis: u64,
+    linked_clones: u32,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -186,7 +190,10 @@ impl Show for RecycledList {
                 one.name.clone(),
                 one.id.clone(),
                 size::show(one.size_bytes),
-                date(one.purge_unix_millis),
+                match one.linked_clones {
+                    0 => date(one.purge_unix_millis),
+                    clones => format!("its linked clones ({clones}) are purged or flattened"),
+                },
             ]
         };
         let zones: Vec<String> = self.zones.iter().map(Show::table).collect();

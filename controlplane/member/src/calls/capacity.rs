@@ -124,6 +124,7 @@ impl Member {
             full_in_millis: None,
             throughput_units: lead.capacity.throughput_units(&verdicts),
             fits: rest.holdable(),
+            promisable: Some(rest.totals().left),
         }
     }
 

@@ -88,7 +88,7 @@ impl Member {
         let revert_to = Some(self.find_local(id, &request.snapshot)?.number);
         if let Some(client) = &self.find(&request.volume)?.attachment {
             return Err(ErrorReason::VolumeInUse.error(format!(
-                "the volume is attached to {:?}; detach it first",
+                "the volume is attached to {:?}; detach it first, and stop its standbys",
                 client.client_name
             )));
         }

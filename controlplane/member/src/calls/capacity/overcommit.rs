@@ -93,14 +93,19 @@ impl Member {
         let Some(spare) = survival.spare_bytes.filter(|spare| *spare <= expected) else {
             return Ok(());
         };
+        let why = match survival.verdict() {
+            v1::SurvivalVerdict::Yes => format!(
+                "which leaves {} to be written, and these replicas are expected to write {}",
+                ByteSize(spare),
+                ByteSize(expected)
+            ),
+            _ => format!("and already may not ({})", survival.finding),
+        };
+        let loss = loss_words(&survival.loss.unwrap_or_default());
         Err(ApiError::new(
             Reason::InsufficientVolumeCapacity,
             format!(
-                "the zone must survive the loss of {}, which leaves {} to be written, and these replicas are expected to \
-             write {}: add a node, free space, or change `ashlar capacity require`",
-                loss_words(&survival.loss.unwrap_or_default()),
-                ByteSize(spare),
-                ByteSize(expected)
+                "the zone must survive the loss of {loss}, {why}: add a node, free space, or change `ashlar capacity require`"
             ),
         ))
     }

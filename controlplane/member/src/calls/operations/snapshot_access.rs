@@ -91,6 +91,7 @@ impl Member {
             size_bytes,
             stored_bytes: restore.map_or(size_bytes, |_| volume.geometry.size_bytes()),
             chunk_bytes: volume.geometry.chunk_bytes(),
+            chunks: volume.geometry.chunk_count(),
             copies: volume.copies_wanted.into(),
             copies_min: volume.copies_min.into(),
             restore_source: restore.map(|restore| restore.source.clone()).unwrap_or_default(),
