@@ -43,12 +43,22 @@ impl Member {
     }
 
     pub(crate) fn may_have_unknown_clones(&self, now: Now, volume: VolumeId) -> bool {
-        // Nothing is left of it that a clone could read, and the end of the hold would give it up as well.
-        let has_vanished =
-            |chunk| self.lead.as_ref().is_some_and(|lead| lead.seen.inquiry.has_vanished(chunk));
         self.state.layers(volume).is_some_and(|layers| layers.last > 0)
             && !self.knows_all_clones(now)
-            && !self.state.volume_configs(volume).all(|config| has_vanished(config.chunk))
+    }
+
+    /// Whether no node has any chunk of a volume after a rescue. No clone can read it then, and the end of the hold would
+    /// give it up as well. That is remembered, because its deletion is repeated until those chunks have settled.
+    pub(crate) fn note_if_vanished(&mut self, volume: VolumeId, dry_run: bool) -> bool {
+        let Some(lead) = &mut self.lead else { return false };
+        let is_so = self
+            .state
+            .volume_configs(volume)
+            .all(|config| lead.seen.inquiry.has_vanished(config.chunk));
+        if is_so && !dry_run {
+            lead.vanished.insert(volume);
+        }
+        is_so || lead.vanished.contains(&volume)
     }
 
     /// True if it has proposed anything.

@@ -125,6 +125,8 @@ pub(super) struct LeaderState {
     pub(super) layers: LeaderLayers,
     pub(super) workers: KnownWorkers,
     pub(super) restores: BTreeMap<VolumeId, RestoreProgress>,
+    /// Volumes that were deleted after a rescue while no node had them.
+    pub(crate) vanished: BTreeSet<VolumeId>,
     /// A node that has seen a later state than this leader has (`identity.rs`).
     pub(super) behind_node: Option<NodeId>,
     /// The index of the last command by which records follow the nodes.
@@ -192,6 +194,7 @@ impl LeaderState {
             standbys: Default::default(),
             workers: KnownWorkers::default(),
             restores: BTreeMap::new(),
+            vanished: BTreeSet::new(),
             behind_node: None,
             following_until: 0,
             suspected_clones: BTreeMap::new(),

@@ -262,25 +262,30 @@ impl Member {
             );
             return Err(ApiError::new(Reason::IncorrectState, why));
         }
-        if self.may_have_unknown_clones(now, volume.id) {
+        let (volume, is_recycled) = (volume.id, recycled.is_some());
+        if self.may_have_unknown_clones(now, volume)
+            && !self.note_if_vanished(volume, request.dry_run)
+        {
             let why = "since the rescue, the volume may have linked clones that the zone does not know; run `ashlar volume adopt` and `ashlar controlplane resume` first";
             return Err(ApiError::new(Reason::IncorrectState, why));
         }
-        let schedules = self.schedules_by_volume().remove(&volume.id).unwrap_or_default();
+        let schedules = self.schedules_by_volume().remove(&volume).unwrap_or_default();
         if request.dry_run {
             return Ok(CallStep::Done(self.deleted(
-                &CommandResult::Deleted { volume: volume.id },
+                &CommandResult::Deleted { volume },
                 true,
                 schedules,
             )));
         }
-        let (volume, force) = (volume.id, request.force);
+        let force = request.force;
         // A restore that is given up lets go of its snapshot, so its volume could not come back.
         let is_kept = self.state.recycle_millis() > 0 && self.state.restoring(volume).is_none();
-        let action = match recycled {
-            Some(_) => ZoneAction::PurgeVolume { token, volume },
-            None if is_kept && !request.purge => ZoneAction::RecycleVolume { token, volume, force },
-            None => ZoneAction::DeleteVolume { token, volume, force },
+        let action = match is_recycled {
+            true => ZoneAction::PurgeVolume { token, volume },
+            false if is_kept && !request.purge => {
+                ZoneAction::RecycleVolume { token, volume, force }
+            }
+            false => ZoneAction::DeleteVolume { token, volume, force },
         };
         self.give_up_waiting(volume);
         Ok(CallStep::commit(action, |member, _now, answer| {
