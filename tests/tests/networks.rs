@@ -276,8 +276,8 @@ fn a_node_that_starts_without_its_replication_address_serves_and_uses_it_when_it
     cluster.line("dev start node-1");
     wait::until("it to register", WITHIN, || (address() == new).then_some(()));
     cluster.line("volume create v --size 4MiB --wait");
-    cluster.await_health("ZONE_NETWORKS", true);
+    cluster.await_health("over the replication network", true);
     let mut ip = cluster.netns().command("ip");
     assert!(ip.args(["address", "add", "10.2.0.1/32", "dev", "lo"]).status().unwrap().success());
-    cluster.await_health("ZONE_NETWORKS", false);
+    cluster.await_health("over the replication network", false);
 }

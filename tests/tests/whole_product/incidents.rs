@@ -43,9 +43,22 @@ pub(super) fn disturb(world: &mut World) {
             .iter()
             .map(|one| format!(" --volumes {}", text(&one["id"])))
             .collect::<String>();
-        world.ask(&format!(
-            "chaos drill --backend installed --file {file} --nodes 1 --minutes 5{ids}"
-        ))
+        world
+            .ask(&format!(
+                "chaos drill --backend installed --file {file} --nodes 1 --minutes 5{ids}"
+            ))
+            .map(drop)
+            .or_else(|why| {
+                // A drill rightly spares a node that has the only replica of a chunk.
+                let is_spared = |it: &super::model::Volume| {
+                    it.replicas == [1]
+                        && why.contains(&format!(
+                            "0 of the 1 replicas that writes to volume {} need",
+                            it.name
+                        ))
+                };
+                require(world.volumes.iter().any(is_spared), || why.clone())
+            })
     });
     world.must("config set drills.fault_seconds_max 0");
 
