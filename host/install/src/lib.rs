@@ -170,7 +170,7 @@ pub fn join(
         )?,
     };
     if let Some(zone) = new_cell_of {
-        setup.share_settings(&joined, Some(&region.at(&setup::members_of(&region, &zone)?)))?;
+        setup.share_with_cell(&joined, &region.at(&setup::members_of(&region, &zone)?))?;
         ashlar_admin::connect::block_on(region.admin().add_cell(&zone, &joined.members))?;
         files::write_zone(&zone)?;
         joined.part_of = zone;

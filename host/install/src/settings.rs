@@ -28,11 +28,30 @@ impl HostSetup<'_> {
         joined: &JoinedView,
         region: Option<&ZoneClient>,
     ) -> Result<(), Failure> {
-        let mut wanted =
-            region.map(|region| values_of(region, false)).transpose()?.unwrap_or_default();
+        self.apply_settings(joined, region.map(|region| values_of(region, false)).transpose()?)
+    }
+
+    /// The same for a new cell. It has no repository of its own, and an upgraded zone names that only in its members' files.
+    pub(super) fn share_with_cell(
+        &self,
+        joined: &JoinedView,
+        zone: &ZoneClient,
+    ) -> Result<(), Failure> {
+        let mut inherited = values_of(zone, true)?;
+        inherited.retain(|key, value| key.starts_with("snapshots.") && value != "(hidden)");
+        inherited.extend(values_of(zone, false)?);
+        self.apply_settings(joined, Some(inherited))
+    }
+
+    fn apply_settings(
+        &self,
+        joined: &JoinedView,
+        inherited: Option<BTreeMap<String, String>>,
+    ) -> Result<(), Failure> {
+        let (is_new, mut wanted) = (inherited.is_some(), inherited.unwrap_or_default());
         wanted
             .extend(self.host.repository.clone().map(|location| (REPOSITORY.to_owned(), location)));
-        if region.is_some() && !wanted.contains_key(REPOSITORY) {
+        if is_new && !wanted.contains_key(REPOSITORY) {
             warn(
                 "the new zone takes only local snapshots until `ashlar config set snapshots.repository LOCATION`",
             );

@@ -10,6 +10,16 @@ use ashlar_tests::permit::ClusterPermit;
 #[test]
 #[ignore = "slow"]
 fn installed_hosts_are_upgraded_lose_a_disk_and_are_replaced() {
+    run_from_last_release("run");
+}
+
+#[test]
+#[ignore = "slow"]
+fn writers_and_a_schedule_outlast_a_rollback_and_old_volumes_get_each_new_feature() {
+    run_from_last_release("upgrade");
+}
+
+fn run_from_last_release(script: &str) {
     let Ok(old) = std::env::var("ASHLAR_RELEASED_BIN") else {
         return needs::skip("second day", "set ASHLAR_RELEASED_BIN=$(cargo xtask released)");
     };
@@ -18,8 +28,9 @@ fn installed_hosts_are_upgraded_lose_a_disk_and_are_replaced() {
         return;
     }
     let _turn = ClusterPermit::alone();
-    let mut run =
-        Command::new(binary::repository().join("tests/tests/whole_host/second_day/run.sh"));
+    let mut run = Command::new(
+        binary::repository().join(format!("tests/tests/whole_host/second_day/{script}.sh")),
+    );
     run.arg(old).arg(binary::ashlar()).arg(env!("CARGO_TARGET_TMPDIR"));
     assert!(run.status().unwrap().success());
 }

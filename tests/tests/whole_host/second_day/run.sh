@@ -10,70 +10,17 @@
 set -euo pipefail
 umask 022
 here="$(dirname "$(realpath "${BASH_SOURCE[0]}")")"
-repository="$(realpath "$here/../../../..")"
 base="$(realpath -m "$3")/bookworm"
 work="${4:-$(mktemp -dt "ashlar-day-$$-XXX")}"
 # shellcheck source-path=SCRIPTDIR source=hosts.sh
 . "$here/hosts.sh"
+# shellcheck source-path=SCRIPTDIR source=checks.sh
+. "$here/checks.sh"
 if (($# == 3)); then
   make_base
   apart "$0" "$@" "$work"
 fi
 volume="${work##*/}"
-failed=()
-
-check() {
-  local outcome
-  [[ -z ${SKIP:-} || ! $1 =~ $SKIP ]] || return 0
-  # `if` would turn `set -e` off inside.
-  set +e
-  (
-    set -e
-    "$1"
-  ) &>"$work/said" 3>&1
-  outcome=$?
-  set -e
-  printf '%4d s  %-6s  %s\n' "$SECONDS" "$( ((outcome == 0)) && echo ok || echo FAILED)" "$1"
-  if ((outcome != 0)); then
-    failed+=("$1")
-    uniq "$work/said" | tail -n 30 | cut -c 1-300 | sed "s/^/        /"
-  fi
-}
-
-# The command must fail on this host with these words.
-refused() {
-  local said
-  said="$(on "$1" "$2" 2>&1)" && said="it has succeeded"
-  echo "$said"
-  grep -Eiq "$3" <<<"$said"
-}
-
-token() { on "$1" "ashlar cluster token ${2:-}" | grep -o 'ashlar1\.[^ ]*'; }
-
-in_sync() {
-  until_so on "$1" 'said=$(ashlar health); ! grep -E "ZONE_(ANSWERS|MEMBERS|NODES_UP|CHUNKS|STORES)" <<<"$said"'
-}
-
-node_runs_as() {
-  until_so on "$1" 'cd /proc/$(systemctl show -P MainPID ashlar-node); ss -ltn | grep :7000; [ $(stat -c %U .) = '"$2 ]"
-}
-
-install_and_restart() {
-  on "$1" "pids() { systemctl show -P MainPID ashlar-member ashlar-node; }
-    before=\$(pids); dpkg -i /shared/$2.deb; [ \"\$(pids)\" = \"\$before\" ]
-    systemctl restart ashlar-member ashlar-node"
-  node_runs_as "$1" "$3"
-  in_sync "$1"
-}
-
-make_packages() {
-  mkdir "$work/released" "$work/shared"
-  git -C "$repository" archive 91f60c66 | tar -xC "$work/released"
-  strip -o "$work/released/ashlar" "$1"
-  export DPKG_DEB_COMPRESSOR_TYPE=none
-  "$work/released/packaging/build-deb" "$work/released/ashlar" "$work/shared/released.deb"
-  DEBEMAIL=packages@ashlar.example.org "$repository/packaging/build-deb" "$2" "$work/shared/new.deb"
-}
 
 the_package_passes_lintian() {
   # Only this test builds it without compression.
@@ -90,11 +37,6 @@ the_last_release_is_installed() {
     systemctl enable --now ashlar-attach@$volume"
   until_so on 11 "test -e /var/lib/ashlar/attach/$volume/fuse/volume"
   on 11 "ashlar mount $volume /srv/photos --mkfs xfs; echo hello >/srv/photos/hello; sync /srv/photos/hello"
-}
-
-a_host_is_upgraded_and_rolled_back() {
-  install_and_restart 13 new ashlar-node
-  install_and_restart 13 released ashlar
 }
 
 all_are_upgraded_under_a_mount() {
@@ -204,7 +146,6 @@ make_packages "$1" "$2" >/dev/null
 make_network
 for host in 11 12 13 14 15; do make_host "$host"; done
 check the_last_release_is_installed
-check a_host_is_upgraded_and_rolled_back
 check all_are_upgraded_under_a_mount
 check a_node_cannot_read_the_keys_of_the_member
 check the_repository_is_set_once
@@ -228,5 +169,4 @@ check the_file_is_still_there
 check a_purge_leaves_the_data_and_no_unit
 for host in 11 12 14 15; do stop "$host" KILL; done
 check the_package_passes_lintian
-echo "failed: ${failed[*]:-none}"
-((${#failed[@]} == 0))
+verdict
