@@ -25,11 +25,11 @@ write_and_verify() {
   while [[ ! -e /run/stop-writer ]]; do
     head -c 12K /dev/urandom >/run/piece
     local at=$((RANDOM % 1021))
-    dd if=/run/piece of=/root/expected bs=4K seek=$at conv=notrunc status=none
+    dd if=/run/piece of=/opt/expected bs=4K seek=$at conv=notrunc status=none
     dd if=/run/piece of=/srv/data/file bs=4K seek=$at conv=notrunc,fsync oflag=direct status=none
     at=$((RANDOM % 64))
-    dd if=/srv/data/file bs=64K skip=$at count=1 iflag=direct status=none | cmp -n 64K -i "0:$((at * 64))K" - /root/expected
-    echo >>/root/rounds
+    dd if=/srv/data/file bs=64K skip=$at count=1 iflag=direct status=none | cmp -n 64K -i "0:$((at * 64))K" - /opt/expected
+    echo >>/opt/rounds
     # Paces the writer, which shares the cores with all hosts.
     sleep 0.2
   done
@@ -57,7 +57,7 @@ holds() {
 writers_and_the_schedule_go_on() {
   local host newest="ashlar snapshot show $volume-12@latest | grep -o -m 1 'snap-[0-9a-z-]*'"
   for host in "${writers[@]}"; do
-    until_so on "$host" "journalctl -n 5 -u writer; ((\$(wc -l </root/rounds) > $(on "$host" 'wc -l </root/rounds')))"
+    until_so on "$host" "journalctl -n 5 -u writer; ((\$(wc -l </opt/rounds) > $(on "$host" 'wc -l </opt/rounds')))"
   done
   until_so on 13 "id=\$($newest); [ \$id != $(on 13 "$newest") ]"
   for host in "${writers[@]}"; do on 13 "ashlar snapshot verify $volume-$host@latest"; done
@@ -83,7 +83,7 @@ the_last_release_serves() {
   for host in "${writers[@]}"; do
     on "$host" "ashlar volume create $volume-$host --size 128MiB ${options[host]} --wait"
     serve "$host" '--mkfs ext4'
-    on "$host" "head -c 4M /dev/urandom | tee /root/expected /root/old >/srv/data/file; sync -f /srv/data; : >/root/rounds
+    on "$host" "head -c 4M /dev/urandom | tee /opt/expected /opt/old >/srv/data/file; sync -f /srv/data; : >/opt/rounds
       ashlar snapshot create $volume-$host --name old"
     start_writer "$host"
   done
@@ -146,7 +146,7 @@ an_old_snapshot_is_restored_in_a_new_cell() {
   on 14 "dpkg -i /shared/new.deb; ashlar cluster join $(token 11) --cell a2 --store /srv/disk-1"
   on 12 'ashlar zone place shop --cell a2'
   until_so on 12 "ashlar volume create shop.$volume --from-snapshot $volume-12@old --copies 1"
-  holds 12 "shop.$volume" /root/old
+  holds 12 "shop.$volume" /opt/old
 }
 
 old_volumes_are_cloned_and_reverted() {
@@ -156,13 +156,13 @@ old_volumes_are_cloned_and_reverted() {
     on "$host" "ashlar umount /srv/data; systemctl stop ashlar-attach@$own; ashlar detach $own
       ashlar snapshot create $own --local --name last; ashlar volume clone --linked $own@last $own-clone
       ashlar volume revert $own@old"
-    holds "$host" "$own" /root/old
+    holds "$host" "$own" /opt/old
     on "$host" "ashlar volume revert $own@last; ashlar volume flatten $own-clone"
-    holds "$host" "$own" /root/expected
-    holds "$host" "$own-clone" /root/expected
+    holds "$host" "$own" /opt/expected
+    holds "$host" "$own-clone" /opt/expected
     # An increment on snapshots of both releases.
     on "$host" "ashlar snapshot create $own --name new; ashlar volume create $own-new --from-snapshot $own@new --wait"
-    holds "$host" "$own-new" /root/expected
+    holds "$host" "$own-new" /opt/expected
   done
 }
 
