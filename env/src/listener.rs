@@ -25,6 +25,7 @@ pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// The address is in use.
+#[doc(hidden)]
 pub async fn listen_ahead(address: SocketAddr) -> io::Result<TcpListener> {
     listen_when_free(address, true).await
 }

@@ -47,7 +47,7 @@ impl Member {
             && !self.knows_all_clones(now)
     }
 
-    /// Whether no node has any chunk of a volume after a rescue. No clone can read it then, and the end of the hold would
+    /// Whether no known node has any chunk of a volume after a rescue. Its deletion risks no more than the hold's end, which would
     /// give it up as well. That is remembered, because its deletion is repeated until those chunks have settled.
     pub(crate) fn note_if_vanished(&mut self, volume: VolumeId, dry_run: bool) -> bool {
         let Some(lead) = &mut self.lead else { return false };
