@@ -176,6 +176,22 @@ async fn packs_stay_few_and_mostly_live() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_purge_frees_a_pack_that_the_next_snapshot_has_mostly_replaced() {
+    for (written, trimmed) in [(0..60, 0..0), (0..0, 0..60), (0..30, 30..60)] {
+        let world = World::new(2).await;
+        world.volumes.write(0, 0..100);
+        let (first, objects) = (world.take().await, world.data_objects().await);
+        world.volumes.write(0, written);
+        world.volumes.trim(0, trimmed);
+        world.take().await;
+        world.purge(&first).await;
+        let left = world.data_objects().await;
+        assert!(objects.iter().all(|object| !left.contains(object)), "{left:?}");
+        world.check().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_is_whole_or_absent_after_a_failure_at_every_request() {
     for fault in [Fault::Crash, Fault::Refuse, Fault::LoseReply] {
         for step in 0.. {

@@ -167,22 +167,22 @@ impl Upload<'_> {
             Arc::new(self.repository.table(self.volume, self.parent.packs_of(number)).await?);
         let mut kept: Vec<Option<BlockPlace>> =
             (0..SEGMENT_BLOCKS).map(|n| parent.place(n)).collect();
-        let absorbed = self.packs_to_absorb(&parent, &kept);
-        let is_absorbed = |place: &BlockPlace| absorbed.contains(&place.pack);
+        let surplus = self.surplus_packs(&parent, &kept);
+        // Which packs are absorbed depends on the reads, so reserve as if every candidate had changed.
+        let mut untouched = kept.clone();
+        clear(&mut untouched, blocks_of(&candidates));
         let (holes, data): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|range| range.hole);
-        let most = kept.iter().flatten().filter(|place| is_absorbed(place)).count() as u64
-            * BLOCK_BYTES
+        let most = take_absorbed(&parent, &surplus, &mut untouched).len() as u64 * BLOCK_BYTES
             + data.iter().map(|data| data.range.end - data.range.start).sum::<u64>();
+        drop(untouched);
         let _memory = PACK_MEMORY.acquire_many(narrow(most.min(SEGMENT_BYTES) >> 20) + 2).await;
 
         let reads =
             stream::iter(batches(&data)).map(|batch| self.batch(batch, Arc::clone(&parent)));
         let found: Vec<BatchChanges> =
             reads.buffered(BATCHES_AT_ONCE).try_collect().boxed().await?;
-        let holes =
-            holes.iter().flat_map(|hole| block_of(hole.range.start)..=block_of(hole.range.end - 1));
-        let zeros = holes.chain(found.iter().flat_map(|batch| batch.zeros.iter().copied()));
-        let cleared = zeros.filter_map(|block| kept.get_mut(block)?.take()).count();
+        let zeros = found.iter().flat_map(|batch| batch.zeros.iter().copied());
+        let cleared = clear(&mut kept, blocks_of(&holes).chain(zeros));
         let mut frames: Vec<PackFrame> = found.into_iter().flat_map(|batch| batch.frames).collect();
         if cleared == 0 && frames.is_empty() {
             return Ok(None);
@@ -197,10 +197,7 @@ impl Upload<'_> {
             }
             changed_bytes += BLOCK_BYTES;
         }
-        let moved = kept.iter_mut().enumerate().filter_map(|(block, place)| {
-            place.take_if(|place| is_absorbed(place)).map(|place| (place, block))
-        });
-        let moved = moved.collect();
+        let moved = take_absorbed(&parent, &surplus, &mut kept);
         frames.extend(self.absorb(&parent, moved).await?);
 
         let is_needed = |pack: u8| kept.iter().flatten().any(|place| place.pack == pack);
@@ -215,20 +212,15 @@ impl Upload<'_> {
         Ok(Some((narrow(number), new)))
     }
 
-    /// Packs that are more than half dead, and the emptiest ones if there are too many.
-    fn packs_to_absorb(&self, parent: &SegmentTable, blocks: &[Option<BlockPlace>]) -> Vec<u8> {
-        let live = |pack: u8| blocks.iter().flatten().filter(|place| place.pack == pack).count();
-        let mut packs: Vec<(usize, u8, usize)> =
-            (0..).zip(&parent.stored).map(|(pack, &stored)| (live(pack), pack, stored)).collect();
+    /// The emptiest packs, if there are too many.
+    fn surplus_packs(&self, parent: &SegmentTable, blocks: &[Option<BlockPlace>]) -> Vec<u8> {
+        let mut packs: Vec<(usize, u8)> =
+            (0..).take(parent.stored.len()).map(|pack| (live_in(pack, blocks), pack)).collect();
         packs.sort_unstable();
         let most = (MANIFEST_PACKS_MAX / self.size.div_ceil(SEGMENT_BYTES)).min(PACKS_MAX as u64);
         let most = narrow(most) as usize;
         let excess = if packs.len() >= most { packs.len() - most / 2 } else { 0 };
-        let chosen = packs
-            .iter()
-            .enumerate()
-            .filter(|&(nth, &(live, _, stored))| nth < excess || live * 2 < stored);
-        chosen.map(|(_, &(_, pack, _))| pack).collect()
+        packs.iter().take(excess).map(|&(_, pack)| pack).collect()
     }
 
     async fn absorb(
@@ -294,6 +286,36 @@ impl Upload<'_> {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn blocks_of(ranges: &[CandidateRange]) -> impl Iterator<Item = usize> {
+    ranges.iter().flat_map(|one| block_of(one.range.start)..=block_of(one.range.end - 1))
+}
+
+/// Returns how many of them were stored.
+fn clear(blocks: &mut [Option<BlockPlace>], numbers: impl Iterator<Item = usize>) -> usize {
+    numbers.filter_map(|number| blocks.get_mut(number)?.take()).count()
+}
+
+fn live_in(pack: u8, blocks: &[Option<BlockPlace>]) -> usize {
+    blocks.iter().flatten().filter(|place| place.pack == pack).count()
+}
+
+/// Takes out the blocks of surplus packs, and of those that are more than half dead.
+fn take_absorbed(
+    parent: &SegmentTable,
+    surplus: &[u8],
+    blocks: &mut [Option<BlockPlace>],
+) -> Vec<(BlockPlace, usize)> {
+    let absorbed: Vec<u8> = (0..)
+        .zip(&parent.stored)
+        .filter(|&(pack, &stored)| surplus.contains(&pack) || live_in(pack, blocks) * 2 < stored)
+        .map(|(pack, _)| pack)
+        .collect();
+    let take = |(number, place): (usize, &mut Option<BlockPlace>)| {
+        Some((place.take_if(|place| absorbed.contains(&place.pack))?, number))
+    };
+    blocks.iter_mut().enumerate().filter_map(take).collect()
 }
 
 /// Reads of at most 1 MiB together.

@@ -81,4 +81,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         changes: &[("node/src/store_queue/ordered.rs", "data.range.overlaps(read.range)", "false")],
         noticed_by: &[MutantCheck::Unit { folder: "node", name: "store_queue::" }],
     },
+    Mutant {
+        rule: "an upload absorbs the packs that it leaves more than half dead",
+        changes: &[(
+            "snapshot/src/repository/upload.rs",
+            "|| «live_in(pack, blocks)» * 2",
+            "live_in(pack, &Vec::from_iter((0..SEGMENT_BLOCKS).map(|n| parent.place(n))))",
+        )],
+        noticed_by: &[MutantCheck::Unit { folder: "snapshot", name: "a_purge_frees" }],
+    },
 ];
