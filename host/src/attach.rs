@@ -278,7 +278,16 @@ pub fn is_starting(folder: &Path) -> bool {
 
 /// Describes an attachment whose daemon does not answer.
 pub fn unserved(folder: &Path, error: &DaemonError) -> String {
-    let Ok(Some(holder)) = holder::status(folder) else { return error.to_string() };
+    let Ok(Some(holder)) = holder::status(folder) else {
+        return match error {
+            DaemonError::Ask { cause, .. }
+                if matches!(cause.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) =>
+            {
+                "its daemon is not running".to_owned()
+            }
+            _ => error.to_string(),
+        };
+    };
     let seconds = Duration::from_millis(holder.waiting_millis).as_secs_f64();
     let next = match (holder.is_served, holder.starts_again) {
         (true, _) => return error.to_string(),
@@ -547,6 +556,16 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::os::unix::net::UnixListener;
     use std::process::Command;
+
+    #[test]
+    fn a_daemon_that_has_stopped_or_died_is_not_running() {
+        let folder = tempfile::tempdir().unwrap();
+        let cause = || unserved(folder.path(), &daemon::report(folder.path()).unwrap_err());
+        assert_eq!(cause(), "its daemon is not running");
+        // Like a socket that was left behind, it refuses connections.
+        fs::write(folder.path().join("control.sock"), "").unwrap();
+        assert_eq!(cause(), "its daemon is not running");
+    }
 
     #[test]
     fn a_daemon_that_is_ending_is_no_sign_that_the_next_one_fails() {
