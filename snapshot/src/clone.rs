@@ -103,6 +103,7 @@ async fn take(
             ..Default::default()
         };
         control.call(&trial).await?;
+        worker.check_zone(control, &clone.zone).await?;
     }
     if clone.dry_run { Ok(validated()) } else { worker.follow(take, None).await }
 }

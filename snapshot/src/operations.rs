@@ -109,9 +109,34 @@ impl SnapshotWorker {
         control: &ControlCalls,
         new: NewOperation,
     ) -> Result<String, SnapshotError> {
+        self.check_zone(control, &new.zone).await?;
         let started = control.call(&self.start_request(new, false)).await?;
         self.has_work.notify_one();
         Ok(started.operation.unwrap_or_default().id)
+    }
+
+    /// Refuses another zone that has no repository: it has no worker either, so its operation would wait forever.
+    pub(crate) async fn check_zone(
+        &self,
+        control: &ControlCalls,
+        zone: &str,
+    ) -> Result<(), SnapshotError> {
+        if zone.is_empty() || zone == self.zone {
+            return Ok(());
+        }
+        // An earlier release lacks this call, and a busy zone sheds it first.
+        let request = v1::GetConfigRequest { zone: zone.to_owned() };
+        let settings = control.impatient(true).call(&request).await.unwrap_or_default().settings;
+        let is_unset = |setting: &v1::ConfigSetting| {
+            setting.value.is_none() && setting.files.iter().all(|file| file.value.is_none())
+        };
+        if settings.iter().any(|one| one.key == "snapshots.repository" && is_unset(one)) {
+            let why = format!(
+                "zone {zone} has no repository: run `ashlar config set snapshots.repository LOCATION --zone {zone}`"
+            );
+            return Err(SnapshotError::Refused(ErrorReason::NoRepository, why));
+        }
+        Ok(())
     }
 
     /// Whether an earlier call with its token has started the operation.

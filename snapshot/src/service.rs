@@ -197,6 +197,7 @@ impl LongCall for v1::RestoreSnapshotRequest {
             ));
         }
         if self.dry_run {
+            worker.check_zone(control, &self.zone).await?;
             let creation = restore::creation(&self, &entry.snapshot, &self.client_token);
             return control
                 .call(&v1::CreateVolumeRequest { dry_run: true, ..creation })

@@ -90,3 +90,25 @@ fn listeners_follow(cluster: &Cluster) {
     wait::until_ok("the listener, without a control plane", WITHIN, || TcpStream::connect(node));
     cluster.line("dev start member-1 member-2 member-3");
 }
+
+#[test]
+fn a_zone_without_a_repository_refuses_work_that_another_zone_gives_it() {
+    let shape = ["--tls", "--no-mount", "--zones", "2", "--members", "1", "--nodes", "3"];
+    let cluster = Cluster::start_region(&shape);
+    let file = cluster.folder().join("config/b-member-1.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    let kept: Vec<_> = text.lines().filter(|line| !line.starts_with("repository =")).collect();
+    fs::write(&file, kept.join("\n")).unwrap();
+    cluster.kill("b-member-1");
+    cluster.line("volume create db --size 4MiB --zone a --wait");
+    soon(&cluster, "snapshot create a/db");
+    let asked = format!("--endpoint {}", cluster.members()[0]);
+    for work in [
+        "create new --from-snapshot a/db@latest --dry-run",
+        "create new --from-snapshot a/db@latest",
+        "clone a/db new",
+    ] {
+        cluster
+            .refuses_soon(&format!("{asked} volume {work} --zone b"), "zone b has no repository");
+    }
+}
