@@ -16,6 +16,12 @@ pub fn ashlar() -> &'static PathBuf {
     })
 }
 
+/// Whether the binary is a test build, which crashes on poison. The nightly run gives the tests a release build.
+#[must_use]
+pub fn takes_poison() -> bool {
+    !["release/ashlar", "dist/ashlar"].iter().any(|optimised| ashlar().ends_with(optimised))
+}
+
 /// Runs the binary with `arguments` and returns its output.
 pub fn run(arguments: &[&str]) -> Output {
     Command::new(ashlar()).args(arguments).env("NO_COLOR", "1").output().expect("run the binary")

@@ -72,7 +72,7 @@ fn a_cell_that_is_killed_frozen_flooded_or_poisoned_costs_other_projects_nothing
         dev("start");
         cluster.line(&format!("--endpoint {} status --zone {cell}", members[at]));
         stubs::during_flood(&members, &format!("in{cell}"), || others_work(3));
-        if cfg!(debug_assertions) {
+        if ashlar_tests::binary::takes_poison() {
             cluster.poison(&format!("command in{cell}.bad"));
             std::thread::scope(|scope| {
                 scope.spawn(|| {

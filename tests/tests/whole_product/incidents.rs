@@ -62,7 +62,7 @@ pub(super) fn disturb(world: &mut World) {
     });
     world.must("config set drills.fault_seconds_max 0");
 
-    if !cfg!(debug_assertions) {
+    if !ashlar_tests::binary::takes_poison() {
         return;
     }
     world.cluster.poison("command bad-name");
