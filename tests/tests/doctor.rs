@@ -79,6 +79,7 @@ fn see_the_daemon_from_elsewhere(cluster: &Cluster) {
 #[ignore = "slow"]
 fn what_is_broken_in_a_zone_is_found_with_its_remedy() {
     let mut cluster = Cluster::start(&["--no-mount"]);
+    cluster.line("snapshot schedule set daily --all-volumes --every 1d --keep 1");
     let report = wait_until_well(&cluster);
     let checks = report["checks"].as_array().unwrap();
     assert!(checks.len() >= 50, "{}", checks.len());
