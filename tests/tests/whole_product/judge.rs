@@ -27,7 +27,7 @@ pub(super) fn judge(world: &mut World) -> Option<()> {
         let is_due = since.elapsed() > A_WHILE;
         let mut check = || {
             if !has_repeated_changes {
-                operator::repeat_changes(world)?;
+                operator::repeat_changes(world, false)?;
                 has_repeated_changes = true;
             }
             let now = operations(world)?;

@@ -77,31 +77,36 @@ fn rescue_again(world: &mut World, options: &str) -> Result<(), String> {
 
 fn adopt(world: &mut World) -> Result<(), String> {
     // First, because a deleted volume may have the name of a later one.
-    repeat_deletions(world)?;
+    repeat_deletions(world, true)?;
     act(world, "volume adopt")
 }
 
 fn resume(world: &mut World) -> Result<(), String> {
-    repeat_changes(world)?;
+    repeat_changes(world, true)?;
     act(world, "controlplane resume")
 }
 
-fn repeat_deletions(world: &mut World) -> Result<(), String> {
+fn repeat_deletions(world: &mut World, is_on_hold: bool) -> Result<(), String> {
     let [live, in_bin] = known_volumes(world)?;
     for index in world.volumes_that(|it| it.state == State::Purged) {
         let id = world.volumes[index].id.clone();
-        if live.contains(&id) {
-            act(world, &format!("volume delete {id} --force --purge"))?;
-        } else if in_bin.contains(&id) {
-            act(world, &format!("volume purge {id}"))?;
+        let line = match (live.contains(&id), in_bin.contains(&id)) {
+            (true, _) => format!("volume delete {id} --force --purge"),
+            (_, true) => format!("volume purge {id}"),
+            _ => continue,
+        };
+        match act(world, &line) {
+            // The judge has it repeated after the hold, as the refusal says.
+            Err(why) if is_on_hold && why.contains("may have linked clones") => {}
+            outcome => outcome?,
         }
     }
     Ok(())
 }
 
 /// Repeats what only the control plane knew: deletions, the recycle bin, detaches, schedules, settings and drains.
-pub(super) fn repeat_changes(world: &mut World) -> Result<(), String> {
-    repeat_deletions(world)?;
+pub(super) fn repeat_changes(world: &mut World, is_on_hold: bool) -> Result<(), String> {
+    repeat_deletions(world, is_on_hold)?;
     let [_, in_bin] = known_volumes(world)?;
     for index in world.volumes_that(|it| it.state == State::Live && in_bin.contains(&it.id)) {
         act(world, &format!("volume undelete {}", world.volumes[index].id))?;
