@@ -30,6 +30,8 @@ fn zone(nodes: &str, mibs: u64, chunk_mibs: u64) -> Option<Cluster> {
     }
     let zone = ["--no-mount", "--nodes", nodes, "--members", "1"];
     let cluster = Cluster::start_in(Some(Netns::new()), &zone);
+    // Otherwise the bytes that are counted depend on which network connects first.
+    cluster.line("config set node.compress_cpu_percent 0");
     let [size, chunk] = [mibs, chunk_mibs].map(|mibs| format!("{mibs}MiB"));
     cluster.must(&["volume", "create", "kept", "--size", &size, "--chunk-size", &chunk, "--wait"]);
     cluster.must(&["attach", "kept"]);

@@ -6,9 +6,10 @@
 use super::kinds::{After, Kind, ReplyCheck, TargetSocket, World};
 use super::rng::Rng;
 use ashlar_proto::frame::{Frame, FrameQueue, HEADER_BYTES, next_frame, push_frame};
+use ashlar_types::message::cut::CUT_PROTOCOL_VERSION;
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, DataMessage, Hello, HelloRefusal, HelloReply, HelloRole,
-    INSPECT_PROTOCOL_VERSION, INSTALLATION_PROTOCOL_VERSION, Lane, Network, RequestFence,
+    INSTALLATION_PROTOCOL_VERSION, Lane, Network, RequestFence,
 };
 use ashlar_types::{
     BlockRange, ChunkId, ChunkIndex, Epoch, Generation, Lsn, NodeId, RequestId, SessionId,
@@ -185,7 +186,7 @@ fn hellos() -> Vec<Kind> {
             "hello: newer version",
             ends,
             |rng, world| {
-                let version = INSPECT_PROTOCOL_VERSION + 1 + u16::from(rng.byte());
+                let version = CUT_PROTOCOL_VERSION + 1 + u16::from(rng.byte());
                 encoded(&Frame::Hello(Hello { version, ..client(rng, world) }))
             },
             |answer| refused(answer, |refusal| matches!(refusal, HelloRefusal::Version { .. })),
