@@ -51,8 +51,8 @@ const SUPER: &str = "super";
 const SUPER_NEW: &str = "super.new";
 const JOURNAL: &str = "journal";
 const DATA: &str = "data";
-/// All files but the superblock.
-const CONTENT: [&str; 8] = [JOURNAL, MAP, DATA, STATE[0], STATE[1], FILES[0], FILES[1], FILES[2]];
+/// All files but the superblock. `data` is moved aside last: without a superblock, only it tells damage from no store.
+const CONTENT: [&str; 8] = [JOURNAL, MAP, STATE[0], STATE[1], FILES[0], FILES[1], FILES[2], DATA];
 
 /// The components of an open store.
 #[derive(Debug)]

@@ -224,10 +224,8 @@ fn a_store_that_cannot_name_what_it_held_is_kept_aside_and_another_begun() {
 #[test]
 #[ignore = "slow"]
 fn setting_a_store_aside_may_be_cut_off_anywhere() {
-    // Outside nightly runs each kind of damage takes every fourth cut.
-    let step = nightly(4, 1);
     for nth in 0..4 {
-        let mut stop = 1 + u64::from(nth) % step;
+        let mut stop = 1;
         loop {
             let disk = nameless(nth);
             let before = files(&disk, "");
@@ -242,7 +240,7 @@ fn setting_a_store_aside_may_be_cut_off_anywhere() {
             if !cut {
                 break;
             }
-            stop += step;
+            stop += 1;
         }
         assert!(stop > 8, "damage {nth}: only {stop} changes");
     }
