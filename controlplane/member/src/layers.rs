@@ -7,7 +7,7 @@ mod snapshots;
 use crate::calls::{self, CallStep};
 use crate::leader::leading;
 use crate::{CallId, Member, MemberOutput, Now, SessionKey, errors};
-use ashlar_controlplane_core::plan::adopt;
+use ashlar_controlplane_core::plan::adopt::CloneDoubt;
 use ashlar_controlplane_core::plan::layers::LayerRounds;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_proto::reason::ApiError;
@@ -32,19 +32,14 @@ impl Member {
         }
     }
 
-    /// False while this state may have forgotten a clone. No layer and no parent may be erased then.
-    fn knows_all_clones(&self, now: Now) -> bool {
-        self.lead.as_ref().is_some_and(|lead| {
-            let has_unknown = adopt::unknown_volumes(&lead.seen).len() > 0;
-            !(self.state.is_on_hold()
-                || has_unknown
-                || adopt::awaits_reports(now.time, &self.state, &lead.seen))
-        })
+    pub(crate) fn clone_doubt(&self, now: Now) -> CloneDoubt {
+        self.observations()
+            .map_or(CloneDoubt::All, |seen| CloneDoubt::of(now.time, &self.state, seen))
     }
 
     pub(crate) fn may_have_unknown_clones(&self, now: Now, volume: VolumeId) -> bool {
         self.state.layers(volume).is_some_and(|layers| layers.last > 0)
-            && !self.knows_all_clones(now)
+            && self.clone_doubt(now).covers(&self.state, volume)
     }
 
     /// Whether no known node has any chunk of a volume after a rescue. Its deletion risks no more than the hold's end, which would
@@ -87,12 +82,9 @@ impl Member {
             lead.layers
                 .on_proposed(&volumes, lead.pending.keys().next_back().copied().unwrap_or(0));
         }
-        let may_drop = self.knows_all_clones(now);
-        let actions = leading(&mut self.lead).layers.keep_up(
-            now.time,
-            (&self.state, self.applied.0),
-            may_drop,
-        );
+        let doubt = self.clone_doubt(now);
+        let actions =
+            leading(&mut self.lead).layers.keep_up(now.time, (&self.state, self.applied.0), doubt);
         actions.into_iter().filter_map(|action| self.propose(now, action).ok()).count() > 0
             || has_ended
     }

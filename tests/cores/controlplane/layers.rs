@@ -1,6 +1,7 @@
 //! The leader's rounds for local snapshots and reverts.
 
 use super::*;
+use ashlar_controlplane_core::plan::adopt::CloneDoubt;
 use ashlar_controlplane_core::plan::layers::{LayerAttempt, LayerRounds};
 use ashlar_controlplane_core::state::layers::{LayerChange, LayerRefusal};
 use ashlar_types::message::layers::{LayerOutcome, LayerReport, LayerStep};
@@ -73,9 +74,9 @@ impl LayeredZone {
         (0..3).find_map(|_| self.round(2, LayerOutcome::Done, &[])).unwrap().unwrap().commit()
     }
 
-    fn keep_up(&mut self, applied: u64, may_drop: bool) -> Vec<ZoneAction> {
+    fn keep_up(&mut self, applied: u64, doubt: CloneDoubt) -> Vec<ZoneAction> {
         self.rounds.on_changed();
-        self.rounds.keep_up(self.zone.now, (&self.zone.state, applied), may_drop)
+        self.rounds.keep_up(self.zone.now, (&self.zone.state, applied), doubt)
     }
 }
 
@@ -99,11 +100,11 @@ fn no_name_is_dropped_that_may_yet_be_recorded_or_have_an_unknown_clone() {
     let mut it = LayeredZone::new();
     let commit = it.attempt(5, None);
     it.rounds.on_proposed(&[volume_id(1)], 9);
-    it.keep_up(8, true);
+    it.keep_up(8, CloneDoubt::None);
     assert_eq!(it.answer(2, LayerOutcome::Done, &[]), None);
     it.zone.apply(commit).answer.unwrap();
-    for (may_drop, upto) in [(false, 0), (true, 5)] {
-        it.keep_up(9, may_drop);
+    for (doubt, upto) in [(CloneDoubt::All, 0), (CloneDoubt::None, 5)] {
+        it.keep_up(9, doubt);
         assert_eq!(
             it.answer(2, LayerOutcome::Done, &[]),
             Some(LayerStep::Keep { names: vec![5], upto })
@@ -122,11 +123,11 @@ fn a_revert_needs_the_snapshot_in_all_chunks_and_keeps_clients_out_until_all_hav
     it.zone.apply(commit).answer.unwrap();
     // Another leader finishes it.
     it.rounds = LayerRounds::new(2);
-    it.keep_up(0, true);
+    it.keep_up(0, CloneDoubt::None);
     for chunks in [1, 2] {
         it.zone.run(300);
         it.answer(chunks, LayerOutcome::Done, &[]);
-        it.keep_up(0, true).into_iter().for_each(|action| drop(it.zone.apply(action)));
+        it.keep_up(0, CloneDoubt::None).into_iter().for_each(|action| drop(it.zone.apply(action)));
         let attach = ZoneAction::Attach {
             token: None,
             volume: volume_id(1),

@@ -10,6 +10,7 @@ use ashlar_tests::qemu_io::QemuIo;
 use ashlar_tests::wait;
 
 use super::WITHIN;
+use crate::settings::soon;
 use crate::snapshots::{blocks, data_files, listed, versions};
 
 fn start(lines: &[&str]) -> Cluster {
@@ -366,8 +367,8 @@ fn health_leads_past_a_disk_that_was_replaced_and_volumes_that_were_purged_since
     cluster.wait_whole(WITHIN);
 }
 
-#[test]
-fn a_chunk_that_has_moved_to_a_node_from_after_the_backup_waits_for_that_node() {
+/// A zone of one node with the volume `db`. `node-2` joins when it is started.
+fn with_a_node_to_add() -> Cluster {
     let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "2"]);
     run(
         &cluster,
@@ -380,6 +381,12 @@ fn a_chunk_that_has_moved_to_a_node_from_after_the_backup_waits_for_that_node() 
     fs::remove_dir_all(path(&cluster, "data/node-2")).unwrap();
     cluster.line("volume create db --size 8MiB --copies 1 --wait");
     VolumeLoad::attach(&cluster, "db").write(whole(0..1), 1, 1);
+    cluster
+}
+
+#[test]
+fn a_chunk_that_has_moved_to_a_node_from_after_the_backup_waits_for_that_node() {
+    let cluster = with_a_node_to_add();
     back_up(&cluster);
     run(&cluster, &["detach db --force", "dev start node-2"]);
     wait::until("the drain", WITHIN, || {
@@ -424,7 +431,7 @@ fn a_backup_from_before_the_upgrade_undoes_no_rotation_of_the_master_key() {
     let with_key = |line: &str| cluster.json(&format!("--key-file {key} {line}"));
     with_key("volume create mine --size 4MiB --encrypted --wait");
     back_up(&cluster);
-    crate::settings::soon(&cluster, "upgrade finalize");
+    soon(&cluster, "upgrade finalize");
     let new = with_key("key rotate --prepare")["fingerprint"].clone();
     with_key("key rotate");
     // Its nodes have heard of the rotation once they serve a later attachment.
@@ -452,4 +459,65 @@ fn a_purged_volume_with_layers_is_deleted_again_but_not_the_parent_of_an_unknown
     cluster.await_health("if the volume was deleted, repeat that", true);
     cluster.refuses("volume delete parent --force --purge", "may have linked clones");
     cluster.line("volume delete gone --force --purge");
+}
+
+/// Restores a zone while `node-2` is down, which alone holds `child`, a clone of `db` from after the backup. Returns
+/// what `resume` has said.
+fn resumed_without_a_clone(knows_its_node: bool) -> (Cluster, String) {
+    let cluster = with_a_node_to_add();
+    run(&cluster, &["snapshot create --local db --name s", "detach db --force"]);
+    if !knows_its_node {
+        back_up(&cluster);
+    }
+    cluster.line("dev start node-2");
+    soon(&cluster, "node show node-2");
+    if knows_its_node {
+        back_up(&cluster);
+    }
+    wait::until("a clone on node-2", WITHIN, || {
+        cluster.line("volume clone --linked db@s child --wait");
+        let is_there = cluster.chunks("child")[0]["primary"] == "node-2";
+        cluster.line(if is_there {
+            "snapshot delete db@s"
+        } else {
+            "volume delete child --purge --wait"
+        });
+        is_there.then_some(())
+    });
+    assert_eq!(versions(&cluster, "volume export child"), blocks(0..1, 1));
+    stop(&cluster, "node-2");
+    start_restored(&cluster);
+    soon(&cluster, "volume adopt");
+    let said = soon(&cluster, "controlplane resume");
+    (cluster, said)
+}
+
+fn adopt_the_clone(cluster: &Cluster) {
+    cluster.line("dev start node-2");
+    cluster.await_health("ZONE_UNKNOWN_VOLUMES", true);
+    soon(cluster, "volume adopt");
+}
+
+#[test]
+fn a_parent_outlasts_the_hold_while_a_node_that_may_have_its_clone_is_silent() {
+    let (cluster, _) = resumed_without_a_clone(true);
+    cluster.refuses("volume delete db --force --purge", "start node-2");
+    run(
+        &cluster,
+        &["volume create new --size 4MiB --copies 1 --wait", "snapshot create --local new"],
+    );
+    cluster.line("volume delete new --force --purge");
+    adopt_the_clone(&cluster);
+    cluster.wait_whole(WITHIN);
+    assert_eq!(versions(&cluster, "volume export child"), blocks(0..1, 1));
+}
+
+#[test]
+fn a_clone_that_has_lost_its_parent_is_not_healthy() {
+    let (cluster, said) = resumed_without_a_clone(false);
+    soon(&cluster, "volume delete db --force --purge --wait");
+    adopt_the_clone(&cluster);
+    let (_, health, _) = cluster.answer(&["volume", "health", "child"]);
+    assert!(health.contains("is linked to a volume that the zone does not know"), "{health}");
+    assert!(said.contains("a linked clone on an unknown node"), "{said}");
 }

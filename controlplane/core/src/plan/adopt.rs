@@ -93,6 +93,44 @@ pub fn awaits_reports(now: Time, state: &ZoneState, seen: &Observations) -> bool
     state.rescued().is_some() && nodes.any(|node| is_near(node) && seen.inquiry.awaits_answer(node))
 }
 
+/// Which volumes may have linked clones that the zone has forgotten. Neither they nor their layers may be erased.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CloneDoubt {
+    /// The zone knows all clones.
+    None,
+    /// This node has not reported, and may hold all of a clone from before the rescue.
+    Silent(NodeId),
+    /// Adoption is not over.
+    All,
+}
+
+impl CloneDoubt {
+    /// What a leader knows now.
+    #[must_use]
+    pub fn of(now: Time, state: &ZoneState, seen: &Observations) -> Self {
+        if state.is_on_hold() || unknown_volumes(seen).len() > 0 || awaits_reports(now, state, seen)
+        {
+            return Self::All;
+        }
+        let silent = state.rescued().and_then(|_| silent_nodes(state, seen).pop_first());
+        silent.map_or(Self::None, Self::Silent)
+    }
+
+    /// Whether it concerns this volume.
+    #[must_use]
+    pub fn covers(self, state: &ZoneState, id: VolumeId) -> bool {
+        let both = || state.volume(id).zip(state.rescued());
+        match self {
+            Self::None => false,
+            Self::Silent(_) => {
+                both().is_some_and(|(it, rescue)| it.created_millis <= rescue.at_millis)
+            }
+            Self::All => true,
+        }
+    }
+}
+
 /// What adopts a volume. `silent` is the first of [`silent_nodes`].
 ///
 /// # Errors

@@ -24,6 +24,7 @@ use crate::methods::TokenNumber;
 use crate::{Member, Now, Reply};
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::place::{self, NoPlacement};
+use ashlar_controlplane_core::plan::adopt::CloneDoubt;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::{ErrorAfter, Placement, TokenUse, ZoneAction};
@@ -266,7 +267,15 @@ impl Member {
         if self.may_have_unknown_clones(now, volume)
             && !self.note_if_vanished(volume, request.dry_run)
         {
-            let why = "since the rescue, the volume may have linked clones that the zone does not know; run `ashlar volume adopt` and `ashlar controlplane resume` first";
+            let next = match self.clone_doubt(now) {
+                CloneDoubt::Silent(node) => {
+                    format!("start {node} with all its stores, or remove it,")
+                }
+                _ => "run `ashlar volume adopt` and `ashlar controlplane resume`".to_owned(),
+            };
+            let why = format!(
+                "since the rescue, the volume may have linked clones that the zone does not know; {next} first"
+            );
             return Err(ApiError::new(Reason::IncorrectState, why));
         }
         let schedules = self.schedules_by_volume().remove(&volume).unwrap_or_default();

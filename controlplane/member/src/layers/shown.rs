@@ -106,6 +106,21 @@ impl Member {
         Ok(CallStep::Done(Reply::ListLocalSnapshots(reply)))
     }
 
+    fn is_layer_lost(&self, volume: VolumeId, number: u64) -> bool {
+        self.upkeep(volume).is_some_and(|it| it.damaged.contains_key(&number))
+    }
+
+    /// Why a linked clone cannot read what it shares.
+    pub(crate) fn broken_link(&self, clone: VolumeId) -> Option<&'static str> {
+        let base = self.state.base_of(clone)?;
+        match base.parent().and_then(|it| self.state.volume(it)) {
+            None => Some("is linked to a volume that the zone does not know"),
+            Some(parent) => self
+                .is_layer_lost(parent.id, base.number)
+                .then_some("is linked to a snapshot that was lost in a salvage or rescue"),
+        }
+    }
+
     pub(crate) fn with_layers(&self, now: Now, mut health: v1::ZoneHealth) -> v1::ZoneHealth {
         for (id, layers) in self.state.layered_volumes() {
             health.local_snapshots += count(layers.snapshots.len());
@@ -118,23 +133,10 @@ impl Member {
                     .layer_faults
                     .extend(has_room.then(|| format!("{} {what}", name.unwrap_or(id.to_string()))));
             };
-            let is_lost = |volume, number| {
-                self.upkeep(volume).is_some_and(|it| it.damaged.contains_key(&number))
-            };
-            if layers.snapshots.iter().any(|one| is_lost(id, one.number)) {
-                note("has local snapshots that a salvage has damaged");
+            if layers.snapshots.iter().any(|one| self.is_layer_lost(id, one.number)) {
+                note("has local snapshots that were lost in a salvage or rescue");
             }
-            match layers
-                .base
-                .as_ref()
-                .map(|base| (base.parent().and_then(|it| self.state.volume(it)), base.number))
-            {
-                Some((None, _)) => note("is linked to a volume that the zone does not know"),
-                Some((Some(parent), number)) if is_lost(parent.id, number) => {
-                    note("is linked to a snapshot that a salvage has damaged")
-                }
-                _ => {}
-            }
+            self.broken_link(id).into_iter().for_each(&mut note);
             match self
                 .upkeep(id)
                 .and_then(|it| it.unfinished_since)

@@ -1,6 +1,7 @@
 //! Makes the tables of chunks follow the records: finishes reverts, and drops the names that nobody wants.
 
 use super::LayerRounds;
+use crate::plan::adopt::CloneDoubt;
 use crate::state::ZoneState;
 use crate::state::command::ZoneAction;
 use crate::state::layers::{CloneBase, LayerChange, LayerEvent, LayerRecord};
@@ -67,13 +68,12 @@ impl<C> LayerRounds<C> {
         self.running.get(&volume).map(|round| round.open.len())
     }
 
-    /// Ends and begins rounds, given the state after the entry `applied`. Returns what to propose. `may_drop` tells
-    /// whether the zone knows all its clones.
+    /// Ends and begins rounds, given the state after the entry `applied`. Returns what to propose.
     pub fn keep_up(
         &mut self,
         now: Time,
         (state, applied): (&ZoneState, u64),
-        may_drop: bool,
+        doubt: CloneDoubt,
     ) -> Vec<ZoneAction> {
         self.proposed.retain(|_, index| *index > applied);
         let mut actions = Vec::new();
@@ -100,12 +100,12 @@ impl<C> LayerRounds<C> {
         }
         if now >= self.next_scan {
             self.next_scan = now + SCAN_EVERY;
-            self.scan(now, state, may_drop);
+            self.scan(now, state, doubt);
         }
         actions
     }
 
-    fn scan(&mut self, now: Time, state: &ZoneState, may_drop: bool) {
+    fn scan(&mut self, now: Time, state: &ZoneState, doubt: CloneDoubt) {
         self.upkeep.retain(|id, _| state.volume(*id).is_some());
         let (clones, mut due) = (state.clones(), Vec::new());
         for (id, layers) in state.layered_volumes() {
@@ -113,7 +113,7 @@ impl<C> LayerRounds<C> {
                 state,
                 (id, layers),
                 clones.get(&id).map_or(&[], Vec::as_slice),
-                may_drop,
+                !doubt.covers(state, id),
             );
             let (Some(step), Some(volume), false) = (step, state.volume(id), self.is_busy(id))
             else {

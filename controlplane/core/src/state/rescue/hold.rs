@@ -121,6 +121,11 @@ impl ZoneState {
         let purges = expired.map(|(volume, kept)| {
             format!("volume {} is purged from the recycle bin", both_names(volume, &kept.name))
         });
+        let layers = self.layered_volumes().any(|(_, layers)| layers.last > 0).then(|| {
+            "deleted local snapshots and their volumes are freed, even if a linked clone on an unknown node needs them: \
+             first start any nodes that `ashlar node list` lacks"
+                .into()
+        });
         let schedules = self.schedules().map(|one| {
             format!("schedule {} runs, and deletes all but {} snapshots", one.name, one.keep)
         });
@@ -140,6 +145,7 @@ impl ZoneState {
         let ended = self.projects().filter(|one| (1..=at_millis).contains(&one.expires_millis));
         let ended = ended.map(|one| format!("the reservation of project {} ends", one.name));
         purges
+            .chain(layers)
             .chain(schedules)
             .chain(operations)
             .chain(reductions)

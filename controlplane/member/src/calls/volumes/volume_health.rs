@@ -191,6 +191,11 @@ impl Member {
     }
 
     fn finding_of_parent(&self, now: Now, clone: &VolumeRecord) -> Option<v1::VolumeFinding> {
+        if let Some(how) = self.broken_link(clone.id) {
+            let next =
+                "`ashlar volume adopt` may find its parent; otherwise restore it from a backup";
+            return Some(finding(Condition::Impaired, format!("it {how}"), 0, next));
+        }
         let (parent, counts) = self.view(now).parent_counts(clone)?;
         let (condition, how) = match (counts.stuck, counts.degraded) {
             (0, 0) => return None,
