@@ -94,7 +94,8 @@ fn failure_of(operation: &v1::Operation) -> SnapshotError {
     SnapshotError::Refused(
         reason,
         match operation.state() {
-            OperationState::DeadLetter => {
+            // Some failures say themselves that a redrive is useless.
+            OperationState::DeadLetter if !why.contains("redrive") => {
                 format!("{why}; try again with `ashlar operation redrive {id}`")
             }
             OperationState::Cancelled => format!("operation {id} was cancelled"),
