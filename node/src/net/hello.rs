@@ -338,6 +338,7 @@ mod tests {
                 (Network::Primary, Lane::Data),
                 INSTALLATION_PROTOCOL_VERSION,
             );
+            let machine = timeout(HELLO_WITHIN * 5, machine);
             let (is_accepted, _unanswered, welcome) = tokio::join!(node, machine, dialler);
             assert_eq!([is_accepted, welcome.is_ok()], [is_running; 2]);
         }

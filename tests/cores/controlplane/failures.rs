@@ -486,7 +486,7 @@ fn a_stale_replica_is_retired_once_every_later_owner_has_recorded_that_it_is_one
     let config = zone.config(0);
     let lost = config.secondaries().next().unwrap();
     // So far they have recorded only that they own the chunk under this epoch.
-    config.in_sync.iter().for_each(|owner| zone.report(0, *owner, ReplicaState::Following));
+    config.in_sync.iter().for_each(|owner| zone.report_working(0, *owner));
     zone.propose(0, Change::RemoveSecondary { replica: lost, reason: RemovalReason::Refused });
     zone.execute();
     zone.propose(0, Change::SeekLearner);

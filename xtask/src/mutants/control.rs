@@ -151,7 +151,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "no call changes a volume before its chunks are settled",
         changes: &[("controlplane/core/src/state/apply.rs", "self.check_settled(volume)?", "")],
-        noticed_by: &[CORE, MutantCheck::Scenario("rescued-with-an-old-configuration")],
+        noticed_by: &[CORE],
+    },
+    Mutant {
+        rule: "a rescued volume does not grow while its holders are silent",
+        // Either check is enough for a growth.
+        changes: &[
+            ("controlplane/core/src/state/apply.rs", "self.check_settled(volume)?", ""),
+            (INQUIRY, "Some(node) if «are_enough» =>", "false"),
+        ],
+        noticed_by: &[MutantCheck::Scenario("rescued-with-an-old-configuration")],
     },
     Mutant {
         rule: "a chunk waits for every replica in sync and learning",
@@ -180,7 +189,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "if a fenced or erased replica leaves a doubt, every node must report",
         changes: &[(INQUIRY, "!self.is_in_doubt(chunk, &fenced) || is_heard()", "true")],
-        noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-all-holders-are-away")],
+        noticed_by: &[CORE],
+    },
+    Mutant {
+        rule: "a chunk whose recorded replicas are all erased waits for its holders",
+        // Either check is enough during the hold.
+        changes: &[
+            (INQUIRY, "!self.is_in_doubt(chunk, &fenced) || is_heard()", "true"),
+            (INQUIRY, "has_vanished && may_wait", "false"),
+        ],
+        noticed_by: &[MutantCheck::Scenario("rescued-while-all-holders-are-away")],
     },
     Mutant {
         rule: "a chunk that is settled on erased replicas is recorded as at risk",

@@ -117,7 +117,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             (SECONDARY, "!self.lease_wait.is_over(context.now)", "false"),
             (OPENING, "!self.lease_wait.is_over(context.now)", "false"),
         ],
-        noticed_by: &[NODE, CUTS],
+        noticed_by: &[NODE, MutantCheck::Scenario("n16-granters-restart")],
     },
     Mutant {
         rule: "a primary that steps down ends the wait for its own lease alone",

@@ -84,7 +84,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a position that a fill has moved proves nothing to another primary",
         changes: &[(LACKS, "!lacks.by_secondary || history.knows_fills()", "true")],
-        noticed_by: &[NODE, MutantCheck::Scenario("half-filled-and-another-primary")],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a position that a fill has moved in a term in between proves nothing",
+        // Either check is enough there.
+        changes: &[
+            (LACKS, "!lacks.by_secondary || history.knows_fills()", "true"),
+            (LACKS, "[needed.term, self.term].contains(&history.last.term)", "true"),
+        ],
+        noticed_by: &[MutantCheck::Scenario("half-filled-and-another-primary")],
     },
     Mutant {
         rule: "a learner tells another primary what it had before it was filled",

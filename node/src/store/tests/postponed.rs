@@ -1,7 +1,7 @@
 //! A large trim or erasure takes several checkpoints. In tests, each frees two slots.
 
-use super::super::postpone::HOLE_BYTES;
 use super::*;
+use crate::store::postpone::HOLE_BYTES;
 
 /// An erasure, a trim, and a new replica in place of the old one.
 fn removals() -> [Record; 3] {

@@ -9,6 +9,8 @@ mod damage;
 mod full;
 #[path = "points.rs"]
 mod points;
+#[path = "postponed.rs"]
+mod postponed;
 #[path = "random.rs"]
 mod random;
 #[path = "unreadable.rs"]
