@@ -529,7 +529,8 @@ fn a_node_refuses_the_disk_of_another_one_and_an_empty_one_is_filled() {
     if !needs::has_all("chaos", DISKS) {
         return;
     }
-    let mut cluster = Cluster::start(&["--disks", "--members", "1", "--no-mount"]);
+    // A fourth node could take all replicas of the first before its second fault.
+    let mut cluster = Cluster::start(&["--disks", "--members", "1", "--nodes", "3", "--no-mount"]);
     let step = |at: &str, fault: &str| {
         format!(
             "[[step]]\nat = \"{at}\"\nfault = \"{fault}\"\nof = \"node:1\"\nfor = \"1s\"\none-by-one = true\n"

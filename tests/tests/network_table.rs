@@ -17,6 +17,8 @@ use ashlar_tests::{is_night, wait};
 const WITHIN: Duration = Duration::from_secs(120);
 /// How long a cell is watched, as in the simulator.
 const WATCHED: Duration = Duration::from_secs(6);
+/// How long the zone takes to show a lost connection.
+const REPORTED_WITHIN: Duration = Duration::from_secs(1);
 
 const STATES: [&str; 5] = ["up", "slow", "lossy", "one-way", "down"];
 /// Cells in which something happens. Showing that nothing happens needs a host that never stalls a process.
@@ -99,7 +101,16 @@ fn impair(netns: &Netns, node: &str, network: u8, state: &str) {
 /// Waits until the zone is whole and reports nothing about any node; returns the primary.
 fn calm(cluster: &Cluster) -> String {
     cluster.wait_whole(WITHIN);
+    let mut since = Instant::now();
     wait::until("the zone to be calm", WITHIN, || {
+        // A connection that still retries may time out seconds after its network is back, and warn of the last cell.
+        let sockets = cluster.netns().run("ss", &["-tnoH", "state", "established"]);
+        if sockets.split_whitespace().any(|it| it.starts_with("timer:") && !it.ends_with(",0)")) {
+            since = Instant::now();
+        }
+        if is_night() && since.elapsed() < REPORTED_WITHIN {
+            return None;
+        }
         let status = cluster.status()?;
         let is_unreached = |node: &serde_json::Value| node["cause"].to_string().contains("reach");
         (!status["nodes"].as_array()?.iter().any(is_unreached)).then_some(())

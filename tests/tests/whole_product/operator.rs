@@ -15,6 +15,7 @@ const ADVICE: &[(&str, Remedy)] = &[
     ("`--fenced-store ", fence_stores),
     ("ashlar volume adopt", adopt),
     ("ashlar controlplane resume", resume),
+    ("if the volume was deleted, repeat that", |world| repeat_deletions(world, false)),
     ("ZONE_DEAD_LETTERS", clear_dead_letters),
     ("damage", mend_snapshots),
     // The judge does check the volumes.
@@ -90,15 +91,14 @@ fn repeat_deletions(world: &mut World, is_on_hold: bool) -> Result<(), String> {
     let [live, in_bin] = known_volumes(world)?;
     for index in world.volumes_that(|it| it.state == State::Purged) {
         let id = world.volumes[index].id.clone();
-        let line = match (live.contains(&id), in_bin.contains(&id)) {
-            (true, _) => format!("volume delete {id} --force --purge"),
-            (_, true) => format!("volume purge {id}"),
-            _ => continue,
-        };
-        match act(world, &line) {
-            // The judge has it repeated after the hold, as the refusal says.
-            Err(why) if is_on_hold && why.contains("may have linked clones") => {}
-            outcome => outcome?,
+        if live.contains(&id) {
+            act(world, &format!("volume delete {id} --force --purge"))?;
+        } else if in_bin.contains(&id) {
+            match act(world, &format!("volume purge {id}")) {
+                // It is repeated after the hold, as the refusal says.
+                Err(why) if is_on_hold && why.contains("may have linked clones") => {}
+                outcome => outcome?,
+            }
         }
     }
     Ok(())
