@@ -13,6 +13,7 @@ use ashlar_client::encryption::Keyring;
 use ashlar_host::process::StopSignals;
 use ashlar_proto::v1;
 use futures::{StreamExt, TryStreamExt, stream};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use serde::Serialize;
 
 use super::calls::SnapshotCalls;
@@ -88,7 +89,11 @@ pub(super) async fn run(
     let file = draft.as_file();
     file.set_len(snapshot.size_bytes).map_err(failed)?;
     let mut signals = StopSignals::new()?;
-    let mut write = |offset, data: &[u8]| write_sparse(file, offset, data).map_err(failed);
+    let mut write = |offset, data: &[u8]| {
+        write_sparse(file, offset, data).map_err(failed)?;
+        begin_writeback(file, offset);
+        Ok(())
+    };
     tokio::select! {
         outcome = read(calls, what, &snapshot, output, &mut write) => outcome?,
         () = signals.wait() => return Err(Failure::new(FailureKind::Error, what).because("interrupted")),
@@ -101,6 +106,12 @@ pub(super) async fn run(
         file: path.display().to_string(),
         size_bytes: snapshot.size_bytes,
     })
+}
+
+/// Lets the disk work during the next reads, instead of at the final sync. That sync reports any failure.
+fn begin_writeback(file: &File, from: u64) {
+    let length = READ_BYTES.cast_signed();
+    posix_fadvise(file, from.cast_signed(), length, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
 }
 
 fn write_sparse(file: &File, mut offset: u64, data: &[u8]) -> io::Result<()> {
