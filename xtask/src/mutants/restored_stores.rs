@@ -24,4 +24,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         changes: &[(MARKS, "«mark.is_restored» || mark.adopted", "false")],
         noticed_by: &[RULES],
     },
+    Mutant {
+        rule: "a replica that was restored to the middle of its fill becomes suspect",
+        changes: &[(
+            "node/core/src/replica/rolled_back.rs",
+            "if «self.has_found_fill» &&",
+            "false",
+        )],
+        noticed_by: &[RULES],
+    },
+    Mutant {
+        rule: "no snapshot is read from a fill that may have been restored",
+        changes: &[("node/core/src/machine/cuts.rs", "if «replica.has_found_fill» &&", "false")],
+        noticed_by: &[RULES],
+    },
 ];

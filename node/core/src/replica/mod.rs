@@ -30,7 +30,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ReplicaReport, ReplicaState};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
-use ashlar_types::{ChunkConfig, Epoch, Generation, NodeId, StoreId, Term, Time};
+use ashlar_types::{ChunkConfig, Epoch, Generation, Lsn, NodeId, StoreId, Term, Time};
 
 use in_sync_history::InSyncHistory;
 pub(crate) use secondary::Secondary;
@@ -70,6 +70,8 @@ pub(crate) struct Replica {
     absent: Vec<MissedWrites>,
     /// It was found on disk, and no primary has shown since that it is up to date.
     is_unconfirmed: bool,
+    /// It was found on disk during a fill, and none has begun since. The journal does not show whether a fill ended.
+    pub(crate) has_found_fill: bool,
     pub(crate) due: TickScheduleState,
 }
 
@@ -84,6 +86,7 @@ impl Replica {
             if opened { Time::ZERO } else { context.leases.earlier_grants_end(context.timing) };
         let lease_wait = LeaseWait::until(ends);
         let in_sync_history = InSyncHistory::of(&durable);
+        let has_found_fill = durable.config.is_learner(durable.replica) && durable.last > Lsn::ZERO;
         let mut replica = Self {
             durable,
             role: ReplicaRole::Stale,
@@ -93,6 +96,7 @@ impl Replica {
             in_sync_history,
             absent: Vec::new(),
             is_unconfirmed: true,
+            has_found_fill,
             due: TickScheduleState::default(),
         };
         replica.take_role(context);
@@ -111,6 +115,7 @@ impl Replica {
             in_sync_history,
             absent: Vec::new(),
             is_unconfirmed: false,
+            has_found_fill: false,
             due: TickScheduleState::default(),
         };
         context.persist_adoption(&mut replica.durable, config);
@@ -474,7 +479,7 @@ impl Replica {
     }
 
     /// Notes that the primary's committed position is at least `lsn`, for the next restart.
-    pub(crate) fn note_committed(&mut self, lsn: ashlar_types::Lsn, context: &mut Context<'_>) {
+    pub(crate) fn note_committed(&mut self, lsn: Lsn, context: &mut Context<'_>) {
         if lsn > self.durable.committed && lsn <= self.durable.last {
             let chunk = self.durable.config.chunk;
             context.persist(&mut self.durable, Record::Committed { chunk, lsn });

@@ -1,4 +1,4 @@
-//! Evidence, from a configuration or from the primary, that this replica has forgotten records which were durable:
+//! Evidence, from a configuration or from a peer, that this replica has forgotten records which were durable:
 //! its store was restored from a snapshot (decisions/0027). It then becomes suspect.
 
 use super::Replica;
@@ -49,6 +49,15 @@ impl Replica {
         self.is_unconfirmed = false;
         if committed > self.durable.last {
             self.mark_rolled_back(from, from, context);
+            self.take_role(context);
+        }
+    }
+
+    /// A peer has shown that the store was restored. A learner may have been promoted since, on copies that it has
+    /// forgotten. Copies have no position, so in an idle chunk nothing else would show the loss.
+    pub(crate) fn check_found_fill(&mut self, peer: NodeId, context: &mut Context<'_>) {
+        if self.has_found_fill && !self.durable.suspect {
+            self.mark_rolled_back(peer, self.durable.config.primary.node, context);
             self.take_role(context);
         }
     }

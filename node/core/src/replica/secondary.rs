@@ -285,6 +285,7 @@ impl Replica {
                 is_required: false,
             });
             let chunk = config.chunk;
+            self.has_found_fill = false;
             self.in_sync_history.save_before_fill(&self.durable);
             context.persist(&mut self.durable, Record::OpenFill { chunk, base });
         }
