@@ -247,7 +247,8 @@ mod tests {
             is_silent(&DaemonError::Ask { socket: PathBuf::new(), cause })
         };
         assert!(lives());
-        drop(there);
+        // Dropping it would not do: a process that another test is starting may have a copy.
+        there.shutdown(std::net::Shutdown::Both).unwrap();
         assert!(!lives(), "it has ended");
     }
 }
