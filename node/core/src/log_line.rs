@@ -33,6 +33,8 @@ pub enum LogLine {
     LacksCommitted,
     /// [`Alarm::RolledBack`].
     RolledBack,
+    /// [`Alarm::RestoredFill`].
+    RestoredFill,
     /// A store is older than a peer remembers it.
     StoreRestored,
     /// [`Alarm::TailDiscarded`].
@@ -65,9 +67,10 @@ pub enum LogLine {
 
 impl LogLine {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::LacksCommitted,
         Self::RolledBack,
+        Self::RestoredFill,
         Self::StoreRestored,
         Self::TailDiscarded,
         Self::ConfigRefused,
@@ -91,6 +94,7 @@ impl LogLine {
             Self::Repaired | Self::TailDiscarded | Self::StoreRestored => Level::Warn,
             Self::LacksCommitted
             | Self::RolledBack
+            | Self::RestoredFill
             | Self::ConfigRefused
             | Self::Unreadable
             | Self::Lost
@@ -114,6 +118,9 @@ impl LogLine {
             }
             Self::RolledBack => {
                 "another node has newer data, as after a restore; replica taken out of service"
+            }
+            Self::RestoredFill => {
+                "the store was restored to the middle of this chunk's fill; replica taken out of service"
             }
             Self::StoreRestored => {
                 "the store was restored from a snapshot; each replica waits for the control plane"
@@ -146,6 +153,7 @@ impl Alarm {
         match self {
             Self::LacksCommitted { .. } => LogLine::LacksCommitted,
             Self::RolledBack { .. } => LogLine::RolledBack,
+            Self::RestoredFill { .. } => LogLine::RestoredFill,
             Self::StoreRestored { .. } => LogLine::StoreRestored,
             Self::TailDiscarded { .. } => LogLine::TailDiscarded,
             Self::ConfigRefused { .. } => LogLine::ConfigRefused,

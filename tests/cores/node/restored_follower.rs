@@ -246,6 +246,8 @@ fn a_replica_that_was_restored_to_the_middle_of_its_fill_becomes_suspect() {
         remembers(&mut node, 4, &[adopted(3)]);
         configure(&mut node, config(3));
         assert_eq!(node.state(), ReplicaState::Suspect);
+        // The peer that tells need not have the chunk, so it must not be named as the source of a salvage.
+        assert_eq!(node.alarms.last(), Some(&Alarm::RestoredFill { chunk: chunk() }));
     }
 }
 

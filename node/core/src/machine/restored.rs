@@ -124,7 +124,7 @@ impl DataCore {
                 for chunk in on_it.map(|(chunk, _)| chunk).collect::<Vec<_>>() {
                     self.guard.doubted.insert(chunk);
                     self.with_replica(now, chunk, out, |replica, context| {
-                        replica.check_found_fill(peer, context)
+                        replica.check_found_fill(context);
                     });
                 }
             }

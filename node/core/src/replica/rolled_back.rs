@@ -29,7 +29,8 @@ impl Replica {
             (is_unfilled && next.is_in_sync(me)).then_some(held.primary)
         };
         if let Some(newer) = other_side.filter(|_| !self.durable.suspect) {
-            self.mark_rolled_back(newer.node, next.primary.node, context);
+            let alarm = Alarm::RolledBack { chunk: next.chunk, newer: newer.node };
+            self.mark_rolled_back(alarm, next.primary.node, context);
         }
     }
 
@@ -48,23 +49,25 @@ impl Replica {
         }
         self.is_unconfirmed = false;
         if committed > self.durable.last {
-            self.mark_rolled_back(from, from, context);
+            let alarm = Alarm::RolledBack { chunk: config.chunk, newer: from };
+            self.mark_rolled_back(alarm, from, context);
             self.take_role(context);
         }
     }
 
     /// A peer has shown that the store was restored. A learner may have been promoted since, on copies that it has
     /// forgotten. Copies have no position, so in an idle chunk nothing else would show the loss.
-    pub(crate) fn check_found_fill(&mut self, peer: NodeId, context: &mut Context<'_>) {
+    pub(crate) fn check_found_fill(&mut self, context: &mut Context<'_>) {
         if self.has_found_fill && !self.durable.suspect {
-            self.mark_rolled_back(peer, self.durable.config.primary.node, context);
+            let ChunkConfig { chunk, primary, .. } = self.durable.config;
+            self.mark_rolled_back(Alarm::RestoredFill { chunk }, primary.node, context);
             self.take_role(context);
         }
     }
 
-    fn mark_rolled_back(&mut self, newer: NodeId, primary: NodeId, context: &mut Context<'_>) {
+    fn mark_rolled_back(&mut self, alarm: Alarm, primary: NodeId, context: &mut Context<'_>) {
         let chunk = self.durable.config.chunk;
-        context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
+        context.out.push(NodeEffect::Alarm(alarm));
         *context.is_rolled_back = true;
         context.persist(&mut self.durable, Record::Suspect { chunk });
         context.dirty.insert(chunk);
