@@ -194,7 +194,7 @@ impl KeyScope<'_> {
     /// # Errors
     /// The same.
     pub async fn check(&self, volumes: &[String]) -> Result<KeyReport, Failure> {
-        let (mut found, mut foreign, report) = self.survey().await?;
+        let (mut found, mut foreign, mut report) = self.survey().await?;
         for keys in [&mut found, &mut foreign] {
             keys.retain(|key| volumes.is_empty() || volumes.iter().any(|name| key.is_named(name)));
         }
@@ -208,6 +208,13 @@ impl KeyScope<'_> {
             Ok(own) => (own, None),
             Err(failure) => (Vec::new(), Some(failure)),
         };
+        // No failure: the repository may be shared. But after a disaster, these are the backups.
+        let closed = foreign.iter().filter(|key| opener(&own, key).is_none());
+        let closed: BTreeSet<&str> = closed.map(|key| key.master_key.as_str()).collect();
+        report.notes.extend(closed.into_iter().map(|key| {
+            let key = if key.is_empty() { "of unknown fingerprint" } else { key };
+            format!("some of those snapshots need the master key {key}, which this host lacks")
+        }));
         let lacking = found.iter().find(|key| opener(&own, key).is_none());
         let lacking = lacking.map(|key| unread.unwrap_or_else(|| locked(CHECK, &own, key)));
         let failure = lacking.or(report.failure).or(unknown);

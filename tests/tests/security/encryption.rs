@@ -328,8 +328,11 @@ fn a_key_from_a_pipe_imports_and_still_counts_for_the_backups_of_a_removed_zone(
         Some(cluster.answer(&["key", "check", "-o", "json"]).1)
             .filter(|said| said.contains("other installations"))
     });
-    assert_eq!(
-        serde_json::from_str::<serde_json::Value>(&report).unwrap()["keys"][0]["snapshots"],
-        1
-    );
+    let key = &serde_json::from_str::<serde_json::Value>(&report).unwrap()["keys"][0];
+    assert_eq!(key["snapshots"], 1);
+
+    cluster.line("volume delete first --purge");
+    let said = cluster.line(&format!("--key-file {} key check", path(&cluster, "none")));
+    let needed = key["fingerprint"].as_str().unwrap();
+    assert!(said.contains(&format!("{needed}, which this host lacks")), "{said}");
 }
