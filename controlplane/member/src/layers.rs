@@ -12,13 +12,20 @@ use ashlar_controlplane_core::plan::layers::LayerRounds;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::layers::LayerReport;
-use ashlar_types::{ControlTerm, Time, VolumeId};
+use ashlar_types::{ControlTerm, NodeId, Time, VolumeId};
 
 /// Each call with its deadline.
 pub(crate) type LeaderLayers = LayerRounds<(CallId, Time)>;
 
 fn refused(refusal: impl Into<CommandRefusal>) -> ApiError {
     errors::refusal(&refusal.into(), None)
+}
+
+/// What ends [`CloneDoubt::Silent`]. A node that holds a last replica cannot be removed.
+pub(crate) fn end_of_silence(node: NodeId) -> String {
+    format!(
+        "start {node} with all its stores, remove it, or rescue again with `--fenced {node}` if it is lost"
+    )
 }
 
 impl Member {

@@ -562,6 +562,12 @@ fn labels_keep_their_bytes() {
 }
 
 #[test]
+fn the_end_of_an_adoption_keeps_its_bytes() {
+    let end = ashlar_controlplane_core::state::rescue::adopt::AdoptionEndRecord { floor: 7 };
+    holds("1e00090000000000000038020000000807", 30, ZoneAction::EndAdoption { end });
+}
+
+#[test]
 fn layers_keep_their_bytes() {
     use ashlar_controlplane_core::state::layers::LayerChange;
     let change =

@@ -4,6 +4,7 @@ use super::*;
 use ashlar_controlplane_core::plan::adopt::CloneDoubt;
 use ashlar_controlplane_core::plan::layers::{LayerAttempt, LayerRounds};
 use ashlar_controlplane_core::state::layers::{LayerChange, LayerRefusal};
+use ashlar_controlplane_core::state::rescue::RescueDeclaration;
 use ashlar_types::message::layers::{LayerOutcome, LayerReport, LayerStep};
 
 struct LayeredZone {
@@ -135,5 +136,22 @@ fn a_revert_needs_the_snapshot_in_all_chunks_and_keeps_clients_out_until_all_hav
             force: true,
         };
         assert_eq!(it.zone.apply(attach).answer.is_ok(), chunks == 2);
+    }
+}
+
+#[test]
+fn each_rescue_has_its_own_end_of_adoption_and_none_while_a_node_is_silent() {
+    let mut it = LayeredZone::new();
+    it.zone.apply(ZoneAction::RaiseLevel { to: 4.into() });
+    for _ in 0..2 {
+        let left = (1, "127.0.0.1:1".into());
+        it.zone.state.rescue(&RescueDeclaration { left, ..RescueDeclaration::default() });
+        it.rounds = LayerRounds::new(1);
+        assert_eq!(it.keep_up(0, CloneDoubt::Silent(NodeId(1))), []);
+        let [end] = it.keep_up(0, CloneDoubt::None).try_into().unwrap();
+        assert_eq!(it.keep_up(0, CloneDoubt::None), [], "it is on its way");
+        it.zone.apply(end).answer.unwrap();
+        it.rounds = LayerRounds::new(2);
+        assert_eq!(it.keep_up(0, CloneDoubt::None), []);
     }
 }

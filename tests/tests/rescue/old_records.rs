@@ -502,6 +502,7 @@ fn adopt_the_clone(cluster: &Cluster) {
 fn a_parent_outlasts_the_hold_while_a_node_that_may_have_its_clone_is_silent() {
     let (cluster, _) = resumed_without_a_clone(true);
     cluster.refuses("volume delete db --force --purge", "start node-2");
+    cluster.await_health("keep their space: start node-2", true);
     run(
         &cluster,
         &["volume create new --size 4MiB --copies 1 --wait", "snapshot create --local new"],
@@ -510,6 +511,19 @@ fn a_parent_outlasts_the_hold_while_a_node_that_may_have_its_clone_is_silent() {
     adopt_the_clone(&cluster);
     cluster.wait_whole(WITHIN);
     assert_eq!(versions(&cluster, "volume export child"), blocks(0..1, 1));
+}
+
+#[test]
+fn no_later_leader_waits_for_a_node_that_has_reported_since_the_rescue() {
+    let (cluster, _) = resumed_without_a_clone(true);
+    adopt_the_clone(&cluster);
+    soon(&cluster, "volume delete db --force --purge --dry-run");
+    // Whatever the leader has proposed by now is committed before this.
+    cluster.line("volume recycle-bin 1d");
+    stop(&cluster, "node-2");
+    stop(&cluster, "member-1");
+    cluster.line("dev start member-1");
+    soon(&cluster, "volume delete db --force --purge");
 }
 
 #[test]

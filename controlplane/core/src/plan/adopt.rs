@@ -113,8 +113,8 @@ impl CloneDoubt {
         {
             return Self::All;
         }
-        let silent = state.rescued().and_then(|_| silent_nodes(state, seen).pop_first());
-        silent.map_or(Self::None, Self::Silent)
+        let silent = state.is_adopting().then(|| silent_nodes(state, seen).pop_first());
+        silent.flatten().map_or(Self::None, Self::Silent)
     }
 
     /// Whether it concerns this volume.

@@ -53,6 +53,8 @@ pub struct LayerRounds<C> {
     /// The rounds of that.
     running: BTreeMap<VolumeId, LayerRound>,
     next_scan: Time,
+    /// When the end of an adoption may be proposed again.
+    next_adoption_end: Time,
 }
 
 impl<C> LayerRounds<C> {
@@ -60,7 +62,8 @@ impl<C> LayerRounds<C> {
     #[must_use]
     pub fn new(term: u64) -> Self {
         let (attempts, proposed, upkeep, running) = Default::default();
-        Self { last_round: (term, 0), attempts, proposed, upkeep, running, next_scan: Time::ZERO }
+        let (last_round, next_scan, next_adoption_end) = ((term, 0), Time::ZERO, Time::ZERO);
+        Self { last_round, attempts, proposed, upkeep, running, next_scan, next_adoption_end }
     }
 
     /// Whether the volume is part of an attempt.

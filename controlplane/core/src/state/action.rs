@@ -38,7 +38,7 @@ use crate::state::publication::PublicationChange;
 use crate::state::recycle_bin::RecycleBinRecord;
 use crate::state::repository::RepositoryRecord;
 use crate::state::rescue::SettledChunk;
-use crate::state::rescue::adopt::FoundVolume;
+use crate::state::rescue::adopt::{AdoptionEndRecord, FoundVolume};
 use crate::state::rescue::descriptor::VolumeDescriptor;
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
@@ -813,6 +813,14 @@ commands! { |action, state, changed, outcomes, note|
     }
     version: 29, level: 4, token: Normal(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
     apply: state.change_layers(volumes, change, changed);
+
+    /// Records that a rescued zone knows all volumes again, so that no later leader waits for a node to learn that.
+    56 => EndAdoption {
+        /// Of which rescue.
+        end: AdoptionEndRecord,
+    }
+    version: 30, level: 4, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: { state.put_record(&[], *end, changed); DONE };
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

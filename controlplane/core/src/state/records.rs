@@ -25,6 +25,7 @@ use crate::state::projects::{ProjectRecord, SurvivalRecord, UsageRecord};
 use crate::state::publication::{PublicationChange, PublicationRecord};
 use crate::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
 use crate::state::repository::RepositoryRecord;
+use crate::state::rescue::adopt::AdoptionEndRecord;
 use crate::state::rescue::descriptor::{FollowedRecord, VolumeDescriptor};
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
@@ -181,4 +182,5 @@ records! {
     39 => labels: NodeLabels,
     40 => classes: ClassRecord,
     45 => layers: LayerRecord,
+    46 => adoption_end: AdoptionEndRecord,
 }

@@ -269,12 +269,12 @@ impl Member {
         {
             let next = match self.clone_doubt(now) {
                 CloneDoubt::Silent(node) => {
-                    format!("start {node} with all its stores, or remove it,")
+                    format!("first {}", crate::layers::end_of_silence(node))
                 }
-                _ => "run `ashlar volume adopt` and `ashlar controlplane resume`".to_owned(),
+                _ => "run `ashlar volume adopt` and `ashlar controlplane resume` first".to_owned(),
             };
             let why = format!(
-                "since the rescue, the volume may have linked clones that the zone does not know; {next} first"
+                "since the rescue, the volume may have linked clones that the zone does not know; {next}"
             );
             return Err(ApiError::new(Reason::IncorrectState, why));
         }

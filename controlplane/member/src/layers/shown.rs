@@ -5,6 +5,7 @@ use crate::calls::volumes::volume_limits;
 use crate::errors::api_error;
 use crate::methods::Reply;
 use crate::{Member, Now};
+use ashlar_controlplane_core::plan::adopt::CloneDoubt;
 use ashlar_controlplane_core::plan::layers::LayerUpkeep;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::layers::LocalSnapshot;
@@ -122,6 +123,18 @@ impl Member {
     }
 
     pub(crate) fn with_layers(&self, now: Now, mut health: v1::ZoneHealth) -> v1::ZoneHealth {
+        let doubt = self.clone_doubt(now);
+        if let CloneDoubt::Silent(node) = doubt
+            && self
+                .state
+                .layered_volumes()
+                .any(|(id, it)| it.last > 0 && doubt.covers(&self.state, id))
+        {
+            health.layer_faults.push(format!(
+                "since the rescue, deleted local snapshots and their volumes keep their space: {}",
+                super::end_of_silence(node)
+            ));
+        }
         for (id, layers) in self.state.layered_volumes() {
             health.local_snapshots += count(layers.snapshots.len());
             health.linked_clones += u32::from(layers.base.is_some());

@@ -5,6 +5,7 @@ use crate::plan::adopt::CloneDoubt;
 use crate::state::ZoneState;
 use crate::state::command::ZoneAction;
 use crate::state::layers::{CloneBase, LayerChange, LayerEvent, LayerRecord};
+use crate::state::rescue::adopt::AdoptionEndRecord;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::layers::LayerStep;
@@ -97,6 +98,11 @@ impl<C> LayerRounds<C> {
                     }
                 }
             }
+        }
+        if doubt == CloneDoubt::None && state.is_adopting() && now >= self.next_adoption_end {
+            self.next_adoption_end = now + UNFINISHED_EVERY;
+            let end = AdoptionEndRecord { floor: state.floor().0 };
+            actions.push(ZoneAction::EndAdoption { end });
         }
         if now >= self.next_scan {
             self.next_scan = now + SCAN_EVERY;

@@ -2,6 +2,7 @@
 //!
 //! `plan/adopt.rs` decides whether a volume may be adopted, and as what.
 
+use super::FOLLOWS_NODES;
 use crate::state::apply::{CommandRefusal, CommandResult};
 use crate::state::command::StoreLocation;
 use crate::state::modify::VolumeChange;
@@ -30,7 +31,21 @@ pub struct FoundVolume {
 
 wire_struct! { FoundVolume { id, descriptor, configs, place } }
 
+/// Every node has reported since a rescue, and all that they held is adopted. A zone has one, with an empty id.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct AdoptionEndRecord {
+    /// The floor of that rescue.
+    #[prost(uint64, tag = "1")]
+    pub floor: u64,
+}
+
 impl ZoneState {
+    /// Whether a known node may still hold a volume that the latest rescue has lost.
+    pub(crate) fn is_adopting(&self) -> bool {
+        let has_ended = self.records.adoption_end.values().any(|end| end.floor == self.floor().0);
+        self.rescued().is_some() && self.level() >= FOLLOWS_NODES && !has_ended
+    }
+
     pub(in crate::state) fn adopt(
         &mut self,
         found: &FoundVolume,
