@@ -99,7 +99,8 @@ fn snapshots_cost_little() {
     if !needs::has_all("snapshot speed", &[Need::Tool("minio"), Need::Tool("restic")]) {
         return;
     }
-    let (minio, mibs) = (Minio::start(), sized(512, 1_024));
+    // A snapshot's fixed requests would count twice per GiB in half of one.
+    let (minio, mibs) = (Minio::start(), if ashlar_test_size::is_night() { 1_024 } else { 512 });
     let cluster = Cluster::start_measured(&[
         "--no-mount",
         "--members",
