@@ -682,7 +682,7 @@ fn log_alarm(alarm: &Alarm) {
         Alarm::RolledBack { chunk, newer } => log_line!(line, %chunk, %newer),
         Alarm::StoreRestored { store, peer } => log_line!(line, %store, %peer),
         Alarm::TailDiscarded { chunk, node, writes } => log_line!(line, %chunk, %node, writes),
-        Alarm::ConfigRefused { chunk } | Alarm::RestoredFill { chunk } => log_line!(line, %chunk),
+        Alarm::ConfigRefused { chunk } => log_line!(line, %chunk),
         Alarm::ClockRunsAhead { node } => log_line!(line, node = node.0),
         Alarm::StoreLost { store, replicas } => log_line!(line, %store, replicas),
         Alarm::Unreadable { chunk, range }

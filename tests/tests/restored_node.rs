@@ -6,10 +6,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
+use ashlar_tests::load::{self, VolumeLoad};
 use ashlar_tests::{needs, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::many_chunks::api::{self, Api};
 use crate::salvage::{is_all, named, read, salvage, write};
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -104,6 +106,48 @@ fn newer_replicas_outlast_a_rebuild_from_the_old_data_and_another_restart() {
 #[test]
 fn the_chunk_stops_again_after_a_restart_in_a_zone_that_is_not_finalized() {
     restore(0, &["--other-release", ashlar_tests::binary::ashlar().to_str().unwrap()]);
+}
+
+#[test]
+fn a_replica_from_the_middle_of_its_fill_is_rebuilt_although_no_peer_remembers_it() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "4"]);
+    cluster.line("volume delete demo --force --wait");
+    cluster.line("volume create vital --size 64MiB --chunk-size 64MiB --wait");
+    let volume = VolumeLoad::attach(&cluster, "vital");
+    volume.write(load::whole(0..64), 2, 1);
+    cluster.wait_whole(WITHIN);
+    let nodes_that_are = |role| named(&cluster.chunks("vital")[0], role);
+    let all: Vec<_> = (1..=4).map(|number| format!("node-{number}")).collect();
+    let holders = nodes_that_are("in_sync");
+    let at = all.iter().position(|node| !holders.contains(node)).unwrap();
+    let (learner, members) = (&all[at], ["member-1".to_owned()]);
+    cluster.line("remirror limit --copy-rate 1MiB");
+    cluster.line(&format!("node drain {}", holders[2]));
+    wait::until("the fill to begin", WITHIN, || {
+        let nodes = api::run(async { Api::new(&cluster.members()).status().await }).nodes;
+        (nodes[at].copied_bytes >= 2 * load::MIB).then_some(())
+    });
+    let folder = cluster.folder().join("data").join(learner);
+    let snapshot = cluster.folder().join("snapshot");
+    // The others pause too, or they would give this learner up.
+    let signal_all = |signal| members.iter().chain(&all).for_each(|it| cluster.signal(it, signal));
+    signal_all(Signal::SIGSTOP);
+    assert!(Command::new("cp").arg("-a").args([&folder, &snapshot]).status().unwrap().success());
+    signal_all(Signal::SIGCONT);
+    cluster.line("remirror limit --clear");
+    wait::until("the promotion", WITHIN, || {
+        nodes_that_are("in_sync").contains(learner).then_some(())
+    });
+    dev(&cluster, "stop", &members);
+    dev(&cluster, "stop", &all);
+    fs::remove_dir_all(&folder).unwrap();
+    fs::rename(&snapshot, &folder).unwrap();
+
+    dev(&cluster, "start", &[learner.clone(), members[0].clone()]);
+    crate::identity::wait_for_log(&cluster, learner, "as after a restore");
+    dev(&cluster, "start", &holders);
+    cluster.wait_whole(WITHIN);
+    volume.assert_content();
 }
 
 /// Lets a paused process run again, also if the test fails.

@@ -49,6 +49,8 @@ pub enum Feature {
     HostsAndClasses,
     /// New volumes get fewer and larger chunks by default.
     LargerChunks,
+    /// A learner journals the end of its fill.
+    FillEnds,
 }
 
 impl FeatureLevel {
@@ -76,7 +78,8 @@ impl FeatureLevel {
             | Feature::ManagedOperations
             | Feature::CompressedFrames
             | Feature::HostsAndClasses
-            | Feature::LargerChunks => 4,
+            | Feature::LargerChunks
+            | Feature::FillEnds => 4,
         };
         self.0 >= since
     }

@@ -93,6 +93,8 @@ pub(crate) enum CopyAckTiming {
     Deferrable,
     /// At once, before those that it holds back: to release them would cause a burst of copies.
     Probe,
+    /// Once it has journalled that the fill has ended. This copy has no content, and follows all other acknowledgements.
+    End,
 }
 
 /// The parts of the number in a `Copy` and its `CopyAck`.
@@ -110,6 +112,7 @@ impl CopyNumber {
             CopyAckTiming::Prompt => 0,
             CopyAckTiming::Deferrable => DEFERRABLE_FLAG,
             CopyAckTiming::Probe => PROBE_FLAG,
+            CopyAckTiming::End => DEFERRABLE_FLAG | PROBE_FLAG,
         };
         flag | (self.speed.0 as u64) << SPEED_SHIFT | self.count
     }
@@ -122,7 +125,8 @@ impl CopyNumber {
             ack: match (number & DEFERRABLE_FLAG, number & PROBE_FLAG) {
                 (0, 0) => CopyAckTiming::Prompt,
                 (0, _) => CopyAckTiming::Probe,
-                _ => CopyAckTiming::Deferrable,
+                (_, 0) => CopyAckTiming::Deferrable,
+                _ => CopyAckTiming::End,
             },
             speed: CopySpeed((number >> SPEED_SHIFT & 0xffff) as u16),
         }

@@ -43,6 +43,8 @@ pub struct ReplicaDurable {
     pub suspect: bool,
     /// Positions that stale replicas are checked against.
     pub resumed: ResumePoints,
+    /// It is a learner whose fill has begun and not ended. Copies have no position that would show this.
+    pub is_filling: bool,
 }
 
 /// A promotion proposed and not resolved.
@@ -68,9 +70,12 @@ impl Wire for ReplicaDurable {
         self.uncommitted.put(out);
         self.proposal.put(out);
         self.suspect.put(out);
-        // Omitted otherwise, so that earlier releases read what is written below feature level 2.
-        if !self.resumed.all().is_empty() {
+        // Omitted otherwise, so that earlier releases read what is written at their feature level.
+        if !self.resumed.all().is_empty() || self.is_filling {
             self.resumed.put(out);
+        }
+        if self.is_filling {
+            self.is_filling.put(out);
         }
     }
     fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
@@ -85,6 +90,7 @@ impl Wire for ReplicaDurable {
             // Format version 1 ends here: damaged stores of that version refused to open.
             suspect: if from.left() == 0 { false } else { Wire::get(from)? },
             resumed: if from.left() == 0 { ResumePoints::default() } else { Wire::get(from)? },
+            is_filling: if from.left() == 0 { false } else { Wire::get(from)? },
         })
     }
 }
@@ -102,6 +108,7 @@ impl ReplicaDurable {
             proposal: None,
             suspect: false,
             resumed: ResumePoints::default(),
+            is_filling: false,
         }
     }
 
@@ -177,6 +184,7 @@ impl ReplicaDurable {
                 self.config = config.clone();
                 self.proposal = self.proposal.filter(|p| p.epoch >= config.epoch);
                 self.resumed.prune(config, self.replica);
+                self.is_filling &= config.is_learner(self.replica);
             }
             Record::Resume { point, .. } => {
                 self.resumed.add(*point);
@@ -223,6 +231,7 @@ impl ReplicaDurable {
                 self.proposal = Some(PendingPromotion { epoch: *epoch, learner: *learner });
             }
             Record::Suspect { .. } => self.suspect = true,
+            Record::Filling { is_filling, .. } => self.is_filling = *is_filling,
             Record::Fill { .. } | Record::Erase { .. } | Record::Refuse { .. } => {}
         }
     }
@@ -317,6 +326,7 @@ impl DurableState {
             | Record::Committed { chunk, .. }
             | Record::ProposePromotion { chunk, .. }
             | Record::Resume { chunk, .. }
+            | Record::Filling { chunk, .. }
             | Record::Suspect { chunk } => {
                 if let Some(replica) = self.replicas.get_mut(*chunk) {
                     replica.apply(record);

@@ -33,8 +33,6 @@ pub enum LogLine {
     LacksCommitted,
     /// [`Alarm::RolledBack`].
     RolledBack,
-    /// [`Alarm::RestoredFill`].
-    RestoredFill,
     /// A store is older than a peer remembers it.
     StoreRestored,
     /// [`Alarm::TailDiscarded`].
@@ -67,10 +65,9 @@ pub enum LogLine {
 
 impl LogLine {
     /// All of them.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 16] = [
         Self::LacksCommitted,
         Self::RolledBack,
-        Self::RestoredFill,
         Self::StoreRestored,
         Self::TailDiscarded,
         Self::ConfigRefused,
@@ -94,7 +91,6 @@ impl LogLine {
             Self::Repaired | Self::TailDiscarded | Self::StoreRestored => Level::Warn,
             Self::LacksCommitted
             | Self::RolledBack
-            | Self::RestoredFill
             | Self::ConfigRefused
             | Self::Unreadable
             | Self::Lost
@@ -118,9 +114,6 @@ impl LogLine {
             }
             Self::RolledBack => {
                 "another node has newer data, as after a restore; replica taken out of service"
-            }
-            Self::RestoredFill => {
-                "the store was restored to the middle of this chunk's fill; replica taken out of service"
             }
             Self::StoreRestored => {
                 "the store was restored from a snapshot; each replica waits for the control plane"
@@ -153,7 +146,6 @@ impl Alarm {
         match self {
             Self::LacksCommitted { .. } => LogLine::LacksCommitted,
             Self::RolledBack { .. } => LogLine::RolledBack,
-            Self::RestoredFill { .. } => LogLine::RestoredFill,
             Self::StoreRestored { .. } => LogLine::StoreRestored,
             Self::TailDiscarded { .. } => LogLine::TailDiscarded,
             Self::ConfigRefused { .. } => LogLine::ConfigRefused,

@@ -118,11 +118,6 @@ pub enum Alarm {
         /// The node of the other replica.
         newer: NodeId,
     },
-    /// This replica was being filled in the snapshot that its store was restored from. It is out of service.
-    RestoredFill {
-        /// The chunk.
-        chunk: ChunkId,
-    },
     /// A store lacks an adoption that a peer remembers. Its replicas wait for the control plane.
     StoreRestored {
         /// The store.

@@ -120,6 +120,13 @@ pub enum Record {
         /// Where its history ended.
         point: ResumePoint,
     },
+    /// A fill begins or ends. Written only from feature level 4.
+    Filling {
+        /// The chunk.
+        chunk: ChunkId,
+        /// Whether copies are still to come.
+        is_filling: bool,
+    },
 }
 
 impl Record {
@@ -139,6 +146,7 @@ impl Record {
             | Self::Erase { chunk }
             | Self::Refuse { chunk, .. }
             | Self::Resume { chunk, .. }
+            | Self::Filling { chunk, .. }
             | Self::Suspect { chunk } => *chunk,
         }
     }
@@ -158,6 +166,7 @@ impl Record {
             | Self::Erase { .. }
             | Self::Refuse { .. }
             | Self::Resume { .. }
+            | Self::Filling { .. }
             | Self::Suspect { .. } => None,
         }
     }
@@ -239,6 +248,11 @@ impl Record {
                 chunk.put(out);
                 point.put(out);
             }
+            Self::Filling { chunk, is_filling } => {
+                out.put_u8(14);
+                chunk.put(out);
+                is_filling.put(out);
+            }
         }
     }
 
@@ -292,6 +306,7 @@ impl Record {
             11 => Self::Suspect { chunk },
             12 => Self::Refuse { chunk, upto: Wire::get(fields)? },
             13 => Self::Resume { chunk, point: Wire::get(fields)? },
+            14 => Self::Filling { chunk, is_filling: Wire::get(fields)? },
             other => return Err(CodecError::Case(other)),
         })
     }

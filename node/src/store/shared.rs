@@ -633,6 +633,7 @@ pub(crate) fn note_record(
         | Record::TakeOver { .. }
         | Record::OpenTerm { .. }
         | Record::OpenFill { .. }
+        | Record::Filling { .. }
         | Record::Committed { .. }
         | Record::ProposePromotion { .. }
         | Record::Refuse { .. }

@@ -18,7 +18,7 @@ use std::time::Duration;
 type Sent = Vec<(NodeId, DataMessage)>;
 
 /// Only node 1 is in sync, and node 4 is being filled. The chunk has one block, so one copy completes the fill.
-fn one_block() -> ChunkConfig {
+pub(super) fn one_block() -> ChunkConfig {
     ChunkConfig {
         blocks: 1,
         in_sync: vec![replica(1)],
@@ -29,7 +29,7 @@ fn one_block() -> ChunkConfig {
 }
 
 /// Delivers messages to a node; returns its answers, including those after its group commit.
-fn relay(sent: Sent, from: u32, to: &mut TestNode) -> Sent {
+pub(super) fn relay(sent: Sent, from: u32, to: &mut TestNode) -> Sent {
     let name = to.number;
     let mut answers = vec![];
     for (_, message) in sent.into_iter().filter(|(node, _)| node.0 == name) {

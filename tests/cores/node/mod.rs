@@ -24,6 +24,7 @@ mod proposal_retries;
 mod readers;
 mod relay;
 mod repair;
+mod restored_fill;
 mod restored_follower;
 mod returning;
 mod rollback;

@@ -1,7 +1,6 @@
 //! A store that was restored from a snapshot, beside a primary that does not know yet that it is deposed.
 
 use crate::zone::node::*;
-use crate::zone::worker::ViewedNode;
 use crate::zone::{store_of, volume_id};
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{Alarm, NodeInput, Record};
@@ -9,7 +8,7 @@ use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{ControlDown, Order, ReplicaState};
 use ashlar_types::message::data::{DataMessage, Network, NotReady, Refusal};
 use ashlar_types::message::marks::{MarkReport, MarkedAdoption, StoreMark};
-use ashlar_types::{ChunkConfig, ChunkId, ControlTerm, Epoch, NodeId, RequestId, StartNumber};
+use ashlar_types::{ChunkConfig, ChunkId, ControlTerm, Epoch, NodeId, RequestId};
 use std::time::Duration;
 
 /// Node 2 starts in a zone of four. Its configuration does not name node 4.
@@ -220,55 +219,4 @@ fn beside_the_previous_release_nothing_is_sent_or_awaited() {
     assert!(confirms(&mut node));
     pass(&mut node, 2_000);
     assert!(node.marks.is_empty());
-}
-
-fn learning() -> ChunkConfig {
-    ChunkConfig { in_sync: vec![replica(1), replica(3)], learners: vec![replica(2)], ..config(2) }
-}
-
-fn open_fill(node: &mut TestNode, start: u64) {
-    let (config, learner_start) = (Box::new(learning()), StartNumber(start));
-    node.peer_says(1, DataMessage::OpenLearner { config, base: lsn(term(1, 1), 3), learner_start });
-    node.sync();
-}
-
-fn started_during_a_fill() -> TestNode {
-    let (mut node, _) = TestNode::with(2, learning());
-    open_fill(&mut node, 1);
-    started(node.crash())
-}
-
-#[test]
-fn a_replica_that_was_restored_to_the_middle_of_its_fill_becomes_suspect() {
-    for known in [learning(), config(3)] {
-        let mut node = started_during_a_fill();
-        configure(&mut node, known);
-        remembers(&mut node, 4, &[adopted(3)]);
-        configure(&mut node, config(3));
-        assert_eq!(node.state(), ReplicaState::Suspect);
-        // The peer that tells need not have the chunk, so it must not be named as the source of a salvage.
-        assert_eq!(node.alarms.last(), Some(&Alarm::RestoredFill { chunk: chunk() }));
-    }
-}
-
-#[test]
-fn a_fill_that_began_after_the_restore_counts() {
-    let mut node = started_during_a_fill();
-    open_fill(&mut node, 2);
-    configure(&mut node, config(3));
-    remembers(&mut node, 4, &[adopted(3)]);
-    assert_eq!(node.state(), ReplicaState::Following);
-}
-
-#[test]
-fn a_replica_that_was_found_during_a_fill_has_no_view_until_the_peers_have_reported() {
-    let mut viewed = ViewedNode::new(started_during_a_fill());
-    configure(&mut viewed.node, config(3));
-    viewed.hold(1, None);
-    assert!(viewed.release(1).replicas[&chunk().index].view.is_none());
-    for peer in [1, 3, 4] {
-        remembers(&mut viewed.node, peer, &[adopted(2)]);
-    }
-    viewed.hold(2, None);
-    assert!(viewed.release(2).replicas[&chunk().index].view.is_some());
 }

@@ -26,16 +26,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a replica that was restored to the middle of its fill becomes suspect",
-        changes: &[(
-            "node/core/src/replica/rolled_back.rs",
-            "if «self.has_found_fill» &&",
-            "false",
-        )],
+        changes: &[("node/core/src/replica/rolled_back.rs", "(«self.has_found_fill» &&", "false")],
         noticed_by: &[RULES],
     },
     Mutant {
-        rule: "no snapshot is read from a fill that may have been restored",
-        changes: &[("node/core/src/machine/cuts.rs", "if «replica.has_found_fill» &&", "false")],
+        rule: "a learner that was found in the middle of its fill claims no content",
+        changes: &[(
+            "node/core/src/replica/in_sync_history.rs",
+            "if «self.has_found_fill»",
+            "false",
+        )],
         noticed_by: &[RULES],
     },
 ];

@@ -136,11 +136,7 @@ impl DataCore {
         }
         drop(replicas);
         for (volume, parent) in &volumes {
-            for (chunk, replica) in self.replicas.range(chunks_of(*volume)) {
-                if replica.has_found_fill && self.may_be_outdated(chunk) {
-                    continue;
-                }
-                let durable = &replica.durable;
+            for (_, Replica { durable, .. }) in self.replicas.range(chunks_of(*volume)) {
                 let (config, me) = (&durable.config, durable.replica);
                 if !durable.suspect && (config.is_in_sync(me) || config.is_sound_stale(me)) {
                     self.snapshots.open_view(cut, *parent, durable);

@@ -5,7 +5,6 @@
 //!   (`store_marks.rs`). It waits at most [`crate::NodeTiming::silence`] for them.
 //! - The replicas of a restored store are *doubted*. They confirm and serve nothing until the control plane has sent
 //!   their current configuration. Nothing is discarded: they may be the last ones.
-//! - Those that were being filled become suspect.
 //! - The doubt outlasts a restart in the memory of the peers.
 
 use super::DataCore;
@@ -121,12 +120,7 @@ impl DataCore {
                 self.guard.restored.insert(store, JournalSeq::default());
                 self.guard.marks.own_mut(store).is_restored = true;
                 let on_it = self.replicas.iter().filter(|(_, replica)| replica.store() == store);
-                for chunk in on_it.map(|(chunk, _)| chunk).collect::<Vec<_>>() {
-                    self.guard.doubted.insert(chunk);
-                    self.with_replica(now, chunk, out, |replica, context| {
-                        replica.check_found_fill(context);
-                    });
-                }
+                self.guard.doubted.extend(on_it.map(|(chunk, _)| chunk));
             }
         }
         self.end_wait_for_marks(now, out);

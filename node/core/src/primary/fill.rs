@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! [Collect -> its history] -> OpenLearner(base) -> acknowledged -> copies, a window at a time
-//!    -> all acknowledged -> prefix complete -> promotion journalled, then proposed -> a later epoch decides
+//!    -> all acknowledged -> its end acknowledged -> prefix complete -> promotion journalled, then proposed
+//!    -> a later epoch decides
 //! ```
 //! Rules:
 //! - the learner gets every write after `base`, and blocks are read after `base`, so together they cover everything
@@ -40,6 +41,7 @@ use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec;
+use ashlar_types::level::Feature;
 use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::message::cluster::{Change, ControlUp, Proposal};
 use ashlar_types::message::data::DataMessage;
@@ -80,6 +82,8 @@ pub(super) struct Fill {
     /// Queried, and not read yet.
     known_data: VecDeque<BlockRange>,
     copies: PendingCopies,
+    /// All content is acknowledged: a copy that is pending only tells the learner so.
+    is_ending: bool,
 }
 
 impl Fill {
@@ -198,6 +202,7 @@ impl Primary {
             block_status_blocks: BLOCK_STATUS_BLOCKS_MAX,
             known_data: VecDeque::new(),
             copies: PendingCopies::new(context.timing),
+            is_ending: false,
         }));
     }
 
@@ -300,6 +305,11 @@ impl Primary {
             // Release the permit: the control plane may be slow to decide, or unreachable.
             let place = fill.place.empty_permit();
             context.fills.change(&mut fill.place, place);
+            if !fill.is_ending && context.level.allows(Feature::FillEnds) {
+                self.copies += 1;
+                fill.queue_end(self.copies, durable.last);
+                return self.send_ready_copies(durable, context);
+            }
         }
         // Only one promotion is proposed at a time: meanwhile writes need not be throttled for the next one.
         let may_end = fill.is_copied() && durable.proposal.is_none();

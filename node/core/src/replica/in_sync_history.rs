@@ -80,7 +80,10 @@ impl InSyncHistory {
 impl Replica {
     /// The history that this replica reports to the primary of a term.
     pub(super) fn history_for(&self, term: Term) -> History {
-        if self.durable.config.is_learner(self.durable.replica) {
+        if self.has_found_fill {
+            // If its store was restored, the primary may take it for a replica that was in sync.
+            History::default()
+        } else if self.durable.config.is_learner(self.durable.replica) {
             self.in_sync_history.history(&self.durable, term)
         } else {
             self.durable.history()

@@ -70,8 +70,8 @@ pub(crate) struct Replica {
     absent: Vec<MissedWrites>,
     /// It was found on disk, and no primary has shown since that it is up to date.
     is_unconfirmed: bool,
-    /// It was found on disk during a fill, and none has begun since. The journal does not show whether a fill ended.
-    pub(crate) has_found_fill: bool,
+    /// It was found on disk in the middle of a fill, and none has begun since.
+    has_found_fill: bool,
     pub(crate) due: TickScheduleState,
 }
 
@@ -86,7 +86,7 @@ impl Replica {
             if opened { Time::ZERO } else { context.leases.earlier_grants_end(context.timing) };
         let lease_wait = LeaseWait::until(ends);
         let in_sync_history = InSyncHistory::of(&durable);
-        let has_found_fill = durable.config.is_learner(durable.replica) && durable.last > Lsn::ZERO;
+        let has_found_fill = durable.is_filling;
         let mut replica = Self {
             durable,
             role: ReplicaRole::Stale,

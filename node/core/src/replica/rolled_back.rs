@@ -1,4 +1,4 @@
-//! Evidence, from a configuration or from a peer, that this replica has forgotten records which were durable:
+//! Evidence, from a configuration or from the primary, that this replica has forgotten records which were durable:
 //! its store was restored from a snapshot (decisions/0027). It then becomes suspect.
 
 use super::Replica;
@@ -25,12 +25,15 @@ impl Replica {
                 .chain(left_again.map(|(replica, _)| *replica))
                 .find(is_unknown)
         } else {
-            let is_unfilled = held.is_learner(me) && self.durable.last == Lsn::ZERO;
-            (is_unfilled && next.is_in_sync(me)).then_some(held.primary)
+            let is_empty = held.is_learner(me) && self.durable.last == Lsn::ZERO;
+            // A learner that was not promoted leaves as suspect.
+            let was_promoted = next.is_in_sync(me) || next.is_sound_stale(me);
+            let is_unfilled =
+                (is_empty && next.is_in_sync(me)) || (self.has_found_fill && was_promoted);
+            is_unfilled.then_some(held.primary)
         };
         if let Some(newer) = other_side.filter(|_| !self.durable.suspect) {
-            let alarm = Alarm::RolledBack { chunk: next.chunk, newer: newer.node };
-            self.mark_rolled_back(alarm, next.primary.node, context);
+            self.mark_rolled_back(newer.node, next.primary.node, context);
         }
     }
 
@@ -49,25 +52,14 @@ impl Replica {
         }
         self.is_unconfirmed = false;
         if committed > self.durable.last {
-            let alarm = Alarm::RolledBack { chunk: config.chunk, newer: from };
-            self.mark_rolled_back(alarm, from, context);
+            self.mark_rolled_back(from, from, context);
             self.take_role(context);
         }
     }
 
-    /// A peer has shown that the store was restored. A learner may have been promoted since, on copies that it has
-    /// forgotten. Copies have no position, so in an idle chunk nothing else would show the loss.
-    pub(crate) fn check_found_fill(&mut self, context: &mut Context<'_>) {
-        if self.has_found_fill && !self.durable.suspect {
-            let ChunkConfig { chunk, primary, .. } = self.durable.config;
-            self.mark_rolled_back(Alarm::RestoredFill { chunk }, primary.node, context);
-            self.take_role(context);
-        }
-    }
-
-    fn mark_rolled_back(&mut self, alarm: Alarm, primary: NodeId, context: &mut Context<'_>) {
+    fn mark_rolled_back(&mut self, newer: NodeId, primary: NodeId, context: &mut Context<'_>) {
         let chunk = self.durable.config.chunk;
-        context.out.push(NodeEffect::Alarm(alarm));
+        context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
         *context.is_rolled_back = true;
         context.persist(&mut self.durable, Record::Suspect { chunk });
         context.dirty.insert(chunk);

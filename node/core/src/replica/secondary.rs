@@ -13,7 +13,7 @@
 use super::{Replica, ReplicaRole};
 use crate::context::{Context, ReadPurpose};
 use crate::copy_pace::HeldAck;
-use crate::copy_speed::CopyNumber;
+use crate::copy_speed::{CopyAckTiming, CopyNumber};
 use crate::durable::ReplicaDurable;
 use crate::gate::Acknowledge;
 use crate::primary::is_question;
@@ -21,6 +21,7 @@ use crate::ranges::{NewestWrites, covers, union};
 use crate::record::Record;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use ashlar_types::level::Feature;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, StartNumber, Term};
 
@@ -287,6 +288,9 @@ impl Replica {
             let chunk = config.chunk;
             self.has_found_fill = false;
             self.in_sync_history.save_before_fill(&self.durable);
+            if context.level.allows(Feature::FillEnds) {
+                context.persist(&mut self.durable, Record::Filling { chunk, is_filling: true });
+            }
             context.persist(&mut self.durable, Record::OpenFill { chunk, base });
         }
         self.acknowledge_prefix(from, context);
@@ -430,8 +434,17 @@ impl Replica {
         };
         // Read before this fill began: a write in between may not have reached this replica.
         let former = copy.read_at < receiving.base;
-        if copy.data.range.end() > blocks || receiving.base.term != copy.read_at.term || former {
+        let is_end = CopyNumber::decode(copy.number).ack == CopyAckTiming::End;
+        let is_outside = copy.data.range.end() > blocks && !is_end;
+        if is_outside || receiving.base.term != copy.read_at.term || former {
             return Err(PeerRefusal::Gap(self.durable.last));
+        }
+        let (term, learner_start, number) = (copy.read_at.term, copy.learner_start, copy.number);
+        let message = DataMessage::CopyAck { chunk, term, learner_start, number };
+        if is_end {
+            context.persist(&mut self.durable, Record::Filling { chunk, is_filling: false });
+            context.send(from, message);
+            return Ok(());
         }
         let shares = |done: u32| u64::from(done) * REPORTS_PER_FILL / u64::from(blocks.max(1));
         let before = shares(receiving.blocks_done);
@@ -439,13 +452,10 @@ impl Replica {
         if shares(receiving.blocks_done) > before {
             context.dirty.insert(chunk);
         }
-        let term = copy.read_at.term;
         let untouched = receiving.touched.untouched(copy.data.range, copy.read_at);
         for data in untouched.into_iter().filter_map(|range| copy.data.part(range)) {
             context.persist(&mut self.durable, Record::Fill { chunk, data });
         }
-        let (learner_start, number) = (copy.learner_start, copy.number);
-        let message = DataMessage::CopyAck { chunk, term, learner_start, number };
         let ack = HeldAck { chunk, replica: self.durable.replica, to: from, message };
         let taken = (copy.data.data.len(), CopyNumber::decode(number));
         for ack in context.copy_pace.hold(context.now, ack, taken, context.timing) {

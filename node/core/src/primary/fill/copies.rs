@@ -186,6 +186,15 @@ impl PendingCopies {
 }
 
 impl Fill {
+    /// Queues the copy that ends the fill. Its range is only what a retry reads.
+    pub(super) fn queue_end(&mut self, number: u64, read_at: Lsn) {
+        let range = BlockRange::new(0, 1);
+        let (data, seen, read_time) = (BlockData::holes(range), Lsn::ZERO, Duration::ZERO);
+        let state = CopyState::Read { data, seen, read_time };
+        self.copies.under_way.insert(number, PendingCopy { range, read_at, state });
+        self.is_ending = true;
+    }
+
     /// Starts the store read for a copy. A long range is queried first.
     fn read(
         &mut self,
@@ -393,8 +402,14 @@ impl Primary {
                 let is_probe = is_full_length && context.copy_pace.speeds.count_copy(to);
                 let probe_read_time = is_probe.then_some(*read_time);
                 let sent = CopyState::Sent { nth, at: context.now, read: None, probe_read_time };
-                if let CopyState::Read { data, .. } = core::mem::replace(&mut copy.state, sent) {
+                if let CopyState::Read { mut data, .. } = core::mem::replace(&mut copy.state, sent)
+                {
+                    if fill.is_ending {
+                        // Beyond the chunk, so that no release can take it for content.
+                        data = BlockData::holes(BlockRange::new(durable.config.blocks, 1));
+                    }
                     let ack = match priority {
+                        _ if fill.is_ending => CopyAckTiming::End,
                         CopyPriority::CanWait if is_probe => CopyAckTiming::Probe,
                         CopyPriority::CanWait => CopyAckTiming::Deferrable,
                         CopyPriority::Outrun | CopyPriority::Urgent => CopyAckTiming::Prompt,
