@@ -72,6 +72,8 @@ pub(crate) struct SlotMap {
     in_flight_max: u32,
     /// Parts for which content in memory will need a slot that is not allocated yet.
     reserved: BTreeSet<(ChunkId, u32)>,
+    /// How many of them the running checkpoint has taken a slot for.
+    reserved_and_taken: u32,
     /// Number of slots for which the data file has space.
     grown: u32,
     /// Absent until sizes are asked for, so that a start does not pay for it.
@@ -246,7 +248,7 @@ impl SlotMap {
 
     /// Replaces all reservations after a checkpoint.
     pub(crate) fn set_reserved(&mut self, reserved: BTreeSet<(ChunkId, u32)>) {
-        self.reserved = reserved;
+        (self.reserved, self.reserved_and_taken) = (reserved, 0);
     }
 
     pub(crate) fn grown(&self) -> u32 {

@@ -75,7 +75,7 @@ impl SlotPart {
         if !writes.is_empty() {
             let slot = match most {
                 Some(slot) => slot,
-                None => shared.lock().map.take().ok_or(StoreFailure::SlotsExhausted)?,
+                None => shared.lock().map.take(self.part).ok_or(StoreFailure::SlotsExhausted)?,
             };
             for (range, content) in &writes {
                 if let BlockContent::Data { sums, .. } = content {

@@ -28,9 +28,9 @@ impl SlotMap {
         taken.saturating_add(self.promised())
     }
 
-    /// Additional slots of parts that lie in several.
+    /// Additional slots of parts that lie in several, or that have a slot and still its reservation.
     pub(crate) fn extra(&self) -> u32 {
-        self.extra
+        self.extra + self.reserved_and_taken
     }
 
     /// Slots reserved for content in memory.
@@ -113,9 +113,11 @@ impl SlotMap {
             || self.reserved.range((chunk, first)..(chunk, end)).next().is_some()
     }
 
-    /// Allocates a free slot, after all cooling has ended. Its reservation stays until the checkpoint is complete.
-    pub(crate) fn take(&mut self) -> Option<u32> {
+    /// Allocates a free slot for a part, after all cooling has ended. Its reservation stays until the checkpoint is
+    /// complete.
+    pub(crate) fn take(&mut self, part: (ChunkId, u32)) -> Option<u32> {
         debug_assert!(self.free_cooling.is_empty());
+        self.reserved_and_taken += u32::from(self.reserved.contains(&part));
         if let Some(slot) = self.free.pop_first() {
             return Some(slot);
         }

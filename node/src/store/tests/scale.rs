@@ -62,7 +62,7 @@ fn make_full(disk: &Arc<dyn Disk>, slots: u32, below: &mut impl FnMut(u32) -> u3
         work.iter().for_each(|work| assert!(!shared.lock().map.install(&work.change)));
     };
     for _ in 0..slots / 1024 {
-        let take = |_| (shared.lock().map.take().unwrap(), BlockRange::new(0, 255));
+        let take = |_| (shared.lock().map.take((chunk(0), 0)).unwrap(), BlockRange::new(0, 255));
         apply((0..1024).map(take).collect());
     }
     for _ in 0..slots / 1024 {

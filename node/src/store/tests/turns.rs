@@ -17,6 +17,18 @@ fn a_turn_publishes_only_a_few_slots() {
     assert_eq!((used, rig.used_slots()), (vec![12, 10, 8, 6], 4));
 }
 
+/// Otherwise the zone would refuse snapshots, or stop writes, for as long as the checkpoint takes.
+#[test]
+fn a_first_write_counts_once_while_its_checkpoint_runs() {
+    let mut rig = Rig::open(&MemDisk::new());
+    rig.append((0..4).map(|part| fill(0, part * 256, 1, 1))).unwrap();
+    rig.begin_checkpoint();
+    while rig.apply_one_turn().unwrap() {
+        assert_eq!(rig.used_slots(), 4);
+    }
+    assert_eq!((rig.parts.shared.lock().map.promised(), rig.used_slots()), (0, 4));
+}
+
 #[test]
 fn other_threads_get_the_lock_between_turns() {
     let shared = Rig::open(&MemDisk::new()).parts.shared;
