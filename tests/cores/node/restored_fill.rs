@@ -7,7 +7,7 @@ use ashlar_node_core::durable::DurableState;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{Change, ControlDown, ReplicaState};
 use ashlar_types::message::data::{DataMessage, History};
-use ashlar_types::{ChunkConfig, Epoch, StaleInfo};
+use ashlar_types::{ChunkConfig, Epoch, StaleInfo, StartNumber};
 use std::time::Duration;
 
 fn is_proposed(primary: &TestNode) -> bool {
@@ -65,6 +65,29 @@ fn a_promoted_replica_is_suspect_unless_its_journal_has_the_end_of_its_fill() {
         let verdicts: Vec<_> = snapshots.iter().map(is_suspect).collect();
         assert_eq!(verdicts, [true, true, false], "opened, copied, ended; {config:?}");
     }
+}
+
+/// A primary that is deposed, or was restored too, fills it again.
+#[test]
+fn a_new_fill_hides_no_restore_and_does_not_end_with_the_end_of_another() {
+    let (config, learner_start) = (Box::new(one_block()), StartNumber(2));
+    let at = |counter| lsn(term(1, 1), counter);
+    let in_sync = vec![replica(1), replica(4)];
+    let promoted = ChunkConfig { epoch: Epoch(4), in_sync, learners: vec![], ..one_block() };
+    let states = [5, 6].map(|base_of_end| {
+        let mut node = restored(&snapshots_of_a_fill(FeatureLevel::HIGHEST)[0], &config);
+        node.feed(NodeInput::Level(FeatureLevel::HIGHEST));
+        node.link_up(1, 1);
+        let opening =
+            DataMessage::OpenLearner { config: config.clone(), base: at(5), learner_start };
+        node.peer_says(1, opening);
+        let (chunk, epoch, read_at, data) = (chunk(), Epoch(2), at(base_of_end), block(1, 0));
+        let number = 3 << 62;
+        node.peer_says(1, DataMessage::Copy { chunk, epoch, read_at, learner_start, number, data });
+        node.feed(order(ControlDown::Configs(vec![promoted.clone()])));
+        node.state()
+    });
+    assert_eq!(states, [ReplicaState::Following, ReplicaState::Suspect]);
 }
 
 /// Its primary may have promoted it, lost it, and taken it back since.

@@ -26,7 +26,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a replica that was restored to the middle of its fill becomes suspect",
-        changes: &[("node/core/src/replica/rolled_back.rs", "(«self.has_found_fill» &&", "false")],
+        changes: &[(
+            "node/core/src/replica/rolled_back.rs",
+            "(«self.durable.is_filling» &&",
+            "false",
+        )],
         noticed_by: &[RULES],
     },
     Mutant {

@@ -307,7 +307,7 @@ impl Primary {
             context.fills.change(&mut fill.place, place);
             if !fill.is_ending && context.level.allows(Feature::FillEnds) {
                 self.copies += 1;
-                fill.queue_end(self.copies, durable.last);
+                fill.queue_end(self.copies);
                 return self.send_ready_copies(durable, context);
             }
         }

@@ -29,7 +29,7 @@ impl Replica {
             // A learner that was not promoted leaves as suspect.
             let was_promoted = next.is_in_sync(me) || next.is_sound_stale(me);
             let is_unfilled =
-                (is_empty && next.is_in_sync(me)) || (self.has_found_fill && was_promoted);
+                (is_empty && next.is_in_sync(me)) || (self.durable.is_filling && was_promoted);
             is_unfilled.then_some(held.primary)
         };
         if let Some(newer) = other_side.filter(|_| !self.durable.suspect) {

@@ -435,7 +435,9 @@ impl Replica {
         // Read before this fill began: a write in between may not have reached this replica.
         let former = copy.read_at < receiving.base;
         let is_end = CopyNumber::decode(copy.number).ack == CopyAckTiming::End;
-        let is_outside = copy.data.range.end() > blocks && !is_end;
+        // An end names the base of its fill.
+        let is_outside =
+            if is_end { copy.read_at != receiving.base } else { copy.data.range.end() > blocks };
         if is_outside || receiving.base.term != copy.read_at.term || former {
             return Err(PeerRefusal::Gap(self.durable.last));
         }

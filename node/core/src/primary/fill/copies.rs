@@ -187,8 +187,8 @@ impl PendingCopies {
 
 impl Fill {
     /// Queues the copy that ends the fill. Its range is only what a retry reads.
-    pub(super) fn queue_end(&mut self, number: u64, read_at: Lsn) {
-        let range = BlockRange::new(0, 1);
+    pub(super) fn queue_end(&mut self, number: u64) {
+        let (range, read_at) = (BlockRange::new(0, 1), self.base);
         let (data, seen, read_time) = (BlockData::holes(range), Lsn::ZERO, Duration::ZERO);
         let state = CopyState::Read { data, seen, read_time };
         self.copies.under_way.insert(number, PendingCopy { range, read_at, state });
@@ -415,7 +415,7 @@ impl Primary {
                         CopyPriority::Outrun | CopyPriority::Urgent => CopyAckTiming::Prompt,
                     };
                     let number = CopyNumber { count: *number, ack, speed }.encode();
-                    let read_at = copy.read_at;
+                    let read_at = if fill.is_ending { fill.base } else { copy.read_at };
                     let message =
                         DataMessage::Copy { chunk, epoch, read_at, learner_start, number, data };
                     context.send_ungated(to, message);
