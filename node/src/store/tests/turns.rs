@@ -26,7 +26,8 @@ fn a_first_write_counts_once_while_its_checkpoint_runs() {
     while rig.apply_one_turn().unwrap() {
         assert_eq!(rig.used_slots(), 4);
     }
-    assert_eq!((rig.parts.shared.lock().map.promised(), rig.used_slots()), (0, 4));
+    assert_eq!(rig.parts.shared.lock().map.promised(), 0);
+    assert_eq!(rig.used_slots(), 4);
 }
 
 #[test]
