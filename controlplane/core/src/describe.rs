@@ -86,10 +86,12 @@ pub fn health(
     // An unknown state does not count as stuck: a new leader has not heard from nodes yet, and a
     // node that only the control plane cannot reach goes on serving.
     if verdicts.get(&primary.node).is_none_or(Verdict::is_dead) {
-        let others: Vec<NodeId> = config.secondaries().map(|replica| replica.node).collect();
+        let others = intact_secondaries(config, state, seen);
         let cause = verdicts.get(&primary.node).map_or("it never registered", Verdict::cause);
         let next_action = if others.iter().any(|node| usable(*node)) {
             "failover to another in-sync replica once the primary is declared dead".into()
+        } else if others.is_empty() && in_sync > 1 {
+            "bring the primary back online: the other in-sync replicas have lost data".into()
         } else {
             "bring the primary or an in-sync secondary back online".into()
         };
@@ -143,6 +145,15 @@ pub fn health(
     } else {
         ChunkHealth::Whole
     }
+}
+
+fn intact_secondaries(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> Vec<NodeId> {
+    config
+        .secondaries()
+        .filter(|replica| !seen.reports_unusable(config.chunk, *replica, config.epoch))
+        .filter(|replica| !state.is_store_gone(*replica))
+        .map(|replica| replica.node)
+        .collect()
 }
 
 /// Fewer in sync than writes need.
@@ -200,12 +211,7 @@ fn lost_primary(
     if config.in_sync.len() == 1 && says == Some(ReplicaState::Stale) {
         return rolled_back(config);
     }
-    let whole: Vec<NodeId> = config
-        .secondaries()
-        .filter(|replica| !seen.reports_unusable(config.chunk, *replica, config.epoch))
-        .filter(|replica| !state.is_store_gone(*replica))
-        .map(|replica| replica.node)
-        .collect();
+    let whole = intact_secondaries(config, state, seen);
     let lost = if state.is_store_gone(config.primary) { "all" } else { "part" };
     let cause = format!("the store of {} has lost {lost} of the chunk", config.primary.node);
     if whole.is_empty() {

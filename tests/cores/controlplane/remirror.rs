@@ -66,10 +66,28 @@ fn a_missing_copy_has_its_cause_whom_it_waits_for_and_its_progress_until_it_is_i
     let fills = fills.unwrap();
     assert_eq!((fills.state, fills.next_action), (RemirrorState::Filling, next));
     assert_eq!(copied, 5 * 4096);
+    zone.report(0, learner, ReplicaState::Filling { blocks_done: u32::MAX });
+    assert_eq!(told(&zone).1, zone.state.bytes_of(chunk(0)));
     assert_eq!(zone.seen.unrestored_since(chunk(0)), since, "it is the same lack");
     let durable = FILLED;
     zone.change(0, ChangeKind::PromoteLearner { proposer, replica: learner, durable }).unwrap();
     assert_eq!(told(&zone), (None, 0));
+}
+
+#[test]
+fn no_failover_to_a_suspect_replica_is_promised() {
+    use ashlar_controlplane_core::describe::{ChunkHealth, health};
+    let mut zone = Zone::with_volume();
+    let config = zone.config(0);
+    config.secondaries().for_each(|other| zone.report(0, other, ReplicaState::Suspect));
+    zone.stop(config.primary.node.0);
+    zone.probe(config.primary.node.0, failures::REFUSED);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
+    let ChunkHealth::Stuck(stuck) = health(&config, &zone.state, &zone.seen, &verdicts) else {
+        panic!("the chunk is not stuck");
+    };
+    assert!(stuck.next_action.starts_with("bring the primary back"), "{stuck:?}");
+    assert_eq!(stuck.blocked_on, [config.primary.node]);
 }
 
 #[test]

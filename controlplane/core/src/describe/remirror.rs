@@ -147,7 +147,9 @@ impl RemirrorContext<'_> {
             ReplicaState::Filling { blocks_done } => Some(u64::from(blocks_done)),
             _other => None,
         };
-        config.learners.iter().filter_map(blocks).sum::<u64>().saturating_mul(BLOCK_SIZE as u64)
+        // Nodes also count retried copies, layers, and the holes after the volume's end.
+        let bytes = |blocks: u64| self.state.bytes_of(config.chunk).min(blocks * BLOCK_SIZE as u64);
+        config.learners.iter().filter_map(blocks).map(bytes).sum()
     }
 
     fn cause(&self, config: &ChunkConfig) -> String {
@@ -159,6 +161,8 @@ impl RemirrorContext<'_> {
         lost.sort();
         let others = if self.state.copies_target(config.chunk.volume).is_some() {
             "their number is changing"
+        } else if in_sync + config.learners.len() >= usize::from(wanted) {
+            "the others are being filled"
         } else {
             "the others are lost"
         };
