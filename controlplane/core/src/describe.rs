@@ -91,7 +91,8 @@ pub fn health(
         let next_action = if others.iter().any(|node| usable(*node)) {
             "failover to another in-sync replica once the primary is declared dead".into()
         } else if others.is_empty() && in_sync > 1 {
-            "bring the primary back online: the other in-sync replicas have lost data".into()
+            "bring the primary back online: the other in-sync replicas have lost part of the chunk"
+                .into()
         } else {
             "bring the primary or an in-sync secondary back online".into()
         };

@@ -186,71 +186,58 @@ impl Record {
                 config.put(out);
             }
             Self::FollowTerm { chunk, term } => {
-                out.put_u8(2);
-                chunk.put(out);
+                put_head(2, *chunk, out);
                 term.put(out);
             }
             Self::TakeOver { chunk, ranges } => {
-                out.put_u8(3);
-                chunk.put(out);
+                put_head(3, *chunk, out);
                 ranges.put(out);
             }
             Self::OpenTerm { chunk, term, base, overwrite } => {
-                out.put_u8(4);
-                chunk.put(out);
+                put_head(4, *chunk, out);
                 term.put(out);
                 base.put(out);
                 overwrite.put(out);
             }
             Self::OpenFill { chunk, base } => {
-                out.put_u8(5);
-                chunk.put(out);
+                put_head(5, *chunk, out);
                 base.put(out);
             }
             Self::Write { chunk, lsn, committed, data } => {
-                out.put_u8(6);
-                chunk.put(out);
+                put_head(6, *chunk, out);
                 lsn.put(out);
                 committed.put(out);
                 put_content(data, out);
             }
             Self::Fill { chunk, data } => {
-                out.put_u8(7);
-                chunk.put(out);
+                put_head(7, *chunk, out);
                 put_content(data, out);
             }
             Self::Committed { chunk, lsn } => {
-                out.put_u8(8);
-                chunk.put(out);
+                put_head(8, *chunk, out);
                 lsn.put(out);
             }
             Self::ProposePromotion { chunk, epoch, learner } => {
-                out.put_u8(9);
-                chunk.put(out);
+                put_head(9, *chunk, out);
                 epoch.put(out);
                 learner.put(out);
             }
             Self::Erase { chunk } => {
-                out.put_u8(10);
-                chunk.put(out);
+                put_head(10, *chunk, out);
             }
             Self::Suspect { chunk } => {
-                out.put_u8(11);
-                chunk.put(out);
+                put_head(11, *chunk, out);
             }
             Self::Refuse { chunk, upto } => {
-                out.put_u8(12);
-                chunk.put(out);
+                put_head(12, *chunk, out);
                 upto.put(out);
             }
             Self::Resume { chunk, point } => {
-                out.put_u8(13);
-                chunk.put(out);
+                put_head(13, *chunk, out);
                 point.put(out);
             }
             Self::Filling { chunk, is_filling } => {
-                out.put_u8(14);
-                chunk.put(out);
+                put_head(14, *chunk, out);
                 is_filling.put(out);
             }
         }
@@ -310,6 +297,11 @@ impl Record {
             other => return Err(CodecError::Case(other)),
         })
     }
+}
+
+fn put_head(kind: u8, chunk: ChunkId, out: &mut impl BufMut) {
+    out.put_u8(kind);
+    chunk.put(out);
 }
 
 fn put_content(data: &BlockData, out: &mut impl BufMut) {
