@@ -520,29 +520,44 @@ fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole(
     cluster.stop();
 }
 
+/// Runs a fault of the first node's disk in a zone of so many nodes. Returns that node's log.
+fn survive_disk_fault(fault: &str, nodes: &str) -> String {
+    let mut cluster =
+        Cluster::start(&["--disks", "--members", "1", "--nodes", nodes, "--no-mount"]);
+    let step = format!(
+        "[[step]]\nat = \"1s\"\nfault = \"{fault}\"\nof = \"node:1\"\nfor = \"1s\"\none-by-one = true\n"
+    );
+    let (code, report) = run(&cluster, &["--file", &scenario(&cluster, &step)]);
+    assert_eq!((code, failed(&report)), (0, Vec::new()), "{report:#}");
+    let log = fs::read_to_string(cluster.folder().join("log/node-1.log")).unwrap();
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+    log
+}
+
 #[test]
 #[ignore = "slow"]
-fn a_node_refuses_the_disk_of_another_one_and_an_empty_one_is_filled() {
+fn a_node_refuses_the_disk_of_another_one() {
     if !is_night() {
         return ashlar_test_size::skip_until_night();
     }
-    if !needs::has_all("chaos", DISKS) {
-        return;
+    if needs::has_all("chaos", DISKS) {
+        // The node stays away for long, and the limit of searches assumes a spare one.
+        let log = survive_disk_fault("disk-swap", "4");
+        assert!(log.contains("the store belongs to node-2"), "{log}");
     }
-    // A fourth node could take all replicas of the first before its second fault.
-    let mut cluster = Cluster::start(&["--disks", "--members", "1", "--nodes", "3", "--no-mount"]);
-    let step = |at: &str, fault: &str| {
-        format!(
-            "[[step]]\nat = \"{at}\"\nfault = \"{fault}\"\nof = \"node:1\"\nfor = \"1s\"\none-by-one = true\n"
-        )
-    };
-    let file = scenario(&cluster, &[step("1s", "disk-swap"), step("3s", "disk-replace")].concat());
-    let (code, report) = run(&cluster, &["--file", &file]);
-    assert_eq!((code, failed(&report)), (0, Vec::new()), "{report:#}");
-    let log = fs::read_to_string(cluster.folder().join("log/node-1.log")).unwrap();
-    assert!(log.contains("the store belongs to node-2"), "{log}");
-    assert_nothing_is_left(&cluster);
-    cluster.stop();
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_empty_disk_is_filled() {
+    if !is_night() {
+        return ashlar_test_size::skip_until_night();
+    }
+    if needs::has_all("chaos", DISKS) {
+        // Without a spare node, the zone is whole only once the new disk is filled.
+        survive_disk_fault("disk-replace", "3");
+    }
 }
 
 #[test]

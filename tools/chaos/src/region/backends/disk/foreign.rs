@@ -43,7 +43,9 @@ impl FaultyDisk {
         self.take_own_store_back()?;
         let (root, copy) = (self.open()?, self.folder.join(ASIDE));
         let [from, to] = [&other.store(), &copy].map(|path| path.display().to_string());
-        command::run(&["cp", "-RT", "--sparse=always", &from, &to], "")?;
+        // The other node runs, and may remove a file between its listing and its copy.
+        let copy_all = || command::run(&["cp", "-RT", "--sparse=always", &from, &to], "");
+        copy_all().or_else(|_| copy_all())?;
         fs::remove_file(copy.join(LOCK)).context("delete the lock of the copy")?;
         fs::copy(copy.join(SUPER), copy.join(MARK)).context("mark the copy")?;
         nix::unistd::syncfs(&root).context("sync the disk")?;
