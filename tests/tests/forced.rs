@@ -182,6 +182,11 @@ fn a_stuck_mount_is_detached_by_force() {
 #[test]
 fn a_stuck_mount_is_unmounted_by_force() {
     let Some(mut scene) = Scene::mounted() else { return };
+    // The last configuration of its chunks still has three replicas in sync.
+    wait::until("a warning that the chunks are stuck", WITHIN, || {
+        let (code, _, said) = scene.cluster.ashlar(&["volume", "status", "stuck"]);
+        (code == 0 && said.contains("take no writes")).then_some(())
+    });
     let place = scene.folder.to_str().unwrap().to_owned();
     forced(&scene.cluster, &["umount", &place, "--force"]);
     scene.check_gone();

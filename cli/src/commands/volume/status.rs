@@ -7,6 +7,7 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 use crate::output::consistency::{self, ReadOptions};
+use crate::output::failure;
 
 /// The chunks of a volume, according to their newest committed configurations.
 #[derive(Debug, Serialize)]
@@ -48,7 +49,18 @@ pub(super) fn read(
         },
     )?;
     consistency::views(&answer.revision);
-    Ok(VolumeStatusView::from(answer.map.unwrap_or_default()))
+    let map = answer.map.unwrap_or_default();
+    // A chunk without a live majority cannot commit a configuration that says so.
+    if let Some(v1::Volume { id, chunks: Some(counts), state, .. }) = &map.volume
+        && counts.stuck > 0
+        && *state != i32::from(v1::VolumeState::Creating)
+    {
+        let v1::ChunkCounts { stuck, total, .. } = counts;
+        failure::warn(&format!(
+            "chunks that take no writes now, whatever their state below: {stuck} of {total}; see `ashlar volume health {id}`"
+        ));
+    }
+    Ok(VolumeStatusView::from(map))
 }
 
 impl From<v1::VolumeMap> for VolumeStatusView {
