@@ -474,7 +474,8 @@ fn explain(failure: Failure, error: &ApiError) -> Failure {
     let mut failure = failure.with_reason(error.reason_name());
     failure.refusal = Some(Box::new(error.clone()));
     failure.request_id = error.metadata.get(REQUEST_ID_KEY).map(|id| id.as_str().into());
-    for (key, value) in error.details().filter(|(key, _)| *key != REQUEST_ID_KEY) {
+    let is_for_programs = |key: &str| [REQUEST_ID_KEY, "configured"].contains(&key);
+    for (key, value) in error.details().filter(|(key, _)| !is_for_programs(key)) {
         // Most messages already include the value; list items may each be followed by a remedy.
         if !value.split("; ").all(|item| names(&error.message, item)) {
             failure = failure.because(printable::line(&format!("{key}: {value}")));

@@ -36,7 +36,7 @@ mod pieces;
 pub(crate) mod progress;
 mod source;
 mod state;
-mod target;
+pub(crate) mod target;
 
 /// Unit of copying, checksums and progress records. Smaller pieces mean more records; larger ones
 /// mean more repeated work after an interruption.

@@ -62,6 +62,11 @@ impl Source {
         (&file).take(image::HEAD_BYTES as u64).read_to_end(&mut head)?;
         let by_content = image::is_zstd(&head).then_some(FileFormat::Zstd);
         let form = given.or(by_content).unwrap_or_else(|| FileFormat::of(None, path));
+        // Not taken for raw unasked: it may be a zstd file with a damaged beginning.
+        if form == FileFormat::Zstd && by_content.is_none() && !head.is_empty() {
+            let why = "it does not begin like a zstd file; if it is a raw image, add --raw";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
         let input = if is_whole {
             // Metadata has no length for a block device.
             let len = file.seek(SeekFrom::End(0))?;

@@ -55,10 +55,16 @@ pub(super) fn check(what: &str, volume: &str, file: &Path) -> Result<PathBuf, Fa
     }
 }
 
+/// Whether the file name implies a format other than raw.
+#[must_use]
+pub fn implies_other_format(file: &Path) -> bool {
+    let ending = file.extension().unwrap_or_default();
+    OTHER_FORMATS.iter().any(|other| ending.eq_ignore_ascii_case(other))
+}
+
 /// A warning if the file name implies a format other than raw, which is what it gets without `--form`.
 pub(super) fn misleading_name(file: &Path, given: Option<FileFormat>) -> Option<String> {
-    let ending = file.extension()?.to_str()?;
-    let is_other = OTHER_FORMATS.iter().any(|other| ending.eq_ignore_ascii_case(other));
+    let is_other = implies_other_format(file);
     (is_other && given.is_none() && FileFormat::of(None, file) == FileFormat::Raw).then(|| {
         format!(
             "{} will contain a raw image, regardless of its extension; `.zst` compresses it, `-` writes it to a \

@@ -356,7 +356,12 @@ impl Catalog {
     pub(crate) fn undelete(&mut self, id: &str) -> Result<v1::Snapshot, SnapshotError> {
         let entry = self.entry(id)?.clone();
         if !entry.is_live() {
-            self.check_name(&entry.snapshot.name)?;
+            self.check_name(&entry.snapshot.name).map_err(|taken| {
+                let why = format!(
+                    "{taken}. To keep it, read the deleted one with `ashlar snapshot export {id} FILE`"
+                );
+                SnapshotError::Refused(ErrorReason::SnapshotExists, why)
+            })?;
         }
         let snapshot = &mut self.entry(id)?.snapshot;
         snapshot.purge_unix_millis = 0;

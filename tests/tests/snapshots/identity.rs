@@ -95,6 +95,31 @@ fn a_restored_volume_keeps_the_settings_and_the_name_and_says_that_it_has_no_sch
 }
 
 #[test]
+fn ordinary_mistakes_with_snapshots_are_explained() {
+    let cluster = small_zone();
+    volume(&cluster, "db", "4MiB").write(whole(0..1), 1, 1);
+    let old = take(&cluster, "db --name pre")["id"].as_str().unwrap().to_owned();
+    cluster.line("snapshot delete db@pre");
+    cluster.line("snapshot create db --name pre");
+    let (file, empty) = (cluster.folder().join("db.zst"), tempfile::tempdir().unwrap());
+    let (file, empty) = (file.display(), empty.path().display());
+    let cases = [
+        (format!("snapshot undelete {old}"), "snapshot export"),
+        (format!("snapshot export {old} {file}"), "will contain a raw image"),
+        (format!("volume import {file} --name back"), "add --raw"),
+        ("volume clone db@pre copy".to_owned(), "--from-snapshot db@pre"),
+        (format!("snapshot list --repository {empty}"), "holds no repository"),
+    ];
+    let unexplained = cases.iter().filter_map(|(line, words)| {
+        let (_, _, said) = cluster.ashlar(&line.split_whitespace().collect::<Vec<_>>());
+        (!said.contains(words) || said.contains("configured:")).then_some(said)
+    });
+    assert_eq!(unexplained.collect::<Vec<_>>(), [""; 0]);
+    cluster.line(&format!("volume import {file} --name back --raw"));
+    assert_eq!(versions(&cluster, "volume export back"), blocks(0..1, 1));
+}
+
+#[test]
 fn a_snapshot_without_a_control_plane_keeps_the_size() {
     let cluster = small_zone();
     volume(&cluster, "db", "100MiB").write(whole(99..100), 1, 1);

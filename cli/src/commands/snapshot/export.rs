@@ -10,6 +10,7 @@ use ashlar_admin::{Failure, FailureKind};
 use ashlar_cli_base::render::{Renderer, Show};
 use ashlar_cli_base::size;
 use ashlar_client::encryption::Keyring;
+use ashlar_host::internal::implies_other_format;
 use ashlar_host::process::StopSignals;
 use ashlar_proto::v1;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -18,6 +19,7 @@ use serde::Serialize;
 
 use super::calls::SnapshotCalls;
 use crate::commands::transfer;
+use crate::output::failure;
 
 const READ_BYTES: u64 = 1 << 20;
 const READS_AT_ONCE: usize = 8;
@@ -80,6 +82,12 @@ pub(super) async fn run(
         return Err(Failure::new(FailureKind::Conflict, what)
             .because(format!("{} exists", path.display()))
             .try_next("delete it, or choose another file"));
+    }
+    if implies_other_format(path) {
+        failure::warn(&format!(
+            "{} will contain a raw image, regardless of its extension; `-` writes it to a pipe, for `zstd` and the like",
+            path.display()
+        ));
     }
     // The image gets its name only when it is whole.
     let folder =

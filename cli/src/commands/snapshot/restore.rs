@@ -129,7 +129,15 @@ pub(crate) fn clone(
     (options.zone, options.wait) = (arguments.zone, arguments.wait);
     options.class = arguments.class;
     let admin = with_bars(zone, output);
-    let clone = block_on(admin.clone_volume(&arguments.source, &arguments.name, options))?;
+    let (source, name) = (&arguments.source, &arguments.name);
+    let clone = block_on(admin.clone_volume(source, name, options)).map_err(|failure| {
+        if !source.contains('@') {
+            return failure;
+        }
+        failure.try_next(format!(
+            "add --linked for a local snapshot; for one in the repository: ashlar volume create {name} --from-snapshot {source}"
+        ))
+    })?;
     output.show(&view(clone, arguments.name, arguments.wait))
 }
 
