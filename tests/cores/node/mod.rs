@@ -26,6 +26,7 @@ mod relay;
 mod repair;
 mod restored_fill;
 mod restored_follower;
+mod restored_pair;
 mod returning;
 mod rollback;
 mod routes;

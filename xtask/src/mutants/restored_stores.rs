@@ -7,6 +7,8 @@ const GUARD: &str = "node/core/src/machine/restored.rs";
 const MARKS: &str = "node/core/src/store_marks.rs";
 const RULES: MutantCheck =
     MutantCheck::Cores { folder: "node/core", name: "node::restored_follower::" };
+const FORKED: &str = "node/core/src/replica/forked.rs";
+const PAIR: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::restored_pair::" };
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -41,5 +43,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "false",
         )],
         noticed_by: &[RULES],
+    },
+    Mutant {
+        rule: "a term that restored replicas have opened outranks no committed write",
+        changes: &[(FORKED, "|| «committed <= end»", "true")],
+        noticed_by: &[PAIR],
+    },
+    Mutant {
+        rule: "a replica that may have forked asks those that have joined and left since",
+        changes: &[(FORKED, "|= «self.left_term_at.is_some()»", "false")],
+        noticed_by: &[PAIR],
+    },
+    Mutant {
+        rule: "a primary tells its committed position before it gives way to a restarted term",
+        changes: &[("node/core/src/primary/opening.rs", "if «!is_restart» ||", "true")],
+        noticed_by: &[PAIR],
     },
 ];

@@ -99,6 +99,8 @@ pub(crate) struct Primary {
     /// The attachment whose writes may be acknowledged.
     generation: Generation,
     phase: OpeningPhase,
+    /// Followers that seemed ahead are asked a second time, and told what is committed here.
+    has_disputed: bool,
     /// Since when it has held a permit to collect histories (`opening_queue.rs`).
     place_since: Option<Time>,
     /// Until then a former primary may hold a lease granted by this node.
@@ -156,6 +158,7 @@ impl Primary {
             term,
             generation: durable.config.generation,
             phase: OpeningPhase::Collecting { asked: Retry::default() },
+            has_disputed: false,
             place_since: None,
             lease_wait,
             followers: Followers::default(),

@@ -24,7 +24,7 @@ use crate::record::Record;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, History};
-use ashlar_types::{BlockData, BlockRange, Lsn, NodeId, Time};
+use ashlar_types::{BlockData, BlockRange, Epoch, Lsn, NodeId, Time};
 
 /// Maximum concurrent fetches. One at a time, each would wait for a journal sync.
 const FETCHES_MAX: usize = 16;
@@ -92,6 +92,11 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         if self.is_history_outstanding(follower, durable) {
+            if self.has_disputed {
+                // Without an epoch: it confirms nothing about the follower.
+                let (chunk, epoch, lsn) = (durable.config.chunk, Epoch(0), durable.committed);
+                context.send(follower.replica.node, DataMessage::Committed { chunk, epoch, lsn });
+            }
             let config = Box::new(durable.config.clone());
             let message = DataMessage::Collect { config, term: self.term };
             context.send(follower.replica.node, message);
@@ -149,6 +154,9 @@ impl Primary {
         let committed =
             histories.iter().map(|(_, h)| h.committed).fold(durable.committed, Lsn::max);
         if committed > durable.last {
+            if self.dispute(committed, durable, context) {
+                return;
+            }
             let (chunk, last) = (durable.config.chunk, durable.last);
             context.out.push(NodeEffect::Alarm(Alarm::LacksCommitted { chunk, last, committed }));
             *context.is_rolled_back = true;
@@ -179,6 +187,27 @@ impl Primary {
         self.phase = OpeningPhase::Fetching { source, left, asked: 0, asked_at, question, again };
         self.opening_since = context.now;
         self.fetch_next(durable, context);
+    }
+
+    /// A follower may be ahead only by a term that restored replicas have opened (`replica/forked.rs`). It finds that
+    /// out from this replica's committed position, so it is told once. Returns whether it is asked again.
+    fn dispute(
+        &mut self,
+        theirs: Lsn,
+        durable: &ReplicaDurable,
+        context: &mut Context<'_>,
+    ) -> bool {
+        let own = durable.last.term;
+        let is_restart = theirs.term > own && theirs.term.elected == own.elected;
+        if !is_restart || core::mem::replace(&mut self.has_disputed, true) {
+            return false;
+        }
+        self.phase = OpeningPhase::Collecting { asked: Retry::default() };
+        for at in 0..self.followers.len() {
+            self.followers[at].history.take_if(|history| history.committed > durable.last);
+        }
+        self.collect_or_enqueue(durable, context);
+        true
     }
 
     /// Requests as many ranges as allowed; opens the term once all have arrived.

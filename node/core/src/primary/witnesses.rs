@@ -17,7 +17,7 @@ use crate::resume_points::ResumePoint;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, History, PeerRefusal};
-use ashlar_types::{Epoch, Generation, Lsn, NodeId, ReplicaId};
+use ashlar_types::{ChunkId, Epoch, Generation, Lsn, NodeId, ReplicaId, Term};
 
 /// A stale replica that has not answered yet.
 #[derive(Clone, Copy, Debug)]
@@ -37,13 +37,15 @@ struct Witness {
 pub(super) struct Witnesses {
     /// The primary's history comes from its disk alone.
     is_unconfirmed: bool,
+    /// Where it opened its term, if it did so without an election.
+    restarted_at: Option<ResumePoint>,
     pending: Vec<Witness>,
     asked: Retry,
 }
 
 impl Witnesses {
     pub(super) fn new(is_unconfirmed: bool) -> Self {
-        Self { is_unconfirmed, pending: Vec::new(), asked: Retry::default() }
+        Self { is_unconfirmed, restarted_at: None, pending: Vec::new(), asked: Retry::default() }
     }
 
     /// Lists the witnesses when a term opens on a history that ends at `last`.
@@ -63,8 +65,10 @@ impl Witnesses {
                 .stale
                 .iter()
                 .all(|(_, i)| i.suspect || i.last_in_sync.next() < config.elected);
+        let point = ResumePoint { epoch: config.epoch, last };
+        self.restarted_at = (last.term.elected == config.elected).then_some(point);
         if (self.is_unconfirmed || may_be_recreated) && !may_be_salvaged {
-            context.note_resume_point(durable, ResumePoint { epoch: config.epoch, last });
+            context.note_resume_point(durable, point);
         }
         self.pending.extend(durable.config.stale.iter().filter_map(|(replica, info)| {
             let bound = durable.resumed.witnessed_by(*info)?.last;
@@ -76,6 +80,13 @@ impl Witnesses {
                 has_shown_tail: false,
             })
         }));
+    }
+
+    /// Tells a learner where the history that it is filled with has left the former term (`replica/forked.rs`).
+    pub(super) fn tell_restart(&self, to: NodeId, of: (ChunkId, Term), context: &mut Context<'_>) {
+        if let Some(point) = self.restarted_at {
+            send_point(to, of, point, context);
+        }
     }
 
     pub(super) fn on_reconfigured(&mut self, durable: &ReplicaDurable) {
@@ -159,6 +170,14 @@ impl Primary {
             && self.witnesses.pending.iter().any(may_answer)
     }
 
+    /// Notes that this history has forked from that of a witness at an earlier position than its resume point.
+    pub(crate) fn lower_witness_bound(&mut self, node: NodeId, bound: Lsn) {
+        let mut pending = self.witnesses.pending.iter_mut();
+        if let Some(witness) = pending.find(|witness| witness.replica.node == node) {
+            witness.bound = witness.bound.min(bound);
+        }
+    }
+
     /// Handles a reply from a node that has no follower.
     pub(super) fn on_witness_answer(
         &mut self,
@@ -216,13 +235,25 @@ impl Primary {
 
     /// Sends the resume points to all followers. Earlier releases ignore this message from a primary.
     pub(super) fn share_resume_points(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        let (chunk, term) = (durable.config.chunk, self.term);
-        for ResumePoint { epoch, last } in durable.resumed.all().iter().copied() {
+        for point in durable.resumed.all() {
             for follower in self.followers.iter() {
-                let history = History { last, ..History::default() };
-                let message = DataMessage::Collected { chunk, epoch, term, history };
-                context.send_ungated(follower.replica.node, message);
+                send_point(
+                    follower.replica.node,
+                    (durable.config.chunk, self.term),
+                    *point,
+                    context,
+                );
             }
         }
     }
+}
+
+fn send_point(
+    to: NodeId,
+    (chunk, term): (ChunkId, Term),
+    point: ResumePoint,
+    context: &mut Context<'_>,
+) {
+    let (epoch, history) = (point.epoch, History { last: point.last, ..History::default() });
+    context.send_ungated(to, DataMessage::Collected { chunk, epoch, term, history });
 }

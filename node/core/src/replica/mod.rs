@@ -11,6 +11,7 @@
 //! that its store has lost part of: it has no role (`suspect.rs`).
 
 mod absent;
+mod forked;
 mod in_sync_history;
 mod rolled_back;
 mod scrubbed;
@@ -72,6 +73,8 @@ pub(crate) struct Replica {
     is_unconfirmed: bool,
     /// It was found on disk in the middle of a fill, and none has begun since.
     has_found_fill: bool,
+    /// The end of the term that it has left for one of a restarted primary (`forked.rs`).
+    left_term_at: Option<Lsn>,
     pub(crate) due: TickScheduleState,
 }
 
@@ -97,6 +100,7 @@ impl Replica {
             absent: Vec::new(),
             is_unconfirmed: true,
             has_found_fill,
+            left_term_at: None,
             due: TickScheduleState::default(),
         };
         replica.take_role(context);
@@ -116,6 +120,7 @@ impl Replica {
             absent: Vec::new(),
             is_unconfirmed: false,
             has_found_fill: false,
+            left_term_at: None,
             due: TickScheduleState::default(),
         };
         context.persist_adoption(&mut replica.durable, config);
@@ -164,6 +169,7 @@ impl Replica {
         let served = matches!(&self.role, ReplicaRole::Primary(primary) if primary.is_serving());
         self.asked = None;
         self.check_promotions(config, context);
+        self.review_left_term(config);
         self.update_missed_writes(config, context);
         context.persist_adoption(&mut self.durable, config.clone());
         self.in_sync_history.adopted(&self.durable);
@@ -299,6 +305,7 @@ impl Replica {
         message: DataMessage,
         context: &mut Context<'_>,
     ) {
+        self.check_left_term(from, &message, context);
         match message {
             DataMessage::Adopt { config } => self.on_adopt(from, &config, context),
             DataMessage::PeerRefused { refusal: PeerRefusal::LowerEpoch(config), .. }
@@ -313,6 +320,9 @@ impl Replica {
             {
                 let point = ResumePoint { epoch, last: history.last };
                 context.note_resume_point(&mut self.durable, point);
+                if self.durable.config.is_learner(self.durable.replica) {
+                    self.left_term_at = self.left_term_at.max(Some(point.last));
+                }
             }
             DataMessage::Collected { .. }
             | DataMessage::Fetched { .. }

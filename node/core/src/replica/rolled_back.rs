@@ -8,6 +8,16 @@ use crate::record::Record;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{ChunkConfig, Epoch, Lsn, NodeId, ReplicaId};
 
+/// The replicas that were promoted between two configurations, even if they have left again.
+pub(super) fn joined<'a>(
+    held: &'a ChunkConfig,
+    next: &'a ChunkConfig,
+) -> impl Iterator<Item = ReplicaId> + 'a {
+    let left_again = next.stale.iter().filter(|(_, info)| info.last_in_sync > held.epoch);
+    let all = next.in_sync.iter().copied().chain(left_again.map(|(replica, _)| *replica));
+    all.filter(|replica| !held.is_in_sync(*replica))
+}
+
 impl Replica {
     /// Checks a configuration before it is adopted. Both sides of a promotion journal their part before it is proposed.
     pub(super) fn check_promotions(&mut self, next: &ChunkConfig, context: &mut Context<'_>) {
@@ -16,14 +26,8 @@ impl Replica {
         let is_sound = next.is_in_sync(me) || next.is_learner(me) || next.is_sound_stale(me);
         let was_alone = held.in_sync == [me] && self.durable.proposal.is_none() && is_sound;
         let other_side = if was_alone || (held.primary == me && held.elected == next.elected) {
-            let left_again = next.stale.iter().filter(|(_, info)| info.last_in_sync > held.epoch);
             let proposed = self.durable.proposal.map(|proposal| proposal.learner);
-            let is_unknown = |r: &ReplicaId| !held.is_in_sync(*r) && proposed != Some(*r);
-            next.in_sync
-                .iter()
-                .copied()
-                .chain(left_again.map(|(replica, _)| *replica))
-                .find(is_unknown)
+            joined(held, next).find(|replica| proposed != Some(*replica))
         } else {
             let is_empty = held.is_learner(me) && self.durable.last == Lsn::ZERO;
             // A learner that was not promoted leaves as suspect.
@@ -57,7 +61,12 @@ impl Replica {
         }
     }
 
-    fn mark_rolled_back(&mut self, newer: NodeId, primary: NodeId, context: &mut Context<'_>) {
+    pub(super) fn mark_rolled_back(
+        &mut self,
+        newer: NodeId,
+        primary: NodeId,
+        context: &mut Context<'_>,
+    ) {
         let chunk = self.durable.config.chunk;
         context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
         *context.is_rolled_back = true;

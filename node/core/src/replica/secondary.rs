@@ -236,6 +236,7 @@ impl Replica {
             if !followed || self.durable.last < base || !self.covered_by(&overwrite, base) {
                 return Err(PeerRefusal::Gap(self.durable.last));
             }
+            self.note_left_term(term);
             overwrite.iter().for_each(|range| self.record_write_for_absent(*range));
             let chunk = self.durable.config.chunk;
             context.persist(&mut self.durable, Record::OpenTerm { chunk, term, base, overwrite });
