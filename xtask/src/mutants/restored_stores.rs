@@ -7,6 +7,7 @@ const GUARD: &str = "node/core/src/machine/restored.rs";
 const MARKS: &str = "node/core/src/store_marks.rs";
 const RULES: MutantCheck =
     MutantCheck::Cores { folder: "node/core", name: "node::restored_follower::" };
+const FILL: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::restored_fill::" };
 const FORKED: &str = "node/core/src/replica/forked.rs";
 const PAIR: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::restored_pair::" };
 
@@ -33,7 +34,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "(«self.durable.is_filling» &&",
             "false",
         )],
-        noticed_by: &[RULES],
+        noticed_by: &[FILL],
     },
     Mutant {
         rule: "a learner that was found in the middle of its fill claims no content",
@@ -42,7 +43,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "if «self.has_found_fill»",
             "false",
         )],
-        noticed_by: &[RULES],
+        noticed_by: &[FILL],
     },
     Mutant {
         rule: "a term that restored replicas have opened outranks no committed write",
