@@ -50,7 +50,7 @@ pub(super) fn read(
     )?;
     consistency::views(&answer.revision);
     let map = answer.map.unwrap_or_default();
-    // A chunk without a live majority cannot commit a configuration that says so.
+    // A configuration does not show that its replicas cannot be reached.
     if let Some(v1::Volume { id, chunks: Some(counts), state, .. }) = &map.volume
         && counts.stuck > 0
         && *state != i32::from(v1::VolumeState::Creating)
