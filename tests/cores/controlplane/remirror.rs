@@ -132,6 +132,12 @@ fn it_is_said_that_writes_wait_because_no_node_has_room_for_another_copy() {
     let waits = told(&zone).0.unwrap();
     assert!(waits.next_action.starts_with("no other node can take a replica"), "{waits:?}");
     assert_eq!((waits.state, waits.blocked_on.len()), (RemirrorState::Parked, 2));
+    // Room would not help a primary that was restored from a snapshot.
+    for state in [ReplicaState::Stale, ReplicaState::Suspect] {
+        zone.report(0, proposer, state);
+        let waits = told(&zone).0.unwrap();
+        assert!(waits.next_action.contains("ashlar volume salvage"), "{waits:?}");
+    }
 }
 
 #[test]

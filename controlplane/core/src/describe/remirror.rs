@@ -106,6 +106,7 @@ impl RemirrorContext<'_> {
             None | Some(Verdict::Dead { .. } | Verdict::Hidden { .. }) => false,
             Some(Verdict::Up { .. } | Verdict::Relayed { .. } | Verdict::Unknown { .. }) => {
                 !self.state.is_store_gone(config.primary)
+                    && !self.seen.reports_unusable(config.chunk, config.primary, config.epoch)
             }
         };
         serves
