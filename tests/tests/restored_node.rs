@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -22,6 +23,10 @@ fn dev(cluster: &Cluster, verb: &str, names: &[String]) {
     wait::until("the processes to follow", WITHIN, || {
         names.iter().all(|name| cluster.pid(name).is_some() == (verb == "start")).then_some(())
     });
+}
+
+fn copy(folder: &Path, snapshot: &Path) {
+    assert!(Command::new("cp").arg("-a").args([folder, snapshot]).status().unwrap().success());
 }
 
 /// With `spare` nodes, the chunk is rebuilt from the old data and written to before the others return.
@@ -45,7 +50,7 @@ fn restore(spare: usize, more: &[&str]) {
     // Without a control plane, all three stay in sync.
     dev(&cluster, "stop", &members);
     dev(&cluster, "stop", restored);
-    assert!(Command::new("cp").arg("-a").args([&folder, &snapshot]).status().unwrap().success());
+    copy(&folder, &snapshot);
     dev(&cluster, "start", restored);
     write(&file, 0, 0x22);
     write(&file, 1, 0x22);
@@ -109,6 +114,61 @@ fn the_chunk_stops_again_after_a_restart_in_a_zone_that_is_not_finalized() {
 }
 
 #[test]
+fn a_pair_that_was_restored_together_gives_way_to_the_replica_that_has_joined_since() {
+    if !needs::has_all("a restored pair", &[needs::Need::Fuse]) {
+        return;
+    }
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    cluster.line("volume delete demo --force --wait");
+    cluster.line("volume create vital --size 4MiB --wait");
+    cluster.line("attach vital");
+    cluster.wait_whole(WITHIN);
+    let chunk = cluster.chunks("vital").remove(0);
+    let (all, members) = (named(&chunk, "in_sync"), ["member-1".to_owned()]);
+    let third = [all.iter().find(|node| chunk["primary"] != **node).unwrap().clone()];
+    let pair: Vec<String> = all.iter().filter(|node| !third.contains(node)).cloned().collect();
+    let folder = |node: &str| cluster.folder().join("data").join(node);
+    let snapshot = |node: &str| cluster.folder().join(format!("snapshot-{node}"));
+    let file = cluster.fuse_file("vital");
+    dev(&cluster, "stop", &third);
+    write(&file, 0, 0x11);
+    pair.iter().for_each(|node| cluster.signal(node, Signal::SIGSTOP));
+    pair.iter().for_each(|node| copy(&folder(node), &snapshot(node)));
+    pair.iter().for_each(|node| cluster.signal(node, Signal::SIGCONT));
+    dev(&cluster, "start", &third);
+    cluster.wait_whole(WITHIN);
+    write(&file, 0, 0x22);
+    // A client would tell the pair of the later configuration.
+    cluster.line("detach vital");
+    dev(&cluster, "stop", &members);
+    dev(&cluster, "stop", &all);
+    for node in &pair {
+        fs::remove_dir_all(folder(node)).unwrap();
+        fs::rename(snapshot(node), folder(node)).unwrap();
+    }
+
+    dev(&cluster, "start", &pair);
+    let logged = |node: &String, words| {
+        let log = cluster.folder().join(format!("log/{node}.log"));
+        fs::read_to_string(log).unwrap().matches(words).count()
+    };
+    wait::until("the pair to listen", WITHIN, || {
+        pair.iter().all(|node| logged(node, "node starting") >= 2).then_some(())
+    });
+    // Longer than a node waits for its peers. They then open a term of their own.
+    wait::throughout(Duration::from_secs(3), || {
+        let told = pair.iter().find(|node| logged(node, "restored from a snapshot") > 0);
+        told.map(|node| format!("{node} has heard of the restore too early"))
+    });
+    dev(&cluster, "start", &third);
+    dev(&cluster, "start", &members);
+    cluster.line("attach vital");
+    assert!(is_all(&read(&cluster.fuse_file("vital"), 0), 0x22));
+    cluster.wait_whole(WITHIN);
+    cluster.line("detach vital");
+}
+
+#[test]
 fn a_replica_from_the_middle_of_its_fill_is_rebuilt_although_no_peer_remembers_it() {
     let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "4"]);
     cluster.line("volume delete demo --force --wait");
@@ -132,7 +192,7 @@ fn a_replica_from_the_middle_of_its_fill_is_rebuilt_although_no_peer_remembers_i
     // The others pause too, or they would give this learner up.
     let signal_all = |signal| members.iter().chain(&all).for_each(|it| cluster.signal(it, signal));
     signal_all(Signal::SIGSTOP);
-    assert!(Command::new("cp").arg("-a").args([&folder, &snapshot]).status().unwrap().success());
+    copy(&folder, &snapshot);
     signal_all(Signal::SIGCONT);
     cluster.line("remirror limit --clear");
     wait::until("the promotion", WITHIN, || {
@@ -180,7 +240,7 @@ fn a_restored_follower_lets_no_fenced_client_write_through_a_primary_that_slept(
     let snapshot = cluster.folder().join("snapshot");
     // After a restart it would ask the primary as a witness, which tells that of its end.
     cluster.signal(&follower[0], Signal::SIGSTOP);
-    assert!(Command::new("cp").arg("-a").args([&folder, &snapshot]).status().unwrap().success());
+    copy(&folder, &snapshot);
     cluster.signal(&follower[0], Signal::SIGCONT);
 
     // They sleep without a stream, so that no order waits in their sockets.
@@ -190,7 +250,7 @@ fn a_restored_follower_lets_no_fenced_client_write_through_a_primary_that_slept(
     dev(&cluster, "start", &members);
     let elsewhere = format!("--state {}/elsewhere", cluster.folder().display());
     let second = cluster.json(&format!("attach vital --force {elsewhere}"));
-    let new_file = std::path::Path::new(second["fuse_file"].as_str().unwrap());
+    let new_file = Path::new(second["fuse_file"].as_str().unwrap());
     wait::until("the third node to have replaced the primary", WITHIN, || {
         let chunk = cluster.chunks("vital").remove(0);
         let [in_sync, stale] = ["in_sync", "stale"].map(|list| named(&chunk, list));

@@ -59,6 +59,15 @@ fn restarted_pairs() -> [TestNode; 2] {
     })
 }
 
+/// Node 1 restarts once more, and node 2 follows it.
+fn follow_another_restart(node: &mut TestNode) {
+    let held = node.core.durable(chunk()).unwrap().clone();
+    let (chunk, epoch, term, base) = (chunk(), held.config.epoch, term(1, 4), held.last);
+    node.peer_says(1, DataMessage::Collect { config: Box::new(held.config), term });
+    node.peer_says(1, DataMessage::OpenTerm { chunk, epoch, term, base, overwrite: vec![] });
+    node.sync();
+}
+
 /// Node 1 has found out that it was restored, and has been replaced.
 fn elected(primary: u32) -> ChunkConfig {
     let in_sync = vec![replica(2), replica(3)];
@@ -80,6 +89,20 @@ fn an_elected_one_is_suspect_if_an_in_sync_replica_has_committed_more_in_the_ter
 }
 
 #[test]
+fn terms_that_the_primary_opened_after_the_snapshot_count_too() {
+    // Node 2 has opened (1, 2) and (1, 4), and has no write of either.
+    for (start, counter, is_suspect) in [(2, 0, false), (2, 1, true), (3, 0, true), (4, 0, false)] {
+        for mut node in restarted_pairs() {
+            follow_another_restart(&mut node);
+            adopt(&mut node, elected(2));
+            node.link_up(3, 2);
+            node.collected(3, term(7, 2), committed_to(lsn(term(1, start), counter)));
+            assert_eq!(node.state() == ReplicaState::Suspect, is_suspect, "{start}, {counter}");
+        }
+    }
+}
+
+#[test]
 fn a_follower_is_suspect_if_a_term_is_opened_on_more_of_the_term_that_it_left() {
     for (base, state) in [(at(1), ReplicaState::Suspect), (at(0), ReplicaState::Following)] {
         for mut node in restarted_pairs() {
@@ -94,7 +117,8 @@ fn a_follower_is_suspect_if_a_term_is_opened_on_more_of_the_term_that_it_left() 
 
 #[test]
 fn the_one_that_has_joined_gives_way_to_a_later_term_only_after_it_has_told_its_position() {
-    for (written, state) in [(1, ReplicaState::Opening), (0, ReplicaState::Stale)] {
+    let (opening, stale) = (ReplicaState::Opening, ReplicaState::Stale);
+    for (written, is_slow, state) in [(1, false, opening), (1, true, opening), (0, false, stale)] {
         for mut pair in restarted_pairs() {
             let (chunk, epoch) = (chunk(), Epoch(3));
             pair.peer_says(1, DataMessage::Committed { chunk, epoch, lsn: lsn(term(1, 2), 0) });
@@ -109,8 +133,19 @@ fn the_one_that_has_joined_gives_way_to_a_later_term_only_after_it_has_told_its_
             pair.link_up(3, 1);
             third.link_up(2, 2);
             let mut sent = third.feed(order(ControlDown::Configs(vec![elected(3)])));
+            if is_slow {
+                // It awaits no leases any more, so it answers the request and each of its retries.
+                adopt(&mut pair, elected(3));
+                wait(&mut pair, &[3]);
+            }
+            for _ in 0..8 {
+                sent.extend(third.peer_says(2, beat()));
+                sent.extend(third.sync());
+                sent.extend(third.tick_after(Duration::from_millis(100)));
+            }
             for _ in 0..20 {
-                let mut answers = relay(sent, 3, &mut pair);
+                let mut answers: Sent =
+                    sent.into_iter().flat_map(|one| relay(vec![one], 3, &mut pair)).collect();
                 answers.extend(pair.tick_after(Duration::from_millis(100)));
                 sent = relay(answers, 2, &mut third);
                 sent.extend(third.tick_after(Duration::from_millis(100)));
@@ -121,6 +156,15 @@ fn the_one_that_has_joined_gives_way_to_a_later_term_only_after_it_has_told_its_
             );
         }
     }
+}
+
+#[test]
+fn an_elected_one_stops_if_a_follower_that_is_ahead_dies_while_leases_are_awaited() {
+    let (mut node, _) = following();
+    adopt(&mut node, elected(2));
+    node.collected(3, term(7, 1), committed_to(lsn(term(1, 2), 0)));
+    wait(&mut node, &[]);
+    assert_eq!((node.state(), node.proposed), (ReplicaState::Stale, vec![]));
 }
 
 #[test]
@@ -147,6 +191,58 @@ fn a_learner_that_was_filled_from_a_restored_primary_is_found_out_too() {
     assert_eq!(node.state(), ReplicaState::Opening);
     node.collected(3, term(7, 1), committed_to(at(1)));
     assert_eq!(node.state(), ReplicaState::Suspect);
+}
+
+#[test]
+fn a_learner_is_found_out_too_if_the_restored_secondary_was_elected_and_has_filled_it() {
+    let (in_sync, learners) = (vec![replica(2)], vec![replica(4)]);
+    let stale = vec![(replica(3), left(7))];
+    let alone = ChunkConfig { epoch: Epoch(8), in_sync, learners, stale, ..elected(2) };
+    let [mut primary, _] = restarted_pairs();
+    adopt(&mut primary, alone.clone());
+    wait(&mut primary, &[]);
+    let (mut node, _) = TestNode::with(4, alone.clone());
+    node.link_up(2, 2);
+    let mut sent = primary.link_up(4, 1);
+    while node.core.durable(chunk()).unwrap().last.term != term(7, 2) {
+        assert!(primary.now.as_nanos() < 20_000_000_000, "no fill begins");
+        let answers = relay(sent, 2, &mut node);
+        sent = relay(answers, 4, &mut primary);
+        sent.extend(primary.tick_after(Duration::from_millis(100)));
+    }
+    // Resume points are shared with each configuration.
+    let next = ChunkConfig { epoch: Epoch(9), ..alone.clone() };
+    relay(primary.feed(order(ControlDown::Configs(vec![next]))), 2, &mut node);
+    let (epoch, in_sync, learners) = (Epoch(10), vec![replica(4)], vec![]);
+    let primary = replica(4);
+    adopt(&mut node, ChunkConfig { epoch, elected: epoch, primary, in_sync, learners, ..alone });
+    wait(&mut node, &[]);
+    node.link_up(3, 2);
+    wait(&mut node, &[3]);
+    node.collected(3, term(10, 1), committed_to(at(1)));
+    assert_eq!(node.state(), ReplicaState::Stale);
+}
+
+#[test]
+fn a_learner_does_not_take_the_end_of_a_term_for_a_committed_position() {
+    // Nothing was restored: node 3 had one more write in flight than node 2 when all crashed.
+    let held = ChunkConfig { learners: vec![replica(4)], ..elected(2) };
+    let (mut node, _) = TestNode::with(4, held);
+    for (from, elected, end) in [(2, 7, at(0)), (3, 8, at(1))] {
+        let history = History { committed: end, ..committed_to(lsn(term(1, 2), 0)) };
+        let (chunk, epoch, term) = (chunk(), Epoch(0), term(elected, 2));
+        node.peer_says(from, DataMessage::Collected { chunk, epoch, term, history });
+    }
+    assert_ne!(node.state(), ReplicaState::Suspect);
+}
+
+#[test]
+fn a_node_without_a_replica_makes_none_suspect() {
+    for mut node in restarted_pairs() {
+        node.link_up(9, 1);
+        node.peer_says(9, DataMessage::Committed { chunk: chunk(), epoch: Epoch(0), lsn: at(1) });
+        assert_eq!(node.state(), ReplicaState::Following);
+    }
 }
 
 /// Node 3 returns to a primary that serves alone. Returns whether it is taken back, and the primary.

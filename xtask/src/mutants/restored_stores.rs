@@ -47,17 +47,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a term that restored replicas have opened outranks no committed write",
-        changes: &[(FORKED, "|| «committed <= end»", "true")],
+        changes: &[(FORKED, "| «*end < lsn» &&", "false")],
         noticed_by: &[PAIR],
     },
     Mutant {
         rule: "a replica that may have forked asks those that have joined and left since",
-        changes: &[(FORKED, "|= «self.left_term_at.is_some()»", "false")],
+        changes: &[(FORKED, "«!self.left_terms.0.is_empty()» && joined", "false")],
         noticed_by: &[PAIR],
     },
     Mutant {
-        rule: "a primary tells its committed position before it gives way to a restarted term",
-        changes: &[("node/core/src/primary/opening.rs", "if «!is_restart» ||", "true")],
+        rule: "an elected primary tells its committed position before it collects histories",
+        changes: &[("node/core/src/primary/opening.rs", "if «is_elected» &&", "false")],
+        noticed_by: &[PAIR],
+    },
+    Mutant {
+        rule: "a primary that is taking over removes no follower that is ahead",
+        changes: &[(
+            "node/core/src/primary/opening.rs",
+            "filter_map(|follower| «follower.history.as_ref()»)",
+            "follower.history.as_ref().filter(|_| self.followers.len() > 1)",
+        )],
         noticed_by: &[PAIR],
     },
 ];

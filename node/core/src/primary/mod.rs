@@ -53,6 +53,7 @@ use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
 use crate::outbox::ConnectionId;
 use crate::record::JournalSeq;
+use crate::replica::LeftTerms;
 use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -99,8 +100,6 @@ pub(crate) struct Primary {
     /// The attachment whose writes may be acknowledged.
     generation: Generation,
     phase: OpeningPhase,
-    /// Followers that seemed ahead are asked a second time, and told what is committed here.
-    has_disputed: bool,
     /// Since when it has held a permit to collect histories (`opening_queue.rs`).
     place_since: Option<Time>,
     /// Until then a former primary may hold a lease granted by this node.
@@ -151,6 +150,7 @@ impl Primary {
         lease_wait: LeaseWait,
         noted: Vec<MissedWrites>,
         is_unconfirmed: bool,
+        left_terms: LeftTerms,
         context: &mut Context<'_>,
     ) -> Self {
         let term = Term { elected: durable.config.elected, start: context.me.start };
@@ -158,7 +158,6 @@ impl Primary {
             term,
             generation: durable.config.generation,
             phase: OpeningPhase::Collecting { asked: Retry::default() },
-            has_disputed: false,
             place_since: None,
             lease_wait,
             followers: Followers::default(),
@@ -185,7 +184,7 @@ impl Primary {
             lacks: fill::initial_missed_writes(durable, noted, context),
             committed_told: Lsn::ZERO,
             committed_at: context.now,
-            witnesses: Witnesses::new(is_unconfirmed),
+            witnesses: Witnesses::new(is_unconfirmed, left_terms),
         };
         context.networks.forget_chunk(durable.config.chunk);
         context.openings.begin();

@@ -92,12 +92,15 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         if self.is_history_outstanding(follower, durable) {
-            if self.has_disputed {
-                // Without an epoch: it confirms nothing about the follower.
-                let (chunk, epoch, lsn) = (durable.config.chunk, Epoch(0), durable.committed);
+            let config = Box::new(durable.config.clone());
+            let is_elected = durable.last.term.elected < config.elected;
+            if is_elected && durable.committed > Lsn::ZERO {
+                // A follower that was restored finds that out before it answers (`replica/forked.rs`). It believes only
+                // in-sync replicas, and a position without an epoch confirms nothing.
+                let (chunk, epoch, lsn) = (config.chunk, Epoch(0), durable.committed);
+                context.send(follower.replica.node, DataMessage::Adopt { config: config.clone() });
                 context.send(follower.replica.node, DataMessage::Committed { chunk, epoch, lsn });
             }
-            let config = Box::new(durable.config.clone());
             let message = DataMessage::Collect { config, term: self.term };
             context.send(follower.replica.node, message);
         }
@@ -145,18 +148,13 @@ impl Primary {
             .collect()
     }
 
-    /// Once all have answered: finds the longest history and takes over what is missing here.
+    /// Once all have answered, finds the longest history and takes over what is missing here.
     fn try_take_over(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
-        if !self.lease_wait.is_over(context.now) {
-            return;
-        }
-        let Some(histories) = self.required_histories(durable) else { return };
-        let committed =
-            histories.iter().map(|(_, h)| h.committed).fold(durable.committed, Lsn::max);
+        // One answer is enough to stop. Later that follower may be dead, and would be removed.
+        let required = self.followers.iter().filter(|f| self.is_required(f.replica, durable));
+        let answers = required.filter_map(|follower| follower.history.as_ref());
+        let committed = answers.map(|history| history.committed).fold(durable.committed, Lsn::max);
         if committed > durable.last {
-            if self.dispute(committed, durable, context) {
-                return;
-            }
             let (chunk, last) = (durable.config.chunk, durable.last);
             context.out.push(NodeEffect::Alarm(Alarm::LacksCommitted { chunk, last, committed }));
             *context.is_rolled_back = true;
@@ -165,6 +163,10 @@ impl Primary {
             self.release_opening_permit(context);
             return;
         }
+        if !self.lease_wait.is_over(context.now) {
+            return;
+        }
+        let Some(histories) = self.required_histories(durable) else { return };
         let source = histories
             .iter()
             .filter(|(follower, _)| durable.config.is_in_sync(follower.replica))
@@ -187,27 +189,6 @@ impl Primary {
         self.phase = OpeningPhase::Fetching { source, left, asked: 0, asked_at, question, again };
         self.opening_since = context.now;
         self.fetch_next(durable, context);
-    }
-
-    /// A follower may be ahead only by a term that restored replicas have opened (`replica/forked.rs`). It finds that
-    /// out from this replica's committed position, so it is told once. Returns whether it is asked again.
-    fn dispute(
-        &mut self,
-        theirs: Lsn,
-        durable: &ReplicaDurable,
-        context: &mut Context<'_>,
-    ) -> bool {
-        let own = durable.last.term;
-        let is_restart = theirs.term > own && theirs.term.elected == own.elected;
-        if !is_restart || core::mem::replace(&mut self.has_disputed, true) {
-            return false;
-        }
-        self.phase = OpeningPhase::Collecting { asked: Retry::default() };
-        for at in 0..self.followers.len() {
-            self.followers[at].history.take_if(|history| history.committed > durable.last);
-        }
-        self.collect_or_enqueue(durable, context);
-        true
     }
 
     /// Requests as many ranges as allowed; opens the term once all have arrived.

@@ -13,6 +13,7 @@ use super::opening::OpeningPhase;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::outbox::{Alarm, NodeEffect};
+use crate::replica::LeftTerms;
 use crate::resume_points::ResumePoint;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -37,15 +38,15 @@ struct Witness {
 pub(super) struct Witnesses {
     /// The primary's history comes from its disk alone.
     is_unconfirmed: bool,
-    /// Where it opened its term, if it did so without an election.
-    restarted_at: Option<ResumePoint>,
+    /// Passed on to learners.
+    left_terms: LeftTerms,
     pending: Vec<Witness>,
     asked: Retry,
 }
 
 impl Witnesses {
-    pub(super) fn new(is_unconfirmed: bool) -> Self {
-        Self { is_unconfirmed, restarted_at: None, pending: Vec::new(), asked: Retry::default() }
+    pub(super) fn new(is_unconfirmed: bool, left_terms: LeftTerms) -> Self {
+        Self { is_unconfirmed, left_terms, pending: Vec::new(), asked: Retry::default() }
     }
 
     /// Lists the witnesses when a term opens on a history that ends at `last`.
@@ -65,10 +66,9 @@ impl Witnesses {
                 .stale
                 .iter()
                 .all(|(_, i)| i.suspect || i.last_in_sync.next() < config.elected);
-        let point = ResumePoint { epoch: config.epoch, last };
-        self.restarted_at = (last.term.elected == config.elected).then_some(point);
+        self.left_terms.note(last, durable.term);
         if (self.is_unconfirmed || may_be_recreated) && !may_be_salvaged {
-            context.note_resume_point(durable, point);
+            context.note_resume_point(durable, ResumePoint { epoch: config.epoch, last });
         }
         self.pending.extend(durable.config.stale.iter().filter_map(|(replica, info)| {
             let bound = durable.resumed.witnessed_by(*info)?.last;
@@ -82,11 +82,14 @@ impl Witnesses {
         }));
     }
 
-    /// Tells a learner where the history that it is filled with has left the former term (`replica/forked.rs`).
-    pub(super) fn tell_restart(&self, to: NodeId, of: (ChunkId, Term), context: &mut Context<'_>) {
-        if let Some(point) = self.restarted_at {
-            send_point(to, of, point, context);
-        }
+    /// Tells a learner where the history that it is filled with has left former terms (`replica/forked.rs`).
+    pub(super) fn tell_left_terms(
+        &self,
+        to: NodeId,
+        of: (ChunkId, Term),
+        context: &mut Context<'_>,
+    ) {
+        self.left_terms.messages(of).for_each(|message| context.send_ungated(to, message));
     }
 
     pub(super) fn on_reconfigured(&mut self, durable: &ReplicaDurable) {
@@ -235,25 +238,13 @@ impl Primary {
 
     /// Sends the resume points to all followers. Earlier releases ignore this message from a primary.
     pub(super) fn share_resume_points(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        for point in durable.resumed.all() {
+        let (chunk, term) = (durable.config.chunk, self.term);
+        for ResumePoint { epoch, last } in durable.resumed.all().iter().copied() {
             for follower in self.followers.iter() {
-                send_point(
-                    follower.replica.node,
-                    (durable.config.chunk, self.term),
-                    *point,
-                    context,
-                );
+                let history = History { last, ..History::default() };
+                let message = DataMessage::Collected { chunk, epoch, term, history };
+                context.send_ungated(follower.replica.node, message);
             }
         }
     }
-}
-
-fn send_point(
-    to: NodeId,
-    (chunk, term): (ChunkId, Term),
-    point: ResumePoint,
-    context: &mut Context<'_>,
-) {
-    let (epoch, history) = (point.epoch, History { last: point.last, ..History::default() });
-    context.send_ungated(to, DataMessage::Collected { chunk, epoch, term, history });
 }

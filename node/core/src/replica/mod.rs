@@ -19,6 +19,8 @@ mod secondary;
 mod suspect;
 
 use crate::chunk_pages::ChunkMap;
+pub(crate) use forked::LeftTerms;
+
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
@@ -73,8 +75,7 @@ pub(crate) struct Replica {
     is_unconfirmed: bool,
     /// It was found on disk in the middle of a fill, and none has begun since.
     has_found_fill: bool,
-    /// The end of the term that it has left for one of a restarted primary (`forked.rs`).
-    left_term_at: Option<Lsn>,
+    left_terms: LeftTerms,
     pub(crate) due: TickScheduleState,
 }
 
@@ -100,7 +101,7 @@ impl Replica {
             absent: Vec::new(),
             is_unconfirmed: true,
             has_found_fill,
-            left_term_at: None,
+            left_terms: LeftTerms::default(),
             due: TickScheduleState::default(),
         };
         replica.take_role(context);
@@ -120,7 +121,7 @@ impl Replica {
             absent: Vec::new(),
             is_unconfirmed: false,
             has_found_fill: false,
-            left_term_at: None,
+            left_terms: LeftTerms::default(),
             due: TickScheduleState::default(),
         };
         context.persist_adoption(&mut replica.durable, config);
@@ -221,6 +222,7 @@ impl Replica {
                         self.lease_wait,
                         absent,
                         self.is_unconfirmed,
+                        self.left_terms.clone(),
                         context,
                     );
                     self.role = ReplicaRole::Primary(Box::new(primary));
@@ -313,15 +315,15 @@ impl Replica {
             {
                 self.adopt(&config, context);
             }
-            // From the primary, this message passes on a resume point.
+            // From the primary, this message passes on a resume point or, without an epoch, a term that was left.
             DataMessage::Collected { epoch, term, history, .. }
                 if from == self.durable.config.primary.node
                     && term.elected == self.durable.config.elected =>
             {
                 let point = ResumePoint { epoch, last: history.last };
                 context.note_resume_point(&mut self.durable, point);
-                if self.durable.config.is_learner(self.durable.replica) {
-                    self.left_term_at = self.left_term_at.max(Some(point.last));
+                if epoch == Epoch(0) && self.durable.config.is_learner(self.durable.replica) {
+                    self.left_terms.note(history.committed, history.last.term);
                 }
             }
             DataMessage::Collected { .. }
