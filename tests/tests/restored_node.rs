@@ -114,6 +114,40 @@ fn the_chunk_stops_again_after_a_restart_in_a_zone_that_is_not_finalized() {
 }
 
 #[test]
+fn a_restored_primary_that_is_rejected_is_replaced() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    cluster.line("volume delete demo --force --wait");
+    cluster.line("volume create vital --size 4MiB --wait");
+    cluster.wait_whole(WITHIN);
+    let primary = || cluster.chunks("vital")[0]["primary"].as_str().unwrap().to_owned();
+    let (node, members) = ([primary()], ["member-1".to_owned()]);
+    let folder = cluster.folder().join("data").join(&node[0]);
+    let snapshot = cluster.folder().join("snapshot");
+    let log = cluster.folder().join(format!("log/{}.log", node[0]));
+    let logged = |words| fs::read_to_string(&log).unwrap().matches(words).count();
+    // Without a control plane, it stays primary.
+    dev(&cluster, "stop", &members);
+    dev(&cluster, "stop", &node);
+    copy(&folder, &snapshot);
+    dev(&cluster, "start", &node);
+    wait::until("its second start", WITHIN, || (logged("node starting") == 2).then_some(()));
+    dev(&cluster, "stop", &node);
+    dev(&cluster, "start", &node);
+    wait::until("its third start", WITHIN, || (logged("node starting") == 3).then_some(()));
+    dev(&cluster, "start", &members);
+    cluster.wait_whole(WITHIN);
+    dev(&cluster, "stop", &members);
+    dev(&cluster, "stop", &node);
+    fs::remove_dir_all(&folder).unwrap();
+    fs::rename(&snapshot, &folder).unwrap();
+
+    dev(&cluster, "start", &node);
+    dev(&cluster, "start", &members);
+    wait::until("its rejection", WITHIN, || (logged("rejected this node") > 0).then_some(()));
+    wait::until("another primary", WITHIN, || (primary() != node[0]).then_some(()));
+}
+
+#[test]
 fn a_pair_that_was_restored_together_gives_way_to_the_replica_that_has_joined_since() {
     if !needs::has_all("a restored pair", &[needs::Need::Fuse]) {
         return;
