@@ -237,6 +237,21 @@ fn a_learner_does_not_take_the_end_of_a_term_for_a_committed_position() {
 }
 
 #[test]
+fn a_term_that_was_skipped_counts_only_against_a_replica_that_has_joined_unseen() {
+    // The roles are reversed: node 2 was never restored. Its primary started twice, so (1, 2) was never opened.
+    let (mut node, _) = TestNode::new(2, 2, following().0.crash());
+    node.link_up(1, 4);
+    follow_another_restart(&mut node);
+    let (chunk, opened) = (chunk(), Lsn::opening(term(1, 4)));
+    node.peer_says(1, DataMessage::Committed { chunk, epoch: Epoch(1), lsn: opened });
+    // Nodes 1 and 3 are restored, and open that term.
+    node.link_up(3, 2);
+    node.peer_says(3, DataMessage::Adopt { config: Box::new(elected(3)) });
+    node.peer_says(3, DataMessage::Committed { chunk, epoch: Epoch(0), lsn: lsn(term(1, 2), 0) });
+    assert_eq!(node.state(), ReplicaState::Following);
+}
+
+#[test]
 fn a_node_without_a_replica_makes_none_suspect() {
     for mut node in restarted_pairs() {
         node.link_up(9, 1);

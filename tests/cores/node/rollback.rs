@@ -7,7 +7,9 @@ use ashlar_types::codec::{Reader, encode};
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason, ReplicaState};
 use ashlar_types::message::data::{DataMessage, History, PeerRefusal, Uncommitted};
-use ashlar_types::{ChunkConfig, Epoch, Incarnation, Lsn, ReplicaId, RequestId, StaleInfo};
+use ashlar_types::{
+    ChunkConfig, Epoch, Generation, Incarnation, Lsn, ReplicaId, RequestId, StaleInfo,
+};
 use std::time::Duration;
 
 /// A position in the term during which the snapshot was taken, at position 0.
@@ -105,6 +107,20 @@ fn a_restored_secondary_or_empty_store_that_is_elected_alone_is_found_out_too() 
 }
 
 #[test]
+fn an_election_that_leaves_no_sound_replica_is_not_taken_for_a_salvage() {
+    let suspect = (replica(1), StaleInfo { last_in_sync: Epoch(3), suspect: true });
+    // The former primary is damaged, or its store is gone.
+    for stale in [vec![stale(3, 2), suspect], vec![stale(3, 2)]] {
+        let mut node = started(2, 2, following().0.crash());
+        let (primary, in_sync, elected) = (replica(2), vec![replica(2)], Epoch(4));
+        adopt(&mut node, ChunkConfig { primary, in_sync, stale, elected, ..config(4) });
+        wait(&mut node, &[]);
+        returns_with(&mut node, at(1));
+        assert_eq!(node.state(), ReplicaState::Stale);
+    }
+}
+
+#[test]
 fn a_sole_primary_hears_the_stale_replicas_that_it_reaches_before_it_serves() {
     let mut node = started(1, 2, snapshot());
     node.link_up(3, 2);
@@ -142,7 +158,7 @@ fn a_stale_replica_tells_its_position_and_journals_only_the_configuration() {
 fn a_salvaged_replica_overwrites_newer_ones_as_the_operator_has_decided() {
     let mut node = started(1, 2, snapshot());
     node.link_up(3, 2);
-    adopt(&mut node, ChunkConfig { elected: Epoch(4), ..alone(4) });
+    adopt(&mut node, ChunkConfig { elected: Epoch(4), generation: Generation(2), ..alone(4) });
     wait(&mut node, &[3]);
     assert!(readopts(&node));
 }

@@ -56,6 +56,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[PAIR],
     },
     Mutant {
+        rule: "a replica that a primary has confirmed gives way to no restored one",
+        changes: &[(FORKED, "if «self.is_unconfirmed» && config.in_sync", "true")],
+        noticed_by: &[PAIR],
+    },
+    Mutant {
+        rule: "a failover is not taken for a salvage",
+        changes: &[("node/core/src/primary/witnesses.rs", "«!self.is_failover»", "true")],
+        noticed_by: &[MutantCheck::Cores { folder: "node/core", name: "node::rollback::" }],
+    },
+    Mutant {
         rule: "an elected primary tells its committed position before it collects histories",
         changes: &[("node/core/src/primary/opening.rs", "if «is_elected» &&", "false")],
         noticed_by: &[PAIR],

@@ -53,7 +53,6 @@ use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
 use crate::outbox::ConnectionId;
 use crate::record::JournalSeq;
-use crate::replica::LeftTerms;
 use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -76,7 +75,7 @@ use repair::Repairs;
 use requests::{ClientRequest, WaitingRequest};
 use silence::LearnerStallTimer;
 use slow::SharedClock;
-use witnesses::Witnesses;
+pub(crate) use witnesses::Witnesses;
 
 /// A write with a position.
 #[derive(Debug)]
@@ -149,8 +148,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         lease_wait: LeaseWait,
         noted: Vec<MissedWrites>,
-        is_unconfirmed: bool,
-        left_terms: LeftTerms,
+        witnesses: Witnesses,
         context: &mut Context<'_>,
     ) -> Self {
         let term = Term { elected: durable.config.elected, start: context.me.start };
@@ -184,7 +182,7 @@ impl Primary {
             lacks: fill::initial_missed_writes(durable, noted, context),
             committed_told: Lsn::ZERO,
             committed_at: context.now,
-            witnesses: Witnesses::new(is_unconfirmed, left_terms),
+            witnesses,
         };
         context.networks.forget_chunk(durable.config.chunk);
         context.openings.begin();

@@ -35,9 +35,11 @@ struct Witness {
 
 /// The checks of one term.
 #[derive(Debug)]
-pub(super) struct Witnesses {
+pub(crate) struct Witnesses {
     /// The primary's history comes from its disk alone.
     is_unconfirmed: bool,
+    /// Its election is known not to be a salvage.
+    is_failover: bool,
     /// Passed on to learners.
     left_terms: LeftTerms,
     pending: Vec<Witness>,
@@ -45,8 +47,14 @@ pub(super) struct Witnesses {
 }
 
 impl Witnesses {
-    pub(super) fn new(is_unconfirmed: bool, left_terms: LeftTerms) -> Self {
-        Self { is_unconfirmed, left_terms, pending: Vec::new(), asked: Retry::default() }
+    pub(crate) fn new(is_unconfirmed: bool, is_failover: bool, left_terms: LeftTerms) -> Self {
+        Self {
+            is_unconfirmed,
+            is_failover,
+            left_terms,
+            pending: Vec::new(),
+            asked: Retry::default(),
+        }
     }
 
     /// Lists the witnesses when a term opens on a history that ends at `last`.
@@ -61,7 +69,8 @@ impl Witnesses {
         let may_be_recreated =
             last == Lsn::ZERO && config.in_sync.len() == 1 && config.generation > Generation(0);
         // A salvage drops committed writes on purpose. It leaves no sound replica that was in sync until then.
-        let may_be_salvaged = last.term.elected < config.elected
+        let may_be_salvaged = !self.is_failover
+            && last.term.elected < config.elected
             && config
                 .stale
                 .iter()

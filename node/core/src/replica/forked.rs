@@ -2,7 +2,7 @@
 //!
 //! The restarted primary opens a term without the control plane, and its positions outrank the writes that both have
 //! forgotten. But every in-sync replica has all committed writes. So a position that another replica knows to be
-//! committed, and that this history has skipped between two terms of that primary, proves the restore.
+//! committed, and that this history has skipped between two terms of that primary, proves a restore.
 
 use super::rolled_back::joined;
 use super::{Replica, ReplicaRole};
@@ -88,7 +88,9 @@ impl Replica {
         let Some(end) = self.left_terms.fork_before(committed) else { return };
         let config = &self.durable.config;
         let stale = config.stale.iter().find(|(replica, _)| replica.node == from);
-        if config.in_sync.iter().any(|replica| replica.node == from) {
+        // Once a primary has confirmed this replica, all that are in sync share its history. One that differs after that
+        // is the restored one.
+        if self.is_unconfirmed && config.in_sync.iter().any(|replica| replica.node == from) {
             self.mark_rolled_back(from, config.primary.node, context);
             self.take_role(context);
         } else if let (Some((_, info)), ReplicaRole::Primary(primary)) = (stale, &mut self.role) {

@@ -24,7 +24,7 @@ pub(crate) use forked::LeftTerms;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
-use crate::primary::{Backlog, MissedWrites, Primary};
+use crate::primary::{Backlog, MissedWrites, Primary, Witnesses};
 use crate::record::Record;
 use crate::resume_points::ResumePoint;
 use crate::tick_schedule::TickScheduleState;
@@ -75,6 +75,8 @@ pub(crate) struct Replica {
     is_unconfirmed: bool,
     /// It was found on disk in the middle of a fill, and none has begun since.
     has_found_fill: bool,
+    /// It has seen that the latest election kept the generation, which no salvage does.
+    has_seen_failover: bool,
     left_terms: LeftTerms,
     pub(crate) due: TickScheduleState,
 }
@@ -101,6 +103,7 @@ impl Replica {
             absent: Vec::new(),
             is_unconfirmed: true,
             has_found_fill,
+            has_seen_failover: false,
             left_terms: LeftTerms::default(),
             due: TickScheduleState::default(),
         };
@@ -121,6 +124,7 @@ impl Replica {
             absent: Vec::new(),
             is_unconfirmed: false,
             has_found_fill: false,
+            has_seen_failover: false,
             left_terms: LeftTerms::default(),
             due: TickScheduleState::default(),
         };
@@ -169,6 +173,9 @@ impl Replica {
         }
         let served = matches!(&self.role, ReplicaRole::Primary(primary) if primary.is_serving());
         self.asked = None;
+        if config.elected != self.durable.config.elected {
+            self.has_seen_failover = config.generation == self.durable.config.generation;
+        }
         self.check_promotions(config, context);
         self.review_left_term(config);
         self.update_missed_writes(config, context);
@@ -221,8 +228,11 @@ impl Replica {
                         &mut self.durable,
                         self.lease_wait,
                         absent,
-                        self.is_unconfirmed,
-                        self.left_terms.clone(),
+                        Witnesses::new(
+                            self.is_unconfirmed,
+                            self.has_seen_failover,
+                            self.left_terms.clone(),
+                        ),
                         context,
                     );
                     self.role = ReplicaRole::Primary(Box::new(primary));
