@@ -578,6 +578,7 @@ impl World {
             world.is_whole()
                 && world.is_drained()
                 && world.is_cleared()
+                && world.is_in_class()
                 && world.is_apart()
                 && world.is_grown()
                 && world.salvages.stranded_by.is_empty()

@@ -255,3 +255,8 @@ fn more_replicas_do_not_take_the_room_that_a_drain_needs() {
 fn a_restored_follower_does_not_confirm_a_primary_that_was_deposed_long_ago() {
     passes(SimOptions::of_many(107_001), "two writers that both committed");
 }
+
+#[test]
+fn replicas_reach_their_class_beside_local_snapshots() {
+    passes(SimOptions::of_scene(Topology::Hosts, 125_209), "a run that ended before the moves");
+}

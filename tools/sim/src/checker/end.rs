@@ -107,7 +107,7 @@ impl World {
             self.check_liveness("a member not replaced");
             return;
         }
-        if self.control.state().is_some_and(|state| !state.off_class().is_empty()) {
+        if !self.is_in_class() {
             self.check_liveness("replicas outside their class");
             return;
         }

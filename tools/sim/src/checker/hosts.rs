@@ -23,6 +23,10 @@ impl World {
         drive.map(|number| format!("class-{number}")).unwrap_or_default()
     }
 
+    pub(crate) fn is_in_class(&self) -> bool {
+        self.control.state().is_none_or(|state| state.off_class().is_empty())
+    }
+
     pub(super) fn check_hosts(&mut self, config: &ChunkConfig) {
         let hosts: BTreeSet<_> =
             config.in_sync.iter().map(|replica| self.host_label(replica.node)).collect();
