@@ -217,7 +217,7 @@ pub async fn maintain_stream(mut control: Control) -> ApiError {
                 control.mark_revoked(refusal).await;
                 return refusal.clone();
             }
-            if is_clone_refusal(refusal) || !control.serves {
+            if is_clone_refusal(refusal) || is_restore_refusal(refusal) || !control.serves {
                 return refusal.clone();
             }
             // Another installation may have taken over one address: the other members are tried without delay.
@@ -276,6 +276,11 @@ async fn report_crash(
 /// Only the rejection of a clone includes the address of the running original.
 pub(crate) fn is_clone_refusal(refusal: &ApiError) -> bool {
     refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address")
+}
+
+/// Whether the stores are from before the node's last start.
+pub(crate) fn is_restore_refusal(refusal: &ApiError) -> bool {
+    refusal.metadata.contains_key("recorded_start")
 }
 
 fn sealed_order(message: &v1::NodeDown) -> Option<ControlEvent> {

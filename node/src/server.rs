@@ -134,18 +134,29 @@ pub struct DuplicateStore {
 /// See [`NodeError`].
 pub fn run_blocking(config: &NodeSettings) -> Result<(), NodeError> {
     ashlar_env::crash::note_in(&config.data_dir, &ashlar_proto::v1::Build::current().word());
-    run_until(config, async {
-        let (Ok(mut terminate), Ok(mut interrupt)) =
-            (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-        else {
-            // Without handlers the signals end the process at once, which a node also survives.
-            return std::future::pending().await;
-        };
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
+    match run_until(config, stop_signal()) {
+        // Its ports are closed, so that its chunks go on without it. After an exit it would be started again, until its
+        // start number passes for a new one.
+        Err(NodeError::Refused(refusal)) if control::is_restore_refusal(&refusal) => {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(stop_signal());
+            Ok(())
         }
-    })
+        outcome => outcome,
+    }
+}
+
+async fn stop_signal() {
+    let (Ok(mut terminate), Ok(mut interrupt)) =
+        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        // Without handlers the signals end the process at once, which a node also survives.
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
 }
 
 /// Runs a node until `shutdown`, on the calling thread.

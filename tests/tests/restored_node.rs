@@ -113,29 +113,40 @@ fn the_chunk_stops_again_after_a_restart_in_a_zone_that_is_not_finalized() {
     restore(0, &["--other-release", ashlar_tests::binary::ashlar().to_str().unwrap()]);
 }
 
-#[test]
-fn a_restored_primary_that_is_rejected_is_replaced() {
+/// A node is put back by two starts.
+fn reject(is_primary: bool) {
+    if !needs::has_all("a rejected node", &[needs::Need::Fuse]) {
+        return;
+    }
     let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
-    cluster.line("volume delete demo --force --wait");
-    cluster.line("volume create vital --size 4MiB --wait");
+    cluster.line("volume create vital --size 4MiB");
+    cluster.line("attach vital");
+    write(&cluster.fuse_file("vital"), 0, 0x11);
     cluster.wait_whole(WITHIN);
-    let primary = || cluster.chunks("vital")[0]["primary"].as_str().unwrap().to_owned();
-    let (node, members) = ([primary()], ["member-1".to_owned()]);
+    let chunk = cluster.chunks("vital")[0].clone();
+    let has_role = |node: &String| (chunk["primary"] == **node) == is_primary;
+    let node = [named(&chunk, "in_sync").into_iter().find(has_role).unwrap()];
+    let members = ["member-1".to_owned()];
     let folder = cluster.folder().join("data").join(&node[0]);
     let snapshot = cluster.folder().join("snapshot");
     let log = cluster.folder().join(format!("log/{}.log", node[0]));
     let logged = |words| fs::read_to_string(&log).unwrap().matches(words).count();
-    // Without a control plane, it stays primary.
+    // Without a control plane, it keeps its role.
     dev(&cluster, "stop", &members);
-    dev(&cluster, "stop", &node);
-    copy(&folder, &snapshot);
-    dev(&cluster, "start", &node);
-    wait::until("its second start", WITHIN, || (logged("node starting") == 2).then_some(()));
-    dev(&cluster, "stop", &node);
-    dev(&cluster, "start", &node);
-    wait::until("its third start", WITHIN, || (logged("node starting") == 3).then_some(()));
+    for start in 2..=3 {
+        dev(&cluster, "stop", &node);
+        if start == 2 {
+            copy(&folder, &snapshot);
+        }
+        dev(&cluster, "start", &node);
+        wait::until("its start", WITHIN, || (logged("node starting") == start).then_some(()));
+    }
     dev(&cluster, "start", &members);
     cluster.wait_whole(WITHIN);
+    cluster.line("detach vital");
+    cluster.line("attach vital");
+    let file = cluster.fuse_file("vital");
+    assert!(is_all(&read(&file, 0), 0x11));
     dev(&cluster, "stop", &members);
     dev(&cluster, "stop", &node);
     fs::remove_dir_all(&folder).unwrap();
@@ -144,7 +155,25 @@ fn a_restored_primary_that_is_rejected_is_replaced() {
     dev(&cluster, "start", &node);
     dev(&cluster, "start", &members);
     wait::until("its rejection", WITHIN, || (logged("rejected this node") > 0).then_some(()));
-    wait::until("another primary", WITHIN, || (primary() != node[0]).then_some(()));
+    let process = cluster.pid(&node[0]).unwrap();
+    wait::until("its removal", WITHIN, || {
+        let in_sync = cluster.status().map(|_| named(&cluster.chunks("vital")[0], "in_sync"))?;
+        (!in_sync.contains(&node[0])).then_some(())
+    });
+    assert!(is_all(&read(&file, 0), 0x11));
+    cluster.line("detach vital");
+    assert_eq!(cluster.pid(&node[0]), Some(process), "further starts would pass the check");
+    dev(&cluster, "stop", &node);
+}
+
+#[test]
+fn a_restored_primary_that_is_rejected_is_replaced() {
+    reject(true);
+}
+
+#[test]
+fn a_restored_secondary_that_is_rejected_blocks_no_read() {
+    reject(false);
 }
 
 #[test]

@@ -4,7 +4,6 @@
 //!   are queued behind the node's replica reports.
 //! - Ports that refuse connections on both networks, seen by the control plane or by two peers after the last contact:
 //!   dead at once. A refused connection shows that the process is gone, not slow.
-//! - A process at its address was rejected as restored: dead. The peers reach that process, but it serves nothing.
 //! - No heartbeats for 1.5 s: the peers vote. Each fresh peer has a vote, and the control plane casts one against the
 //!   node. A tie keeps the node. The leader first waits for peers that have only just connected or may still connect;
 //!   otherwise, after a leader change, the first to connect would outlive all others. It also waits for peers that are
@@ -244,9 +243,6 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
     }
     if view.is_some_and(|view| view.refused_since(contact.unwrap_or(Time::ZERO))) {
         return Verdict::Dead { cause: "its ports refuse connections on both networks".into() };
-    }
-    if view.is_some_and(|view| view.rejected_at > contact) {
-        return Verdict::Dead { cause: "an older state of it runs at its address".into() };
     }
     let connected = view.is_some_and(|view| view.connected);
     if votes.refused >= 2 && !connected {

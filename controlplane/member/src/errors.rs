@@ -333,7 +333,10 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
             over_quota(project, what, *used, *limit)
         }
         CommandRefusal::NothingToSalvage => ApiError::new(Reason::NothingToSalvage, text),
-        CommandRefusal::StartBack { .. } => ApiError::new(Reason::InvalidRegistration, text),
+        CommandRefusal::StartBack { recorded, .. } => {
+            ApiError::new(Reason::InvalidRegistration, text)
+                .with("recorded_start", recorded.0.to_string())
+        }
         CommandRefusal::UnknownNode(node) => return api_error::node_not_found(*node),
         CommandRefusal::UnknownMember(_) => {
             let text = format!("{text}; `ashlar controlplane members` shows them all");

@@ -197,11 +197,6 @@ impl Observations {
         self.node(node).is_some_and(|node| node.is_storeless)
     }
 
-    /// A process with restored stores has taken a node's address, and was rejected.
-    pub fn on_rejected(&mut self, now: Time, node: NodeId) {
-        self.nodes.entry(node).or_default().rejected_at = Some(now);
-    }
-
     /// When the client with this attachment called last.
     #[must_use]
     pub fn client_last_seen(&self, volume: VolumeId, generation: Generation) -> Option<Time> {

@@ -181,15 +181,9 @@ impl Member {
         }
         self.check_identity(now, registration.node, details)?;
         let record = NodeRecord::from(registration);
-        if let Err(refusal) = self.state.check_registration(&record) {
-            let known = self.state.node(record.node);
-            if matches!(refusal, CommandRefusal::StartBack { .. })
-                && known.is_some_and(|known| known.primary_address == record.primary_address)
-            {
-                leading(&mut self.lead).seen.on_rejected(now.time, record.node);
-            }
-            return Err(errors::refusal(&refusal, None));
-        }
+        self.state
+            .check_registration(&record)
+            .map_err(|refusal| errors::refusal(&refusal, None))?;
         self.check_number_of_nodes(&record)?;
         self.check_store(now, &record)?;
         self.check_copy(now, &record)?;

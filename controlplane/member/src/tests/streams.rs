@@ -73,30 +73,6 @@ fn a_node_with_copied_stores_is_refused_while_the_original_speaks() {
     assert!(world.refusal_of(leader, copied(2)).is_none(), "a node could never move");
 }
 
-/// Its peers reach it, but it cannot serve, and nothing that it says is heard.
-#[test]
-fn a_node_is_dead_once_a_restored_process_is_rejected_at_its_address() {
-    let mut world = World::new(12);
-    world.settle();
-    let leader = world.serving().unwrap();
-    // All peers report it as reachable.
-    world.cut_off = Some(0);
-    world.dies(NodeId(1));
-    let later = Registration { start: StartNumber(2), ..registration(1) };
-    assert!(world.refusal_of(leader, later).is_none());
-    world.feed(leader, MemberInput::NodeClosed { session: SessionKey(9_999) });
-    (0..100).for_each(|_| world.tick());
-    let elsewhere = Registration { primary_address: "127.1.9.9:1".into(), ..registration(1) };
-    for (registration, is_dead) in [(elsewhere, false), (registration(1), true)] {
-        let error = world.refusal_of(leader, registration).unwrap();
-        assert!(error.message.contains("restored"), "{error}");
-        let member = world.hosts[&leader].member.as_ref().unwrap();
-        let seen = &member.lead.as_ref().unwrap().seen;
-        let verdict = &evaluate_nodes(world.now().time, member.state(), seen)[&NodeId(1)];
-        assert_eq!(verdict.is_dead(), is_dead, "{verdict:?}");
-    }
-}
-
 /// A new leader hears thousands of reports of each node before its next heartbeat.
 #[test]
 fn nodes_that_only_report_for_a_while_are_not_called_dead() {

@@ -49,8 +49,6 @@ pub struct ObservedNode {
     pub stores: Vec<StoreState>,
     /// It has exited because all its stores failed.
     pub is_storeless: bool,
-    /// When a process at its address was last rejected for stores that were restored.
-    pub(crate) rejected_at: Option<Time>,
     /// Whether it is still freeing the space of erased replicas.
     pub(super) freeing: FreeingProgress,
     /// The peer that last relayed its heartbeat, and when.
