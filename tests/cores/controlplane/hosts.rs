@@ -163,6 +163,16 @@ fn of_three_hosts_a_drive_can_be_drained_but_not_a_host() {
 }
 
 #[test]
+fn the_only_place_for_a_stale_replica_that_cannot_return_is_not_drained() {
+    let mut zone = with_chunks("abcd", 1);
+    let may = |zone: &Zone| check_together(NodeId(4), &[], &zone.state, space(zone)).is_ok();
+    lose(&mut zone, 3);
+    assert!(may(&zone));
+    label(&mut zone, 3, 'b', "");
+    assert!(!may(&zone));
+}
+
+#[test]
 fn new_drives_take_their_share_from_their_own_host() {
     let mut zone = with_chunks("abcab", 8);
     settle(&mut zone);

@@ -260,3 +260,8 @@ fn a_restored_follower_does_not_confirm_a_primary_that_was_deposed_long_ago() {
 fn replicas_reach_their_class_beside_local_snapshots() {
     passes(SimOptions::of_scene(Topology::Hosts, 125_209), "a run that ended before the moves");
 }
+
+#[test]
+fn a_drain_leaves_a_place_for_a_stale_replica_whose_host_has_another() {
+    passes(SimOptions::of_scene(Topology::Hosts, 20_822_000_163), "a chunk that stayed degraded");
+}

@@ -158,7 +158,7 @@ fn needs(
     let mut expected = ExpectedMoves { copies, bytes };
     let mut needed: u64 = leave.iter().map(|one| space.sizes.on_node(*one)).sum();
     // Every other chunk has exactly its wanted number of replicas, and needs a new place for each that leaves.
-    for config in state.configs_with_wrong_count() {
+    for config in uneven_configs(state) {
         let (hosts, bytes) =
             (placements_needed(config, leave, state), space.sizes.of_chunk(config.chunk));
         needed += bytes * hosts as u64;
@@ -168,6 +168,17 @@ fn needs(
         }
     }
     (expected, needed)
+}
+
+/// Chunks that name more or fewer replicas than are wanted. A stale one whose host has another does not count.
+fn uneven_configs(state: &ZoneState) -> impl Iterator<Item = &ChunkConfig> {
+    let shares_a_host = |config: &&ChunkConfig| {
+        let wanted = usize::from(config.copies_wanted);
+        config.replicas().count() == wanted
+            && state.hosts_of(config.replicas().map(|replica| replica.node)).len() < wanted
+    };
+    let degraded = state.has_shared_hosts().then(|| state.degraded_configs());
+    state.configs_with_wrong_count().chain(degraded.into_iter().flatten().filter(shares_a_host))
 }
 
 /// Whether there is so much free space that replicas need not be placed one by one.
@@ -202,7 +213,7 @@ fn place_replicas(
 ) -> Result<(), DrainRefusal> {
     let mut chunks: BTreeSet<ChunkId> =
         leave.iter().flat_map(|node| state.chunks_of_node(*node)).collect();
-    chunks.extend(state.configs_with_wrong_count().map(|config| config.chunk));
+    chunks.extend(uneven_configs(state).map(|config| config.chunk));
     for config in chunks.into_iter().filter_map(|chunk| state.config(chunk)) {
         let (chunk, bytes) = (config.chunk, space.sizes.of_chunk(config.chunk));
         let mut not = state.nodes_beside(staying(config, leave));
