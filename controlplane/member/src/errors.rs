@@ -333,10 +333,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
             over_quota(project, what, *used, *limit)
         }
         CommandRefusal::NothingToSalvage => ApiError::new(Reason::NothingToSalvage, text),
-        CommandRefusal::StartBack { recorded, .. } => {
-            ApiError::new(Reason::InvalidRegistration, text)
-                .with("recorded_start", recorded.0.to_string())
-        }
+        CommandRefusal::StartBack { recorded, .. } => restored_node(text, recorded.0),
         CommandRefusal::UnknownNode(node) => return api_error::node_not_found(*node),
         CommandRefusal::UnknownMember(_) => {
             let text = format!("{text}; `ashlar controlplane members` shows them all");
@@ -354,6 +351,12 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
         Some(volume) => error.with("volume", volume.to_string()),
         None => error,
     }
+}
+
+/// By this metadata, the node knows that it must close its ports.
+fn restored_node(text: String, recorded_start: u64) -> ApiError {
+    ApiError::new(Reason::InvalidRegistration, text)
+        .with("recorded_start", recorded_start.to_string())
 }
 
 pub(crate) fn wrong_cell(cell: ZoneId) -> ApiError {
