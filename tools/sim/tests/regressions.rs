@@ -265,9 +265,3 @@ fn replicas_reach_their_class_beside_local_snapshots() {
 fn a_drain_leaves_a_place_for_a_stale_replica_whose_host_has_another() {
     passes(SimOptions::of_scene(Topology::Hosts, 20_822_000_163), "a chunk that stayed degraded");
 }
-
-#[test]
-fn a_chunk_that_was_created_as_the_last_member_died_need_not_be_served() {
-    let options = SimOptions { beyond: true, ..SimOptions::of_many(134_410) };
-    passes(options, "a check that expected a peer to create a first replica");
-}

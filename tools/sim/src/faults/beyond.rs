@@ -19,7 +19,7 @@ use ashlar_controlplane::member::{Reply, Request};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::v1;
 use ashlar_types::NodeId;
-use ashlar_types::{ChunkConfig, ChunkId, Epoch};
+use ashlar_types::{ChunkConfig, ChunkId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -242,11 +242,7 @@ impl World {
                 && known.is_some_and(|known| known.config.epoch >= config.epoch)
                 && config.in_sync.iter().copied().chain(proposed).all(|replica| {
                     let node = self.nodes.get(&replica.node);
-                    // Only the control plane creates the replicas of a new chunk, and its order may have been lost.
-                    let is_created = config.epoch > Epoch(1)
-                        || node.and_then(|node| node.core()?.durable(config.chunk)).is_some();
-                    is_created
-                        && node.is_some_and(|node| node.is_up() && node.has_store_of(replica))
+                    node.is_some_and(|node| node.is_up() && node.has_store_of(replica))
                 })
         };
         // Replicas may still move: a primary learns of a committed change a moment later.
