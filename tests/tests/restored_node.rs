@@ -162,7 +162,8 @@ fn reject(is_primary: bool) {
     });
     assert!(is_all(&read(&file, 0), 0x11));
     cluster.line("detach vital");
-    assert_eq!(cluster.pid(&node[0]), Some(process), "further starts would pass the check");
+    assert_eq!(cluster.pid(&node[0]), Some(process));
+    assert_eq!(logged("node starting"), 4, "further starts would pass the check");
     dev(&cluster, "stop", &node);
 }
 
