@@ -42,6 +42,8 @@ struct StoredZone {
     volumes: fn() -> Vec<Value>,
     /// Checks what else it has.
     check_more: fn(&Cluster),
+    /// Its stores have the checksum table already, so `upgrade finalize` does not convert them.
+    has_checksum_table: bool,
 }
 
 const FIRST: StoredZone = StoredZone {
@@ -49,6 +51,7 @@ const FIRST: StoredZone = StoredZone {
     chunks: 18,
     volumes: first_volumes,
     check_more: |_| (),
+    has_checksum_table: false,
     stores: [
         "eb6062f1fe0e4fd45002cab60fc20a40",
         "bbb7c0bfa18daa196f5ecb85b5edc9b0",
@@ -66,6 +69,7 @@ const SECOND: StoredZone = StoredZone {
     chunks: 19,
     volumes: second_volumes,
     check_more: |_| (),
+    has_checksum_table: false,
     stores: [
         "0a8768ba2fee24e8083fde2d458d7ed2",
         "7e594c8b6d28d144dc8abd00fa48cb65",
@@ -83,6 +87,7 @@ const THIRD: StoredZone = StoredZone {
     chunks: 22,
     volumes: third_volumes,
     check_more: check_third,
+    has_checksum_table: false,
     stores: [
         "2e9778ed0c01db4aa76bf72013cb9de2",
         "00aaf6032bce41e38d911df283665d64",
@@ -92,6 +97,29 @@ const THIRD: StoredZone = StoredZone {
     contents: &[("kept", KEPT), ("secret", SECRET), ("restored", KEPT_FIRST)],
 };
 
+const FOURTH: StoredZone = StoredZone {
+    commit: "24d60307",
+    chunks: 24,
+    volumes: fourth_volumes,
+    check_more: check_fourth,
+    has_checksum_table: true,
+    stores: [
+        "cf7bc8d02e9ff372f2d3a256e98f44d5",
+        "79608c121659c72f584adb1338635233",
+        "fcc5474a07bf35f383c1439a53de3386",
+        "7af762d28180efdbcbf2791144e5eb4b",
+    ],
+    contents: &[
+        ("base", "939888b1f9460821f57296106d3539e972c5638f6a938b2ba2cb8428ba38c767"),
+        ("child", "5084128f3304ec9167076a06f5d06f75e05b2841ced52c2f5b89ffd3e7d3c07c"),
+        ("undone", BASE_LATER),
+        ("secret", "1d6956e46a1c9434231a1058a3ac139428d467950c2bcc3e499675236292e346"),
+        ("secretchild", "ab00460bd5fe3446676b8068da7d0606a6a487d23a2fc84092d071957a01d44a"),
+    ],
+};
+
+const BASE_OFFSITE: &str = "15998312dcacc2717ffa27e505403b77e9cbea3c9b6646e7e9da5f04f16afe3e";
+const BASE_LATER: &str = "41e327afbfa3498f954726275d57d87ac157896037f6c2d009830a81e6d54bd5";
 const KEPT: &str = "7fadffdec92d972c48de9c6074d5b15fd3dae46cd6a9259e45947e2b1f81bc2e";
 const KEPT_FIRST: &str = "f68ba1a8fc0d4a503e57cdfb2d29a88ead57ed3cbda331694981c1bec32943b1";
 const KEPT_SECOND: &str = "d12d792f83793073ad86f1c9880b548c1d0643c08a036c48ec5d42fe9291ccfd";
@@ -164,20 +192,49 @@ fn third_volumes() -> Vec<Value> {
     ]
 }
 
+fn fourth_volumes() -> Vec<Value> {
+    let volume = |name: &str, id: &str, mebibytes: u64| {
+        json!({
+            "name": name, "id": format!("vol-a-01a2e0f7{id}"), "size_bytes": mebibytes << 20,
+            "copies_wanted": 3, "copies_min": 2, "encrypted": name.starts_with("secret")
+        })
+    };
+    vec![
+        volume("demo", "1a687a029926d4c86d105e6b", 1024),
+        volume("base", "1b6d7be5b08bfc177a64c352", 128),
+        volume("child", "1ec475d8acd35a957de43bba", 128),
+        volume("secret", "1ffc76dfaa25caf1d42da1bd", 16),
+        volume("secretchild", "22147aa3b5c66b819a23c0e5", 16),
+        volume("undone", "22777dbd85b78eae656ec915", 128),
+    ]
+}
+
+/// Each snapshot in the repository has the content with this SHA-256.
+fn assert_snapshots(cluster: &Cluster, snapshots: &[(&str, &str)]) {
+    let exports = tempfile::tempdir().unwrap();
+    for (snapshot, wanted) in snapshots {
+        let file = exports.path().join(snapshot);
+        cluster.line(&format!("snapshot export {snapshot} {}", file.display()));
+        assert_eq!(sha256(cluster, &file), *wanted, "the content of {snapshot}");
+    }
+}
+
+/// Its snapshots of both kinds.
+fn check_fourth(cluster: &Cluster) {
+    assert_snapshots(cluster, &[("base@offsite", BASE_OFFSITE), ("base@later", BASE_LATER)]);
+    let local = ["one", "two", "undo-1"].map(|name| json!({"name": name, "grade": "consistent"}));
+    assert_has(&cluster.json("snapshot list base --local")["snapshots"], &local);
+}
+
 /// Its snapshots, schedule and quota. The schedule may have become due since.
 fn check_third(cluster: &Cluster) {
-    let exports = tempfile::tempdir().unwrap();
     let snapshots = [
         ("kept@first", KEPT_FIRST),
         ("kept@second", KEPT_SECOND),
         ("kept@8da790c1", KEPT),
         ("secret@first", SECRET),
     ];
-    for (snapshot, wanted) in snapshots {
-        let file = exports.path().join(snapshot);
-        cluster.line(&format!("snapshot export {snapshot} {}", file.display()));
-        assert_eq!(sha256(cluster, &file), wanted, "the content of {snapshot}");
-    }
+    assert_snapshots(cluster, &snapshots);
     let schedule = json!({
         "name": "weekly", "volumes": [third_volumes()[1]["id"]], "interval_millis": 604_800_000, "keep": 4
     });
@@ -276,6 +333,11 @@ fn the_zone_that_91f60c66_stored_opens_whole_with_its_snapshots_and_keeps_new_wr
     opens_whole(&THIRD);
 }
 
+#[test]
+fn the_zone_that_24d60307_stored_opens_whole_with_its_layers_and_keeps_new_writes() {
+    opens_whole(&FOURTH);
+}
+
 fn opens_whole(zone: &StoredZone) {
     if !needs::has_all("released", NEEDS) {
         return;
@@ -303,7 +365,8 @@ fn opens_whole(zone: &StoredZone) {
     // Through the attachment that the release made.
     pattern(&cluster, "write", &cluster.socket());
 
-    assert!((1..=4).all(|node| !is_converted(&cluster, node)), "a rollback would fail");
+    let is_as_stored = |node| is_converted(&cluster, node) == zone.has_checksum_table;
+    assert!((1..=4).all(is_as_stored), "a rollback would fail");
     assert!(cluster.must(&["upgrade", "finalize"]).contains("is now at feature level"));
     await_converted(&cluster, 1..=4);
     cluster.stop();

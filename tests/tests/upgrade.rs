@@ -43,7 +43,7 @@ fn a_zone_is_upgraded_rolled_back_and_finalized_under_a_released_client() {
         return;
     }
     let arguments = ["--no-mount", "--other-release", &old];
-    let cluster = Cluster::start_stored(&arguments, |folder| released::unpack("91f60c66", folder));
+    let cluster = Cluster::start_stored(&arguments, |folder| released::unpack("24d60307", folder));
     let as_released = |arguments: &[&str]| {
         let mut command = cluster.netns().command(&old);
         let output =
@@ -58,48 +58,47 @@ fn a_zone_is_upgraded_rolled_back_and_finalized_under_a_released_client() {
     }
     SERVERS.iter().for_each(|process| restart(&cluster, process, true));
     cluster.wait_whole(WITHIN);
-    wait_for_output(&cluster, &["upgrade", "finalize"], "so it stays at feature level 3");
-    as_released(&["attach", "kept"]);
-    let file = cluster.fuse_file("kept");
+    wait_for_output(&cluster, &["upgrade", "finalize"], "so it stays at feature level 4");
+    as_released(&["attach", "base"]);
+    let file = cluster.fuse_file("base");
     let writer = Writer::start_apart(&file, 256, 127);
 
     roll(&cluster, &SERVERS, false, &writer);
-    cluster.line("snapshot create kept --name upgraded");
+    cluster.line("snapshot create base --name upgraded");
     roll(&cluster, &SERVERS, true, &writer);
-    as_released(&["--timeout", "60", "snapshot", "verify", "kept@upgraded"]);
-    as_released(&["--timeout", "60", "snapshot", "create", "kept", "--name", "rolled-back"]);
-    // These members have no `CloneVolume`.
+    as_released(&["--timeout", "60", "snapshot", "verify", "base@upgraded"]);
+    as_released(&["--timeout", "60", "snapshot", "create", "base", "--name", "rolled-back"]);
     cluster.line("volume create small --size 4MiB --wait");
     cluster.line("volume clone small twin");
     roll(&cluster, &SERVERS[..6], false, &writer);
-    wait_for_output(&cluster, &["upgrade", "finalize", "--force"], "node-4 runs 0.1.0 (91f60c66)");
-    wait_for_output(&cluster, &["health"], "(91f60c66): a-node-4");
+    wait_for_output(&cluster, &["upgrade", "finalize", "--force"], "node-4 runs 0.1.0 (24d60307)");
+    wait_for_output(&cluster, &["health"], "(24d60307): a-node-4");
     roll(&cluster, &["node-4"], false, &writer);
     let version: Value = serde_json::from_str(&cluster.must(&["version", "-o", "json"])).unwrap();
     wait::until_ok("all servers and the client of demo to be listed", WITHIN, || {
         let status: Value =
             serde_json::from_str(&cluster.must(&["upgrade", "status", "-o", "json"])).unwrap();
-        assert_eq!(status["zones"][0]["feature_level"], 3);
+        assert_eq!(status["zones"][0]["feature_level"], 4);
         let is_new = |one: &&Value| {
             one["version"] == version["version"] && one["commit"] == version["commit"]
         };
         let new = status["zones"][0]["processes"].as_array().unwrap().iter().filter(is_new).count();
         if new == SERVERS.len() + 1 { Ok(()) } else { Err(status) }
     });
-    wait_for_output(&cluster, &["upgrade", "finalize"], "is now at feature level 4");
-    cluster.line("snapshot verify kept@rolled-back");
-    cluster.line("snapshot create kept");
+    wait_for_output(&cluster, &["upgrade", "finalize"], "is now at feature level 5");
+    cluster.line("snapshot verify base@rolled-back");
+    cluster.line("snapshot create base");
 
     restart(&cluster, "node-4", true);
-    wait_for_log(&cluster, "node-4", "feature level 4: upgrade it");
+    wait_for_log(&cluster, "node-4", "feature level 5: upgrade it");
     restart(&cluster, "member-3", true);
     // It stops at the level or at a new command, whichever it meets first.
     wait_for_log(&cluster, "member-3", "this release");
     roll(&cluster, &["node-4", "member-3"], false, &writer);
     let seen = writer.finish();
     assert_eq!(seen.error, None);
-    as_released(&["detach", "kept"]);
-    as_released(&["attach", "kept"]);
+    as_released(&["detach", "base"]);
+    as_released(&["attach", "base"]);
     writer::assert_there(&file, &seen);
-    as_released(&["detach", "kept"]);
+    as_released(&["detach", "base"]);
 }

@@ -51,13 +51,15 @@ pub enum Feature {
     LargerChunks,
     /// A learner journals the end of its fill.
     FillEnds,
+    /// Reverts from the repository and flattenings are operations, and the zone replaces old undos.
+    RevertOperations,
 }
 
 impl FeatureLevel {
     /// The level of releases that know no levels, and the lowest that this build supports.
     pub const LOWEST: Self = Self(1);
     /// The highest level that this build supports.
-    pub const HIGHEST: Self = Self(4);
+    pub const HIGHEST: Self = Self(5);
 
     /// Whether every member and node of a zone at this level supports the feature.
     #[must_use]
@@ -80,6 +82,7 @@ impl FeatureLevel {
             | Feature::HostsAndClasses
             | Feature::LargerChunks
             | Feature::FillEnds => 4,
+            Feature::RevertOperations => 5,
         };
         self.0 >= since
     }

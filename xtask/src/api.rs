@@ -14,7 +14,8 @@ use facts::PublicApi;
 mod facts;
 
 /// The crates that programs use.
-const PROMISED: [&str; 3] = ["ashlar-types", "ashlar-proto", "ashlar-client"];
+const PROMISED: [&str; 5] =
+    ["ashlar-types", "ashlar-proto", "ashlar-client", "ashlar-admin", "ashlar-host"];
 /// The client re-exports some of its types.
 const CORE: &str = "ashlar-client-core";
 /// Begins the changelog's rows that name the items of a release that are known to have changed.

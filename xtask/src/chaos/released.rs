@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 /// The last release: `CHANGELOG.md` is about upgrades from it.
-const COMMIT: &str = "91f60c66";
+const COMMIT: &str = "24d60307";
 
 /// The release's own crates that its manifest optimises.
 const OPTIMISED: [&str; 8] =

@@ -52,7 +52,7 @@ install_and_restart() {
 
 make_packages() {
   mkdir "$work/released" "$work/shared"
-  git -C "$repository" archive 91f60c66 | tar -xC "$work/released"
+  git -C "$repository" archive 24d60307 | tar -xC "$work/released"
   strip -o "$work/released/ashlar" "$1"
   export DPKG_DEB_COMPRESSOR_TYPE=none
   "$work/released/packaging/build-deb" "$work/released/ashlar" "$work/shared/released.deb"

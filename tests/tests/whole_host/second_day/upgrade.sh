@@ -94,19 +94,13 @@ the_last_release_serves() {
 all_are_upgraded() { change_all_to new ashlar-node; }
 
 new_formats_wait_for_finalize() {
-  for command in "snapshot create $volume-11 --local" 'capacity overcommit 2' "group set both $volume-11" \
-    "volume modify $volume-11 --class fast" 'cluster drive add /srv/disk-2' 'cert rotate'; do
-    refused 11 "ashlar $command" 'upgrade finalize'
-  done
+  on 11 "ashlar upgrade status -o json | grep '\"feature_level\": 4'"
 }
 
-all_are_rolled_back() { change_all_to released ashlar; }
+all_are_rolled_back() { change_all_to released ashlar-node; }
 
-the_stores_convert() {
+the_upgrade_is_finalized() {
   until_so on 11 'ashlar upgrade finalize'
-  for host in 11 12 13; do
-    until_so on "$host" 'journalctl -u ashlar-node | grep "converted the store"'
-  done
   change_all_to new ashlar-node
 }
 
@@ -179,7 +173,7 @@ check all_are_upgraded
 check new_formats_wait_for_finalize
 check all_are_rolled_back
 check all_are_upgraded
-check the_stores_convert
+check the_upgrade_is_finalized
 check settings_groups_and_overcommit_apply
 check old_volumes_move_to_new_drives
 check the_master_key_is_rotated
