@@ -20,6 +20,7 @@ mod keys;
 mod layers;
 mod network_change;
 mod retire;
+mod revert;
 mod snapshots;
 mod trust;
 mod upgrade;

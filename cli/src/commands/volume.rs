@@ -33,6 +33,7 @@ mod locality;
 mod others;
 mod recycle_bin;
 mod restore;
+mod revert;
 mod salvage;
 mod status;
 mod watch;
@@ -218,7 +219,7 @@ pub(crate) fn run(
         VolumeCommand::Status { volume, options } => {
             output.show(&status::read(&zone, &volume, options)?)
         }
-        VolumeCommand::Revert { snapshot } => snapshot::local::revert(&zone, snapshot, output),
+        VolumeCommand::Revert { snapshot } => revert::revert(&zone, snapshot, output),
         VolumeCommand::Flatten { volume } => output.show(&VolumeView::from(&connect::block_on(
             snapshot::restore::with_bars(&zone, output).flatten(&volume),
         )?)),

@@ -1,12 +1,8 @@
-//! Local snapshots in the commands for all snapshots, and `volume revert`.
+//! Local snapshots in the commands for all snapshots.
 
 use super::calls::SnapshotCalls;
-use super::restore::with_bars;
-use super::view::{SnapshotList, SnapshotView};
-use ashlar_admin::connect::{ZoneClient, block_on};
+use super::view::SnapshotList;
 use ashlar_admin::{Admin, Failure, FailureKind, internal, v1};
-use ashlar_cli_base::render::{Renderer, Show};
-use serde::Serialize;
 use std::time::Duration;
 
 /// A repository is needed most when its zone is down, so that is not waited for longer.
@@ -65,34 +61,4 @@ pub(crate) async fn either<F: Future<Output = Result<Vec<v1::Snapshot>, Failure>
         }
     }
     Ok(local().await?.into_iter().collect())
-}
-
-#[derive(Debug, Serialize)]
-struct RevertedView {
-    snapshot: String,
-    /// Null after a revert to a snapshot in the repository.
-    undo: Option<SnapshotView>,
-}
-
-impl Show for RevertedView {
-    fn table(&self) -> String {
-        let undo = |undo: &SnapshotView| {
-            format!(
-                "\n`ashlar volume revert {0}` undoes this; `ashlar snapshot delete {0}` frees its space",
-                undo.reference()
-            )
-        };
-        format!("reverted to {}{}", self.snapshot, self.undo.as_ref().map(undo).unwrap_or_default())
-    }
-}
-
-pub(crate) fn revert(
-    zone: &ZoneClient,
-    snapshot: String,
-    output: &Renderer,
-) -> Result<(), Failure> {
-    let undo = block_on(async {
-        with_bars(zone, output).revert(&internal::qualified(zone, &snapshot).await).await
-    })?;
-    output.show(&RevertedView { snapshot, undo: undo.map(Into::into) })
 }

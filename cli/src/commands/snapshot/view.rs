@@ -7,7 +7,7 @@ use ashlar_proto::v1::{self, DoubtKind, SnapshotGrade};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
-pub(super) struct SnapshotView {
+pub(crate) struct SnapshotView {
     id: String,
     name: String,
     volume_id: String,
@@ -94,7 +94,7 @@ impl From<v1::Snapshot> for SnapshotView {
 
 impl SnapshotView {
     /// What users type for it.
-    pub(super) fn reference(&self) -> String {
+    pub(crate) fn reference(&self) -> String {
         let tag = self.id.rsplit(if self.local { '@' } else { '-' }).next().unwrap_or_default();
         match (self.volume_name.as_str(), self.name.as_str()) {
             ("", _) => self.id.clone(),
