@@ -12,14 +12,15 @@ use ashlar_types::level::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
 const MARKER_PREFIX: &str = "installation-";
 /// Name of the file in the node's folder that holds the stamp.
 const STAMP: &str = "zone.toml";
-/// The stamp changes with every command of the zone, so it is saved at most this often.
+/// The stamp changes with every command of the zone, so it is saved at most this often, unless a decision waits for it
+/// (`stamp_gate.rs`).
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -35,6 +36,8 @@ struct SavedStamp {
 pub(crate) struct ZoneIdentity {
     installation: OnceLock<InstallationId>,
     stamp: watch::Sender<ZoneStamp>,
+    /// The stamp in the node's folder. Locked during a save, so that an older stamp never replaces a newer one.
+    saved_stamp: Mutex<ZoneStamp>,
     pub(crate) config: watch::Sender<ZoneConfig>,
     /// The notes that crashed processes of this node have left.
     pub(crate) crashes: Vec<String>,
@@ -45,11 +48,13 @@ impl ZoneIdentity {
     pub(crate) fn load(folder: &Path, by_key: Option<InstallationId>) -> Self {
         let SavedStamp { feature_level, term, epoch_floor, clock_millis } =
             hint::load(folder, STAMP).unwrap_or_default();
+        let stamp = ZoneStamp { feature_level, term, epoch_floor, clock_millis };
         Self {
             installation: marker_in(folder).or(by_key).map(OnceLock::from).unwrap_or_default(),
             config: watch::Sender::new(ZoneConfig::load(folder)),
             crashes: ashlar_env::crash::notes_in(folder),
-            stamp: watch::Sender::new(ZoneStamp { feature_level, term, epoch_floor, clock_millis }),
+            stamp: watch::Sender::new(stamp),
+            saved_stamp: Mutex::new(stamp),
         }
     }
 
@@ -85,6 +90,21 @@ impl ZoneIdentity {
         }
     }
 
+    /// Saves the present stamp unless it is saved already. Blocks on the disk.
+    pub(crate) fn save_stamp(&self, folder: &Path) {
+        let mut saved = self.saved_stamp.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamp = self.stamp();
+        if *saved == stamp {
+            return;
+        }
+        let ZoneStamp { feature_level, term, epoch_floor, clock_millis } = stamp;
+        let content = SavedStamp { feature_level, term, epoch_floor, clock_millis };
+        match hint::save(folder, STAMP, content) {
+            Ok(()) => *saved = stamp,
+            Err(error) => tracing::warn!(%error, "cannot save the zone's stamp"),
+        }
+    }
+
     /// Saves the stamp whenever it has changed.
     pub(crate) async fn keep_saved(self: Arc<Self>, folder: PathBuf) {
         let mut stamps = self.stamp.subscribe();
@@ -92,15 +112,8 @@ impl ZoneIdentity {
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while stamps.changed().await.is_ok() {
             pace.tick().await;
-            let ZoneStamp { feature_level, term, epoch_floor, clock_millis } =
-                *stamps.borrow_and_update();
-            let (stamp, folder) =
-                (SavedStamp { feature_level, term, epoch_floor, clock_millis }, folder.clone());
-            if let Ok(Err(error)) =
-                tokio::task::spawn_blocking(move || hint::save(&folder, STAMP, stamp)).await
-            {
-                tracing::warn!(%error, "cannot save the zone's stamp");
-            }
+            let (zone, folder) = (Arc::clone(&self), folder.clone());
+            tokio::task::spawn_blocking(move || zone.save_stamp(&folder)).await.ok();
         }
     }
 }

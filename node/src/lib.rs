@@ -28,6 +28,7 @@ mod ring_reads;
 mod scratch;
 mod server;
 mod sessions;
+mod stamp_gate;
 mod startup_gate;
 mod store_events;
 mod store_queue;

@@ -175,6 +175,7 @@ pub fn run_until(
     let failed_stores = Arc::new(FailedStores::new(config.stores.clone()));
     let shared = NodeShared { reach: transport(), attach_tokens, zone, failed_stores };
     let outcome = serve(config, shared.clone(), shutdown);
+    shared.zone.save_stamp(&config.data_dir);
     let is_revoked = matches!(outcome, Err(NodeError::Revoked { .. }));
     if !is_revoked && shared.failed_stores.list().len() == config.stores.len() {
         report_failed_stores(config, shared);
@@ -275,6 +276,7 @@ struct Background {
     _listeners: [Task<()>; 2],
     _startup_gate: Task<()>,
     _stamp: Task<()>,
+    _stamp_gate: Task<()>,
     stream: Task<ApiError>,
     /// Stops the machine when it is dropped.
     stop: oneshot::Sender<()>,
@@ -284,10 +286,17 @@ impl Background {
     fn start(
         [primary, replication]: [TcpListener; 2],
         network: NetContext,
-        stream: Control,
+        mut stream: Control,
         stop: oneshot::Sender<()>,
     ) -> Self {
+        let (to_gate, from_stream) = mpsc::channel(CONTROL_EVENTS_MAX);
+        let to_machine = std::mem::replace(&mut stream.events, to_gate);
+        let saved_in = (Arc::clone(&stream.zone), stream.folder.clone());
         Self {
+            _stamp_gate: spawn_named(
+                "stamp-gate",
+                crate::stamp_gate::pass_events(saved_in, from_stream, to_machine),
+            ),
             _listeners: [
                 spawn_named("listen", listen::serve(primary, Network::Primary, network.clone())),
                 spawn_named("listen", listen::serve(replication, Network::Replication, network)),

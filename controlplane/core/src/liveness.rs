@@ -37,6 +37,7 @@ pub mod interruption;
 pub mod observe;
 pub(crate) mod progress;
 pub(crate) mod proposals;
+pub mod purge;
 pub mod removable;
 pub(crate) mod reports;
 pub(crate) mod starvation;

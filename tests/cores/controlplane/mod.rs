@@ -29,6 +29,7 @@ mod planned;
 mod planning_cost;
 mod primary_balance;
 mod projects;
+mod purge;
 mod regional;
 mod remirror;
 mod removal;

@@ -199,3 +199,21 @@ fn who_was_alone_in_sync_and_is_revoked_while_it_was_down_serves_nobody() {
     let ended = zone.take_node(1).join();
     assert!(matches!(ended, Err(NodeError::Refused(_))), "{ended:?}");
 }
+
+#[test]
+fn a_node_saves_the_stamp_of_a_decision_before_it_acknowledges_a_write_under_it() {
+    let zone = Zone::under_script_with(1, "");
+    let mut config = ChunkConfig { copies_wanted: 1, copies_min: 1, ..zone.in_sync(0, 1, &[1]) };
+    zone.configure(&config);
+    let mut client = zone.client(1);
+    let stamp_file = zone.config(1).data_dir.join("zone.toml");
+    // Decisions follow each other faster than the stamp is saved in the background.
+    for epoch in 2..6 {
+        config.epoch = ashlar_types::Epoch(epoch);
+        zone.control().set_clock(epoch);
+        zone.configure(&config);
+        client.must_write(epoch, filled(0, 1, 7));
+        let saved = std::fs::read_to_string(&stamp_file).unwrap();
+        assert!(saved.contains(&format!("clock_millis = {epoch}\n")), "epoch {epoch}: {saved}");
+    }
+}

@@ -36,13 +36,15 @@ struct State {
     term: u64,
     /// Set if it succeeds real members, whose key the nodes keep.
     has_no_key: bool,
+    /// Sent with every message.
+    stamp: Option<v1::ZoneStamp>,
 }
 
 impl State {
     fn tell(&self, node: NodeId, down: &ControlDown) {
         if let Some(stream) = self.streams.get(&node) {
             let order = Order { term: ControlTerm(self.term.max(1)), message: down.clone() };
-            stream.try_send(Ok(v1::NodeDown::from(&order))).ok();
+            stream.try_send(Ok(v1::NodeDown { stamp: self.stamp, ..(&order).into() })).ok();
         }
     }
 
@@ -206,6 +208,12 @@ impl ScriptedControlPlane {
     /// Claims this term from now on, which may be a new or an earlier one.
     pub(crate) fn speak_for(&self, term: u64) {
         self.state.lock().unwrap().term = term;
+    }
+
+    /// Stamps all further messages with this reading of the zone's clock.
+    pub(crate) fn set_clock(&self, clock_millis: u64) {
+        let stamp = v1::ZoneStamp { feature_level: 1, term: 1, epoch_floor: 0, clock_millis };
+        self.state.lock().unwrap().stamp = Some(stamp);
     }
 
     /// Sends a configuration to all its nodes, and again to those that reconnect.

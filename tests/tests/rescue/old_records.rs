@@ -535,3 +535,24 @@ fn a_clone_that_has_lost_its_parent_is_not_healthy() {
     assert!(health.contains("is linked to a volume that the zone does not know"), "{health}");
     assert!(said.contains("a linked clone on an unknown node"), "{said}");
 }
+
+#[test]
+fn replicas_that_were_attached_after_their_deletion_stop_a_restored_member_without_any_stamp() {
+    let cluster = start(&["volume create db --size 8MiB --wait", "volume recycle-bin 1d"]);
+    let ([data, old], nodes) =
+        (["data/member-1", "old"].map(|name| path(&cluster, name)), "node-1 node-2 node-3 node-4");
+    cluster.line("volume delete db");
+    stop(&cluster, "member-1");
+    assert!(std::process::Command::new("cp").args(["-a", &data, &old]).status().unwrap().success());
+    run(&cluster, &["dev start member-1", "volume undelete db"]);
+    VolumeLoad::attach(&cluster, "db").write(whole(0..1), 1, 1);
+    cluster.line("detach db --force");
+    for node in nodes.split(' ') {
+        stop(&cluster, node);
+        fs::remove_file(path(&cluster, &format!("data/{node}/zone.toml"))).unwrap();
+    }
+    stop(&cluster, "member-1");
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&old, &data)).unwrap();
+    cluster.line(&format!("dev start member-1 {nodes}"));
+    cluster.await_health("ZONE_ROLLED_BACK", true);
+}

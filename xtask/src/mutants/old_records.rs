@@ -17,6 +17,23 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: CORE,
     },
     Mutant {
+        rule: "no volume is purged whose replica knows a later attachment",
+        changes: &[(
+            "controlplane/core/src/liveness/purge.rs",
+            "report.generation <= config.generation",
+            "true",
+        )],
+        noticed_by: &[MutantCheck::Cores {
+            folder: "controlplane/core",
+            name: "controlplane::purge::",
+        }],
+    },
+    Mutant {
+        rule: "a node saves the stamp of a decision before it follows that decision",
+        changes: &[("node/src/stamp_gate.rs", "events.iter().any(is_decision)", "false")],
+        noticed_by: &[MutantCheck::Sockets("a_node_saves_the_stamp")],
+    },
+    Mutant {
         rule: "a chunk that no known node has waits for the end of the hold",
         changes: &[(
             "controlplane/core/src/liveness/inquiry.rs",

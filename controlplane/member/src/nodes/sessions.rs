@@ -12,6 +12,7 @@ use crate::leader::{CommitWaiter, LeaderState, leading};
 use crate::rescue::descriptors;
 use crate::{Member, MemberOutput, NodeDetails, Now, SessionKey};
 use ashlar_controlplane_core::liveness::observe::Observations;
+use ashlar_controlplane_core::liveness::purge::was_attached_after_deletion;
 use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction};
 use ashlar_controlplane_core::state::labels::NodeLabels;
@@ -409,6 +410,9 @@ impl Member {
                 lead.seen.on_heartbeat(now.time, node, beat);
             }
             ControlUp::Replicas(reports) => {
+                if reports.iter().any(|report| was_attached_after_deletion(&self.state, report)) {
+                    lead.behind_node.get_or_insert(node);
+                }
                 session.due.on_reports(now.time, &reports);
                 lead.plan_due |= lead.seen.on_reports(&self.state, node, reports);
                 lead.attachments_due = true;

@@ -77,6 +77,16 @@ impl ZoneState {
     /// What the leader proposes unasked at this time for schedules and for the recycle bin.
     #[must_use]
     pub fn due_by_time(&self, at_millis: u64) -> Vec<ZoneAction> {
+        self.due_by_time_purging(at_millis, |_| true)
+    }
+
+    /// Like [`Self::due_by_time`], but an expired volume stays in the recycle bin unless `may_purge` agrees.
+    #[must_use]
+    pub fn due_by_time_purging(
+        &self,
+        at_millis: u64,
+        may_purge: impl Fn(ashlar_types::VolumeId) -> bool,
+    ) -> Vec<ZoneAction> {
         let settled = self.recycled_volumes().filter(|(one, _)| self.check_settled(one.id).is_ok());
         let parents = core::cell::LazyCell::new(|| self.clones());
         let of_bin = settled.filter_map(|(volume, kept)| {
@@ -88,7 +98,8 @@ impl ZoneState {
             }
             let is_due = kept.purge_millis <= at_millis
                 && !self.is_on_hold()
-                && !parents.contains_key(&volume.id);
+                && !parents.contains_key(&volume.id)
+                && may_purge(volume.id);
             is_due.then_some(ZoneAction::PurgeVolume { token: None, volume: volume.id })
         });
         let runs_schedules = !self.is_on_hold()

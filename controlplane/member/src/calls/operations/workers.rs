@@ -220,8 +220,8 @@ impl Member {
         let overdue = running.filter_map(|operation| workers.overdue(now.time, operation));
         let mut actions: Vec<_> =
             overdue.map(|change| ZoneAction::Operate { token: None, change }).collect();
-        actions.extend(state.due_by_time(at_millis).into_iter().filter(|_| is_confirmed));
-        actions.retain(|it| !matches!(it, ZoneAction::PurgeVolume { volume, .. } if self.may_have_unknown_clones(now, *volume)));
+        let due = state.due_by_time_purging(at_millis, |volume| self.may_purge(now, volume));
+        actions.extend(due.into_iter().filter(|_| is_confirmed));
         actions.into_iter().filter_map(|action| self.propose(now, action).ok()).count() > 0
     }
 }

@@ -5,11 +5,13 @@ use crate::calls::{self, CallStep, volume_of};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use crate::{Member, Now, Reply};
+use ashlar_controlplane_core::liveness::purge::replicas_confirm_deletion;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::recycle_bin::{RecycleBinRecord, RecycledRecord};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_types::VolumeId;
 
 const KEEP_MILLIS_MAX: u64 = 366 * 24 * 60 * 60 * 1_000;
 
@@ -92,6 +94,12 @@ impl Member {
     fn undeleted(&self, now: Now, volume: &VolumeRecord) -> Reply {
         let volume = Some(self.view(now).volume(volume));
         Reply::UndeleteVolume(v1::UndeleteVolumeResponse { volume, revision: None })
+    }
+
+    /// Whether an expired volume may be purged unasked: nothing suggests that these records are out of date.
+    pub(crate) fn may_purge(&self, now: Now, volume: VolumeId) -> bool {
+        self.observations().is_some_and(|seen| replicas_confirm_deletion(&self.state, seen, volume))
+            && !self.may_have_unknown_clones(now, volume)
     }
 
     pub(crate) fn find_recycled(
