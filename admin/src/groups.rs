@@ -1,7 +1,10 @@
 //! Groups: volumes that have one health, and are snapshotted and restored together.
 
+mod snapshots;
+
 use crate::connect::{client_token, ensure_token};
 use crate::{Admin, ErrorReason, Failure, FailureKind, RestoredVolume, failure, v1};
+use ashlar_client::snapshot_name::SnapshotUse;
 
 /// Options of [`Admin::restore_group`].
 #[derive(Debug, Clone, Default)]
@@ -104,7 +107,7 @@ impl Admin {
             None => None,
         };
         let group = group.as_ref();
-        let first = self.last_common(what, from, group).await?;
+        let first = self.resolve_group_snapshot(what, from, group).await?;
         let name = format!("{}{suffix}", group.map_or(&first.volume_name, |group| &group.name));
         if name.is_empty() || self.find_group(&zone, &name).await?.is_some() {
             return Err(Failure::new(FailureKind::Conflict, what)
@@ -113,7 +116,7 @@ impl Admin {
         }
         let mut requests = Vec::new();
         for snapshot in if first.group.is_empty() { vec![first.id] } else { first.group } {
-            let old = self.find(what, &snapshot).await?.volume_name;
+            let old = self.resolve_snapshot(what, &snapshot, SnapshotUse::Read).await?.volume_name;
             let (name, zone) = (if old.is_empty() { old } else { old + &suffix }, zone.clone());
             let request =
                 v1::RestoreSnapshotRequest { snapshot, zone, name, wait, ..Default::default() };
@@ -144,7 +147,7 @@ impl Admin {
         Ok((name, restored))
     }
 
-    /// One snapshot of the set that `from` means. A time or `latest` passes over those that lack a volume.
+    /// One backup of the set that `from` means. A time or `latest` passes over those that lack a volume.
     async fn last_common(
         &self,
         what: &str,
@@ -170,6 +173,7 @@ impl Admin {
         let mut earlier = self.control.request(what, &request).await?.snapshots;
         let is_time = label == "latest" || label.contains(':');
         earlier.truncate(earlier.iter().position(|one| is_time && one.id == found.id).unwrap_or(0));
+        let warnings = found.warnings.clone();
         earlier.push(found);
         while let Some(last) = earlier.pop() {
             if is_whole(&last) && (!is_time || self.are_good(what, &last).await?) {
@@ -180,7 +184,7 @@ impl Admin {
                         larger.id
                     ));
                 }
-                return Ok(last);
+                return Ok(v1::Snapshot { warnings, ..last });
             }
         }
         Err(Failure::new(FailureKind::NotFound, what)

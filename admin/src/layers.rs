@@ -3,7 +3,7 @@
 use crate::connect::{client_token, ensure_token};
 use crate::failure::{self, Failure, FailureKind};
 use crate::{Admin, ErrorReason, v1, wait};
-use ashlar_types::layers::LOCAL_LABEL;
+use ashlar_client::snapshot_name::{SnapshotName, SnapshotUse, end_of_id};
 
 impl Failure {
     /// Whether the members have no repository in their configuration, as opposed to one that fails.
@@ -18,7 +18,7 @@ impl Failure {
 }
 
 pub(crate) fn label(snapshot: &v1::Snapshot) -> String {
-    snapshot.id.rsplit('@').next().unwrap_or_default().to_owned()
+    end_of_id(snapshot).to_owned()
 }
 
 impl Admin {
@@ -40,6 +40,19 @@ impl Admin {
     /// # Errors
     /// If there is no such volume.
     pub async fn local_snapshots(&self, volume: &str) -> Result<Vec<v1::Snapshot>, Failure> {
+        let warn = |failure: &Failure| {
+            failure::warn(&format!("the list is incomplete: {}", failure.summary()))
+        };
+        let lists = self.local_snapshots_by_cell(volume).await?.into_iter();
+        Ok(lists.flat_map(|list| list.inspect_err(warn).unwrap_or_default()).collect())
+    }
+
+    /// The same with the answer of each cell, for a caller that must not take silence for absence.
+    #[doc(hidden)]
+    pub async fn local_snapshots_by_cell(
+        &self,
+        volume: &str,
+    ) -> Result<Vec<Result<Vec<v1::Snapshot>, Failure>>, Failure> {
         let of = |zone| async move {
             let (mut request, mut all) = (
                 v1::ListLocalSnapshotsRequest { zone, volume: volume.into(), ..Default::default() },
@@ -58,15 +71,10 @@ impl Admin {
             }
         };
         if !volume.is_empty() {
-            return of(String::new()).await;
+            return Ok(vec![Ok(of(String::new()).await?)]);
         }
-        let lists =
-            futures::future::join_all(self.control.cell_names(None).await?.into_iter().map(of))
-                .await;
-        let warn = |failure: &Failure| {
-            failure::warn(&format!("the list is incomplete: {}", failure.summary()))
-        };
-        Ok(lists.into_iter().flat_map(|list| list.inspect_err(warn).unwrap_or_default()).collect())
+        let cells = self.control.cell_names(None).await?;
+        Ok(futures::future::join_all(cells.into_iter().map(of)).await)
     }
 
     /// The local snapshot with this id or `VOLUME@NAME`, if there is one.
@@ -77,42 +85,17 @@ impl Admin {
         &self,
         snapshot: &str,
     ) -> Result<Option<v1::Snapshot>, Failure> {
-        let Some((volume, wanted)) =
-            snapshot.split_once('@').filter(|(a, b)| !a.is_empty() && !b.is_empty())
+        let Ok(name @ SnapshotName { volume: Some(volume), .. }) = SnapshotName::parse(snapshot)
         else {
             return Ok(None);
         };
+        // `latest` and times may mean a backup.
+        if name.is_relative() {
+            return Ok(None);
+        }
         match self.local_snapshots(volume).await {
             Err(failure) if failure.kind() == FailureKind::NotFound => Ok(None),
-            all => Ok(all?.into_iter().find(|one| one.name == wanted || label(one) == wanted)),
-        }
-    }
-
-    /// A snapshot of either kind. A name that both have is refused: it could be taken for either.
-    #[doc(hidden)]
-    pub async fn find_any_snapshot(
-        &self,
-        what: &str,
-        snapshot: &str,
-    ) -> Result<v1::Snapshot, Failure> {
-        let local = self.find_local_snapshot(snapshot).await?;
-        if let Some(local) = local.clone().filter(|_| snapshot.contains(&format!("@{LOCAL_LABEL}")))
-        {
-            return Ok(local);
-        }
-        match (local, self.find(what, snapshot).await) {
-            (Some(local), Ok(other))
-                if other.purge_unix_millis == 0 && other.volume_id == local.volume_id =>
-            {
-                Err(Failure::new(FailureKind::Conflict, what)
-                    .because("a local snapshot and one in the repository have this name")
-                    .try_next(format!("use {} or {}", local.id, other.id)))
-            }
-            (Some(local), _) => Ok(local),
-            (None, Err(failure)) if failure.is_without_repository() => {
-                Err(no_local(what, snapshot))
-            }
-            (None, other) => other,
+            listed => Ok(name.among_local(listed?)),
         }
     }
 
@@ -145,11 +128,10 @@ impl Admin {
         let take =
             v1::CreateLocalSnapshotRequest { volumes: vec![source.into()], ..Default::default() };
         let base = if is_volume {
-            self.local_snapshot(take).await?.pop()
+            self.local_snapshot(take).await?.pop().unwrap_or_default()
         } else {
-            self.find_local_snapshot(source).await?
+            self.resolve_snapshot(what, source, SnapshotUse::LocalOnly).await?
         };
-        let base = base.ok_or_else(|| no_local(what, source))?;
         let request = v1::CreateLinkedCloneRequest {
             volume: base.volume_id.clone(),
             snapshot: label(&base),
@@ -164,11 +146,4 @@ impl Admin {
         }
         Ok(wait::get(&self.control, &created?.volume_id).await?.volume.unwrap_or_default())
     }
-}
-
-fn no_local(what: &str, snapshot: &str) -> Failure {
-    Failure::new(FailureKind::NotFound, what)
-        .with_reason(ErrorReason::SnapshotNotFound.text())
-        .because(format!("{snapshot} is no local snapshot; they are named VOLUME@NAME"))
-        .try_next("ashlar snapshot list --local")
 }

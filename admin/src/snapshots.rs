@@ -10,7 +10,6 @@ use futures::{Stream, TryStreamExt};
 use tonic::{Status, Streaming};
 
 use crate::connect::{ZoneClient, client_token, ensure_token, from_status};
-use crate::volumes::check_class;
 use crate::wait::zone_of;
 use crate::{Admin, ErrorReason, Failure, FailureKind, failure, v1};
 
@@ -28,7 +27,7 @@ pub type ProgressSink = Box<dyn FnMut(&v1::SnapshotProgress) + Send>;
 pub struct RestoredVolume {
     /// Its id.
     pub id: String,
-    /// The id of the operation that fills it.
+    /// The id of the operation that fills it; empty if it was made from a local snapshot.
     pub operation: String,
     /// Its source.
     pub snapshot: v1::Snapshot,
@@ -107,37 +106,6 @@ impl Admin {
         Ok(self.follow(&what, request).await?.snapshots)
     }
 
-    /// Creates a volume from a snapshot: an id, `VOLUME@NAME`, `VOLUME@TIME` or `VOLUME@latest`. Returns once it is
-    /// usable, or with `wait` once it is filled. The result of a dry run describes no volume.
-    ///
-    /// # Errors
-    /// If there is no such snapshot, or the zone refuses the volume.
-    pub async fn restore(
-        &self,
-        mut request: v1::RestoreSnapshotRequest,
-    ) -> Result<RestoredVolume, Failure> {
-        ensure_token(&mut request.client_token);
-        let what = format!("restore {}", request.snapshot);
-        let mut snapshot = v1::Snapshot::default();
-        if request.dry_run {
-            request.snapshot = qualified(&self.control, &request.snapshot).await;
-        } else {
-            // A repeated call must mean the same snapshot.
-            snapshot = self.find(&what, &request.snapshot).await?;
-            request.snapshot.clone_from(&snapshot.id);
-            self.warn_if_locked(&snapshot.encryption_key, &snapshot.master_key).await;
-        }
-        let (class, done) = (request.drive_class.clone(), self.follow(&what, request).await?);
-        if !class.is_empty() && !done.volume_id.is_empty() {
-            let get = v1::GetVolumeRequest { volume: done.volume_id.clone(), ..Default::default() };
-            check_class(
-                &class,
-                &self.control.request(&what, &get).await?.volume.unwrap_or_default(),
-            )?;
-        }
-        Ok(RestoredVolume { id: done.volume_id, operation: done.operation, snapshot })
-    }
-
     /// Copies a volume, which may be in use: a snapshot, a restore, and the snapshot's purge. It continues if the
     /// future is dropped.
     ///
@@ -199,12 +167,13 @@ impl Admin {
     }
 
     /// A restore needs no key, so its lack would otherwise show only at the attach.
-    async fn warn_if_locked(&self, wrapped: &str, needed: &str) {
+    pub(crate) async fn warn_if_locked(&self, wrapped: &str, needed: &str) {
         if let Err(error) = self.keys.clone().unlock(wrapped, needed).await {
             failure::warn(&format!("this host will not be able to open the new volume: {error}"));
         }
     }
 
+    /// A snapshot in the repository, without a look at local ones.
     pub(crate) async fn find(&self, what: &str, snapshot: &str) -> Result<v1::Snapshot, Failure> {
         let zone = &self.control;
         let request = v1::GetSnapshotRequest { snapshot: qualified(zone, snapshot).await };

@@ -83,7 +83,7 @@ pub fn until_volume(
     block_on(watch_volume(control, what, known, is_wanted))
 }
 
-async fn watch_volume(
+pub(crate) async fn watch_volume(
     control: &ZoneClient,
     what: &str,
     (volume, known): (v1::Volume, Option<v1::Revision>),

@@ -38,6 +38,7 @@ const CHOICES: &[&[(&str, &str)]] = &[
         ("remirror limit", "a zone's rebuilds"),
         ("limits", "a report of use"),
     ],
+    &[("snapshot restore", "a new volume from a snapshot"), ("volume revert", "the volume itself")],
     &[("mount", "a file system"), ("attach", "raw blocks")],
     &[("cluster", "installing this host"), ("controlplane", "managing members")],
 ];
@@ -70,6 +71,8 @@ volume undelete db
 snapshot create db --name friday
 snapshot list db
 snapshot show db@friday
+snapshot restore db@friday db2
+snapshot export db@latest db.img.zst --form zstd
 snapshot delete db@friday
 snapshot schedule set nightly db --every 1d --keep 14
 snapshot schedule set all --all-volumes --every 1m --keep 60 --thin 1h:48,1d:30
@@ -79,6 +82,7 @@ group restore pg@2027-01-01T14:32 --suffix -restored
 mount db /srv/db --mkfs ext4
 umount /srv/db
 attach db
+attach db@before-upgrade --read-only
 attach vm --vhost-user /run/vm.sock
 detach db
 nbd --listen 127.0.0.1:10809

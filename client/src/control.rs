@@ -137,6 +137,8 @@ pub struct ControlPlane {
     /// Encrypted volumes are attached without their key.
     pub(crate) is_for_ciphertext: bool,
     pub(crate) link: Option<crate::linked::CloneLink>,
+    /// The local snapshot that a reader sees instead of the volume.
+    pub(crate) snapshot: Option<crate::snapshot_reader::SnapshotPin>,
     /// Sent with the polls of a reader.
     reader: Option<Arc<v1::VolumeReader>>,
 }
@@ -172,6 +174,7 @@ impl ControlPlane {
             locality: crate::Locality::default(),
             is_for_ciphertext: false,
             link: None,
+            snapshot: None,
             reader: None,
         })
     }
@@ -408,6 +411,7 @@ impl ControlPlane {
         // The largest map is about 30 MiB, and may take that long over a slow network.
         let answer = self.call(within, ANSWER_WITHIN, &request).await?;
         let map = read_map(&answer.map.ok_or(ConvertError::Missing("map"))?)?;
+        let map = if let Some(snapshot) = self.snapshot { snapshot.confine(map)? } else { map };
         Ok(Attached { map, token: answer.token })
     }
 
@@ -427,7 +431,7 @@ impl ControlPlane {
         (generation, report): (Generation, Option<(v1::ClientReport, v1::ClientLocality)>),
         within: Duration,
     ) -> Result<(u64, bool), ControlError> {
-        if self.link.is_some() {
+        if self.link.is_some() || self.snapshot.is_some() {
             // A snapshot does not grow.
             return Ok((0, false));
         }

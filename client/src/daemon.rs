@@ -220,7 +220,7 @@ pub enum DaemonError {
 /// The status of an attachment. [`DaemonReport`] has more.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DaemonStatus {
-    /// Id of the volume.
+    /// Id of the volume, or of the local snapshot that is attached.
     pub volume: String,
     /// Its name; may be empty.
     pub name: String,
@@ -402,6 +402,8 @@ struct Daemon {
     config: DaemonConfig,
     state: Arc<StateDir>,
     volume: Option<Volume>,
+    /// The id of the volume, or of the local snapshot that the daemon serves instead.
+    id: String,
     map: VolumeMap,
     /// Size of the volume; changes are passed on to the kernel.
     size: watch::Receiver<u64>,
@@ -464,6 +466,7 @@ impl Daemon {
             config,
             state,
             size: device.size.clone(),
+            id: device.info.id.clone(),
             volume: Some(volume),
             map,
             fuse: None,
@@ -677,7 +680,7 @@ impl Daemon {
         let takeover = self.takeover_began.get().filter(|_| self.takeover.is_some());
         let takeover = takeover.and_then(|began| u64::try_from(began.elapsed().as_millis()).ok());
         let status = DaemonStatus {
-            volume: self.map.volume.to_string(),
+            volume: self.id.clone(),
             name: self.map.name.clone(),
             size_bytes: *self.size.borrow(),
             generation: self.map.generation.0,

@@ -28,6 +28,10 @@ pub mod origin;
 pub mod replicas;
 #[doc(hidden)]
 pub mod restore;
+#[doc(hidden)]
+pub mod snapshot_name;
+#[doc(hidden)]
+pub mod snapshot_reader;
 mod task;
 pub mod volume;
 

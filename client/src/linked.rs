@@ -62,7 +62,7 @@ pub(crate) async fn open(
 ) -> Result<(Volume, Vec<u8>), ControlError> {
     let mut link = CloneLink { clone, role, snapshot: 0 };
     let attachment = link.attach(&mut control, CALL_WITHIN).await?;
-    control.link = Some(link);
+    (control.link, control.snapshot) = (Some(link), None);
     let (geometry, token) = (attachment.map.geometry, attachment.token.clone());
     let options =
         VolumeOptions { policy: Some(WaitPolicy::EioAfter(patience)), ..Default::default() };

@@ -499,6 +499,9 @@ impl Running {
                     | DataMessage::BlockStatus { id, stamp, .. } = &mut message
                     {
                         let (core, index) = (&self.task.core, stamp.chunk.index);
+                        if let Some(snapshot) = self.task.control.snapshot {
+                            stamp.session = session_of_snapshot(snapshot.number);
+                        }
                         if let Some(of_clone) = &self.task.control.link {
                             stamp.session = session_of_snapshot(of_clone.snapshot);
                         } else if core.has_base(index) {

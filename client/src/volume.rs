@@ -8,10 +8,12 @@ use crate::device::{
     Submission,
 };
 use crate::encryption::VolumeCipher;
+use crate::snapshot_reader::names_snapshot;
 use crate::task::{CachedMap, CopyStarter, TaskRequest, VolumeTask};
 use ashlar_client_core::{Progress, VolumeCore, VolumeSettings, VolumeStatus, WaitPolicy};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
+use ashlar_types::layers::local_snapshot_id;
 use ashlar_types::message::data::DATA_PROTOCOL_VERSION;
 use ashlar_types::restore::Bitmap;
 use ashlar_types::{Generation, Geometry, SessionId, VolumeId};
@@ -34,7 +36,8 @@ pub struct VolumeOptions {
     pub force: bool,
     /// Refuse writes here.
     pub read_only: bool,
-    /// Only read, while another client may have the volume attached.
+    /// Only read, while another client may have the volume attached. A reader can also open a local snapshot, as
+    /// `VOLUME@NAME`.
     pub reader: bool,
     /// How to handle requests that are blocked for a long time; overrides the volume's policy.
     pub policy: Option<WaitPolicy>,
@@ -104,7 +107,9 @@ impl Volume {
         within: Duration,
     ) -> Result<Self, ControlError> {
         let (name, token) = (&options.client_name, client_token());
-        let Attached { map, token } = if options.reader {
+        let Attached { map, token } = if options.reader && names_snapshot(volume) {
+            Box::pin(control.attach_snapshot(volume, name, within)).await?
+        } else if options.reader {
             control.attach_reader(volume, name, within).await?
         } else {
             control.attach(volume, name, &token, options.force, None, within).await?
@@ -213,7 +218,9 @@ impl Volume {
         };
         let run = futures::future::OptionFuture::from(is_usable.then(|| task.run(asks_in)));
         let name = if map.name.is_empty() { map.volume.to_string() } else { map.name };
-        let info = DeviceInfo { name, id: map.volume.to_string(), read_only };
+        let of_snapshot = control.snapshot.map(|pin| local_snapshot_id(map.volume, pin.number));
+        let info =
+            DeviceInfo { name, id: of_snapshot.unwrap_or(map.volume.to_string()), read_only };
         Self {
             device: BlockDevice { info: Arc::new(info), size, queue },
             calls: Arc::new(PendingCalls::default()),

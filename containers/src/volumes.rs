@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ashlar_admin::connect::{ZoneClient, block_on, client_token};
 use ashlar_admin::wait::until_volume;
+use ashlar_client::snapshot_name::short_name;
 use ashlar_host::{Failure, FailureKind, Host};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
@@ -134,8 +135,15 @@ impl ManagedVolumes {
             client_token: client_token(),
             ..Default::default()
         };
-        unless_missing(self.control.ask("delete the volume", &request).map_err(in_use(volume)))
-            .map(drop)
+        let answer = self.control.ask("delete the volume", &request).map_err(in_use(volume));
+        // An orchestrator shows nothing of a call that succeeds.
+        for snapshot in unless_missing(answer)?.unwrap_or_default().local_snapshots {
+            tracing::warn!(
+                "the local snapshot {} was deleted with its volume",
+                short_name(&snapshot)
+            );
+        }
+        Ok(())
     }
 
     pub(crate) fn list_request(&self) -> v1::ListVolumesRequest {

@@ -22,6 +22,8 @@ use ashlar_client::encryption::{
     KEY_COMMAND_VARIABLE, KEY_FILE_VARIABLE, KeySource, key_source, not_encrypted,
 };
 use ashlar_client::holder::{self, HolderCommand, HolderStatus};
+use ashlar_client::snapshot_name::SnapshotUse;
+use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_env::task::PARENT_VARIABLE;
 use ashlar_proto::connector::{TLS_DIR_VARIABLE, TLS_LATER_VARIABLE, credentials};
 use ashlar_proto::v1;
@@ -82,9 +84,10 @@ pub struct AttachOptions {
 }
 
 impl AttachOptions {
-    /// The defaults for the volume with this id or name.
+    /// The defaults for the volume with this id or name, or for the local snapshot `VOLUME@NAME`, which is read-only.
     pub fn new(volume: impl Into<String>) -> Self {
-        Self { volume: volume.into(), ..Self::default() }
+        let volume = volume.into();
+        Self { read_only: names_snapshot(&volume), volume, ..Self::default() }
     }
 
     /// Command line of an unattended daemon with these arguments; independent of the working folder. With `resume`, it
@@ -154,6 +157,9 @@ pub fn folder(host: &Host, volume: &str) -> Result<PathBuf, Failure> {
 /// Stands for the slash after a zone.
 const ZONE_MARK: char = '@';
 
+/// Stands for the `@` before the name of a snapshot.
+const SNAPSHOT_MARK: char = '~';
+
 /// Prefix for volume names that would make the folder hidden or escape its parent. Not valid in a volume name.
 const DOT_MARK: &str = "+";
 
@@ -161,13 +167,18 @@ const DOT_MARK: &str = "+";
 fn folder_name(volume: &str) -> Option<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let mark = if volume.starts_with('.') { DOT_MARK } else { "" };
-    (!volume.is_empty() && volume.chars().all(plain)).then(|| format!("{mark}{volume}"))
+    let is_name = |name: &str| !name.is_empty() && name.chars().all(plain);
+    match volume.split_once('@') {
+        Some((volume, label)) => (is_name(volume) && is_name(label))
+            .then(|| format!("{mark}{volume}{SNAPSHOT_MARK}{label}")),
+        None => is_name(volume).then(|| format!("{mark}{volume}")),
+    }
 }
 
 /// The volume id or name, as the user gave it, that an attachment folder belongs to.
 pub(crate) fn volume_of(folder: &Path) -> String {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
-    name.replace(DOT_MARK, "").replace(ZONE_MARK, "/")
+    name.replace(DOT_MARK, "").replace(ZONE_MARK, "/").replace(SNAPSHOT_MARK, "@")
 }
 
 impl Host {
@@ -474,6 +485,19 @@ fn secrets_of_process() -> [(&'static str, OsString); 4] {
 /// Not called for a saved attachment, which needs no control plane.
 fn check_volume(arguments: &AttachOptions, host: &Host) -> Result<(), Failure> {
     let what = format!("attach volume {}", arguments.volume);
+    if names_snapshot(&arguments.volume) {
+        if !arguments.read_only || arguments.force || arguments.standby {
+            return Err(Failure::new(FailureKind::Usage, what)
+                .because("a snapshot can only be read")
+                .try_next(format!(
+                    "ashlar volume clone --linked {} NEW_VOLUME",
+                    arguments.volume
+                )));
+        }
+        let admin = host.zone()?.admin();
+        let find = admin.resolve_snapshot(&what, &arguments.volume, SnapshotUse::LocalOnly);
+        return connect::block_on(find).map(drop);
+    }
     let found = host.zone()?.ask(
         &what,
         &v1::GetVolumeRequest { volume: arguments.volume.clone(), ..Default::default() },
@@ -616,7 +640,7 @@ mod tests {
 
     #[test]
     fn every_name_that_a_volume_can_have_gives_a_folder_of_its_own() {
-        for name in ["demo", "-x", ".data", ".", "..", "a.b", "vol-a-0123"] {
+        for name in ["demo", "-x", ".data", ".", "..", "a.b", "vol-a-0123", "db@friday"] {
             let folder = Path::new("/r").join(folder_name(name).unwrap());
             assert_eq!(folder.parent(), Some(Path::new("/r")), "{name}");
             assert!(!folder.to_string_lossy().contains("/."), "{name}");

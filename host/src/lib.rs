@@ -45,6 +45,7 @@ pub mod internal {
     pub use crate::detach::{detach_anywhere, held};
     pub use crate::grow::wait_local_resize;
     pub use crate::mount::{from_mount, mount_anew, unmount_here};
+    pub use crate::transfer::export::compressing;
     pub use crate::transfer::target::implies_other_format;
     pub use ashlar_admin::connect::*;
     pub use ashlar_admin::internal::{quoted, redirect_warnings, warn};

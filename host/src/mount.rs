@@ -11,6 +11,7 @@ use std::{fs, io};
 use ashlar_admin::internal::quoted;
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure, Mounted, Unmounted};
+use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_client::{daemon, holder};
 use ashlar_env::mounts;
 use ashlar_env::task::PARENT_VARIABLE;
@@ -43,9 +44,16 @@ pub struct MountOptions {
 }
 
 impl MountOptions {
-    /// The defaults for the volume with this id or name. The folder is created if it does not exist.
+    /// The defaults for the volume with this id or name. The folder is created if it does not exist. A local snapshot,
+    /// named `VOLUME@NAME`, is mounted read-only.
     pub fn new(volume: impl Into<String>, folder: impl Into<PathBuf>) -> Self {
-        Self { volume: volume.into(), folder: folder.into(), ..Self::default() }
+        let volume = volume.into();
+        Self {
+            read_only: names_snapshot(&volume),
+            volume,
+            folder: folder.into(),
+            ..Self::default()
+        }
     }
 
     /// Sets comma-separated options as in fstab(5). `ro` and `encrypted` among them set those fields, and

@@ -1,13 +1,23 @@
 //! What `VOLUME@LABEL` means to a region, when deleted volumes and other installations have had the name too.
+//!
+//! This finds the backup. `client/src/snapshot_name.rs` decides whether the name means a local snapshot instead.
 
 use crate::repository::catalog::CatalogEntry;
 use crate::repository::find::volume_of;
 use crate::repository::{Repository, lock};
 use crate::worker::ControlCalls;
 use crate::{SnapshotError, SnapshotWorker};
+use ashlar_client::snapshot_name::{
+    LookupFault, SnapshotName, SnapshotSources, SnapshotUse, resolve,
+};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
+use ashlar_types::project::project_of;
+use futures::future::join_all;
+
+/// A backup in the catalog of its volume.
+type FoundBackup = (VolumeId, CatalogEntry);
 
 /// How near a snapshot is to the region that asks, nearest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +66,7 @@ impl ControlCalls {
         let mut cells = region.with_cells().zones;
         self.set_zones(&cells);
         cells.retain(|cell| asks_all || lock(&self.installations).get(&cell.name) == Some(&None));
-        futures::future::join_all(cells.iter().map(|cell| self.ask_installation(&cell.name))).await;
+        join_all(cells.iter().map(|cell| self.ask_installation(&cell.name))).await;
     }
 
     /// Whether this installation of a zone is not the region's; `None` if that is not known.
@@ -70,6 +80,16 @@ impl ControlCalls {
     /// Whether the region has a volume with this id or name; `None` if it does not answer.
     pub(crate) async fn has_volume(&self, volume: &str) -> Option<bool> {
         self.has_volume_that(volume, |_| true).await
+    }
+
+    /// The volume that has the name in `VOLUME@LABEL` now. `None` also if the reference has an id instead.
+    async fn living_volume(&self, reference: &str) -> Result<Option<v1::Volume>, SnapshotError> {
+        let Some(name) = named_volume(reference) else { return Ok(None) };
+        let request = v1::GetVolumeRequest { volume: name.to_owned(), ..Default::default() };
+        match self.impatient(true).call(&request).await {
+            Err(error) if error.reason() == ErrorReason::VolumeNotFound => Ok(None),
+            answer => Ok(answer?.volume),
+        }
     }
 
     async fn has_volume_that(
@@ -87,6 +107,41 @@ impl ControlCalls {
     }
 }
 
+/// A backup that has been found, and the way to the local snapshots that its name may mean instead.
+struct BackupAndZone<'a> {
+    backup: &'a v1::Snapshot,
+    control: &'a ControlCalls,
+}
+
+impl SnapshotSources for BackupAndZone<'_> {
+    type Error = SnapshotError;
+
+    async fn backup(&self, _: &SnapshotName<'_>) -> Result<v1::Snapshot, SnapshotError> {
+        Ok(self.backup.clone())
+    }
+
+    async fn local(
+        &self,
+        volume: &str,
+        is_optional: bool,
+    ) -> Result<Vec<v1::Snapshot>, SnapshotError> {
+        let request =
+            v1::ListLocalSnapshotsRequest { volume: volume.to_owned(), ..Default::default() };
+        Ok(self.control.impatient(is_optional).call(&request).await?.snapshots)
+    }
+
+    fn fault(&self, error: &SnapshotError) -> LookupFault {
+        match error.reason() {
+            ErrorReason::VolumeNotFound | ErrorReason::UnknownZone => LookupFault::Absent,
+            reason => LookupFault::Unanswered(reason, error.to_string()),
+        }
+    }
+
+    fn refusal(&self, reason: ErrorReason, why: String) -> SnapshotError {
+        SnapshotError::Refused(reason, why)
+    }
+}
+
 impl SnapshotWorker {
     fn is_foreign(&self, snapshot: &v1::Snapshot) -> Option<bool> {
         let zone = volume_of(&snapshot.id)?.zone.to_string();
@@ -97,33 +152,102 @@ impl SnapshotWorker {
         snapshot.foreign = self.is_foreign(snapshot) == Some(true);
     }
 
-    /// The snapshot that a user means.
-    pub(crate) async fn find(
+    /// The backup that a volume is to be overwritten with. Fails unless the name can mean no local snapshot.
+    pub(crate) async fn find(&self, reference: &str) -> Result<FoundBackup, SnapshotError> {
+        self.find_for(reference, SnapshotUse::Revert).await
+    }
+
+    /// The backup that a name means for this purpose, with its warnings. Fails if the name means a local snapshot.
+    pub(crate) async fn find_for(
         &self,
         reference: &str,
-    ) -> Result<(VolumeId, CatalogEntry), SnapshotError> {
+        purpose: SnapshotUse,
+    ) -> Result<FoundBackup, SnapshotError> {
+        let name = SnapshotName::parse(reference).map_err(SnapshotError::invalid)?;
+        let Some(control) = self.control.as_ref().filter(|_| name.volume.is_some()) else {
+            let (volume, mut entry) = self.find_backup(reference, None).await?;
+            let unseen = "with --repository, local snapshots are left out, and may be newer";
+            entry.snapshot.warnings.extend(name.is_relative().then(|| unseen.to_owned()));
+            return Ok((volume, entry));
+        };
+        let living = control.living_volume(reference).await;
+        let found = self.find_backup(reference, living.as_ref().ok().and_then(Option::as_ref));
+        let (volume, entry) = match (found.await, living) {
+            (Err(error), Err(silent))
+                if error.reason() == ErrorReason::SnapshotNotFound && silent.is_transient() =>
+            {
+                let why = format!(
+                    "the repository lists no {reference}, but its volume may have had another name, and its zone does not say: {silent}"
+                );
+                return Err(SnapshotError::Refused(ErrorReason::ZoneUnreachable, why));
+            }
+            (Err(error), _) => return Err(error),
+            // The zone has just failed to answer, and is not waited for twice.
+            (Ok((volume, mut entry)), Err(silent))
+                if silent.is_transient()
+                    && matches!(purpose, SnapshotUse::Read | SnapshotUse::BackupOnly) =>
+            {
+                let unseen =
+                    format!("local snapshots could not be searched for {reference} ({silent})");
+                entry.snapshot.warnings.push(unseen);
+                return Ok((volume, entry));
+            }
+            (Ok(found), _) => found,
+        };
+        let sources = BackupAndZone { backup: &entry.snapshot, control };
+        let meant = Box::pin(resolve(&sources, &name, purpose)).await?;
+        if meant.local {
+            let why = format!(
+                "{reference} means the local snapshot {}, which this call cannot use; for the backup, give its id: {}",
+                meant.id, entry.snapshot.id
+            );
+            return Err(SnapshotError::Refused(ErrorReason::IncorrectState, why));
+        }
+        let mut entry = entry;
+        entry.snapshot.warnings = meant.warnings;
+        Ok((volume, entry))
+    }
+
+    /// The backup of the nearest volume that has had the name. `living` is the volume that has it now.
+    async fn find_backup(
+        &self,
+        reference: &str,
+        living: Option<&v1::Volume>,
+    ) -> Result<FoundBackup, SnapshotError> {
         let repository = self.repository().await?;
         let mut found = repository.candidates(reference).await?;
+        // An undeleted volume keeps the backups of its earlier names, but takes none along into another project.
+        if let Some((living, (_, label))) = living.zip(reference.split_once('@')) {
+            let mut own = repository.candidates(&format!("{}@{label}", living.id)).await?;
+            own.retain(|(_, entry)| {
+                project_of(&entry.snapshot.volume_name) == project_of(&living.name)
+            });
+            found.retain(|(volume, _)| own.iter().all(|(own, _)| own != volume));
+            found.extend(own);
+        }
         found.iter_mut().for_each(|(_, entry)| self.mark_foreign(&mut entry.snapshot));
         let name = named_volume(reference);
         let Some((control, name)) = self.control.as_ref().zip(name) else {
             return repository.one_of(reference, found).await;
         };
         let is_only = found.len() == 1;
-        let mut ranks = Vec::new();
-        for (volume, CatalogEntry { snapshot, .. }) in &found {
-            let (id, is_named) =
-                (volume.to_string(), |now: &v1::Volume| now.name == snapshot.volume_name);
-            ranks.push(match snapshot.foreign {
-                true => Nearness::Foreign,
-                false
-                    if !is_only && control.has_volume_that(&id, is_named).await == Some(false) =>
+        let nearness = |(volume, entry): &FoundBackup| {
+            let (id, snapshot) = (volume.to_string(), &entry.snapshot);
+            let (is_foreign, then) = (snapshot.foreign, snapshot.volume_name.clone());
+            let is_certain = is_only || living.is_some_and(|living| living.id == id);
+            async move {
+                if is_foreign {
+                    Nearness::Foreign
+                } else if is_certain
+                    || control.has_volume_that(&id, |now| now.name == then).await != Some(false)
                 {
+                    Nearness::Living
+                } else {
                     Nearness::Deleted
                 }
-                false => Nearness::Living,
-            });
-        }
+            }
+        };
+        let ranks = join_all(found.iter().map(nearness).collect::<Vec<_>>()).await;
         let nearest = ranks.iter().min().copied();
         if nearest == Some(Nearness::Foreign) && control.has_volume(name).await == Some(true) {
             let ids: Vec<&str> =
@@ -139,12 +263,9 @@ impl SnapshotWorker {
         repository.one_of(reference, found).await
     }
 
-    /// The same for a deletion. A name never reaches what may be another zone's or installation's.
-    pub(crate) async fn find_own(
-        &self,
-        reference: &str,
-    ) -> Result<(VolumeId, CatalogEntry), SnapshotError> {
-        let (volume, entry) = self.find(reference).await?;
+    /// The backup to delete or change. A name never reaches what may be another zone's or installation's.
+    pub(crate) async fn find_own(&self, reference: &str) -> Result<FoundBackup, SnapshotError> {
+        let (volume, entry) = self.find_for(reference, SnapshotUse::BackupOnly).await?;
         if let Some((control, name)) = self.control.as_ref().zip(named_volume(reference)) {
             let request = v1::GetVolumeRequest { volume: name.to_owned(), ..Default::default() };
             match control.impatient(true).call(&request).await {

@@ -6,6 +6,7 @@ use crate::repository::find::volume_of;
 use crate::repository::reader::SnapshotReader;
 use crate::repository::{BLOCK_BYTES, READ_BYTES_MAX};
 use crate::{SnapshotError, SnapshotWorker, access, restore, take, unix_millis};
+use ashlar_client::snapshot_name::SnapshotUse::{BackupOnly, Read};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::rpc::Rpc;
 use ashlar_proto::v1;
@@ -42,7 +43,7 @@ pub trait LongCall: Rpc<Reply = Streaming<v1::SnapshotProgress>> {
 
 impl SnapshotWorker {
     async fn open(&self, reference: &str) -> Result<SnapshotReader, SnapshotError> {
-        let (volume, entry) = self.find(reference).await?;
+        let (volume, entry) = self.find_for(reference, Read).await?;
         SnapshotReader::open(&self.repository().await?, volume, &entry).await
     }
 
@@ -78,7 +79,7 @@ impl SnapshotWorker {
         read: Result<T, SnapshotError>,
     ) -> Result<T, SnapshotError> {
         let Err(SnapshotError::Damaged(damage)) = &read else { return read };
-        match Box::pin(self.find(reference)).await {
+        match Box::pin(self.find_for(reference, BackupOnly)).await {
             Ok((volume, entry)) if entry.snapshot.damage.is_empty() => {
                 self.faults.note_damage(volume, damage)
             }
@@ -92,7 +93,7 @@ impl SnapshotWorker {
     }
 
     pub(crate) async fn describe(&self, reference: &str) -> Result<v1::Snapshot, SnapshotError> {
-        let (volume, entry) = self.find(reference).await?;
+        let (volume, entry) = self.find_for(reference, BackupOnly).await?;
         let read = self.repository().await?.manifest(volume, &entry).await;
         let doubts = match self.unless_purged(&entry.snapshot.id, read).await {
             // Its mark says so, and it can still be shown and deleted.
@@ -147,10 +148,12 @@ impl LongCall for v1::VerifySnapshotRequest {
         mut self,
         worker: &Arc<SnapshotWorker>,
     ) -> Result<ProgressStream, SnapshotError> {
-        self.snapshot = worker.find(&self.snapshot).await?.1.snapshot.id;
+        let found = worker.find_for(&self.snapshot, BackupOnly).await?.1.snapshot;
+        self.snapshot = found.id;
         let new =
             NewOperation::new(operations::VERIFY, self.snapshot.clone(), &self, &self.client_token);
-        if self.dry_run { Ok(validated()) } else { worker.follow(new, None).await }
+        let progress = if self.dry_run { validated() } else { worker.follow(new, None).await? };
+        Ok(with_warnings(progress, found.warnings))
     }
 }
 
@@ -159,7 +162,7 @@ impl LongCall for v1::CopySnapshotRequest {
         mut self,
         worker: &Arc<SnapshotWorker>,
     ) -> Result<ProgressStream, SnapshotError> {
-        let (volume, entry) = worker.find(&self.snapshot).await?;
+        let (volume, entry) = worker.find_for(&self.snapshot, BackupOnly).await?;
         // Other failures, and a target that is slow, are left to the operation's attempts.
         if let Ok(Err(refused @ SnapshotError::Refused(..))) =
             timeout(TARGET_WITHIN, worker.check_target(&self.to)).await
@@ -173,7 +176,8 @@ impl LongCall for v1::CopySnapshotRequest {
             &self,
             &self.client_token,
         );
-        if self.dry_run { Ok(validated()) } else { worker.follow(new, None).await }
+        let progress = if self.dry_run { validated() } else { worker.follow(new, None).await? };
+        Ok(with_warnings(progress, entry.snapshot.warnings))
     }
 }
 
@@ -183,7 +187,7 @@ impl LongCall for v1::RestoreSnapshotRequest {
         worker: &Arc<SnapshotWorker>,
     ) -> Result<ProgressStream, SnapshotError> {
         let control = worker.control("a restore")?;
-        let (volume, entry) = worker.find(&self.snapshot).await?;
+        let (volume, entry) = worker.find_for(&self.snapshot, Read).await?;
         let id = &entry.snapshot.id;
         let refuse = |why| Err(SnapshotError::Refused(ErrorReason::IncorrectState, why));
         if !entry.is_live() {
@@ -215,8 +219,18 @@ impl LongCall for v1::RestoreSnapshotRequest {
         }
         self.snapshot.clone_from(id);
         let until = (!std::mem::take(&mut self.wait)).then_some("fill");
-        worker.follow(restore::operation(&self), until).await
+        let progress = worker.follow(restore::operation(&self), until).await?;
+        Ok(with_warnings(progress, entry.snapshot.warnings))
     }
+}
+
+/// Adds the warnings about a name to the result of an operation, which knows only the id.
+fn with_warnings(progress: ProgressStream, warnings: Vec<String>) -> ProgressStream {
+    let add = move |mut now: v1::SnapshotProgress| {
+        now.snapshots.iter_mut().for_each(|snapshot| snapshot.warnings.clone_from(&warnings));
+        now
+    };
+    progress.map_ok(add).boxed()
 }
 
 /// The answer to a dry run.
@@ -277,7 +291,7 @@ impl UnaryCall for v1::DeleteSnapshotRequest {
 impl UnaryCall for v1::UndeleteSnapshotRequest {
     async fn serve(self, worker: &Arc<SnapshotWorker>) -> Result<Self::Reply, SnapshotError> {
         let repository = worker.repository().await?;
-        let (volume, entry) = worker.find(&self.snapshot).await?;
+        let (volume, entry) = worker.find_for(&self.snapshot, BackupOnly).await?;
         let name = self.snapshot.split_once('@').map(|(_, name)| name);
         let undelete = |catalog: &mut Catalog| {
             // Here a name means the deleted one, also if a listed one has it too.

@@ -29,7 +29,9 @@ fn the_zone_gives_every_host_its_settings_without_a_restart() {
     let (third, pid) = (format!("--endpoint {}", cluster.members()[2]), cluster.pid("member-3"));
     let set = format!("config set snapshots.repository {repository}");
     cluster.line(&format!("{set} --dry-run"));
-    cluster.refuses(&format!("{third} snapshot list"), "ashlar config set");
+    let (_, _, warning) =
+        cluster.answer(&format!("{third} snapshot list").split(' ').collect::<Vec<_>>());
+    assert!(warning.contains("ashlar config set"), "{warning}");
     assert!(cluster.line("config list").contains("default on member-3"));
     cluster.line(&set);
     cluster.await_health("ZONE_CONFIG", false);

@@ -11,6 +11,7 @@ mod damage;
 mod forgotten_finish;
 mod identity;
 mod interrupted;
+mod kinds;
 mod library;
 mod s3;
 mod speed;
@@ -166,13 +167,20 @@ fn snapshots_are_incremental_and_outlive_their_volume_and_its_zone() {
             .contains("undelete")
     );
     json(&cluster, "snapshot undelete db@first");
-    json(&cluster, "snapshot delete db@first --purge");
+    // Zone a may have a local snapshot of that name, which the user may mean.
+    let id = first["id"].as_str().unwrap();
+    cluster.refuses("snapshot delete db@first --purge", id);
+    json(&cluster, &format!("snapshot delete {id} --purge"));
+    refused(&cluster, "snapshot show db@local-1", 6);
+    let (_, _, warning) = cluster.answer(&["snapshot", "show", "db@latest"]);
+    assert!(warning.contains("local snapshots could not be searched"), "{warning}");
     assert_eq!(versions(&cluster, "snapshot export db@latest"), wanted);
     json(&cluster, "volume create again --zone b --from-snapshot db@latest --dry-run");
     json(&cluster, "volume create again --zone b --from-snapshot db@latest --wait");
     assert_eq!(versions(&cluster, "volume export b/again"), wanted);
 
-    json(&cluster, "snapshot delete db@latest --purge");
+    let last = listed(&cluster, "db").remove(0);
+    json(&cluster, &format!("snapshot delete {} --purge", last["id"].as_str().unwrap()));
     let repository = cluster.folder().join("snapshots");
     wait::until("the space to be freed", WITHIN, || {
         data_files(&repository).is_empty().then_some(())

@@ -17,6 +17,7 @@ mod faults;
 mod incidents;
 mod judge;
 mod keys;
+mod kinds;
 mod layers;
 mod model;
 mod operator;
@@ -60,6 +61,7 @@ const STEPS: &[Row] = &[
     ("verify", 2, snapshots::verify),
     ("restore", 3, snapshots::restore),
     ("clone", 2, snapshots::clone),
+    ("read a local snapshot", 2, kinds::read_local),
     ("copy", 3, snapshots::copy),
     ("copy back", 2, snapshots::copy_back),
     ("rotate the master key", 2, keys::rotate),

@@ -6,6 +6,7 @@ mod colours;
 pub mod completion;
 pub mod connect;
 pub mod duration;
+pub mod erasure;
 pub mod global;
 pub mod logging;
 pub mod output_file;

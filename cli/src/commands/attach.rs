@@ -12,12 +12,16 @@ use ashlar_client::daemon::{
 };
 use ashlar_client::encryption::not_encrypted;
 use ashlar_client::export::nbd;
+use ashlar_client::snapshot_name::SnapshotName;
+use ashlar_client::snapshot_reader::names_snapshot;
 pub(crate) use ashlar_host::internal::SilentDaemon;
 use ashlar_host::internal::{self, below, client_name, from_daemon, right};
 use ashlar_host::process::StopSignals;
 use ashlar_host::{AttachOptions, Host, process};
 use ashlar_proto::v1;
 use serde::Serialize;
+
+use crate::commands::snapshot::restore::exact_local_name;
 
 /// Environment variable that sets the folder of all attachments.
 const FOLDER_VARIABLE: &str = "ASHLAR_ATTACH_DIR";
@@ -31,10 +35,10 @@ pub(crate) struct AttachFolder {
 }
 
 /// Arguments of `ashlar attach`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(group(clap::ArgGroup::new("socket").multiple(true).args(["nbd", "vhost_user"])))]
 pub(crate) struct AttachArgs {
-    /// Id or name of the volume.
+    /// Id or name of the volume, or a local snapshot as VOLUME@NAME, which is attached read-only.
     #[arg(add = completion::volumes())]
     volume: String,
     #[command(flatten)]
@@ -115,7 +119,7 @@ impl AttachArgs {
         options.insecure = self.insecure;
         options.client_name = self.client_name.clone();
         options.no_fuse = self.no_fuse;
-        options.read_only = self.read_only;
+        options.read_only |= self.read_only;
         options.force = self.force;
         options.old_client_fenced = self.old_client_fenced;
         options.error_after = self.error_after;
@@ -153,6 +157,12 @@ pub(crate) fn attach(
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
+    // An unattended daemon has got an exact name from the command that started it.
+    let volume = match arguments.unattended {
+        true => arguments.volume.clone(),
+        false => attachable_name(&arguments.volume, &arguments.place, global, output)?,
+    };
+    let arguments = &AttachArgs { volume, ..arguments.clone() };
     if arguments.foreground {
         process::die_with_parent();
         logging::start("info");
@@ -185,18 +195,37 @@ pub(crate) fn attach(
     output.show(&AttachView { report, machine })
 }
 
+/// The name under which a volume or a local snapshot is attached. `latest` and times become the name of one snapshot.
+pub(crate) fn attachable_name(
+    given: &str,
+    place: &AttachFolder,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<String, Failure> {
+    // A saved attachment needs no control plane.
+    let is_saved = || daemon::find(&place.root(global), given).is_some();
+    if !names_snapshot(given) || is_saved() {
+        return Ok(given.to_owned());
+    }
+    let what = format!("attach snapshot {given}");
+    let exact = exact_local_name(&connect::find(global)?, &what, given, output)?;
+    let is_relative = SnapshotName::parse(given).is_ok_and(|name| name.is_relative());
+    Ok(if is_relative { exact } else { given.to_owned() })
+}
+
 /// For `--dry-run`: asks the control plane whether the volume could be attached.
 fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAttach, Failure> {
     let request = v1::AttachVolumeRequest {
         link_role: v1::LinkRole::Client.into(),
-        volume: arguments.volume.clone(),
+        // The reader of a snapshot is a reader of its volume.
+        volume: arguments.volume.split('@').next().unwrap_or_default().to_owned(),
         client_name: client_name(),
         force: arguments.force,
         client_token: connect::client_token(),
         dry_run: true,
         old_client_fenced: arguments.old_client_fenced,
         operator: process::operator(),
-        read_only: arguments.read_only,
+        read_only: arguments.options().read_only,
         restore_role: v1::RestoreRole::Client.into(),
         encryption_key: String::new(),
     };

@@ -70,6 +70,9 @@ enum GroupCommand {
     Delete {
         /// The group.
         name: String,
+        /// Validate, but delete nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -94,7 +97,12 @@ pub(crate) fn run(
     };
     match command {
         GroupCommand::Set { name, volumes, share_nodes } => set(name, volumes, share_nodes),
-        GroupCommand::Delete { name } => set(name, Vec::new(), false),
+        GroupCommand::Delete { name, dry_run: false } => set(name, Vec::new(), false),
+        GroupCommand::Delete { name, dry_run } => {
+            let volumes = block_on(admin.group(&meant()?, &name))?.volumes;
+            let volumes = volumes.iter().map(name_of).collect();
+            output.show(&GroupDeletionPlan { name, volumes, dry_run })
+        }
         GroupCommand::List => {
             let request = |zone| v1::ListGroupsRequest { zone, ..Default::default() };
             let answers = ask_zones(&control, "list the groups", zone.clone(), request)?;
@@ -167,6 +175,20 @@ impl Show for GroupRow {
             "" => format!("deleted group {}", self.name),
             volumes => format!("group {} has {volumes}{moves}", self.name),
         }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct GroupDeletionPlan {
+    name: String,
+    volumes: Vec<String>,
+    dry_run: bool,
+}
+
+impl Show for GroupDeletionPlan {
+    fn table(&self) -> String {
+        let (name, volumes) = (&self.name, self.volumes.join(" "));
+        format!("dry run: group {name} would be deleted; its volumes would stay: {volumes}")
     }
 }
 

@@ -3,11 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use ashlar_admin::{Failure, FailureKind};
+use ashlar_cli_base::erasure::ErasurePlan;
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, quoted};
 use ashlar_cli_base::{completion, connect, logging};
 use ashlar_client::daemon::{DaemonReport, DaemonStatus};
 use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure};
+use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_host::internal::{from_mount, mount_anew, unmount_here};
 use ashlar_host::{MountOptions, MountedVolume, UnmountedVolume, process};
 
@@ -17,7 +19,7 @@ use crate::output::ViewOf;
 /// Arguments of `ashlar mount`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MountArgs {
-    /// Id or name of the volume.
+    /// Id or name of the volume, or a local snapshot as VOLUME@NAME, which is mounted read-only.
     #[arg(add = completion::volumes())]
     volume: String,
     /// Mount point; created if it does not exist.
@@ -31,6 +33,9 @@ pub(crate) struct MountArgs {
     /// With --mkfs: format the volume even if it contains data. The data is erased.
     #[arg(long, requires = "mkfs")]
     overwrite: bool,
+    /// With --overwrite: say which volume would be erased, but attach, format and mount nothing.
+    #[arg(long, requires = "overwrite")]
+    dry_run: bool,
     /// Partition to mount, if the volume holds a whole-disk image. Without this option, such a volume is rejected and
     /// its partitions are listed. Only one partition per volume can be mounted at a time.
     #[arg(long, value_name = "NUMBER", conflicts_with = "mkfs")]
@@ -98,8 +103,19 @@ pub(crate) fn mount(
     let make = arguments
         .mkfs
         .map(|wanted| MkfsOptions { file_system: wanted.into(), overwrite: arguments.overwrite });
-    let mut options = MountOptions::new(&arguments.volume, &arguments.folder);
-    options.read_only = arguments.read_only;
+    if names_snapshot(&arguments.volume) && make.is_some() {
+        return Err(Failure::new(FailureKind::Usage, format!("format {}", arguments.volume))
+            .because("a snapshot can only be read"));
+    }
+    if arguments.dry_run {
+        return output.show(&ErasurePlan::of(
+            &connect::find(global)?,
+            std::slice::from_ref(&arguments.volume),
+        )?);
+    }
+    let volume = attach::attachable_name(&arguments.volume, &arguments.place, global, output)?;
+    let mut options = MountOptions::new(volume, &arguments.folder);
+    options.read_only |= arguments.read_only;
     options.encrypted = arguments.encrypted;
     let locality = arguments.locality.map(|locality| format!("locality={locality}"));
     let options = options.options(&[locality.as_slice(), &arguments.options].concat().join(","));
@@ -164,7 +180,13 @@ impl Show for ViewOf<MountedVolume> {
             self.0.file_system,
             self.0.device.display()
         );
-        if self.0.journal_skipped {
+        if self.0.journal_skipped && names_snapshot(&self.0.volume) {
+            text.push_str(&format!(
+                "\nthe journal was not replayed, so the last writes may be missing; to replay it, mount the volume \
+                 that `ashlar volume clone --linked {} NEW_VOLUME` makes",
+                self.0.volume
+            ));
+        } else if self.0.journal_skipped {
             text.push_str(
                 "\nthe journal was not replayed, so the last writes may be missing; mount it without --read-only to \
                  replay it",

@@ -3,26 +3,32 @@
 use std::path::PathBuf;
 
 use ashlar_admin::internal::in_zone;
-use ashlar_admin::{Failure, FailureKind};
+use ashlar_admin::{ErrorReason, Failure, FailureKind};
 use ashlar_cli_base::completion;
 use ashlar_cli_base::connect::{block_on, client_token};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::Renderer;
+use ashlar_client::snapshot_name::SnapshotUse;
 use ashlar_host::process;
 use ashlar_proto::v1;
 use clap::Subcommand;
 
 use crate::output::failure;
 use calls::SnapshotCalls;
-use view::{ChangeView, DiffView, SnapshotList, SnapshotView, VerifiedView};
+use used::UsedSnapshot;
+use view::{SnapshotList, SnapshotView, VerifiedView};
 
 mod accept;
 mod at_once;
 pub(crate) mod calls;
+mod content;
+mod delete;
+mod diff;
 mod export;
 pub(crate) mod local;
 pub(crate) mod restore;
 mod schedule;
+pub(crate) mod used;
 pub(crate) mod view;
 pub(crate) mod worker;
 
@@ -58,21 +64,19 @@ enum SnapshotCommand {
     /// Show one snapshot, and its ranges that are in doubt.
     #[command(aliases = ["info", "inspect"])]
     Show(OneSnapshot),
+    /// Create a new volume from a snapshot of either kind. The snapshot's own volume stays as it is.
+    ///
+    /// A volume from a backup is usable at once, and fills in the background. One from a local snapshot is copied within
+    /// its zone before the command returns.
+    Restore(restore::RestoreSnapshotArgs),
     /// Move a snapshot to the recycle bin, or delete a local one for good. One of another installation needs its id.
     #[command(aliases = ["rm", "remove"])]
-    Delete {
-        #[command(flatten)]
-        which: OneSnapshot,
-        /// Delete it for good. Its space is freed once no restore needs it.
-        #[arg(long)]
-        purge: bool,
-        /// Purge it although restores need it. Their volumes then hang: use it for those of a zone that is gone.
-        #[arg(long, requires = "purge")]
-        force: bool,
-    },
+    Delete(delete::DeleteSnapshotArgs),
     /// Take a snapshot out of the recycle bin.
     Undelete(OneSnapshot),
     /// List the ranges that changed from one snapshot to another; with one snapshot, those that hold data.
+    ///
+    /// If one of them is a local snapshot, this host reads the data of both.
     Diff {
         /// Snapshots: their ids, VOLUME@NAME or VOLUME@latest.
         #[arg(value_name = "SNAPSHOT", required = true, num_args = 1..=2)]
@@ -92,7 +96,7 @@ enum SnapshotCommand {
     },
     /// Use the repository that a location holds now instead of the one that it held before, or start a new one there.
     AcceptRepository(accept::AcceptRepositoryArgs),
-    /// Write a snapshot to a raw image.
+    /// Write a snapshot of either kind to an image.
     Export(export::SnapshotExportArgs),
     /// Take snapshots at intervals, and keep the newest.
     #[command(subcommand, alias = "schedules")]
@@ -169,42 +173,17 @@ pub(crate) fn run(
         };
     }
     let calls = SnapshotCalls::new(arguments.repository.as_deref(), global)?;
-    let mut command = arguments.command;
-    block_on(async {
-        if let SnapshotCommand::Show(which)
-        | SnapshotCommand::Delete { which, .. }
-        | SnapshotCommand::Undelete(which)
-        | SnapshotCommand::Verify(which)
-        | SnapshotCommand::Copy { which, .. } = &mut command
-        {
-            which.snapshot = calls.qualified(&which.snapshot).await;
-            if let Some(found) = calls.local(&which.snapshot).await? {
-                return on_local(&calls, &command, found, output).await;
-            }
+    match (arguments.command, &calls) {
+        (SnapshotCommand::Restore(arguments), SnapshotCalls::Zone(zone)) => {
+            restore::run(zone, arguments, output)
         }
-        Box::pin(call(&calls, command, output)).await
-    })
-}
-
-async fn on_local(
-    calls: &SnapshotCalls,
-    command: &SnapshotCommand,
-    mut found: v1::Snapshot,
-    output: &Renderer,
-) -> Result<(), Failure> {
-    match command {
-        SnapshotCommand::Show(_) => {}
-        SnapshotCommand::Delete { .. } => {
-            calls.admin()?.delete_local_snapshot(&found).await?;
-            found.purge_unix_millis = 1;
+        (SnapshotCommand::Restore(_), SnapshotCalls::Direct(_)) => {
+            Err(Failure::new(FailureKind::Usage, "use --repository")
+                .because("a restore needs a zone")
+                .try_next("leave out --repository, or use `ashlar snapshot export`"))
         }
-        _ => {
-            return Err(Failure::new(FailureKind::Conflict, format!("use {}", found.id))
-                .because("it is a local snapshot, and in no repository")
-                .try_next("`ashlar volume clone --linked` makes a volume of it"));
-        }
+        (command, _) => block_on(Box::pin(call(&calls, command, output))),
     }
-    output.show(&SnapshotView::from(found))
 }
 
 async fn call(
@@ -213,10 +192,6 @@ async fn call(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let (format, client_token) = (output.format(), client_token());
-    let show = |answer: v1::GetSnapshotResponse| {
-        output.show(&SnapshotView::from(answer.snapshot.unwrap_or_default()))
-    };
-    let list = |done: v1::SnapshotProgress| output.show(&SnapshotList::from_iter(done.snapshots));
     match command {
         SnapshotCommand::Create(arguments) => output.show(&create(calls, arguments, output).await?),
         SnapshotCommand::List { of, local: true, .. } => output.show(&SnapshotList::from_iter(
@@ -231,52 +206,63 @@ async fn call(
             list_all(calls, request, output).await
         }
         SnapshotCommand::Show(OneSnapshot { snapshot }) => {
-            show(calls.ask(&format!("show {snapshot}"), v1::GetSnapshotRequest { snapshot }).await?)
+            let what = format!("show {snapshot}");
+            output.show(&SnapshotView::from(
+                calls.resolve(&what, &snapshot, SnapshotUse::Read).await?,
+            ))
         }
-        SnapshotCommand::Delete { which: OneSnapshot { snapshot }, purge, force } => {
-            let what = format!("delete {snapshot}");
-            // It stays a name, which reaches no other installation's snapshot.
-            let snapshot = match snapshot.strip_suffix("@latest") {
-                Some(volume) => {
-                    let id = calls.snapshot(&what, &snapshot).await?.id;
-                    format!("{volume}@{}", id.rsplit('-').next().unwrap_or_default())
-                }
-                None => snapshot,
-            };
-            show(calls.ask(&what, v1::DeleteSnapshotRequest { snapshot, purge, force }).await?)
+        SnapshotCommand::Delete(arguments) => delete::run(calls, arguments, output).await,
+        SnapshotCommand::Undelete(OneSnapshot { snapshot }) => {
+            let what = format!("undelete {snapshot}");
+            let request =
+                v1::UndeleteSnapshotRequest { snapshot: calls.qualified(&snapshot).await };
+            let answer = calls.ask(&what, request).await?;
+            output.show(&SnapshotView::from(answer.snapshot.unwrap_or_default()))
         }
-        SnapshotCommand::Undelete(OneSnapshot { snapshot }) => show(
-            calls
-                .ask(&format!("undelete {snapshot}"), v1::UndeleteSnapshotRequest { snapshot })
-                .await?,
-        ),
-        SnapshotCommand::Diff { snapshots } => output.show(&diff(calls, &snapshots).await?),
+        SnapshotCommand::Diff { snapshots } => diff::run(calls, &snapshots, output).await,
         SnapshotCommand::Verify(OneSnapshot { snapshot }) => {
             let what = format!("verify {snapshot}");
+            let snapshot = backup_id(calls, &what, snapshot, output).await?;
             let request = v1::VerifySnapshotRequest { snapshot, client_token, dry_run: false };
             let done = calls.follow(&what, request, format, |_| false).await?;
             output.show(&VerifiedView(done.snapshots.into_iter().collect()))
         }
         SnapshotCommand::Copy { which: OneSnapshot { snapshot }, to } => {
             let what = format!("copy {snapshot}");
-            list(
-                calls
-                    .follow(
-                        &what,
-                        v1::CopySnapshotRequest { snapshot, to, client_token, dry_run: false },
-                        format,
-                        |_| false,
-                    )
-                    .await?,
-            )
+            let snapshot = backup_id(calls, &what, snapshot, output).await?;
+            let request = v1::CopySnapshotRequest { snapshot, to, client_token, dry_run: false };
+            let done = calls.follow(&what, request, format, |_| false).await?;
+            output.show(&SnapshotList::from_iter(done.snapshots))
         }
         SnapshotCommand::AcceptRepository(arguments) => {
             output.show(&accept::run(calls, arguments).await?)
         }
         SnapshotCommand::Export(arguments) => export::run(calls, arguments, output).await,
-        SnapshotCommand::Schedule(_) | SnapshotCommand::Worker { .. } => {
+        SnapshotCommand::Restore(_)
+        | SnapshotCommand::Schedule(_)
+        | SnapshotCommand::Worker { .. } => {
             unreachable!("`run` has run them")
         }
+    }
+}
+
+/// The id of the backup that a name means, for long work on the repository.
+async fn backup_id(
+    calls: &SnapshotCalls,
+    what: &str,
+    snapshot: String,
+    output: &Renderer,
+) -> Result<String, Failure> {
+    match calls.resolve(what, &snapshot, SnapshotUse::BackupOnly).await {
+        Ok(found) => {
+            UsedSnapshot::from(&found).note(output);
+            Ok(found.id)
+        }
+        // The work itself marks the damage, before it reports it.
+        Err(failure) if failure.exact_reason() == Some(ErrorReason::RepositoryDamaged) => {
+            Ok(calls.qualified(&snapshot).await)
+        }
+        Err(failure) => Err(failure),
     }
 }
 
@@ -333,10 +319,15 @@ async fn list_all(
     let (mut snapshots, mut damaged) = (Vec::new(), Vec::new());
     loop {
         let page = match calls.ask("list snapshots", request.clone()).await {
-            Err(failure) if failure.is_without_repository() && !request.deleted => {
-                let local = calls.admin()?.local_snapshots(&request.volume).await?;
+            Err(failure) if failure.is_without_repository() => {
+                // Local snapshots have no recycle bin.
+                let local = match request.deleted {
+                    true => Vec::new(),
+                    false => calls.admin()?.local_snapshots(&request.volume).await?,
+                };
+                // Other members may have a repository, with backups in it.
                 if local.is_empty() {
-                    return Err(failure);
+                    failure::warn(&failure.outermost_cause());
                 }
                 return output.show(&SnapshotList::from_iter(local));
             }
@@ -354,28 +345,4 @@ async fn list_all(
         snapshots.extend(calls.glance(&request.volume).await);
     }
     output.show(&SnapshotList::from_iter(snapshots))
-}
-
-async fn diff(calls: &SnapshotCalls, snapshots: &[String]) -> Result<DiffView, Failure> {
-    let (what, mut ids) = (format!("compare {}", snapshots.join(" with ")), Vec::new());
-    for snapshot in snapshots {
-        ids.push(calls.snapshot(&what, snapshot).await?.id);
-    }
-    let (snapshot, base) = (ids.pop().unwrap_or_default(), ids.pop().unwrap_or_default());
-    let (mut request, mut ranges) =
-        (v1::DiffSnapshotsRequest { snapshot, base, ..Default::default() }, Vec::new());
-    loop {
-        let page = calls.ask(&what, request.clone()).await?;
-        ranges.extend(
-            page.ranges.iter().map(|&v1::ChangedRange { offset, length, hole }| ChangeView {
-                offset,
-                length,
-                hole,
-            }),
-        );
-        if page.next_offset == 0 {
-            return Ok(DiffView { ranges });
-        }
-        request.offset = page.next_offset;
-    }
 }

@@ -23,7 +23,7 @@ use crate::output::ViewOf;
 
 /// Format of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum FormArg {
+pub(crate) enum FormArg {
     /// Raw content.
     Raw,
     /// Compressed; decompress with `zstd -d`.

@@ -3,11 +3,9 @@
 //! Translates between the command line and `ashlar.v1.VolumeService`. The JSON output is defined by
 //! `VolumeView` in this file, not by the API, so that scripts do not break when the API changes.
 
-use std::time::{Duration, Instant};
-
+use ashlar_admin::Failure;
 use ashlar_admin::wait::show;
-use ashlar_admin::{Failure, FailureKind};
-use ashlar_cli_base::connect::{self, ZoneClient, client_token, unix_millis};
+use ashlar_cli_base::connect::{self, ZoneClient, unix_millis};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, columns, counted, date};
 use ashlar_cli_base::{completion, duration, size};
@@ -20,12 +18,14 @@ use crate::commands::{snapshot, transfer};
 use crate::output::consistency::{self, ReadOptions, RevisionView};
 use crate::output::unreachable_zones::{self, MissingZone};
 use ashlar_controlplane::health::stuck::StuckChunks;
+use delete::delete;
 use salvage::RiskView;
 pub(crate) use salvage::node_number;
 
 mod adopt;
 mod client;
 mod create;
+mod delete;
 mod grow;
 pub(crate) mod health;
 mod limits;
@@ -37,9 +37,6 @@ mod revert;
 mod salvage;
 mod status;
 mod watch;
-
-/// Interval between checks whether a deleted volume is erased, which is not available as a stream.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Commands for volumes.
 #[derive(Debug, Subcommand)]
@@ -135,7 +132,7 @@ pub(crate) enum VolumeCommand {
     Grow(grow::GrowArgs),
     /// Change the limits or the number of replicas of a volume, even while it is in use.
     Modify(limits::ModifyArgs),
-    /// Delete a volume and all of its replicas.
+    /// Delete a volume with all of its replicas and local snapshots. Its backups stay.
     #[command(aliases = ["rm", "remove"])]
     Delete(DeleteVolumeArgs),
     /// Take a volume out of the recycle bin.
@@ -159,7 +156,7 @@ pub(crate) struct DeleteVolumeArgs {
     /// Delete the volume even if it is attached or a snapshot of it is being uploaded, and fence its client.
     #[arg(long)]
     force: bool,
-    /// Validate, but delete nothing.
+    /// Say what would be deleted, but delete nothing.
     #[arg(long)]
     dry_run: bool,
     /// Wait up to --timeout for all replicas to be erased. Erasing continues if you interrupt the command.
@@ -258,47 +255,6 @@ fn read(zone: &ZoneClient, volume: &str, options: ReadOptions) -> Result<ShownVo
     unreachable_zones::warn(&answer.unreachable_zones);
     let volume = VolumeView::from(&answer.volume.unwrap_or_default());
     Ok(ShownVolume { volume, revision: consistency::views(&answer.revision).pop() })
-}
-
-fn delete(
-    zone: &ZoneClient,
-    arguments: DeleteVolumeArgs,
-    output: &Renderer,
-) -> Result<(), Failure> {
-    let DeleteVolumeArgs { volume, force, dry_run, wait, purge } = arguments;
-    let what = format!("delete volume {volume}");
-    // The call is repeated while waiting, when the name no longer exists, so use the id.
-    let volume = if wait { show(zone, &volume)?.volume.unwrap_or_default().id } else { volume };
-    let request =
-        v1::DeleteVolumeRequest { volume, force, client_token: client_token(), dry_run, purge };
-    let ask = || zone.ask(&what, &request);
-    let deadline = Instant::now() + zone.within();
-    let mut answer = ask()?;
-    let schedules_left = std::mem::take(&mut answer.schedules);
-    while wait && answer.erasing_replicas > 0 {
-        if Instant::now() >= deadline {
-            return Err(Failure::new(FailureKind::Timeout, what)
-                .because(format!(
-                    "{} is deleted, but {} of its replicas are not erased yet",
-                    answer.volume_id, answer.erasing_replicas
-                ))
-                .try_next("ashlar node list: a node that is down erases them when it returns"));
-        }
-        std::thread::sleep(CHECK_INTERVAL);
-        answer = ask()?;
-    }
-    let v1::DeleteVolumeResponse {
-        volume_id, dry_run, erasing_replicas, purge_unix_millis, ..
-    } = answer;
-    let purge_unix_millis = Some(purge_unix_millis).filter(|at| *at > 0);
-    output.show(&DeleteView {
-        volume_id,
-        dry_run,
-        erasing_replicas,
-        purge_unix_millis,
-        schedules_left,
-        linked_clones: answer.linked_clones,
-    })
 }
 
 /// Printable view of a volume.
@@ -671,47 +627,6 @@ impl Show for VolumeList {
         let rows = self.volumes.iter().map(|volume| volume.row_of_list(now));
         let table = columns(VolumeView::HEADER_OF_LIST, rows);
         unreachable_zones::below(table, &self.unreachable_zones)
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct DeleteView {
-    volume_id: String,
-    dry_run: bool,
-    /// Number of replicas that are not erased yet.
-    erasing_replicas: u32,
-    /// It is in the recycle bin until then.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    purge_unix_millis: Option<u64>,
-    /// The snapshot schedules that no longer take it.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    schedules_left: Vec<String>,
-    /// It stays in the recycle bin while it has any.
-    linked_clones: u32,
-}
-
-impl Show for DeleteView {
-    fn table(&self) -> String {
-        let leaves =
-            |name| format!("\nit leaves schedule {name}; a new volume of its name is not in it");
-        let left: String = self.schedules_left.iter().map(leaves).collect();
-        if self.dry_run {
-            return format!("dry run: {} would be deleted{left}", self.volume_id);
-        }
-        if self.linked_clones > 0 {
-            let clones = counted(self.linked_clones, "linked clone", "linked clones");
-            return format!(
-                "deleted {}; it stays in the recycle bin, with its space, for its {clones}{left}",
-                self.volume_id
-            );
-        }
-        let kept =
-            |until| format!("; `ashlar volume undelete` brings it back until {}", date(until));
-        format!(
-            "deleted {}{}{left}",
-            self.volume_id,
-            self.purge_unix_millis.map(kept).unwrap_or_default()
-        )
     }
 }
 

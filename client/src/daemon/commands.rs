@@ -6,6 +6,7 @@ use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError, DaemonReport, DaemonStat
 use super::{Ended, FORCED_WITHIN};
 use crate::control::{ControlError, ControlPlane};
 use crate::origin::Provenance;
+use crate::snapshot_reader::names_snapshot;
 use crate::volume::client_token;
 use ashlar_types::Generation;
 use std::path::{Path, PathBuf};
@@ -244,7 +245,7 @@ pub fn list(root: &Path) -> Vec<(PathBuf, String, String)> {
             let dir = entry.ok()?.path();
             let kept = state::load(&dir).ok()??;
             let (volume, name) = match kept.attached {
-                Some(attached) => (attached.volume, attached.name),
+                Some(attached) => (attached.id(), attached.name),
                 None => (kept.requested, String::new()),
             };
             Some((dir, volume, name))
@@ -264,7 +265,14 @@ pub fn has_saved_reader(state_dir: &Path) -> bool {
 /// The folder below `root` with a saved attachment of this volume, given by id or name.
 #[must_use]
 pub fn find(root: &Path, volume: &str) -> Option<PathBuf> {
-    let found = list(root).into_iter().find(|(_, id, name)| state::names_volume(volume, id, name));
+    // A snapshot has more names than `list` returns.
+    let was_requested = |dir: &Path| {
+        names_snapshot(volume)
+            && state::load(dir).is_ok_and(|kept| kept.is_some_and(|kept| kept.is(volume)))
+    };
+    let found = list(root)
+        .into_iter()
+        .find(|(dir, id, name)| state::names_volume(volume, id, name) || was_requested(dir));
     found.map(|(dir, _, _)| dir)
 }
 

@@ -127,7 +127,7 @@ pub fn offers(root: &Path) -> Vec<Offer> {
         let folder = entry.ok()?.path();
         let kept = state::load(&folder).ok()??;
         let attached = kept.attached?;
-        let id = attached.volume.clone();
+        let id = attached.id();
         let name = if attached.name.is_empty() { id.clone() } else { attached.name.clone() };
         let (size_bytes, read_only) = (attached.size_bytes(), kept.read_only);
         let export = Export { name, id, size_bytes, read_only };

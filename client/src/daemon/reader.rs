@@ -5,9 +5,10 @@
 
 use super::state::{KeptAttachment, SavedAttach, StateDir};
 use super::{CONFIRM_WITHIN, DaemonConfig, DaemonError};
-use crate::control::{Attached, ControlPlane, VolumeMap};
+use crate::control::{Attached, ControlError, ControlPlane, VolumeMap};
+use crate::snapshot_reader::{SnapshotPin, names_snapshot};
 use crate::volume::ATTACH_WITHIN;
-use ashlar_proto::reason::Reason;
+use ashlar_proto::reason::{ErrorReason, Reason};
 
 /// Whether the daemon should run as a reader. If its folder has a saved attachment, it resumes that instead, and
 /// rejects writes.
@@ -35,16 +36,42 @@ pub(super) async fn attach(
         None => None,
     };
     let within = if known.is_some() { CONFIRM_WITHIN } else { ATTACH_WITHIN };
-    let asked = control.attach_reader(&config.volume, &config.client_name, within).await;
+    // After a restart the snapshot stays the same, also if another one has got its name.
+    let saved = known.as_ref().and_then(|(attached, map)| {
+        let pin = SnapshotPin { number: attached.snapshot?, size_bytes: attached.size_bytes() };
+        Some((pin, attached.id(), map.name.clone()))
+    });
+    let asked = match saved {
+        Some((pin, id, name)) => {
+            control.snapshot = Some(pin);
+            let asked = control.attach_snapshot(&id, &config.client_name, within).await;
+            asked.map(|Attached { map, token }| Attached { map: VolumeMap { name, ..map }, token })
+        }
+        None if names_snapshot(&config.volume) => {
+            control.attach_snapshot(&config.volume, &config.client_name, within).await
+        }
+        None => control.attach_reader(&config.volume, &config.client_name, within).await,
+    };
     let Attached { map, token } = match (asked, known) {
         (Ok(attached), _) => attached,
+        // A daemon that resumes has programs waiting for it. They get errors from the nodes.
+        (Err(ControlError::Refused(mut error)), Some(_))
+            if error.exact_reason() == Some(ErrorReason::SnapshotNotFound) && !config.resume =>
+        {
+            error.message = format!(
+                "the snapshot that this host had attached was deleted; run `ashlar detach {}` first",
+                config.volume
+            );
+            return Err(ControlError::Refused(error).into());
+        }
         (Err(error), Some(known)) if error.reason() != Some(Reason::VolumeNotFound) => {
             tracing::warn!(%error, "the control plane does not answer; reading with the saved token and map");
             return Ok(known);
         }
         (Err(error), _) => return Err(error.into()),
     };
-    let attachment = KeptAttachment::new(&map, &token);
+    let mut attachment = KeptAttachment::new(&map, &token);
+    attachment.snapshot = control.snapshot.map(|pin| pin.number);
     kept.attached = Some(attachment.clone());
     state.save(&kept)?;
     Ok((attachment, map))

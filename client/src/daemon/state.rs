@@ -18,6 +18,7 @@ use crate::task::CachedMap;
 use ashlar_client_core::WaitPolicy;
 use ashlar_proto::token;
 use ashlar_types::codec::{decode, encode};
+use ashlar_types::layers::local_snapshot_id;
 use ashlar_types::{ChunkConfig, Generation, Geometry, NodeId, SessionId, VolumeId};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,8 @@ const VERSION: u32 = 1;
 /// Version of `attachment.json` for a volume that is encrypted or was being restored. Earlier releases would read
 /// ciphertext, or absent parts as zeros, so they must refuse it.
 const RESTORING_VERSION: u32 = 2;
+/// Version of `attachment.json` for the reader of a local snapshot. Earlier releases would read the volume instead.
+const SNAPSHOT_VERSION: u32 = 3;
 /// Session numbers reserved for one start of the daemon.
 const SESSIONS_PER_START: u64 = 1 << 32;
 
@@ -64,7 +67,7 @@ pub enum StateError {
         problem: String,
     },
     /// Written by another version of the program.
-    #[error("{} has version {found}; this build reads up to {RESTORING_VERSION}", path.display())]
+    #[error("{} has version {found}; this build reads up to {SNAPSHOT_VERSION}", path.display())]
     Version {
         /// File.
         path: PathBuf,
@@ -107,6 +110,9 @@ pub(super) struct KeptAttachment {
     #[serde(default)]
     error_after_millis: u64,
     token: Vec<u8>,
+    /// The number of the local snapshot that a reader sees instead of the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) snapshot: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -143,7 +149,7 @@ impl SavedAttach {
     pub(super) fn is(&self, requested: &str) -> bool {
         let attached = self.attached.as_ref();
         self.requested == requested
-            || attached.is_some_and(|kept| names_volume(requested, &kept.volume, &kept.name))
+            || attached.is_some_and(|kept| names_volume(requested, &kept.id(), &kept.name))
     }
 }
 
@@ -166,6 +172,15 @@ impl KeptAttachment {
                 WaitPolicy::EioAfter(limit) => u64::try_from(limit.as_millis()).unwrap_or(0),
             },
             token: token.to_vec(),
+            snapshot: None,
+        }
+    }
+
+    /// The id of what is attached. A snapshot must not be taken for its volume, which may be attached here too.
+    pub(super) fn id(&self) -> String {
+        match (self.snapshot, self.volume.parse()) {
+            (Some(number), Ok(volume)) => local_snapshot_id(volume, number),
+            _ => self.volume.clone(),
         }
     }
 
@@ -246,10 +261,10 @@ impl StateDir {
 
     pub(super) fn save(&self, kept: &SavedAttach) -> Result<(), StateError> {
         let is_special = |token| token::is_restoring(token) || token::wrapped_key(token).is_some();
-        let version = if kept.attached.as_ref().is_some_and(|kept| is_special(&kept.token)) {
-            RESTORING_VERSION
-        } else {
-            VERSION
+        let version = match &kept.attached {
+            Some(attached) if attached.snapshot.is_some() => SNAPSHOT_VERSION,
+            Some(attached) if is_special(&attached.token) => RESTORING_VERSION,
+            Some(_) | None => VERSION,
         };
         self.write("attachment.json", &to_json(&SavedAttach { version, ..kept.clone() }))
     }
@@ -387,7 +402,7 @@ pub(super) fn load(dir: &Path) -> Result<Option<SavedAttach>, StateError> {
         version: u32,
     }
     let StateHead { version } = serde_json::from_slice(&bytes).map_err(damaged)?;
-    if ![VERSION, RESTORING_VERSION].contains(&version) {
+    if !(VERSION..=SNAPSHOT_VERSION).contains(&version) {
         return Err(StateError::Version { path, found: version });
     }
     serde_json::from_slice(&bytes).map(Some).map_err(damaged)

@@ -135,6 +135,10 @@ impl CsiDriver {
     ) -> Result<v1::Volume, Status> {
         let label = own_name("clone-", &wanted.name);
         let snapshot = match (&source.snapshot, &source.volume) {
+            (Some(snapshot), _) if found.is_none() && super::layers::is_relative(&snapshot.id) => {
+                let missing = || Status::not_found(format!("there is no snapshot {}", snapshot.id));
+                self.find_relative(&snapshot.id)?.ok_or_else(missing)?.id
+            }
             (Some(snapshot), _) => required("the snapshot", &snapshot.id)?.to_owned(),
             (_, Some(volume)) => format!("{}@{label}", required("the source", &volume.id)?),
             _ => return Err(super::missing("the source")),

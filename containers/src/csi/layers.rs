@@ -4,6 +4,7 @@ use super::snapshots::shown;
 use super::{CsiDriver, wire};
 use crate::volumes::{status, unless_missing};
 use ashlar_admin::connect::block_on;
+use ashlar_client::snapshot_name::{SnapshotName, SnapshotUse};
 use ashlar_proto::v1;
 use tonic::Status;
 
@@ -20,7 +21,26 @@ pub(super) fn is_local(id: &str) -> bool {
         || ashlar_types::layers::parse_local_snapshot_id(id).is_some()
 }
 
+/// Whether the id of a snapshot, as an operator may have written it, is `VOLUME@latest` or has a time.
+pub(super) fn is_relative(id: &str) -> bool {
+    SnapshotName::parse(id).is_ok_and(|name| name.is_relative())
+}
+
 impl CsiDriver {
+    /// The snapshot of either kind that `latest` or a time means now.
+    pub(super) fn find_relative(&self, id: &str) -> Result<Option<v1::Snapshot>, Status> {
+        let admin = self.volumes.control.admin();
+        let find = admin.resolve_snapshot("find the snapshot", id, SnapshotUse::Read);
+        unless_missing(block_on(find).map_err(status))
+    }
+
+    /// The local snapshots of all volumes that have this name. Fails if a cell does not answer.
+    pub(super) fn local_named(&self, name: &str) -> Result<Vec<v1::Snapshot>, Status> {
+        let cells = block_on(self.volumes.control.admin().local_snapshots_by_cell(""));
+        let lists = cells.and_then(|cells| cells.into_iter().collect::<Result<Vec<_>, _>>());
+        Ok(lists.map_err(status)?.into_iter().flatten().filter(|one| one.name == name).collect())
+    }
+
     pub(super) fn take_local(
         &self,
         sources: &[String],

@@ -1,6 +1,6 @@
 //! The controller's calls for snapshots. Their id is `VOLUME@NAME`, because ours is known only after the upload.
 
-use super::layers::{LOCAL_MARK, is_local};
+use super::layers::{LOCAL_MARK, is_local, is_relative};
 use std::time::{Duration, Instant, SystemTime};
 
 use ashlar_admin::connect::{client_token, from_status, runtime, unix_millis};
@@ -94,6 +94,9 @@ impl CsiDriver {
     }
 
     pub(super) fn snapshots_named(&self, name: &str) -> Result<Vec<v1::Snapshot>, Status> {
+        if is_local(name) {
+            return self.local_named(name);
+        }
         let (mut found, mut page) = (Vec::new(), Some(String::new()));
         while let Some(token) = page {
             let list = self.snapshot_page("", token)?;
@@ -213,6 +216,9 @@ impl CsiDriver {
         if is_local(id) {
             return self.find_local(id);
         }
+        if is_relative(id) {
+            return self.find_relative(id);
+        }
         let request = v1::GetSnapshotRequest { snapshot: id.to_owned() };
         let found = unless_missing(self.volumes.ask("find the snapshot", &request))?;
         Ok(found.and_then(|found| found.snapshot).filter(|one| one.purge_unix_millis == 0))
@@ -223,19 +229,25 @@ impl CsiDriver {
         if id.split_once('@').is_some_and(|(_, name)| name.starts_with(GROUP_PREFIX)) {
             return Err(Status::invalid_argument(format!("{id} is deleted with its group")));
         }
+        // A repeated call would delete the snapshot before.
+        if is_relative(id) {
+            return Err(Status::invalid_argument(format!("{id} is not the name of one snapshot")));
+        }
         self.check_uploaded(id)?;
         self.find_snapshot(id)?.map_or(Ok(()), |found| self.remove_snapshot(found))?;
         Ok(Empty {})
     }
 
     pub(super) fn check_uploaded(&self, id: &str) -> Result<(), Status> {
-        if let Some((volume, name)) = id.split_once('@')
-            && let Ok(Some(volume)) = self.volumes.find(volume)
-            && self.begun_snapshot(&volume, name)?.is_some()
-        {
-            return Err(Status::aborted("the snapshot is still being uploaded"));
+        let Some((volume, name)) = id.split_once('@') else { return Ok(()) };
+        match self.volumes.find(volume) {
+            Ok(Some(volume)) if self.begun_snapshot(&volume, name)?.is_some() => {
+                Err(Status::aborted("the snapshot is still being uploaded"))
+            }
+            // Without its zone, only a snapshot that is listed is known not to be under way.
+            Err(silent) if self.find_snapshot(id)?.is_none() => Err(silent),
+            Ok(_) | Err(_) => Ok(()),
         }
-        Ok(())
     }
 
     pub(super) fn remove_snapshot(&self, found: v1::Snapshot) -> Result<(), Status> {

@@ -209,6 +209,16 @@ async fn export_detached(
     })
 }
 
+/// Compresses a stream as an export does, but into one frame, for a file that is never resumed.
+///
+/// # Errors
+/// If the compressor cannot be set up.
+pub fn compressing<W: Write>(out: W) -> io::Result<zstd::Encoder<'static, W>> {
+    let mut encoder = zstd::Encoder::new(out, ZSTD_LEVEL)?;
+    encoder.include_checksum(true)?;
+    Ok(encoder)
+}
+
 /// The error for an output file that already exists.
 pub(super) fn exists_already(what: &str, file: &Path) -> Failure {
     Failure::new(FailureKind::Conflict, what)

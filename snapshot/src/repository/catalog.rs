@@ -459,10 +459,7 @@ impl Catalog {
 
 pub(crate) fn not_found(reference: &str) -> SnapshotError {
     let hint = if reference.contains(':') { ", or none that old" } else { "" };
-    let why = format!(
-        "no snapshot {reference}{hint}; see `ashlar snapshot list`. A local one is in no repository, and \
-         needs `ashlar volume clone --linked`"
-    );
+    let why = format!("no snapshot {reference}{hint}; see `ashlar snapshot list`");
     SnapshotError::Refused(ErrorReason::SnapshotNotFound, why)
 }
 

@@ -1,8 +1,9 @@
 //! Finds volumes and snapshots by what users call them. The volumes, and their zones, may be long gone.
 
 use super::Repository;
-use super::catalog::{Catalog, CatalogEntry, not_found};
+use super::catalog::{CatalogEntry, not_found};
 use crate::SnapshotError;
+use ashlar_client::snapshot_name::SnapshotName;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
@@ -105,25 +106,24 @@ impl Repository {
         &self,
         reference: &str,
     ) -> Result<Vec<(VolumeId, CatalogEntry)>, SnapshotError> {
-        let (volumes, label) = match (volume_of(reference), reference.split_once('@')) {
-            (Some(volume), _) => (vec![volume], reference),
-            (None, Some((volume, label))) if !volume.is_empty() && !label.is_empty() => {
-                (self.volumes(volume).await?, label)
-            }
-            _ => {
-                let why = format!(
-                    "{reference:?} is no snapshot: give its id, VOLUME@NAME, VOLUME@TIME or VOLUME@latest"
-                );
-                return Err(SnapshotError::Refused(ErrorReason::InvalidParameter, why));
+        let name = SnapshotName::parse(reference).map_err(SnapshotError::invalid)?;
+        name.check_not_future(crate::unix_millis()).map_err(SnapshotError::invalid)?;
+        let volumes = match (name.volume, volume_of(reference)) {
+            (Some(volume), _) => self.volumes(volume).await?,
+            (None, Some(volume)) => vec![volume],
+            (None, None) => {
+                return Err(SnapshotError::invalid(format!(
+                    "{reference:?} is no id of a snapshot; see `ashlar snapshot list`"
+                )));
             }
         };
-        let (mut found, moment) = (Vec::new(), moment_of(label, crate::unix_millis())?);
+        let mut found = Vec::new();
         for volume in volumes {
             let mut catalog = self.catalog(volume).await?;
-            if let Some((name, _)) = reference.split_once('@') {
-                catalog.entries.retain(|entry| was_named(entry, name));
-            }
-            found.extend(labelled(catalog, label, moment).map(|entry| (volume, entry)));
+            catalog.entries.retain(|entry| was_named(entry, name.volume.unwrap_or_default()));
+            let fitting = catalog.into_snapshots().filter(|entry| name.fits(&entry.snapshot));
+            // Of equals, this is the last in the catalog's order, which no clock decides.
+            found.extend(fitting.max_by_key(CatalogEntry::is_live).map(|entry| (volume, entry)));
         }
         Ok(found)
     }
@@ -188,68 +188,4 @@ impl Repository {
 fn was_named(entry: &CatalogEntry, reference: &str) -> bool {
     let name = reference.split_once('/').map_or(reference, |(_zone, name)| name);
     name.is_empty() || name.parse::<VolumeId>().is_ok() || entry.snapshot.volume_name == name
-}
-
-/// The time that a label means, in milliseconds since 1970. No name has a colon.
-fn moment_of(label: &str, now: u64) -> Result<Option<u64>, SnapshotError> {
-    if !label.contains(':') {
-        return Ok(None);
-    }
-    let text = label.trim_end_matches(" UTC").replacen(' ', "T", 1);
-    let parse = |text: &str| {
-        ["%FT%R%#z", "%FT%T%.f%#z"]
-            .into_iter()
-            .find_map(|form| chrono::DateTime::parse_from_str(text, form).ok())
-    };
-    let time = parse(&text).or_else(|| parse(&format!("{text}Z")));
-    // Lists show whole seconds, and a time from a list means that snapshot.
-    let rest = if text.contains('.') { 0 } else { 999 };
-    match time.and_then(|time| u64::try_from(time.timestamp_millis()).ok()) {
-        Some(millis) if millis <= now => Ok(Some(millis + rest)),
-        // Probably a local time, for which the newest snapshot would be the wrong one.
-        Some(_) => Err(SnapshotError::invalid(format!(
-            "{label} is in the future; a time is UTC unless it ends in an offset such as +01:00"
-        ))),
-        None => Err(SnapshotError::invalid(format!(
-            "{label:?} is no time such as 2027-01-01T14:32 or 2027-01-01T14:32:05+01:00"
-        ))),
-    }
-}
-
-fn labelled(catalog: Catalog, label: &str, moment: Option<u64>) -> Option<CatalogEntry> {
-    let fits = |entry: &CatalogEntry| match label {
-        _ if moment.is_some() => {
-            entry.is_live()
-                && entry.is_consistent()
-                && Some(entry.snapshot.taken_unix_millis) <= moment
-        }
-        LATEST => entry.is_live() && entry.is_consistent(),
-        _ => {
-            let v1::Snapshot { id, name, .. } = &entry.snapshot;
-            id == label || name == label || id.rsplit('-').next() == Some(label)
-        }
-    };
-    catalog.into_snapshots().filter(fits).max_by_key(CatalogEntry::is_live)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_is_utc_unless_it_has_an_offset_and_never_in_the_future() {
-        let moment = |label| moment_of(label, 86_400_000).ok().flatten();
-        for same in [
-            "1970-01-01T00:02",
-            "1970-01-01T00:02:00Z",
-            "1970-01-01T01:02+01:00",
-            "1970-01-01 00:02:00 UTC",
-        ] {
-            assert_eq!(moment(same), Some(120_999), "{same}");
-        }
-        assert_eq!(moment("1970-01-01T00:02:00.250"), Some(120_250));
-        for wrong in ["1970-01-02T00:01", "1970-02-30T00:00", "1969-01-01T00:00", "14:32", ":"] {
-            assert!(moment_of(wrong, 86_400_000).is_err(), "{wrong}");
-        }
-    }
 }

@@ -8,5 +8,6 @@ mod mount;
 mod nbd;
 mod released_api;
 mod restore;
+mod snapshot_name;
 mod support;
 mod volume;

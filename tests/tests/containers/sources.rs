@@ -198,10 +198,15 @@ fn a_local_snapshot_gives_linked_clones_and_keeps_its_volume() {
     let taken = node.twice::<SnapshotEntry>("Controller/CreateSnapshot", take).snapshot.unwrap();
     assert!(taken.ready_to_use);
     let whole = Some(ContentSource { snapshot: None, volume: Some(Id { id: id.clone() }) });
-    let clones = [("a", from_snapshot(&taken)), ("b", whole)].map(|(name, source)| {
-        node.create(CreateVolumeRequest { source, ..volume(name, 100, "", &[("linked", "true")]) })
+    let latest = from_snapshot(&Snapshot { snapshot_id: format!("{id}@latest"), ..taken.clone() });
+    let clones =
+        [("a", from_snapshot(&taken)), ("b", whole), ("c", latest)].map(|(name, source)| {
+            node.create(CreateVolumeRequest {
+                source,
+                ..volume(name, 100, "", &[("linked", "true")])
+            })
             .volume_id
-    });
+        });
     assert_eq!(
         node.twice::<SnapshotList>("Controller/ListSnapshots", ListRequest::default())
             .entries

@@ -198,16 +198,32 @@ pub(super) fn check_snapshots(world: &mut World) -> Result<(), String> {
     world.live_volumes().into_iter().try_for_each(|index| check_latest(world, index))
 }
 
+/// The arguments that name a volume's newest backup. `VOLUME@latest` may mean a local snapshot, if that is newer.
+fn latest_backup(world: &mut World, index: usize) -> Result<String, String> {
+    let latest = format!("{}@latest", world.volumes[index].name);
+    let shown = world.ask(&format!("snapshot show {latest}"))?;
+    if shown["local"] != true {
+        return Ok(latest);
+    }
+    let id = world.volumes[index].id.clone();
+    let backup = format!("{id}@latest --repository {}", world.path(super::world::REPOSITORY));
+    let other = world.ask(&format!("snapshot show {backup}"))?;
+    let is_newer = shown["taken_unix_millis"].as_u64() > other["taken_unix_millis"].as_u64();
+    require(shown["volume_id"] == id && is_newer, || format!("{latest} is {shown}, not {other}"))?;
+    Ok(backup)
+}
+
 /// `VOLUME@latest` is the newest snapshot, which no retention has removed. With a schedule it catches up with the volume.
 fn check_latest(world: &mut World, index: usize) -> Result<(), String> {
-    let latest = format!("{}@latest", world.volumes[index].name);
     if world.volumes[index].keep.is_some() {
+        let latest = latest_backup(world, index)?;
         let is_current =
             world.export(&format!("snapshot export {latest}"))? == *world.volumes[index].image();
         return require(is_current, || format!("{latest} is out of date, despite its schedule"));
     }
     let own = world.snapshots.iter().filter(|it| it.volume == index && it.state == State::Live);
     let Some(newest) = own.map(|it| it.earliest).max() else { return Ok(()) };
+    let latest = latest_backup(world, index)?;
     let shown = world.ask(&format!("snapshot show {latest}"))?;
     let is_it = |it: &Snapshot| it.id == shown["id"] && it.volume == index && it.latest >= newest;
     require(world.snapshots.iter().any(is_it), || format!("{latest} is not the newest: {shown}"))

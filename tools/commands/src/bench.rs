@@ -10,6 +10,7 @@ use std::time::Duration;
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_bench::{BenchError, BenchReport, ConcatDevice, CpuTime, Latency, Pattern, Workload};
 use ashlar_cli_base::connect::{self, ZoneClient};
+use ashlar_cli_base::erasure::ErasurePlan;
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, columns};
 use ashlar_cli_base::{completion, logging, size};
@@ -77,6 +78,9 @@ pub struct BenchArgs {
     /// Write all blocks once before measuring. Unwritten blocks are cheaper to read than data.
     #[arg(long, requires = "overwrite")]
     fill: bool,
+    /// With --overwrite: say which volumes would be overwritten, but measure nothing.
+    #[arg(long, requires = "overwrite")]
+    dry_run: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -136,6 +140,9 @@ pub fn run(arguments: &BenchArgs, global: &GlobalArgs, output: &Renderer) -> Res
             .try_next("name one volume, or use --access random"));
     }
     let zone = connect::find(global)?;
+    if arguments.dry_run {
+        return output.show(&ErasurePlan::of(&zone, &arguments.volumes)?);
+    }
     let reports = connect::block_on(measure(arguments, &zone))?;
     match <[_; 1]>::try_from(reports) {
         Ok([report]) => output.show(&BenchView(report)),

@@ -8,7 +8,7 @@ use super::{SourceFile, TidyReport};
 const LAYERS: &[(&str, &str)] = &[
     (
         "cli/base/src/",
-        "size duration output_file logging colours render settings global connect secrets completion",
+        "size duration output_file logging colours render settings global connect erasure secrets completion",
     ),
     ("cli/src/", "output commands *"),
     ("tools/chaos/src/", "history region scenario verdict report load run series drill"),

@@ -8,6 +8,7 @@ use ashlar_admin::{Failure, FailureKind, internal};
 use ashlar_cli_base::connect::{self, ZoneClient};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::Format;
+use ashlar_client::snapshot_name::SnapshotUse;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_snapshot::{LongCall, SnapshotWorker, UnaryCall};
@@ -84,13 +85,20 @@ impl SnapshotCalls {
         }
     }
 
-    pub(crate) async fn snapshot(
+    /// The snapshot that a name means for this purpose. Warns of what the name has passed over.
+    pub(super) async fn resolve(
         &self,
         what: &str,
         snapshot: &str,
+        purpose: SnapshotUse,
     ) -> Result<v1::Snapshot, Failure> {
-        let request = v1::GetSnapshotRequest { snapshot: self.qualified(snapshot).await };
-        Ok(self.ask(what, request).await?.snapshot.unwrap_or_default())
+        if let Self::Zone(zone) = self {
+            return zone.admin().resolve_snapshot(what, snapshot, purpose).await;
+        }
+        let request = v1::GetSnapshotRequest { snapshot: snapshot.to_owned() };
+        let found = Box::pin(self.ask(what, request)).await?.snapshot.unwrap_or_default();
+        found.warnings.iter().for_each(|warning| failure::warn(warning));
+        Ok(found)
     }
 
     /// Shows the progress of long work, and returns its last message, or the first that `is_enough` accepts.

@@ -1,16 +1,16 @@
-//! `ashlar snapshot export`: a snapshot as a raw image, in a new sparse file or on standard output.
+//! `ashlar snapshot export`: a snapshot of either kind as an image, in a new file or on standard output.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_cli_base::render::{Renderer, Show};
 use ashlar_cli_base::size;
 use ashlar_client::encryption::Keyring;
-use ashlar_host::internal::implies_other_format;
+use ashlar_client::snapshot_name::SnapshotUse;
+use ashlar_host::internal::{compressing, implies_other_format};
 use ashlar_host::process::StopSignals;
 use ashlar_proto::v1;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -18,11 +18,10 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use serde::Serialize;
 
 use super::calls::SnapshotCalls;
-use crate::commands::transfer;
+use super::content::{PART_BYTES, READS_AT_ONCE, SnapshotContent};
+use super::used::UsedSnapshot;
+use crate::commands::transfer::{self, FormArg};
 use crate::output::failure;
-
-const READ_BYTES: u64 = 1 << 20;
-const READS_AT_ONCE: usize = 8;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotExportArgs {
@@ -33,6 +32,9 @@ pub(crate) struct SnapshotExportArgs {
     /// Export a snapshot that is not proven consistent.
     #[arg(long)]
     accept_doubts: bool,
+    /// Format of the image (default: raw, whatever the file is named).
+    #[arg(long, value_enum)]
+    form: Option<FormArg>,
 }
 
 #[derive(Debug, Serialize)]
@@ -40,6 +42,7 @@ struct SnapshotExportView {
     snapshot: String,
     file: String,
     size_bytes: u64,
+    taken_unix_millis: u64,
 }
 
 impl Show for SnapshotExportView {
@@ -54,7 +57,8 @@ pub(super) async fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let (what, path) = (&format!("export {}", arguments.snapshot), arguments.file.as_path());
-    let snapshot = calls.snapshot(what, &arguments.snapshot).await?;
+    let snapshot = calls.resolve(what, &arguments.snapshot, SnapshotUse::Read).await?;
+    UsedSnapshot::from(&snapshot).note(output);
     if snapshot.grade() != v1::SnapshotGrade::Consistent && !arguments.accept_doubts {
         return Err(Failure::new(FailureKind::Conflict, what)
             .because("it is not proven consistent")
@@ -63,29 +67,25 @@ pub(super) async fn run(
     let failed = |error: io::Error| {
         Failure::new(FailureKind::Error, what).because(format!("{}: {error}", path.display()))
     };
+    let form = arguments.form.unwrap_or(FormArg::Raw);
     if path == Path::new("-") {
         if io::stdout().is_terminal() {
             return Err(
                 Failure::new(FailureKind::Usage, what).because("standard output is a terminal")
             );
         }
-        let (mut pipe, mut written) = (io::stdout().lock(), 0);
-        let mut write = |offset: u64, data: &[u8]| {
-            io::copy(&mut io::repeat(0).take(offset - written), &mut pipe).map_err(failed)?;
-            written = offset + data.len() as u64;
-            pipe.write_all(data).and_then(|()| pipe.flush()).map_err(failed)
-        };
-        read(calls, what, &snapshot, output, &mut write).await?;
-        return write(snapshot.size_bytes, &[]);
+        return to_stream(calls, what, &snapshot, output, (io::stdout().lock(), form), &failed)
+            .await;
     }
     if path.symlink_metadata().is_ok() {
         return Err(Failure::new(FailureKind::Conflict, what)
             .because(format!("{} exists", path.display()))
             .try_next("delete it, or choose another file"));
     }
-    if implies_other_format(path) {
+    // Scripts of earlier releases rely on a raw image, so the name does not choose the format.
+    if arguments.form.is_none() && implies_other_format(path) {
         failure::warn(&format!(
-            "{} will contain a raw image, regardless of its extension; `-` writes it to a pipe, for `zstd` and the like",
+            "{} will contain a raw image, regardless of its extension; `--form zstd` compresses it, and `-` writes it to a pipe",
             path.display()
         ));
     }
@@ -95,15 +95,21 @@ pub(super) async fn run(
     let draft =
         tempfile::Builder::new().prefix(".ashlar-export-").tempfile_in(folder).map_err(failed)?;
     let file = draft.as_file();
-    file.set_len(snapshot.size_bytes).map_err(failed)?;
     let mut signals = StopSignals::new()?;
-    let mut write = |offset, data: &[u8]| {
-        write_sparse(file, offset, data).map_err(failed)?;
-        begin_writeback(file, offset);
-        Ok(())
+    let work = async {
+        if form == FormArg::Zstd {
+            return to_stream(calls, what, &snapshot, output, (file, form), &failed).await;
+        }
+        file.set_len(snapshot.size_bytes).map_err(failed)?;
+        let mut write = |offset, data: &[u8]| {
+            write_sparse(file, offset, data).map_err(failed)?;
+            begin_writeback(file, offset);
+            Ok(())
+        };
+        read(calls, what, &snapshot, output, &mut write).await
     };
     tokio::select! {
-        outcome = read(calls, what, &snapshot, output, &mut write) => outcome?,
+        outcome = Box::pin(work) => outcome?,
         () = signals.wait() => return Err(Failure::new(FailureKind::Error, what).because("interrupted")),
     }
     file.sync_all().map_err(failed)?;
@@ -113,12 +119,43 @@ pub(super) async fn run(
         snapshot: snapshot.id,
         file: path.display().to_string(),
         size_bytes: snapshot.size_bytes,
+        taken_unix_millis: snapshot.taken_unix_millis,
     })
+}
+
+/// Writes all of the image in order, with zeros for its holes.
+async fn to_stream(
+    calls: &SnapshotCalls,
+    what: &str,
+    snapshot: &v1::Snapshot,
+    output: &Renderer,
+    (mut out, form): (impl Write, FormArg),
+    failed: &dyn Fn(io::Error) -> Failure,
+) -> Result<(), Failure> {
+    let fill = async |out: &mut dyn Write| {
+        let mut written = 0;
+        let mut write = |offset: u64, data: &[u8]| {
+            io::copy(&mut io::repeat(0).take(offset - written), out).map_err(failed)?;
+            written = offset + data.len() as u64;
+            out.write_all(data).map_err(failed)
+        };
+        read(calls, what, snapshot, output, &mut write).await?;
+        write(snapshot.size_bytes, &[])
+    };
+    match form {
+        FormArg::Raw => fill(&mut out).await?,
+        FormArg::Zstd => {
+            let mut compressed = compressing(&mut out).map_err(failed)?;
+            fill(&mut compressed).await?;
+            compressed.finish().map_err(failed)?;
+        }
+    }
+    out.flush().map_err(failed)
 }
 
 /// Lets the disk work during the next reads, instead of at the final sync. That sync reports any failure.
 fn begin_writeback(file: &File, from: u64) {
-    let length = READ_BYTES.cast_signed();
+    let length = PART_BYTES.cast_signed();
     posix_fadvise(file, from.cast_signed(), length, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
 }
 
@@ -149,22 +186,11 @@ async fn read(
     let cipher =
         cipher.transpose().map_err(|error| ashlar_cli_base::connect::from_control(what, &error))?;
     let bar = transfer::bar(snapshot.size_bytes, "export", output.format());
-    let mut request =
-        v1::DiffSnapshotsRequest { snapshot: snapshot.id.clone(), ..Default::default() };
-    let began = Instant::now();
-    loop {
-        let page = calls.ask_patiently(what, request.clone(), began).await?;
-        let parts = page.ranges.iter().flat_map(|range| {
-            range.offset / READ_BYTES..(range.offset + range.length).div_ceil(READ_BYTES)
-        });
-        let mut offsets: Vec<u64> = parts.map(|part| part * READ_BYTES).collect();
-        offsets.dedup();
-        let fetch = |offset: u64| async move {
-            let length = READ_BYTES.min(snapshot.size_bytes - offset);
-            let request = v1::ReadSnapshotRequest { snapshot: snapshot.id.clone(), offset, length };
-            let read = calls.ask_patiently(what, request, began).await?;
-            Ok::<_, Failure>((offset, read.data))
-        };
+    let content = &Box::pin(SnapshotContent::open(calls, what, snapshot)).await?;
+    let mut next = Some(0);
+    while let Some(start) = next {
+        let (offsets, rest) = content.written_parts(start).await?;
+        let fetch = |offset| async move { Ok::<_, Failure>((offset, content.read(offset).await?)) };
         let mut reads = stream::iter(offsets).map(fetch).buffered(READS_AT_ONCE);
         while let Some((offset, data)) = reads.try_next().await? {
             write(
@@ -173,10 +199,8 @@ async fn read(
             )?;
             bar.set_position(offset);
         }
-        if page.next_offset == 0 {
-            bar.finish_and_clear();
-            return Ok(());
-        }
-        request.offset = page.next_offset;
+        next = rest;
     }
+    bar.finish_and_clear();
+    Ok(())
 }

@@ -21,26 +21,12 @@ impl SnapshotCalls {
     pub(super) async fn glance(&self, volume: &str) -> Vec<v1::Snapshot> {
         let Ok(admin) = self.admin() else { return Vec::new() };
         admin.timeout(GLANCE_WITHIN).local_snapshots(volume).await.unwrap_or_else(|failure| {
-            if matches!(
-                failure.kind(),
-                FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Throttled
-            ) {
+            // A deleted volume has backups only.
+            if failure.kind() != FailureKind::NotFound {
                 internal::warn(&format!("local snapshots are left out: {}", failure.summary()));
             }
             Vec::new()
         })
-    }
-
-    /// The local snapshot that a command means, if any.
-    pub(super) async fn local(&self, snapshot: &str) -> Result<Option<v1::Snapshot>, Failure> {
-        let Ok(admin) = self.admin() else { return Ok(None) };
-        match admin.clone().timeout(GLANCE_WITHIN).find_local_snapshot(snapshot).await {
-            Ok(Some(_)) => {
-                Ok(Some(admin.find_any_snapshot(&format!("find {snapshot}"), snapshot).await?)
-                    .filter(|it| it.local))
-            }
-            Ok(None) | Err(_) => Ok(None),
-        }
     }
 }
 

@@ -1,14 +1,45 @@
-//! Volumes from snapshots: `volume create --from-snapshot`, `volume clone`, and what a salvage offers.
+//! Volumes from snapshots: `snapshot restore`, `volume create --from-snapshot`, `volume clone`, and what a salvage offers.
 
-use ashlar_admin::{Admin, CloneOptions, Failure, RestoredVolume};
-use ashlar_cli_base::completion;
+use ashlar_admin::{Admin, CloneOptions, Failure, FailureKind, RestoredVolume};
 use ashlar_cli_base::connect::{ZoneClient, block_on};
 use ashlar_cli_base::render::{Renderer, Show, date};
+use ashlar_cli_base::{completion, size};
+use ashlar_client::snapshot_name::{SnapshotUse, short_name};
+use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_proto::v1;
 use serde::Serialize;
 
 use super::calls::bars;
+use super::used::UsedSnapshot;
 use super::view::SnapshotView;
+use crate::output::failure;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreSnapshotArgs {
+    /// Snapshot: its id, VOLUME@NAME, VOLUME@latest, or VOLUME@2027-01-01T14:32 for the last one up to that time (UTC).
+    snapshot: String,
+    /// Name of the new volume. `volume create --from-snapshot` has more options for it.
+    #[arg(value_name = "NEW_VOLUME")]
+    name: Option<String>,
+    /// Zone of the new volume (default: as for `volume create`; for a local snapshot, its own).
+    #[arg(long, add = completion::zones())]
+    zone: Option<String>,
+    /// Size of the new volume, if it is to be larger than the snapshot. Implies --wait.
+    #[arg(long, value_parser = size::of_volume)]
+    size: Option<u64>,
+    /// Restore a snapshot that is not proven consistent.
+    #[arg(long)]
+    accept_doubts: bool,
+    /// Restore without --wait although the repository takes no writes, so that nothing keeps the snapshot meanwhile.
+    #[arg(long)]
+    allow_unpinned: bool,
+    /// Wait until the volume holds all its data.
+    #[arg(long)]
+    wait: bool,
+    /// Say which snapshot would be restored, but create nothing.
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CloneArgs {
@@ -38,6 +69,8 @@ pub(crate) struct RestoredView {
     operation: String,
     filled: bool,
     snapshot: SnapshotView,
+    #[serde(skip)]
+    source: UsedSnapshot,
     /// The schedules of the snapshot's volume. The new one is in none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     schedules_left: Vec<String>,
@@ -52,8 +85,7 @@ impl Show for RestoredView {
                 self.operation
             ),
         };
-        let mut notes =
-            format!("\nits content is that of {}", date(self.snapshot.taken_unix_millis));
+        let mut notes = format!("\nits content is that of {}", self.source);
         if self.snapshot.foreign {
             notes += "\nits snapshot is of another installation";
         }
@@ -71,25 +103,82 @@ impl Show for RestoredView {
 #[derive(Debug, Serialize)]
 struct RestorePlanView {
     dry_run: bool,
+    snapshot: UsedSnapshot,
 }
 
 impl Show for RestorePlanView {
     fn table(&self) -> String {
-        "dry run: the volume would be created".to_owned()
+        format!("dry run: the volume would be created from {}", self.snapshot)
     }
 }
 
-pub(crate) fn restore(
+/// `ashlar snapshot restore`.
+pub(super) fn run(
     zone: &ZoneClient,
-    request: v1::RestoreSnapshotRequest,
+    arguments: RestoreSnapshotArgs,
     output: &Renderer,
 ) -> Result<(), Failure> {
-    let (name, wait, dry_run) = (request.name.clone(), request.wait, request.dry_run);
-    let restored = block_on(with_bars(zone, output).restore(request))?;
-    if dry_run {
-        return output.show(&RestorePlanView { dry_run });
+    let RestoreSnapshotArgs { snapshot, accept_doubts, allow_unpinned, wait, dry_run, .. } =
+        arguments;
+    let Some(name) = arguments.name else {
+        return Err(Failure::new(FailureKind::Usage, format!("restore {snapshot}"))
+            .because("the new volume needs a name; nothing was changed")
+            .try_next(format!(
+                "`ashlar snapshot restore {snapshot} NEW_VOLUME` makes a new volume; `ashlar volume revert {snapshot}` takes the volume itself back"
+            )));
+    };
+    if let Some(named) = &arguments.zone {
+        block_on(zone.admin().check_cell_of(&name, named))?;
     }
-    output.show(&view(restored, name, wait))
+    let is_zone_given = arguments.zone.is_some();
+    let request = v1::RestoreSnapshotRequest {
+        snapshot,
+        name,
+        zone: zone.meant(arguments.zone)?,
+        accept_doubts,
+        allow_unpinned,
+        wait,
+        dry_run,
+        ..Default::default()
+    };
+    restore(zone, request, arguments.size, is_zone_given, output)
+}
+
+/// Unless `is_zone_given`, the zone of the request is only a default, and a local snapshot is restored in its own.
+pub(crate) fn restore(
+    zone: &ZoneClient,
+    mut request: v1::RestoreSnapshotRequest,
+    size_bytes: Option<u64>,
+    is_zone_given: bool,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let (name, dry_run) = (request.name.clone(), request.dry_run);
+    let is_filled = request.wait || size_bytes.is_some();
+    let (admin, what) = (with_bars(zone, output), format!("restore {}", request.snapshot));
+    let restored = block_on(async {
+        let snapshot = admin.resolve_snapshot(&what, &request.snapshot, SnapshotUse::Read).await?;
+        if snapshot.local && !is_zone_given {
+            request.zone.clear();
+        }
+        admin.restore_found(request, snapshot, size_bytes.unwrap_or(0)).await
+    })?;
+    if dry_run {
+        return output.show(&RestorePlanView { dry_run, snapshot: (&restored.snapshot).into() });
+    }
+    output.show(&view(restored, name, is_filled))
+}
+
+/// Finds the local snapshot that `VOLUME@LABEL` means, says which it is, and returns a name that stays with it.
+pub(crate) fn exact_local_name(
+    zone: &ZoneClient,
+    what: &str,
+    snapshot: &str,
+    output: &Renderer,
+) -> Result<String, Failure> {
+    let found = block_on(zone.admin().resolve_snapshot(what, snapshot, SnapshotUse::LocalOnly))?;
+    UsedSnapshot::from(&found).note(output);
+    let volume = snapshot.split_once('@').map_or(snapshot, |(volume, _)| volume);
+    Ok(short_name(&v1::Snapshot { volume_name: volume.to_owned(), ..found }))
 }
 
 pub(crate) fn with_bars(zone: &ZoneClient, output: &Renderer) -> Admin {
@@ -103,7 +192,8 @@ pub(crate) fn view(restored: RestoredVolume, name: String, filled: bool) -> Rest
         id,
         name,
         operation,
-        filled,
+        filled: filled || snapshot.local,
+        source: (&snapshot).into(),
         schedules_left: match snapshot.volume_schedules.as_slice() {
             // Earlier releases did not record them.
             [] => Vec::from_iter(
@@ -122,7 +212,11 @@ pub(crate) fn clone(
     output: &Renderer,
 ) -> Result<(), Failure> {
     if arguments.linked {
-        let clone = block_on(zone.admin().linked_clone(&arguments.source, &arguments.name, 0))?;
+        let mut source = arguments.source;
+        if names_snapshot(&source) {
+            source = exact_local_name(zone, &format!("clone {source}"), &source, output)?;
+        }
+        let clone = block_on(zone.admin().linked_clone(&source, &arguments.name, 0))?;
         return output.show(&crate::commands::volume::VolumeView::from(&clone));
     }
     let mut options = CloneOptions::default();
@@ -131,12 +225,17 @@ pub(crate) fn clone(
     let admin = with_bars(zone, output);
     let (source, name) = (&arguments.source, &arguments.name);
     let clone = block_on(admin.clone_volume(source, name, options)).map_err(|failure| {
-        if !source.contains('@') {
-            return failure;
+        if names_snapshot(source) {
+            failure.try_next(format!(
+                "`ashlar volume create {name} --from-snapshot {source}` copies a snapshot; --linked shares the data of a local one"
+            ))
+        } else if failure.is_without_repository() {
+            failure.try_next(format!(
+                "`ashlar volume clone --linked {source} {name}` needs no repository; `ashlar volume flatten {name}` then makes it a full copy"
+            ))
+        } else {
+            failure
         }
-        failure.try_next(format!(
-            "add --linked for a local snapshot; for one in the repository: ashlar volume create {name} --from-snapshot {source}"
-        ))
     })?;
     output.show(&view(clone, arguments.name, arguments.wait))
 }
@@ -145,6 +244,7 @@ pub(crate) fn clone(
 pub(crate) fn offer(zone: &ZoneClient, volume: &str) -> Option<String> {
     let request = v1::GetSnapshotRequest { snapshot: format!("{volume}@latest") };
     let newest = zone.ask("find a snapshot", &request).ok()?.snapshot?;
+    newest.warnings.iter().for_each(|warning| failure::warn(warning));
     Some(format!(
         "the newest snapshot is from {}. `ashlar snapshot create {} --from-any-committed` fills the lost chunks from it, \
          and lists them; then `ashlar volume create --from-snapshot`",

@@ -29,15 +29,15 @@ pub(crate) struct CreateVolumeArgs {
     /// Size, for example 10GiB, 1.5TiB or 10GB (powers of ten).
     #[arg(long, value_parser = size::of_volume, required_unless_present = "from_snapshot")]
     size: Option<u64>,
-    /// Fill it from this snapshot, which sets its size and the defaults of its settings: an id, VOLUME@NAME,
-    /// VOLUME@latest, or VOLUME@2027-01-01T14:32 for the last one up to that time (UTC). It is usable at once.
-    #[arg(long, value_name = "SNAPSHOT", conflicts_with = "size")]
+    /// Fill it from this snapshot of either kind, which sets the defaults of its size and settings: an id, VOLUME@NAME,
+    /// VOLUME@latest, or VOLUME@2027-01-01T14:32 for the last one up to that time (UTC). See `snapshot restore`.
+    #[arg(long, value_name = "SNAPSHOT")]
     from_snapshot: Option<String>,
     /// Restore a snapshot that is not proven consistent.
-    #[arg(long, requires = "from_snapshot", conflicts_with = "size")]
+    #[arg(long, requires = "from_snapshot")]
     accept_doubts: bool,
     /// Restore without --wait although the repository takes no writes, so that nothing keeps the snapshot meanwhile.
-    #[arg(long, requires = "from_snapshot", conflicts_with = "size")]
+    #[arg(long, requires = "from_snapshot")]
     allow_unpinned: bool,
     /// Number of replicas, 1 to 5 (default: 3, or as many as the snapshot's volume had).
     #[arg(long)]
@@ -73,6 +73,7 @@ pub(super) fn run(
     output: &Renderer,
 ) -> Result<(), Failure> {
     let CreateVolumeArgs { name, copies, accept_doubts, wait, .. } = arguments;
+    let is_zone_given = arguments.regional || arguments.zone.is_some();
     let target = if arguments.regional {
         crate::commands::zone::regional_cell(zone)?
     } else {
@@ -100,7 +101,7 @@ pub(super) fn run(
             chunk_bytes: arguments.chunk_size.unwrap_or(0),
             drive_class: arguments.class.unwrap_or_default(),
         };
-        return snapshot::restore::restore(zone, request, output);
+        return snapshot::restore::restore(zone, request, arguments.size, is_zone_given, output);
     }
     let request = v1::CreateVolumeRequest {
         name,

@@ -248,7 +248,7 @@ impl Member {
         let parameters: &[&[u8]] = &[request.volume.as_bytes(), &[flags]];
         let token = token(&request.client_token, TokenNumber::DeleteVolume, parameters)?;
         if let Some(answer) = self.replayed(token.as_ref())? {
-            return Ok(CallStep::Done(self.deleted(&answer, false, Vec::new())));
+            return Ok(CallStep::Done(self.deleted(&answer, Default::default())));
         }
         let recycled = self.find_recycled(&request.volume).ok().filter(|_| request.purge);
         let volume =
@@ -279,16 +279,19 @@ impl Member {
             return Err(ApiError::new(Reason::IncorrectState, why));
         }
         let schedules = self.schedules_by_volume().remove(&volume).unwrap_or_default();
-        if request.dry_run {
-            return Ok(CallStep::Done(self.deleted(
-                &CommandResult::Deleted { volume },
-                true,
-                schedules,
-            )));
-        }
         let force = request.force;
         // A restore that is given up lets go of its snapshot, so its volume could not come back.
         let is_kept = self.state.recycle_millis() > 0 && self.state.restoring(volume).is_none();
+        let local_snapshots = self.local_snapshots_of(volume);
+        let mut known =
+            v1::DeleteVolumeResponse { schedules, local_snapshots, ..Default::default() };
+        if request.dry_run {
+            known.dry_run = true;
+            if is_kept && !request.purge {
+                known.purge_unix_millis = self.command_millis(now) + self.state.recycle_millis();
+            }
+            return Ok(CallStep::Done(self.deleted(&CommandResult::Deleted { volume }, known)));
+        }
         let action = match is_recycled {
             true => ZoneAction::PurgeVolume { token, volume },
             false if is_kept && !request.purge => {
@@ -297,9 +300,7 @@ impl Member {
             false => ZoneAction::DeleteVolume { token, volume, force },
         };
         self.give_up_waiting(volume);
-        Ok(CallStep::commit(action, |member, _now, answer| {
-            member.deleted(&answer, false, schedules)
-        }))
+        Ok(CallStep::commit(action, |member, _now, answer| member.deleted(&answer, known)))
     }
 
     fn created(&self, now: Now, answer: CommandResult) -> Reply {
@@ -314,8 +315,8 @@ impl Member {
         })
     }
 
-    /// The reply, with the number of replicas that are still to be erased.
-    fn deleted(&self, answer: &CommandResult, dry_run: bool, schedules: Vec<String>) -> Reply {
+    /// The reply, with the number of replicas that are still to be erased. `known` has what only the state before tells.
+    fn deleted(&self, answer: &CommandResult, known: v1::DeleteVolumeResponse) -> Reply {
         let id = match answer {
             CommandResult::Deleted { volume } => *volume,
             CommandResult::Volume { volume } => volume.id,
@@ -325,12 +326,13 @@ impl Member {
         let erasing = erasing.filter(|(_, replica)| !self.state.is_store_gone(*replica)).count();
         Reply::DeleteVolume(v1::DeleteVolumeResponse {
             volume_id: id.to_string(),
-            dry_run,
             linked_clones: self.state.clones_of(id).map(|_| 1).sum(),
             erasing_replicas: u32::try_from(erasing).unwrap_or(u32::MAX),
-            purge_unix_millis: self.state.recycled(id).map_or(0, |kept| kept.purge_millis),
-            schedules,
-            revision: None,
+            purge_unix_millis: match self.state.recycled(id) {
+                Some(kept) if !known.dry_run => kept.purge_millis,
+                Some(_) | None => known.purge_unix_millis,
+            },
+            ..known
         })
     }
 }

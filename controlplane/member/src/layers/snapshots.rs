@@ -34,6 +34,14 @@ impl Member {
             .ok_or_else(|| refused(LayerRefusal::NotFound))
     }
 
+    /// The listed local snapshots of a volume, as callers see them.
+    pub(crate) fn local_snapshots_of(&self, id: VolumeId) -> Vec<v1::Snapshot> {
+        let Some((volume, layers)) = self.state.volume(id).zip(self.state.layers(id)) else {
+            return Vec::new();
+        };
+        layers.snapshots.iter().map(|snapshot| self.shown_local(volume, snapshot)).collect()
+    }
+
     pub(crate) fn create_local_snapshot(
         &mut self,
         now: Now,
