@@ -15,11 +15,11 @@ use ashlar_cli_base::{completion, connect, duration, secrets};
 use ashlar_host::process;
 use ashlar_proto::v1::Build;
 use ashlar_tool_commands::{bench, chaos, sim};
-use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 mod commands;
 mod help;
+mod hints;
 mod output;
 mod reference;
 
@@ -71,7 +71,7 @@ enum TopCommand {
     /// Manage volumes.
     #[command(subcommand, aliases = ["vol", "volumes"])]
     Volume(volume::VolumeCommand),
-    /// Take, inspect and delete snapshots. `volume create --from-snapshot` restores one.
+    /// Take, restore, inspect and delete snapshots.
     #[command(aliases = ["snap", "snapshots"])]
     Snapshot(snapshot::SnapshotArgs),
     /// Check, snapshot and restore the volumes of one application together.
@@ -206,7 +206,7 @@ pub fn main() -> ExitCode {
     }
     let arguments = match parse() {
         Ok(arguments) => arguments,
-        Err(error) => return failure::usage(&with_noun(error)),
+        Err(error) => return failure::usage(&hints::correct(error)),
     };
     let output = Renderer::new(arguments.global.output);
     match run(arguments.command, &arguments.global, &output) {
@@ -244,25 +244,6 @@ fn parse() -> Result<Cli, clap::Error> {
     }
     cli.global.subject = subject;
     Ok(cli)
-}
-
-/// If a `volume` subcommand was typed without `volume`, suggests that instead of a similarly spelled command.
-fn with_noun(mut error: clap::Error) -> clap::Error {
-    let typed = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(typed)) => typed.clone(),
-        _ => return error,
-    };
-    let all = Cli::command();
-    let volume = all.find_subcommand("volume");
-    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-    // The usage line belongs to the command that did not recognise the word.
-    if usage.contains("ashlar [OPTIONS] <COMMAND>")
-        && volume.is_some_and(|volume| volume.find_subcommand(&typed).is_some())
-    {
-        let meant = ContextValue::Strings(vec![format!("volume {typed}")]);
-        error.insert(ContextKind::SuggestedSubcommand, meant);
-    }
-    error
 }
 
 /// Output of `ashlar version`.
@@ -362,8 +343,9 @@ mod tests {
 
     #[test]
     fn a_verb_without_its_noun_and_a_size_that_shrinks_are_told_what_works() {
-        let said =
-            |line: &str| with_noun(Cli::try_parse_from(line.split(' ')).unwrap_err()).to_string();
+        let said = |line: &str| {
+            hints::correct(Cli::try_parse_from(line.split(' ')).unwrap_err()).to_string()
+        };
         for verb in ["ls", "rm", "resize", "create"] {
             let said = said(&format!("ashlar {verb} demo"));
             assert!(said.contains(&format!("'volume {verb}'")), "{said}");

@@ -51,6 +51,36 @@ fn help_and_version_succeed_and_nonsense_is_a_usage_error() {
 }
 
 #[test]
+fn no_hint_for_a_mistyped_command_leads_to_one_that_deletes() {
+    let reference = Command::new(binary::ashlar()).arg("reference").output().unwrap().stdout;
+    let reference = String::from_utf8(reference).unwrap();
+    let verbs = ["delete", "remove", "purge", "discard", "clean", "clear", "retire", "revoke"];
+    // A command counts by its name, or by the first word of its description.
+    let deleting = reference.split("\n## ashlar ").skip(1).filter_map(|section| {
+        let (path, about) = section.split_once("\n\n")?;
+        let (noun, name) = path.rsplit_once(' ').unwrap_or(("", path));
+        let is_its_verb = |verb: &&str| *verb == name || about.to_lowercase().starts_with(verb);
+        verbs.iter().any(is_its_verb).then_some((noun, name))
+    });
+    let deleting: Vec<_> = deleting.collect();
+    assert!(deleting.contains(&("snapshot", "delete")) && deleting.len() > 12, "{deleting:?}");
+    for (noun, name) in deleting {
+        for typed in [&format!("{name}x"), "restored", "revert", "remov", "rmx"] {
+            let words: Vec<&str> = noun.split_whitespace().chain([typed, "--help"]).collect();
+            let (_, said) = alone(&words);
+            let mut hints = said.lines().filter(|line| line.contains("tip:"));
+            let leads_there = |hint: &str| {
+                [name, "remove", "rm"].iter().any(|verb| hint.contains(&format!("'{verb}'")))
+            };
+            assert!(!hints.any(leads_there), "ashlar {noun} {typed}: {said}");
+        }
+    }
+    assert!(alone(&["snapshot", "revert", "db@friday"]).1.contains("'volume revert'"));
+    assert!(alone(&["volume", "restore", "db@friday"]).1.contains("'snapshot restore'"));
+    assert!(alone(&["snapshot", "lisst"]).1.contains("'list'"));
+}
+
+#[test]
 fn a_mistake_in_the_arguments_is_json_for_those_who_asked_for_it() {
     for wrong in [&["volume", "create", "x", "-o", "json"][..], &["-o", "json", "frobnicate"]] {
         let (code, error) = alone(wrong);
