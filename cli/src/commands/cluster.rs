@@ -22,6 +22,8 @@ use crate::output::ViewOf;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Start a new installation on this host: an authority, a member and a node. Prints the command for other hosts.
+    ///
+    /// It gets a recycle bin of one day, and with --repository a daily backup of all volumes.
     Init {
         /// Name of the zone.
         #[arg(long, default_value = "a")]
@@ -139,7 +141,7 @@ fn warn_without_backup(global: &GlobalArgs, zone: String) {
     let request = ashlar_proto::v1::ListSnapshotSchedulesRequest { zone };
     let listed =
         connect::find(global).and_then(|control| control.ask("list the schedules", &request));
-    if listed.unwrap_or_default().schedules.is_empty() {
+    if listed.unwrap_or_default().schedules.iter().all(|schedule| schedule.local) {
         crate::output::failure::warn(
             "the zone has no backup yet: run `ashlar config set snapshots.repository LOCATION`, then \
              `ashlar snapshot schedule set daily --all-volumes --every 1d --keep 7`",
@@ -163,10 +165,23 @@ impl Show for ViewOf<JoinedView> {
             self.0.token.as_ref().map(|token| {
                 format!("\nadd a host with: ashlar cluster join {token} {option} DIR")
             });
+        let defaults = self.0.defaults.as_ref().map(|defaults| {
+            let bin = format!(
+                "\ndeleted volumes stay in the recycle bin for {}; change that with `ashlar volume recycle-bin`",
+                duration::age(defaults.recycle_bin_millis)
+            );
+            let schedule = defaults.schedule.as_ref().zip(defaults.keep).map(|(name, keep)| {
+                format!(
+                    "\nschedule {name} backs up all volumes once a day, and keeps {keep}; see `ashlar snapshot schedule list`"
+                )
+            });
+            bin + &schedule.unwrap_or_default()
+        });
         format!(
-            "this host is {} of {}{}",
+            "this host is {} of {}{}{}",
             if runs.is_empty() { "a client" } else { &runs },
             ashlar_proto::v1::Zone::title(&self.0.zone, &self.0.part_of),
+            defaults.unwrap_or_default(),
             next.unwrap_or_default()
         )
     }

@@ -5,6 +5,7 @@
 mod addresses;
 mod cells;
 mod certificates;
+mod defaults;
 pub mod drives;
 mod files;
 mod nodes;
@@ -26,6 +27,7 @@ use ashlar_types::ZoneId;
 use serde::Serialize;
 
 use certificates::Enrolment;
+pub use defaults::InstalledDefaults;
 use files::HostFiles;
 pub use nodes::node_files;
 pub use refresh::refresh;
@@ -72,6 +74,9 @@ pub struct JoinedView {
     /// What other hosts pass to `cluster join`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
+    /// What `cluster init` has given the installation, if that is new.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub defaults: Option<InstalledDefaults>,
 }
 
 fn refusal(kind: FailureKind, why: impl std::fmt::Display) -> Failure {
@@ -108,9 +113,13 @@ pub fn init(zone: ZoneId, host: &HostOptions, within: Duration) -> Result<Joined
         _ => before,
     };
     let setup = HostSetup { enrolment, host, own };
+    if files.member.is_none() {
+        defaults::note_new_installation()?;
+    }
     let joined = setup.found(zone)?;
     setup.share_settings(&joined, None)?;
-    setup.invite(joined)
+    let defaults = setup.set_defaults(&joined)?;
+    setup.invite(JoinedView { defaults, ..joined })
 }
 
 /// Joins a zone or a cell of it, or starts that. `given` is a token or the address of a member.

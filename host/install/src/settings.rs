@@ -21,6 +21,10 @@ fn values_of(control: &ZoneClient, with_files: bool) -> Result<BTreeMap<String, 
     Ok(status.config.into_iter().filter_map(value).collect())
 }
 
+pub(super) fn has_repository(control: &ZoneClient) -> Result<bool, Failure> {
+    Ok(values_of(control, true)?.contains_key(REPOSITORY))
+}
+
 impl HostSetup<'_> {
     /// Makes `--repository` the zone's, unless that has one. A new zone takes the settings of the `region` too.
     pub(super) fn share_settings(

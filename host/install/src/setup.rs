@@ -181,6 +181,7 @@ impl HostSetup<'_> {
             nodes,
             members,
             token: None,
+            defaults: None,
         })
     }
 

@@ -13,7 +13,21 @@ fn a_host_founds_a_cell_another_moves_to_it_and_a_project_calls_only_that() {
         ))
     };
     machines.0.iter().for_each(|host| drop(host.must("apt install ./ashlar.deb")));
-    let said = enter(one, "init");
+    machines
+        .0
+        .iter()
+        .for_each(|host| drop(host.must("install -d -o ashlar -g ashlar /srv/backups")));
+    let said = enter(one, "init --repository /srv/backups");
+    assert!(said.contains("recycle bin for") && said.contains("schedule daily"), "{said}");
+    assert!(one.must("ashlar snapshot schedule list").contains("backup"));
+    one.must(
+        "ashlar volume create gone --size 1MiB --copies 1 --wait && ashlar volume delete gone",
+    );
+    one.must("ashlar volume undelete gone && ashlar volume delete gone --purge --wait");
+    one.must("ashlar snapshot schedule delete daily");
+    // The installation exists now, so the command leaves it as its operator has made it.
+    assert!(!enter(one, "init --repository /srv/backups").contains("recycle bin"));
+    assert!(one.must("ashlar snapshot schedule list").contains("no schedules"));
     enter(two, &format!("join {}", token_in(&said)));
     one.must("ashlar volume recycle-bin 7d");
     assert!(

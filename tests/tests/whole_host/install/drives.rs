@@ -49,7 +49,7 @@ fn a_dead_drive_keeps_its_last_replica_and_is_replaced_in_place(one: &Host, toke
     refused(one, "command ashlar cluster drive remove /srv/2 --timeout 5", 4, "cannot copy it");
     one.must("ashlar node drain node-267 --cancel");
     refused(one, "ashlar cluster drive replace /srv/2", 2, "nothing is mounted");
-    one.must(&format!("ashlar cluster join {token} && ashlar volume delete only"));
+    one.must(&format!("ashlar cluster join {token} && ashlar volume delete only --purge"));
     one.must("mount -t tmpfs none /srv/2");
     let drive = &json(one, "cluster drive replace /srv/2")["drives"][1];
     assert!(drive["node"] == 267 && drive["state"] == "up" && drive["class"] == "fast", "{drive}");

@@ -60,7 +60,7 @@ fn a_harmful_network_change_is_undone_and_a_drill_needs_the_zones_consent() {
             format!("--address 10.1.0.1{0} --replication-address 10.2.0.1{0}", host.number);
         let said = host.must(&format!("apt install ./ashlar.deb && ashlar cluster {enter} --store /srv/disk-1 {addresses} 2>&1"));
         if host.number == 1 {
-            assert!(said.contains("no backup"), "{said}");
+            assert!(said.contains("no backup") && said.contains("recycle bin"), "{said}");
             enter = format!("join {}", token_in(&said));
         }
     }
