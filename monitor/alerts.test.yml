@@ -157,6 +157,18 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="AshlarSnapshotOverdue",alertstate="firing",severity="ticket",schedule="db",zone="a"}'}
       - {eval_time: 25m, expr: 'ALERTS{alertstate="firing"}'}
 
+  - name: a volume that no schedule backs up
+    interval: 1m
+    input_series:
+      - {series: 'ashlar_volumes_unscheduled{zone="a"}', values: 0x4 2x69 0x20}
+    promql_expr_test:
+      - {eval_time: 60m, expr: 'ALERTS{alertstate="firing"}'}
+      - eval_time: 70m
+        expr: 'ALERTS{alertstate="firing"}'
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="AshlarVolumesWithoutBackup",alertstate="firing",severity="ticket",zone="a"}'}
+      - {eval_time: 80m, expr: 'ALERTS{alertstate="firing"}'}
+
   - name: a process that is not scraped
     interval: 15s
     input_series:

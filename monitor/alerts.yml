@@ -115,6 +115,15 @@ groups:
           summary: "Schedule {{ $labels.schedule }} of zone {{ $labels.zone }} has missed its snapshots"
           runbook: docs/operate/background-work.md#dead-letters
 
+      # `health` counts this as a risk, which raises no check. A volume whose schedule fails raises the alert above.
+      - alert: AshlarVolumesWithoutBackup
+        expr: max by (zone) (ashlar_volumes_unscheduled) > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "No schedule backs up {{ $value }} volumes of zone {{ $labels.zone }}; `ashlar health` has the remedy"
+          runbook: docs/operate/background-work.md#schedules
+
       - alert: AshlarNotScraped
         expr: up{job="ashlar"} == 0 or ashlar_node_sample_age_seconds > 30
         for: 2m
