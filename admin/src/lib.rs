@@ -23,6 +23,7 @@ mod network_change;
 mod restore;
 mod retire;
 mod revert;
+mod schedules;
 mod snapshot_name;
 mod snapshots;
 mod trust;

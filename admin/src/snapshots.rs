@@ -72,6 +72,7 @@ impl Admin {
                     .try_next("upgrade it"));
             }
         }
+        self.check_knows_schedule(&what, &request).await?;
         let set = |zone, is_trial| v1::SetSnapshotScheduleRequest {
             zone,
             dry_run: is_trial || request.dry_run,

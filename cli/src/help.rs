@@ -75,6 +75,7 @@ snapshot restore db@friday db2
 snapshot export db@latest db.img.zst --form zstd
 snapshot delete db@friday
 snapshot schedule set nightly db --every 1d --keep 14
+snapshot schedule set recent db --local --every 6h --at 02:30 --keep 3
 snapshot schedule set all --all-volumes --every 1m --keep 60 --thin 1h:48,1d:30
 group set pg tables wal --share-nodes
 group health pg

@@ -336,7 +336,7 @@ fn of_work(out: &mut Exposition, status: &v1::GetStatusResponse) {
 fn of_schedules(out: &mut Exposition, operations: &v1::OperationSummary) {
     out.gauge(
         "volumes_unscheduled",
-        "Volumes that no schedule takes snapshots of.",
+        "Volumes that no schedule backs up.",
         &[],
         operations.unscheduled_volumes.unwrap_or(0),
     );

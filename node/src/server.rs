@@ -535,6 +535,10 @@ impl Storage for Store {
         Self::space(self)
     }
 
+    fn parts_of(&self, chunk: ChunkId) -> crate::store::ChunkParts {
+        Self::parts_of(self, chunk)
+    }
+
     fn take_sizes(&mut self, anew: bool, most: usize) -> crate::store::ChunkSizes {
         Self::take_sizes(self, anew, most)
     }

@@ -62,6 +62,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 const LOST_CHUNKS_MAX: usize = 16;
 
 mod idle_memory;
+mod layer_sizes;
 mod poison;
 mod sealing;
 mod start;
@@ -101,6 +102,11 @@ pub(crate) trait Storage: Send + fmt::Debug {
 
     /// Space for data, minus what is reserved for content in memory.
     fn space(&self) -> StoreUsage;
+
+    /// The parts of a chunk that take space.
+    fn parts_of(&self, _chunk: ChunkId) -> crate::store::ChunkParts {
+        Default::default()
+    }
 
     /// What the chunks take that have changed since the last call; `anew`, all.
     fn take_sizes(&mut self, _anew: bool, _most: usize) -> crate::store::ChunkSizes {
@@ -418,7 +424,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 self.inputs.push(NodeInput::Damaged { store: queue.id, chunk, range });
             }
         }
-        self.control.prepare_sizes(&mut self.stores);
+        self.control.prepare_sizes(&mut self.stores, &self.core);
         self.inputs.push(NodeInput::WriteLimit(write_limit));
         self.inputs.extend([NodeInput::Level(self.zone.level()), NodeInput::Tick]);
         self.beats.flush();
@@ -570,7 +576,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     // Safe to drop: the order is repeated while there is no stream.
                     let _full = self.relayed.try_send(message);
                 }
-                NodeEffect::Layers(reports) => self.control.enqueue_layers(reports),
+                NodeEffect::Layers(reports) => self.control.enqueue_layers(reports, &self.core),
                 NodeEffect::VolumeLeft(volume) => self.attach_tokens.forget(volume),
                 NodeEffect::Alarm(alarm) => alarms.push(alarm),
             }

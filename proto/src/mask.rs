@@ -36,6 +36,7 @@ masked! {
         restore, encryption_key, copies_target, generation_floor, master_key, readers,
         standby_hosts, locality, part_of, drive_class, chunks_off_class,
         local_snapshots, linked_to, written_bytes,
+        schedules,
     }
     Node {
         id, store, state, cause, primary_address, replication_address, capacity_bytes, used_bytes,

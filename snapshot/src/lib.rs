@@ -17,6 +17,7 @@ mod progress;
 mod quota;
 mod repository;
 mod restore;
+mod room;
 mod schedules;
 mod service;
 mod settings;

@@ -440,6 +440,7 @@ impl SnapshotWorker {
     /// Frees the snapshots that were purged by retention, or while this work needed them.
     pub(crate) async fn collect_purged(&self, repository: &Repository, volumes: &[VolumeId]) {
         for &volume in volumes {
+            self.project_counts.note_changed(volume);
             let catalog = repository.catalog(volume).await.unwrap_or_default();
             self.collect_soon(catalog.has_expired(crate::unix_millis()).then_some(volume));
         }

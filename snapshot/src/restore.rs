@@ -10,6 +10,7 @@ use ashlar_client::restore;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between tries to pin a snapshot in a repository that takes no writes.
@@ -43,7 +44,7 @@ pub(crate) fn volume_of(operation: &v1::Operation) -> String {
 
 /// Runs the operation's present step, and returns its output.
 pub(crate) async fn step(
-    (repository, control): (&Repository, &ControlCalls),
+    (repository, control): (&Arc<Repository>, &ControlCalls),
     faults: &KnownFaults,
     operation: &v1::Operation,
     request: &v1::RestoreSnapshotRequest,
@@ -83,7 +84,7 @@ pub(crate) async fn step(
             Err(SnapshotError::Repository(_)) => drop(repository.find(&request.snapshot).await?),
             other => other?,
         },
-        "create" => return create((repository, control), holder, request).await,
+        "create" => return create((repository, control), holder, request, progress).await,
         "prepare" => restore::prepare(control.client().clone(), &volume).await.map_err(failed)?,
         "fill" => fill(volume).await?,
         "unpin" => unpin().await?,
@@ -91,7 +92,7 @@ pub(crate) async fn step(
             let may_exist = operation.steps.first().is_some_and(|pin| pin.done);
             // The reply to the creation may have been lost. The same token gives it again.
             let volume = match volume.is_empty() && may_exist {
-                true => create((repository, control), holder, request).await,
+                true => create((repository, control), holder, request, progress).await,
                 false => Ok(volume),
             };
             match volume {
@@ -145,12 +146,15 @@ pub(crate) fn creation(
 }
 
 async fn create(
-    (repository, control): (&Repository, &ControlCalls),
+    (repository, control): (&Arc<Repository>, &ControlCalls),
     token: &str,
     request: &v1::RestoreSnapshotRequest,
+    progress: &WorkProgress,
 ) -> Result<String, SnapshotError> {
     let (_, entry) = repository.find(&request.snapshot).await?;
-    let created = control.call(&creation(request, &entry.snapshot, token)).await?;
+    let creation = creation(request, &entry.snapshot, token);
+    let created =
+        Box::pin(crate::room::create_volume((repository, control), creation, progress)).await?;
     Ok(created.volume.unwrap_or_default().id)
 }
 

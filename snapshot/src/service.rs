@@ -203,10 +203,10 @@ impl LongCall for v1::RestoreSnapshotRequest {
         if self.dry_run {
             worker.check_zone(control, &self.zone).await?;
             let creation = restore::creation(&self, &entry.snapshot, &self.client_token);
-            return control
-                .call(&v1::CreateVolumeRequest { dry_run: true, ..creation })
-                .await
-                .map(|_| validated());
+            let trial = v1::CreateVolumeRequest { dry_run: true, ..creation };
+            let calls = (&worker.repository().await?, control);
+            Box::pin(crate::room::create_volume(calls, trial, &Default::default())).await?;
+            return Ok(validated());
         }
         if !self.wait && !std::mem::take(&mut self.allow_unpinned) {
             worker.repository().await?.touch(volume).await.map_err(|error| match error {

@@ -66,6 +66,7 @@ pub struct SnapshotWorker {
     /// What it tells the zone of itself.
     status: Mutex<v1::WorkerStatus>,
     pub(crate) faults: KnownFaults,
+    pub(crate) project_counts: crate::quota::ProjectCounts,
     /// With its id; `None` until it is open, and after it has failed.
     repository: Mutex<Option<(Arc<Repository>, String)>>,
     pub(crate) readers: RecentValues<String, SnapshotReader>,
@@ -99,6 +100,7 @@ impl SnapshotWorker {
             zone_repository: Mutex::default(),
             status: Mutex::default(),
             faults: KnownFaults::default(),
+            project_counts: Default::default(),
             repository: Mutex::default(),
             readers: RecentValues::new(READERS_KEPT),
             has_work: Notify::new(),
@@ -145,6 +147,7 @@ impl SnapshotWorker {
         v1::ClaimOperationRequest {
             busy: !status.error.is_empty(),
             worker: Some(status),
+            project_snapshots: self.project_counts.report(),
             ..Default::default()
         }
     }
@@ -160,6 +163,8 @@ impl SnapshotWorker {
     }
 
     pub(crate) fn collect_soon(&self, volumes: impl IntoIterator<Item = VolumeId>) {
+        let volumes =
+            volumes.into_iter().inspect(|volume| self.project_counts.note_changed(*volume));
         lock(&self.to_collect).extend(volumes);
     }
 }

@@ -67,6 +67,7 @@ mod salvage;
 mod security;
 mod settings;
 mod short_memory;
+mod snapshot_limits;
 mod snapshots;
 mod space;
 mod speed;

@@ -304,7 +304,14 @@ fn a_volume_undeleted_into_another_project_has_snapshots_by_each_name_and_no_sch
     }
     assert_eq!(listed(&cluster, "shop.wal").len(), 1);
     assert!(!cluster.line("snapshot schedule list").contains("shop.daily"));
-    assert_eq!(table.lines().filter(|line| line.contains("vol-a-")).count(), 3, "{table}");
+    assert_eq!(
+        table
+            .lines()
+            .filter(|line| line.ends_with("shop.db") || line.ends_with("shop.wal"))
+            .count(),
+        3,
+        "{table}"
+    );
 }
 
 /// Waits until this many are unfinished.

@@ -19,6 +19,7 @@ mod judge;
 mod keys;
 mod kinds;
 mod layers;
+mod local_schedules;
 mod model;
 mod operator;
 mod shared;

@@ -51,6 +51,8 @@ pub enum Feature {
     LargerChunks,
     /// A learner journals the end of its fill.
     FillEnds,
+    /// Schedules take local snapshots, and have a time of day.
+    LocalSchedules,
     /// Reverts from the repository and flattenings are operations, and the zone replaces old undos.
     RevertOperations,
 }
@@ -82,7 +84,7 @@ impl FeatureLevel {
             | Feature::HostsAndClasses
             | Feature::LargerChunks
             | Feature::FillEnds => 4,
-            Feature::RevertOperations => 5,
+            Feature::LocalSchedules | Feature::RevertOperations => 5,
         };
         self.0 >= since
     }

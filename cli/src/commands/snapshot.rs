@@ -27,7 +27,7 @@ mod diff;
 mod export;
 pub(crate) mod local;
 pub(crate) mod restore;
-mod schedule;
+pub(crate) mod schedule;
 pub(crate) mod used;
 pub(crate) mod view;
 pub(crate) mod worker;

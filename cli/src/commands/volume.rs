@@ -23,6 +23,7 @@ use salvage::RiskView;
 pub(crate) use salvage::node_number;
 
 mod adopt;
+mod backups;
 mod client;
 mod create;
 mod delete;
@@ -253,8 +254,9 @@ fn read(zone: &ZoneClient, volume: &str, options: ReadOptions) -> Result<ShownVo
         },
     )?;
     unreachable_zones::warn(&answer.unreachable_zones);
-    let volume = VolumeView::from(&answer.volume.unwrap_or_default());
-    Ok(ShownVolume { volume, revision: consistency::views(&answer.revision).pop() })
+    let found = answer.volume.unwrap_or_default();
+    let (volume, backups) = (VolumeView::from(&found), backups::BackupsView::read(zone, &found));
+    Ok(ShownVolume { volume, backups, revision: consistency::views(&answer.revision).pop() })
 }
 
 /// Printable view of a volume.
@@ -539,6 +541,12 @@ impl VolumeView {
 
 impl Show for VolumeView {
     fn table(&self) -> String {
+        self.table_with(Vec::new())
+    }
+}
+
+impl VolumeView {
+    fn table_with(&self, more_rows: Vec<[String; 2]>) -> String {
         let pair = |name: &str, value: String| [name.to_owned(), value];
         let attached = self.attachment.as_ref().map_or_else(
             || "no".to_owned(),
@@ -583,7 +591,8 @@ impl Show for VolumeView {
             .into_iter()
             .chain(self.locality.iter().map(|locality| locality.row(self.chunks.total)))
             .chain(self.others.rows())
-            .chain(self.layer_rows()),
+            .chain(self.layer_rows())
+            .chain(more_rows),
         );
         let name = if self.name.is_empty() { &self.id } else { &self.name };
         let client = self.attachment.as_ref().and_then(|made| client::sentence(name, made));
@@ -612,12 +621,14 @@ struct VolumeList {
 struct ShownVolume {
     #[serde(flatten)]
     volume: VolumeView,
+    #[serde(flatten)]
+    backups: backups::BackupsView,
     revision: Option<RevisionView>,
 }
 
 impl Show for ShownVolume {
     fn table(&self) -> String {
-        self.volume.table()
+        self.volume.table_with(self.backups.rows())
     }
 }
 

@@ -32,12 +32,14 @@ use core::cell::OnceCell;
 use core::cmp::Reverse;
 use thiserror::Error;
 
+pub mod copies;
 pub mod explain;
 pub mod headroom;
 pub mod ledger;
 mod reclaim;
 mod reserve;
 pub mod sizes;
+pub mod snapshot_use;
 mod volumes;
 pub mod whatif;
 

@@ -279,7 +279,7 @@ impl Member {
                         return leading(&mut self.lead).layers.begin(
                             now.time,
                             &self.state,
-                            (call, deadline),
+                            crate::layers::LayerCaller::Call(call, deadline),
                             attempt,
                         );
                     }

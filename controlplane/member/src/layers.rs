@@ -1,7 +1,9 @@
 //! Carries out the rounds of `controlplane/core/src/plan/layers.rs`. The calls are in `layers/`.
 
 mod clones;
+pub(crate) mod schedules;
 mod shown;
+pub(crate) mod sizes;
 mod snapshots;
 
 use crate::calls::{self, CallStep};
@@ -14,8 +16,24 @@ use ashlar_proto::reason::ApiError;
 use ashlar_types::message::layers::LayerReport;
 use ashlar_types::{ControlTerm, NodeId, Time, VolumeId};
 
-/// Each call with its deadline.
-pub(crate) type LeaderLayers = LayerRounds<(CallId, Time)>;
+pub(crate) type LeaderLayers = LayerRounds<LayerCaller>;
+
+/// Who waits for an attempt.
+#[derive(Debug)]
+pub(crate) enum LayerCaller {
+    /// A call, with its deadline.
+    Call(CallId, Time),
+    Schedule(schedules::OwedKey),
+}
+
+impl LayerCaller {
+    pub(crate) fn into_call(self) -> Option<CallId> {
+        match self {
+            Self::Call(call, _) => Some(call),
+            Self::Schedule(_) => None,
+        }
+    }
+}
 
 fn refused(refusal: impl Into<CommandRefusal>) -> ApiError {
     errors::refusal(&refusal.into(), None)
@@ -68,9 +86,17 @@ impl Member {
         if !self.is_serving() || leading(&mut self.lead).behind_node.is_some() {
             return false;
         }
+        self.begin_scheduled_rounds(now);
         let ended = leading(&mut self.lead).layers.continue_attempts(now.time, &self.state);
         let has_ended = !ended.is_empty();
         for (call, outcome) in ended {
+            let call = match call {
+                LayerCaller::Call(call, deadline) => (call, deadline),
+                LayerCaller::Schedule(key) => {
+                    self.end_scheduled_rounds(now, &key, outcome);
+                    continue;
+                }
+            };
             let attempt = match outcome {
                 Ok(attempt) => attempt,
                 Err(refusal) => {

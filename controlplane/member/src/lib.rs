@@ -542,7 +542,7 @@ impl Member {
             }
         }
         let attaching = lead.attachments.iter().map(|waiting| waiting.call);
-        let attempts = lead.layers.into_calls().map(|(call, _)| call);
+        let attempts = lead.layers.into_calls().filter_map(layers::LayerCaller::into_call);
         for call in attaching.chain(lead.unsure.into_calls()).chain(attempts) {
             out.push(MemberOutput::Answer { call, result: Box::new(Err(error.clone())) });
         }

@@ -184,6 +184,7 @@ impl<'a> View<'a> {
                 .layers(volume.id)
                 .map_or(0, |it| it.snapshots.iter().map(|_| 1).sum()),
             written_bytes: 0,
+            schedules: None,
             linked_to: self.state.base_of(volume.id).map(|base| base.id()).unwrap_or_default(),
             locality: None,
             drive_class: self.state.class_of(volume.id).to_owned(),

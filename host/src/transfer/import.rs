@@ -136,7 +136,7 @@ async fn import(
     let token = state.as_ref().map_or_else(client_token, |state| state.token.clone());
     let made = match state.as_ref().and_then(|state| state.volume.clone()) {
         Some(volume) => volume,
-        None => match plan.create(zone, &token).await {
+        None => match plan.create(zone, &token, &mut source).await {
             Ok(volume) => volume,
             Err(failure) => {
                 if let Some(state) = state
@@ -294,7 +294,12 @@ impl ImportPlan<'_> {
     }
 
     /// Creates the volume. With the same token, repeated calls create only one.
-    async fn create(&self, zone: &ZoneClient, token: &str) -> Result<String, Failure> {
+    async fn create(
+        &self,
+        zone: &ZoneClient,
+        token: &str,
+        source: &mut Source,
+    ) -> Result<String, Failure> {
         let request = v1::CreateVolumeRequest {
             name: self.arguments.name.clone(),
             size_bytes: self.total,
@@ -314,7 +319,22 @@ impl ImportPlan<'_> {
         } else {
             request
         };
-        let made = zone.call(&self.what, zone.within(), &request).await?.volume.unwrap_or_default();
+        let failed = |error: io::Error| from_file(&self.what, &self.arguments.file, &error);
+        let create = async |data_bytes| {
+            let request = v1::CreateVolumeRequest { data_bytes, ..request.clone() };
+            zone.call(&self.what, zone.within(), &request).await
+        };
+        let is_too_much = |failure: &Failure| {
+            failure.refusal().is_some_and(|refusal| refusal.metadata.contains_key("data_bytes"))
+        };
+        // The file is read one more time only if the zone has no room for the most that it can hold.
+        let made = match create(source.data_bytes_max(self.total).map_err(failed)?).await {
+            Err(failure) if is_too_much(&failure) => {
+                create(source.count_data(self.observer).map_err(failed)?).await
+            }
+            made => made,
+        };
+        let made = made?.volume.unwrap_or_default();
         ashlar_admin::internal::check_class(&request.drive_class, &made)?;
         Ok(made.id)
     }

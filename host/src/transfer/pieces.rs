@@ -118,11 +118,16 @@ fn from_file(file: &mut File, at: u64, len: u64) -> io::Result<TransferPiece> {
 
 /// Whether any data begins in the range. Always true on file systems without support for holes.
 fn has_data(file: &File, at: u64, len: u64) -> io::Result<bool> {
+    Ok(next_data(file, at)?.is_some_and(|data| data < at + len))
+}
+
+/// Where the first data from this offset on begins. The offset itself on file systems without support for holes.
+pub(super) fn next_data(file: &File, at: u64) -> io::Result<Option<u64>> {
     let from = i64::try_from(at).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
     match lseek(file, from, Whence::SeekData) {
-        Ok(data) => Ok(u64::try_from(data).unwrap_or(0) < at + len),
-        Err(Errno::ENXIO) => Ok(false),
-        Err(Errno::EINVAL | Errno::ESPIPE) => Ok(true),
+        Ok(data) => Ok(Some(u64::try_from(data).unwrap_or(0).max(at))),
+        Err(Errno::ENXIO) => Ok(None),
+        Err(Errno::EINVAL | Errno::ESPIPE) => Ok(Some(at)),
         Err(error) => Err(error.into()),
     }
 }

@@ -9,11 +9,14 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::image::{self, ForeignFormat};
-use super::pieces::PieceReader;
+use super::pieces::{PieceReader, next_data};
 use super::{FileFormat, SharedObserver, StageMeter, is_pipe};
 
 /// Paths that refer to open descriptors; no state file can be written next to them.
 const DESCRIPTORS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc"];
+
+/// Stores take space in parts of this size, however little of a part is written.
+const PART_BYTES: u64 = 1 << 20;
 
 /// An open source.
 #[derive(Debug)]
@@ -139,6 +142,38 @@ impl Source {
         *self =
             Self { form: FileFormat::Raw, has_place: false, input: SourceInput::Whole(file, len) };
         Ok(())
+    }
+
+    /// The most that the content takes of a volume of this size, found without reading it. 0 for a stream, whose size
+    /// is not known.
+    pub(super) fn data_bytes_max(&self, volume_bytes: u64) -> io::Result<u64> {
+        match (&self.input, self.form) {
+            (SourceInput::Stream(_), _) => Ok(0),
+            (SourceInput::Whole(..), FileFormat::Zstd) => Ok(volume_bytes),
+            (SourceInput::Whole(file, len), FileFormat::Raw) => {
+                let (mut at, mut bytes) = (0, 0);
+                while let Some(data) = next_data(file, at)?.filter(|data| data < len) {
+                    (at, bytes) = ((data + 1).next_multiple_of(PART_BYTES), bytes + PART_BYTES);
+                }
+                Ok(bytes)
+            }
+        }
+    }
+
+    /// Reads the content, and returns the size of the parts that have anything but zeros.
+    pub(super) fn count_data(&mut self, observer: &SharedObserver) -> io::Result<u64> {
+        let mut meter = StageMeter::new(0, "counting", observer);
+        let (mut pieces, mut at, mut counted_to, mut bytes) = (self.pieces()?, 0, 0, 0);
+        while let Some(piece) = pieces.next()? {
+            for (offset, data) in &piece.parts {
+                let start = ((at + offset) / PART_BYTES * PART_BYTES).max(counted_to);
+                counted_to = (at + offset + data.len() as u64).next_multiple_of(PART_BYTES);
+                bytes += counted_to - start;
+            }
+            at += piece.len;
+            meter.add(piece.len);
+        }
+        Ok(bytes)
     }
 
     /// Determines the size of the content, for which a compressed file has to be read.

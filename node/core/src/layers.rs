@@ -126,6 +126,11 @@ impl ChunkLayers {
         }
     }
 
+    /// The lanes and the table, if that is loaded.
+    pub(crate) fn layout(&self) -> Option<(Lanes, &LayerTable)> {
+        Some((self.lanes, self.table.as_ref()?))
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         !self.has_requests() && self.merge.is_none()
     }

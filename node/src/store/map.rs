@@ -25,7 +25,7 @@ use super::suspects::Suspects;
 mod sizes;
 mod space;
 
-pub(crate) use sizes::ChunkSizes;
+pub(crate) use sizes::{ChunkParts, ChunkSizes};
 
 /// A slot of a part.
 #[derive(Clone, Copy, Debug)]

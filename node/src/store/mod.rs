@@ -47,7 +47,7 @@ mod threads;
 mod verify;
 mod watchdog;
 
-pub(crate) use map::ChunkSizes;
+pub(crate) use map::{ChunkParts, ChunkSizes};
 
 use std::fmt;
 use std::sync::Arc;

@@ -226,6 +226,12 @@ impl Store {
         self.shared.lock().space()
     }
 
+    pub(crate) fn parts_of(&self, chunk: ChunkId) -> super::ChunkParts {
+        let state = self.shared.lock();
+        let claims = state.periods.iter().flat_map(|period| period.claims.values());
+        state.map.parts_of(chunk, claims.map(|claim| claim.part))
+    }
+
     pub(crate) fn take_sizes(&self, anew: bool, most: usize) -> super::ChunkSizes {
         let mut state = self.shared.lock();
         let claims = state.periods.iter().flat_map(|period| period.claims.values());

@@ -44,6 +44,7 @@ pub(super) struct ToControl {
     pub(super) survey: Option<v1::NodeSurvey>,
     /// Likewise. Absent while the stream has had none.
     sizes: Option<Vec<v1::StoreSizes>>,
+    layer_sizes: super::layer_sizes::DueLayers,
     run_delay: super::starvation::RunDelay,
 }
 
@@ -59,6 +60,7 @@ impl ToControl {
             io: IoCounts::default(),
             survey: None,
             sizes: None,
+            layer_sizes: Default::default(),
             run_delay: Default::default(),
         }
     }
@@ -82,7 +84,11 @@ impl ToControl {
     }
 
     /// Collects the sizes of replicas, once a heartbeat has taken the previous ones.
-    pub(super) fn prepare_sizes(&mut self, stores: &mut [StoreQueue<impl super::Storage>]) {
+    pub(super) fn prepare_sizes(
+        &mut self,
+        stores: &mut [StoreQueue<impl super::Storage>],
+        core: &ashlar_node_core::DataCore,
+    ) {
         if !self.is_open() || self.sizes.as_ref().is_some_and(|sizes| !sizes.is_empty()) {
             return;
         }
@@ -94,13 +100,26 @@ impl ToControl {
         let (anew, most) = (self.sizes.is_none(), SIZES_MAX / stores.len().max(1));
         let all = stores.iter_mut().map(|queue| {
             let sizes = queue.store.take_sizes(anew, most);
+            sizes.bytes.iter().for_each(|(chunk, _)| self.layer_sizes.note(core, *chunk));
             v1::StoreSizes {
                 store: queue.id.to_string(),
                 replicas: sizes.bytes.into_iter().map(wire).collect(),
                 is_complete: !sizes.has_more,
+                layers: Vec::new(),
             }
         });
-        self.sizes = Some(all.collect());
+        let mut all: Vec<_> = all.collect();
+        let position = |store| stores.iter().position(|queue| queue.id == store);
+        let parts_of = |store, chunk| {
+            let queue = position(store).and_then(|at| stores.get(at));
+            queue.map(|queue| queue.store.parts_of(chunk)).unwrap_or_default()
+        };
+        for (store, layers) in self.layer_sizes.take(parts_of) {
+            if let Some(sizes) = position(store).and_then(|at| all.get_mut(at)) {
+                sizes.layers.push(layers);
+            }
+        }
+        self.sizes = Some(all);
     }
 
     /// Sends a message, or queues it until the stream has capacity. Without a stream it is dropped: the core resends
@@ -121,8 +140,13 @@ impl ToControl {
     }
 
     /// The same for reports about layers.
-    pub(super) fn enqueue_layers(&mut self, reports: Vec<LayerReport>) {
+    pub(super) fn enqueue_layers(
+        &mut self,
+        reports: Vec<LayerReport>,
+        core: &ashlar_node_core::DataCore,
+    ) {
         if self.stream.is_some() {
+            reports.iter().for_each(|report| self.layer_sizes.note(core, report.chunk));
             self.layers.extend(reports.into_iter().map(|report| (report.chunk, report)));
             self.flush();
         }

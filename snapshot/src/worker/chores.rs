@@ -42,6 +42,7 @@ impl SnapshotWorker {
             self.look(control),
             self.find_faults(control),
             self.collect(),
+            self.count_snapshots(),
             region
         );
     }
@@ -93,6 +94,7 @@ impl SnapshotWorker {
         loop {
             let look = async {
                 let mut access = access::of_own_zone(control).await?;
+                self.project_counts.follow(&access);
                 let at_risk = access.volumes.iter_mut().filter_map(|volume| {
                     std::mem::take(&mut volume.last_replica).then(|| volume.id.clone())
                 });

@@ -570,13 +570,30 @@ fn the_end_of_an_adoption_keeps_its_bytes() {
 #[test]
 fn layers_keep_their_bytes() {
     use ashlar_controlplane_core::state::layers::LayerChange;
-    let change =
-        LayerChange { event: 1, number: 2, name: "n".into(), revert_to: Some(3), total_bytes: 4 };
+    let change = LayerChange {
+        event: 1,
+        number: 2,
+        name: "n".into(),
+        revert_to: Some(3),
+        total_bytes: 4,
+        ..Default::default()
+    };
     let action = ZoneAction::ChangeLayers { token: None, volumes: Vec::new(), change };
     holds("1d0009000000000000003700000000000b000000080110021a016e20032804", 29, action);
     let table = ashlar_types::layers::LayerTable::read(&[], true).unwrap().block();
     assert!(
         table
             .starts_with(b"\x01\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\x01\x01\0\0\0\0\0\0\0\x01\x01\0\0")
+    );
+}
+
+#[test]
+fn runs_of_local_schedules_keep_their_bytes() {
+    use ashlar_controlplane_core::state::schedule::local::LocalRunChange;
+    let change = LocalRunChange { schedule: "s".into(), ended_millis: Some(7) };
+    holds(
+        "1f0009000000000000003f050000000a01731007",
+        31,
+        ZoneAction::AdvanceLocalSchedule { change },
     );
 }

@@ -75,6 +75,7 @@ pub(super) fn schedule(world: &mut World) -> Option<()> {
         None => (world.pick_volume()?.0, world.pick(&[1, 1, 2])),
     };
     set_schedule(world, index, keep);
+    super::local_schedules::rotate(world, index);
     Some(())
 }
 

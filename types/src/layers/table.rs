@@ -90,6 +90,11 @@ impl LayerTable {
         Some(self.layers.iter().find(|layer| layer.name == Some(name))?.lane)
     }
 
+    /// The names of its layers.
+    pub fn names(&self) -> impl Iterator<Item = u64> {
+        self.layers.iter().filter_map(|layer| layer.name)
+    }
+
     /// Whether this name or a later one was given.
     #[must_use]
     pub const fn has_passed(&self, name: u64) -> bool {

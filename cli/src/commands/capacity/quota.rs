@@ -21,10 +21,10 @@ pub(crate) enum QuotaCommand {
         /// The number of its volumes, with those in the recycle bin.
         #[arg(long, value_name = "NUMBER", group = "limit")]
         volumes: Option<u64>,
-        /// The sum of their sizes.
+        /// The sum of their sizes, and of what their local snapshots hold.
         #[arg(long, group = "limit", value_parser = size::parse)]
         size: Option<u64>,
-        /// The number of its snapshots.
+        /// The number of its snapshots, local ones and those in the repository together.
         #[arg(long, value_name = "NUMBER", group = "limit")]
         snapshots: Option<u64>,
         /// The number of its snapshot schedules (default: half of those that others leave).
@@ -55,6 +55,10 @@ struct QuotaRow {
     volumes_max: Option<u64>,
     bytes: u64,
     bytes_max: Option<u64>,
+    /// It counts for `bytes_max` too.
+    local_snapshot_bytes: u64,
+    /// Counted only for a project with `snapshots_max`.
+    snapshots: Option<u64>,
     snapshots_max: Option<u64>,
     schedules_max: Option<u64>,
     copies_max: Option<u64>,
@@ -80,8 +84,10 @@ impl Show for QuotaList {
                 row.project.clone(),
                 row.zone.clone(),
                 of(row.volumes, row.volumes_max, |count| count.to_string()),
-                of(row.bytes, row.bytes_max, size::show),
-                at_most(row.snapshots_max),
+                of(row.bytes + row.local_snapshot_bytes, row.bytes_max, size::show),
+                row.snapshots.map_or("-".into(), |used| {
+                    of(used, row.snapshots_max, |count| count.to_string())
+                }),
                 at_most(row.schedules_max),
                 at_most(row.copies_max),
                 at_most(row.iops_max),
@@ -144,6 +150,8 @@ pub(crate) fn run(
             volumes_max: quota.volumes,
             bytes: one.bytes,
             bytes_max: quota.bytes,
+            local_snapshot_bytes: one.local_snapshot_bytes,
+            snapshots: quota.snapshots.map(|_| one.snapshots),
             snapshots_max: quota.snapshots,
             schedules_max: quota.schedules,
             copies_max: quota.copies,

@@ -1,5 +1,7 @@
 //! `ashlar snapshot schedule`: sets, lists and deletes the schedules of zones.
 
+mod retention;
+
 use ashlar_admin::Failure;
 use ashlar_cli_base::connect::{self, ZoneClient, client_token};
 use ashlar_cli_base::global::GlobalArgs;
@@ -16,7 +18,8 @@ use crate::output::failure;
 /// Commands for schedules.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScheduleCommand {
-    /// Take snapshots at intervals. A new schedule begins now; one of the same name is replaced, and keeps its rhythm.
+    /// Take snapshots at intervals. A new schedule begins now, or at --at; one of the same name is replaced, and keeps
+    /// its rhythm.
     Set(ScheduleArgs),
     /// List the schedules of all zones.
     #[command(alias = "ls")]
@@ -55,6 +58,12 @@ pub(crate) struct ScheduleArgs {
     /// Time between snapshots, for example 15m, 6h or 1d.
     #[arg(long, value_name = "TIME", value_parser = interval)]
     every: u64,
+    /// Time of day in UTC, for example 02:30. --every must be whole days, or divide a day.
+    #[arg(long, value_name = "HH:MM", value_parser = time_of_day)]
+    at: Option<u64>,
+    /// Take local snapshots, which are no backup (the default if the zone has no repository).
+    #[arg(long, conflicts_with_all = ["thin", "copy_to", "verify"])]
+    local: bool,
     /// Number of snapshots to keep; older ones of this schedule are deleted.
     #[arg(long)]
     keep: u32,
@@ -86,6 +95,27 @@ fn tier(text: &str) -> Result<v1::RetentionTier, String> {
     Ok(v1::RetentionTier { period_millis: duration::parse_span(period)?, keep })
 }
 
+fn time_of_day(text: &str) -> Result<u64, String> {
+    let number = |digits: &str, below: u64| {
+        let is_plain =
+            (1..=2).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
+        digits.parse().ok().filter(|number: &u64| is_plain && *number < below)
+    };
+    let minutes = text
+        .split_once(':')
+        .and_then(|(hour, minute)| Some(number(hour, 24)? * 60 + number(minute, 60)?));
+    minutes
+        .map(|minutes| minutes * 60_000)
+        .ok_or_else(|| "use HH:MM in UTC, such as 02:30".to_owned())
+}
+
+/// How often a schedule runs, such as `1 d at 02:30 UTC`.
+pub(crate) fn rhythm(interval_millis: u64, time_of_day_millis: Option<u64>) -> String {
+    let at = time_of_day_millis
+        .map(|millis| format!(" at {:02}:{:02} UTC", millis / 3_600_000, millis / 60_000 % 60));
+    duration::age(interval_millis) + &at.unwrap_or_default()
+}
+
 fn interval(text: &str) -> Result<u64, String> {
     duration::parse_any(text)?
         .ok_or_else(|| "use a time such as 6h, or delete the schedule".to_owned())
@@ -108,7 +138,7 @@ pub(crate) fn run(
             let answers = ask_zones(&control, "list the schedules", zone, request)?.into_iter();
             let schedules =
                 answers.flat_map(|answer| views(answer.schedules, answer.revision)).collect();
-            output.show(&ScheduleList { schedules, dry_run: false })
+            output.show(&ScheduleList { schedules, dry_run: false, next_run_deletes: Vec::new() })
         }
         ScheduleCommand::Delete { name, zone, dry_run } => {
             let zone =
@@ -136,6 +166,8 @@ fn set(control: &ZoneClient, arguments: ScheduleArgs, output: &Renderer) -> Resu
         keep,
         verify_bytes: verify.unwrap_or(0),
         thin: arguments.thin,
+        local: arguments.local,
+        time_of_day_millis: arguments.at,
         all_volumes: arguments.all_volumes,
         group: arguments.group.unwrap_or_default(),
         copy_to: arguments.copy_to.unwrap_or_default(),
@@ -154,7 +186,20 @@ fn set(control: &ZoneClient, arguments: ScheduleArgs, output: &Renderer) -> Resu
             "the zone's release ignores --verify: upgrade it, and set the schedule again",
         );
     }
-    output.show(&ScheduleList { schedules: views(answer.schedule, answer.revision), dry_run })
+    if !arguments.local && answer.schedule.as_ref().is_some_and(|set| set.local) {
+        failure::warn(
+            "the zone has no `snapshots.repository`, so the schedule takes local snapshots, and no backup. Once the \
+             zone has a repository, set the schedule again",
+        );
+    }
+    let next_run_deletes = match answer.schedule.as_ref().zip(answer.revision.as_ref()) {
+        Some((planned, at)) if dry_run => {
+            connect::block_on(retention::at_stake(control, &at.zone, planned))?
+        }
+        _ => Vec::new(),
+    };
+    let schedules = views(answer.schedule, answer.revision);
+    output.show(&ScheduleList { schedules, dry_run, next_run_deletes })
 }
 
 fn zone_of(control: &ZoneClient, what: &str, volumes: &[String]) -> Result<String, Failure> {
@@ -173,7 +218,13 @@ struct ScheduleView {
     zone: String,
     name: String,
     volumes: Vec<String>,
+    /// In the order of `volumes`; empty for a volume without a name.
+    volume_names: Vec<String>,
+    /// It takes local snapshots.
+    local: bool,
     interval_millis: u64,
+    /// Since midnight UTC.
+    time_of_day_millis: Option<u64>,
     keep: u32,
     next_unix_millis: u64,
     succeeded_unix_millis: u64,
@@ -201,6 +252,9 @@ fn views(
         thin: one.thin.iter().map(|tier| (tier.period_millis, tier.keep)).collect(),
         name: one.name,
         volumes: one.volumes,
+        volume_names: one.volume_names,
+        local: one.local,
+        time_of_day_millis: one.time_of_day_millis,
         interval_millis: one.interval_millis,
         keep: one.keep,
         next_unix_millis: one.next_unix_millis,
@@ -221,6 +275,23 @@ fn views(
 struct ScheduleList {
     schedules: Vec<ScheduleView>,
     dry_run: bool,
+    /// In a dry run: the ids of the snapshots beyond `keep`. A schedule with `thin` spares some of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    next_run_deletes: Vec<String>,
+}
+
+impl ScheduleList {
+    fn deletions(&self) -> String {
+        if self.next_run_deletes.is_empty() {
+            return String::new();
+        }
+        let spares = self.schedules.iter().any(|one| !one.thin.is_empty());
+        let unless = if spares { ", unless --thin keeps them" } else { "" };
+        format!(
+            "\nits next run would delete for good{unless}:\n  {}",
+            self.next_run_deletes.join("\n  ")
+        )
+    }
 }
 
 impl Show for ScheduleList {
@@ -229,32 +300,50 @@ impl Show for ScheduleList {
             return "no schedules".to_owned();
         }
         let rows = |one: &ScheduleView| {
-            let (every, next) = (duration::age(one.interval_millis), date(one.next_unix_millis));
+            let (every, next) =
+                (rhythm(one.interval_millis, one.time_of_day_millis), date(one.next_unix_millis));
+            let mut volumes = one.volumes.iter().enumerate().map(|(at, id)| {
+                one.volume_names.get(at).filter(|name| !name.is_empty()).unwrap_or(id)
+            });
             let first = [
                 &one.zone,
                 &one.name,
+                &if one.local { "local" } else { "backup" }.to_owned(),
                 &every,
                 &one.thin.iter().fold(one.keep.to_string(), |text, (period, keep)| {
                     format!("{text}, {keep} of {}", duration::age(*period))
                 }),
                 &if one.verify_bytes == 0 { "-".to_owned() } else { size::show(one.verify_bytes) },
                 &next,
-                &one.last_operation,
-                &match (one.volumes.first(), project_of(&one.name)) {
-                    (Some(id), _) if one.group.is_empty() => id.clone(),
-                    (Some(id), _) => format!("{id} (group {})", one.group),
+                &if one.last_operation.is_empty() {
+                    "-".to_owned()
+                } else {
+                    one.last_operation.clone()
+                },
+                &match (volumes.next(), project_of(&one.name)) {
+                    (Some(volume), _) if one.group.is_empty() => volume.clone(),
+                    (Some(volume), _) => format!("{volume} (group {})", one.group),
                     (None, Some(project)) => format!("all of project {project}"),
                     (None, None) => "all".to_owned(),
                 },
             ]
             .map(String::clone);
             // A cell has one line, so each further volume has a row.
-            let others = one.volumes.iter().skip(1);
-            let others = others.map(|id| ["", "", "", "", "", "", "", id].map(str::to_owned));
+            let others =
+                volumes.map(|volume| ["", "", "", "", "", "", "", "", volume].map(str::to_owned));
             std::iter::once(first).chain(others).collect::<Vec<_>>()
         };
-        let header =
-            ["ZONE", "NAME", "EVERY", "KEEP", "VERIFY", "NEXT", "LAST OPERATION", "VOLUMES"];
+        let header = [
+            "ZONE",
+            "NAME",
+            "KIND",
+            "EVERY",
+            "KEEP",
+            "VERIFY",
+            "NEXT",
+            "LAST OPERATION",
+            "VOLUMES",
+        ];
         let failing = self.schedules.iter().filter(|one| !one.error.is_empty());
         let table = failing
             .fold(columns(header, self.schedules.iter().flat_map(rows)), |text, one| {
@@ -273,7 +362,10 @@ impl Show for ScheduleList {
                 }
             )
         });
-        if self.dry_run { format!("dry run: this would be set\n{table}") } else { table }
+        match self.dry_run {
+            true => format!("dry run: this would be set\n{table}{}", self.deletions()),
+            false => table,
+        }
     }
 }
 

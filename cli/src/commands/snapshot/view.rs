@@ -27,6 +27,9 @@ pub(crate) struct SnapshotView {
     /// It lies on the disks of its volume.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     local: bool,
+    /// Deleting only this local snapshot frees at least so much of each replica. Absent if that is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frees_bytes: Option<u64>,
     /// Another installation has taken it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) foreign: bool,
@@ -86,6 +89,7 @@ impl From<v1::Snapshot> for SnapshotView {
             used_by: snapshot.used_by,
             foreign: snapshot.foreign,
             local: snapshot.local,
+            frees_bytes: snapshot.frees_bytes,
             damage: snapshot.damage,
             master_key: snapshot.master_key,
         }
@@ -153,6 +157,12 @@ impl Show for SnapshotView {
             ("taken", date(self.taken_unix_millis)),
             ("state", self.state()),
             ("size", size::show(self.size_bytes)),
+            (
+                "frees",
+                self.frees_bytes
+                    .map(|bytes| format!("at least {} of each replica", size::show(bytes)))
+                    .unwrap_or_default(),
+            ),
             ("changed", size::show(self.changed_bytes)),
             ("uploaded", size::show(self.uploaded_bytes)),
             ("pause", format!("{:.1} ms", self.pause_micros as f64 / 1e3)),
@@ -199,12 +209,13 @@ impl Show for SnapshotList {
                 date(one.taken_unix_millis),
                 size,
                 if one.local { "-".to_owned() } else { changed },
+                one.frees_bytes.map_or("-".to_owned(), size::show),
                 one.state(),
                 one.id.clone(),
             ]
         };
         let table = columns(
-            ["SNAPSHOT", "TAKEN", "SIZE", "CHANGED", "STATE", "ID"],
+            ["SNAPSHOT", "TAKEN", "SIZE", "CHANGED", "FREES", "STATE", "ID"],
             self.snapshots.iter().map(row),
         );
         self.snapshots.iter().fold(table, |text, one| text + &one.doubtful_ranges())

@@ -42,6 +42,7 @@ use crate::state::rescue::adopt::{AdoptionEndRecord, FoundVolume};
 use crate::state::rescue::descriptor::VolumeDescriptor;
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
+use crate::state::schedule::local::LocalRunChange;
 use crate::state::settings::SettingChange;
 use crate::state::throttle::ThrottleRecord;
 use crate::state::trust::TrustChange;
@@ -821,6 +822,14 @@ commands! { |action, state, changed, outcomes, note|
     }
     version: 30, level: 4, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
     apply: { state.put_record(&[], *end, changed); DONE };
+
+    /// Begins or ends a run of a schedule of local snapshots: see [`crate::state::schedule::local`].
+    63 => AdvanceLocalSchedule {
+        /// The schedule, and which of the two.
+        change: LocalRunChange,
+    }
+    version: 31, level: 5, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: { state.advance_local_schedule(change, changed); DONE };
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

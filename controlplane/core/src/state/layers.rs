@@ -62,6 +62,9 @@ pub struct LocalSnapshot {
     /// A salvage was not acknowledged then.
     #[prost(bool, tag = "4")]
     pub is_at_risk: bool,
+    /// The schedule that has taken it, and whose retention applies; may be empty. From feature level 5.
+    #[prost(string, tag = "50")]
+    pub schedule: String,
 }
 
 /// What a [`LayerChange`] does.
@@ -98,6 +101,9 @@ pub struct LayerChange {
     /// The sizes of all volumes together when the attempt began. They only grow.
     #[prost(uint64, tag = "5")]
     pub total_bytes: u64,
+    /// The schedule that takes the new snapshot; may be empty. From feature level 5.
+    #[prost(string, tag = "50")]
+    pub schedule: String,
 }
 
 /// Why layers do not allow a call.
@@ -227,6 +233,7 @@ impl ZoneState {
                 }
                 LayerEvent::Commit if change.number == next.last && is_current => {
                     next.snapshots.push(self.new_snapshot(id, &next, change)?);
+                    self.retain_local(id, &change.schedule, &mut next);
                     next.reverting_to = change.revert_to;
                 }
                 LayerEvent::Reverted if change.number == volume.generation.0 => {
@@ -301,6 +308,7 @@ impl ZoneState {
             name: change.name.clone(),
             size_bytes: self.visible_bytes(&[id]),
             is_at_risk: self.at_risk(id).next().is_some(),
+            schedule: change.schedule.clone(),
         })
     }
 

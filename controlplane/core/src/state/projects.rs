@@ -26,10 +26,10 @@ pub struct QuotaRecord {
     /// Including those in the recycle bin.
     #[prost(uint64, optional, tag = "1")]
     pub volumes: Option<u64>,
-    /// The sum of their sizes.
+    /// The sum of their sizes. The leader adds what their local snapshots hold.
     #[prost(uint64, optional, tag = "2")]
     pub bytes: Option<u64>,
-    /// Snapshot workers enforce it.
+    /// Of both kinds together. Workers enforce it for backups, and the leader for local snapshots.
     #[prost(uint64, optional, tag = "3")]
     pub snapshots: Option<u64>,
     /// This and the next fields exist from feature level 4 (`projects/ceilings.rs`).
@@ -266,7 +266,8 @@ impl ZoneState {
             .filter(|loss| *loss != SurvivalRecord::default())
     }
 
-    fn owner<'a>(&'a self, volume: &'a VolumeRecord) -> Option<&'a str> {
+    /// The project of a volume, also in the recycle bin.
+    pub(crate) fn owner<'a>(&'a self, volume: &'a VolumeRecord) -> Option<&'a str> {
         project_of(if volume.name.is_empty() {
             &self.recycled(volume.id)?.name
         } else {
@@ -289,7 +290,9 @@ impl ZoneState {
         all
     }
 
-    fn quota_bytes(&self, volume: &VolumeRecord) -> u64 {
+    /// The size for which a volume counts, without its local snapshots.
+    #[must_use]
+    pub fn quota_bytes(&self, volume: &VolumeRecord) -> u64 {
         self.grows_to(volume.id).unwrap_or_else(|| self.visible_geometry(volume).size_bytes())
     }
 

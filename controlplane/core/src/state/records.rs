@@ -29,6 +29,7 @@ use crate::state::rescue::adopt::AdoptionEndRecord;
 use crate::state::rescue::descriptor::{FollowedRecord, VolumeDescriptor};
 use crate::state::restore::{RestoreChange, RestoreRecord};
 use crate::state::schedule::ScheduleRecord;
+use crate::state::schedule::local::LocalRunChange;
 use crate::state::settings::{
     MaintenanceRecord, OtherZoneRecord, PlainRecord, RevocationRecord, SettingChange,
 };
@@ -92,6 +93,7 @@ tagged_wire!(
     IncidentChange,
     KeyChange,
     LayerChange,
+    LocalRunChange,
     OperationChange,
     PublicationChange,
     RestoreChange,

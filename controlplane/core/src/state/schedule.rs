@@ -2,15 +2,18 @@
 //!
 //! Nothing piles up: a schedule waits for its last operation, does not make up for missed times, and discards its older
 //! dead letters. The newest is redriven until the next snapshot is due.
+//!
+//! A schedule of local snapshots starts no operation, because it must work without a worker: see [`local`].
 
 pub mod copies;
+pub mod local;
 
 use crate::state::apply::{CommandRefusal, CommandResult};
 use crate::state::operation::kinds::SNAPSHOT_CREATE;
 use crate::state::operation::{
     OperationChange, OperationEvent, OperationRecord, OperationRefusal, OperationStage,
 };
-use crate::state::projects::project_of;
+use crate::state::projects::{DAY_MILLIS, project_of};
 use crate::state::{Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -64,6 +67,15 @@ pub struct ScheduleRecord {
     /// Its second site.
     #[prost(message, optional, tag = "12")]
     pub copy: Option<copies::CopyRecord>,
+    /// It takes local snapshots. This and the next fields exist from feature level 5.
+    #[prost(bool, tag = "50")]
+    pub is_local: bool,
+    /// A time at which a snapshot is due, in milliseconds since midnight UTC.
+    #[prost(uint64, optional, tag = "51")]
+    pub time_of_day_millis: Option<u64>,
+    /// Some volumes may still lack the local snapshot that was due at `last_millis`.
+    #[prost(bool, tag = "52")]
+    pub is_taking: bool,
 }
 
 impl ScheduleRecord {
@@ -76,7 +88,25 @@ impl ScheduleRecord {
     /// When its next snapshot is due, milliseconds since 1970.
     #[must_use]
     pub const fn next_millis(&self) -> u64 {
-        if self.last_millis == 0 { 0 } else { self.last_millis + self.interval_millis }
+        let Some(time_of_day) = self.time_of_day_millis else {
+            return if self.last_millis == 0 { 0 } else { self.last_millis + self.interval_millis };
+        };
+        let period =
+            if self.interval_millis < DAY_MILLIS { self.interval_millis } else { DAY_MILLIS };
+        // Until the first snapshot, `succeeded_millis` is the time of the schedule's creation.
+        let (from, step) = match self.last_millis {
+            0 => (self.succeeded_millis, period),
+            last => (last, self.interval_millis),
+        };
+        // Counting from the time that was due keeps a late snapshot from shifting those after it.
+        let late = (from + DAY_MILLIS - time_of_day) % period;
+        from + step - late
+    }
+
+    /// What `last_millis` becomes when a run begins now. Small delays do not add up.
+    const fn run_millis(&self, now: u64) -> u64 {
+        let due = self.next_millis();
+        if due > 0 && now - due < self.interval_millis / 2 { due } else { now }
     }
 }
 
@@ -96,6 +126,7 @@ impl ZoneState {
     pub fn due_schedules(&self, at_millis: u64) -> impl Iterator<Item = &ScheduleRecord> {
         self.schedules().filter(move |schedule| {
             schedule.next_millis() <= at_millis
+                && !schedule.is_local
                 && !self.operation(schedule.last_operation).is_some_and(OperationRecord::is_active)
                 && self.has_room_for_operation()
                 && self.has_work(schedule)
@@ -173,9 +204,11 @@ impl ZoneState {
         if let Some(gone) = volumes.find(|id| self.listed_volume(*id).is_none()) {
             return Err(CommandRefusal::VolumeNotFound(gone));
         }
-        schedule.succeeded_millis =
-            self.schedule(name).map_or(self.clock_millis, |old| old.succeeded_millis);
-        if let Some(old) = self.schedule(name) {
+        // Snapshots of the other kind say nothing about when this kind is due.
+        let old = self.schedule(name).filter(|old| old.is_local == schedule.is_local);
+        schedule.succeeded_millis = old.map_or(self.clock_millis, |old| old.succeeded_millis);
+        if let Some(old) = old {
+            schedule.is_taking = old.is_taking;
             (schedule.last_millis, schedule.last_operation) = (old.last_millis, old.last_operation);
         }
         self.continue_copies(&mut schedule);
@@ -209,10 +242,7 @@ impl ZoneState {
             if let CommandResult::Operation { number } = self.operate(&start, changed)? {
                 schedule.last_operation = number;
             }
-            // Small delays do not add up.
-            let due = schedule.next_millis();
-            schedule.last_millis =
-                if due > 0 && now - due < schedule.interval_millis / 2 { due } else { now };
+            schedule.last_millis = schedule.run_millis(now);
             self.put_record(schedule.name.clone().as_bytes(), schedule, changed);
         }
         Ok(CommandResult::Done {})

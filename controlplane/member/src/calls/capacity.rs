@@ -3,6 +3,7 @@
 //! | file | does |
 //! |---|---|
 //! | `reservations.rs` | reservations and quotas |
+//! | `quotas.rs` | what snapshots count for in quotas |
 //! | `usage.rs` | what nodes report, and the peaks of projects |
 //! | `whatif.rs` | losses, and the one that the zone must survive |
 //! | `overcommit.rs` | what replicas have written, and what a zone refuses because of it |
@@ -14,10 +15,12 @@ mod misplaced;
 mod networks;
 mod overcommit;
 mod place;
+mod quotas;
 pub(crate) mod reservations;
 mod usage;
 mod whatif;
 
+pub(crate) use quotas::RepositoryCounts;
 pub(crate) use reservations::beside_held;
 pub(crate) use usage::CapacityWatch;
 pub(crate) use whatif::LossQuestion;
@@ -76,6 +79,12 @@ impl Member {
         let at_millis = self.state.clock_millis().max(now.wall_millis);
         let mut projects: Vec<_> = shares.iter().map(|share| share.describe(at_millis)).collect();
         projects.sort_by(|one, other| one.project.cmp(&other.project));
+        let snapshots = self.snapshot_use();
+        for project in &mut projects {
+            let local = snapshots.get(project.project.as_str()).copied().unwrap_or_default();
+            project.local_snapshot_bytes = local.bytes;
+            project.snapshots = local.count + self.repository_count(&project.project);
+        }
         Some(v1::CapacitySummary {
             conversions: lead.capacity.conversions(),
             lost_chunks: lead.capacity.lost_chunks(),
@@ -171,7 +180,8 @@ impl Member {
             let schedules = self.state.schedules().filter(|one| is_own(&one.name)).count();
             let rows = [
                 ("volumes", project.volumes, quota.volumes),
-                ("bytes", project.bytes, quota.bytes),
+                ("bytes", project.bytes + project.local_snapshot_bytes, quota.bytes),
+                ("snapshots", project.snapshots, quota.snapshots),
                 ("schedules", schedules as u64, quota.schedules),
             ];
             limits.extend(rows.into_iter().filter_map(|(what, used, limit)| {

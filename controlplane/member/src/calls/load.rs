@@ -83,6 +83,17 @@ fn is_vital(request: &Request) -> bool {
     }
 }
 
+/// Whether a throttle of `CreateVolume` also holds for this call, which creates a volume in another way.
+fn stands_for_creation(throttle: &ThrottleRecord, call: &str) -> bool {
+    throttle.api == "CreateVolume"
+        && match call {
+            "CreateLinkedClone" => true,
+            // Their worker calls `CreateVolume` itself, which every throttle but that of a caller counts.
+            "RestoreSnapshot" | "CloneVolume" => !throttle.caller.is_empty(),
+            _ => false,
+        }
+}
+
 impl Member {
     pub(crate) fn isolated_zones(&self) -> impl Iterator<Item = ZoneId> {
         self.state.throttle_records().filter_map(|throttle| throttle.to_zone.parse().ok())
@@ -131,7 +142,7 @@ impl Member {
         let is = |key: &str, value: &str| key.is_empty() || key == value;
         let matches = |throttle: &&ThrottleRecord| {
             is(&throttle.class, class.name())
-                && is(&throttle.api, name)
+                && (is(&throttle.api, name) || stands_for_creation(throttle, name))
                 && (throttle.volume.is_empty() || volumes.contains(&throttle.volume))
                 && (throttle.caller.is_empty() || caller.is(&throttle.caller))
                 && !throttle.has_expired(at_millis)

@@ -40,6 +40,7 @@ impl Member {
         let mut volume = self.view(now).whole_volume(record);
         volume.written_bytes =
             self.observations().map_or(0, |seen| seen.written.of_volume(record.id));
+        volume.schedules = request.attached_report.is_none().then(|| self.schedules_of(record));
         match (&mut self.lead, &request.reader) {
             (Some(lead), Some(reader)) => lead.readers.on_poll(now.time, id, reader),
             // The polls of clients need no lists.

@@ -105,6 +105,7 @@ impl Member {
                 beside_held(self.placement_error(now, lead, &verdicts, &error), held)
             })?;
         let volume = self.draw_volume_id(now);
+        self.admit_copy(now, request, (volume, geometry, &placement))?;
         if request.dry_run {
             let planned = VolumeRecord {
                 id: volume,

@@ -56,6 +56,7 @@ impl Member {
             error_after_millis: state.error_after_millis(id),
             drive_class: state.class_of(id).into(),
             local: true,
+            schedule: one.schedule.clone(),
             ..Default::default()
         }
     }
@@ -101,8 +102,14 @@ impl Member {
                 .into_iter()
                 .flatten()
                 .filter(|(_, base)| base.number == one.number);
-            let used_by = users.map(|(clone, _)| clone.to_string()).collect();
-            reply.snapshots.push(v1::Snapshot { used_by, ..self.shown_local(volume, one) });
+            let used_by: Vec<_> = users.map(|(clone, _)| clone.to_string()).collect();
+            let frees_bytes =
+                if used_by.is_empty() { self.freed_by(volume.id, one) } else { Some(0) };
+            reply.snapshots.push(v1::Snapshot {
+                used_by,
+                frees_bytes,
+                ..self.shown_local(volume, one)
+            });
         }
         Ok(CallStep::Done(Reply::ListLocalSnapshots(reply)))
     }

@@ -75,6 +75,7 @@ impl Member {
         if let Some(answer) = self.replayed(token.as_ref())? {
             return Ok(CallStep::Done(self.attempted(&volumes, false, &answer)));
         }
+        self.check_snapshot_quota(&volumes, "")?;
         let change = LayerChange { name, ..Default::default() };
         self.attempt(now, LayerAttempt { token, volumes, change }, request.dry_run)
     }
@@ -121,7 +122,7 @@ impl Member {
         self.attempt(now, LayerAttempt { token, volumes: vec![id], change }, request.dry_run)
     }
 
-    fn attempt(
+    pub(super) fn attempt(
         &mut self,
         now: Now,
         mut attempt: LayerAttempt,

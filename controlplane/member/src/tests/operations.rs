@@ -281,6 +281,8 @@ fn drains_growths_and_new_members_are_listed_while_they_last() {
 #[test]
 fn a_schedule_starts_one_operation_at_a_time_and_ends_with_its_volume() {
     let mut world = World::settled(309);
+    ask!(world, SetConfig { key: "snapshots.repository", value: String::from("/backups") })
+        .unwrap();
     world.create("v").unwrap();
     let (name, volumes) = ("often".into(), vec!["v".into()]);
     let schedule = v1::SnapshotSchedule {
@@ -349,6 +351,8 @@ fn a_filter_takes_any_name_of_a_volume_and_no_unknown_word() {
 #[test]
 fn a_schedule_redrives_its_dead_letter_and_tells_of_failure_and_delay() {
     let mut world = World::settled(308);
+    ask!(world, SetConfig { key: "snapshots.repository", value: String::from("/backups") })
+        .unwrap();
     world.create("v").unwrap();
     let set = |world: &mut World, interval_millis| {
         let (name, volumes) = ("s".into(), vec!["v".into()]);

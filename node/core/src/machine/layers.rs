@@ -7,10 +7,10 @@ use crate::replica::{Replica, ReplicaRole};
 use crate::volume_queues::QueuedIo;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use ashlar_types::layers::Lanes;
+use ashlar_types::layers::{Lanes, LayerTable};
 use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::message::layers::LayerOrder;
-use ashlar_types::{ChunkId, ChunkIndex, Term, Time, VolumeId};
+use ashlar_types::{ChunkId, ChunkIndex, StoreId, Term, Time, VolumeId};
 use core::time::Duration;
 
 /// Most chunks of a node that merge at a time. Each has one step of 1 MiB in flight.
@@ -48,6 +48,14 @@ impl LayeredChunks {
 }
 
 impl DataCore {
+    /// The store and the layers of a chunk whose primary is here, while they are in memory: for some seconds after
+    /// each request or order.
+    #[must_use]
+    pub fn layers_of(&self, chunk: ChunkId) -> Option<(StoreId, Lanes, &LayerTable)> {
+        let (lanes, table) = self.layers.chunks.get(&chunk)?.0.layout()?;
+        Some((self.replicas.get(&chunk)?.durable.config.primary.store, lanes, table))
+    }
+
     /// Does nothing unless this node is the chunk's primary, and the chunk has layers.
     pub(super) fn with_layers(
         &mut self,

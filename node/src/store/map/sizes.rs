@@ -25,7 +25,27 @@ pub(crate) struct ChunkSizes {
     pub(crate) has_more: bool,
 }
 
+/// The parts of a chunk that take space: a bit for each, by group of 64.
+pub(crate) type ChunkParts = BTreeMap<u32, u64>;
+
 impl SlotMap {
+    /// The parts of a chunk that have a slot, or will have one for content that is in memory or `claimed`.
+    pub(crate) fn parts_of(
+        &self,
+        chunk: ChunkId,
+        claimed: impl Iterator<Item = (ChunkId, u32)>,
+    ) -> ChunkParts {
+        let all = (chunk, 0)..=(chunk, u32::MAX);
+        let mut parts: ChunkParts =
+            self.allocated.range(all.clone()).map(|((_, group), bits)| (*group, *bits)).collect();
+        for part in claimed.filter(|(of, _)| *of == chunk).chain(self.reserved.range(all).copied())
+        {
+            let ((_, group), bit) = super::allocation_bit(part);
+            *parts.entry(group).or_default() |= bit;
+        }
+        parts
+    }
+
     /// The sizes that have changed since the last call; `anew`, all. Large writes are in `claimed` parts until a
     /// checkpoint.
     pub(crate) fn take_sizes(

@@ -152,6 +152,7 @@ impl World {
                     store: store.to_string(),
                     replicas,
                     is_complete: true,
+                    layers: Vec::new(),
                 });
             }
             if let Some(known) = self.control.sessions.get(&session).copied()

@@ -2,16 +2,16 @@
 
 use crate::errors::api_error;
 use crate::health::capacity::loss_words;
-use crate::leader::LeaderState;
+use crate::leader::{LeaderState, leading};
 use crate::{Member, Now, SessionKey};
 use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::place::sizes::{FILL_LIMIT_PERCENT, ReplicaSizes};
-use ashlar_controlplane_core::state::command::StoreLocation;
+use ashlar_controlplane_core::state::command::{Placement, StoreLocation};
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::StoreState;
 use ashlar_types::overcommit::reaches;
-use ashlar_types::{ByteSize, ChunkId, ChunkIndex, NodeId, VolumeId};
+use ashlar_types::{ByteSize, ChunkId, ChunkIndex, Geometry, NodeId, VolumeId};
 use std::cmp::Reverse;
 
 pub(super) const NO_RESERVATIONS: &str =
@@ -25,6 +25,10 @@ impl Member {
         let Some(node) = lead.sessions.get(&session).map(|session| session.node()) else { return };
         for sizes in stores {
             let Ok(store) = sizes.store.parse() else { continue };
+            sizes
+                .layers
+                .iter()
+                .for_each(|told| lead.layer_sizes.on_report(&self.state, node, told));
             for size in &sizes.replicas {
                 let Ok(volume) = size.volume.parse() else { continue };
                 let chunk = ChunkId { volume, index: ChunkIndex(size.chunk) };
@@ -143,6 +147,39 @@ impl Member {
             ByteSize(bytes)
         );
         Err(ApiError::new(Reason::InsufficientVolumeCapacity, text))
+    }
+
+    /// Refuses a new volume whose data would fill a store. Otherwise, unless this is a dry run, keeps that room from
+    /// other copies.
+    pub(crate) fn admit_copy(
+        &mut self,
+        now: Now,
+        request: &v1::CreateVolumeRequest,
+        (volume, geometry, placement): (VolumeId, Geometry, &Placement),
+    ) -> Result<(), ApiError> {
+        let data_bytes = request.data_bytes.min(geometry.size_bytes());
+        if data_bytes == 0 || self.state.overcommit_percent().is_none() {
+            return Ok(());
+        }
+        let LeaderState { copies, seen, .. } = leading(&mut self.lead);
+        copies.forget_ended(now.time, &self.state, seen);
+        if let Some(short) = copies.shortage((&self.state, seen), (geometry, placement), data_bytes)
+        {
+            let text = format!(
+                "the copy has {} of data, of which {} would get {}, but it has room for only {}; a full store \
+                 would stall other volumes. Free space or add a node (`ashlar capacity show`)",
+                ByteSize(data_bytes),
+                short.node,
+                ByteSize(short.needed_bytes),
+                ByteSize(short.left_bytes)
+            );
+            let error = ApiError::new(Reason::InsufficientVolumeCapacity, text);
+            return Err(error.with("data_bytes", data_bytes.to_string()));
+        }
+        if !request.dry_run {
+            copies.expect(now.time, volume, data_bytes);
+        }
+        Ok(())
     }
 
     /// Explains what free space means in an overcommitted zone.

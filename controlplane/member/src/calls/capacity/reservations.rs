@@ -131,7 +131,7 @@ impl ProjectShare<'_> {
             }),
             volumes: self.volumes.count,
             bytes: self.volumes.bytes,
-            usage: Vec::new(),
+            ..Default::default()
         }
     }
 }
@@ -170,14 +170,16 @@ pub(crate) fn beside_held(mut error: ApiError, held_bytes: u64) -> ApiError {
 }
 
 impl Member {
-    /// Rejects early, and in dry runs, what the state machine would reject on apply.
+    /// Checks that the project of a volume with this name may get so many more volumes and bytes. The state machine
+    /// checks that again on apply, but without local snapshots.
     pub(crate) fn check_quota(&self, name: &str, volumes: u64, bytes: u64) -> Result<(), ApiError> {
         self.state
             .check_quota(name, volumes, bytes)
-            .map_err(|refusal| crate::errors::refusal(&refusal, None))
+            .map_err(|refusal| crate::errors::refusal(&refusal, None))?;
+        project_of(name).map_or(Ok(()), |project| self.check_with_snapshots(project, bytes, None))
     }
 
-    /// Likewise.
+    /// Rejects early, and in dry runs, what the state machine would reject on apply.
     pub(crate) fn check_ceilings(&self, action: &ZoneAction) -> Result<(), ApiError> {
         self.state.check_ceilings(action).map_err(|refusal| crate::errors::refusal(&refusal, None))
     }
@@ -293,13 +295,17 @@ impl Member {
         (space.holding(held), held)
     }
 
-    /// Refuses to take a volume out of its project if the project's reservation would then lack that space.
+    /// Refuses to move a volume into a project whose rules it would break, or out of one whose reservation would then
+    /// lack that space.
     pub(crate) fn check_change_of_project(
         &self,
         now: Now,
         from: &str,
         volume: &VolumeRecord,
     ) -> Result<(), ApiError> {
+        if project_of(from) != project_of(&volume.name) {
+            self.check_joins_project(volume)?;
+        }
         let old = project_of(from).filter(|old| project_of(&volume.name) != Some(old));
         if old.and_then(|old| self.state.project(old)).is_none_or(|old| old.provisioned == 0) {
             return Ok(());

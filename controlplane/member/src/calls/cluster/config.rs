@@ -151,7 +151,7 @@ impl Member {
             && file.is_some_and(|file| !file.contains_key(REPOSITORY))
     }
 
-    fn file_of(&self, member: &u64) -> Option<&ConfigMap> {
+    pub(crate) fn file_of(&self, member: &u64) -> Option<&ConfigMap> {
         if *member == self.id() {
             Some(&self.config.own.file)
         } else {

@@ -1,10 +1,14 @@
-//! Calls that set, list and delete snapshot schedules. `workers.rs` runs them.
+//! Calls that set, list and delete snapshot schedules. `workers.rs` runs them, and `layers/schedules.rs` those of
+//! local snapshots.
+
+mod kind;
 
 use crate::calls::volumes;
 use crate::calls::{self, CallStep};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
 use crate::{Member, Now, Reply};
+use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::schedule::ScheduleRecord;
 use ashlar_controlplane_core::state::schedule::copies::CopyRecord;
@@ -54,7 +58,9 @@ impl Member {
             Reply::SetSnapshotSchedule(reply)
         };
         if request.dry_run || is_repeated {
-            return Ok(CallStep::Done(reply(self.shown_schedule(&schedule))));
+            // The first time of day counts from the schedule's creation.
+            let planned = ScheduleRecord { succeeded_millis: self.zone_millis(now), ..schedule };
+            return Ok(CallStep::Done(reply(self.shown_schedule(&planned))));
         }
         Ok(CallStep::commit(action, move |member, _now, _done| {
             reply(member.shown_schedule(member.state.schedule(&schedule.name).unwrap_or(&schedule)))
@@ -142,6 +148,8 @@ impl Member {
             interval_millis,
             keep,
             parameters,
+            is_local: self.is_local_schedule(wire)?,
+            time_of_day_millis: self.read_time_of_day(wire)?,
             ..self.read_extras(wire)?
         })
     }
@@ -209,16 +217,16 @@ impl Member {
         Ok(extras)
     }
 
-    /// Counts by subtraction, because every status needs it.
+    /// The volumes that no schedule backs up. Counts by subtraction, because every status needs it.
     pub(super) fn unscheduled_volumes(&self) -> usize {
-        let defaults =
-            self.state.schedules().filter(|one| one.is_default).map(|one| project_of(&one.name));
+        let backups = || self.state.schedules().filter(|one| !one.is_local);
+        let named = backups().flat_map(|one| &one.volumes).filter_map(|id| id.parse().ok());
+        let defaults = backups().filter(|one| one.is_default).map(|one| project_of(&one.name));
         let Some(projects) = defaults.collect::<Option<BTreeSet<_>>>() else { return 0 };
         let by_default =
             projects.into_iter().flat_map(|project| self.state.volumes_of_project(project));
         let deleted = self.state.recycled_volumes().map(|(volume, _)| volume.id);
-        let others: BTreeSet<_> =
-            self.schedules_by_volume().into_keys().chain(by_default).chain(deleted).collect();
+        let others: BTreeSet<_> = named.chain(by_default).chain(deleted).collect();
         self.state.volumes().count().saturating_sub(others.len())
     }
 
@@ -233,8 +241,33 @@ impl Member {
         all
     }
 
+    pub(crate) fn schedules_of(&self, volume: &VolumeRecord) -> v1::VolumeSchedules {
+        let id = volume.id.to_string();
+        let own = self
+            .state
+            .schedules()
+            .filter(|one| one.volumes.contains(&id) || one.is_default_for(&volume.name));
+        let shown = |one: &ScheduleRecord| v1::SnapshotSchedule {
+            name: one.name.clone(),
+            interval_millis: one.interval_millis,
+            keep: one.keep,
+            local: one.is_local,
+            time_of_day_millis: one.time_of_day_millis,
+            ..Default::default()
+        };
+        v1::VolumeSchedules { schedules: own.map(shown).collect() }
+    }
+
     fn shown_schedule(&self, schedule: &ScheduleRecord) -> v1::SnapshotSchedule {
-        v1::SnapshotSchedule { volumes: schedule.volumes.clone(), ..self.brief_schedule(schedule) }
+        let name = |id: &String| {
+            let volume = self.state.volume(id.parse().ok()?)?;
+            Some(self.state.recycled(volume.id).map_or(&volume.name, |kept| &kept.name).clone())
+        };
+        v1::SnapshotSchedule {
+            volumes: schedule.volumes.clone(),
+            volume_names: schedule.volumes.iter().map(|id| name(id).unwrap_or_default()).collect(),
+            ..self.brief_schedule(schedule)
+        }
     }
 
     pub(super) fn brief_schedule(&self, schedule: &ScheduleRecord) -> v1::SnapshotSchedule {
@@ -260,7 +293,13 @@ impl Member {
             copy_age_max_millis: copy.age_max_millis,
             copied_unix_millis: copy.copied_millis,
             copy_overdue_millis: 0,
-            error: failing.map(|last| last.error.clone()).unwrap_or_default(),
+            error: self
+                .error_of_kind(schedule)
+                .or(failing.map(|last| last.error.clone()))
+                .unwrap_or_default(),
+            local: schedule.is_local,
+            time_of_day_millis: schedule.time_of_day_millis,
+            volume_names: Vec::new(),
             name: schedule.name.clone(),
             volumes: Vec::new(),
             succeeded_unix_millis: schedule.succeeded_millis,

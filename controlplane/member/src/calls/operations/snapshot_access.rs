@@ -30,6 +30,7 @@ impl Member {
         let token =
             level.allows(Feature::Snapshots).then(|| signs.sign_snapshot(self.token_expiry(now)));
         let mut schedules = self.schedules_by_volume();
+        let local = self.snapshot_use();
         let described = |volume: &VolumeRecord| {
             let mut own = schedules.remove(&volume.id).unwrap_or_default();
             let by_default = self
@@ -37,7 +38,13 @@ impl Member {
                 .schedules()
                 .filter(|one| volume.ready && one.is_default_for(&volume.name));
             own.extend(by_default.map(|one| one.name.clone()));
-            self.snapshot_volume(volume, own)
+            let shown = self.snapshot_volume(volume, own);
+            let of_project = project_of(&volume.name).and_then(|project| local.get(project));
+            let counted = of_project.filter(|_| shown.snapshot_quota.is_some());
+            v1::SnapshotVolume {
+                project_local_snapshots: counted.map_or(0, |sum| sum.count),
+                ..shown
+            }
         };
         Ok(CallStep::Done(Reply::GetSnapshotAccess(v1::GetSnapshotAccessResponse {
             part_of: self.directory.part_of(self.zone()),
@@ -109,6 +116,7 @@ impl Member {
             error_after_millis: self.state.error_after_millis(volume.id),
             drive_class: self.state.class_of(volume.id).to_owned(),
             schedules,
+            project_local_snapshots: 0,
         }
     }
 }

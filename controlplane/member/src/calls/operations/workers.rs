@@ -119,6 +119,7 @@ impl Member {
             };
             known.insert(name.clone(), (now.time, status));
         }
+        self.note_repository_counts(now, &request.project_snapshots);
         let reply = |member: &Self, operation, attempt| {
             let repository = member.state.repository().to_owned();
             Reply::ClaimOperation(v1::ClaimOperationResponse {
@@ -222,6 +223,9 @@ impl Member {
             overdue.map(|change| ZoneAction::Operate { token: None, change }).collect();
         let due = state.due_by_time_purging(at_millis, |volume| self.may_purge(now, volume));
         actions.extend(due.into_iter().filter(|_| is_confirmed));
+        self.stop_backups_without_repository(&mut actions);
+        let has_taken = is_confirmed && self.run_local_schedules(now);
         actions.into_iter().filter_map(|action| self.propose(now, action).ok()).count() > 0
+            || has_taken
     }
 }
