@@ -118,6 +118,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("volume flatten", "tests/tests/layers.rs"),
     ("snapshot create", "tests/tests/snapshots.rs"),
     ("snapshot list", "tests/tests/snapshots.rs"),
+    ("snapshot restore", "tests/tests/snapshots/kinds.rs"),
     ("snapshot delete", "tests/tests/snapshots.rs"),
     ("snapshot undelete", "tests/tests/snapshots.rs"),
     ("snapshot diff", "tests/tests/snapshots.rs"),

@@ -178,6 +178,26 @@ fn without_a_repository_every_command_works_or_names_one_that_does() {
 }
 
 #[test]
+fn a_local_snapshot_of_an_encrypted_volume_is_read_with_its_key() {
+    let cluster = small_zone();
+    let [image, copy] = ["image", "copy"].map(|name| cluster.folder().join(name));
+    let content = [vec![7; 8192], vec![0; 2 << 20], vec![9; 4096]].concat();
+    fs::write(&image, &content).unwrap();
+    cluster.line(&format!("volume import {} --name vault --encrypted", image.display()));
+    take(&cluster, "vault --name backup");
+    take(&cluster, "vault --local --name local");
+    let diff = json(&cluster, "snapshot diff vault@backup vault@local");
+    assert_eq!(diff["ranges"], serde_json::json!([]));
+    cluster.line("snapshot restore vault@local back");
+    for export in ["snapshot export vault@local", "volume export back"] {
+        cluster.line(&format!("{export} {}", copy.display()));
+        assert!(fs::read(&copy).unwrap() == content, "{export}");
+        fs::remove_file(&copy).unwrap();
+    }
+    cluster.refuses("--key-file /no/such/key attach vault@local --no-fuse", "KEY_NEEDED");
+}
+
+#[test]
 fn a_reader_sees_a_local_snapshot_until_it_is_deleted_and_never_other_data() {
     let cluster = small_zone();
     let (db, friday) = volume_with_both_kinds(&cluster);
