@@ -178,7 +178,7 @@ impl KeyScope<'_> {
         let (foreign, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| key.is_foreign);
         if !foreign.is_empty() {
             notes.push(
-                "snapshots of other installations, and of removed zones or cells, count only if this host opens them; only `key rotate --repository` rewraps them".into(),
+                "snapshots of other installations, and of removed zones, count only if this host opens them; only `key rotate --repository` rewraps them".into(),
             );
         }
         notes.extend(gaps.iter().map(|gap| format!("cannot {}", gap.summary())));

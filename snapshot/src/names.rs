@@ -5,7 +5,7 @@
 use crate::repository::catalog::CatalogEntry;
 use crate::repository::find::volume_of;
 use crate::repository::{Repository, lock};
-use crate::worker::ControlCalls;
+use crate::worker::{ControlCalls, cells};
 use crate::{SnapshotError, SnapshotWorker};
 use ashlar_client::snapshot_name::{
     LookupFault, SnapshotName, SnapshotSources, SnapshotUse, resolve,
@@ -71,6 +71,9 @@ impl ControlCalls {
 
     /// Whether this installation of a zone is not the region's; `None` if that is not known.
     pub(crate) fn is_foreign(&self, zone: &str, installation: &str) -> Option<bool> {
+        if lock(&self.recorded_cells).contains(&cells::identity(zone, installation)) {
+            return Some(false);
+        }
         match lock(&self.installations).get(zone) {
             None => Some(true),
             Some(own) => Some(own.as_ref().filter(|_| !installation.is_empty())? != installation),
@@ -101,7 +104,7 @@ impl ControlCalls {
         match self.impatient(true).call(&request).await.map_err(|error| error.reason()) {
             Ok(found) => Some(found.volume.as_ref().is_some_and(fits)),
             Err(ErrorReason::VolumeNameAmbiguous) => Some(true),
-            Err(ErrorReason::VolumeNotFound) => Some(false),
+            Err(ErrorReason::VolumeNotFound | ErrorReason::UnknownZone) => Some(false),
             Err(_) => None,
         }
     }

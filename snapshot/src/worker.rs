@@ -1,5 +1,6 @@
 //! A worker's state: its repository, and its way to the control plane.
 
+pub(crate) mod cells;
 mod chores;
 pub(crate) mod faults;
 pub(crate) mod process;
@@ -31,11 +32,18 @@ pub(crate) struct ControlCalls {
     within: Duration,
     /// The zones of the region, each with its installation once it has answered.
     pub(crate) installations: Arc<Mutex<BTreeMap<String, Option<String>>>>,
+    /// The later cells that those zones have or have had, as [`cells::identity`] names them.
+    pub(crate) recorded_cells: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl ControlCalls {
     fn new(client: ControlPlane) -> Self {
-        Self { client, within: CALL_WITHIN, installations: Arc::default() }
+        Self {
+            client,
+            within: CALL_WITHIN,
+            installations: Arc::default(),
+            recorded_cells: Arc::default(),
+        }
     }
 
     pub(crate) async fn call<R: Rpc>(&self, request: &R) -> Result<R::Reply, SnapshotError> {

@@ -43,6 +43,7 @@ impl SnapshotWorker {
             self.find_faults(control),
             self.collect(),
             self.count_snapshots(),
+            self.remember_cells(control),
             region
         );
     }

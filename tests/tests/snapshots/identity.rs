@@ -261,3 +261,26 @@ fn retention_keeps_the_last_whole_group_of_a_deleted_volume() {
     cluster.line("snapshot delete wal@latest");
     wait::until("its partner to go too", WITHIN, || (!is_whole()).then_some(()));
 }
+
+#[test]
+fn the_snapshots_of_a_removed_cell_stay_the_regions_own() {
+    let shape = ["--no-mount", "--zones", "1", "--cells", "2", "--members", "1", "--nodes", "1"];
+    let cluster = Cluster::start_region(&shape);
+    cluster.line("zone place shop --cell a2");
+    cluster.line("volume create shop.db --size 4MiB --copies 1 --zone a --wait");
+    let volume = take(&cluster, "shop.db --name last")["volume_id"].to_string();
+    assert!(volume.contains("vol-a2-"), "{volume}");
+    let cells = cluster.folder().join("snapshots/cells");
+    wait::until("the repository to know the cell by its installation", WITHIN, || {
+        let mut folders = fs::read_dir(&cells).ok()?.flatten();
+        let of_zone = folders.find(|one| one.file_name().to_string_lossy().starts_with("a-"))?;
+        fs::read_dir(of_zone.path()).ok()?.next().map(drop)
+    });
+    cluster.line("volume delete shop.db --purge --wait");
+    cluster.line("zone remove a2");
+    // A worker that starts anew has only the repository to tell it.
+    cluster.line("dev stop a2-member-1 a-member-1");
+    cluster.line("dev start a-member-1");
+    crate::settings::soon(&cluster, "snapshot delete shop.db@last");
+    assert!(listed(&cluster, "--deleted")[0]["foreign"].is_null());
+}
