@@ -15,7 +15,7 @@ const TABLE_BYTES: u64 = PART_BLOCKS as u64 * BLOCK_SIZE as u64;
 
 /// The local snapshots of a volume or a project.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotUse {
+pub struct SnapshotCharge {
     /// Those that are listed.
     pub count: u64,
     /// The most that they hold in one replica, with the deleted ones that linked clones keep.
@@ -43,13 +43,13 @@ impl<'a> SnapshotMeter<'a> {
 
     /// The snapshots that a volume has.
     #[must_use]
-    pub fn of_volume(&self, volume: VolumeId) -> SnapshotUse {
+    pub fn of_volume(&self, volume: VolumeId) -> SnapshotCharge {
         self.after(volume, 0, 0)
     }
 
     /// The same after so many have been added and deleted.
     #[must_use]
-    pub fn after(&self, volume: VolumeId, added: usize, deleted: usize) -> SnapshotUse {
+    pub fn after(&self, volume: VolumeId, added: usize, deleted: usize) -> SnapshotCharge {
         let listed = self.state.layers(volume).map_or(0, |layers| layers.snapshots.len());
         let count = (listed + added).saturating_sub(deleted) as u64;
         let frozen = count + self.unlisted.get(&volume).copied().unwrap_or(0) as u64;
@@ -59,12 +59,15 @@ impl<'a> SnapshotMeter<'a> {
             let data = charge.written.saturating_sub(lanes.map_or(0, |_| TABLE_BYTES));
             data.min(self.state.bytes_of(chunk) * frozen)
         });
-        SnapshotUse { count, bytes: held.sum() }
+        SnapshotCharge { count, bytes: held.sum() }
     }
 
     /// The sums for the projects that `is_meant` selects, with their volumes in the recycle bin.
-    pub fn of_projects(&self, is_meant: impl Fn(&str) -> bool) -> BTreeMap<&'a str, SnapshotUse> {
-        let mut all = BTreeMap::<_, SnapshotUse>::new();
+    pub fn of_projects(
+        &self,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> BTreeMap<&'a str, SnapshotCharge> {
+        let mut all = BTreeMap::<_, SnapshotCharge>::new();
         for (id, _) in self.state.layered_volumes() {
             let project = self.state.volume(id).and_then(|volume| self.state.owner(volume));
             if let Some(project) = project.filter(|project| is_meant(project)) {

@@ -6,7 +6,7 @@
 use crate::errors::{self, api_error};
 use crate::leader::leading;
 use crate::{Member, Now};
-use ashlar_controlplane_core::place::snapshot_use::{SnapshotMeter, SnapshotUse};
+use ashlar_controlplane_core::place::snapshot_use::{SnapshotCharge, SnapshotMeter};
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::projects::project_of;
 use ashlar_proto::reason::{ApiError, ErrorReason};
@@ -51,7 +51,7 @@ impl Member {
     }
 
     /// The local snapshots of each project that has a quota on bytes or on snapshots.
-    pub(crate) fn snapshot_use(&self) -> BTreeMap<&str, SnapshotUse> {
+    pub(crate) fn snapshot_use(&self) -> BTreeMap<&str, SnapshotCharge> {
         let has_quota = |project: &str| {
             let quota = self.state.project(project).map(|one| one.quota);
             quota.is_some_and(|quota| quota.bytes.or(quota.snapshots).is_some())
@@ -66,7 +66,7 @@ impl Member {
         &self,
         project: &str,
         volume_bytes: u64,
-        added: Option<SnapshotUse>,
+        added: Option<SnapshotCharge>,
     ) -> Result<(), ApiError> {
         let Some(quota) = self.state.project(project).map(|one| one.quota) else { return Ok(()) };
         let Some(meter) = self.snapshot_meter() else { return Err(self.not_leader()) };
@@ -84,7 +84,7 @@ impl Member {
             );
             return Err(exceeded(project, &has));
         }
-        let has_snapshots = added.is_some() || has != SnapshotUse::default();
+        let has_snapshots = added.is_some() || has != SnapshotCharge::default();
         let is_growing = added.is_some() || volume_bytes > 0;
         let Some(limit) = quota.bytes.filter(|_| has_snapshots && is_growing) else {
             return Ok(());
@@ -118,7 +118,7 @@ impl Member {
         let Some(meter) = self.state.projects().next().and_then(|_| self.snapshot_meter()) else {
             return Ok(());
         };
-        let mut added = BTreeMap::<&str, SnapshotUse>::new();
+        let mut added = BTreeMap::<&str, SnapshotCharge>::new();
         for volume in volumes.iter().filter_map(|id| self.state.volume(*id)) {
             let Some(project) = project_of(&volume.name) else { continue };
             let replaced = self.state.replaced_snapshots(volume.id, schedule).len();
