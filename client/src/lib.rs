@@ -29,6 +29,8 @@ pub mod replicas;
 #[doc(hidden)]
 pub mod restore;
 #[doc(hidden)]
+pub mod revert;
+#[doc(hidden)]
 pub mod snapshot_name;
 #[doc(hidden)]
 pub mod snapshot_reader;

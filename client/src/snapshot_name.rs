@@ -124,7 +124,7 @@ pub fn short_name(snapshot: &v1::Snapshot) -> String {
     }
 }
 
-/// Whether a revert has saved this snapshot.
+/// Whether a revert has saved this snapshot. Only its name tells that of an undo from below feature level 5.
 fn is_undo(snapshot: &v1::Snapshot) -> bool {
     snapshot.local
         && snapshot.name.strip_prefix("undo-").is_some_and(|number| number.parse::<u64>().is_ok())

@@ -32,6 +32,8 @@ pub mod reason;
 #[doc(hidden)]
 pub mod retry;
 #[doc(hidden)]
+pub mod revert;
+#[doc(hidden)]
 pub mod rpc;
 pub mod token;
 mod version;

@@ -33,7 +33,7 @@ masked! {
     Volume {
         id, name, geometry, copies_wanted, copies_min, state, generation, attachment, chunks, publication,
         created_unix_millis, chunks_at_risk, at_risk, error_after_millis, growing_to_bytes, limits,
-        restore, encryption_key, copies_target, generation_floor, master_key, readers,
+        restore, revert, encryption_key, copies_target, generation_floor, master_key, readers,
         standby_hosts, locality, part_of, drive_class, chunks_off_class,
         local_snapshots, linked_to, written_bytes,
         schedules,

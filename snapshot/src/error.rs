@@ -1,5 +1,6 @@
 //! Why work on snapshots fails, and the reason that callers are given.
 
+use ashlar_client::ClientError;
 use ashlar_client::control::ControlError;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use thiserror::Error;
@@ -71,6 +72,16 @@ impl SnapshotError {
             Self::Repository(_) => ErrorReason::RepositoryFailed,
             Self::Damaged(_) => ErrorReason::RepositoryDamaged,
             Self::Refused(reason, _) => *reason,
+        }
+    }
+}
+
+impl From<ClientError> for SnapshotError {
+    /// Only a refusal of the control plane can be final. Another attempt may mend any failure of the nodes.
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Control(error) => Self::Control(error),
+            error => Self::Cut(error.to_string()),
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::repository::find::volume_of;
 use crate::service::ProgressStream;
 use crate::take::{self, SnapshotRun};
 use crate::worker::ControlCalls;
-use crate::{SnapshotError, SnapshotWorker, access, copy, restore, schedules};
+use crate::{SnapshotError, SnapshotWorker, access, copy, flatten, restore, revert, schedules};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1::{self, OperationState};
 use ashlar_types::VolumeId;
@@ -20,6 +20,8 @@ pub(crate) const CREATE: &str = "snapshot-create";
 pub(crate) const COPY: &str = "snapshot-copy";
 pub(crate) const VERIFY: &str = "snapshot-verify";
 pub(crate) const RESTORE: &str = "volume-restore";
+const REVERT: &str = "volume-revert";
+const FLATTEN: &str = "volume-flatten";
 
 /// Shortest and longest interval between two looks at running work. It grows with the work's age.
 const LOOK_EVERY: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
@@ -59,7 +61,7 @@ fn pause(began: Instant) -> Duration {
 }
 
 fn message(operation: &str, progress: v1::OperationProgress) -> v1::SnapshotProgress {
-    let v1::OperationProgress { phase, done, total, taken_unix_millis } = progress;
+    let v1::OperationProgress { phase, done, total, taken_unix_millis, .. } = progress;
     v1::SnapshotProgress {
         operation: operation.to_owned(),
         phase,
@@ -296,6 +298,22 @@ impl SnapshotWorker {
 
     /// Runs the present step of an operation, and returns its output.
     pub(crate) async fn step(
+        &self,
+        operation: &v1::Operation,
+        progress: &WorkProgress,
+    ) -> Result<String, SnapshotError> {
+        // These open the repository only when they need it.
+        let done = match (operation.kind.as_str(), &self.control) {
+            (REVERT, Some(control)) => {
+                Box::pin(revert::step(self, control, operation, progress)).await
+            }
+            (FLATTEN, Some(control)) => Box::pin(flatten::step(control, operation, progress)).await,
+            _ => return self.step_in_repository(operation, progress).await,
+        };
+        done.map(|()| String::new())
+    }
+
+    async fn step_in_repository(
         &self,
         operation: &v1::Operation,
         progress: &WorkProgress,

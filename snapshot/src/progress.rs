@@ -19,7 +19,8 @@ impl WorkProgress {
 
     pub(crate) fn begin_upload(&self, total: u64, taken_unix_millis: u64) {
         let phase = "upload".to_owned();
-        *lock(&self.0) = v1::OperationProgress { phase, done: 0, total, taken_unix_millis };
+        *lock(&self.0) =
+            v1::OperationProgress { phase, total, taken_unix_millis, ..Default::default() };
     }
 
     /// Work that is done again counts again, so the sum is capped.

@@ -251,6 +251,14 @@ impl SnapshotRun<'_> {
                 before.chunks_at_risk.iter().chain(&after.chunks_at_risk).chain(&torn),
             );
         }
+        let reverting = after.volumes.iter().find(|volume| volume.revert_steps % 2 == 1);
+        if let Some(volume) = reverting.filter(|_| !self.request.from_any_committed) {
+            let why = format!(
+                "{} is reverted in part (see `ashlar volume show {0}`); --from-any-committed takes the mixture",
+                volume.id
+            );
+            return Err(SnapshotError::Refused(ErrorReason::SnapshotFailed, why));
+        }
         let doubtful = cut.volumes.iter().find(|one| one.facts.grade() != CutGrade::Consistent);
         if let Some(volume) = doubtful.filter(|_| !self.request.from_any_committed) {
             let why = format!(

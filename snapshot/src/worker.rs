@@ -99,6 +99,11 @@ impl SnapshotWorker {
         self.settings.borrow().clone()
     }
 
+    /// Without one, the worker only flattens clones and rolls reverts back.
+    fn has_repository(&self) -> bool {
+        !self.settings.borrow().repository.is_empty()
+    }
+
     fn new(settings: watch::Receiver<WorkerSettings>) -> Self {
         Self {
             settings,
@@ -153,7 +158,8 @@ impl SnapshotWorker {
             ..lock(&self.status).clone()
         };
         v1::ClaimOperationRequest {
-            busy: !status.error.is_empty(),
+            busy: !status.error.is_empty() || !self.has_repository(),
+            has_no_repository: !self.has_repository(),
             worker: Some(status),
             project_snapshots: self.project_counts.report(),
             ..Default::default()

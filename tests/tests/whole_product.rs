@@ -22,6 +22,7 @@ mod layers;
 mod local_schedules;
 mod model;
 mod operator;
+mod reverts;
 mod shared;
 mod snapshots;
 mod volumes;
@@ -61,6 +62,9 @@ const STEPS: &[Row] = &[
     ("undelete a snapshot", 2, snapshots::undelete),
     ("verify", 2, snapshots::verify),
     ("restore", 3, snapshots::restore),
+    ("revert", 3, reverts::revert),
+    ("rename by the recycle bin", 1, reverts::rename),
+    ("slow the repository", 2, reverts::slow_repository),
     ("clone", 2, snapshots::clone),
     ("read a local snapshot", 2, kinds::read_local),
     ("copy", 3, snapshots::copy),
@@ -94,7 +98,7 @@ const CI_SEED: u64 = 2196;
 
 #[test]
 fn what_the_zone_says_is_true_whatever_happened_before() {
-    let tools = ["faketime", "qemu-io", "nbdcopy", "nbdinfo", "mkfs.ext4"].map(Need::Tool);
+    let tools = ["faketime", "qemu-io", "nbdcopy", "nbdinfo", "mkfs.ext4", "perl"].map(Need::Tool);
     if !needs::has_all("whole product", &[needs::MOUNT, &tools].concat()) {
         return;
     }

@@ -31,6 +31,7 @@ mod region;
 mod regional;
 mod restore;
 mod restored_stores;
+mod reverts;
 mod snapshots;
 mod standby;
 mod storage;
@@ -68,6 +69,7 @@ fn rows() -> Vec<&'static Mutant> {
         overcommit::MUTANTS,
         standby::MUTANTS,
         restore::MUTANTS,
+        reverts::MUTANTS,
         restored_stores::MUTANTS,
     ];
     tables.into_iter().flatten().collect()

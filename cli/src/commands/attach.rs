@@ -228,6 +228,7 @@ fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAt
         read_only: arguments.options().read_only,
         restore_role: v1::RestoreRole::Client.into(),
         encryption_key: String::new(),
+        revert_operation: String::new(),
     };
     let what = format!("attach volume {}", arguments.volume);
     let answer = connect::find(global)?.ask(&what, &request)?;

@@ -50,14 +50,13 @@ pub(crate) enum VolumeCommand {
     Clone(snapshot::restore::CloneArgs),
     /// Give a detached volume the content of one of its snapshots. Its id and size stay.
     ///
-    /// To a local snapshot it takes seconds, and can be undone. From the repository this host writes what differs,
-    /// which cannot be undone; if that is interrupted, run it again.
+    /// What the volume held is saved as a local snapshot, the undo. A revert to a local snapshot takes seconds. One from
+    /// the repository is an operation, which goes on if you interrupt the command.
     #[command(alias = "rollback")]
-    Revert {
-        /// Snapshot: its id, or VOLUME@NAME.
-        snapshot: String,
-    },
+    Revert(revert::RevertArgs),
     /// Copy into a linked clone what it shares with its parent, even while it is in use.
+    ///
+    /// The copy is an operation, which goes on if you interrupt the command.
     Flatten {
         /// Volume, by id or name.
         #[arg(add = completion::volumes())]
@@ -182,7 +181,7 @@ pub(crate) fn run(
         command,
         VolumeCommand::Export(_)
             | VolumeCommand::Import(_)
-            | VolumeCommand::Revert { .. }
+            | VolumeCommand::Revert(_)
             | VolumeCommand::Flatten { .. }
     ) {
         process::end_on_broken_pipe();
@@ -217,7 +216,7 @@ pub(crate) fn run(
         VolumeCommand::Status { volume, options } => {
             output.show(&status::read(&zone, &volume, options)?)
         }
-        VolumeCommand::Revert { snapshot } => revert::revert(&zone, snapshot, output),
+        VolumeCommand::Revert(arguments) => revert::run(&zone, arguments, output),
         VolumeCommand::Flatten { volume } => output.show(&VolumeView::from(&connect::block_on(
             snapshot::restore::with_bars(&zone, output).flatten(&volume),
         )?)),
@@ -298,6 +297,9 @@ pub(crate) struct VolumeView {
     /// Present while it is being filled from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<restore::RestoreView>,
+    /// Present while a revert from the repository has not ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revert: Option<revert::UnfinishedRevertView>,
     local_snapshots: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     written_bytes: Option<u64>,
@@ -416,6 +418,7 @@ impl From<&v1::Volume> for VolumeView {
                 v1::VolumeState::Creating => "creating",
                 v1::VolumeState::Available => "available",
                 v1::VolumeState::InUse => "in-use",
+                v1::VolumeState::Reverting => "reverting",
             },
             copies_wanted: volume.copies_wanted,
             copies_min: volume.copies_min,
@@ -434,6 +437,7 @@ impl From<&v1::Volume> for VolumeView {
             iops_max: volume.limits.unwrap_or_default().iops,
             bytes_per_second_max: volume.limits.unwrap_or_default().bytes_per_second,
             restore: volume.restore.clone().map(Into::into),
+            revert: volume.revert.clone().map(Into::into),
             local_snapshots: volume.local_snapshots,
             written_bytes: Some(volume.written_bytes).filter(|bytes| *bytes > 0),
             linked_to: volume.linked_to.clone(),
@@ -455,6 +459,7 @@ impl VolumeView {
     pub(crate) fn is_healthy(&self) -> bool {
         matches!(self.copies(), "whole" | "unknown")
             && self.chunks_at_risk == 0
+            && self.revert.is_none()
             && self.waits_sentence().is_none()
     }
 
@@ -499,7 +504,8 @@ impl VolumeView {
         let snapshots = (self.local_snapshots > 0)
             .then(|| ["local snapshots".into(), self.local_snapshots.to_string()]);
         let written = self.written_bytes.map(|bytes| ["written".into(), size::show(bytes)]);
-        written.into_iter().chain(snapshots).chain(
+        let revert = self.revert.iter().flat_map(revert::UnfinishedRevertView::rows);
+        revert.chain(written).chain(snapshots).chain(
             (!self.linked_to.is_empty()).then(|| ["linked to".into(), self.linked_to.clone()]),
         )
     }

@@ -5,6 +5,7 @@
 
 mod commands;
 mod conditions;
+mod reverts;
 
 use super::leader::leading;
 use super::{Member, Now};

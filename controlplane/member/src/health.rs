@@ -66,6 +66,7 @@ pub const CHECKS: &[(&str, bool, &str)] = &[
     ("ZONE_DIRECTORY", true, "calls through these cells may miss projects or cells that are new"),
     ("ZONE_DRILL", false, "other checks may fail meanwhile"),
     ("ZONE_RESTORES", false, "requests for data that is not restored yet wait"),
+    ("ZONE_REVERTS", false, "no client can use these volumes, and they get no snapshots"),
     (
         "ZONE_LAYERS",
         true,

@@ -1,6 +1,8 @@
 //! Carries out the rounds of `controlplane/core/src/plan/layers.rs`. The calls are in `layers/`.
 
 mod clones;
+mod flatten;
+pub(crate) mod reverts;
 pub(crate) mod schedules;
 mod shown;
 pub(crate) mod sizes;
@@ -104,12 +106,15 @@ impl Member {
                     continue;
                 }
             };
-            let (volumes, is_revert) =
-                (attempt.volumes.clone(), attempt.change.revert_to.is_some());
-            let shown = volumes.clone();
-            let step = CallStep::commit(attempt.commit(), move |member, _, answer| {
-                member.attempted(&shown, is_revert, &answer)
-            });
+            let volumes = attempt.volumes.clone();
+            let step = if attempt.change.is_for_revert() {
+                self.commit_revert(attempt)
+            } else {
+                let shown = volumes.clone();
+                CallStep::commit(attempt.commit(), move |member, _, answer| {
+                    member.attempted(&shown, &answer)
+                })
+            };
             self.continue_call(now, call, step, out);
             let lead = leading(&mut self.lead);
             lead.layers

@@ -458,7 +458,9 @@ impl Member {
         };
         let is_due = applied.changed.iter().any(is_member);
         self.membership.members_due |= is_due;
-        if let (Some(lead), ZoneAction::ChangeLayers { .. }) = (&mut self.lead, &command.action) {
+        if let (Some(lead), ZoneAction::ChangeLayers { .. } | ZoneAction::ChangeRevert { .. }) =
+            (&mut self.lead, &command.action)
+        {
             lead.layers.on_changed();
         }
         self.on_applied(now, (index, term), applied, out)

@@ -372,6 +372,16 @@ calls! {
             target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
             class: Change, cost: 4, permission: Provision, revision_field: revision,
         }
+        end_revert: EndRevert(request: EndRevertRequest) -> EndRevertResponse {
+            kind: CallKind::Report,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Operate, cost: 1, permission: Member, revision_field: revision,
+        }
+        flatten_volume: FlattenVolume(request: FlattenVolumeRequest) -> FlattenVolumeResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 57,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            class: Change, cost: 1, permission: Provision, revision_field: revision,
+        }
         create_linked_clone: CreateLinkedClone(request: CreateLinkedCloneRequest) -> CreateLinkedCloneResponse {
             kind: CallKind::Change(&request.client_token), token_number: 53,
             target: TargetZone::Volume { name: &request.volume, irreversible: false },

@@ -129,7 +129,10 @@ impl<'a> View<'a> {
         let (heard_millis_ago, unheard_millis) = self.client_silence(volume);
         let state = match VolumeState::of(volume) {
             VolumeState::InUse => v1::VolumeState::InUse,
-            VolumeState::Available => v1::VolumeState::Available,
+            VolumeState::Available if !self.state.is_half_reverted(volume.id) => {
+                v1::VolumeState::Available
+            }
+            VolumeState::Available | VolumeState::Reverting => v1::VolumeState::Reverting,
             VolumeState::Creating => v1::VolumeState::Creating,
         };
         v1::Volume {
@@ -175,6 +178,7 @@ impl<'a> View<'a> {
                 .volume_limits(volume.id)
                 .and_then(super::calls::volumes::volume_limits::shown),
             restore: restore::shown(volume, self.state, self.restores),
+            revert: crate::layers::reverts::shown(self.state, volume.id),
             encryption_key: self.state.volume_key(volume.id).to_owned(),
             master_key: self.state.master_key(volume.id).to_owned(),
             copies_target: self.state.copies_target(volume.id).unwrap_or(0),

@@ -3,7 +3,8 @@
 use super::catalog::CatalogEntry;
 use super::manifest::Manifest;
 use super::table::SegmentTable;
-use super::{BLOCK_BYTES, READ_BYTES_MAX, Repository, SEGMENT_BLOCKS, SEGMENT_BYTES, lock};
+use super::{BLOCK, BLOCK_BYTES, READ_BYTES_MAX, Repository, SEGMENT_BLOCKS, SEGMENT_BYTES};
+use super::{compute, digest, lock};
 use crate::SnapshotError;
 use crate::progress::WorkProgress;
 use crate::source::CandidateRange;
@@ -119,6 +120,38 @@ impl SnapshotReader {
         Ok(has_data.then(|| content.into()))
     }
 
+    /// Whether the segment of this byte has any data, by the manifest alone.
+    pub(crate) fn has_packs_at(&self, offset: u64) -> bool {
+        !self.manifest.packs_of(offset / SEGMENT_BYTES).is_empty()
+    }
+
+    /// Whether any block of a range within one segment is stored.
+    pub(crate) async fn has_data_in(&self, range: Range<u64>) -> Result<bool, SnapshotError> {
+        let table = self.table(range.start / SEGMENT_BYTES).await?;
+        Ok((block_of(range.start)..=block_of(range.end - 1))
+            .any(|block| table.place(block).is_some()))
+    }
+
+    /// Compares whole blocks within one segment with the snapshot, by its indexes alone. Returns the range from the first
+    /// block that differs to the last.
+    pub(crate) async fn differing(
+        &self,
+        offset: u64,
+        content: Bytes,
+    ) -> Result<Option<Range<u64>>, SnapshotError> {
+        let table = self.table(offset / SEGMENT_BYTES).await?;
+        let compare = move || {
+            let blocks = (offset..).step_by(BLOCK).zip(content.chunks_exact(BLOCK));
+            let mut differing = blocks.filter_map(|(at, block)| {
+                let present = (block != [0; BLOCK]).then(|| digest(block));
+                (present != table.digest(block_of(at))).then_some(at)
+            });
+            let first = differing.next()?;
+            Some(first..differing.last().unwrap_or(first) + BLOCK_BYTES)
+        };
+        Ok(compute(compare).await)
+    }
+
     /// The segments from this one on that may differ from `base`, by the manifests alone.
     fn segments<'a>(&'a self, base: Option<&'a Self>, from: u64) -> impl Iterator<Item = u64> + 'a {
         let next = move |from| {
@@ -212,7 +245,7 @@ impl SnapshotReader {
             Some(base) => base.table(segment).await?,
             None => Arc::default(),
         };
-        let offsets = (segment * SEGMENT_BYTES..self.manifest.size).step_by(super::BLOCK);
+        let offsets = (segment * SEGMENT_BYTES..self.manifest.size).step_by(BLOCK);
         for (block, offset) in (0..SEGMENT_BLOCKS).zip(offsets) {
             if own.digest(block) != other.digest(block) {
                 extend(&mut ranges, offset..offset + BLOCK_BYTES, own.digest(block).is_none());

@@ -23,7 +23,8 @@ const CLAIM_EVERY: Duration = Duration::from_millis(500);
 /// Intervals between reports: after a change of phase, which a frozen application may wait for, and otherwise.
 const REPORT_EVERY: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 /// Steps that move data, and how many of each a worker runs at a time. Others are not limited here.
-const STEPS_AT_ONCE: [(&str, usize); 4] = [("upload", 4), ("copy", 1), ("verify", 1), ("fill", 16)];
+const STEPS_AT_ONCE: [(&str, usize); 6] =
+    [("upload", 4), ("copy", 1), ("verify", 1), ("fill", 16), ("revert", 4), ("flatten", 2)];
 
 /// Runs the worker of a member, which listens at `address` and keeps its state in `folder`. Returns only on failure.
 ///
@@ -72,7 +73,7 @@ pub async fn run(
     tokio::select! {
         served = server => served?,
         () = claim(&worker, &control) => {}
-        () = worker.chores(&control) => {}
+        () = worker.chores(&control), if worker.has_repository() => {}
     }
     Ok(())
 }
@@ -89,6 +90,7 @@ async fn claim(worker: &Arc<SnapshotWorker>, control: &ControlCalls) {
                 .filter(is_full)
                 .map(|(step, _)| step.to_owned())
                 .collect(),
+            takes_steps_without_repository: true,
             ..worker.claim_request()
         };
         if let Ok(v1::ClaimOperationResponse { operation: Some(operation), attempt, .. }) =

@@ -568,6 +568,41 @@ fn the_end_of_an_adoption_keeps_its_bytes() {
 }
 
 #[test]
+fn a_revert_from_the_repository_keeps_its_bytes() {
+    use ashlar_controlplane_core::state::layers::reverts::{
+        RepositoryRevert, RevertChange, RevertStart,
+    };
+    use ashlar_controlplane_core::state::layers::{LayerChange, LayerRecord};
+    let start =
+        RevertStart { source: "s".into(), subject: "t".into(), parameters: vec![7], generation: 4 };
+    let change = RevertChange { event: 1, operation: 2, generation: 3, start: Some(start.clone()) };
+    let action = ZoneAction::ChangeRevert { token: None, volume: volume_id(1), change };
+    holds(
+        "1f000900000000000000390061000000000000000100000000000000000000000000000013000000080110021803220b0a01731201741a01072004",
+        31,
+        action,
+    );
+    let change = LayerChange {
+        is_undo: true,
+        starts_revert: Some(start),
+        ends_revert: Some(5),
+        ..Default::default()
+    };
+    assert_eq!(
+        ashlar_types::codec::encode(&change),
+        b"\x14\0\0\0\xc0\x02\x01\xca\x02\x0b\x0a\x01s\x12\x01t\x1a\x01\x07\x20\x04\xd0\x02\x05"
+    );
+    let revert =
+        RepositoryRevert { source: "s".into(), operation: 2, undo: Some(3), has_written: true };
+    let record =
+        LayerRecord { repository_revert: Some(revert), finished_revert: 6, ..Default::default() };
+    assert_eq!(
+        ashlar_types::codec::encode(&record),
+        b"\x0f\0\0\0\xc2\x02\x09\x0a\x01s\x10\x02\x18\x03\x20\x01\xc8\x02\x06"
+    );
+}
+
+#[test]
 fn layers_keep_their_bytes() {
     use ashlar_controlplane_core::state::layers::LayerChange;
     let change = LayerChange {

@@ -35,6 +35,7 @@ mod remirror;
 mod removal;
 mod rescue;
 mod restore;
+mod reverts;
 mod rollback;
 mod rules;
 mod salvage;

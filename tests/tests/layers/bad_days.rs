@@ -40,7 +40,15 @@ fn a_half_reverted_volume_gets_no_snapshot() {
         .ask("attach", &revert)
         .unwrap();
     cluster.refuses("snapshot create v", "--from-any-committed");
-    cluster.refuses("snapshot create v --local", "reverted in part");
+    for line in [
+        "snapshot create v --local",
+        "attach v --read-only",
+        "attach v --force",
+        "detach v --force",
+    ] {
+        cluster.refuses(line, "reverted in part");
+    }
+    cluster.await_health("ZONE_REVERTS", true);
 }
 
 #[test]

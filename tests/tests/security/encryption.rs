@@ -320,7 +320,7 @@ fn a_key_from_a_pipe_imports_and_still_counts_for_the_backups_of_a_removed_zone(
     assert!(shell.env("ASHLAR_DEV_DIR", cluster.folder()).output().unwrap().status.success());
     cluster.line("snapshot create b/db --name last");
     cluster.line("volume delete b/db --purge");
-    cluster.refuses("volume revert db@last", "--from-snapshot snap-b-");
+    cluster.refuses("volume revert db@last", "snapshot restore snap-b-");
 
     cluster.line("zone remove b");
     cluster.line("dev stop b-member-1");

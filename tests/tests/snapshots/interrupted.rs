@@ -7,7 +7,7 @@ use nix::sys::stat::Mode;
 use std::path::Path;
 
 /// Makes reads of a pack hang, and returns what mends it.
-fn stall(pack: &Path) -> impl FnOnce() {
+pub(super) fn stall(pack: &Path) -> impl FnOnce() {
     let bytes = fs::read(pack).unwrap();
     fs::remove_file(pack).unwrap();
     nix::unistd::mkfifo(pack, Mode::S_IRWXU).unwrap();

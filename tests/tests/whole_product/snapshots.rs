@@ -6,7 +6,7 @@ use super::model::{Damage, Origin, Snapshot, State};
 use super::world::{OFFSITE, REPOSITORY, World, text};
 use super::{faults, judge, volumes};
 
-fn is_usable(snapshot: &Snapshot) -> bool {
+pub(super) fn is_usable(snapshot: &Snapshot) -> bool {
     snapshot.state == State::Live && !snapshot.is_suspect
 }
 
@@ -60,7 +60,7 @@ pub(super) fn schedule_line(world: &World, index: usize) -> String {
     }
 }
 
-fn set_schedule(world: &mut World, index: usize, keep: Option<usize>) {
+pub(super) fn set_schedule(world: &mut World, index: usize, keep: Option<usize>) {
     let volume = &mut world.volumes[index];
     volume.keep = keep;
     volume.keep_min = volume.keep_min.into_iter().chain(keep).min();

@@ -22,14 +22,13 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 type MemberValues = watch::Receiver<BTreeMap<String, String>>;
 
-/// Runs one worker once there is a repository, and sends it each change of its settings. Another repository needs
-/// another worker. Returns how it has ended otherwise.
+/// Runs one worker, and sends it each change of its settings. Another repository needs another worker. Returns how it
+/// has ended otherwise.
 async fn run_one(
     command: &mut Command,
     values: &mut MemberValues,
 ) -> anyhow::Result<Option<ExitStatus>> {
-    let has_repository = |values: &_| !WorkerSettings::of(values).repository.is_empty();
-    let repository = WorkerSettings::of(&*values.wait_for(has_repository).await?).repository;
+    let repository = WorkerSettings::of(&values.borrow()).repository;
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     let mut ours = tokio::net::UnixStream::from_std(ours)?;
@@ -50,7 +49,7 @@ async fn run_one(
     }
 }
 
-/// Keeps a worker running for as long as the member has a repository.
+/// Keeps a worker running. A member without a repository needs one too, to flatten linked clones.
 pub(crate) fn supervise(config: &Path, mut values: MemberValues) -> anyhow::Result<()> {
     WorkerSettings::check_file(&ashlar_env::text::read(config)?).map_err(anyhow::Error::msg)?;
     // This process holds the socket, so nobody else can take its name between two workers.

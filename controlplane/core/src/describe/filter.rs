@@ -18,7 +18,7 @@ use thiserror::Error;
 pub const FILTER_BYTES_MAX: usize = 1_024;
 
 /// What a filter can ask for, with the values that it can have.
-const FIELDS: &str = "state (creating, available, in-use), attached (true, false), \
+const FIELDS: &str = "state (creating, available, in-use, reverting), attached (true, false), \
                       growing (true, false), chunks (whole, degraded, stuck: state of the worst \
                       chunk), name (may end with *)";
 
@@ -55,6 +55,8 @@ pub enum VolumeState {
     Available,
     /// Attached.
     InUse,
+    /// A revert has begun and not ended.
+    Reverting,
 }
 
 impl VolumeState {
@@ -161,7 +163,8 @@ impl FilterTerm {
                 "creating" => VolumeState::Creating,
                 "available" => VolumeState::Available,
                 "in-use" => VolumeState::InUse,
-                _ => return Err(wrong("state", "creating, available or in-use")),
+                "reverting" => VolumeState::Reverting,
+                _ => return Err(wrong("state", "creating, available, in-use or reverting")),
             }),
             "attached" => Self::Attached(is("attached")?),
             "growing" => Self::Growing(is("growing")?),

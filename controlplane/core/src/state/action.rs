@@ -27,6 +27,7 @@ use crate::state::group::GroupRecord;
 use crate::state::incident::record::IncidentChange;
 use crate::state::labels::NodeLabels;
 use crate::state::layers::LayerChange;
+use crate::state::layers::reverts::RevertChange;
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
 use crate::state::modify::VolumeChange;
@@ -822,6 +823,18 @@ commands! { |action, state, changed, outcomes, note|
     }
     version: 30, level: 4, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
     apply: { state.put_record(&[], *end, changed); DONE };
+
+    /// A step of a revert from the repository: see [`crate::state::layers::reverts`].
+    57 => ChangeRevert {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume that is reverted.
+        volume: VolumeId,
+        /// The step.
+        change: RevertChange,
+    }
+    version: 31, level: 5, token: Urgent(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: state.change_revert(*volume, change, changed);
 
     /// Begins or ends a run of a schedule of local snapshots: see [`crate::state::schedule::local`].
     63 => AdvanceLocalSchedule {

@@ -607,6 +607,9 @@ impl ZoneState {
         let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         refuse_attached(volume, force)?;
         self.check_not_reverting(id)?;
+        if self.repository_revert(id).is_some() {
+            self.check_no_repository_revert(id)?;
+        }
         self.check_attach_in_restore(volume).map_err(CommandRefusal::Restore)?;
         let attachment =
             AttachmentRecord { client_name: client_name.into(), since_millis: self.clock_millis };

@@ -4,8 +4,11 @@
 //! `plan/layers.rs` makes follow. A snapshot is recorded only after every chunk has it, and a revert before any has.
 
 mod clones;
+pub mod reverts;
+pub mod undos;
 
 pub use clones::CloneBase;
+use reverts::{RepositoryRevert, RevertStart};
 
 use crate::state::apply::{CommandRefusal, CommandResult, refuse_attached};
 use crate::state::{Key, ZoneState};
@@ -14,15 +17,15 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::layers::{
-    LAYERED_CHUNK_BYTES_MAX, LAYERED_WIDTH, LAYERS_MAX, LOCAL_LABEL, REWRITE_CLIENT, has_base,
-    visible_blocks,
+    LAYERED_CHUNK_BYTES_MAX, LAYERED_WIDTH, LAYERS_MAX, LOCAL_LABEL, has_base, visible_blocks,
 };
 use ashlar_types::{ByteSize, VolumeId, codec};
 use thiserror::Error;
 
 /// Most local snapshots of a volume.
 pub const LOCAL_SNAPSHOTS_MAX: usize = 32;
-/// Reverts may add this many more, so that a full list does not stand in their way.
+/// Reverts may add this many more, so that a full list does not stand in their way. Only the undos that were saved
+/// below feature level 5 can become that many.
 const UNDOS_MAX: usize = 8;
 /// With those that only clones keep. The other lanes are for undos, the head and a merge.
 const FROZEN_MAX: usize = LAYERS_MAX as usize - UNDOS_MAX - 2;
@@ -45,6 +48,12 @@ pub struct LayerRecord {
     /// Reverts that have ended.
     #[prost(uint64, tag = "5")]
     pub reverts: u64,
+    /// The revert from the repository that has begun and not ended.
+    #[prost(message, optional, tag = "40")]
+    pub repository_revert: Option<RepositoryRevert>,
+    /// The operation that last finished such a revert. Its worker may die before it has reported that.
+    #[prost(uint64, tag = "41")]
+    pub finished_revert: u64,
 }
 
 /// A snapshot that every chunk has had.
@@ -62,6 +71,9 @@ pub struct LocalSnapshot {
     /// A salvage was not acknowledged then.
     #[prost(bool, tag = "4")]
     pub is_at_risk: bool,
+    /// A revert has saved it, and a later revert may delete it (`layers/undos.rs`).
+    #[prost(bool, tag = "40")]
+    pub is_undo: bool,
     /// The schedule that has taken it, and whose retention applies; may be empty. From feature level 5.
     #[prost(string, tag = "50")]
     pub schedule: String,
@@ -101,6 +113,15 @@ pub struct LayerChange {
     /// The sizes of all volumes together when the attempt began. They only grow.
     #[prost(uint64, tag = "5")]
     pub total_bytes: u64,
+    /// The new snapshot is an undo, which may replace older undos. From feature level 5.
+    #[prost(bool, tag = "40")]
+    pub is_undo: bool,
+    /// The revert from the repository that begins when the new snapshot is recorded.
+    #[prost(message, optional, tag = "41")]
+    pub starts_revert: Option<RevertStart>,
+    /// With `revert_to`: the operation whose unfinished revert from the repository this one replaces.
+    #[prost(uint64, optional, tag = "42")]
+    pub ends_revert: Option<u64>,
     /// The schedule that takes the new snapshot; may be empty. From feature level 5.
     #[prost(string, tag = "50")]
     pub schedule: String,
@@ -132,6 +153,12 @@ impl LayerChange {
     #[must_use]
     pub fn of(event: LayerEvent, number: u64) -> Self {
         Self { event: event.into(), number, ..Self::default() }
+    }
+
+    /// Whether the new snapshot is saved for a revert of either kind.
+    #[must_use]
+    pub const fn is_for_revert(&self) -> bool {
+        self.revert_to.is_some() || self.starts_revert.is_some()
     }
 }
 
@@ -208,9 +235,9 @@ impl ZoneState {
     /// Whether a revert of either kind is unfinished.
     #[must_use]
     pub fn is_half_reverted(&self, volume: VolumeId) -> bool {
-        let holder = self.volume(volume).and_then(|it| it.attachment.as_ref());
         self.check_not_reverting(volume).is_err()
-            || holder.is_some_and(|it| it.client_name.starts_with(REWRITE_CLIENT))
+            || self.repository_revert(volume).is_some()
+            || self.is_reverted_by_command(volume)
     }
 
     /// The records after a change.
@@ -232,7 +259,8 @@ impl ZoneState {
                     next.last = self.new_snapshot(id, &next, change)?.number
                 }
                 LayerEvent::Commit if change.number == next.last && is_current => {
-                    next.snapshots.push(self.new_snapshot(id, &next, change)?);
+                    let taken = self.new_snapshot(id, &next, change)?;
+                    next.record(taken, change);
                     self.retain_local(id, &change.schedule, &mut next);
                     next.reverting_to = change.revert_to;
                 }
@@ -247,6 +275,7 @@ impl ZoneState {
                 }
                 LayerEvent::Delete => {
                     self.check_not_reverting(id)?;
+                    self.check_not_undo_in_use(id, change.number)?;
                     next.numbered(change.number)?;
                     next.snapshots.retain(|one| one.number != change.number);
                 }
@@ -274,6 +303,9 @@ impl ZoneState {
             layers.numbered(to)?;
             refuse_attached(volume, false)?;
         }
+        if let Some(start) = &change.starts_revert {
+            self.check_revert_start(id, start)?;
+        }
         if layers.labelled(&change.name).is_some() {
             return Err(LayerRefusal::Exists(change.name.clone()).into());
         }
@@ -288,17 +320,10 @@ impl ZoneState {
                 ByteSize(LAYERED_CHUNK_BYTES_MAX)
             ));
         }
-        if layers.snapshots.len() >= LOCAL_SNAPSHOTS_MAX + change.revert_to.map_or(0, |_| UNDOS_MAX)
-        {
-            return refuse(format!(
-                "a volume has at most {LOCAL_SNAPSHOTS_MAX} local snapshots; delete some of {id}"
-            ));
-        }
-        if self.is_half_reverted(id) {
-            return refuse(format!("{id} is reverted in part; let `ashlar volume revert` finish"));
-        }
+        layers.check_count(id, change)?;
+        self.check_snapshot_beside_revert(id, change)?;
         let unlisted = layers.unlisted(self.clones_of(id).filter_map(|clone| self.base_of(clone)));
-        if change.revert_to.is_none() && layers.snapshots.len() + unlisted >= FROZEN_MAX {
+        if !change.is_for_revert() && layers.snapshots.len() + unlisted >= FROZEN_MAX {
             return refuse(format!(
                 "{id} has {FROZEN_MAX} snapshots with those that its clones keep; clone one snapshot many times, or flatten clones"
             ));
@@ -308,6 +333,7 @@ impl ZoneState {
             name: change.name.clone(),
             size_bytes: self.visible_bytes(&[id]),
             is_at_risk: self.at_risk(id).next().is_some(),
+            is_undo: change.is_undo,
             schedule: change.schedule.clone(),
         })
     }
@@ -330,6 +356,12 @@ impl ZoneState {
             }
             self.put_record(&codec::encode(&id), next, changed);
             changed.insert(Key::Volume(id));
+            if change.event() == LayerEvent::Commit {
+                change.ends_revert.into_iter().for_each(|old| self.dismiss_revert(old, changed));
+                if let Some(start) = &change.starts_revert {
+                    return self.begin_revert(id, start, Some(change.number), changed);
+                }
+            }
         }
         Ok(CommandResult::Operation { number: change.number })
     }

@@ -314,8 +314,8 @@ impl OperationRecord {
     fn give_up(&mut self, ending: OperationStage) {
         self.set_ending(ending);
         self.begin_step();
-        // Nothing has run that could be undone.
-        if self.attempt == 0 {
+        // Nothing has run that could be undone. But a revert has made its volume unusable from its start on.
+        if self.attempt == 0 && self.kind != kinds::VOLUME_REVERT {
             self.set_stage(ending);
         }
     }

@@ -13,6 +13,7 @@ use crate::state::group::GroupRecord;
 use crate::state::incident::periods::PeriodSet;
 use crate::state::incident::record::{ImpactRecord, IncidentChange, IncidentRecord};
 use crate::state::labels::NodeLabels;
+use crate::state::layers::reverts::RevertChange;
 use crate::state::layers::{LayerChange, LayerRecord};
 use crate::state::level::LevelRecord;
 use crate::state::modify::keys::{KeyChange, MasterKeyRecord};
@@ -97,6 +98,7 @@ tagged_wire!(
     OperationChange,
     PublicationChange,
     RestoreChange,
+    RevertChange,
     SettingChange,
     TrustChange,
     VolumeChange,

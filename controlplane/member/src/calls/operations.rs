@@ -70,14 +70,43 @@ impl Member {
         if let Some(answer) = self.replayed(token.as_ref())? {
             return Ok(CallStep::Done(reply(self.operated(now, &answer))));
         }
-        if OperationKind::named(kind).is_none() {
+        let Some(known) = OperationKind::named(kind) else {
             let kinds: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
             return Err(api_error::invalid("kind", format!("one of {}", kinds.join(", "))));
-        }
+        };
         if !(1..=TEXT_BYTES_MAX).contains(&subject.len()) {
             return Err(api_error::invalid("subject", format!("1 to {TEXT_BYTES_MAX} bytes")));
         }
         check_opaque("parameters", parameters)?;
+        let (kind, text, bytes) = (kind.clone(), subject.clone(), parameters.clone());
+        let change = OperationChange { kind, text, bytes, ..Default::default() };
+        let action = ZoneAction::Operate { token, change };
+        self.check_operation_start(now, known.name, &action)?;
+        Ok(if request.dry_run {
+            CallStep::Done(reply(None))
+        } else {
+            CallStep::commit(action, move |member, now, answer| {
+                reply(member.operated(now, &answer))
+            })
+        })
+    }
+
+    /// Checks the command that starts an operation of this kind.
+    pub(crate) fn check_operation_start(
+        &self,
+        now: Now,
+        kind: &str,
+        start: &ZoneAction,
+    ) -> Result<(), ApiError> {
+        // A member that does not know the kind would give the operation other steps.
+        if OperationKind::named(kind).is_some_and(|known| !self.state.level().allows(known.feature))
+        {
+            let why = format!(
+                "the zone is at feature level {}, which has no operation {kind}: run `ashlar upgrade finalize`",
+                self.state.level()
+            );
+            return Err(ApiError::new(Reason::UnsupportedVersion, why));
+        }
         if let Some(pause) = self.state.throttle_records().find(|throttle| throttle.class == *kind)
         {
             return Err(ApiError::new(
@@ -88,18 +117,8 @@ impl Member {
         if !self.state.has_room_for_operation() {
             return Err(refused(OperationRefusal::TooMany));
         }
-        let (kind, text, bytes) = (kind.clone(), subject.clone(), parameters.clone());
-        let change = OperationChange { kind, text, bytes, ..Default::default() };
-        let action = ZoneAction::Operate { token, change };
-        self.check_level(now, &action, false)?;
-        self.check_ceilings(&action)?;
-        Ok(if request.dry_run {
-            CallStep::Done(reply(None))
-        } else {
-            CallStep::commit(action, move |member, now, answer| {
-                reply(member.operated(now, &answer))
-            })
-        })
+        self.check_level(now, start, false)?;
+        self.check_ceilings(start)
     }
 
     steering! {
@@ -148,11 +167,11 @@ impl Member {
         found.map(|operation| self.operation_id(operation.number))
     }
 
-    pub(super) fn operation_id(&self, number: u64) -> String {
+    pub(crate) fn operation_id(&self, number: u64) -> String {
         format!("op-{}-{number:x}", self.options.zone)
     }
 
-    fn find_operation(&self, id: &str) -> Result<&OperationRecord, ApiError> {
+    pub(crate) fn find_operation(&self, id: &str) -> Result<&OperationRecord, ApiError> {
         let number = id.rsplit('-').next().and_then(|digits| u64::from_str_radix(digits, 16).ok());
         let number = number.filter(|number| self.operation_id(*number) == id);
         let found = number.and_then(|number| self.state.operation(number));

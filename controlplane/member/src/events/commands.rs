@@ -61,7 +61,9 @@ pub(super) fn apply(
     } else if effects.answer.is_ok() && !effects.changed.iter().all(is_of_clock) {
         events.extend(match &volume {
             Some(before) => of_volume(action, before, state),
-            None => of_zone(action, node.as_ref(), state),
+            None => {
+                super::reverts::of(action, state).or_else(|| of_zone(action, node.as_ref(), state))
+            }
         });
     }
     (effects, events)

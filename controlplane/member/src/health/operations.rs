@@ -79,8 +79,17 @@ pub(super) fn checks(status: &v1::GetStatusResponse) -> Vec<v1::HealthCheck> {
         waiting.take(3).collect(),
         "requests for absent data wait until the cause is removed",
     );
+    checks.extend(reverts(status));
     checks.extend(backup(status, summary).map(super::risk));
     checks
+}
+
+/// The volumes that a revert from the repository keeps from their clients.
+fn reverts(status: &v1::GetStatusResponse) -> Option<v1::HealthCheck> {
+    let reverts = status.volumes.iter().filter_map(|volume| volume.revert.as_ref()).take(NAMED_MAX);
+    let (found, remedies): (Vec<&str>, Vec<&str>) =
+        reverts.map(|revert| (revert.description.as_str(), revert.next_action.as_str())).unzip();
+    (!found.is_empty()).then(|| warning("ZONE_REVERTS", found.join("; "), remedies.join("; ")))
 }
 
 fn backup(

@@ -128,7 +128,7 @@ impl Member {
                 "the volume is a linked clone, which this client does not support: upgrade it, or run `ashlar volume flatten`",
             ));
         }
-        self.state.check_not_reverting(volume.id).map_err(refused)
+        self.check_attach_beside_revert(volume.id, request)
     }
 
     /// The map and the token for a clone's base, or for its filler. Both handle only ciphertext.

@@ -4,7 +4,6 @@
 //! learns whether that was applied. The snapshot is simply owed until the records have it, and is tried again.
 
 use super::{LayerCaller, refused};
-use crate::calls::{AfterCommit, CallStep};
 use crate::leader::leading;
 use crate::{Member, Now};
 use ashlar_controlplane_core::plan::layers::LayerAttempt;
@@ -94,10 +93,9 @@ impl Member {
         let (schedule, _) = key;
         self.check_snapshot_quota(&volumes, schedule)?;
         let change = LayerChange { schedule: schedule.clone(), ..Default::default() };
-        let step = self.attempt(now, LayerAttempt { token: None, volumes, change }, false)?;
-        let CallStep::Commit(begin, AfterCommit::Layers(attempt)) = step else {
-            unreachable!("an attempt that is no dry run begins with a commit")
-        };
+        let mut attempt = LayerAttempt { token: None, volumes, change };
+        let begin = self.check_attempt(now, &mut attempt)?;
+        self.check_room_to_freeze(now, &attempt.volumes)?;
         let index = self.propose(now, begin)?;
         leading(&mut self.lead).local_runs.proposed.push((index, key.clone(), attempt));
         Ok(())

@@ -56,6 +56,7 @@ impl Member {
             error_after_millis: state.error_after_millis(id),
             drive_class: state.class_of(id).into(),
             local: true,
+            undo: one.is_undo,
             schedule: one.schedule.clone(),
             ..Default::default()
         }

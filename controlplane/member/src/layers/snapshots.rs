@@ -1,4 +1,4 @@
-//! `CreateLocalSnapshot`, `DeleteLocalSnapshot` and `RevertVolume`.
+//! `CreateLocalSnapshot` and `DeleteLocalSnapshot`.
 
 use super::refused;
 use crate::calls::{self, AfterCommit, CallStep, volumes};
@@ -12,7 +12,7 @@ use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::layers::{
     LayerChange, LayerEvent, LayerRefusal, LocalSnapshot,
 };
-use ashlar_proto::reason::{ApiError, ErrorReason};
+use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
 use ashlar_types::layers::{BASE_NAME, LOCAL_LABEL};
@@ -73,62 +73,26 @@ impl Member {
             ));
         }
         if let Some(answer) = self.replayed(token.as_ref())? {
-            return Ok(CallStep::Done(self.attempted(&volumes, false, &answer)));
+            return Ok(CallStep::Done(self.attempted(&volumes, &answer)));
         }
         self.check_snapshot_quota(&volumes, "")?;
         let change = LayerChange { name, ..Default::default() };
-        self.attempt(now, LayerAttempt { token, volumes, change }, request.dry_run)
+        let mut attempt = LayerAttempt { token, volumes, change };
+        let begin = self.check_attempt(now, &mut attempt)?;
+        self.check_room_to_freeze(now, &attempt.volumes)?;
+        if request.dry_run {
+            return Ok(CallStep::Done(self.attempted(&[], &CommandResult::Done {})));
+        }
+        self.begin_attempt(begin, attempt)
     }
 
-    pub(crate) fn revert_volume(
+    /// Gives an attempt its number and checks it. Returns the command that begins it.
+    pub(super) fn check_attempt(
         &mut self,
         now: Now,
-        request: &v1::RevertVolumeRequest,
-    ) -> Result<CallStep, ApiError> {
-        let token = calls::token(
-            &request.client_token,
-            TokenNumber::RevertVolume,
-            &[&request.encode_to_vec()],
-        )?;
-        let id = self.find(&request.volume)?.id;
-        if let Some(answer) = self.replayed(token.as_ref())? {
-            return Ok(CallStep::Done(self.attempted(&[id], true, &answer)));
-        }
-        let revert_to = Some(self.find_local(id, &request.snapshot)?.number);
-        if let Some(client) = &self.find(&request.volume)?.attachment {
-            return Err(ErrorReason::VolumeInUse.error(format!(
-                "the volume is attached to {:?}; detach it first, and stop its standbys",
-                client.client_name
-            )));
-        }
-        // A revert may be the way out of an accident, so only an earlier undo can stand in its way.
-        let mut listed = self.state.layers(id).into_iter().flat_map(|layers| &layers.snapshots);
-        if let Some(undo) =
-            listed.find(|it| it.name.starts_with("undo-") && Some(it.number) != revert_to)
-        {
-            self.check_room_to_freeze(now, &[id]).map_err(|mut error| {
-                error.message += &format!(
-                    "; the revert needs no room once {} and other undos are deleted",
-                    undo.name
-                );
-                error
-            })?;
-        }
-        let names = (self.state.layers(id).map_or(0, |layers| layers.reverts) + 1..u64::MAX)
-            .map(|nth| format!("undo-{nth}"));
-        let name =
-            names.into_iter().find(|name| self.find_local(id, name).is_err()).unwrap_or_default();
-        let change = LayerChange { name, revert_to, ..Default::default() };
-        self.attempt(now, LayerAttempt { token, volumes: vec![id], change }, request.dry_run)
-    }
-
-    pub(super) fn attempt(
-        &mut self,
-        now: Now,
-        mut attempt: LayerAttempt,
-        dry_run: bool,
-    ) -> Result<CallStep, ApiError> {
-        let LayerAttempt { volumes, change, .. } = &mut attempt;
+        attempt: &mut LayerAttempt,
+    ) -> Result<ZoneAction, ApiError> {
+        let LayerAttempt { volumes, change, .. } = attempt;
         let last = volumes
             .iter()
             .filter_map(|id| Some(self.state.layers(*id)?.last))
@@ -146,17 +110,15 @@ impl Member {
             .filter_map(|id| self.state.volume(*id))
             .try_for_each(|it| self.check_record(it))?;
         self.state.check_layers(volumes, change).map_err(refused)?;
-        if change.revert_to.is_none() {
-            self.check_room_to_freeze(now, volumes)?;
-        }
-        if dry_run {
-            return Ok(CallStep::Done(self.attempted(
-                &[],
-                change.revert_to.is_some(),
-                &CommandResult::Done {},
-            )));
-        }
-        if volumes.iter().any(|id| leading(&mut self.lead).layers.is_busy(*id)) {
+        Ok(begin)
+    }
+
+    pub(super) fn begin_attempt(
+        &mut self,
+        begin: ZoneAction,
+        attempt: LayerAttempt,
+    ) -> Result<CallStep, ApiError> {
+        if attempt.volumes.iter().any(|id| leading(&mut self.lead).layers.is_busy(*id)) {
             return Err(refused(LayerRefusal::Busy(
                 "another local snapshot of the volume is being taken".into(),
             )));
@@ -164,12 +126,7 @@ impl Member {
         Ok(CallStep::Commit(begin, AfterCommit::Layers(attempt)))
     }
 
-    pub(super) fn attempted(
-        &self,
-        volumes: &[VolumeId],
-        is_revert: bool,
-        answer: &CommandResult,
-    ) -> Reply {
+    pub(super) fn attempted(&self, volumes: &[VolumeId], answer: &CommandResult) -> Reply {
         let shown = |id: &VolumeId| {
             let CommandResult::Operation { number } = *answer else { return None };
             // A repeated call may come after its deletion.
@@ -183,16 +140,7 @@ impl Member {
         let group: Vec<_> =
             snapshots.iter().filter(|_| volumes.len() > 1).map(|one| one.id.clone()).collect();
         snapshots.iter_mut().for_each(|one| one.group.clone_from(&group));
-        match is_revert {
-            true => Reply::RevertVolume(v1::RevertVolumeResponse {
-                undo: snapshots.pop(),
-                revision: None,
-            }),
-            false => Reply::CreateLocalSnapshot(v1::CreateLocalSnapshotResponse {
-                snapshots,
-                revision: None,
-            }),
-        }
+        Reply::CreateLocalSnapshot(v1::CreateLocalSnapshotResponse { snapshots, revision: None })
     }
 
     pub(crate) fn delete_local_snapshot(

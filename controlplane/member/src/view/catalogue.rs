@@ -129,6 +129,7 @@ impl VolumeSelection {
         let state = match volume.state() {
             v1::VolumeState::InUse => VolumeState::InUse,
             v1::VolumeState::Available => VolumeState::Available,
+            v1::VolumeState::Reverting => VolumeState::Reverting,
             _creating => VolumeState::Creating,
         };
         let v1::ChunkCounts { total, whole, degraded, stuck } = volume.chunks.unwrap_or_default();

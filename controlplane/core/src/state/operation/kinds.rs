@@ -1,5 +1,7 @@
 //! The kinds of operations that workers run: one row each, with its steps.
 
+use ashlar_types::level::Feature;
+
 /// How one step is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StepRule {
@@ -13,6 +15,8 @@ pub struct StepRule {
     pub deadline_millis: u64,
     /// Most operations of the kind that run this step at once. Per step, so that long steps do not hold up short ones.
     pub running_max: usize,
+    /// Only a worker that reaches the repository may claim it.
+    pub needs_repository: bool,
 }
 
 /// A kind of operation.
@@ -26,18 +30,31 @@ pub struct OperationKind {
     pub compensation: Option<StepRule>,
     /// The setting with its maximum age in seconds, and the default; 0: none.
     pub age_max: (&'static str, u64),
+    /// The feature from whose level on every member knows this kind.
+    pub feature: Feature,
 }
 
 /// The kind that schedules start.
 pub const SNAPSHOT_CREATE: &str = "snapshot-create";
 /// The kind that brings their snapshots to a second site.
 pub const SNAPSHOT_COPY: &str = "snapshot-copy";
+/// The kind that reverts a volume to a snapshot in the repository.
+pub const VOLUME_REVERT: &str = "volume-revert";
+/// The kind that makes a linked clone independent of its parent.
+pub const VOLUME_FLATTEN: &str = "volume-flatten";
 /// A repository gives up an upload after as long.
 const WEEK: u64 = 7 * 24 * 3_600;
 
 /// A step that moves data.
 const fn long(name: &'static str, running_max: usize) -> StepRule {
-    StepRule { name, attempts: 5, backoff_millis: 2_000, deadline_millis: 600_000, running_max }
+    StepRule {
+        name,
+        attempts: 5,
+        backoff_millis: 2_000,
+        deadline_millis: 600_000,
+        running_max,
+        needs_repository: true,
+    }
 }
 
 /// A step of a few calls. Its attempts are cheap, so it has more.
@@ -48,6 +65,7 @@ const fn short(name: &'static str) -> StepRule {
         backoff_millis: 1_000,
         deadline_millis: 120_000,
         running_max: 16,
+        needs_repository: true,
     }
 }
 
@@ -59,26 +77,46 @@ pub const KINDS: &[OperationKind] = &[
     OperationKind {
         name: SNAPSHOT_CREATE,
         age_max: ("operations.age_max_seconds.snapshot-create", WEEK),
+        feature: Feature::Snapshots,
         steps: &[long("upload", 8)],
         compensation: Some(short("abort")),
     },
     OperationKind {
         name: SNAPSHOT_COPY,
         age_max: ("operations.age_max_seconds.snapshot-copy", WEEK),
+        feature: Feature::Snapshots,
         steps: &[long("copy", 2)],
         compensation: Some(short("abort")),
     },
     OperationKind {
         name: "snapshot-verify",
         age_max: ("operations.age_max_seconds.snapshot-verify", WEEK),
+        feature: Feature::Snapshots,
         steps: &[long("verify", 2)],
         compensation: None,
     },
     OperationKind {
         name: "volume-restore",
         age_max: ("operations.age_max_seconds.volume-restore", 0),
+        feature: Feature::Snapshots,
         steps: &[short("pin"), short("create"), short("prepare"), FILL, short("unpin")],
         compensation: Some(short("undo")),
+    },
+    OperationKind {
+        name: VOLUME_REVERT,
+        age_max: ("operations.age_max_seconds.volume-revert", 0),
+        feature: Feature::RevertOperations,
+        // The volume is unusable meanwhile, and a new attempt fetches only what still differs.
+        steps: &[long("check", 8), StepRule { attempts: 10, ..long("revert", 8) }, short("unpin")],
+        // A repository that fails is the most likely reason to give up.
+        compensation: Some(StepRule { needs_repository: false, ..short("roll-back") }),
+    },
+    OperationKind {
+        name: VOLUME_FLATTEN,
+        age_max: ("operations.age_max_seconds.volume-flatten", 0),
+        feature: Feature::RevertOperations,
+        steps: &[StepRule { attempts: 10, needs_repository: false, ..long("flatten", 4) }],
+        compensation: None,
     },
 ];
 

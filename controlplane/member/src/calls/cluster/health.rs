@@ -24,7 +24,7 @@ pub fn trouble_of(volume: &v1::Volume) -> u8 {
         volume.restore.as_ref().is_some_and(|restore| !restore.waits_for.is_empty());
     if volume.state() == v1::VolumeState::Creating {
         1
-    } else if chunks.stuck > 0 || attach_waits || restore_waits {
+    } else if chunks.stuck > 0 || attach_waits || restore_waits || volume.revert.is_some() {
         3
     } else if chunks.degraded > 0 || volume.chunks_at_risk > 0 {
         2

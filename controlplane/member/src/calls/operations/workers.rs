@@ -103,7 +103,9 @@ impl Member {
         let v1::WorkerStatus { name, repository, error, shedding_for, snapshot_faults, .. } =
             worker;
         let known = &mut leading(&mut self.lead).workers.by_name;
-        if known.len() < WORKERS_MAX || known.contains_key(name) {
+        if request.has_no_repository {
+            known.remove(name);
+        } else if known.len() < WORKERS_MAX || known.contains_key(name) {
             let (repository, error) = (cut(repository), cut(error));
             let status = v1::WorkerStatus {
                 name: name.clone(),
@@ -135,7 +137,11 @@ impl Member {
         let is_free = !request.busy && ["", repository].contains(&self.state.repository());
         let is_wanted = |operation: &OperationRecord| {
             let is_excepted = |name| request.except_steps.iter().any(|step| step == name);
-            is_free && operation.step().is_some_and(|step| !is_excepted(step.name))
+            operation.step().is_some_and(|step| {
+                let needs_nothing =
+                    request.takes_steps_without_repository && !step.needs_repository;
+                (is_free || needs_nothing) && !is_excepted(step.name)
+            })
         };
         let at_millis = self.command_millis(now);
         let Some(due) = self.state.next_operation(at_millis, is_wanted) else {

@@ -28,7 +28,9 @@ impl Member {
         request: &v1::AttachVolumeRequest,
     ) -> Result<CallStep, ApiError> {
         if request.read_only {
-            return self.attach_reader(now, request).map(CallStep::DoneInPart);
+            let reply = self.attach_reader(now, request)?;
+            self.note_new_reader(now, request);
+            return Ok(CallStep::DoneInPart(reply));
         }
         let name = &request.client_name;
         // A client that died before the reply retries from another process, perhaps with `force`. That is the same
@@ -51,6 +53,9 @@ impl Member {
             return Err(api_error::invalid("client_name", problem));
         }
         let volume = self.find(&request.volume)?;
+        if !request.revert_operation.is_empty() {
+            return self.attach_for_revert(now, volume, request, token);
+        }
         self.check_restore_role(volume, request.restore_role())?;
         self.check_record(volume)?;
         self.check_link_role(volume, request)?;
@@ -157,6 +162,11 @@ impl Member {
         }
         let volume = self.find(&request.volume)?;
         let generation = Generation(request.generation);
+        // The attachment of a reverting command is all that marks the volume as a mixture.
+        if generation == Generation(0) && self.state.is_reverted_by_command(volume.id) {
+            let refused = |refusal| errors::refusal(&refusal, Some(volume.id));
+            self.state.check_no_repository_revert(volume.id).map_err(refused)?;
+        }
         match (&volume.attachment, generation == Generation(0), request.force) {
             (None, true, true) if self.state.publication(volume.id).is_some() => {}
             (None, ..) => {
@@ -261,7 +271,9 @@ impl Member {
     pub(crate) fn renewed(&self, now: Now, volume: &VolumeRecord, token: &[u8]) -> Option<Vec<u8>> {
         let public = self.key.signs(&self.state)?.public();
         let grant = TokenVerifier::from_public(&public)?.read(token).ok()?;
-        let is_held = volume.attachment.is_some() || self.state.restoring(volume.id).is_some();
+        let is_held = volume.attachment.is_some()
+            || self.state.restoring(volume.id).is_some()
+            || self.state.repository_revert(volume.id).is_some();
         let present =
             grant.generation.is_readers() || (is_held && grant.generation == volume.generation);
         let right = (grant.generation, grant.rights);

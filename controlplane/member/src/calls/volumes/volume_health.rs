@@ -151,6 +151,9 @@ impl Member {
                 "requests for absent data wait until the cause is removed",
             ));
         }
+        findings.extend(volume.revert.iter().map(|revert| {
+            finding(Condition::Impaired, revert.description.clone(), 0, &revert.next_action)
+        }));
         if let Some(first) = volume.at_risk.iter().map(|risk| risk.at_unix_millis).min() {
             let cause = format!(
                 "{} may have lost writes in a salvage",

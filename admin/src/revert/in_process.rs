@@ -1,9 +1,11 @@
-//! Reverts a volume to a snapshot in the repository: attaches it, and writes what differs.
+//! Reverts a volume to a snapshot in the repository where the zone is below feature level 5, and has no operation for
+//! that: this process attaches the volume, and writes what differs. It saves no undo, and does not pin the snapshot.
 
-use super::{from_client, show};
-use crate::connect::client_token;
+use crate::connect::{client_token, from_control};
 use crate::failure::{Failure, FailureKind};
-use crate::{Admin, ErrorReason, v1, wait};
+use crate::snapshots::ProgressSink;
+use crate::{Admin, v1};
+use ashlar_client::ClientError;
 use ashlar_client::control::Attached;
 use ashlar_client::linked::written_parts;
 use ashlar_client::volume::{Attachment, Volume, VolumeOptions};
@@ -17,57 +19,61 @@ const PART_BYTES: u32 = 1 << 20;
 const SEGMENT_BYTES: u32 = 64 << 20;
 const PARTS_MAX: usize = 8;
 
+pub(crate) fn from_client(what: &str, error: impl Into<ClientError>) -> Failure {
+    match error.into() {
+        ClientError::Control(error) => from_control(what, &error),
+        error => Failure::new(FailureKind::Unavailable, what)
+            .because(error)
+            .try_next("see `ashlar health`, then run the command again"),
+    }
+}
+
+pub(crate) fn show(sink: &mut ProgressSink, phase: &str, done: u64, total: u64) {
+    sink(&v1::SnapshotProgress { phase: phase.to_owned(), done, total, ..Default::default() });
+}
+
 impl Admin {
     /// Refuses before anything is written. Returns how to attach.
-    async fn check_rewrite(
+    pub(super) async fn check_rewrite(
         &self,
         what: &str,
+        found: &v1::Volume,
         to: &v1::Snapshot,
     ) -> Result<v1::AttachVolumeRequest, Failure> {
-        let zone = &self.control;
-        let found = wait::get(zone, &to.volume_id).await.map_err(|failure| match failure.kind() {
-            FailureKind::NotFound => Failure::new(FailureKind::NotFound, what)
-                .with_reason(ErrorReason::VolumeNotFound.text())
-                .because("its volume was deleted, or is not in this region; a later one of that name is another volume")
-                .try_next(format!("ashlar volume create NAME --from-snapshot {}", to.id)),
-            _ => failure,
-        })?.volume.unwrap_or_default();
-        let size = found.geometry.unwrap_or_default().size_bytes;
-        let is_sound = to.grade() == v1::SnapshotGrade::Consistent
-            && to.damage.is_empty()
-            && to.purge_unix_millis == 0;
-        if !is_sound || to.size_bytes > size || found.restore.is_some() {
-            return Err(Failure::new(FailureKind::Conflict, what)
-                .because("the snapshot is deleted, damaged, not proven consistent or larger than the volume, or that is being restored")
-                .try_next("ashlar volume create --from-snapshot"));
+        if found.restore.is_some() {
+            return Err(Failure::new(FailureKind::Conflict, what).because(
+                "the volume is being restored; it can be reverted once that has finished",
+            ));
         }
-        let holder = found.attachment.unwrap_or_default().client_name;
+        let holder = found.attachment.clone().unwrap_or_default().client_name;
         let trial = v1::AttachVolumeRequest {
-            volume: found.id,
+            volume: found.id.clone(),
             client_name: format!("{REWRITE_CLIENT} {}`", to.id),
             force: holder.starts_with(REWRITE_CLIENT),
             client_token: client_token(),
             dry_run: true,
             ..Default::default()
         };
-        zone.request(what, &trial).await?;
-        if holder != trial.client_name {
-            // Damage that showed halfway would leave neither the old content nor the new.
-            self.follow(
-                what,
-                v1::VerifySnapshotRequest {
-                    snapshot: to.id.clone(),
-                    client_token: client_token(),
-                    dry_run: false,
-                },
-            )
-            .await?;
-        }
+        self.control.request(what, &trial).await?;
         Ok(trial)
     }
 
-    pub(super) async fn rewrite(&self, what: &str, to: &v1::Snapshot) -> Result<(), Failure> {
-        let (zone, trial) = (&self.control, self.check_rewrite(what, to).await?);
+    pub(super) async fn rewrite(
+        &self,
+        what: &str,
+        found: &v1::Volume,
+        to: &v1::Snapshot,
+    ) -> Result<(), Failure> {
+        let (zone, trial) = (&self.control, self.check_rewrite(what, found, to).await?);
+        if found.attachment.as_ref().is_none_or(|holder| holder.client_name != trial.client_name) {
+            // Damage that showed halfway would leave neither the old content nor the new.
+            let verify = v1::VerifySnapshotRequest {
+                snapshot: to.id.clone(),
+                client_token: client_token(),
+                dry_run: false,
+            };
+            self.follow(what, verify).await?;
+        }
         let diff = v1::DiffSnapshotsRequest {
             snapshot: to.id.clone(),
             coarse: true,
