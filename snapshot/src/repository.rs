@@ -33,14 +33,15 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 pub use location::check as check_location;
+pub(crate) use location::link::counting;
 pub(crate) use location::retry::patiently;
 
 /// Begins every record, with the format version as its last byte.
 const MAGIC: [u8; 8] = *b"ASHSNAP\x01";
 /// Largest record. The largest manifest fits.
 const RECORD_BYTES_MAX: u64 = 128 << 20;
-/// Longest try of a request. A full pack needs 0.2 MiB/s.
-const ANSWER_WITHIN: Duration = Duration::from_secs(300);
+/// Longest request to a folder, whose progress cannot be watched. Two full packs then need a share of 2 Mbit/s.
+const FOLDER_ANSWERS_WITHIN: Duration = Duration::from_secs(540);
 /// The record that makes a folder or bucket a repository.
 const MARKER: &str = "repository";
 const MOUNT_HINT: &str = "is a mount missing?";
@@ -249,14 +250,15 @@ impl Repository {
         Ok(names)
     }
 
-    /// Bounds a request in time, and names its failure. `None`: the object does not exist.
+    /// Bounds a request to a folder in time, and names the failure of any. `None`: the object does not exist.
     async fn request<T>(
         &self,
         verb: &str,
         path: &Path,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<Option<T>, SnapshotError> {
-        let within = if self.folder.is_some() { ANSWER_WITHIN } else { location::retry::LONGEST };
+        // A bucket ends its own requests when they stall.
+        let within = if self.folder.is_some() { FOLDER_ANSWERS_WITHIN } else { Duration::MAX };
         let checked = Box::pin(async {
             self.check_mounted().await?;
             let answer = request.await;
@@ -276,10 +278,14 @@ impl Repository {
     }
 }
 
+fn innermost(error: &dyn Error) -> String {
+    let chain = std::iter::successors(Some(error), |&cause| cause.source());
+    chain.last().map(ToString::to_string).unwrap_or_default()
+}
+
 /// What the server or the operating system said, without the library's wrappers.
 fn cause(error: &object_store::Error) -> String {
-    let chain = std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
-    let text = chain.last().map(ToString::to_string).unwrap_or_default();
+    let text = innermost(error);
     let between = |tag: &str| {
         let (_, rest) = text.split_once(&format!("<{tag}>"))?;
         Some(rest.split_once('<')?.0)

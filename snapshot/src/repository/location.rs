@@ -6,6 +6,7 @@
 mod bucket;
 mod credentials;
 mod folder;
+pub(super) mod link;
 pub(super) mod retry;
 mod trust;
 
@@ -17,7 +18,7 @@ use folder::PrivateFolder;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -122,10 +123,7 @@ fn build(location: Location<'_>) -> Result<(Arc<dyn ObjectStore>, Option<PathBuf
     let option = |name| options.get(name).copied();
     let keys = Arc::new(BucketKeys::at(option("credentials").unwrap_or_default())?);
     install_tls();
-    let is_plain = is_plain(&options);
-    // Without TLS the host needs no certificates, which a container may lack.
-    let client =
-        ClientOptions::new().with_allow_http(is_plain).with_no_system_certificates(is_plain);
+    let client = http_client(is_plain(&options), option("ca"))?;
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         .with_region(option("region").unwrap_or("us-east-1"))
@@ -134,18 +132,33 @@ fn build(location: Location<'_>) -> Result<(Arc<dyn ObjectStore>, Option<PathBuf
         .with_checksum_algorithm(Checksum::SHA256)
         // The library gives up on too many failures, and would repeat a request with its old keys.
         .with_retry(RetryConfig { max_retries: 0, ..Default::default() })
-        .with_client_options(client.with_timeout_disabled().with_connect_timeout(CONNECT_WITHIN));
+        .with_allow_http(is_plain(&options))
+        .with_http_connector(link::BucketLink::over(client));
     if let Some(endpoint) = option("endpoint") {
         builder = builder.with_endpoint(endpoint);
     }
-    if let Some(file) = option("ca") {
-        builder = builder.with_http_connector(trust::TrustingConnector::of(file)?);
-    }
-    let store = builder.build().map_err(|error| {
-        let said = super::cause(&error);
-        trust::explain(&said).unwrap_or(said)
-    })?;
+    let store = builder.build().map_err(|error| super::cause(&error))?;
     Ok((Arc::new(RetryingBucket { inner: Arc::new(PrefixStore::new(store, prefix)), keys }), None))
+}
+
+/// `authorities` is the file of the option `ca`.
+fn http_client(is_plain: bool, authorities: Option<&str>) -> Result<reqwest::Client, String> {
+    let builder = reqwest::Client::builder()
+        .user_agent(concat!("ashlar/", env!("CARGO_PKG_VERSION")))
+        // Each request gets a connection of its own, so that a large one does not hold up the others.
+        .http1_only()
+        .https_only(!is_plain)
+        .connect_timeout(CONNECT_WITHIN);
+    let builder = match authorities {
+        Some(file) => builder.tls_backend_preconfigured(trust::only(file)?),
+        // Without TLS the host needs no certificates, which a container may lack.
+        None if is_plain => builder.tls_certs_only([]),
+        None => builder,
+    };
+    builder.build().map_err(|error| {
+        let said = super::innermost(&error);
+        trust::explain(&said).unwrap_or(said)
+    })
 }
 
 #[expect(deprecated, reason = "ring lacks post-quantum algorithms, but builds in seconds")]

@@ -3,6 +3,7 @@
 use super::{ControlCalls, SnapshotWorker};
 use crate::operations::failure_text;
 use crate::progress::WorkProgress;
+use crate::repository::counting;
 use crate::service::WorkerService;
 use crate::{SnapshotError, WorkerSettings};
 use ashlar_client::control::ControlPlane;
@@ -12,6 +13,7 @@ use ashlar_proto::v1::{self, snapshot_service_server::SnapshotServiceServer};
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt};
 use std::error::Error;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::UnixListener;
@@ -132,12 +134,13 @@ async fn attempt_step(
             },
         )
     };
-    let progress = WorkProgress::default();
+    let (progress, transferred) = (WorkProgress::default(), Arc::<AtomicU64>::default());
     let keep_claim = async {
         let (mut phase, mut sent) = (String::new(), Instant::now());
         loop {
             sleep(REPORT_EVERY[0]).await;
-            let now = progress.get();
+            let transferred_bytes = transferred.load(Ordering::Relaxed);
+            let now = v1::OperationProgress { transferred_bytes, ..progress.get() };
             if now.phase != phase || sent.elapsed() >= REPORT_EVERY[1] {
                 (phase, sent) = (now.phase.clone(), Instant::now());
                 if report(Report::Progress(now)).await {
@@ -147,7 +150,7 @@ async fn attempt_step(
         }
     };
     let outcome: Result<String, SnapshotError> = tokio::select! {
-        outcome = worker.step(operation, &progress) => outcome,
+        outcome = counting(Arc::clone(&transferred), worker.step(operation, &progress)) => outcome,
         () = keep_claim => return,
     };
     let end = match outcome {

@@ -216,6 +216,44 @@ fn a_failing_server_costs_an_upload_a_pause_and_no_second_attempt() {
 }
 
 #[test]
+fn a_slow_link_only_makes_an_upload_slow() {
+    use ashlar_env::rng::{Rng, SeededRng};
+    if !needs::has_all("s3", &[Need::Tool("minio")]) {
+        return;
+    }
+    let minio = Minio::start();
+    let proxy = Proxy::before(&minio.address);
+    let cluster = start_zone(&minio.location_by("p", &proxy.endpoint()));
+    // The small size takes longer than a request may be silent. The large one is 128 MiB at 3 Mbit/s.
+    let (bytes, bytes_per_second) =
+        if ashlar_tests::is_night() { (128 * MIB, 375_000) } else { (MIB, 26 << 10) };
+    let (mut content, image) = (vec![0; bytes.try_into().unwrap()], cluster.folder().join("image"));
+    SeededRng::new(1).fill(&mut content);
+    fs::write(&image, content).unwrap();
+    cluster.line(&format!("volume import {} --name db", image.display()));
+    proxy.uplink.lock().unwrap().bytes_per_second = bytes_per_second;
+    let began = std::time::Instant::now();
+    let mut create = cluster.command();
+    let mut create = create
+        .args(["snapshot", "create", "db"])
+        .env("ASHLAR_DEV_DIR", cluster.folder())
+        .spawn()
+        .unwrap();
+    let needed = Duration::from_secs(bytes / bytes_per_second);
+    let sent = || proxy.uplink.lock().unwrap().sent;
+    let status = wait::until("the upload", needed + WITHIN, || {
+        assert!(sent() <= bytes * 6 / 5, "a request was thrown away, and sent again");
+        create.try_wait().unwrap()
+    });
+    assert!(status.success());
+    let times = began.elapsed().div_duration_f64(needed);
+    eprintln!(
+        "{times:.3} times the time and {:.3} times the bytes that the link needs",
+        sent() as f64 / bytes as f64
+    );
+}
+
+#[test]
 fn an_upload_outlasts_its_session_token() {
     if !needs::has_all("s3", &[Need::Tool("minio"), Need::Tool("curl")]) {
         return;

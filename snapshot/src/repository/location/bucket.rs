@@ -1,14 +1,14 @@
-//! A bucket whose requests are limited in time and repeated as a whole, with their content. `retry.rs` decides how long.
+//! A bucket whose requests are repeated as a whole, with their content. `retry.rs` decides for how long, and
+//! `link.rs` when one try has stalled.
 
 use super::credentials::BucketKeys;
-use super::retry::{repeat, time_for, within};
-use crate::repository::{ANSWER_WITHIN, RECORD_BYTES_MAX};
+use super::retry::repeat;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload,
-    ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use std::fmt;
 use std::sync::Arc;
@@ -23,21 +23,6 @@ pub(super) struct RetryingBucket {
 }
 
 impl RetryingBucket {
-    async fn get_once(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        let is_head = options.head;
-        let mut found = within(time_for(0), self.inner.get_opts(path, options)).await?;
-        let bytes = found.range.end.saturating_sub(found.range.start);
-        // The caller refuses a larger one unread.
-        if let GetResultPayload::Stream(body) = &mut found.payload
-            && !is_head
-            && bytes <= RECORD_BYTES_MAX
-        {
-            let pieces: Vec<_> = within(time_for(bytes), body.try_collect()).await?;
-            *body = stream::iter(pieces).map(Ok).boxed();
-        }
-        Ok(found)
-    }
-
     async fn delete_once(&self, paths: &[Path]) -> Result<()> {
         let owned = Vec::from(paths);
         let mut deleted = self.inner.delete_stream(stream::iter(owned).map(Ok).boxed());
@@ -65,9 +50,7 @@ impl ObjectStore for RetryingBucket {
         content: PutPayload,
         how: PutOptions,
     ) -> Result<PutResult> {
-        let limit = time_for(content.content_length() as u64);
-        let put = || within(limit, self.inner.put_opts(path, content.clone(), how.clone()));
-        repeat(&self.keys, put).await
+        repeat(&self.keys, || self.inner.put_opts(path, content.clone(), how.clone())).await
     }
 
     async fn put_multipart_opts(
@@ -79,7 +62,7 @@ impl ObjectStore for RetryingBucket {
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        repeat(&self.keys, || self.get_once(path, options.clone())).await
+        repeat(&self.keys, || self.inner.get_opts(path, options.clone())).await
     }
 
     fn delete_stream(
@@ -90,7 +73,7 @@ impl ObjectStore for RetryingBucket {
         let delete = move |paths: Vec<Path>| {
             let this = this.clone();
             async move {
-                repeat(&this.keys, || within(ANSWER_WITHIN, this.delete_once(&paths))).await?;
+                repeat(&this.keys, || this.delete_once(&paths)).await?;
                 Ok(stream::iter(paths).map(Ok))
             }
         };
@@ -105,14 +88,14 @@ impl ObjectStore for RetryingBucket {
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let (this, prefix) = (self.clone(), prefix.cloned());
         let list = async move {
-            let once = || within(ANSWER_WITHIN, this.inner.list(prefix.as_ref()).try_collect());
+            let once = || this.inner.list(prefix.as_ref()).try_collect();
             repeat(&this.keys, once).await.map(|all: Vec<_>| stream::iter(all).map(Ok))
         };
         stream::once(list).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        repeat(&self.keys, || within(ANSWER_WITHIN, self.inner.list_with_delimiter(prefix))).await
+        repeat(&self.keys, || self.inner.list_with_delimiter(prefix)).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Result<()> {

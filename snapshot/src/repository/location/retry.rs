@@ -5,13 +5,13 @@
 
 use super::credentials::BucketKeys;
 use super::trust;
-use crate::repository::{ANSWER_WITHIN, cause};
+use crate::repository::cause;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::{Error, Result, RetryError};
 use std::cell::Cell;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// How long a request of an operation is repeated after its first failure.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -19,13 +19,6 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const QUICK_RETRIES: u32 = 4;
 const BETWEEN_TRIES: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), max: Duration::from_secs(10) };
-/// Timeout of one try without content.
-const SHORT_TRY: Duration = Duration::from_secs(30);
-/// Content adds the time that it takes at this rate.
-const BYTES_PER_SECOND_MIN: u64 = 200 << 10;
-/// No request takes longer, with all its tries.
-pub(in crate::repository) const LONGEST: Duration =
-    PATIENCE.saturating_add(ANSWER_WITHIN.saturating_mul(3));
 
 tokio::task_local! {
     /// Set during an operation: whether a server has answered it.
@@ -35,19 +28,6 @@ tokio::task_local! {
 /// Runs the step of an operation. Tasks that it spawns are not included.
 pub(crate) fn patiently<F: Future>(work: F) -> impl Future<Output = F::Output> {
     WAS_ANSWERED.scope(Cell::new(false), work)
-}
-
-/// Timeout of one try that moves this much.
-pub(super) fn time_for(bytes: u64) -> Duration {
-    (SHORT_TRY + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)).min(ANSWER_WITHIN)
-}
-
-/// Limits the time of one try.
-pub(super) async fn within<T>(limit: Duration, one: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(limit, one).await.unwrap_or_else(|_| {
-        let why = format!("no answer in {limit:?}").into();
-        Err(failure(HttpError::new_boxed(HttpErrorKind::Timeout, why)))
-    })
 }
 
 fn failure(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
@@ -159,6 +139,7 @@ pub(super) async fn repeat<T, F: Future<Output = Result<T>>>(
 
 #[cfg(test)]
 mod tests {
+    use super::super::link::SILENCE_MIN;
     use super::*;
 
     /// How long a request takes whose tries all go like this.
@@ -178,11 +159,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_an_operation_repeats_for_minutes_and_not_for_ever() {
         let reset = || broken(HttpErrorKind::Interrupted);
-        let hang = || within(time_for(0), std::future::pending());
+        let hang = || async {
+            sleep(SILENCE_MIN).await;
+            broken(HttpErrorKind::Timeout).await
+        };
+        let patient = PATIENCE..PATIENCE + 3 * SILENCE_MIN;
         assert!(time_of(reset).await < Duration::from_secs(2));
-        assert_eq!(time_of(hang).await, SHORT_TRY);
-        assert!((PATIENCE..LONGEST).contains(&patiently(time_of(reset)).await));
-        assert!((PATIENCE..LONGEST).contains(&patiently(time_of(hang)).await));
+        assert_eq!(time_of(hang).await, SILENCE_MIN);
+        assert!(patient.contains(&patiently(time_of(reset)).await));
+        assert!(patient.contains(&patiently(time_of(hang)).await));
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,8 +3,6 @@
 //! The file replaces the host's authorities. A server may also show one of its certificates itself, which is then
 //! *pinned*: neither its names nor its dates count. The usual self-signed certificate passes no other way.
 
-use object_store::ClientOptions;
-use object_store::client::{HttpClient, HttpConnector};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
@@ -49,41 +47,27 @@ pub(super) fn explain(said: &str) -> Option<String> {
     Some(format!("{remedy} ({})", said.trim()))
 }
 
-/// Gives the store a client that trusts the certificates in one file.
-#[derive(Debug)]
-pub(super) struct TrustingConnector(reqwest::Client);
-
-impl TrustingConnector {
-    pub(super) fn of(file: &str) -> Result<Self, String> {
-        Self::build(file).map_err(|error| format!("cannot use ca={file}: {error}"))
-    }
-
-    fn build(file: &str) -> Result<Self, Box<dyn Error>> {
-        let text = ashlar_env::text::read(file.as_ref())?;
-        let pinned = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
-        let (pinned, mut roots) = (pinned.unwrap_or_default(), RootCertStore::empty());
-        roots.add_parsable_certificates(pinned.iter().cloned());
-        if roots.is_empty() {
-            return Err("it holds no certificate in PEM format".into());
-        }
-        let provider = rustls::crypto::CryptoProvider::get_default().ok_or("TLS is not set up")?;
-        let chains =
-            WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(provider))
-                .build()?;
-        let tls = ClientConfig::builder_with_provider(Arc::clone(provider))
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(PinsOrChains { pinned, chains }))
-            .with_no_client_auth();
-        let client = reqwest::Client::builder().tls_backend_preconfigured(tls).https_only(true);
-        Ok(Self(client.connect_timeout(super::CONNECT_WITHIN).build()?))
-    }
+/// The settings of a client that trusts the certificates in one file.
+pub(super) fn only(file: &str) -> Result<ClientConfig, String> {
+    build(file).map_err(|error| format!("cannot use ca={file}: {error}"))
 }
 
-impl HttpConnector for TrustingConnector {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
+fn build(file: &str) -> Result<ClientConfig, Box<dyn Error>> {
+    let text = ashlar_env::text::read(file.as_ref())?;
+    let pinned = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let (pinned, mut roots) = (pinned.unwrap_or_default(), RootCertStore::empty());
+    roots.add_parsable_certificates(pinned.iter().cloned());
+    if roots.is_empty() {
+        return Err("it holds no certificate in PEM format".into());
     }
+    let provider = rustls::crypto::CryptoProvider::get_default().ok_or("TLS is not set up")?;
+    let chains =
+        WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(provider)).build()?;
+    Ok(ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(PinsOrChains { pinned, chains }))
+        .with_no_client_auth())
 }
 
 /// Either way the server must prove that it has the certificate's key.
