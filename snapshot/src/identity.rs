@@ -153,7 +153,12 @@ impl SnapshotWorker {
         if let Some(file) = &self.remembered {
             remember(file, &repository, &id).await?;
         }
+        // What has removed the marker, such as an expiry rule, has probably removed old packs too.
+        if let Err(error) = repository.flag_unchecked().await {
+            tracing::warn!("only this worker knows that the repository has to be checked: {error}");
+        }
         self.close_repository();
+        self.faults.note_unchecked();
         Ok(v1::AcceptRepositoryResponse { id, location: repository.location })
     }
 }

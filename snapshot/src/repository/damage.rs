@@ -21,6 +21,17 @@ fn flag(volume: VolumeId) -> Path {
     format!("damaged/{volume}").into()
 }
 
+/// The flag of a repository that was accepted, and whose objects nobody has looked for since.
+const UNCHECKED: &str = "damaged/unchecked";
+
+/// What the folder `damaged/` says.
+pub(crate) struct DamageFlags {
+    /// The volumes that may have damaged snapshots.
+    pub(crate) volumes: Vec<VolumeId>,
+    /// Any snapshot may lack objects.
+    pub(crate) is_unchecked: bool,
+}
+
 impl Repository {
     /// Fails unless every pack of a manifest is among the volume's objects, whole.
     pub(super) async fn check_packs(
@@ -63,6 +74,36 @@ impl Repository {
         volume: VolumeId,
         found: &DamagedObject,
     ) -> Result<(), SnapshotError> {
+        self.mark(volume, Some(found)).await
+    }
+
+    /// Marks the snapshots of all volumes that lack an object, as after a bucket's expiry rule. It reads no pack.
+    pub(crate) async fn mark_incomplete(self: &Arc<Self>) -> Result<(), SnapshotError> {
+        for volume in self.volumes("").await? {
+            match self.mark(volume, None).await {
+                // The next look at the flags names the catalog.
+                Err(SnapshotError::Damaged(_)) => self.flag_damage(volume).await?,
+                marked => marked?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Has a worker run [`Self::mark_incomplete`], also if this one dies first.
+    pub(crate) async fn flag_unchecked(&self) -> Result<(), SnapshotError> {
+        self.put_flag(&UNCHECKED.into()).await
+    }
+
+    pub(crate) async fn clear_unchecked(&self) -> Result<(), SnapshotError> {
+        let path = UNCHECKED.into();
+        self.request("delete", &path, self.store.delete(&path)).await.map(drop)
+    }
+
+    async fn mark(
+        self: &Arc<Self>,
+        volume: VolumeId,
+        found: Option<&DamagedObject>,
+    ) -> Result<(), SnapshotError> {
         let (mut checked, mut whole) = (BTreeSet::new(), Vec::new());
         loop {
             let mut catalog = self.catalog(volume).await?;
@@ -92,13 +133,14 @@ impl Repository {
         self: &Arc<Self>,
         (volume, objects): (VolumeId, &BTreeMap<Path, u64>),
         entry: &CatalogEntry,
-        found: &DamagedObject,
+        found: Option<&DamagedObject>,
         whole: &mut Vec<PackRef>,
     ) -> Result<(), SnapshotError> {
         let reader = SnapshotReader::open(self, volume, entry).await?;
         self.check_packs((volume, objects), &reader.manifest).await?;
-        let suspect =
-            reader.manifest.packs.iter().find(|pack| pack.name.path(volume) == found.path);
+        let is_found =
+            |pack: &&PackRef| found.is_some_and(|found| pack.name.path(volume) == found.path);
+        let suspect = reader.manifest.packs.iter().find(is_found);
         let Some(segment) = suspect.map(|pack| u64::from(pack.segment)) else { return Ok(()) };
         if reader.manifest.packs_of(segment) != whole.as_slice() {
             reader.verify_segments(&[segment], &WorkProgress::default()).await?;
@@ -121,10 +163,12 @@ impl Repository {
         self.has_flagged.swap(false, Ordering::Relaxed)
     }
 
-    /// The volumes that may have damaged snapshots.
-    pub(crate) async fn flagged_volumes(&self) -> Result<Vec<VolumeId>, SnapshotError> {
+    pub(crate) async fn damage_flags(&self) -> Result<DamageFlags, SnapshotError> {
         let names = self.children(&"damaged".into()).await?;
-        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+        Ok(DamageFlags {
+            volumes: names.iter().filter_map(|name| name.parse().ok()).collect(),
+            is_unchecked: names.iter().any(|name| Path::from(UNCHECKED).filename() == Some(name)),
+        })
     }
 
     /// The damaged snapshots of a flagged volume. If it has none left, its flag is removed.

@@ -176,7 +176,8 @@ impl SnapshotWorker {
         }
     }
 
-    /// Collects where something was deleted, and everywhere about once a day, at a random time.
+    /// Collects where something was deleted, and everywhere about once a day, at a random time. It then also looks for
+    /// objects that are missing.
     async fn collect(&self) {
         let next_sweep = || Instant::now() + (HOUR * 48).mul_f64(rand::random());
         let mut sweep = next_sweep();
@@ -185,6 +186,10 @@ impl SnapshotWorker {
             let Some((repository, _)) = lock(&self.repository).clone() else { continue };
             if Instant::now() >= sweep {
                 self.collect_soon(repository.volumes("").await.unwrap_or_default());
+                if let Err(error) = repository.mark_incomplete().await {
+                    tracing::warn!("cannot check the snapshots for missing objects: {error}");
+                }
+                self.faults.look_soon();
                 sweep = next_sweep();
             }
             let volumes = std::mem::take(&mut *lock(&self.to_collect));

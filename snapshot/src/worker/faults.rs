@@ -9,6 +9,7 @@ use ashlar_proto::v1::{self, OperationState};
 use ashlar_types::VolumeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -26,6 +27,8 @@ pub(crate) struct KnownFaults {
     unmarked: Mutex<BTreeMap<VolumeId, DamagedObject>>,
     /// The snapshots of the volumes that are being restored without a pin.
     unpinned: Mutex<BTreeMap<String, String>>,
+    /// The repository was accepted, and may have lost objects along with its marker.
+    is_unchecked: AtomicBool,
     has_changed: Notify,
 }
 
@@ -47,6 +50,9 @@ impl KnownFaults {
         };
         let unmarked = |(volume, damage)| format!("a snapshot of {volume} is damaged: {damage}");
         let mut all = lock(&self.found).clone();
+        all.extend(self.is_unchecked.load(Ordering::Relaxed).then(|| {
+            "the repository was accepted as it is, and its snapshots are being checked for missing objects".to_owned()
+        }));
         all.extend(lock(&self.unpinned).iter().take(VOLUMES_MAX).map(unpinned));
         all.extend(lock(&self.unmarked).iter().take(VOLUMES_MAX).map(unmarked));
         all
@@ -65,6 +71,12 @@ impl KnownFaults {
     ) -> UnpinnedRestore<'a> {
         lock(&self.unpinned).insert(volume.to_owned(), snapshot.to_owned());
         UnpinnedRestore(self, volume)
+    }
+
+    /// The next look checks that every snapshot has all its objects.
+    pub(crate) fn note_unchecked(&self) {
+        self.is_unchecked.store(true, Ordering::Relaxed);
+        self.look_soon();
     }
 
     pub(crate) fn look_soon(&self) {
@@ -106,12 +118,22 @@ impl SnapshotWorker {
         control: &ControlCalls,
         scheduled: &mut ScheduledVolumes,
     ) -> Result<bool, SnapshotError> {
-        let repository = self.repository().await?;
+        let (repository, mut has_checked) = (self.repository().await?, false);
         let (unmarked, mut marked) = (lock(&self.faults.unmarked).clone(), Vec::new());
         for (volume, damage) in unmarked {
             marked.extend(repository.mark_damage(volume, &damage).await.map(|()| volume));
         }
-        let mut flagged = repository.flagged_volumes().await?;
+        let mut flags = repository.damage_flags().await?;
+        if flags.is_unchecked || self.faults.is_unchecked.load(Ordering::Relaxed) {
+            self.faults.is_unchecked.store(true, Ordering::Relaxed);
+            repository.mark_incomplete().await?;
+            if flags.is_unchecked {
+                repository.clear_unchecked().await?;
+            }
+            flags = repository.damage_flags().await?;
+            has_checked = true;
+        }
+        let mut flagged = flags.volumes;
         // The other zones of the region tell of their own.
         flagged.retain(|volume| {
             let zone = volume.zone.to_string();
@@ -134,6 +156,8 @@ impl SnapshotWorker {
             format!("{volume} is scheduled, but has no good snapshot since the schedule's last run: take one with `ashlar snapshot create {volume}`")
         }));
         *lock(&self.faults.found) = found;
+        // Only now, so that `health` is not ok between the check and its result.
+        self.faults.is_unchecked.fetch_and(!has_checked, Ordering::Relaxed);
         lock(&self.faults.unmarked).retain(|volume, _| !marked.contains(volume));
         Ok(has_looked && self.faults.sentences().is_empty())
     }

@@ -128,3 +128,21 @@ fn a_clone_that_is_repeated_late_refuses_its_damaged_snapshot() {
     let end = block_on(ashlar_admin::internal::follow("clone", start, Box::new(|_| ()), |_| false));
     assert!(end.unwrap_err().summary().contains("clone with a new token"));
 }
+
+#[test]
+fn a_repository_that_has_lost_its_oldest_objects_is_not_ok_once_it_is_accepted() {
+    let cluster = small_zone();
+    let db = volume(&cluster, "db", "8MiB");
+    let pack = snapshot_with_pack(&cluster, &db, 0, "old");
+    for expired in [cluster.folder().join("snapshots/repository"), pack] {
+        fs::remove_file(expired).unwrap();
+    }
+    cluster.await_health("accept-repository", true);
+    cluster.line("snapshot accept-repository");
+    wait::until("health to name the damage", WITHIN, || {
+        let said = json(&cluster, "health");
+        assert_ne!(said["health"], "ok");
+        said.to_string().contains("is damaged").then_some(())
+    });
+    assert!(listed(&cluster, "db")[0]["damage"].is_string());
+}

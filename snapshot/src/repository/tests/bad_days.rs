@@ -63,7 +63,7 @@ async fn lose_the_pack_of(block: u64) {
     world.volumes.write(0, [3]);
     let strict = v1::CreateSnapshotRequest { recut: false, ..request(&[0]) };
     assert!(matches!(world.run(&strict, "strict", false).await, Err(SnapshotError::Damaged(_))));
-    assert_eq!(world.repository.flagged_volumes().await.unwrap(), [volume(0)]);
+    assert_eq!(world.repository.damage_flags().await.unwrap().volumes, [volume(0)]);
     assert_eq!(world.repository.damaged_snapshots(volume(0)).await.unwrap().len(), 2);
     world.run(&strict, "next", false).await.unwrap();
     let listed = world.listed().await;
@@ -72,7 +72,7 @@ async fn lose_the_pack_of(block: u64) {
         world.purge(damaged).await;
     }
     assert_eq!(world.repository.damaged_snapshots(volume(0)).await.unwrap(), []);
-    assert_eq!(world.repository.flagged_volumes().await.unwrap(), []);
+    assert_eq!(world.repository.damage_flags().await.unwrap().volumes, []);
 }
 
 #[tokio::test(start_paused = true)]
