@@ -7,6 +7,7 @@
 )]
 
 mod bad_days;
+mod losses;
 mod speed;
 
 use std::collections::BTreeMap;

@@ -6,11 +6,11 @@
 //! | lanes | content |
 //! |---|---|
 //! | 0 to 55 | one layer each. Lane 0 has what the chunk held before it was widened |
-//! | from 56 | the table, the block that a revert writes, then the masks of each lane: a bit for each trimmed block |
+//! | from 56 | the table, its copy, the masks of each lane (a bit for each trimmed block), then their copies |
 
 mod table;
 
-pub use table::{BASE_NAME, LayerMerge, LayerTable};
+pub use table::{BASE_NAME, BaseLink, LayerMerge, LayerTable};
 
 use crate::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, SessionId, VolumeId};
 use alloc::format;
@@ -120,11 +120,40 @@ impl Lanes {
         self.in_lane(LAYERS_MAX, BlockRange::new(0, 1))
     }
 
-    /// The table and all masks.
+    /// The block of the table's copy. Under a table without copies, only a revert writes it.
+    #[must_use]
+    pub const fn table_copy(self) -> BlockRange {
+        BlockRange::new(self.table().first + 1, 1)
+    }
+
+    /// The masks of all lanes, without their copies.
+    #[must_use]
+    pub const fn masks(self) -> BlockRange {
+        let first = self.mask(0, 0).first;
+        BlockRange::new(first, self.mask(LAYERS_MAX, 0).first - first)
+    }
+
+    /// Where the copy of some blocks of masks is. `None` for other blocks, and in the smallest chunks of tests, which
+    /// have no room for copies.
+    #[must_use]
+    pub const fn mask_copy(self, blocks: BlockRange) -> Option<BlockRange> {
+        let masks = self.masks();
+        let has_room = masks.end() + masks.count <= LINKED_WIDTH * self.visible;
+        if has_room && masks.first <= blocks.first && blocks.end() <= masks.end() {
+            Some(BlockRange::new(blocks.first + masks.count, blocks.count))
+        } else {
+            None
+        }
+    }
+
+    /// The table and all masks, with their copies.
     #[must_use]
     pub const fn metadata(self) -> BlockRange {
-        let first = self.table().first;
-        BlockRange::new(first, self.mask(LAYERS_MAX, 0).first - first)
+        let last = match self.mask_copy(self.masks()) {
+            Some(copies) => copies,
+            None => self.masks(),
+        };
+        BlockRange::new(self.table().first, last.end() - self.table().first)
     }
 
     /// The block of a layer's mask that covers a visible block.
@@ -152,7 +181,7 @@ pub fn changed_by(width: u32, write: BlockRange) -> BlockRange {
         return lanes.seen(write);
     }
     match write.first.checked_sub(lanes.mask(0, 0).first) {
-        None if write == lanes.table() => BlockRange::new(0, 0),
+        None if write == lanes.table() || write == lanes.table_copy() => BlockRange::new(0, 0),
         Some(nth) if write.count == 1 => {
             let first = nth % lanes.visible.div_ceil(MASKED_BLOCKS) * MASKED_BLOCKS;
             BlockRange::new(first, MASKED_BLOCKS.min(lanes.visible))

@@ -55,6 +55,8 @@ pub enum Feature {
     LocalSchedules,
     /// Reverts from the repository and flattenings are operations, and the zone replaces old undos.
     RevertOperations,
+    /// Layered chunks keep their table and masks twice, and record their parent and the end of a flattening.
+    RedundantLayers,
 }
 
 impl FeatureLevel {
@@ -84,7 +86,7 @@ impl FeatureLevel {
             | Feature::HostsAndClasses
             | Feature::LargerChunks
             | Feature::FillEnds => 4,
-            Feature::LocalSchedules | Feature::RevertOperations => 5,
+            Feature::LocalSchedules | Feature::RevertOperations | Feature::RedundantLayers => 5,
         };
         self.0 >= since
     }

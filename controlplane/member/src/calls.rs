@@ -42,6 +42,8 @@ pub(crate) enum CallStep {
     ChangeMembers(PlannedMemberChange, AfterCommit),
     /// The attachment was committed before; nodes may still have to adopt it.
     AwaitAdoption(VolumeRecord),
+    /// Run the round that ends a flattening, which then commits it.
+    SealClone(ashlar_controlplane_core::plan::layers::LayerAttempt),
 }
 
 impl CallStep {
@@ -188,6 +190,11 @@ impl Member {
             CallStep::DoneInPart(reply) => return out.push(self.answered(call, reply, None)),
             CallStep::AwaitAdoption(volume) => {
                 return self.wait_for_adoption(call, &volume, deadline);
+            }
+            CallStep::SealClone(attempt) => {
+                let layers = &mut leading(&mut self.lead).layers;
+                let caller = crate::layers::LayerCaller::Call(call, deadline);
+                return layers.begin(now.time, &self.state, caller, attempt);
             }
             CallStep::Commit(action, after) => {
                 let drains = drained_node(&action);

@@ -15,8 +15,9 @@ use ashlar_controlplane_core::plan::adopt::CloneDoubt;
 use ashlar_controlplane_core::plan::layers::LayerRounds;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_proto::reason::ApiError;
+use ashlar_types::layers::Lanes;
 use ashlar_types::message::layers::LayerReport;
-use ashlar_types::{ControlTerm, NodeId, Time, VolumeId};
+use ashlar_types::{ChunkConfig, ControlTerm, NodeId, Time, VolumeId};
 
 pub(crate) type LeaderLayers = LayerRounds<LayerCaller>;
 
@@ -48,6 +49,14 @@ pub(crate) fn end_of_silence(node: NodeId) -> String {
     )
 }
 
+/// What ends [`CloneDoubt::Unlinked`].
+pub(crate) fn end_of_unlinked(clone: VolumeId) -> String {
+    format!(
+        "the chunks of the clone {clone} have not named their parent: start its nodes and run `ashlar upgrade finalize`, \
+         or give the clone up with `ashlar volume delete {clone} --purge`"
+    )
+}
+
 impl Member {
     pub(crate) fn on_layer_reports(&mut self, session: SessionKey, reports: &[LayerReport]) {
         if let Some(lead) = &mut self.lead
@@ -65,8 +74,13 @@ impl Member {
     }
 
     pub(crate) fn may_have_unknown_clones(&self, now: Now, volume: VolumeId) -> bool {
-        self.state.layers(volume).is_some_and(|layers| layers.last > 0)
-            && self.clone_doubt(now).covers(&self.state, volume)
+        // A record from before the volume's first snapshot does not tell of its layers, but its chunks do.
+        let is_wide = |config: &ChunkConfig| Lanes::of(config.blocks).is_some();
+        let has_layers = match self.state.layers(volume) {
+            Some(layers) => layers.last > 0,
+            None => self.state.volume_configs(volume).next().is_some_and(is_wide),
+        };
+        has_layers && self.clone_doubt(now).covers(&self.state, volume)
     }
 
     /// Whether no known node has any chunk of a volume after a rescue. Its deletion risks no more than the hold's end, which would
@@ -109,6 +123,10 @@ impl Member {
             let volumes = attempt.volumes.clone();
             let step = if attempt.change.is_for_revert() {
                 self.commit_revert(attempt)
+            } else if attempt.is_flattening() {
+                CallStep::commit(attempt.commit(), |_, _, _| {
+                    crate::Reply::FinishFlatten(Default::default())
+                })
             } else {
                 let shown = volumes.clone();
                 CallStep::commit(attempt.commit(), move |member, _, answer| {

@@ -458,8 +458,14 @@ impl Member {
         };
         let is_due = applied.changed.iter().any(is_member);
         self.membership.members_due |= is_due;
-        if let (Some(lead), ZoneAction::ChangeLayers { .. } | ZoneAction::ChangeRevert { .. }) =
-            (&mut self.lead, &command.action)
+        if let (
+            Some(lead),
+            ZoneAction::ChangeLayers { .. }
+            | ZoneAction::ChangeRevert { .. }
+            | ZoneAction::Relink { .. }
+            | ZoneAction::Salvage { .. }
+            | ZoneAction::CreateLimitedVolume { .. },
+        ) = (&mut self.lead, &command.action)
         {
             lead.layers.on_changed();
         }

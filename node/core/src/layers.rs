@@ -5,6 +5,7 @@
 //!   recovered after a failover or a salvage, and all state here ends with the primary's term.
 //! - One job at a time changes masks, moves blocks or changes the table. Writes to its range wait. Reads never do.
 
+mod copies;
 mod job;
 mod masks;
 mod merge;
@@ -17,9 +18,9 @@ use crate::outbox::ConnectionId;
 use crate::timing::NodeTiming;
 use crate::volume_queues::QueuedIo;
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::layers::{BASE_NAME, Lanes, LayerTable, has_base, snapshot_of_session};
+use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::message::layers::{LayerReport, LayerStep};
@@ -40,6 +41,7 @@ pub(crate) struct LayerContext<'a> {
     pub(crate) now: Time,
     pub(crate) config: &'a ChunkConfig,
     pub(crate) timing: &'a NodeTiming,
+    pub(crate) level: FeatureLevel,
     pub(crate) out: &'a mut LayerEffects,
 }
 
@@ -69,6 +71,12 @@ pub(crate) struct ChunkLayers {
     /// `None` until it is read, and after a change whose outcome is unknown.
     table: Option<LayerTable>,
     is_stored: bool,
+    /// The two copies of the table may differ. Writes and merges wait until the table is stored again.
+    needs_repair: bool,
+    /// That repair has not been tried since the table was read.
+    is_repair_due: bool,
+    /// A block of a mask that was read from its copy, and is to be rewritten.
+    damaged_mask: Option<BlockRange>,
     /// Counts its changes. A read that has begun under another table begins again.
     version: u64,
     masks: MaskCache,
@@ -112,6 +120,9 @@ impl ChunkLayers {
             lanes,
             table: None,
             is_stored: false,
+            needs_repair: false,
+            is_repair_due: false,
+            damaged_mask: None,
             version: 0,
             masks: MaskCache::default(),
             waiting: VecDeque::new(),
@@ -165,6 +176,7 @@ impl ChunkLayers {
         let DataMessage::Write { data, .. } = &io.message else { return false };
         let has_holes = data.data_blocks() < data.range.count as usize;
         self.is_held(now)
+            || self.needs_repair
             || self.lock.is_some_and(|(_, range)| has_holes || range.overlaps(data.range))
             // Once a clone is flattened, no table means lane 0.
             || (!self.is_stored && table.head() != 0)
@@ -215,11 +227,12 @@ impl ChunkLayers {
         self.start(LayerJob::new(stamp, None, range, work), context);
     }
 
-    /// A revert also writes the block after the table, which tells backups that anything may have changed.
     fn store(&mut self, table: LayerTable, is_revert: bool, context: &mut LayerContext<'_>) {
-        let bytes = vec![table.block(); 1 + usize::from(is_revert)].concat();
-        let write = masks::stored_at(self.lanes.table().first, bytes);
-        self.start_own(self.lanes.whole(), LayerWork::Store(table, write), context);
+        // A chunk has no masks before its first table, so there is nothing else to copy.
+        let begins_with_copies = !self.is_stored && context.level.allows(Feature::RedundantLayers);
+        let table = if begins_with_copies { table.with_copies() } else { table };
+        let writes = copies::table_writes(self.lanes, &table, is_revert);
+        self.start_own(self.lanes.whole(), LayerWork::Store(table, writes), context);
     }
 
     fn set_table(&mut self, table: Option<LayerTable>) {
@@ -249,8 +262,11 @@ impl ChunkLayers {
             _ if self.lock.is_some() => {}
             None if self.waiting.is_empty() && self.order.is_none() => {}
             None => self.start_own(self.lanes.whole(), LayerWork::Load, context),
-            Some(table) if !self.is_stored && !self.waiting.is_empty() => {
+            Some(table) if (!self.is_stored || self.needs_repair) && !self.waiting.is_empty() => {
                 self.store(table.clone(), false, context)
+            }
+            Some(_) if self.needs_repair || self.damaged_mask.is_some() => {
+                self.start_repair(context)
             }
             Some(_) => self.continue_merge(context),
         }

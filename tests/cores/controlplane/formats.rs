@@ -603,6 +603,26 @@ fn a_revert_from_the_repository_keeps_its_bytes() {
 }
 
 #[test]
+fn a_relink_and_a_table_with_copies_keep_their_bytes() {
+    use ashlar_controlplane_core::state::layers::CloneBase;
+    use ashlar_types::layers::{BaseLink, LayerTable};
+    let base = CloneBase::new(volume_id(2), 3, 4);
+    holds(
+        "1f0009000000000000003c6100000000000000010000000000000000000000000000001e0000000a1861000000000000000200000000000000000000000000000010031804",
+        31,
+        ZoneAction::Relink { volume: volume_id(1), base },
+    );
+    let link = BaseLink { parent: volume_id(2), snapshot: 3, chunks: 4 };
+    let table = LayerTable::read(&[], true).unwrap().linked(link).sealed();
+    let bytes: String = table.block().iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(
+        bytes.trim_end_matches("00"),
+        "020100000000000000020000000000010100000000000000010100000161000000000000000200000000000000000000000000000003000000000000000400000001"
+    );
+    assert_eq!(LayerTable::read(&table.block(), true), Some(table));
+}
+
+#[test]
 fn layers_keep_their_bytes() {
     use ashlar_controlplane_core::state::layers::LayerChange;
     let change = LayerChange {

@@ -155,3 +155,35 @@ fn each_rescue_has_its_own_end_of_adoption_and_none_while_a_node_is_silent() {
         assert_eq!(it.keep_up(0, CloneDoubt::None), []);
     }
 }
+
+#[test]
+fn a_flattening_ends_only_after_every_chunk_has_recorded_its_copy() {
+    use ashlar_controlplane_core::state::layers::LayerEvent;
+    let mut zone = LayeredZone::new();
+    let commit = zone.attempt(5, None);
+    zone.zone.apply(commit).answer.unwrap();
+    let change = LayerChange::of(LayerEvent::Flatten, 0);
+    let attempt = LayerAttempt { token: None, volumes: vec![volume_id(1)], change: change.clone() };
+    zone.rounds.begin(zone.zone.now, &zone.zone.state, (), attempt);
+    assert_eq!(zone.answer(1, LayerOutcome::Done, &[]), Some(LayerStep::Seal {}));
+    assert!(zone.round(1, LayerOutcome::Done, &[]).is_none());
+    zone.zone.run(300);
+    let commit = zone.round(2, LayerOutcome::Done, &[]).unwrap().unwrap().commit();
+    assert_eq!(
+        commit,
+        ZoneAction::ChangeLayers { token: None, volumes: vec![volume_id(1)], change }
+    );
+}
+
+#[test]
+fn a_table_that_missed_the_end_of_a_flattening_has_lost_its_snapshots_but_no_later_ones() {
+    use ashlar_types::layers::{BASE_NAME, LayerTable};
+    let linked = LayerTable::read(&[], true).unwrap().with_copies();
+    let linked = linked.frozen(5, Some(linked.head())).unwrap();
+    let after_flattening = |table: &LayerTable| LayerTable::read(&table.block(), false).unwrap();
+    assert!(after_flattening(&linked.sealed()).named(5).is_some());
+
+    let salvaged = after_flattening(&linked).keeping(|name| name != BASE_NAME);
+    let later = after_flattening(&salvaged.frozen(6, Some(salvaged.head())).unwrap());
+    assert_eq!((later.named(5).is_some(), later.named(6).is_some()), (false, true));
+}

@@ -556,3 +556,42 @@ fn replicas_that_were_attached_after_their_deletion_stop_a_restored_member_witho
     cluster.line(&format!("dev start member-1 {nodes}"));
     cluster.await_health("ZONE_ROLLED_BACK", true);
 }
+
+#[test]
+fn a_clone_that_is_adopted_from_the_stores_alone_finds_its_parent_and_keeps_it() {
+    let cluster =
+        start(&["volume delete demo --force --wait", "volume create image --size 4MiB --wait"]);
+    VolumeLoad::attach(&cluster, "image").write(whole(0..2), 1, 1);
+    cluster.line("detach image --force");
+    back_up(&cluster);
+    run(&cluster, &["volume clone --linked image vm --wait"]);
+    VolumeLoad::attach(&cluster, "vm").write(whole(0..1), 1, 2);
+    cluster.line("detach vm --force");
+    let clone = cluster.json("volume show vm");
+    let zone = ashlar_admin::connect::ZoneClient::of(cluster.members()).with_timeout(WITHIN);
+    let list =
+        ashlar_proto::v1::ListLocalSnapshotsRequest { volume: "vm".into(), ..Default::default() };
+    wait::until("the chunk to have followed its records", WITHIN, || {
+        (!zone.ask("list", &list).unwrap().merging).then_some(())
+    });
+    for node in ["node-1", "node-2", "node-3", "node-4"] {
+        stop(&cluster, node);
+        fs::remove_file(path(&cluster, &format!("data/{node}/descriptors.toml"))).ok();
+    }
+    start_restored(&cluster);
+    cluster.line("dev start node-1 node-2 node-3 node-4");
+    cluster.await_health("ZONE_UNKNOWN_VOLUMES", true);
+    let id = clone["id"].as_str().unwrap();
+    run(&cluster, &[&format!("volume adopt {id} --plain --name vm"), "controlplane resume"]);
+    wait::until("the link", WITHIN / 3, || {
+        (cluster.json("volume show vm")["linked_to"] == clone["linked_to"]).then_some(())
+    });
+
+    assert!(cluster.line("volume delete image --purge").contains("1 linked clone"));
+    // Without a descriptor, the zone cannot know that the clone's client has left.
+    cluster.line("detach vm --force");
+    let wanted = [blocks(0..1, 2), blocks(1..2, 1)].into_iter().flatten().collect();
+    assert!(versions(&cluster, "volume export vm") == wanted);
+    cluster.line("volume flatten vm");
+    assert!(versions(&cluster, "volume export vm") == wanted);
+}

@@ -4,13 +4,15 @@
 //! Each chunk has its own, replicated with its data, so any replica can be read by itself, however old it is.
 
 use super::LAYERS_MAX;
-use crate::codec::{self, Reader, Wire};
-use crate::{BLOCK_SIZE, wire_struct};
+use crate::codec::{self, BufMut, CodecError, Reader, Wire};
+use crate::{BLOCK_SIZE, VolumeId, wire_struct};
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Version of the table's bytes.
-const LAYER_TABLE_VERSION: u8 = 1;
+/// Version of a table that is stored once, as are its masks.
+const SINGLE_TABLE_VERSION: u8 = 1;
+/// Version of a table that is stored twice, as are its masks. A [`BaseRecord`] follows its layers.
+const COPIED_TABLE_VERSION: u8 = 2;
 /// The name of the layer that flattening fills. Snapshots have higher ones.
 pub const BASE_NAME: u64 = 1;
 
@@ -21,6 +23,30 @@ pub struct LayerTable {
     last: u64,
     /// Parents come first. The last is the head, which clients write.
     layers: Vec<TableLayer>,
+    /// `None` in version 1.
+    base: Option<BaseRecord>,
+}
+
+/// The snapshot whose data a linked clone shares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct BaseLink {
+    /// The volume that has the snapshot.
+    pub parent: VolumeId,
+    /// The name of the snapshot in the parent's tables.
+    pub snapshot: u64,
+    /// How many chunks the snapshot has.
+    pub chunks: u32,
+}
+
+/// What a chunk knows of the base of its clone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct BaseRecord {
+    /// Lets an adopted clone find its parent without any other record.
+    link: Option<BaseLink>,
+    /// The lowest layer is final. A flattening ends only after every chunk has stored this.
+    is_sealed: bool,
+    /// The snapshots up to this name lack data of the base, because a salvage has lost its copy.
+    lost_upto: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,8 +58,21 @@ struct TableLayer {
 }
 
 wire_struct! {
-    LayerTable { last, layers }
     TableLayer { lane, parent, name }
+    BaseLink { parent, snapshot, chunks }
+    BaseRecord { link, is_sealed, lost_upto }
+}
+
+/// The part that both versions share.
+impl Wire for LayerTable {
+    fn put(&self, out: &mut impl BufMut) {
+        self.last.put(out);
+        self.layers.put(out);
+    }
+
+    fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
+        Ok(Self { last: Wire::get(from)?, layers: Wire::get(from)?, base: None })
+    }
 }
 
 /// The emptying of a lane.
@@ -50,12 +89,20 @@ impl LayerTable {
     #[must_use]
     pub fn read(block: &[u8], has_base: bool) -> Option<Self> {
         if block.is_empty() {
-            let plain =
-                Self { last: 0, layers: vec![TableLayer { lane: 0, parent: None, name: None }] };
+            let layers = vec![TableLayer { lane: 0, parent: None, name: None }];
+            let plain = Self { last: 0, layers, base: None };
             return if has_base { plain.frozen(BASE_NAME, Some(0)) } else { Some(plain) };
         }
-        let table =
-            Self::get(&mut Reader::new(block.strip_prefix(&[LAYER_TABLE_VERSION])?)).ok()?;
+        let mut reader = Reader::new(block);
+        let (version, mut table) = (u8::get(&mut reader).ok()?, Self::get(&mut reader).ok()?);
+        match version {
+            SINGLE_TABLE_VERSION => {}
+            COPIED_TABLE_VERSION => table.base = Some(BaseRecord::get(&mut reader).ok()?),
+            _ => return None,
+        }
+        if !has_base {
+            table.note_missed_flattening();
+        }
         let mut before = Vec::new();
         for TableLayer { lane, parent, .. } in &table.layers {
             if *lane >= LAYERS_MAX
@@ -69,11 +116,58 @@ impl LayerTable {
         table.layers.last()?.name.is_none().then_some(table)
     }
 
+    /// A chunk without a base whose table still awaits one is from a replica that was away when the flattening ended.
+    /// Its holes would pass for zeros, in every snapshot that it has.
+    fn note_missed_flattening(&mut self) {
+        let was_linked = self.named(BASE_NAME).is_some();
+        if let Some(base) = self.base.as_mut().filter(|base| was_linked && !base.is_sealed) {
+            (base.is_sealed, base.lost_upto) = (true, self.last);
+        }
+    }
+
+    /// Whether the table and the masks are stored twice.
+    #[must_use]
+    pub const fn has_copies(&self) -> bool {
+        self.base.is_some()
+    }
+
+    /// As a table that is stored twice. That needs [`crate::level::Feature::RedundantLayers`].
+    #[must_use]
+    pub fn with_copies(&self) -> Self {
+        self.with_base(|_| {})
+    }
+
+    /// With the record that its lowest layer has all data of the base.
+    #[must_use]
+    pub fn sealed(&self) -> Self {
+        self.with_base(|base| base.is_sealed = true)
+    }
+
+    /// With the record of its base.
+    #[must_use]
+    pub fn linked(&self, link: BaseLink) -> Self {
+        self.with_base(|base| base.link = Some(link))
+    }
+
+    /// The base that the table records.
+    #[must_use]
+    pub fn link(&self) -> Option<BaseLink> {
+        self.base?.link
+    }
+
+    fn with_base(&self, change: impl FnOnce(&mut BaseRecord)) -> Self {
+        let mut table = self.clone();
+        change(table.base.get_or_insert_default());
+        table
+    }
+
     /// Its block.
     #[must_use]
     pub fn block(&self) -> Vec<u8> {
-        let mut block = codec::encode(&LAYER_TABLE_VERSION);
+        let version = if self.has_copies() { COPIED_TABLE_VERSION } else { SINGLE_TABLE_VERSION };
+        let mut block = codec::encode(&version);
         self.put(&mut block);
+        self.base.iter().for_each(|base| base.put(&mut block));
         block.resize(BLOCK_SIZE, 0);
         block
     }
@@ -84,10 +178,11 @@ impl LayerTable {
         self.layers.last().map_or(0, |head| head.lane)
     }
 
-    /// The top lane of a snapshot.
+    /// The top lane of a snapshot. `None` also if a salvage has lost part of the snapshot.
     #[must_use]
     pub fn named(&self, name: u64) -> Option<u8> {
-        Some(self.layers.iter().find(|layer| layer.name == Some(name))?.lane)
+        let is_whole = self.base.is_none_or(|base| name > base.lost_upto);
+        Some(self.layers.iter().find(|layer| is_whole && layer.name == Some(name))?.lane)
     }
 
     /// The names of its layers.
@@ -123,7 +218,7 @@ impl LayerTable {
         let mut layers = self.layers.clone();
         layers.last_mut()?.name = Some(name);
         layers.push(TableLayer { lane: self.free_lane()?, parent, name: None });
-        Some(Self { last: name, layers })
+        Some(Self { last: name, layers, ..*self })
     }
 
     /// With only these names.
@@ -133,7 +228,7 @@ impl LayerTable {
             name: layer.name.filter(|it| is_kept(*it)),
             ..*layer
         };
-        Self { last: self.last, layers: self.layers.iter().map(kept).collect() }
+        Self { layers: self.layers.iter().map(kept).collect(), ..*self }
     }
 
     /// The next lane to empty. Erasures come first: they need no space.
@@ -164,6 +259,6 @@ impl LayerTable {
             _ => *layer,
         };
         let left = self.layers.iter().filter(|layer| layer.lane != into.unwrap_or(from));
-        Self { last: self.last, layers: left.map(moved).collect() }
+        Self { layers: left.map(moved).collect(), ..*self }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::cut::wire_enum;
 use crate::codec::{BufMut, CodecError, Reader, Wire};
+use crate::layers::BaseLink;
 use crate::{ChunkId, ChunkIndex, Generation, VolumeId};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -60,6 +61,20 @@ pub enum LayerStep {
         /// Only under this generation, which no client has.
         generation: Generation,
     },
+    /// Like `Keep`. Then stores the table and the masks twice, and records the base. From feature level 5, like the steps
+    /// that follow.
+    KeepAndProtect {
+        /// As in `Keep`.
+        names: Vec<u64>,
+        /// As in `Keep`.
+        upto: u64,
+        /// The base, if the volume is a linked clone.
+        link: Option<BaseLink>,
+    },
+    /// Records that a flattening has copied all data of the base.
+    Seal {},
+    /// Answers with the base that the table records.
+    FindLink {},
 }
 
 /// A chunk's answer to an order.
@@ -80,7 +95,7 @@ pub struct LayerReport {
 pub enum LayerOutcome {
     /// It is carried out.
     Done,
-    /// The same, and layers are still to be merged.
+    /// The same, and layers are still to be merged or protected.
     Merging,
     /// The pause has not lasted.
     Broken,
@@ -88,6 +103,11 @@ pub enum LayerOutcome {
     NoLane,
     /// A store has no space for the table.
     NoSpace,
+    /// The answer to `FindLink` of a table that records a base.
+    Linked {
+        /// That base.
+        link: BaseLink,
+    },
 }
 
 wire_enum! {
@@ -97,8 +117,11 @@ wire_enum! {
         2 Hold { name }
         3 Freeze { name }
         4 Revert { name, to, chunks, generation }
+        5 KeepAndProtect { names, upto, link }
+        6 Seal {}
+        7 FindLink {}
     }
-    LayerOutcome { 0 Done {} 1 Merging {} 2 Broken {} 3 NoLane {} 4 NoSpace {} }
+    LayerOutcome { 0 Done {} 1 Merging {} 2 Broken {} 3 NoLane {} 4 NoSpace {} 5 Linked { link } }
 }
 
 crate::wire_struct! {

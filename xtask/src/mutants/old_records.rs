@@ -87,4 +87,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         changes: &[(ADOPT, "!consent.partial", "false")],
         noticed_by: CORE,
     },
+    Mutant {
+        rule: "no layer is freed while an adopted clone has not named its parent",
+        changes: &[(ADOPT, "state.clone_without_parent().map(Self::Unlinked)", "None")],
+        noticed_by: CORE,
+    },
+    Mutant {
+        rule: "a table that missed the end of a flattening has lost its snapshots",
+        changes: &[("types/src/layers/table.rs", "was_linked && !base.is_sealed", "false")],
+        noticed_by: &[MutantCheck::Cores {
+            folder: "controlplane/core",
+            name: "controlplane::layers::",
+        }],
+    },
 ];

@@ -20,7 +20,7 @@ use crate::output::failure;
 /// Options of `ashlar volume salvage`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SalvageArgs {
-    /// Volume, by id or name.
+    /// Volume, by id or name. A deleted volume, by its id.
     #[arg(add = completion::volumes())]
     volume: String,
     /// Index of a chunk to salvage; repeatable (default: all that need it).

@@ -6,6 +6,7 @@ use crate::liveness::observe::Observations;
 use crate::liveness::unknown::UnknownChunk;
 use crate::state::ZoneState;
 use crate::state::command::StoreLocation;
+use crate::state::layers::LayerRecord;
 use crate::state::rescue::adopt::FoundVolume;
 use crate::state::rescue::descriptor::VolumeDescriptor;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -103,6 +104,8 @@ pub enum CloneDoubt {
     Silent(NodeId),
     /// Adoption is not over.
     All,
+    /// This clone was adopted without a descriptor, and its chunks have not named their parent.
+    Unlinked(VolumeId),
 }
 
 impl CloneDoubt {
@@ -114,7 +117,8 @@ impl CloneDoubt {
             return Self::All;
         }
         let silent = state.is_adopting().then(|| silent_nodes(state, seen).pop_first());
-        silent.flatten().map_or(Self::None, Self::Silent)
+        let unlinked = || state.clone_without_parent().map(Self::Unlinked);
+        silent.flatten().map(Self::Silent).or_else(unlinked).unwrap_or(Self::None)
     }
 
     /// Whether it concerns this volume.
@@ -123,7 +127,8 @@ impl CloneDoubt {
         let both = || state.volume(id).zip(state.rescued());
         match self {
             Self::None => false,
-            Self::Silent(_) => {
+            Self::Unlinked(_) if state.base_of(id).is_some() => false,
+            Self::Silent(_) | Self::Unlinked(_) => {
                 both().is_some_and(|(it, rescue)| it.created_millis <= rescue.at_millis)
             }
             Self::All => true,
@@ -150,7 +155,8 @@ pub fn plan_adoption(
             let chunk_bytes =
                 configs().next().map(|it| u64::from(visible_blocks(it.blocks)) * BLOCK_SIZE as u64);
             let chunk_bytes = chunk_bytes.unwrap_or(CHUNK_BYTES_MIN);
-            VolumeDescriptor { chunk_bytes, created_millis: u64::MAX, ..Default::default() }
+            let layers = LayerRecord::from_widths(configs());
+            VolumeDescriptor { chunk_bytes, layers, created_millis: u64::MAX, ..Default::default() }
         }
     };
     let geometry = geometry(&descriptor, held).ok_or(AdoptionObstacle::Contradictory)?;

@@ -4,7 +4,9 @@
 //! |---|---|---|
 //! | a snapshot | `Prepare`, `Hold`, `Freeze` | it is recorded |
 //! | a revert | `Prepare` | it is recorded, and `Revert` is repeated until all chunks have followed |
-//! | any other layered volume | `Keep`, after each change | names that are not wanted are gone |
+//! | the end of a flattening | `Seal` | the link ends |
+//! | a clone whose parent is not known | `FindLink` | it is linked again |
+//! | any other layered volume | `Keep` or `KeepAndProtect`, after each change | names that are not wanted are gone |
 //!
 //! A round begins when all chunks have answered the one before. So between `Hold` and `Freeze` there is a moment at
 //! which no chunk takes writes: that of the snapshot.
@@ -22,22 +24,29 @@ use ashlar_types::{NodeId, Time, VolumeId};
 use round::LayerRound;
 pub use upkeep::LayerUpkeep;
 
-/// An attempt at a snapshot or a revert.
+/// An attempt at a snapshot, a revert or the end of a flattening.
 #[derive(Clone, Debug)]
 pub struct LayerAttempt {
     /// Of the call.
     pub token: Option<TokenUse>,
     /// Its volumes.
     pub volumes: Vec<VolumeId>,
-    /// Its `Begin`.
+    /// Its `Begin`, or its `Flatten`.
     pub change: LayerChange,
 }
 
 impl LayerAttempt {
+    /// Whether it ends a flattening.
+    #[must_use]
+    pub fn is_flattening(&self) -> bool {
+        self.change.event() == LayerEvent::Flatten
+    }
+
     /// The command that records it.
     #[must_use]
     pub fn commit(self) -> ZoneAction {
-        let change = LayerChange { event: LayerEvent::Commit.into(), ..self.change };
+        let event = if self.is_flattening() { LayerEvent::Flatten } else { LayerEvent::Commit };
+        let change = LayerChange { event: event.into(), ..self.change };
         ZoneAction::ChangeLayers { token: self.token, volumes: self.volumes, change }
     }
 }
@@ -73,10 +82,13 @@ impl<C> LayerRounds<C> {
             || self.attempts.iter().any(|(_, it, _)| it.volumes.contains(&volume))
     }
 
-    /// Starts an attempt whose `Begin` is applied.
+    /// Starts an attempt whose `Begin` is applied, or the end of a flattening.
     pub fn begin(&mut self, now: Time, state: &ZoneState, call: C, attempt: LayerAttempt) {
-        let step =
-            LayerStep::Prepare { name: attempt.change.number, needs: attempt.change.revert_to };
+        let step = if attempt.is_flattening() {
+            LayerStep::Seal {}
+        } else {
+            LayerStep::Prepare { name: attempt.change.number, needs: attempt.change.revert_to }
+        };
         self.running.retain(|volume, _| !attempt.volumes.contains(volume));
         let round = self.round(now, state, &attempt.volumes, step);
         self.attempts.push((call, attempt, round));

@@ -26,8 +26,8 @@ use crate::state::events::EventRecord;
 use crate::state::group::GroupRecord;
 use crate::state::incident::record::IncidentChange;
 use crate::state::labels::NodeLabels;
-use crate::state::layers::LayerChange;
 use crate::state::layers::reverts::RevertChange;
+use crate::state::layers::{CloneBase, LayerChange};
 use crate::state::level::LevelRecord;
 use crate::state::limit::RemirrorLimit;
 use crate::state::modify::VolumeChange;
@@ -338,7 +338,7 @@ commands! { |action, state, changed, outcomes, note|
         by: String,
     }
     version: 10, level: 1, token: Urgent(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
-    apply: state.settled(*volume)?.salvage(action, changed);
+    apply: state.salvageable(*volume)?.salvage(action, changed);
 
     /// An operator acknowledges what a salvage may have lost.
     13 => AcknowledgeSalvage {
@@ -843,6 +843,16 @@ commands! { |action, state, changed, outcomes, note|
     }
     version: 31, level: 5, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
     apply: { state.advance_local_schedule(change, changed); DONE };
+
+    /// Links an adopted clone to the parent that its chunks name: see `state/layers/relink.rs`.
+    60 => Relink {
+        /// The clone.
+        volume: VolumeId,
+        /// Its base.
+        base: CloneBase,
+    }
+    version: 31, level: 5, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: { state.relink(*volume, base, changed); DONE };
 
     /// Records that a member cannot participate because its store is damaged or empty, or that it participates again.
     11 => NoteLost {

@@ -4,6 +4,7 @@
 //! `plan/layers.rs` makes follow. A snapshot is recorded only after every chunk has it, and a revert before any has.
 
 mod clones;
+mod relink;
 pub mod reverts;
 pub mod undos;
 
@@ -54,6 +55,10 @@ pub struct LayerRecord {
     /// The operation that last finished such a revert. Its worker may die before it has reported that.
     #[prost(uint64, tag = "41")]
     pub finished_revert: u64,
+    /// When a chunk of this linked clone was last salvaged, milliseconds since 1970. A flattening from before then may
+    /// have lost part of its copy.
+    #[prost(uint64, tag = "45")]
+    pub salvaged_millis: u64,
 }
 
 /// A snapshot that every chunk has had.

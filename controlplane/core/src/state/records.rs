@@ -14,7 +14,7 @@ use crate::state::incident::periods::PeriodSet;
 use crate::state::incident::record::{ImpactRecord, IncidentChange, IncidentRecord};
 use crate::state::labels::NodeLabels;
 use crate::state::layers::reverts::RevertChange;
-use crate::state::layers::{LayerChange, LayerRecord};
+use crate::state::layers::{CloneBase, LayerChange, LayerRecord};
 use crate::state::level::LevelRecord;
 use crate::state::modify::keys::{KeyChange, MasterKeyRecord};
 use crate::state::modify::{CopiesRecord, VolumeChange, VolumeKeyRecord};
@@ -95,6 +95,7 @@ tagged_wire!(
     KeyChange,
     LayerChange,
     LocalRunChange,
+    CloneBase,
     OperationChange,
     PublicationChange,
     RestoreChange,

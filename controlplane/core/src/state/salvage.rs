@@ -22,6 +22,7 @@ use crate::state::{Chunk, Key, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use ashlar_types::level::Feature;
 use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, NodeId, ReplicaId, StaleInfo, StoreId,
     VolumeId, wire_struct,
@@ -148,6 +149,15 @@ impl ZoneState {
         }
     }
 
+    /// The state, for a salvage. From feature level 5 its volume may be in the recycle bin, where clones may need it.
+    pub(super) fn salvageable(&mut self, volume: VolumeId) -> Result<&mut Self, CommandRefusal> {
+        if !self.level().allows(Feature::RedundantLayers) {
+            return self.settled(volume);
+        }
+        self.check_settled(volume)?;
+        Ok(self)
+    }
+
     pub(crate) fn salvage(
         &mut self,
         action: &ZoneAction,
@@ -179,6 +189,7 @@ impl ZoneState {
             self.revoked.insert(place);
         }
         self.forget_erasures_of_revoked_stores(changed);
+        self.note_salvage_of_clone(*id, changed);
         for one in salvaged {
             self.put_salvaged(one, by, changed);
         }

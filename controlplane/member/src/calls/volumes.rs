@@ -272,6 +272,7 @@ impl Member {
                 CloneDoubt::Silent(node) => {
                     format!("first {}", crate::layers::end_of_silence(node))
                 }
+                CloneDoubt::Unlinked(clone) => crate::layers::end_of_unlinked(clone),
                 _ => "run `ashlar volume adopt` and `ashlar controlplane resume` first".to_owned(),
             };
             let why = format!(

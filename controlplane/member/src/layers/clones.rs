@@ -7,13 +7,15 @@ use crate::errors::api_error;
 use crate::methods::{Reply, TokenNumber};
 use crate::view::maps::{MemberReply, ReplyRest};
 use crate::{Member, Now};
+use ashlar_controlplane_core::plan::layers::LayerAttempt;
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::CommandResult;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::layers::{CloneBase, LayerChange, LayerEvent, LayerRefusal};
 use ashlar_proto::reason::ApiError;
-use ashlar_proto::token::{Grant, Rights, TokenVerifier};
+use ashlar_proto::token::{Grant, Rights, TOKEN_LIFE_SECONDS, TokenVerifier};
 use ashlar_proto::v1;
+use ashlar_types::level::Feature;
 use ashlar_types::{Generation, Geometry};
 use prost::Message;
 
@@ -93,22 +95,38 @@ impl Member {
         let verifier =
             self.key.signs(&self.state).and_then(|key| TokenVerifier::from_public(&key.public()));
         let grant = verifier.and_then(|key| key.read(&request.token).ok());
-        if grant.is_none_or(|it| {
-            (it.volume, it.generation, it.rights) != (id, Generation::READER, Rights::ReadWrite)
-        }) {
+        let of_filler = (id, Generation::READER, Rights::ReadWrite);
+        let Some(grant) =
+            grant.filter(|grant| (grant.volume, grant.generation, grant.rights) == of_filler)
+        else {
             return Err(api_error::invalid(
                 "token",
                 "not that of a filler; run `ashlar volume flatten`",
             ));
-        }
-        let action = ZoneAction::ChangeLayers {
-            token: None,
-            volumes: vec![id],
-            change: LayerChange::of(LayerEvent::Flatten, 0),
         };
+        let change = LayerChange::of(LayerEvent::Flatten, 0);
+        let attempt = LayerAttempt { token: None, volumes: vec![id], change };
+        if let Some(layers) = self.state.layers(id).filter(|layers| layers.base.is_some())
+            && self.state.level().allows(Feature::RedundantLayers)
+            && !request.dry_run
+        {
+            self.state.check_layers(&attempt.volumes, &attempt.change).map_err(refused)?;
+            let began_seconds = grant.expires.saturating_sub(TOKEN_LIFE_SECONDS);
+            if began_seconds < layers.salvaged_millis / 1_000 {
+                return Err(wrong_state(
+                    "the volume was salvaged while it was being flattened, which may have lost part of the copy; \
+                     run `ashlar volume flatten` again",
+                ));
+            }
+            if crate::leader::leading(&mut self.lead).layers.is_busy(id) {
+                let why = "another call is changing the layers of the volume";
+                return Err(refused(LayerRefusal::Busy(why.into())));
+            }
+            return Ok(CallStep::SealClone(attempt));
+        }
         self.commit_unless_done(
             now,
-            action,
+            attempt.commit(),
             Reply::FinishFlatten(Default::default()),
             request.dry_run,
         )

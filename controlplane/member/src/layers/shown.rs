@@ -143,6 +143,9 @@ impl Member {
                 super::end_of_silence(node)
             ));
         }
+        if let CloneDoubt::Unlinked(clone) = doubt {
+            health.layer_faults.push(super::end_of_unlinked(clone));
+        }
         for (id, layers) in self.state.layered_volumes() {
             health.local_snapshots += count(layers.snapshots.len());
             health.linked_clones += u32::from(layers.base.is_some());

@@ -1,11 +1,12 @@
 //! A job: reads, one at a time, and then stages of writes. A refusal ends it.
 
+use super::copies::{load_table, plan_first_copies, with_mask_copies};
 use super::masks::mask_with;
 use super::merge::MergeStep;
 use super::walk::LayerWalk;
 use super::{ChunkLayers, FULL, LayerContext, TRY_AGAIN};
 use crate::volume_queues::QueuedIo;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::layers::{Lanes, LayerTable, by_mask_block, has_base};
 use ashlar_types::message::data::{DataMessage, Refusal, RequestFence};
@@ -27,12 +28,18 @@ pub(super) enum LayerFetch {
 #[derive(Debug, Default)]
 pub(super) struct LayerReads {
     content: BTreeMap<BlockRange, BlockData>,
+    unreadable: BTreeSet<BlockRange>,
     pub(super) written: Option<Vec<BlockRange>>,
 }
 
 impl LayerReads {
     pub(super) fn content(&self, range: BlockRange) -> Result<&BlockData, LayerFetch> {
         self.content.get(&range).ok_or(LayerFetch::Content(range))
+    }
+
+    /// For the jobs that go on after damage: `None` if the range cannot be read.
+    pub(super) fn readable(&self, range: BlockRange) -> Result<Option<&BlockData>, LayerFetch> {
+        if self.unreadable.contains(&range) { Ok(None) } else { self.content(range).map(Some) }
     }
 
     fn take(&mut self, answer: DataMessage) {
@@ -55,7 +62,11 @@ pub(super) enum LayerWork {
     /// A write with holes, to a lane that has a parent.
     Trim(u8, BlockData),
     Load,
-    Store(LayerTable, BlockData),
+    Store(LayerTable, WriteStages),
+    /// Gives the masks their first copies, and then stores this table.
+    StoreWithCopies(LayerTable),
+    /// Rewrites a block of a mask from its copy.
+    RepairMask(BlockRange),
     Merge(MergeStep),
 }
 
@@ -67,6 +78,8 @@ pub(super) struct LayerJob {
     range: BlockRange,
     work: LayerWork,
     fetched: LayerReads,
+    /// The blocks whose content it waits for, and whether it has asked for their copy instead.
+    reading: Option<(BlockRange, bool)>,
     /// `None` while it reads.
     writes: Option<WriteStages>,
     unanswered: usize,
@@ -86,6 +99,7 @@ impl LayerJob {
             range,
             work,
             fetched: LayerReads::default(),
+            reading: None,
             writes: None,
             unanswered: 0,
             refusal: None,
@@ -161,7 +175,42 @@ impl ChunkLayers {
         answer: DataMessage,
         context: &mut LayerContext<'_>,
     ) {
+        let (id, has_copies) = (self.request_id(number), self.has_copies());
         let Some(job) = self.jobs.get_mut(&number) else { return };
+        let is_damage =
+            matches!(answer, DataMessage::Refused { refusal: Refusal::Unreadable(_), .. });
+        let answer = match (job.reading.take(), answer) {
+            (Some((range, _)), _)
+                if is_damage
+                    && matches!(job.work, LayerWork::Load | LayerWork::StoreWithCopies(_)) =>
+            {
+                job.fetched.unreadable.insert(range);
+                job.unanswered = 0;
+                return self.run(number, context);
+            }
+            (Some((mask, false)), _)
+                if is_damage
+                    && has_copies
+                    && let Some(range) = self.lanes.mask_copy(mask) =>
+            {
+                job.reading = Some((mask, true));
+                return context.out.requests.push(DataMessage::Read {
+                    id,
+                    stamp: job.stamp,
+                    range,
+                });
+            }
+            (Some((mask, true)), DataMessage::ReadDone { data, .. }) if data.data.is_empty() => {
+                DataMessage::Refused { id, refusal: Refusal::Unreadable(mask) }
+            }
+            (Some((mask, true)), DataMessage::ReadDone { data, .. }) => {
+                if !matches!(job.work, LayerWork::RepairMask(_)) {
+                    self.damaged_mask = Some(mask);
+                }
+                DataMessage::ReadDone { id, data: BlockData { range: mask, ..data } }
+            }
+            (_, answer) => answer,
+        };
         match (answer, &mut job.work) {
             (DataMessage::Refused { refusal, .. }, _) => job.refusal = Some(refusal),
             (answer, LayerWork::Read(_, walk)) => walk.take(answer, self.lanes, &mut self.masks),
@@ -173,23 +222,36 @@ impl ChunkLayers {
         }
     }
 
+    fn request_id(&self, job: u32) -> RequestId {
+        RequestId(u64::from(self.number) << 32 | u64::from(job))
+    }
+
+    fn has_copies(&self) -> bool {
+        self.table.as_ref().is_some_and(LayerTable::has_copies)
+    }
+
     /// Sends a job's next requests, or ends it.
     pub(super) fn run(&mut self, number: u32, context: &mut LayerContext<'_>) {
+        let (id, has_copies, lanes) = (self.request_id(number), self.has_copies(), self.lanes);
         let Some(job) = self.jobs.get_mut(&number) else { unreachable!("job {number} has ended") };
-        let (id, stamp, lanes) =
-            (RequestId(u64::from(self.number) << 32 | u64::from(number)), job.stamp, self.lanes);
+        let stamp = job.stamp;
         if job.refusal.is_none() && job.writes.is_none() {
             let plan = match (&mut job.work, &self.table) {
                 (LayerWork::Read(version, walk), Some(table)) if *version == self.version => {
                     walk.next(lanes, table, &self.masks).map_or(Ok(WriteStages::new()), Err)
                 }
                 (LayerWork::Read(..), _) => Ok(WriteStages::new()),
-                (LayerWork::Write(data) | LayerWork::Store(_, data), _) => {
-                    Ok([[data.clone()].into()].into())
+                (LayerWork::Write(data), _) => Ok([[data.clone()].into()].into()),
+                (LayerWork::Store(_, writes), _) => Ok(core::mem::take(writes)),
+                (LayerWork::StoreWithCopies(table), _) => {
+                    plan_first_copies(lanes, table, &job.fetched)
+                }
+                (LayerWork::RepairMask(mask), _) => {
+                    job.fetched.content(*mask).map(|data| [[data.clone()].into()].into())
                 }
                 (LayerWork::Trim(lane, data), _) => plan_trim(lanes, *lane, data, &job.fetched),
                 (LayerWork::Load, _) => {
-                    job.fetched.content(lanes.table()).map(|_| WriteStages::new())
+                    load_table(lanes, false, &job.fetched).map(|_| WriteStages::new())
                 }
                 (LayerWork::Merge(step), _) => step.plan(lanes, job.range, &job.fetched),
             };
@@ -200,12 +262,17 @@ impl ChunkLayers {
                         .flatten()
                         .filter(|write| write.range.first > lanes.table().first);
                     masks.for_each(|write| self.masks.begin_change(write.range));
-                    job.writes = Some(stages);
+                    let copies_masks = has_copies && !matches!(job.work, LayerWork::Write(_));
+                    job.writes =
+                        Some(if copies_masks { with_mask_copies(lanes, stages) } else { stages });
                 }
                 Err(fetch) => {
                     job.unanswered = 1;
                     return context.out.requests.push(match fetch {
-                        LayerFetch::Content(range) => DataMessage::Read { id, stamp, range },
+                        LayerFetch::Content(range) => {
+                            job.reading = Some((range, false));
+                            DataMessage::Read { id, stamp, range }
+                        }
                         LayerFetch::Status(range) => DataMessage::BlockStatus { id, stamp, range },
                     });
                 }
@@ -240,23 +307,40 @@ impl ChunkLayers {
                 self.on_merge_step(job.range, &step, refusal.is_none(), context.now)
             }
             (LayerWork::Load, _, None) => {
-                let Ok(block) = job.fetched.content(self.lanes.table()) else {
+                let has_base = has_base(context.config.blocks);
+                let Ok(loaded) = load_table(self.lanes, has_base, &job.fetched) else {
                     unreachable!("the table was read")
                 };
-                self.is_stored = !block.data.is_empty();
-                self.set_table(LayerTable::read(&block.data, has_base(context.config.blocks)));
+                (self.is_stored, self.needs_repair) = (loaded.is_stored, loaded.needs_repair);
+                self.is_repair_due = loaded.needs_repair;
+                self.set_table(loaded.table);
                 if self.table.is_none() {
-                    self.on_table_refused(&Refusal::Unreadable(block.range), context);
+                    self.on_table_refused(&Refusal::Unreadable(self.lanes.table()), context);
                 }
             }
-            (LayerWork::Store(table, _), _, None) => {
-                self.is_stored = true;
+            (LayerWork::Store(table, _) | LayerWork::StoreWithCopies(table), _, None) => {
+                (self.is_stored, self.needs_repair) = (true, false);
                 self.set_table(Some(table));
             }
-            (LayerWork::Load | LayerWork::Store(..), _, Some(refusal)) => {
+            (LayerWork::Store(table, _), _, Some(refusal)) => {
+                // The copy may have been written.
+                self.needs_repair |= self.is_stored && table.has_copies();
                 self.on_table_refused(&refusal, context)
             }
-            (LayerWork::Read(..) | LayerWork::Write(_) | LayerWork::Trim(..), None, _) => {}
+            (LayerWork::StoreWithCopies(_), _, Some(refusal)) => {
+                self.on_table_refused(&refusal, context);
+                // Only a new read tells whether the copy was written.
+                self.set_table(None);
+            }
+            (LayerWork::Load, _, Some(refusal)) => self.on_table_refused(&refusal, context),
+            (
+                LayerWork::Read(..)
+                | LayerWork::Write(_)
+                | LayerWork::Trim(..)
+                | LayerWork::RepairMask(_),
+                None,
+                _,
+            ) => {}
         }
     }
 

@@ -1,8 +1,9 @@
 //! Carries out the leader's order. An order that changes the table stays until the table shows that it is done.
 
+use super::job::LayerWork;
 use super::{ChunkLayers, LayerContext};
 use ashlar_types::Time;
-use ashlar_types::layers::{BASE_NAME, has_base};
+use ashlar_types::layers::{BASE_NAME, LayerTable, has_base};
 use ashlar_types::message::layers::{LAYER_HOLD_MAX, LayerOutcome, LayerReport, LayerStep};
 
 impl ChunkLayers {
@@ -16,17 +17,20 @@ impl ChunkLayers {
     }
 
     pub(super) fn follow_order(&mut self, context: &mut LayerContext<'_>) {
-        use LayerOutcome::{Broken, Done, Merging, NoLane};
+        use LayerOutcome::{Broken, Done, Linked, Merging, NoLane};
         let (Some((_, step)), Some(table)) = (&self.order, &self.table) else { return };
         let (config, head) = (context.config, table.head());
         let next = match *step {
-            LayerStep::Keep { ref names, upto } => {
+            LayerStep::Keep { ref names, upto }
+            | LayerStep::KeepAndProtect { ref names, upto, .. } => {
                 let kept = table.keeping(|name| match name {
                     BASE_NAME => has_base(config.blocks),
                     _ => name > upto || names.contains(&name),
                 });
                 Some(kept).filter(|kept| kept != table).ok_or(self.merge.map_or(Done, |_| Merging))
             }
+            LayerStep::FindLink {} => Err(table.link().map_or(Done, |link| Linked { link })),
+            LayerStep::Seal {} => Err(Done),
             LayerStep::Prepare { name, .. } if table.has_passed(name) => Err(Broken),
             LayerStep::Prepare { .. } if table.free_lane().is_none() => Err(NoLane),
             LayerStep::Prepare { .. } if !config.may_acknowledge() => return self.order = None,
@@ -52,16 +56,55 @@ impl ChunkLayers {
                 table.frozen(name, parent).ok_or(NoLane)
             }
         };
+        // Copies take space, so they come after the merges that free it.
+        let protected = (next == Err(Done)).then(|| self.protected(table, step, context)).flatten();
+        if let Some(protected) = protected {
+            return match step {
+                _ if !config.may_acknowledge() && matches!(step, LayerStep::Seal {}) => {
+                    self.order = None
+                }
+                _ if !config.may_acknowledge() => self.report(Merging, context),
+                _ if table.has_copies() || !self.is_stored => self.store(protected, false, context),
+                _ => self.start_own(
+                    self.lanes.whole(),
+                    LayerWork::StoreWithCopies(protected),
+                    context,
+                ),
+            };
+        }
         match next {
             Ok(next) => self.store(next, matches!(step, LayerStep::Revert { .. }), context),
             Err(outcome) => self.report(outcome, context),
         }
     }
 
+    /// The table with the copies and the records that a step asks for; `None` if it has them, or needs none.
+    fn protected(
+        &self,
+        table: &LayerTable,
+        step: &LayerStep,
+        context: &LayerContext<'_>,
+    ) -> Option<LayerTable> {
+        let is_linked = has_base(context.config.blocks);
+        // A table takes a part of 1 MiB, so only the first chunk gets one just for the link.
+        let records_link = is_linked && (self.is_stored || context.config.chunk.index.0 == 0);
+        let wanted = match *step {
+            LayerStep::Seal {} if is_linked => table.sealed(),
+            LayerStep::KeepAndProtect { link: Some(link), .. } if records_link => {
+                table.linked(link)
+            }
+            LayerStep::KeepAndProtect { .. } if self.is_stored => table.with_copies(),
+            _ => return None,
+        };
+        Some(wanted).filter(|wanted| wanted != table)
+    }
+
     pub(super) fn report(&mut self, outcome: LayerOutcome, context: &mut LayerContext<'_>) {
         let (Some((round, step)), Some(table)) = (self.order.take(), &self.table) else { return };
         let listed = match &step {
-            LayerStep::Keep { names, .. } => names.as_slice(),
+            LayerStep::Keep { names, .. } | LayerStep::KeepAndProtect { names, .. } => {
+                names.as_slice()
+            }
             LayerStep::Prepare { needs, .. } => needs.as_slice(),
             _ => &[],
         };

@@ -3,6 +3,7 @@
 #![allow(clippy::cast_possible_truncation, reason = "small numbers")]
 
 use super::*;
+use alloc::vec;
 use ashlar_types::layers::{LAYERED_WIDTH, assemble, session_of_snapshot};
 use ashlar_types::message::layers::{LAYER_HOLD_MAX, LayerOutcome};
 use ashlar_types::{
@@ -33,6 +34,9 @@ struct LayerRig {
     head: Values,
     frozen: BTreeMap<u64, Values>,
     has_faults: bool,
+    level: FeatureLevel,
+    /// A block that cannot be read until it is written again.
+    damaged: Option<u32>,
 }
 
 impl LayerRig {
@@ -68,6 +72,8 @@ impl LayerRig {
             head,
             frozen,
             has_faults: false,
+            level: FeatureLevel(4),
+            damaged: None,
         }
     }
 
@@ -81,6 +87,7 @@ impl LayerRig {
             now: self.now,
             config: &self.config,
             timing: &NodeTiming::default(),
+            level: self.level,
             out: &mut self.out,
         };
         self.layers.may_merge = true;
@@ -125,6 +132,11 @@ impl LayerRig {
             disk.range(range.first..range.end()).map(|(_, block)| block.clone())
         };
         match request {
+            DataMessage::Read { id, range, .. }
+                if self.damaged.is_some_and(|block| range.contains(block)) =>
+            {
+                (id, DataMessage::Refused { id, refusal: Refusal::Unreadable(range) })
+            }
             DataMessage::Read { id, range, .. } => {
                 (id, DataMessage::ReadDone { id, data: assemble(range, found(range).collect()) })
             }
@@ -140,6 +152,7 @@ impl LayerRig {
                 (id, DataMessage::Refused { id, refusal: FULL })
             }
             DataMessage::Write { id, data, .. } => {
+                self.damaged.take_if(|block| data.range.contains(*block));
                 disk.retain(|block, _| !data.range.contains(*block));
                 disk.extend(
                     data.written()
@@ -171,13 +184,25 @@ impl LayerRig {
             let (id, answer) = self.answers.remove(nth - requests);
             self.with(|layers, context| layers.on_answer(id.0 as u32, answer, context));
         } else if self.has_faults && self.below(150) == 0 {
-            self.layers.refuse(|_| true, &TRY_AGAIN, &mut self.out);
-            (self.layers, self.out.requests, self.answers) =
-                (ChunkLayers::new(0, LANES), Vec::new(), Vec::new());
+            self.replace_primary();
         } else {
             self.with(|_, _| {});
         }
         core::mem::take(&mut self.out.replies).into_iter().for_each(|(_, reply)| self.judge(reply));
+    }
+
+    fn replace_primary(&mut self) {
+        self.layers.refuse(|_| true, &TRY_AGAIN, &mut self.out);
+        (self.layers, self.out.requests, self.answers) =
+            (ChunkLayers::new(0, LANES), Vec::new(), Vec::new());
+    }
+
+    fn use_at_random(&mut self) {
+        for _ in 0..self.below(150) {
+            let kind = self.below(6);
+            self.submit(kind);
+            (0..4).for_each(|_| self.step());
+        }
     }
 
     fn judge(&mut self, reply: DataMessage) {
@@ -256,11 +281,7 @@ fn heads_and_snapshots_read_as_written_and_nothing_is_left_of_deleted_ones() {
         let mut rig = LayerRig::new(seed);
         rig.has_faults = seed % 2 == 0;
         for name in 2..30 {
-            for _ in 0..rig.below(150) {
-                let kind = rig.below(6);
-                rig.submit(kind);
-                (0..4).for_each(|_| rig.step());
-            }
+            rig.use_at_random();
             rig.change_table(name);
         }
         rig.has_faults = false;
@@ -303,4 +324,33 @@ fn a_late_order_neither_reverts_again_nor_drops_a_later_snapshot() {
     rig.with(|layers, _| layers.on_order(Time::ZERO, (1, 1), fenced));
     assert_eq!(rig.order(&LayerStep::Prepare { name: 3, needs: None }), LayerOutcome::Broken);
     assert_eq!(rig.layers.table, table);
+}
+
+#[test]
+fn one_damaged_block_of_the_table_or_of_a_mask_costs_no_data_once_the_chunk_has_copies() {
+    for seed in 0..60 {
+        let mut rig = LayerRig::new(seed);
+        rig.has_faults = seed % 2 == 0;
+        for name in 2..8 {
+            rig.use_at_random();
+            rig.change_table(name);
+        }
+        assert!(rig.disk.range(LANES.masks().end()..).next().is_none(), "copies at level 4");
+        rig.level = FeatureLevel(5);
+        let names = rig.frozen.keys().copied().collect();
+        let protect = LayerStep::KeepAndProtect { names, upto: 8, link: None };
+        while rig.order(&protect) != LayerOutcome::Done {
+            rig.now = rig.now + Duration::from_secs(1);
+            (0..100).for_each(|_| rig.step());
+        }
+        for name in 8..30 {
+            rig.drain();
+            rig.replace_primary();
+            let stored: Vec<u32> =
+                rig.disk.range(LANES.table().first..).map(|(at, _)| *at).collect();
+            rig.damaged = Some(stored[rig.below(stored.len())]);
+            rig.use_at_random();
+            rig.change_table(name);
+        }
+    }
 }

@@ -88,6 +88,7 @@ impl DataCore {
             now,
             config: &durable.config,
             timing: &self.timing,
+            level: self.level,
             out: &mut all.effects,
         };
         act(layers, context);

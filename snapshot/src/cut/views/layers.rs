@@ -46,8 +46,25 @@ impl VolumeViews {
             parts.pop().map(|block| block.data).ok_or(NodeCallError::Unexpected)
         };
         let lost = || NodeCallError::Refused(CutRefusal::Unreadable);
-        let table =
-            LayerTable::read(&block(lanes.table()).await?, has_base(width)).ok_or_else(lost)?;
+        let is_damage =
+            |error: &NodeCallError| matches!(error, NodeCallError::Refused(CutRefusal::Unreadable));
+        let read_table = |bytes: Bytes| LayerTable::read(&bytes, has_base(width));
+        let original = match block(lanes.table()).await {
+            Err(error) if is_damage(&error) => None,
+            original => read_table(original?),
+        };
+        let table = match original {
+            Some(table) => table,
+            None => read_table(block(lanes.table_copy()).await?)
+                .filter(LayerTable::has_copies)
+                .ok_or_else(lost)?,
+        };
+        let mask = async |range| match (block(range).await, lanes.mask_copy(range)) {
+            (Err(error), Some(copy)) if is_damage(&error) && table.has_copies() => {
+                Some(block(copy).await?).filter(|bytes| !bytes.is_empty()).ok_or(error)
+            }
+            (original, _) => original,
+        };
         let mut next = Some(
             self.layers
                 .snapshot
@@ -75,7 +92,7 @@ impl VolumeViews {
             let mut masked = Vec::new();
             for part in by_mask_block(lanes.whole()) {
                 if next.is_some() && without(part, &open) != [part] {
-                    masked.extend(masked_runs(&block(lanes.mask(lane, part.first)).await?, part));
+                    masked.extend(masked_runs(&mask(lanes.mask(lane, part.first)).await?, part));
                 }
             }
             take_out(&mut open, &masked);

@@ -95,3 +95,28 @@ fn a_volume_too_large_for_one_command_is_not_relied_on_before_it_has_all_its_chu
     assert_eq!(state.grows_to(volume_id(2)), Some(size_bytes));
     assert!(seen.descriptors.check(state, state.volume(volume_id(2)).unwrap()).is_err());
 }
+
+#[test]
+fn a_clone_without_a_descriptor_keeps_all_older_layers_until_its_chunks_name_its_parent() {
+    use ashlar_controlplane_core::plan::adopt::CloneDoubt;
+    use ashlar_controlplane_core::state::layers::CloneBase;
+    let mut rescued = Rescued::at(5, nothing, |zone| drop(zone.create(None, "w")));
+    rescued.described.clear();
+    rescued.newest[4..7]
+        .iter_mut()
+        .for_each(|config| config.blocks *= ashlar_types::layers::LINKED_WIDTH);
+    rescued.hear_all();
+    rescued.adopt(AdoptionConsent { plain: true, ..NONE }).unwrap();
+    let (zone, parent, clone) = (&mut rescued.zone, volume_id(1), volume_id(2));
+    hold::resume(zone);
+    let base = zone.state.base_of(clone).unwrap();
+    assert_eq!((base.parent(), base.chunks), (None, 3));
+    let doubt = CloneDoubt::of(zone.now, &zone.state, &zone.seen);
+    assert_eq!(doubt, CloneDoubt::Unlinked(clone));
+    assert!(!doubt.covers(&zone.state, clone));
+
+    let base = CloneBase::new(parent, 77, 3);
+    zone.apply(ZoneAction::Relink { volume: clone, base }).answer.unwrap();
+    assert_eq!(CloneDoubt::of(zone.now, &zone.state, &zone.seen), CloneDoubt::None);
+    assert_eq!(zone.state.clones_of(parent).collect::<Vec<_>>(), [clone]);
+}

@@ -25,7 +25,7 @@ pub(super) fn set_copies(zone: &mut Zone, copies: u32) {
     zone.apply(ZoneAction::ModifyVolume { token: None, volume: volume_id(1), change });
 }
 
-fn resume(zone: &mut Zone) {
+pub(super) fn resume(zone: &mut Zone) {
     let change = SettingChange { resume: true, ..Default::default() };
     zone.apply(ZoneAction::Configure { token: None, change }).answer.unwrap();
     assert!(!zone.state.is_on_hold() && zone.state.held_work(LATER).is_empty());

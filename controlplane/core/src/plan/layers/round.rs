@@ -5,7 +5,7 @@ use crate::state::layers::LayerRefusal;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
-use ashlar_types::layers::{LAYERS_MAX, Lanes};
+use ashlar_types::layers::{BaseLink, LAYERS_MAX, Lanes};
 use ashlar_types::message::layers::{
     LAYER_HOLD_MAX, LayerOrder, LayerOutcome, LayerReport, LayerStep,
 };
@@ -27,6 +27,8 @@ pub(super) struct LayerRound {
     until: Time,
     failure: Option<LayerOutcome>,
     pub(super) is_merging: bool,
+    /// The base that a chunk has named.
+    pub(super) link: Option<BaseLink>,
     /// Snapshots with the first chunk that lacks each. That is no damage if the chunk is younger.
     lacks: BTreeMap<u64, ChunkIndex>,
 }
@@ -54,6 +56,7 @@ impl LayerRound {
             until,
             failure: None,
             is_merging: false,
+            link: None,
             lacks: BTreeMap::new(),
         }
     }
@@ -95,6 +98,7 @@ impl LayerRound {
         match report.outcome {
             LayerOutcome::Done => {}
             LayerOutcome::Merging => self.is_merging = true,
+            LayerOutcome::Linked { link } => self.link = Some(link),
             failure => return self.failure = Some(failure),
         }
         self.open.remove(&report.chunk);
@@ -105,7 +109,7 @@ impl LayerRound {
     }
 
     pub(super) fn is_over(&self, now: Time) -> bool {
-        self.open.is_empty() || self.failure.is_some() || now >= self.until
+        self.open.is_empty() || self.failure.is_some() || self.link.is_some() || now >= self.until
     }
 
     /// The snapshots of a volume, listed or only cloned, that one of their chunks lacks.

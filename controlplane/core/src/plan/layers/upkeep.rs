@@ -8,6 +8,7 @@ use crate::state::layers::{CloneBase, LayerChange, LayerEvent, LayerRecord};
 use crate::state::rescue::adopt::AdoptionEndRecord;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use ashlar_types::level::Feature;
 use ashlar_types::message::layers::LayerStep;
 use ashlar_types::{ChunkIndex, Generation, Time, VolumeId};
 use core::time::Duration;
@@ -38,6 +39,8 @@ fn wanted_step(
     may_drop: bool,
 ) -> Option<LayerStep> {
     state.check_settled(id).ok()?;
+    let is_protected = state.level().allows(Feature::RedundantLayers);
+    let link = layers.base.as_ref().and_then(CloneBase::link);
     if let Some(to) = layers.reverting_to {
         let chunks = state.chunks_within(id, layers.numbered(to).ok()?.size_bytes);
         return Some(LayerStep::Revert {
@@ -47,13 +50,16 @@ fn wanted_step(
             generation: state.volume(id)?.generation,
         });
     }
+    if is_protected && layers.base.is_some() && link.is_none() {
+        return Some(LayerStep::FindLink {});
+    }
     let listed = layers.snapshots.iter().map(|one| one.number);
     let names: BTreeSet<u64> = listed.chain(clones.iter().map(|(_, base)| base.number)).collect();
-    let keep = LayerStep::Keep {
-        names: names.into_iter().collect(),
-        upto: if may_drop { layers.last } else { 0 },
-    };
-    (layers.last > 0 || layers.base.is_none()).then_some(keep)
+    let (names, upto) = (names.into_iter().collect(), if may_drop { layers.last } else { 0 });
+    if is_protected {
+        return Some(LayerStep::KeepAndProtect { names, upto, link });
+    }
+    (layers.last > 0 || layers.base.is_none()).then_some(LayerStep::Keep { names, upto })
 }
 
 impl<C> LayerRounds<C> {
@@ -82,6 +88,10 @@ impl<C> LayerRounds<C> {
             let known = self.upkeep.entry(id).or_default();
             known.due = now + UNFINISHED_EVERY;
             match round.step {
+                LayerStep::FindLink {} if let Some(link) = round.link => {
+                    let base = CloneBase::new(link.parent, link.snapshot, link.chunks);
+                    actions.push(ZoneAction::Relink { volume: id, base });
+                }
                 _ if !round.open.is_empty() => known.damaged.extend(round.damaged(state, id)),
                 LayerStep::Revert { generation, .. } => {
                     let change = LayerChange::of(LayerEvent::Reverted, generation.0);
@@ -106,12 +116,13 @@ impl<C> LayerRounds<C> {
         }
         if now >= self.next_scan {
             self.next_scan = now + SCAN_EVERY;
-            self.scan(now, state, doubt);
+            actions.extend(self.scan(now, state, doubt));
         }
         actions
     }
 
-    fn scan(&mut self, now: Time, state: &ZoneState, doubt: CloneDoubt) {
+    /// Begins the rounds that are due. Returns the commands for parents whose records do not know of their layers.
+    fn scan(&mut self, now: Time, state: &ZoneState, doubt: CloneDoubt) -> Vec<ZoneAction> {
         self.upkeep.retain(|id, _| state.volume(*id).is_some());
         let (clones, mut due) = (state.clones(), Vec::new());
         for (id, layers) in state.layered_volumes() {
@@ -146,5 +157,12 @@ impl<C> LayerRounds<C> {
                 self.running.insert(id, round);
             }
         }
+        let may_relink = state.level().allows(Feature::RedundantLayers);
+        let unaware =
+            clones.iter().filter(|(parent, _)| may_relink && state.lacks_layer_record(**parent));
+        unaware
+            .filter_map(|(_, clones)| clones.first())
+            .map(|&(volume, base)| ZoneAction::Relink { volume, base: base.clone() })
+            .collect()
     }
 }

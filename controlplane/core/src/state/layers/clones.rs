@@ -8,7 +8,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use ashlar_types::layers::{LINKED_WIDTH, local_snapshot_id};
+use ashlar_types::layers::{BaseLink, LINKED_WIDTH, local_snapshot_id};
+use ashlar_types::level::Feature;
 use ashlar_types::project::project_of;
 use ashlar_types::{VolumeId, codec};
 
@@ -33,16 +34,30 @@ impl CloneBase {
         Self { parent: codec::encode(&parent), number, chunks }
     }
 
-    /// `None` only if a node has returned a malformed descriptor.
+    /// That of an adopted clone, until its chunks have named their parent.
+    pub(super) fn unknown(chunks: u32) -> Self {
+        Self { chunks, ..Self::default() }
+    }
+
+    pub(super) fn is_unknown(&self) -> bool {
+        self.parent.is_empty()
+    }
+
+    /// As the tables of the clone's chunks record it.
+    pub(crate) fn link(&self) -> Option<BaseLink> {
+        Some(BaseLink { parent: self.parent()?, snapshot: self.number, chunks: self.chunks })
+    }
+
+    /// `None` if the clone was adopted without a descriptor, and its chunks have not named their parent.
     #[must_use]
     pub fn parent(&self) -> Option<VolumeId> {
         codec::decode(&self.parent).ok()
     }
 
-    /// The id of the snapshot.
+    /// The id of the snapshot, or `unknown`. It is never empty, which callers would take for a volume without a base.
     #[must_use]
     pub fn id(&self) -> String {
-        self.parent().map(|parent| local_snapshot_id(parent, self.number)).unwrap_or_default()
+        self.parent().map_or("unknown".into(), |parent| local_snapshot_id(parent, self.number))
     }
 }
 
@@ -122,6 +137,20 @@ impl ZoneState {
             LayerRecord { base: Some(base.clone()), ..Default::default() },
             changed,
         );
+    }
+
+    /// Records the time of a salvage, if the volume is a linked clone.
+    pub(in crate::state) fn note_salvage_of_clone(
+        &mut self,
+        id: VolumeId,
+        changed: &mut BTreeSet<Key>,
+    ) {
+        let is_recorded = self.level().allows(Feature::RedundantLayers);
+        if let Some(layers) = self.layers(id).filter(|layers| is_recorded && layers.base.is_some())
+        {
+            let salvaged = LayerRecord { salvaged_millis: self.clock_millis, ..layers.clone() };
+            self.put_record(&codec::encode(&id), salvaged, changed);
+        }
     }
 
     /// Checks a new number of replicas.

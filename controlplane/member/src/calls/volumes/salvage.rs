@@ -21,6 +21,7 @@ use ashlar_controlplane_core::state::salvage::AtRisk;
 use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_types::level::Feature;
 use ashlar_types::{ChunkIndex, IdError, NodeId, StoreId};
 use std::collections::BTreeSet;
 
@@ -30,6 +31,19 @@ const OPERATOR_BYTES_MAX: usize = 128;
 const NAMED_MAX: usize = 65_536;
 
 impl Member {
+    /// A volume in the recycle bin, named by its id, can be salvaged too: linked clones may need its data.
+    fn find_listed_or_recycled(&self, id_or_name: &str) -> Result<&VolumeRecord, ApiError> {
+        let Ok((volume, _)) = self.find_recycled(id_or_name) else { return self.find(id_or_name) };
+        if self.state.level().allows(Feature::RedundantLayers) {
+            return Ok(volume);
+        }
+        let why = format!(
+            "a deleted volume can be salvaged only from feature level 5; first run `ashlar volume undelete {}`",
+            volume.id
+        );
+        Err(ApiError::new(Reason::IncorrectState, why))
+    }
+
     pub(crate) fn salvage_volume(
         &mut self,
         now: Now,
@@ -48,7 +62,7 @@ impl Member {
             );
             return Err(api_error::invalid("operator", problem));
         }
-        let volume = self.find(&request.volume)?;
+        let volume = self.find_listed_or_recycled(&request.volume)?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
@@ -132,7 +146,7 @@ impl Member {
         if let Some(answer) = self.replayed(token.as_ref())? {
             return Ok(CallStep::Done(self.acknowledged(now, answer, Vec::new())));
         }
-        let volume = self.find(&request.volume)?;
+        let volume = self.find_listed_or_recycled(&request.volume)?;
         let risks = at_risk(volume, &self.state);
         if request.dry_run {
             let volume = Some(self.view(now).whole_volume(volume));
@@ -238,6 +252,9 @@ fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan, state: &ZoneState) -> v1::Ch
                 "{} takes over; writes acknowledged after epoch {complete_to} may be lost",
                 primary.node
             );
+            if state.layers(volume.id).is_some() {
+                chunk.cause += ", with the local snapshots taken since and any data that a flattening has copied since";
+            }
         }
         SalvageStep::LeftAlone { lives } => {
             chunk.set_step(v1::SalvageStep::LeftAlone);

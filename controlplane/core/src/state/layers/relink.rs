@@ -1,0 +1,64 @@
+//! Links that were lost with the records of a rescued zone and the descriptors of its nodes. The tables of a clone's
+//! chunks still name its parent, and `plan/layers/upkeep.rs` asks them.
+
+use super::{CloneBase, LayerRecord};
+use crate::state::{Key, ZoneState};
+use alloc::collections::BTreeSet;
+use ashlar_types::layers::{BASE_NAME, Lanes, has_base};
+use ashlar_types::{ChunkConfig, VolumeId, codec};
+
+impl LayerRecord {
+    /// All that the widths of its chunks tell of a volume without a descriptor. `None` if it has no layers.
+    pub(crate) fn from_widths<'a>(configs: impl Iterator<Item = &'a ChunkConfig>) -> Option<Self> {
+        let layered = configs.filter(|config| Lanes::of(config.blocks).is_some());
+        let linked_chunks = |config: &ChunkConfig| {
+            if has_base(config.blocks) { config.chunk.index.0 + 1 } else { 0 }
+        };
+        Some(match layered.map(linked_chunks).max()? {
+            0 => Self::of_possible_parent(),
+            chunks => Self { base: Some(CloneBase::unknown(chunks)), ..Self::default() },
+        })
+    }
+
+    /// The record of a volume whose snapshots are not known. All their names are later than `last`, so none is dropped.
+    fn of_possible_parent() -> Self {
+        Self { last: BASE_NAME, ..Self::default() }
+    }
+}
+
+impl ZoneState {
+    /// A linked clone whose parent the zone has yet to learn.
+    pub(crate) fn clone_without_parent(&self) -> Option<VolumeId> {
+        self.rescued()?;
+        let mut all = self.records.layers.iter();
+        let (id, _) =
+            all.find(|(_, layers)| layers.base.as_ref().is_some_and(CloneBase::is_unknown))?;
+        codec::decode(id).ok()
+    }
+
+    /// Whether a volume's record is from before its first snapshot. Such a record would not keep it for its clones.
+    pub(crate) fn lacks_layer_record(&self, volume: VolumeId) -> bool {
+        self.volume(volume).is_some() && self.layers(volume).is_none()
+    }
+
+    /// Gives a clone the base that its chunks name, unless it has one, and makes the parent known as a layered volume.
+    pub(in crate::state) fn relink(
+        &mut self,
+        clone: VolumeId,
+        base: &CloneBase,
+        changed: &mut BTreeSet<Key>,
+    ) {
+        let Some(parent) = base.parent().filter(|parent| *parent != clone) else { return };
+        let is_unknown =
+            |layers: &&LayerRecord| layers.base.as_ref().is_some_and(CloneBase::is_unknown);
+        if let Some(layers) = self.layers(clone).filter(is_unknown) {
+            let linked = LayerRecord { base: Some(base.clone()), ..layers.clone() };
+            self.put_record(&codec::encode(&clone), linked, changed);
+            changed.insert(Key::Volume(clone));
+        }
+        if self.lacks_layer_record(parent) {
+            self.put_record(&codec::encode(&parent), LayerRecord::of_possible_parent(), changed);
+            changed.insert(Key::Volume(parent));
+        }
+    }
+}
