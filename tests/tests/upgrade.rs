@@ -69,8 +69,15 @@ fn a_zone_is_upgraded_rolled_back_and_finalized_under_a_released_client() {
     as_released(&["--timeout", "60", "snapshot", "verify", "base@upgraded"]);
     as_released(&["--timeout", "60", "snapshot", "create", "base", "--name", "rolled-back"]);
     cluster.line("volume create small --size 4MiB --wait");
-    cluster.line("volume clone small twin");
+    cluster.line("snapshot create small --name first");
+    // Below level 5 the command does this work itself, whichever release the leader runs.
+    let work_in_the_command = |clone: &str| {
+        assert!(cluster.line("volume revert small@first").contains("no undo was saved"));
+        cluster.line(&format!("volume flatten {clone}"));
+    };
+    work_in_the_command("secretchild");
     roll(&cluster, &SERVERS[..6], false, &writer);
+    work_in_the_command("undone");
     wait_for_output(&cluster, &["upgrade", "finalize", "--force"], "node-4 runs 0.1.0 (24d60307)");
     wait_for_output(&cluster, &["health"], "(24d60307): a-node-4");
     roll(&cluster, &["node-4"], false, &writer);
@@ -98,6 +105,9 @@ fn a_zone_is_upgraded_rolled_back_and_finalized_under_a_released_client() {
     let seen = writer.finish();
     assert_eq!(seen.error, None);
     as_released(&["detach", "base"]);
+    cluster.line("volume flatten child");
+    assert!(cluster.line("volume revert base@offsite").contains("base@undo-2"));
+    as_released(&["--timeout", "60", "volume", "revert", "base@undo-2"]);
     as_released(&["attach", "base"]);
     writer::assert_there(&file, &seen);
     as_released(&["detach", "base"]);
