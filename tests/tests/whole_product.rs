@@ -94,7 +94,7 @@ const POSTPONED_BY: usize = 8;
 const POSTPONED_MAX: usize = 3;
 
 /// It has TLS, and every kind of step early. A new row shuffles all seeds anew.
-const CI_SEED: u64 = 2196;
+const CI_SEED: u64 = 9804;
 
 #[test]
 fn what_the_zone_says_is_true_whatever_happened_before() {

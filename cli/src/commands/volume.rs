@@ -69,7 +69,7 @@ pub(crate) enum VolumeCommand {
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
         /// List only volumes that match, for example 'state=in-use AND chunks=degraded AND
-        /// name=db-*'. Fields: state (creating, available, in-use), attached, growing (true,
+        /// name=db-*'. Fields: state (creating, available, in-use, reverting), attached, growing (true,
         /// false), chunks (whole, degraded, stuck: state of the worst chunk), name (may end with
         /// *).
         #[arg(long)]

@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn what_is_no_filter_is_refused_with_what_can_be_written() {
         assert!(refused("state").contains("`state` is not a term"));
-        assert!(refused("state=in-use chunks=whole").contains("creating, available or in-use"));
+        assert!(refused("state=in-use chunks=whole").contains("creating, available, in-use or"));
         assert!(refused("colour=blue").contains("unknown field `colour`"));
         assert!(refused("colour=blue").contains("chunks (whole, degraded, stuck"));
         assert!(
