@@ -138,7 +138,7 @@ impl Admin {
             name: name.into(),
             size_bytes,
             client_token: client_token(),
-            dry_run: false,
+            ..Default::default()
         };
         let created = self.control.request(what, &request).await;
         if is_volume && let Err(failure) = self.delete_local_snapshot(&base).await {

@@ -7,6 +7,7 @@ use crate::connect::{client_token, ensure_token};
 use crate::volumes::check_class;
 use crate::{Admin, Failure, FailureKind, RestoredVolume, v1, wait};
 use ashlar_client::snapshot_name::{SnapshotUse, end_of_id};
+use ashlar_proto::reason::Reason;
 use ashlar_types::project::project_of;
 use ashlar_types::restore::Bitmap;
 use ashlar_types::{BLOCK_SIZE, Geometry};
@@ -52,12 +53,14 @@ impl Admin {
         if !request.dry_run {
             self.warn_if_locked(&snapshot.encryption_key, &snapshot.master_key).await;
         }
-        let (id, operation) = if snapshot.local {
-            (Box::pin(self.restore_local(what, &request, &snapshot, size_bytes)).await?, "".into())
+        let restored = if snapshot.local {
+            let id = Box::pin(self.restore_local(what, &request, &snapshot, size_bytes)).await;
+            id.map(|id| (id, String::new()))
         } else {
-            let done = Box::pin(self.restore_backup(what, request, &snapshot, size_bytes)).await?;
-            (done.volume_id, done.operation)
+            let done = Box::pin(self.restore_backup(what, request, &snapshot, size_bytes)).await;
+            done.map(|done| (done.volume_id, done.operation))
         };
+        let (id, operation) = restored.map_err(advise_fewer_copies)?;
         Ok(RestoredVolume { id, operation, snapshot })
     }
 
@@ -104,6 +107,17 @@ impl Admin {
             let usual = Geometry::for_new_volume(size_bytes).map_or(0, Geometry::chunk_bytes);
             request.chunk_bytes = usual.max(snapshot.chunk_bytes);
         }
+        self.check_final_volume(what, request, snapshot, size_bytes).await
+    }
+
+    /// Asks whether the zone would take the volume as it is meant to end up.
+    async fn check_final_volume(
+        &self,
+        what: &str,
+        request: &v1::RestoreSnapshotRequest,
+        snapshot: &v1::Snapshot,
+        size_bytes: u64,
+    ) -> Result<(), Failure> {
         let class = [&request.drive_class, &snapshot.drive_class];
         let trial = v1::CreateVolumeRequest {
             name: request.name.clone(),
@@ -133,6 +147,13 @@ impl Admin {
         size_bytes: u64,
     ) -> Result<String, Failure> {
         self.check_local_restore(what, request, snapshot).await?;
+        if request.copies > snapshot.copies || !request.drive_class.is_empty() {
+            // These are set last, when a refusal would leave a volume behind.
+            let zone = wait::zone_of(&snapshot.volume_id);
+            let last = v1::RestoreSnapshotRequest { zone, ..request.clone() };
+            self.check_final_volume(what, &last, snapshot, size_bytes.max(snapshot.size_bytes))
+                .await?;
+        }
         let link = v1::CreateLinkedCloneRequest {
             volume: snapshot.volume_id.clone(),
             snapshot: end_of_id(snapshot).to_owned(),
@@ -140,6 +161,7 @@ impl Admin {
             size_bytes,
             client_token: request.client_token.clone(),
             dry_run: request.dry_run,
+            copies: request.copies.min(snapshot.copies),
         };
         let id = self.control.request(what, &link).await?.volume_id;
         if request.dry_run {
@@ -149,17 +171,18 @@ impl Admin {
             let made = wait::get(&self.control, &id).await?;
             let made = (made.volume.unwrap_or_default(), made.revision);
             let is_served = |volume: &v1::Volume| volume.state() != v1::VolumeState::Creating;
+            let copies = made.0.copies_wanted;
             wait::watch_volume(&self.control, what, made, is_served).await?;
-            self.flatten(&id).await
+            self.flatten(&id).await.map(|_| copies)
         };
-        flatten.await.map_err(|failure| {
+        let copies = flatten.await.map_err(|failure| {
             failure.try_next(format!(
                 "the volume has the snapshot's content, but still as a linked clone; run `ashlar volume flatten {id}`"
             ))
         })?;
         // Only now: a linked clone cannot have more replicas than its parent.
         let settings = v1::ModifyVolumeRequest {
-            copies: Some(request.copies).filter(|copies| ![0, snapshot.copies].contains(copies)),
+            copies: Some(request.copies).filter(|wanted| ![0, copies].contains(wanted)),
             drive_class: request.drive_class.clone(),
             iops: request.iops,
             bytes_per_second: request.bytes_per_second,
@@ -215,5 +238,16 @@ impl Admin {
             .try_next(format!(
                 "for another zone or project: ashlar snapshot export {id} - | ashlar volume import - --name NAME --zone ZONE{encrypted}"
             )))
+    }
+}
+
+/// While a node is away, a zone of three nodes can still restore a volume with fewer replicas.
+fn advise_fewer_copies(failure: Failure) -> Failure {
+    match failure.has_reason(Reason::InsufficientVolumeCapacity) {
+        true => failure.try_next(
+            "`ashlar status` shows the nodes and their free space; `ashlar volume create NAME --from-snapshot \
+             SNAPSHOT --copies NUMBER` needs fewer of them, and `ashlar volume modify` adds replicas later",
+        ),
+        false => failure,
     }
 }

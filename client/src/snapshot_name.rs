@@ -382,7 +382,10 @@ fn unsuitable(
         ),
         (SnapshotUse::BackupOnly, true) => (
             ErrorReason::IncorrectState,
-            format!("{text} is a local snapshot, and in no repository"),
+            format!(
+                "{text} is a local snapshot, and in no repository; to back it up, run `ashlar snapshot restore {text} \
+                 NEW_VOLUME` and `ashlar snapshot create NEW_VOLUME`"
+            ),
         ),
         (SnapshotUse::LocalOnly, false) => (
             ErrorReason::SnapshotNotFound,

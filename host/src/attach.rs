@@ -22,7 +22,6 @@ use ashlar_client::encryption::{
     KEY_COMMAND_VARIABLE, KEY_FILE_VARIABLE, KeySource, key_source, not_encrypted,
 };
 use ashlar_client::holder::{self, HolderCommand, HolderStatus};
-use ashlar_client::snapshot_name::SnapshotUse;
 use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_env::task::PARENT_VARIABLE;
 use ashlar_proto::connector::{TLS_DIR_VARIABLE, TLS_LATER_VARIABLE, credentials};
@@ -34,6 +33,7 @@ use crate::{Host, reap};
 
 pub(crate) mod log;
 mod scope;
+pub(crate) mod snapshot;
 
 use log::LOG;
 
@@ -205,10 +205,11 @@ impl Host {
 /// # Errors
 /// Any error from the control plane or the host.
 pub fn ensure(arguments: &AttachOptions, host: &Host) -> Result<DaemonReport, Failure> {
+    snapshot::end_outdated_snapshots(host, &arguments.volume)?;
     Ok(find_or_start(arguments, host)?.0)
 }
 
-/// The same, and whether this call has started the daemon.
+/// The same for a name that has been checked, and whether this call has started the daemon.
 pub(crate) fn find_or_start(
     arguments: &AttachOptions,
     host: &Host,
@@ -494,9 +495,7 @@ fn check_volume(arguments: &AttachOptions, host: &Host) -> Result<(), Failure> {
                     arguments.volume
                 )));
         }
-        let admin = host.zone()?.admin();
-        let find = admin.resolve_snapshot(&what, &arguments.volume, SnapshotUse::LocalOnly);
-        return connect::block_on(find).map(drop);
+        return snapshot::current_id(host, &what, &arguments.volume).map(drop);
     }
     let found = host.zone()?.ask(
         &what,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon::{self, DaemonError, Ended};
+use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_client::{holder, mount};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
@@ -42,9 +43,24 @@ pub fn detach_anywhere(
     dry_run: bool,
 ) -> Result<Ended, Failure> {
     let what = format!("detach volume {volume}");
+    // `mount db@latest` has attached the snapshot under its own name.
+    let is_unknown_snapshot =
+        names_snapshot(volume) && daemon::find(&host.attachments, volume).is_none();
+    let id = is_unknown_snapshot.then(|| attach::snapshot::current_id(host, &what, volume).ok());
+    let volume = id.as_ref().and_then(Option::as_deref).unwrap_or(volume);
     match daemon::find(&host.attachments, volume) {
         Some(folder) if dry_run => dry_run_detach(&what, &folder, force).map(|()| Ended::default()),
         Some(_) => host.detach(volume, force),
+        None if is_unknown_snapshot => {
+            let names = daemon::list(&host.attachments).into_iter().map(|(_, _, name)| name);
+            let others: Vec<String> = names.filter(|name| names_snapshot(name)).collect();
+            let failure = Failure::new(FailureKind::NotFound, what)
+                .because("it is not attached on this host");
+            Err(match others.is_empty() {
+                true => failure,
+                false => failure.try_next(format!("one of these: {}", others.join(", "))),
+            })
+        }
         None if force => {
             let (volume, client_token) = (volume.to_owned(), connect::client_token());
             let request =

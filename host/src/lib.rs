@@ -38,6 +38,7 @@ pub use transfer::progress::{TransferObserver, TransferProgress};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::attach::log::rotate_periodically;
+    pub use crate::attach::snapshot::{end_outdated_snapshots, outdated_snapshot};
     pub use crate::attach::{
         SilentDaemon, ZONE_FILE, below, client_name, config_of, ensure, folder, from_daemon,
         host_zone, is_starting, located_name, nbd_uri, operator, right, unserved,

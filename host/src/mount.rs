@@ -18,6 +18,7 @@ use ashlar_env::task::PARENT_VARIABLE;
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
+use crate::attach::snapshot::{end_outdated_snapshots, outdated_snapshot};
 use crate::attach::{self, AttachOptions};
 use crate::{Host, detach, reap};
 
@@ -115,7 +116,8 @@ fn already_mounted(options: &MountOptions, host: &Host) -> Option<Mounted> {
         && options.format_if_blank.is_none_or(|wanted| wanted == mounted.file_system)
         && (!options.encrypted || daemon::encrypted::is_encrypting(&attachment))
         && mounts::at(&mounted.dir)?.has_option("ro") == options.read_only;
-    (is_same && status.fenced.is_none()).then_some(mounted)
+    let is_current = || matches!(outdated_snapshot(host, &options.volume), Ok(None));
+    (is_same && status.fenced.is_none() && is_current()).then_some(mounted)
 }
 
 /// Mounts a volume that is not mounted, or one of its partitions.
@@ -135,6 +137,7 @@ pub fn mount_anew(
     let locality = locality.map(str::parse).transpose();
     let locality =
         locality.map_err(|why: &str| Failure::new(FailureKind::Usage, what()).because(why))?;
+    end_outdated_snapshots(host, &arguments.volume)?;
     let mut made = CreatedByMount::before(arguments, host);
     made.make_folder(&arguments.folder)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;

@@ -164,6 +164,10 @@ pub(crate) fn attach(
     };
     let arguments = &AttachArgs { volume, ..arguments.clone() };
     if arguments.foreground {
+        // A daemon that is restarted keeps its snapshot, because I/O may be waiting.
+        if !arguments.unattended && !arguments.resume {
+            internal::end_outdated_snapshots(&arguments.place.host(global), &arguments.volume)?;
+        }
         process::die_with_parent();
         logging::start("info");
         return run_as_daemon(arguments, global);
@@ -171,7 +175,9 @@ pub(crate) fn attach(
     process::end_on_broken_pipe();
     let host = arguments.place.host(global);
     let folder = internal::folder(&host, &arguments.volume)?;
-    if let Ok(status) = daemon::status(&folder) {
+    if let Ok(status) = daemon::status(&folder)
+        && internal::outdated_snapshot(&host, &arguments.volume)?.is_none()
+    {
         return Err(Failure::new(
             FailureKind::Conflict,
             format!("attach volume {}", arguments.volume),
@@ -202,7 +208,7 @@ pub(crate) fn attachable_name(
     global: &GlobalArgs,
     output: &Renderer,
 ) -> Result<String, Failure> {
-    // A saved attachment needs no control plane.
+    // The host checks the name of a saved attachment, and can do without a control plane.
     let is_saved = || daemon::find(&place.root(global), given).is_some();
     if !names_snapshot(given) || is_saved() {
         return Ok(given.to_owned());

@@ -10,6 +10,7 @@ use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::Renderer;
 use ashlar_client::snapshot_name::SnapshotUse;
 use ashlar_host::process;
+use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use clap::Subcommand;
 
@@ -277,6 +278,12 @@ async fn create(
         return Err(Failure::new(FailureKind::Usage, what)
             .because("several volumes need --group")
             .try_next("--name NAME names a snapshot"));
+    }
+    if let Some((volume, label)) = volumes.iter().find_map(|volume| volume.split_once('@')) {
+        return Err(Failure::new(FailureKind::NotFound, what)
+            .because(format!("no volume {volume}@{label}; this command takes a volume"))
+            .with_reason(Reason::VolumeNotFound.text())
+            .try_next(format!("ashlar snapshot create {volume} --name {label}")));
     }
     let zone = match calls {
         SnapshotCalls::Zone(client) => arguments.zone.as_deref().or(client.default_zone()),

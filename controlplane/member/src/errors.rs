@@ -167,7 +167,14 @@ pub mod api_error {
 
     /// A volume that does not exist.
     pub fn not_found(id_or_name: &str) -> ApiError {
-        let text = format!("no volume {id_or_name:?}; `ashlar volume list` shows them all");
+        let next = match id_or_name.contains('@') {
+            true => {
+                "that names a snapshot, which `ashlar snapshot restore` makes a volume and `ashlar snapshot export` \
+                 a file"
+            }
+            false => "`ashlar volume list` shows them all",
+        };
+        let text = format!("no volume {id_or_name:?}; {next}");
         ApiError::new(Reason::VolumeNotFound, text).with("volume", id_or_name)
     }
 

@@ -173,6 +173,9 @@ fn without_a_repository_every_command_works_or_names_one_that_does() {
     refused(&cluster, "snapshot show db@latest", 3);
     take(&cluster, "db");
     cluster.refuses("snapshot show db@2999-01-01T00:00", "in the future");
+    cluster.refuses("snapshot create db@monday", "snapshot create db --name monday");
+    let image = cluster.folder().join("image");
+    cluster.refuses(&format!("volume export db@latest {}", image.display()), "snapshot export");
     cluster.line("snapshot restore db@latest twin");
     assert_eq!(versions(&cluster, "volume export twin"), blocks(0..1, 1));
 }
@@ -271,4 +274,63 @@ fn a_local_snapshot_is_mounted_beside_its_volume_and_outlives_a_restart_of_its_d
         cluster.line(&format!("umount {}", folder.display()));
         cluster.line(&format!("detach {name}"));
     }
+}
+
+#[test]
+fn a_name_that_has_passed_to_another_snapshot_never_leads_to_the_one_that_is_attached() {
+    if !needs::has_all("mounted snapshot", needs::MOUNT) {
+        return;
+    }
+    let cluster = small_zone();
+    let [now, then, other] = ["now", "then", "other"].map(|name| cluster.folder().join(name));
+    cluster.line("volume recycle-bin 1h");
+    let create = |text: &str| {
+        cluster.line("volume create db --size 32MiB --wait");
+        cluster.line(&format!("mount db {} --mkfs ext4", now.display()));
+        fs::write(now.join("file"), text).unwrap();
+        cluster.line(&format!("umount {}", now.display()));
+        cluster.line("detach db");
+        take(&cluster, "db --local --name nightly");
+    };
+    let mounted_text = |name: &str| {
+        cluster.line(&format!("mount {name} {}", then.display()));
+        fs::read_to_string(then.join("file")).unwrap()
+    };
+    let unmount = || cluster.line(&format!("umount {}", then.display()));
+    create("first");
+    assert_eq!(mounted_text("db@nightly"), "first");
+    cluster.line("volume delete db");
+    create("second");
+    cluster.refuses(&format!("mount db@nightly {}", other.display()), "an earlier snapshot");
+    assert_eq!(fs::read_to_string(then.join("file")).unwrap(), "first");
+    unmount();
+    assert_eq!(mounted_text("db@nightly"), "second");
+    unmount();
+
+    cluster.line("snapshot delete db@nightly");
+    cluster.refuses("attach db@nightly", "SNAPSHOT_NOT_FOUND");
+    take(&cluster, "db --local --name nightly");
+    cluster.line("attach db@nightly");
+    assert_eq!(mounted_text("db@latest"), "second");
+    unmount();
+    cluster.line("detach db@latest");
+    cluster.refuses("detach db@nightly", "not attached");
+}
+
+#[test]
+fn a_snapshot_is_restored_with_fewer_copies_while_a_node_is_away() {
+    let cluster = small_zone();
+    let (_db, friday) = volume_with_both_kinds(&cluster);
+    for wrong in ["--class nosuch", "--copies 5"] {
+        let line = format!("volume create wrong --from-snapshot db@friday {wrong}");
+        assert_ne!(cluster.answer(&line.split(' ').collect::<Vec<_>>()).0, 0, "{line}");
+        cluster.refuses("volume show wrong", "VOLUME_NOT_FOUND");
+    }
+    cluster.line("dev stop node-3");
+    for name in ["db@friday", "db@monday"] {
+        cluster.refuses_soon(&format!("snapshot restore {name} twin --dry-run"), "--copies");
+    }
+    cluster.line("volume create twin --from-snapshot db@friday --copies 2");
+    assert_eq!(cluster.json("volume show twin")["copies_wanted"], 2);
+    assert!(versions(&cluster, "volume export twin") == friday);
 }

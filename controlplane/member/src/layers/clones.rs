@@ -60,11 +60,15 @@ impl Member {
                 format!("at least the snapshot's {}", snapshot.size_bytes),
             ));
         }
+        if request.copies > snapshot.copies {
+            let why = format!("at most the parent's {}", snapshot.copies);
+            return Err(api_error::invalid("copies", why));
+        }
         let plain = v1::CreateVolumeRequest {
             name: request.name.clone(),
             size_bytes: request.size_bytes.max(snapshot.size_bytes),
             chunk_bytes: snapshot.chunk_bytes,
-            copies: snapshot.copies,
+            copies: if request.copies == 0 { snapshot.copies } else { request.copies },
             limits: snapshot.limits,
             drive_class: snapshot.drive_class,
             error_after_millis: snapshot.error_after_millis,
