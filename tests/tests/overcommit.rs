@@ -241,5 +241,7 @@ fn undos_do_not_pile_up_beyond_the_capacity() {
     }
     VolumeLoad::attach(&cluster, "v").write(load::last_blocks(0..96), 2, 2);
     cluster.line("detach v --force");
-    cluster.refuses_soon("volume revert v@s", "once undo-1");
+    // Until the nodes have reported the writes, real reverts would pass, and the third undo adds none.
+    cluster.refuses_soon("volume revert v@s --dry-run", "once undo-1");
+    cluster.refuses("volume revert v@s", "once undo-1");
 }

@@ -75,7 +75,7 @@ pub(crate) enum AfterCommit {
     /// Commit this operator's statement that the previous client is fenced, then wait for adoption.
     FenceStatement(String),
     /// Run the rounds of a local snapshot or a revert.
-    Layers(ashlar_controlplane_core::plan::layers::LayerAttempt),
+    Layers(Box<ashlar_controlplane_core::plan::layers::LayerAttempt>),
 }
 
 impl fmt::Debug for AfterCommit {
@@ -287,7 +287,7 @@ impl Member {
                             now.time,
                             &self.state,
                             crate::layers::LayerCaller::Call(call, deadline),
-                            attempt,
+                            *attempt,
                         );
                     }
                     (Ok(answer), AfterCommit::Adoption) => {

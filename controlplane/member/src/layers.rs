@@ -15,7 +15,7 @@ use ashlar_controlplane_core::plan::adopt::CloneDoubt;
 use ashlar_controlplane_core::plan::layers::LayerRounds;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_proto::reason::ApiError;
-use ashlar_types::layers::Lanes;
+use ashlar_types::layers::{Lanes, has_base};
 use ashlar_types::message::layers::LayerReport;
 use ashlar_types::{ChunkConfig, ControlTerm, NodeId, Time, VolumeId};
 
@@ -75,11 +75,10 @@ impl Member {
 
     pub(crate) fn may_have_unknown_clones(&self, now: Now, volume: VolumeId) -> bool {
         // A record from before the volume's first snapshot does not tell of its layers, but its chunks do.
-        let is_wide = |config: &ChunkConfig| Lanes::of(config.blocks).is_some();
-        let has_layers = match self.state.layers(volume) {
-            Some(layers) => layers.last > 0,
-            None => self.state.volume_configs(volume).next().is_some_and(is_wide),
-        };
+        let is_wide =
+            |config: &ChunkConfig| Lanes::of(config.blocks).is_some() && !has_base(config.blocks);
+        let has_layers = self.state.layers(volume).is_some_and(|layers| layers.last > 0)
+            || self.state.volume_configs(volume).next().is_some_and(is_wide);
         has_layers && self.clone_doubt(now).covers(&self.state, volume)
     }
 

@@ -117,6 +117,8 @@ pub(super) struct PendingAttach {
 #[derive(Debug)]
 pub(super) struct LeaderState {
     pub(super) term: u64,
+    /// When this member became the leader.
+    pub(super) since: Time,
     pub(super) seen: Observations,
     pub(super) sessions: BTreeMap<SessionKey, NodeSession>,
     pub(super) due: SessionNews,
@@ -187,6 +189,7 @@ impl LeaderState {
     pub(super) fn new(now: Time, term: u64) -> Self {
         Self {
             term,
+            since: now,
             seen: Observations::new(now),
             sessions: BTreeMap::new(),
             due: SessionNews::default(),

@@ -125,16 +125,19 @@ impl<'a> View<'a> {
             .unwrap_or_default()
     }
 
-    pub(super) fn volume(&self, volume: &VolumeRecord) -> v1::Volume {
-        let (heard_millis_ago, unheard_millis) = self.client_silence(volume);
-        let state = match VolumeState::of(volume) {
+    fn volume_state(&self, volume: &VolumeRecord) -> v1::VolumeState {
+        match VolumeState::of(volume) {
             VolumeState::InUse => v1::VolumeState::InUse,
             VolumeState::Available if !self.state.is_half_reverted(volume.id) => {
                 v1::VolumeState::Available
             }
             VolumeState::Available | VolumeState::Reverting => v1::VolumeState::Reverting,
             VolumeState::Creating => v1::VolumeState::Creating,
-        };
+        }
+    }
+
+    pub(super) fn volume(&self, volume: &VolumeRecord) -> v1::Volume {
+        let (heard_millis_ago, unheard_millis) = self.client_silence(volume);
         v1::Volume {
             id: volume.id.to_string(),
             part_of: Some(self.state.part_of())
@@ -145,7 +148,7 @@ impl<'a> View<'a> {
             geometry: Some(self.state.visible_geometry(volume).into()),
             copies_wanted: volume.copies_wanted.into(),
             copies_min: volume.copies_min.into(),
-            state: state.into(),
+            state: self.volume_state(volume).into(),
             generation: volume.generation.0,
             attachment: volume.attachment.as_ref().map(|attachment| v1::Attachment {
                 client_name: attachment.client_name.clone(),

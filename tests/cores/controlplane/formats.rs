@@ -592,13 +592,16 @@ fn a_revert_from_the_repository_keeps_its_bytes() {
         ashlar_types::codec::encode(&change),
         b"\x14\0\0\0\xc0\x02\x01\xca\x02\x0b\x0a\x01s\x12\x01t\x1a\x01\x07\x20\x04\xd0\x02\x05"
     );
+    let listed = LayerChange { is_listed: Some(false), ..Default::default() };
+    assert_eq!(ashlar_types::codec::encode(&listed), b"\x03\0\0\0\xd8\x02\0");
+    let (source, undo) = ("s".into(), Some(3));
     let revert =
-        RepositoryRevert { source: "s".into(), operation: 2, undo: Some(3), has_written: true };
+        RepositoryRevert { source, operation: 2, undo, has_written: true, rescue_floor: 9 };
     let record =
         LayerRecord { repository_revert: Some(revert), finished_revert: 6, ..Default::default() };
     assert_eq!(
         ashlar_types::codec::encode(&record),
-        b"\x0f\0\0\0\xc2\x02\x09\x0a\x01s\x10\x02\x18\x03\x20\x01\xc8\x02\x06"
+        b"\x11\0\0\0\xc2\x02\x0b\x0a\x01s\x10\x02\x18\x03\x20\x01\x28\x09\xc8\x02\x06"
     );
 }
 

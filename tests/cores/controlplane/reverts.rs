@@ -5,6 +5,7 @@ use ashlar_controlplane_core::state::apply::{CommandRefusal, CommandResult};
 use ashlar_controlplane_core::state::layers::reverts::{RevertChange, RevertEvent, RevertStart};
 use ashlar_controlplane_core::state::layers::{LayerChange, LayerEvent};
 use ashlar_controlplane_core::state::operation::{OperationChange, OperationEvent, OperationStage};
+use ashlar_controlplane_core::state::rescue::{RescueDeclaration, SettledChunk};
 
 const DAY: u64 = 24 * 3_600_000;
 
@@ -107,6 +108,16 @@ impl RevertedZone {
             force: true,
         };
         self.0.apply(attach).answer.is_ok()
+    }
+
+    /// Rescues the zone, and settles its chunks as they are.
+    fn rescue(&mut self) {
+        let left = (1, "127.0.0.1:1".into());
+        self.0.state.rescue(&RescueDeclaration { left, ..Default::default() });
+        let configs = self.0.state.configs().cloned();
+        let chunks = configs.map(|config| SettledChunk { config, at_risk: false }).collect();
+        self.0.apply(ZoneAction::Settle { chunks, found: Vec::new() }).answer.unwrap();
+        self.0.state.check_settled(volume_id(1)).unwrap();
     }
 
     fn listed(&self) -> Vec<u64> {
@@ -222,4 +233,64 @@ fn a_revert_keeps_the_first_undo_of_its_series_and_its_own_target_and_every_othe
     let full = zone.take(&LayerChange { number: 4 * DAY, ..Default::default() }).unwrap_err();
     assert!(full.to_string().contains("1 of this volume's are undos"), "{full}");
     zone.revert_locally(5 * DAY, 5, None).unwrap();
+}
+
+#[test]
+fn a_revert_from_before_a_rescue_writes_nothing_and_its_successor_saves_the_present_content() {
+    for has_written in [false, true] {
+        let mut zone = RevertedZone::new();
+        let old = zone.begin(10);
+        if has_written {
+            zone.step(RevertChange::of(RevertEvent::Attach, old)).unwrap();
+        }
+        zone.rescue();
+        assert!(zone.step(RevertChange::of(RevertEvent::Attach, old)).is_err());
+        zone.operate(OperationEvent::Cancel, old);
+        assert!(zone.step(RevertChange::of(RevertEvent::Abandon, old)).is_err());
+        assert!(zone.revert_locally(11, 10, Some(old)).is_err(), "a roll-back saves nothing");
+        assert!(!zone.attaches());
+        let new = zone.begin(12);
+        zone.step(RevertChange::of(RevertEvent::Attach, new)).unwrap();
+        assert_eq!(zone.0.state.repository_revert(volume_id(1)).unwrap().undo, Some(12));
+        assert!(zone.finish(new, zone.generation()) && zone.listed() == [10, 12]);
+    }
+}
+
+#[test]
+fn a_revert_saves_an_undo_if_the_one_that_it_replaces_has_neither_saved_one_nor_written() {
+    let mut zone = RevertedZone::new();
+    let begin = RevertChange { start: Some(zone.start("first")), ..RevertChange::default() };
+    let Ok(CommandResult::Operation { number: first }) = zone.step(begin) else { panic!() };
+    zone.operate(OperationEvent::Cancel, first);
+    zone.attempt(first, OperationEvent::FailForGood);
+    assert!(zone.0.state.needs_undo(volume_id(1)));
+    zone.begin(10);
+    assert_eq!(zone.0.state.repository_revert(volume_id(1)).unwrap().undo, Some(10));
+}
+
+#[test]
+fn a_local_revert_replaces_that_of_a_command_only_from_feature_level_5() {
+    let mut zone = RevertedZone::new();
+    zone.take(&LayerChange { number: 5, ..Default::default() }).unwrap();
+    let client_name = ashlar_types::layers::REWRITE_CLIENT.into();
+    let attach =
+        ZoneAction::Attach { token: None, volume: volume_id(1), client_name, force: false };
+    zone.0.apply(attach).answer.unwrap();
+    let below = LayerChange { number: 10, revert_to: Some(5), ..Default::default() };
+    assert!(zone.take(&below).is_err(), "members of 24d60307 refuse it");
+    zone.take(&LayerChange { is_undo: true, is_listed: Some(false), ..below }).unwrap();
+    assert!(!zone.0.state.is_reverted_by_command(volume_id(1)) && zone.listed() == [5]);
+}
+
+#[test]
+fn a_revert_deletes_an_older_undo_only_once_it_may_write() {
+    let mut zone = RevertedZone::new();
+    zone.take(&LayerChange { number: 5, ..Default::default() }).unwrap();
+    (10..13).for_each(|number| zone.revert_locally(number, 5, None).unwrap());
+    let refused = zone.begin(13);
+    zone.step(RevertChange::of(RevertEvent::Abandon, refused)).unwrap();
+    assert_eq!(zone.listed(), [5, 10, 11, 12]);
+    let operation = zone.begin(14);
+    zone.step(RevertChange::of(RevertEvent::Attach, operation)).unwrap();
+    assert_eq!(zone.listed(), [5, 10, 12, 14]);
 }

@@ -173,6 +173,10 @@ fn a_revert_that_is_cancelled_or_meets_damage_or_a_reader_leaves_the_old_content
 
     cluster.line("attach db --read-only --no-fuse");
     cluster.refuses("volume revert db@good", "is reading the volume");
+    // A new leader has not heard of the reader yet.
+    cluster.line("dev kill member-1");
+    cluster.line("dev start member-1");
+    cluster.refuses("--timeout 60 volume revert db@good", "is reading the volume");
     cluster.line("detach db");
 
     let mut bytes = fs::read(&pack).unwrap();
@@ -250,4 +254,19 @@ fn a_flattening_outlives_its_command_and_its_worker_in_a_zone_without_a_reposito
     cluster.line("volume delete image --purge");
     assert_holds(&cluster, "vm", &[0, 5], 1);
     cluster.await_health("ZONE_REPOSITORY", false);
+}
+
+#[test]
+fn the_undo_of_a_revert_from_the_repository_never_takes_the_lane_that_its_roll_back_needs() {
+    let cluster = small_zone();
+    cluster.line("volume create db --size 4MiB --wait");
+    take(&cluster, "db --name good");
+    take(&cluster, "db --local --name here");
+    // Each clone keeps the lane of an undo that is no longer listed.
+    for nth in 1..=49 {
+        cluster.line("volume revert db@here");
+        cluster.line(&format!("volume clone --linked db@undo-{nth} clone-{nth}"));
+    }
+    cluster.refuses("volume revert db@good", "flatten clones");
+    cluster.line("volume revert db@here");
 }

@@ -10,6 +10,15 @@ const UNDOS: &str = "controlplane/core/src/state/layers/undos.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
+        rule: "a revert from before a rescue neither writes nor rolls back",
+        changes: &[(
+            REVERTS,
+            "revert.rescue_floor != self.rescue_floor()",
+            "revert.rescue_floor == 7",
+        )],
+        noticed_by: CORE,
+    },
+    Mutant {
         rule: "only the generation that has compared the volume ends its revert",
         changes: &[(REVERTS, "current.0 != change.generation", "false")],
         noticed_by: CORE,

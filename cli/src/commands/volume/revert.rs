@@ -57,7 +57,9 @@ fn lines(report: &RevertReport, dry_run: bool) -> Vec<String> {
         true => format!("dry run: {volume} would be reverted to {target}"),
         false => format!("reverted to {target}"),
     }];
-    lines.push(match (undo.as_ref().map(named), dry_run) {
+    // A revert that ends an unfinished one reports the undo of that one, which may be its own target.
+    let undo = undo.as_ref().filter(|undo| undo.id != snapshot.id);
+    lines.push(match (undo.map(named), dry_run) {
         (Some(undo), true) => format!("what the volume holds now would be kept as {undo}"),
         (Some(undo), false) => {
             format!("`ashlar volume revert {undo}` undoes this; `ashlar snapshot delete {undo}` frees its space")

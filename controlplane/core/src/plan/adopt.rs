@@ -10,7 +10,7 @@ use crate::state::layers::LayerRecord;
 use crate::state::rescue::adopt::FoundVolume;
 use crate::state::rescue::descriptor::VolumeDescriptor;
 use alloc::collections::{BTreeMap, BTreeSet};
-use ashlar_types::layers::visible_blocks;
+use ashlar_types::layers::{has_base, visible_blocks};
 use ashlar_types::limit::CHUNK_BYTES_MIN;
 use ashlar_types::{BLOCK_SIZE, Geometry, NodeId, Time, VolumeId};
 use thiserror::Error;
@@ -127,7 +127,8 @@ impl CloneDoubt {
         let both = || state.volume(id).zip(state.rescued());
         match self {
             Self::None => false,
-            Self::Unlinked(_) if state.base_of(id).is_some() => false,
+            // The chunks tell whether it is still a clone; its record may be from before it was flattened.
+            Self::Unlinked(_) if state.volume_configs(id).any(|it| has_base(it.blocks)) => false,
             Self::Silent(_) | Self::Unlinked(_) => {
                 both().is_some_and(|(it, rescue)| it.created_millis <= rescue.at_millis)
             }

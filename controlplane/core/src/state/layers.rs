@@ -10,6 +10,7 @@ pub mod undos;
 
 pub use clones::CloneBase;
 use reverts::{RepositoryRevert, RevertStart};
+use undos::UNDOS_KEPT;
 
 use crate::state::apply::{CommandRefusal, CommandResult, refuse_attached};
 use crate::state::{Key, ZoneState};
@@ -127,6 +128,9 @@ pub struct LayerChange {
     /// With `revert_to`: the operation whose unfinished revert from the repository this one replaces.
     #[prost(uint64, optional, tag = "42")]
     pub ends_revert: Option<u64>,
+    /// Whether the snapshot of a revert is listed. `None`: as the volume's record implies.
+    #[prost(bool, optional, tag = "43")]
+    pub is_listed: Option<bool>,
     /// The schedule that takes the new snapshot; may be empty. From feature level 5.
     #[prost(string, tag = "50")]
     pub schedule: String,
@@ -306,7 +310,7 @@ impl ZoneState {
         self.check_not_reverting(id)?;
         if let Some(to) = change.revert_to {
             layers.numbered(to)?;
-            refuse_attached(volume, false)?;
+            refuse_attached(volume, change.is_undo && self.is_reverted_by_command(id))?;
         }
         if let Some(start) = &change.starts_revert {
             self.check_revert_start(id, start)?;
@@ -328,9 +332,12 @@ impl ZoneState {
         layers.check_count(id, change)?;
         self.check_snapshot_beside_revert(id, change)?;
         let unlisted = layers.unlisted(self.clones_of(id).filter_map(|clone| self.base_of(clone)));
-        if !change.is_for_revert() && layers.snapshots.len() + unlisted >= FROZEN_MAX {
+        let frozen = layers.snapshots.len() + unlisted;
+        // A revert from the repository leaves a lane for its roll-back.
+        let most = FROZEN_MAX + if change.starts_revert.is_some() { UNDOS_KEPT + 1 } else { 0 };
+        if change.revert_to.is_none() && frozen >= most {
             return refuse(format!(
-                "{id} has {FROZEN_MAX} snapshots with those that its clones keep; clone one snapshot many times, or flatten clones"
+                "{id} has {frozen} snapshots with those that its clones keep; clone one snapshot many times, or flatten clones"
             ));
         }
         Ok(LocalSnapshot {

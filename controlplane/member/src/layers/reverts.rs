@@ -81,7 +81,9 @@ impl Member {
         }
         let revert_to = Some(self.find_local(id, &request.snapshot)?.number);
         self.check_detached(id)?;
-        if self.state.active_revert(id).is_some() || self.state.is_reverted_by_command(id) {
+        let is_locked_by_command = self.state.is_reverted_by_command(id)
+            && !self.state.level().allows(Feature::RevertOperations);
+        if self.state.active_revert(id).is_some() || is_locked_by_command {
             self.state.check_no_repository_revert(id).map_err(refused)?;
         }
         let ends_revert = self.state.repository_revert(id).map(|stopped| stopped.operation);
@@ -105,9 +107,11 @@ impl Member {
 
     /// The change that saves the volume's next undo.
     fn undo_change(&self, id: VolumeId) -> LayerChange {
+        let is_undo = self.state.level().allows(Feature::RevertOperations);
         LayerChange {
             name: self.state.layers(id).cloned().unwrap_or_default().next_undo_name(),
-            is_undo: self.state.level().allows(Feature::RevertOperations),
+            is_undo,
+            is_listed: is_undo.then(|| self.state.needs_undo(id)),
             ..Default::default()
         }
     }
@@ -156,7 +160,7 @@ impl Member {
         self.check_detached(id)?;
         self.state.check_revert_start(id, &start).map_err(refused)?;
         // A half reverted volume keeps the undo of its first revert.
-        if request.no_undo || self.state.is_half_reverted(id) {
+        if request.no_undo || !self.state.needs_undo(id) {
             let change =
                 RevertChange { start: Some(start), ..RevertChange::of(RevertEvent::Begin, 0) };
             let reply = move |member: &Self, answer: &CommandResult| {
@@ -234,8 +238,7 @@ impl Member {
             return self.begin_attempt(begin, attempt);
         }
         let (id, change) = (only_volume(&attempt), &attempt.change);
-        let saves_undo =
-            self.state.layers(id).is_none_or(|layers| layers.lists_snapshot_of(change));
+        let saves_undo = self.state.needs_undo(id);
         let new = v1::Snapshot {
             name: change.name.clone(),
             local: true,
@@ -367,7 +370,8 @@ impl Member {
         volume: &VolumeRecord,
         age: Duration,
     ) -> Result<(), ApiError> {
-        let known = &self.lead.as_ref().ok_or_else(|| self.not_leader())?.readers;
+        let lead = self.lead.as_ref().ok_or_else(|| self.not_leader())?;
+        let known = &lead.readers;
         let readers = known.of(now.time, volume.id, &self.view(now).volume(volume));
         let silence = |reader: &v1::VolumeReader| Duration::from_millis(reader.heard_millis_ago);
         if let Some(running) = readers.iter().find(|reader| silence(reader) < age) {
@@ -376,8 +380,10 @@ impl Member {
                 running.client_name
             ))));
         }
-        let mut silences =
-            readers.iter().map(silence).chain(known.since_admission(now.time, volume.id));
+        // A new leader has yet to hear of the readers.
+        let unheard =
+            [known.since_admission(now.time, volume.id), Some(now.time.since(lead.since))];
+        let mut silences = readers.iter().map(silence).chain(unheard.into_iter().flatten());
         if silences.any(|silence| silence < READER_GONE_AFTER) {
             return Err(refused(LayerRefusal::Busy(
                 "a reader of the volume may still be running".into(),
@@ -408,6 +414,9 @@ impl Member {
                 generation: request.generation,
                 ..RevertChange::of(RevertEvent::Finish, number)
             },
+            (v1::RevertOutcome::GivenUp, _) if self.state.has_outdated_revert(id) => {
+                return Ok(CallStep::Done(reply));
+            }
             (v1::RevertOutcome::GivenUp, Ok(revert)) if !revert.has_written => {
                 RevertChange::of(RevertEvent::Abandon, number)
             }

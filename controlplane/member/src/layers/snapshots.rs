@@ -123,7 +123,7 @@ impl Member {
                 "another local snapshot of the volume is being taken".into(),
             )));
         }
-        Ok(CallStep::Commit(begin, AfterCommit::Layers(attempt)))
+        Ok(CallStep::Commit(begin, AfterCommit::Layers(Box::new(attempt))))
     }
 
     pub(super) fn attempted(&self, volumes: &[VolumeId], answer: &CommandResult) -> Reply {

@@ -120,3 +120,25 @@ fn a_clone_without_a_descriptor_keeps_all_older_layers_until_its_chunks_name_its
     assert_eq!(CloneDoubt::of(zone.now, &zone.state, &zone.seen), CloneDoubt::None);
     assert_eq!(zone.state.clones_of(parent).collect::<Vec<_>>(), [clone]);
 }
+
+#[test]
+fn a_parent_whose_record_is_from_before_its_first_snapshot_is_kept_for_its_relinked_clone() {
+    use ashlar_controlplane_core::state::layers::{CloneBase, LayerChange, LayerEvent};
+    let (parent, clone) = (volume_id(1), volume_id(2));
+    // This leaves the record of a flattened clone.
+    let flatten = |zone: &mut Zone| {
+        let change = LayerChange::of(LayerEvent::Flatten, 0);
+        let action = ZoneAction::ChangeLayers { token: None, volumes: vec![parent], change };
+        zone.apply(action).answer.unwrap();
+    };
+    let mut rescued = Rescued::at(5, flatten, |zone| drop(zone.create(None, "w")));
+    rescued.described.clear();
+    rescued.newest[4..]
+        .iter_mut()
+        .for_each(|config| config.blocks *= ashlar_types::layers::LINKED_WIDTH);
+    rescued.hear_all();
+    rescued.adopt(AdoptionConsent { plain: true, ..NONE }).unwrap();
+    let base = CloneBase::new(parent, 77, 4);
+    rescued.zone.apply(ZoneAction::Relink { volume: clone, base }).answer.unwrap();
+    assert_eq!(rescued.zone.state.clones_of(parent).collect::<Vec<_>>(), [clone]);
+}

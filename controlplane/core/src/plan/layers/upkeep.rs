@@ -159,7 +159,7 @@ impl<C> LayerRounds<C> {
         }
         let may_relink = state.level().allows(Feature::RedundantLayers);
         let unaware =
-            clones.iter().filter(|(parent, _)| may_relink && state.lacks_layer_record(**parent));
+            clones.iter().filter(|(parent, _)| may_relink && state.is_unaware_of_clones(**parent));
         unaware
             .filter_map(|(_, clones)| clones.first())
             .map(|&(volume, base)| ZoneAction::Relink { volume, base: base.clone() })

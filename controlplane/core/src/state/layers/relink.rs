@@ -36,9 +36,17 @@ impl ZoneState {
         codec::decode(id).ok()
     }
 
-    /// Whether a volume's record is from before its first snapshot. Such a record would not keep it for its clones.
-    pub(crate) fn lacks_layer_record(&self, volume: VolumeId) -> bool {
-        self.volume(volume).is_some() && self.layers(volume).is_none()
+    /// Whether the record of a parent is from before its first snapshot, or before it was flattened. Such a record would
+    /// not keep it for its clones.
+    pub(crate) fn is_unaware_of_clones(&self, parent: VolumeId) -> bool {
+        let is_older = |layers: &LayerRecord| layers.last == 0 || self.has_outdated_base(parent);
+        self.volume(parent).is_some() && self.layers(parent).is_none_or(is_older)
+    }
+
+    /// Whether the record of a volume has a base, although its chunks were flattened.
+    fn has_outdated_base(&self, volume: VolumeId) -> bool {
+        self.base_of(volume).is_some()
+            && !self.volume_configs(volume).any(|config| has_base(config.blocks))
     }
 
     /// Gives a clone the base that its chunks name, unless it has one, and makes the parent known as a layered volume.
@@ -56,8 +64,11 @@ impl ZoneState {
             self.put_record(&codec::encode(&clone), linked, changed);
             changed.insert(Key::Volume(clone));
         }
-        if self.lacks_layer_record(parent) {
-            self.put_record(&codec::encode(&parent), LayerRecord::of_possible_parent(), changed);
+        if self.is_unaware_of_clones(parent) {
+            let mut layers = self.layers(parent).cloned().unwrap_or_default();
+            layers.last = layers.last.max(LayerRecord::of_possible_parent().last);
+            layers.base = layers.base.filter(|_| !self.has_outdated_base(parent));
+            self.put_record(&codec::encode(&parent), layers, changed);
             changed.insert(Key::Volume(parent));
         }
     }

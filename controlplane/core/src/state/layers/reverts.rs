@@ -5,6 +5,9 @@
 //!
 //! The record outlives its operation if that fails without an undo, or if a rescued zone has forgotten the operation.
 //! Only a finished revert of either kind removes it, unless nothing was written.
+//!
+//! A record from before a rescue is *outdated*: the revert may have finished long ago, and clients may have written
+//! since. Nothing is written or rolled back by such a record, and the revert that replaces it saves a new undo.
 
 use super::{LayerChange, LayerRecord, refuse};
 use crate::state::apply::{CommandRefusal, CommandResult, refuse_attached};
@@ -18,6 +21,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use ashlar_types::layers::{REWRITE_CLIENT, local_snapshot_id};
+use ashlar_types::level::Feature;
 use ashlar_types::{VolumeId, codec};
 
 /// A revert from the repository that has not ended.
@@ -35,6 +39,9 @@ pub struct RepositoryRevert {
     /// A worker has had the right to write, so the volume may hold a mixture.
     #[prost(bool, tag = "4")]
     pub has_written: bool,
+    /// The floor of the zone's latest rescue when the revert began; 0 if there had been none.
+    #[prost(uint64, tag = "5")]
+    pub rescue_floor: u64,
 }
 
 /// What a new revert and its operation begin with.
@@ -122,6 +129,27 @@ impl ZoneState {
         self.layers(volume)?.repository_revert.as_ref()
     }
 
+    fn rescue_floor(&self) -> u64 {
+        self.rescued().map_or(0, |rescue| rescue.floor.0)
+    }
+
+    /// Whether the volume has a revert from before the latest rescue.
+    #[must_use]
+    pub fn has_outdated_revert(&self, volume: VolumeId) -> bool {
+        self.repository_revert(volume)
+            .is_some_and(|revert| revert.rescue_floor != self.rescue_floor())
+    }
+
+    /// Whether a new revert would replace content that is whole, or may be, and that no undo has.
+    #[must_use]
+    pub fn needs_undo(&self, volume: VolumeId) -> bool {
+        match self.repository_revert(volume) {
+            Some(_) if self.has_outdated_revert(volume) => true,
+            Some(revert) => !revert.has_written && revert.undo.is_none(),
+            None => !self.is_reverted_by_command(volume),
+        }
+    }
+
     /// Whether a command of 24d60307, or one in a zone below feature level 5, has attached the volume to revert it.
     #[must_use]
     pub fn is_reverted_by_command(&self, volume: VolumeId) -> bool {
@@ -137,16 +165,29 @@ impl ZoneState {
         }
         let name = self.volume(id).map(|volume| volume.name.clone());
         let name = name.filter(|name| !name.is_empty()).unwrap_or_else(|| id.to_string());
-        let Some(RepositoryRevert { source, operation, undo, has_written }) =
-            self.repository_revert(id)
-        else {
-            return Some(RevertAdvice {
+        Some(match self.repository_revert(id) {
+ Some(revert) => self.operation_advice(id, &name, revert),
+ None => RevertAdvice {
                 description: format!(
                     "{name} is reverted in part by an `ashlar volume revert` that has not finished"
                 ),
-                next_action: "if that command no longer runs, run it again".into(),
-            });
-        };
+                next_action: match self.level().allows(Feature::RevertOperations) {
+                    true => "if that command no longer runs, revert to any snapshot".into(),
+                    false => "if that command no longer runs, run it again, with any backup; a local snapshot needs \
+                              `ashlar upgrade finalize` first"
+                        .into(),
+                },
+            },
+})
+    }
+
+    fn operation_advice(
+        &self,
+        id: VolumeId,
+        name: &str,
+        revert: &RepositoryRevert,
+    ) -> RevertAdvice {
+        let RepositoryRevert { source, operation, undo, has_written, .. } = revert;
         let operation_id = format!("op-{}-{operation:x}", self.zone);
         let way_back = |verb: &str| match undo.is_some() || !has_written {
             true => format!(
@@ -155,6 +196,16 @@ impl ZoneState {
             false => String::new(),
         };
         let (description, next_action) = match self.operation(*operation) {
+            _ if self.has_outdated_revert(id) => (
+                format!(
+                    "{name} was being reverted to {source} before the control plane was rescued; that revert may \
+                     have finished, and the volume may have been written since"
+                ),
+                format!(
+                    "detach it, and run `ashlar volume revert {source}`, which saves the present content as an undo; \
+                     to keep that content, then revert to the undo"
+                ),
+            ),
             Some(found) if found.is_active() && found.ending.is_some() => (
                 format!(
                     "{name} is reverted in part to {source}, and that revert is being given up"
@@ -196,7 +247,7 @@ impl ZoneState {
                 },
             ),
         };
-        Some(RevertAdvice { description, next_action })
+        RevertAdvice { description, next_action }
     }
 
     /// Checks that clients may see the content of a volume.
@@ -209,10 +260,11 @@ impl ZoneState {
         })
     }
 
-    /// The operation of a volume's revert, if it is pending or running.
+    /// The operation of a volume's revert, if it is pending or running, and the revert is not outdated.
     #[must_use]
     pub fn active_revert(&self, id: VolumeId) -> Option<&OperationRecord> {
-        self.operation(self.repository_revert(id)?.operation).filter(|found| found.is_active())
+        let found = self.operation(self.repository_revert(id)?.operation);
+        found.filter(|found| found.is_active() && !self.has_outdated_revert(id))
     }
 
     /// Checks that a revert from the repository can begin. It may replace one whose operation has stopped.
@@ -245,16 +297,28 @@ impl ZoneState {
         Ok(())
     }
 
-    /// A half reverted volume gets no snapshot, but a local revert may replace the revert that it names.
+    /// A half reverted volume gets no snapshot, except for a revert that replaces the unfinished one.
     pub(super) fn check_snapshot_beside_revert(
         &self,
         id: VolumeId,
         change: &LayerChange,
     ) -> Result<(), CommandRefusal> {
+        let may_replace = match (&change.starts_revert, change.revert_to) {
+            (Some(_), _) => self.needs_undo(id),
+            // Members below feature level 5 refuse this, and only from that level is a change an undo.
+            (None, Some(_)) => change.is_undo && self.repository_revert(id).is_none(),
+            (None, None) => false,
+        };
+        if may_replace {
+            return Ok(());
+        }
         let Some(operation) = change.ends_revert.filter(|_| change.revert_to.is_some()) else {
             return self.check_no_repository_revert(id);
         };
         self.revert_of(id, operation)?;
+        if self.has_outdated_revert(id) && change.is_listed != Some(true) {
+            return self.check_no_repository_revert(id);
+        }
         match self.active_revert(id) {
             Some(active) if active.ending.is_none() => self.check_no_repository_revert(id),
             Some(_) | None => Ok(()),
@@ -300,7 +364,9 @@ impl ZoneState {
         self.revert_of(id, operation)?;
         match self.active_revert(id) {
             Some(active) if active.ending.is_none() => self.check_settled(id),
-            Some(_) | None => refuse(format!("the revert of {id} has stopped")),
+            Some(_) | None => {
+                refuse(format!("the revert of {id} has stopped; see `ashlar health`"))
+            }
         }
     }
 
@@ -321,6 +387,7 @@ impl ZoneState {
             RevertEvent::Attach => {
                 self.check_revert_runs(id, change.operation)?;
                 layers.repository_revert.iter_mut().for_each(|revert| revert.has_written = true);
+                layers.delete_surplus_undos();
             }
             RevertEvent::Finish => {
                 self.check_revert_runs(id, change.operation)?;
@@ -335,6 +402,9 @@ impl ZoneState {
                 let &RepositoryRevert { undo, has_written, .. } =
                     self.revert_of(id, change.operation)?;
                 self.check_settled(id)?;
+                if self.has_outdated_revert(id) {
+                    self.check_no_repository_revert(id)?;
+                }
                 if has_written {
                     return refuse(format!("the revert of {id} has begun to write"));
                 }
@@ -359,19 +429,17 @@ impl ZoneState {
             unreachable!("the start of an operation answers with its number")
         };
         let layers = self.layers(id).cloned().unwrap_or_default();
-        let revert = match &layers.repository_revert {
-            Some(replaced) => {
-                self.dismiss_revert(replaced.operation, changed);
-                replaced.clone()
-            }
-            None => RepositoryRevert {
-                undo,
-                has_written: self.is_reverted_by_command(id),
-                ..RepositoryRevert::default()
-            },
+        let (undo, has_written) = match &layers.repository_revert {
+            _ if undo.is_some() => (undo, false),
+            Some(replaced) => (replaced.undo, replaced.has_written || self.has_outdated_revert(id)),
+            None => (None, self.is_reverted_by_command(id)),
         };
+        if let Some(replaced) = &layers.repository_revert {
+            self.dismiss_revert(replaced.operation, changed);
+        }
+        let (source, rescue_floor) = (start.source.clone(), self.rescue_floor());
         let repository_revert =
-            Some(RepositoryRevert { source: start.source.clone(), operation, ..revert });
+            Some(RepositoryRevert { source, operation, undo, has_written, rescue_floor });
         self.put_record(&codec::encode(&id), LayerRecord { repository_revert, ..layers }, changed);
         self.raise_generation(id, None, changed)?;
         Ok(started)

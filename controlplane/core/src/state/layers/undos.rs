@@ -36,31 +36,51 @@ impl LayerRecord {
     #[must_use]
     pub fn lists_snapshot_of(&self, change: &LayerChange) -> bool {
         let replaced = self.repository_revert.as_ref().filter(|_| change.ends_revert.is_some());
-        replaced.is_none_or(|revert| !revert.has_written && revert.undo.is_none())
+        let is_whole = replaced.is_none_or(|revert| !revert.has_written && revert.undo.is_none());
+        change.is_listed.unwrap_or(is_whole)
     }
 
     /// The undos that a change deletes to make room for its own, oldest first.
     #[must_use]
     pub fn undos_replaced_by(&self, change: &LayerChange) -> Vec<&LocalSnapshot> {
+        self.undos_beyond(UNDOS_KEPT, change)
+    }
+
+    /// The undos that must go, so that only `kept` remain with that of the change.
+    fn undos_beyond(&self, kept: usize, change: &LayerChange) -> Vec<&LocalSnapshot> {
         if !change.is_undo || !self.lists_snapshot_of(change) {
             return Vec::new();
         }
-        let undos: Vec<_> = self.snapshots.iter().filter(|snapshot| snapshot.is_undo).collect();
+        let is_other = |one: &&LocalSnapshot| one.is_undo && one.number != change.number;
+        let undos: Vec<_> = self.snapshots.iter().filter(is_other).collect();
         let first_of_series = undos.iter().rev().fold(change.number, |first, undo| {
             if first.saturating_sub(undo.number) < SERIES_GAP_MILLIS { undo.number } else { first }
         });
-        let surplus = (undos.len() + 1).saturating_sub(UNDOS_KEPT);
+        let surplus = (undos.len() + 1).saturating_sub(kept);
         let may_go = |undo: &&LocalSnapshot| {
             undo.number != first_of_series && Some(undo.number) != change.revert_to
         };
         undos.into_iter().filter(may_go).take(surplus).collect()
     }
 
+    fn delete_undos_beyond(&mut self, kept: usize, change: &LayerChange) {
+        let replaced: Vec<u64> =
+            self.undos_beyond(kept, change).iter().map(|undo| undo.number).collect();
+        self.snapshots.retain(|snapshot| !replaced.contains(&snapshot.number));
+    }
+
+    /// Deletes what the undo of a revert from the repository replaces, once that revert may write.
+    pub(super) fn delete_surplus_undos(&mut self) {
+        if let Some(number) = self.repository_revert.as_ref().and_then(|revert| revert.undo) {
+            let change = LayerChange { number, is_undo: true, ..LayerChange::default() };
+            self.delete_undos_beyond(UNDOS_KEPT, &change);
+        }
+    }
+
     /// Records the snapshot that a change has taken.
     pub(super) fn record(&mut self, taken: LocalSnapshot, change: &LayerChange) {
-        let replaced: Vec<u64> =
-            self.undos_replaced_by(change).iter().map(|undo| undo.number).collect();
-        self.snapshots.retain(|snapshot| !replaced.contains(&snapshot.number));
+        // A revert from the repository may yet be refused, and must then have changed nothing.
+        self.delete_undos_beyond(UNDOS_KEPT + usize::from(change.starts_revert.is_some()), change);
         if self.lists_snapshot_of(change) {
             self.snapshots.push(taken);
         }
