@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// Generated items, which may gain fields, values and calls.
-const GENERATED: &str = "ashlar_proto::v1::";
+/// Generated items, which may gain fields, values and calls. The admin library re-exports them.
+const GENERATED: [&str; 2] = ["ashlar_proto::v1::", "ashlar_admin::v1::"];
 /// Traits that the compiler implements, and that are unstable or not promised.
 const UNPROMISED: [&str; 6] =
     ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
@@ -71,7 +71,8 @@ impl PublicApi {
             }
             _ => {
                 let mut facts = facts(doc, found);
-                facts.retain(|fact| !path.starts_with(GENERATED) || !is_lost_by_growth(fact));
+                let is_generated = GENERATED.iter().any(|module| path.starts_with(module));
+                facts.retain(|fact| !is_generated || !is_lost_by_growth(fact));
                 self.items.entry(path.to_owned()).or_default().extend(facts);
             }
         }
