@@ -219,7 +219,7 @@ fn assert_snapshots(cluster: &Cluster, snapshots: &[(&str, &str)]) {
     }
 }
 
-/// Its snapshots of both kinds.
+/// Checks the local snapshots and backups of the zone that 24d60307 has stored.
 fn check_fourth(cluster: &Cluster) {
     assert_snapshots(cluster, &[("base@offsite", BASE_OFFSITE), ("base@later", BASE_LATER)]);
     let local = ["one", "two", "undo-1"].map(|name| json!({"name": name, "grade": "consistent"}));

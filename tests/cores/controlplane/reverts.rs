@@ -272,6 +272,9 @@ fn a_revert_saves_an_undo_if_the_one_that_it_replaces_has_neither_saved_one_nor_
 fn a_local_revert_replaces_that_of_a_command_only_from_feature_level_5() {
     let mut zone = RevertedZone::new();
     zone.take(&LayerChange { number: 5, ..Default::default() }).unwrap();
+    let unlisted =
+        LayerChange { number: 6, revert_to: Some(5), is_listed: Some(false), ..Default::default() };
+    assert!(zone.take(&unlisted).is_err(), "a whole volume would lose its content");
     let client_name = ashlar_types::layers::REWRITE_CLIENT.into();
     let attach =
         ZoneAction::Attach { token: None, volume: volume_id(1), client_name, force: false };

@@ -33,7 +33,7 @@ struct SnapshotDeletionPlan {
     for_good: bool,
     /// The linked clones or restores that read the snapshot.
     used_by: Vec<String>,
-    /// Those restores would hang.
+    /// A restore that still needs the snapshot would hang.
     breaks_restores: bool,
 }
 

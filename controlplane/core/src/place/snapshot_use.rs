@@ -16,7 +16,7 @@ const TABLE_BYTES: u64 = PART_BLOCKS as u64 * BLOCK_SIZE as u64;
 /// The local snapshots of a volume or a project.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotCharge {
-    /// Those that are listed.
+    /// The number of listed local snapshots.
     pub count: u64,
     /// The most that they hold in one replica, with the deleted ones that linked clones keep.
     pub bytes: u64,

@@ -848,7 +848,7 @@ commands! { |action, state, changed, outcomes, note|
     60 => Relink {
         /// The clone.
         volume: VolumeId,
-        /// Its base.
+        /// The snapshot that the clone reads from.
         base: CloneBase,
     }
     version: 31, level: 5, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,

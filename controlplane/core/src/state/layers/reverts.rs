@@ -306,11 +306,16 @@ impl ZoneState {
         let may_replace = match (&change.starts_revert, change.revert_to) {
             (Some(_), _) => self.needs_undo(id),
             // Members below feature level 5 refuse this, and only from that level is a change an undo.
-            (None, Some(_)) => change.is_undo && self.repository_revert(id).is_none(),
+            (None, Some(_)) => {
+                change.is_undo && change.ends_revert.is_none() && self.is_reverted_by_command(id)
+            }
             (None, None) => false,
         };
         if may_replace {
             return Ok(());
+        }
+        if change.is_listed == Some(false) && change.ends_revert.is_none() {
+            return refuse(format!("the revert of {id} has ended meanwhile; revert again"));
         }
         let Some(operation) = change.ends_revert.filter(|_| change.revert_to.is_some()) else {
             return self.check_no_repository_revert(id);
