@@ -551,8 +551,8 @@ mod tests {
         let path = dir.path().join("attachment.json");
         std::fs::write(&path, b"{\"version\":1}").unwrap();
         assert!(matches!(state.load(), Err(StateError::Damaged { .. })));
-        std::fs::write(&path, b"{\"version\":3}").unwrap();
-        assert!(matches!(state.load(), Err(StateError::Version { found: 3, .. })));
+        std::fs::write(&path, b"{\"version\":4}").unwrap();
+        assert!(matches!(state.load(), Err(StateError::Version { found: 4, .. })));
         std::fs::write(dir.path().join("session"), b"x").unwrap();
         assert!(matches!(state.next_sessions(), Err(StateError::Damaged { .. })));
     }

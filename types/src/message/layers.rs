@@ -105,7 +105,7 @@ pub enum LayerOutcome {
     NoSpace,
     /// The answer to `FindLink` of a table that records a base.
     Linked {
-        /// That base.
+        /// The base that the table names.
         link: BaseLink,
     },
 }
