@@ -9,11 +9,10 @@ use std::process::Command;
 use anyhow::{Context, bail};
 
 mod documents;
-mod edges;
 mod generated;
 mod layers;
 mod metadata;
-mod names;
+mod ranks;
 pub(crate) mod reference;
 mod sources;
 mod versions;
@@ -47,11 +46,10 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<TidyReport> {
     generated::check(&files, &mut report);
     files.retain(|file| !file.path.starts_with(generated::FOLDER));
     sources::check(&files, &mut report);
-    names::check(&files, &mut report);
     documents::check(root, &files, &mut report);
     versions::check(&files, &mut report);
     layers::check(&files, &mut report);
-    edges::check(&metadata, &mut report);
+    ranks::check(&metadata, &mut report);
     reference::check(root, &files, &mut report)?;
     report.problems.extend(crate::mutants::outdated(root));
     Ok(report)
