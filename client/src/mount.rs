@@ -86,6 +86,17 @@ impl Mounted {
         filesystem::skips_journal(&self.dir)
     }
 
+    /// Whether it is the mount of this partition, or of the whole volume for `None`. Reads the volume.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_partition(&self, number: Option<u32>) -> bool {
+        // A ublk device always has the whole volume.
+        let offset = loopdev::offset(&self.device).unwrap_or(0);
+        number.map_or(offset == 0, |_| {
+            find_part(&self.file, number).is_ok_and(|part| part.offset == offset)
+        })
+    }
+
     /// Whether it is an ext4 that is marked as damaged. Reads the volume.
     #[doc(hidden)]
     #[must_use]

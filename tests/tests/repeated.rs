@@ -99,3 +99,39 @@ fn a_mount_or_attachment_that_cannot_serve_the_request_is_no_success() {
     cluster.refuses(&mount, "has shut down");
     cluster.line(&format!("umount --force {place}"));
 }
+
+#[test]
+fn a_partition_is_mounted_twice_and_a_stopped_daemon_does_not_hang_the_command() {
+    if !needs::has_all("repeated partitions", needs::MOUNT) {
+        return;
+    }
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    let [image, folder] = ["image", "srv/a"].map(|name| cluster.folder().join(name));
+    // An MBR with two Linux partitions of 16 MiB, at 1 MiB and at 17 MiB.
+    let mut disk = vec![0; 64 << 20];
+    for (entry, start_mib) in [(446, 1_u32), (462, 17)] {
+        disk[entry + 4] = 0x83;
+        disk[entry + 8..entry + 12].copy_from_slice(&(start_mib << 11).to_le_bytes());
+        disk[entry + 12..entry + 16].copy_from_slice(&(16_u32 << 11).to_le_bytes());
+    }
+    disk[510..512].copy_from_slice(&[0x55, 0xaa]);
+    fs::write(&image, disk).unwrap();
+    let mut mkfs = Command::new("mkfs.ext4");
+    mkfs.args(["-qF", "-b4096", "-Eoffset=1048576,nodiscard"]).arg(&image).arg("4096");
+    assert!(mkfs.status().unwrap().success());
+    cluster.line(&format!("volume import {} --name a", image.display()));
+
+    let mount = format!("mount a {}", folder.display());
+    twice(&cluster, &format!("{mount} --partition 1"));
+    cluster.refuses(&format!("{mount} --partition 2"), "is already mounted");
+    cluster.refuses(&mount, "is already mounted");
+    cluster.line(&format!("umount {}", folder.display()));
+
+    let daemon =
+        Pid::from_raw(i32::try_from(cluster.attached("a")["pid"].as_i64().unwrap()).unwrap());
+    kill(daemon, Signal::SIGSTOP).unwrap();
+    let refused =
+        cluster.ashlar(&Vec::from_iter(format!("--timeout 1 {mount} --partition 1").split(' ')));
+    kill(daemon, Signal::SIGCONT).unwrap();
+    assert!(format!("{refused:?}").contains("does not answer"), "{refused:?}");
+}

@@ -270,6 +270,11 @@ pub(super) fn is_over_whole_file(device: &Path) -> bool {
     attribute(device, "sizelimit").as_deref() == Some("0")
 }
 
+/// Where in its file a loop device begins, in bytes.
+pub(super) fn offset(device: &Path) -> Option<u64> {
+    attribute(device, "offset")?.parse().ok()
+}
+
 /// The size of a device.
 pub(super) fn size_bytes(device: &Path) -> Option<u64> {
     let sectors = Path::new("/sys/block").join(device.file_name()?).join("size");

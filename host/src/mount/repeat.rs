@@ -1,10 +1,12 @@
 //! A mount that exists already: the request succeeds if that mount is what it asks for, and names it otherwise.
 
+use std::io::ErrorKind;
 use std::path::Path;
+use std::time::Instant;
 
 use ashlar_admin::internal::quoted;
 use ashlar_admin::{Failure, FailureKind};
-use ashlar_client::daemon;
+use ashlar_client::daemon::{self, DaemonError};
 use ashlar_client::mount::{self, MkfsOptions, Mounted};
 use ashlar_env::mounts::{self, MountEntry};
 use ashlar_proto::reason::Reason;
@@ -23,14 +25,19 @@ const PROTECTIONS: [(&str, MsFlags, FsFlags); 3] = [
 ];
 
 /// The mount that `options` ask for, if it exists and its volume is served.
-fn already_mounted(options: &MountOptions, host: &Host) -> Option<MountedVolume> {
+fn already_mounted(
+    options: &MountOptions,
+    host: &Host,
+    partition: Option<u32>,
+) -> Option<MountedVolume> {
     let mounted = mount::find(&full_path(&options.folder))?;
     let attachment = daemon::find(&host.attachments, &options.volume)?;
     let status = daemon::status(&attachment).ok()?;
     let is_same = status.fuse_file?.canonicalize().ok()? == mounted.file
         && options.format_if_blank.is_none_or(|wanted| wanted == mounted.file_system)
         && (!options.encrypted || daemon::encrypted::is_encrypting(&attachment))
-        && mounts::at(&mounted.dir)?.has_option("ro") == options.read_only;
+        && mounts::at(&mounted.dir)?.has_option("ro") == options.read_only
+        && mounted.is_of_partition(partition);
     let is_current = || matches!(outdated_snapshot(host, &options.volume), Ok(None));
     (is_same && status.fenced.is_none() && is_current())
         .then(|| MountedVolume { unchanged: true, ..MountedVolume::of(&options.volume, mounted) })
@@ -58,7 +65,6 @@ pub fn mount_unless_mounted(
         asked.all(|(name, ..)| protections_at(&found.folder).any(|has| has == *name))
             && mounts::at(&found.folder).is_some_and(|mount| mount.root == Path::new("/"))
     };
-    check_is_usable(options, host)?;
     mount_unless(options, host, partition, make, is_as_asked)
 }
 
@@ -70,13 +76,36 @@ pub(super) fn mount_unless(
     make: Option<MkfsOptions>,
     is_as_asked: impl Fn(&MountedVolume) -> bool,
 ) -> Result<MountedVolume, Failure> {
+    check_daemon_answers(options, host)?;
+    check_is_usable(options, host)?;
     let wanted =
         MountOptions { format_if_blank: make.map(|make| make.file_system), ..options.clone() };
-    let may_exist = partition.is_none() && make.is_none_or(|make| !make.overwrite);
-    let found = || may_exist.then(|| already_mounted(&wanted, host))?.filter(&is_as_asked);
+    let may_exist = make.is_none_or(|make| !make.overwrite);
+    let found =
+        || may_exist.then(|| already_mounted(&wanted, host, partition))?.filter(&is_as_asked);
     // An overlapping retry may have mounted it meanwhile.
     let anew = || mount_anew(options, host, partition, make);
     found().map_or_else(anew, Ok).or_else(|failure| found().ok_or(failure))
+}
+
+/// Refuses if the volume's daemon has not answered within the host's timeout, as when it is suspended. Every access to
+/// the volume's file would then block this process without a limit.
+fn check_daemon_answers(options: &MountOptions, host: &Host) -> Result<(), Failure> {
+    let Some(attachment) = daemon::find(&host.attachments, &options.volume) else { return Ok(()) };
+    let is_silent = || {
+        matches!(daemon::status(&attachment), Err(DaemonError::Ask { cause, .. })
+            if matches!(cause.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut))
+    };
+    let began = Instant::now();
+    while is_silent() {
+        if began.elapsed() >= host.timeout {
+            let what = format!("mount volume {} on {}", options.volume, options.folder.display());
+            return Err(Failure::new(FailureKind::Timeout, what)
+                .because("its attach daemon exists, but does not answer")
+                .try_next("look for a stopped process in `ps -C ashlar -o pid,stat,args`, and run `kill -CONT` for it"));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses if the volume is mounted on the folder, but that mount fails its requests.
