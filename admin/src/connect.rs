@@ -205,8 +205,11 @@ impl ZoneClient {
         let limits = CallLimits { within, each: PerMemberTimeout::HalfOfRest };
         // The last transient error. On timeout it is more informative than "no member answered".
         let (mut passing, mut who) = (None, "member");
+        let mut attempt_began = Duration::ZERO;
         let may_ask_next = |failed: &FailedTry<'_>| {
-            let awaits_zone = within.saturating_sub(failed.left) < zone_back_within;
+            // On a busy host, one attempt can take longer than `zone_back_within`. The zone still gets a second one.
+            let awaits_zone = attempt_began < zone_back_within;
+            attempt_began = within.saturating_sub(failed.left);
             let Some(status) = failed.status else { return true };
             // A member that is down must not hide what another one answered.
             if let Some(error) = ApiError::from_status(status) {
@@ -692,6 +695,21 @@ mod tests {
     fn a_zone_that_does_not_answer_is_awaited_for_a_moment() {
         let status = ApiError::new(Reason::ZoneUnreachable, "zone b does not answer").to_status();
         assert!(is_awaited(&status, true).unwrap() && !is_awaited(&status, false).unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_zone_that_was_too_busy_for_the_first_attempt_gets_a_second() {
+        let zone = ZoneClient::of(vec!["http://127.0.0.1:1".to_owned()]);
+        let (tries, back_within) = (std::cell::Cell::new(0), Duration::from_millis(20));
+        let attempt = |_channel| async {
+            if tries.replace(tries.get() + 1) > 0 {
+                return Ok(Response::new(()));
+            }
+            tokio::time::sleep(back_within * 2).await;
+            Err(ApiError::new(Reason::ZoneUnreachable, "zone a does not answer").to_status())
+        };
+        let within = Duration::from_secs(60);
+        zone.try_call("show volume db", within, back_within, attempt).await.unwrap();
     }
 
     #[test]
