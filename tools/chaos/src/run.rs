@@ -24,7 +24,7 @@ use crate::region::faults::{Faults, blocking};
 use crate::region::undo::UndoFile;
 use crate::report::{RunDetails, RunReport, timeline};
 use crate::run::clean::undo_all;
-use crate::run::outage::poller::{ZonePoller, ZoneSample, copied, searches};
+use crate::run::outage::poller::{ZonePoller, ZoneSample, copied, searches, searches_allowed};
 use crate::run::storm::FaultSchedule;
 use crate::scenario::Scenario;
 use crate::scenario::plan::{RunPlan, new_seed};
@@ -48,9 +48,6 @@ const REACHED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Timeout for the zone to be healthy before a run: a freshly started zone needs some seconds.
 const WHOLE_BEFORE: Duration = Duration::from_secs(60);
-
-/// Maximum searches per node and minute, plus one for each chunk of the zone.
-const SEARCHES_MAX: u32 = 60;
 
 /// Interval between reports of the load.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
@@ -437,8 +434,7 @@ impl ScenarioRun<'_> {
         };
         let mut report = self.report(evidence, began, lasted);
         let seen = looks.seen();
-        let chunks = seen.first().map_or(0, |first| first.chunks);
-        report.add(searches(&seen, SEARCHES_MAX.saturating_add(chunks)));
+        report.add(searches(&seen, searches_allowed(&seen)));
         report.add(copied(&seen, report.faults.len()));
         let further = side_loads.into_iter().chain(crowd).chain(self.observed(&seen, counts));
         further.chain(of_overloads).for_each(|check| report.add(check));

@@ -23,6 +23,15 @@ const WAITS_MAX: Duration = Duration::from_secs(3);
 
 const MINUTE: Duration = Duration::from_secs(60);
 
+/// Searches per node and minute that a run allows besides those for each chunk of the zone.
+const SEARCHES_MAX: u32 = 60;
+
+/// How often in a minute a chunk may search if no search succeeds (design.md section 7).
+const FUTILE_SEARCHES_PER_CHUNK: u32 = 12;
+
+/// A zone of at most this many nodes has no spare one for a chunk with three replicas.
+const NODES_WITHOUT_SPARE: usize = 3;
+
 /// A zone at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct ZoneSample {
@@ -177,6 +186,17 @@ fn most_in_a_minute(steps: &[(Instant, RebuildWork)]) -> u64 {
     steps.iter().enumerate().map(from).max().unwrap_or(0)
 }
 
+/// The limit of searches per node and minute for the zone of these samples.
+///
+/// With a spare node, a chunk's first search succeeds. Without one, all fail until the absent node returns.
+pub(crate) fn searches_allowed(seen: &[ZoneSample]) -> u32 {
+    let for_chunks = seen.first().map_or(0, |first| {
+        let has_spare = first.nodes.len() > NODES_WITHOUT_SPARE;
+        first.chunks.saturating_mul(if has_spare { 1 } else { FUTILE_SEARCHES_PER_CHUNK })
+    });
+    SEARCHES_MAX.saturating_add(for_chunks)
+}
+
 /// Checks that no node exceeded `max` searches in any minute of these samples.
 pub(crate) fn searches(seen: &[ZoneSample], max: u32) -> CheckResult {
     let most = steps(seen).values().map(|steps| most_in_a_minute(steps)).max();
@@ -262,6 +282,16 @@ pub(crate) mod tests {
         assert!(!searches(&[], 20).passed);
         let at = |seconds| look(now, seconds, &[], (1, if seconds == 10 { 0 } else { 500 }));
         assert!(searches(&(0..20).map(at).collect::<Vec<_>>(), 0).passed, "a new leader");
+    }
+
+    #[test]
+    fn without_a_spare_node_each_chunk_may_search_as_often_as_its_backoff_allows() {
+        let allowed = |nodes: usize| {
+            let first = look(Instant::now(), 0, &[], (1, 0));
+            let nodes = first.nodes.repeat(nodes);
+            searches_allowed(&[ZoneSample { nodes, chunks: 10, ..first }])
+        };
+        assert_eq!([3, 4].map(allowed), [180, 70]);
     }
 
     #[test]
