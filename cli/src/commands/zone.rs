@@ -107,6 +107,8 @@ pub(crate) fn run(
             output.show(&load::ZoneLoadView::new(status.zone, status.load.ok_or_else(too_old)?))
         }
         ZonesCommand::Place { project, cell, zone, dry_run } => {
+            let what = format!("place project {project}");
+            ashlar_dev::check_cells_joined(global.endpoint.as_deref(), &what)?;
             let zone = zone
                 .or(control.default_zone().filter(|_| cell.is_none()).map(String::from))
                 .unwrap_or_default();

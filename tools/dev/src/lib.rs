@@ -339,6 +339,24 @@ pub fn folder_meant(endpoint: Option<&str>) -> Option<PathBuf> {
     endpoint.is_none_or(is_own).then(folder)
 }
 
+/// Checks that the `dev` cluster has joined its cells, if commands refer to it.
+///
+/// # Errors
+/// If it has not. Each cell is then a zone of its own, which accepts the placement of a project without recording it.
+pub fn check_cells_joined(endpoint: Option<&str>, what: &str) -> Result<(), Failure> {
+    if folder_meant(endpoint).is_some_and(|folder| has_unjoined_cells(&Layout::new(&folder))) {
+        return Err(Failure::new(FailureKind::Conflict, what)
+            .because("`ashlar dev` has not joined the cells of its zone yet")
+            .try_next("repeat this command when `ashlar dev` says that the zone is ready"));
+    }
+    Ok(())
+}
+
+fn has_unjoined_cells(layout: &Layout) -> bool {
+    let cluster = layout.read_cluster().ok().flatten();
+    cluster.is_some_and(|cluster| cluster.later_cells().count() > 0) && !layout.formed().exists()
+}
+
 /// Folder with the attachments of the `dev` cluster, if commands refer to it.
 pub fn attach_folder(endpoint: Option<&str>) -> Option<PathBuf> {
     let folder = folder();
@@ -461,6 +479,28 @@ mod tests {
         };
         let cluster = layout.open_cluster(sizes).unwrap();
         (layout, lock, cluster)
+    }
+
+    #[test]
+    fn cells_count_as_joined_only_once_their_cluster_has_been_up() {
+        let folder = tempfile::tempdir().unwrap();
+        let (single, _lock, _cluster) = smallest_cluster(folder.path());
+        assert!(!has_unjoined_cells(&single));
+        let layout = Layout::new(&folder.path().join("cells"));
+        let _lock = layout.lock().unwrap();
+        let sizes = Sizes {
+            zones: None,
+            members: Some(1),
+            nodes: Some(NodeCounts::each(1)),
+            drives: None,
+            netns: false,
+            regional: false,
+            cells: Some(2),
+        };
+        layout.open_cluster(sizes).unwrap();
+        assert!(has_unjoined_cells(&layout));
+        fs::write(layout.formed(), "").unwrap();
+        assert!(!has_unjoined_cells(&layout));
     }
 
     #[test]
