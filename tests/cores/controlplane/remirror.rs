@@ -75,6 +75,24 @@ fn a_missing_copy_has_its_cause_whom_it_waits_for_and_its_progress_until_it_is_i
 }
 
 #[test]
+fn a_chunk_that_searches_says_that_it_may_pause() {
+    let mut zone = Zone::with_volume();
+    let config = zone.config(0);
+    let (proposer, lost) = (config.primary, config.secondaries().next().unwrap());
+    zone.stop(lost.node.0);
+    zone.probe(lost.node.0, failures::REFUSED);
+    let evidence = RemovalEvidence::NodeDead {};
+    zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
+    zone.run(61_000);
+    let readopt_window = Duration::from_secs(60);
+    let beat = Heartbeat { readopt_window, ..beat_of(proposer.node.0, 0) };
+    zone.seen.on_heartbeat(zone.now, proposer.node, beat);
+    let searches = told(&zone).0.unwrap();
+    assert_eq!(searches.state, RemirrorState::Searching);
+    assert!(searches.next_action.ends_with("pauses for up to a minute"), "{searches:?}");
+}
+
+#[test]
 fn no_failover_to_a_suspect_replica_is_promised() {
     use ashlar_controlplane_core::describe::{ChunkHealth, health};
     let mut zone = Zone::with_volume();
@@ -155,8 +173,9 @@ fn a_replica_of_a_failed_disk_is_not_parked_if_another_disk_of_its_node_can_take
     zone.run(300);
     let searches = told(&zone).0.unwrap();
     let next =
-        format!("{} rebuilds the replica on another disk of {}", config.primary.node, lost.node);
-    assert_eq!((searches.state, searches.next_action), (RemirrorState::Searching, next));
+        format!("{} rebuilds the replica on another disk of {};", config.primary.node, lost.node);
+    assert_eq!(searches.state, RemirrorState::Searching);
+    assert!(searches.next_action.starts_with(&next), "{searches:?}");
     zone.propose(0, Change::SeekLearner);
     zone.execute();
     assert_eq!(zone.config(0).learners[0].store, StoreId(77));

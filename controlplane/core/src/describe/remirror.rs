@@ -256,7 +256,12 @@ impl RemirrorContext<'_> {
             return (RemirrorState::Parked, away, next.into());
         }
         if urgent || away.is_empty() || self.window_left(config) == Some(Duration::ZERO) {
-            let next = format!("{primary} rebuilds the replica on {target}");
+            // Only the primary knows whether it backs off now. A search that succeeds ends this state at once, so
+            // whoever reads this is most likely looking at such a pause.
+            let next = format!(
+                "{primary} rebuilds the replica on {target}; after failed attempts it pauses for \
+                 up to a minute"
+            );
             return (RemirrorState::Searching, Vec::new(), next);
         }
         let next = "resync if the nodes return within `readopt_window_seconds`, otherwise rebuild \
