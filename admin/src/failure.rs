@@ -249,6 +249,18 @@ pub fn redirect_warnings(warn: fn(&str)) {
     WARN.get_or_init(|| warn);
 }
 
+static INFORM: OnceLock<fn(&str)> = OnceLock::new();
+
+/// Sends this process's lines of [`inform`] to a function instead of the log. Only the first call has an effect.
+pub fn redirect_information(inform: fn(&str)) {
+    INFORM.get_or_init(|| inform);
+}
+
+/// Says what the operation is waiting for. Unlike a warning, it reports no problem.
+pub fn inform(line: &str) {
+    INFORM.get().map_or_else(|| tracing::info!("{line}"), |inform| inform(line));
+}
+
 /// Reports a problem that does not fail the operation.
 pub fn warn(line: &str) {
     WARN.get().map_or_else(

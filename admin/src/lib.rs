@@ -57,7 +57,9 @@ pub use zones::{IsolationOptions, MissingZone};
 /// The parts of the private modules that commands use.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::failure::{is_unknown_call, quoted, redirect_warnings, warn};
+    pub use crate::failure::{
+        inform, is_unknown_call, quoted, redirect_information, redirect_warnings, warn,
+    };
     pub use crate::hosts::{has_name, keys_in_files};
     pub use crate::keys::{KeyScope, KeyedSnapshots, prepare_key};
     pub use crate::local_content::LocalContent;

@@ -73,7 +73,26 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("volume", &["set", "edit", "update"], "volume modify"),
 ];
 
-pub(crate) fn correct(mut error: clap::Error) -> clap::Error {
+/// The command that `kubectl`'s order of verb and noun means, as in `get nodes` or `delete host h3`.
+fn with_noun_first(verb: &str, noun: &str) -> Option<String> {
+    let top = Cli::command();
+    let noun =
+        [noun, noun.trim_end_matches('s')].into_iter().find_map(|it| top.find_subcommand(it))?;
+    let name = noun.get_name();
+    let verbs = match verb {
+        "get" => &["list"][..],
+        "describe" => &["show"],
+        "delete" => &["delete", "remove"],
+        _ => &[verb],
+    };
+    let own = verbs.iter().find_map(|verb| noun.find_subcommand(verb));
+    let guessed = || GUESSES.iter().find(|(noun, words, _)| *noun == name && words.contains(&verb));
+    own.map(|own| format!("{name} {}", own.get_name()))
+        .or_else(|| guessed().map(|(.., meant)| (*meant).to_owned()))
+}
+
+/// `words` are the arguments of the process.
+pub(crate) fn correct(mut error: clap::Error, words: &[String]) -> clap::Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand).cloned()
     else {
         return error;
@@ -89,7 +108,11 @@ pub(crate) fn correct(mut error: clap::Error) -> clap::Error {
             .is_some_and(|volume| volume.find_subcommand(&typed).is_some());
     let similar = error.remove(ContextKind::SuggestedSubcommand);
     let mut guesses = GUESSES.iter().filter(|(_, words, _)| words.contains(&typed.as_str()));
-    if let Some((.., meant)) = guesses.find(|(noun, ..)| is_under(noun)) {
+    let next_word = words.iter().skip_while(|word| **word != typed).nth(1).filter(|_| is_under(""));
+    let meant = next_word.and_then(|noun| with_noun_first(&typed, noun)).or_else(|| {
+        guesses.find(|(noun, ..)| is_under(noun)).map(|(.., meant)| (*meant).to_owned())
+    });
+    if let Some(meant) = meant {
         let tip = format!("use 'ashlar {meant}'").into();
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
         return error;
@@ -124,9 +147,26 @@ mod tests {
             for word in *words {
                 let line = format!("ashlar {noun} {word}");
                 let error = Cli::try_parse_from(line.split_whitespace()).expect_err(&line);
-                let said = correct(error).to_string();
+                let said = correct(error, &[]).to_string();
                 assert!(said.contains(&format!("use 'ashlar {meant}'")), "{line}: {said}");
             }
+        }
+    }
+
+    #[test]
+    fn a_verb_before_its_noun_leads_to_the_command_of_that_noun() {
+        for (line, meant) in [
+            ("delete node 3", "node remove"),
+            ("delete host h3", "host retire"),
+            ("get hosts", "host list"),
+            ("describe volume db", "volume show"),
+            ("create snapshot db", "snapshot create"),
+            ("drain node 3", "node drain"),
+        ] {
+            let words =
+                Vec::from_iter(["ashlar"].into_iter().chain(line.split(' ')).map(String::from));
+            let said = correct(Cli::try_parse_from(&words).unwrap_err(), &words).to_string();
+            assert!(said.contains(&format!("use 'ashlar {meant}'")), "{line}: {said}");
         }
     }
 }

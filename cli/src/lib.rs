@@ -205,6 +205,7 @@ pub fn main() -> ExitCode {
     Build::set_current_commit(env!("ASHLAR_BUILT_FROM"));
     process::unblock_signals();
     ashlar_admin::internal::redirect_warnings(failure::warn);
+    ashlar_admin::internal::redirect_information(failure::inform);
     match completion::answer(commands) {
         Ok(false) => {}
         Ok(true) => return ExitCode::SUCCESS,
@@ -212,7 +213,10 @@ pub fn main() -> ExitCode {
     }
     let arguments = match parse() {
         Ok(arguments) => arguments,
-        Err(error) => return failure::usage(&hints::correct(error)),
+        Err(error) => {
+            let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+            return failure::usage(&hints::correct(error, &Vec::from_iter(words)));
+        }
     };
     let output = Renderer::new(arguments.global.output);
     match run(arguments.command, &arguments.global, &output) {
@@ -352,7 +356,7 @@ mod tests {
     #[test]
     fn a_verb_without_its_noun_and_a_size_that_shrinks_are_told_what_works() {
         let said = |line: &str| {
-            hints::correct(Cli::try_parse_from(line.split(' ')).unwrap_err()).to_string()
+            hints::correct(Cli::try_parse_from(line.split(' ')).unwrap_err(), &[]).to_string()
         };
         for verb in ["ls", "rm", "resize", "create"] {
             let said = said(&format!("ashlar {verb} demo"));

@@ -56,6 +56,11 @@ pub(crate) fn warn(line: &str) {
     drop(writeln!(std::io::stderr(), "warning: {line}"));
 }
 
+/// Prints a line of progress on standard error.
+pub(crate) fn inform(line: &str) {
+    drop(writeln!(std::io::stderr(), "{}", printable::line(line)));
+}
+
 /// Prints a clap error in the format that the command line asks for, or the requested help or
 /// version.
 pub(crate) fn usage(error: &clap::Error) -> ExitCode {

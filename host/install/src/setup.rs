@@ -307,7 +307,7 @@ pub(super) fn await_that(
                 .try_next(next));
         }
         if began.elapsed() > Duration::from_secs(3) && !std::mem::replace(&mut has_told, true) {
-            ashlar_admin::internal::warn(&format!(
+            ashlar_admin::internal::inform(&format!(
                 "waiting until {what}; `journalctl -u {}` shows its progress",
                 service.unit()
             ));
