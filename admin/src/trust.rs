@@ -90,7 +90,12 @@ impl Admin {
             let is_first = request.from_step.replace(answer.step).is_none();
             match RotationStage::of(answer.step) {
                 RotationStage::Done if is_first => {}
-                RotationStage::Done => return Ok(()),
+                RotationStage::Done => {
+                    if !answer.locked_out.is_empty() {
+                        progress(&answer);
+                    }
+                    return Ok(());
+                }
                 _ => {
                     progress(&answer);
                     tokio::time::sleep(STEP_EVERY).await;

@@ -138,6 +138,9 @@ struct EventView {
     /// The node that it is about, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
+    /// The host of the node or member that it is about, if that has reported its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<String>,
     /// The volume that it is about, if it is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     volume_id: Option<String>,
@@ -160,14 +163,16 @@ impl EventView {
                     .replace('_', "-"),
             },
             node: (event.node > 0).then(|| format!("node-{}", event.node)),
+            host: Some(event.host_name.clone()).filter(|name| !name.is_empty()),
             volume_id: Some(event.volume.clone()).filter(|id| !id.is_empty()),
             text: event.text.clone(),
         }
     }
 
     fn row(&self) -> [String; 4] {
-        let Self { zone, at_unix_millis, kind, text, .. } = self;
-        [date(*at_unix_millis), zone.clone(), kind.clone(), text.clone()]
+        let Self { zone, at_unix_millis, kind, host, text, .. } = self;
+        let what = host.as_ref().map_or_else(|| text.clone(), |host| format!("{host}: {text}"));
+        [date(*at_unix_millis), zone.clone(), kind.clone(), what]
     }
 }
 
@@ -210,5 +215,7 @@ mod tests {
         assert_eq!(view.table(), wanted);
         let json = document(Format::Json, &view).unwrap();
         assert!(json.contains("\"node\":\"node-2\"") && !json.contains("volume_id"), "{json}");
+        let view = EventView::new("a", &v1::Event { host_name: "h2".into(), ..event });
+        assert!(view.table().ends_with("  h2: node-2 is dead"));
     }
 }

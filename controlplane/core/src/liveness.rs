@@ -80,12 +80,25 @@ pub enum Verdict {
     Unknown {
         /// In words.
         cause: String,
+        /// `None` while the leader is too new to miss any node.
+        absence: Option<Absence>,
     },
     /// Dead on evidence: others take over.
     Dead {
         /// In words.
         cause: String,
+        /// The evidence.
+        absence: Absence,
     },
+}
+
+/// The sign by which the leader misses a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// No heartbeat arrives. The node's host may be off.
+    Silent,
+    /// The node's ports refuse connections, so its host is running.
+    Refusing,
 }
 
 impl Verdict {
@@ -113,6 +126,16 @@ impl Verdict {
         matches!(self, Self::Dead { .. })
     }
 
+    /// The sign by which the node is missed, if it is.
+    #[must_use]
+    pub const fn absence(&self) -> Option<Absence> {
+        match self {
+            Self::Up { .. } | Self::Hidden { .. } | Self::Relayed { .. } => None,
+            Self::Unknown { absence, .. } => *absence,
+            Self::Dead { absence, .. } => Some(*absence),
+        }
+    }
+
     /// Why it is not simply up; empty if it is.
     #[must_use]
     pub fn cause(&self) -> &str {
@@ -121,7 +144,7 @@ impl Verdict {
             Self::Up { cut: true } => "most of its peers cannot reach it",
             Self::Hidden { .. } => "most of its peers cannot reach it over the primary network",
             Self::Relayed { .. } => "its control stream is down; a peer relays its messages",
-            Self::Unknown { cause } | Self::Dead { cause } => cause,
+            Self::Unknown { cause, .. } | Self::Dead { cause, .. } => cause,
         }
     }
 }
@@ -225,7 +248,11 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
         view.zip(contact).is_some_and(|(view, at)| !view.connected && view.refused_since(at));
     if !seen.is_grace_period_over(now) && !has_ended {
         let cause = "the leader is new or was stalled, and has too few heartbeats to decide".into();
-        return if fresh { Verdict::Up { cut: false } } else { Verdict::Unknown { cause } };
+        return if fresh {
+            Verdict::Up { cut: false }
+        } else {
+            Verdict::Unknown { cause, absence: None }
+        };
     }
     if fresh {
         // The control plane, which receives its heartbeats, is one vote for it.
@@ -242,30 +269,33 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
         let hidden = is_hidden(votes, false);
         return if hidden { Verdict::Hidden { fresh: true } } else { Verdict::Relayed { by } };
     }
+    let refusing = |cause| Verdict::Dead { cause, absence: Absence::Refusing };
+    let undecided = |cause| Verdict::Unknown { cause, absence: Some(Absence::Silent) };
     if view.is_some_and(|view| view.refused_since(contact.unwrap_or(Time::ZERO))) {
-        return Verdict::Dead { cause: "its ports refuse connections on both networks".into() };
+        return refusing("its ports refuse connections on both networks".into());
     }
     let connected = view.is_some_and(|view| view.connected);
     if votes.refused >= 2 && !connected {
-        return Verdict::Dead { cause: format!("{} peers report its ports closed", votes.refused) };
+        return refusing(format!("{} peers report its ports closed", votes.refused));
     }
     if silence < HEARTBEAT_TIMEOUT {
-        return Verdict::Unknown { cause: format!("no heartbeat for {millis} ms") };
+        return undecided(format!("no heartbeat for {millis} ms"));
     }
     if votes.up > votes.down && is_hidden(votes, false) {
         return Verdict::Hidden { fresh: false };
     }
     if votes.up > votes.down {
         let cause = format!("no heartbeat for {millis} ms, but {} peers reach it", votes.up);
-        return Verdict::Unknown { cause };
+        return undecided(cause);
     }
     if votes.up + votes.unheard > votes.down {
         let cause = format!("no heartbeat for {millis} ms; {} peer votes pending", votes.unheard);
-        return Verdict::Unknown { cause };
+        return undecided(cause);
     }
     if connected && ballot.is_leader_stalled {
         let cause = format!("no heartbeat for {millis} ms, and none from other nodes either");
-        return Verdict::Unknown { cause };
+        return undecided(cause);
     }
-    Verdict::Dead { cause: format!("no heartbeat for {millis} ms, and most peers agree") }
+    let cause = format!("no heartbeat for {millis} ms, and most peers agree");
+    Verdict::Dead { cause, absence: Absence::Silent }
 }

@@ -9,6 +9,7 @@ mod reverts;
 
 use super::leader::leading;
 use super::{Member, Now};
+use crate::calls::cluster::hosts::reported_host_name;
 use ashlar_controlplane_core::describe::events::{EventDetector, LeaderView, ZoneEvent};
 use ashlar_controlplane_core::liveness::Verdicts;
 use ashlar_controlplane_core::state::apply::CommandEffects;
@@ -16,6 +17,7 @@ use ashlar_controlplane_core::state::command::{ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::events::{EVENTS_KEPT, EventRecord};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
+use ashlar_types::NodeId;
 use conditions::KnownConditions;
 use std::time::Duration;
 
@@ -38,8 +40,9 @@ fn record(ZoneEvent { kind, node, volume, text }: ZoneEvent) -> EventRecord {
 }
 
 pub(super) fn shown(event: &EventRecord) -> v1::Event {
-    let EventRecord { at_millis, kind, node, volume, text, revision, .. } = event.clone();
-    v1::Event { at_unix_millis: at_millis, kind, node, volume, text, revision }
+    let EventRecord { at_millis, kind, node, volume, text, revision, host_name, .. } =
+        event.clone();
+    v1::Event { at_unix_millis: at_millis, kind, node, volume, text, revision, host_name }
 }
 
 impl Member {
@@ -53,8 +56,16 @@ impl Member {
         revision: u64,
         command: &ZoneCommand,
     ) -> CommandEffects {
+        let host_of_removed = match &command.action {
+            ZoneAction::RemoveNode { node, .. } => reported_host_name(&self.state, *node),
+            _ => None,
+        };
         let (mut effects, mut events) = commands::apply(&mut self.state, command);
         for event in &mut events {
+            if event.node > 0 {
+                let host = reported_host_name(&self.state, NodeId(event.node));
+                event.host_name = host.or_else(|| host_of_removed.clone()).unwrap_or_default();
+            }
             event.revision = revision;
             if event.at_millis == 0 {
                 event.at_millis = self.state.clock_millis();
@@ -76,6 +87,19 @@ impl Member {
     fn note_records(&mut self, now: Now, events: Vec<EventRecord>) {
         let (at_millis, revision) = (self.command_millis(now), self.applied.0);
         let events = events.into_iter().map(|event| EventRecord { at_millis, revision, ..event });
+        self.keep_records(events);
+    }
+
+    /// Keeps an event for each of these hosts, which were down in an outage that began at `at_millis`.
+    pub(super) fn note_outage(&mut self, at_millis: u64, hosts: &[String]) {
+        let revision = self.applied.0;
+        self.keep_records(hosts.iter().map(|host| {
+            let text = format!("{host} was down, and the zone had no leader");
+            EventRecord { at_millis, revision, ..event(v1::EventKind::Outage, text) }
+        }));
+    }
+
+    fn keep_records(&mut self, events: impl Iterator<Item = EventRecord>) {
         if !self.records_events() {
             return self.watched.note_events(events.map(|event| shown(&event)));
         }

@@ -14,6 +14,7 @@ use ashlar_controlplane_core::state::incident::record::{CauseRecord, IncidentCha
 use ashlar_proto::v1;
 use ashlar_types::level::Feature;
 use ashlar_types::{NodeId, VolumeId};
+use std::collections::BTreeSet;
 
 /// A node that a drill has let go may still seem down for this long.
 const RECOVERY_MILLIS: u64 = 5_000;
@@ -26,6 +27,8 @@ const OUTAGE_WEIGHT: u32 = 1 << 24;
 pub(crate) struct LeaderIncidents {
     watch: IncidentWatch,
     pub(crate) outages: OutageWatch,
+    /// The hosts that have an event for the outage before this leader.
+    hosts_noted: BTreeSet<String>,
     unproposed: Vec<IncidentChange>,
     /// The index of the last proposal. One is under way at a time, and the next look compares with their result.
     proposed: u64,
@@ -61,11 +64,23 @@ impl Member {
             let (lead, at) = (leading(&mut self.lead), (now.time, millis));
             let changes = match lead.incidents.outages.look(at, &self.state, (&lead.seen, verdicts))
             {
-                Some(outage) => outage.changes(&self.state, self.cause_of_outage(&outage)),
+                Some(outage) => self.record_outage(&outage),
                 None => lead.incidents.watch.look(at, &self.state, &lead.seen, cause),
             };
             leading(&mut self.lead).incidents.unproposed = changes;
         }
+    }
+
+    /// Notes an event for each host that is newly known to have been down, and returns the changes of the incident.
+    fn record_outage(&mut self, outage: &UnseenOutage) -> Vec<IncidentChange> {
+        let changes = outage.changes(&self.state, self.cause_of_outage(outage));
+        if !changes.is_empty() {
+            let mut hosts = self.host_names(outage.down.iter().copied());
+            let noted = &mut leading(&mut self.lead).incidents.hosts_noted;
+            hosts.retain(|host| noted.insert(host.clone()));
+            self.note_outage(outage.period.start, &hosts);
+        }
+        changes
     }
 
     fn cause_of_outage(&self, outage: &UnseenOutage) -> CauseRecord {
@@ -106,6 +121,7 @@ impl Member {
                 id: id.0,
                 state: state.into(),
                 cause: verdict.cause().into(),
+                absence: crate::view::node_absence(Some(verdict)).into(),
                 primary_address: record.primary_address.clone(),
                 rack: record.rack.clone(),
                 host: self.state.labels(record.node).host.clone(),

@@ -18,6 +18,7 @@ use ashlar_controlplane_core::describe::partitions::partitioned_pairs;
 use ashlar_controlplane_core::describe::quarantine::quarantine;
 use ashlar_controlplane_core::describe::remirror::RemirrorContext;
 use ashlar_controlplane_core::describe::{self, HealthCounts};
+use ashlar_controlplane_core::liveness::Absence;
 use ashlar_controlplane_core::liveness::observe::Observations;
 use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
 use ashlar_controlplane_core::place::ZoneSpace;
@@ -311,6 +312,7 @@ impl<'a> View<'a> {
                         }
                         cause => cause.to_owned(),
                     },
+                    absence: node_absence(verdict).into(),
                     primary_address: record.primary_address.clone(),
                     replication_address: record.replication_address.clone(),
                     capacity_bytes,
@@ -523,6 +525,14 @@ const fn node_state(verdict: Option<&Verdict>) -> v1::NodeState {
         Some(Verdict::Unknown { .. } | Verdict::Hidden { fresh: false }) | None => {
             v1::NodeState::Unknown
         }
+    }
+}
+
+pub(crate) fn node_absence(verdict: Option<&Verdict>) -> v1::NodeAbsence {
+    match verdict.and_then(Verdict::absence) {
+        None => v1::NodeAbsence::Unspecified,
+        Some(Absence::Silent) => v1::NodeAbsence::Silent,
+        Some(Absence::Refusing) => v1::NodeAbsence::Refusing,
     }
 }
 

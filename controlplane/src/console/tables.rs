@@ -228,7 +228,13 @@ pub(super) fn operations(list: v1::ListOperationsResponse) -> ConsoleTable {
 }
 
 pub(super) fn events(list: v1::ListEventsResponse) -> ConsoleTable {
-    let row = |event: v1::Event| [date(event.at_unix_millis), word(event.kind()), event.text];
+    let row = |event: v1::Event| {
+        let what = match event.host_name.as_str() {
+            "" => event.text.clone(),
+            host => format!("{host}: {}", event.text),
+        };
+        [date(event.at_unix_millis), word(event.kind()), what]
+    };
     table(["time", "event", "what"], list.events.into_iter().rev().map(row))
 }
 

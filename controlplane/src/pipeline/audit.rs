@@ -6,10 +6,12 @@
 use crate::clock::now;
 use crate::errors::api_error;
 use crate::pipeline::CallContext;
+use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::v1;
 use ashlar_tls::Principal;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -262,35 +264,63 @@ fn read(folder: &Path, request: &v1::ListAuditRequest) -> Vec<v1::AuditEntry> {
                 .filter(|text| **text != "forwarded" || request.containing == "forwarded")
                 .any(|text| text.to_lowercase().contains(&wanted))
     };
-    let of_file = |kind, number| -> Vec<AuditLine> {
-        let bytes = fs::read(file(folder, kind, number)).unwrap_or_default();
-        bytes
-            .rsplit(|byte| *byte == b'\n')
-            .filter_map(|line| serde_json::from_slice(line).ok())
-            .filter(is_wanted)
-            .take(newest)
-            .collect()
-    };
-    let kinds = [REFUSALS, CHANGES].into_iter().take(if request.only_refused { 1 } else { 2 });
-    let mut lines: Vec<AuditLine> = kinds
-        .flat_map(|(kind, kept)| {
-            (0..kept).flat_map(move |number| of_file(kind, number)).take(newest)
+    let newest_first = |(kind, kept): (&'static str, u32)| {
+        (0..kept).flat_map(move |number| {
+            let bytes = fs::read(file(folder, kind, number)).unwrap_or_default();
+            let lines = bytes.rsplit(|byte| *byte == b'\n');
+            let lines =
+                lines.filter_map(|line| serde_json::from_slice(line).ok()).filter(is_wanted);
+            let most =
+                if request.merge_refusals && kind == REFUSALS.0 { usize::MAX } else { newest };
+            Vec::from_iter(lines.take(most).map(entry))
         })
-        .collect();
-    lines.sort_by_key(|line| std::cmp::Reverse(line.at_unix_millis));
-    let entry = |AuditLine {
-                     at_unix_millis,
-                     who,
-                     caller,
-                     call,
-                     request,
-                     outcome,
-                     error,
-                     request_id,
-                 }| {
-        v1::AuditEntry { at_unix_millis, who, caller, call, request, outcome, error, request_id }
     };
-    lines.into_iter().take(newest).rev().map(entry).collect()
+    let mut entries: Vec<_> = match request.merge_refusals {
+        true => merge_equal(newest_first(REFUSALS), newest),
+        false => newest_first(REFUSALS).take(newest).collect(),
+    };
+    if !request.only_refused {
+        entries.extend(newest_first(CHANGES).take(newest));
+    }
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.at_unix_millis));
+    entries.into_iter().take(newest).rev().collect()
+}
+
+fn entry(line: AuditLine) -> v1::AuditEntry {
+    let AuditLine { at_unix_millis, who, caller, call, request, outcome, error, request_id } = line;
+    v1::AuditEntry {
+        at_unix_millis,
+        who,
+        caller,
+        call,
+        request,
+        outcome,
+        error,
+        request_id,
+        repeats: 0,
+    }
+}
+
+/// Keeps the first of equal refusals, and counts the others in it. A retired host repeats the same calls until somebody
+/// stops it, and would otherwise hide every change.
+fn merge_equal(refusals: impl Iterator<Item = v1::AuditEntry>, most: usize) -> Vec<v1::AuditEntry> {
+    let (mut merged, mut places) = (Vec::<v1::AuditEntry>::new(), BTreeMap::new());
+    for refusal in refusals {
+        let caller = CallerId(refusal.caller.as_str().into()).without_port().to_owned();
+        let key = (
+            caller,
+            [&refusal.who, &refusal.call, &refusal.request, &refusal.error].map(String::clone),
+        );
+        match places.get(&key).and_then(|place| merged.get_mut::<usize>(*place)) {
+            Some(first) => first.repeats += 1,
+            None if places.len() < most => {
+                places.insert(key, merged.len());
+                merged.push(refusal);
+            }
+            None => {}
+        }
+    }
+    merged
 }
 
 #[cfg(test)]
@@ -331,5 +361,13 @@ mod tests {
             list.iter().any(|entry| entry.call == "DeleteVolume" && entry.outcome == "UNKNOWN")
         );
         assert!((20..100).contains(&list.len()), "{}", list.len());
+
+        let request =
+            v1::ListAuditRequest { newest: 2, merge_refusals: true, ..Default::default() };
+        let mut merged = log.list(request).await.unwrap().entries;
+        merged.sort_by_key(|entry| entry.repeats);
+        let merged =
+            Vec::from_iter(merged.iter().map(|entry| (&*entry.call, entry.repeats as usize)));
+        assert_eq!(merged, [("DeleteVolume", 0), ("ListNodes", list.len() - 2)]);
     }
 }

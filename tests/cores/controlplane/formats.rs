@@ -297,7 +297,11 @@ fn events_and_mutes_are_written_as_version_19_has_them() {
         revision: 6,
         condition: text(),
         is_routine: true,
+        host_name: String::new(),
     };
+    // Feature level 5 adds the host.
+    let of_host = EventRecord { host_name: text(), ..Default::default() };
+    assert_eq!(hex(&of_host), "4a0174");
     let fixture = "130009000000000000002401000000130000000801100218032201742a017430063a01744001";
     holds(fixture, 19, ZoneAction::Observe { events: vec![event] });
     let mute = MuteRecord { code: text(), expires_millis: 2, reason: text(), set_by: text() };

@@ -18,7 +18,13 @@ fn nodes(count: u32) -> Zone {
 fn space<'a>(zone: &'a Zone, dead: &[u32]) -> ZoneSpace<'a> {
     let mut verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     for node in dead {
-        verdicts.insert(NodeId(*node), Verdict::Dead { cause: "it is dead".into() });
+        verdicts.insert(
+            NodeId(*node),
+            Verdict::Dead {
+                cause: "it is dead".into(),
+                absence: ashlar_controlplane_core::liveness::Absence::Silent,
+            },
+        );
     }
     ZoneSpace::of(&zone.state, &zone.seen, &verdicts)
 }

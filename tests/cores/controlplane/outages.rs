@@ -76,3 +76,12 @@ fn a_volume_that_had_left_the_lost_node_behind_was_not_stuck() {
     let stuck = changes.iter().flat_map(|change| &change.volumes).map(|one| one.volume.clone());
     assert_eq!(Vec::from_iter(stuck), [waiting.to_string()]);
 }
+
+#[test]
+fn the_host_that_returns_first_from_a_short_power_cut_is_named_too() {
+    let zone = ready();
+    let outage = found(&zone, 30, &[(1, 0, 9), (2, 0, 20), (3, 0, 28)]).unwrap();
+    assert_eq!(outage.down, [1, 2, 3].map(NodeId).into());
+    let outage = found(&zone, 300, &[(1, 0, 9), (2, 200, 290), (3, 200, 290)]).unwrap();
+    assert_eq!(outage.down, [2, 3].map(NodeId).into(), "node 1 was back long before");
+}

@@ -215,8 +215,13 @@ fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation
         |epoch, kind| ZoneAction::Change { changes: [ChunkChange { chunk, epoch, kind }].into() };
     commit(zone, change(config.epoch, leaves));
     let mut verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
-    verdicts
-        .insert(dead, ashlar_controlplane_core::liveness::Verdict::Dead { cause: "dead".into() });
+    verdicts.insert(
+        dead,
+        ashlar_controlplane_core::liveness::Verdict::Dead {
+            cause: "dead".into(),
+            absence: ashlar_controlplane_core::liveness::Absence::Silent,
+        },
+    );
     let config = zone.state.config(chunk).unwrap().clone();
     let wanted = ashlar_controlplane_core::plan::moves::wanted(&config, &zone.state, &zone.seen);
     let place = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).claim_any_place(&wanted).unwrap();

@@ -321,6 +321,15 @@ fn report(cluster: &Cluster, folder: &str) -> Result<(), String> {
 }
 
 #[test]
+fn a_forced_rotation_names_the_certificates_that_it_locks_out() {
+    let cluster = Cluster::start(&SMALL);
+    let laptop = issue(&cluster, "operator/ada");
+    let rotated = cluster.json("--timeout 60 cert rotate --force");
+    assert_eq!(rotated["locked_out"], serde_json::json!(["operator/ada"]));
+    cluster.refuses_soon(&format!("--tls-dir {laptop} volume list"), "authority");
+}
+
+#[test]
 fn a_newer_certificate_of_the_same_name_hides_no_holder_from_health() {
     if !needs::has_all("late holders", &[Need::Tool("faketime")]) {
         return;

@@ -38,6 +38,11 @@ fn a_power_cut_of_all_hosts_is_an_incident_of_its_length() {
     let stuck = cluster.json(&format!("incident show {id}"))["volumes"][0]["stuck_millis"].clone();
     assert!((stuck.as_i64().unwrap() - lasted).abs() < 10_000, "{stuck} of {lasted} ms");
     assert!(!cluster.line("incident list").contains("100.000"), "{list}");
+    wait::until_ok("a line in the timeline for each host", WITHIN, || {
+        let shown = cluster.line(&format!("incident show {id}"));
+        let lines = shown.matches(" was down, and the zone had no leader").count();
+        if lines == 3 { Ok(()) } else { Err(shown) }
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ashlar_admin::Failure;
 use ashlar_cli_base::connect::{self, ZoneClient, unix_millis};
 use ashlar_cli_base::global::GlobalArgs;
-use ashlar_cli_base::render::{Renderer, Show, columns, date};
+use ashlar_cli_base::render::{Format, Renderer, Show, columns, date};
 use ashlar_cli_base::{completion, duration};
 use ashlar_host::process;
 use ashlar_proto::v1;
@@ -43,6 +43,9 @@ struct AuditRow {
     outcome: String,
     error: String,
     request_id: String,
+    /// The number of earlier, equal refusals that the row stands for too. Only the table merges them.
+    #[serde(skip)]
+    repeats: u64,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -59,6 +62,10 @@ impl Show for AuditList {
             let details = [&one.request, &one.error]
                 .map(|text| text.replace(char::is_control, " "))
                 .join(" ");
+            let details = match one.repeats {
+                0 => details,
+                repeats => format!("{details} (the last of {} times)", repeats + 1),
+            };
             [
                 date(one.at_unix_millis),
                 one.who.clone(),
@@ -81,8 +88,13 @@ pub(crate) fn run(
     let (control, mut list) = (connect::find(global)?, AuditList::default());
     let AuditArgs { containing, zone, since, refused, newest } = arguments;
     let since_unix_millis = since.map_or(0, |since| unix_millis().saturating_sub(since));
-    let request =
-        &v1::ListAuditRequest { newest, since_unix_millis, only_refused: refused, containing };
+    let request = &v1::ListAuditRequest {
+        newest,
+        since_unix_millis,
+        only_refused: refused,
+        containing,
+        merge_refusals: output.format() == Format::Table,
+    };
     let (mut members, mut failures) = (Vec::new(), Vec::new());
     for zone in watch::zones(&control, zone)? {
         let question = v1::ListMembersRequest {
@@ -121,6 +133,7 @@ pub(crate) fn run(
             outcome: entry.outcome,
             error: entry.error,
             request_id: entry.request_id,
+            repeats: entry.repeats,
         }));
     }
     if let Some(failure) = failures.pop_if(|_| !has_answer) {

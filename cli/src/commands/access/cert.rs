@@ -63,7 +63,7 @@ pub(crate) enum CertCommand {
     ///
     /// It waits twice for every certificate: hosts follow by themselves, and other folders with `cert renew`.
     Rotate {
-        /// Do not wait for silent clients, operators and viewers. They then need new certificates.
+        /// Do not wait for silent clients, operators and viewers. They then need new certificates, and the command names them.
         #[arg(long)]
         force: bool,
     },
@@ -154,12 +154,20 @@ pub(crate) fn run(
 #[derive(Debug, Serialize)]
 struct NewAuthorityView {
     zones: Vec<String>,
+    /// The names of the certificates that `--force` has not waited for.
+    locked_out: Vec<String>,
 }
 
 impl Show for NewAuthorityView {
     fn table(&self) -> String {
+        let locked_out = match self.locked_out.join(", ") {
+            names if names.is_empty() => names,
+            names => format!(
+                "\nlocked out: {names}\na host among them needs `ashlar cluster join TOKEN`, and any other folder `ashlar cert issue NAME FOLDER --replace`"
+            ),
+        };
         format!(
-            "zone {} has a new authority; earlier tokens and logins have ended\nnext: `ashlar controlplane backup` of each zone, because older backups lack its key, and one more `ashlar --tls-dir FOLDER cert renew` for folders that no host renews, which trust the old one until then",
+            "zone {} has a new authority; earlier tokens and logins have ended{locked_out}\nnext: `ashlar controlplane backup` of each zone, because older backups lack its key, and one more `ashlar --tls-dir FOLDER cert renew` for folders that no host renews, which trust the old one until then",
             self.zones.join(", ")
         )
     }
@@ -168,7 +176,9 @@ impl Show for NewAuthorityView {
 fn rotate(control: &ZoneClient, force: bool) -> Result<NewAuthorityView, Failure> {
     const NAMED_MAX: usize = 8;
     let (admin, mut said) = (control.admin(), String::new());
+    let mut locked_out = Vec::new();
     let progress = |now: &v1::RotateAuthorityResponse| {
+        locked_out.clone_from(&now.locked_out);
         let mut names: Vec<_> = now.waits_for.iter().take(NAMED_MAX).cloned().collect();
         names.extend(
             (now.waits_for.len() > NAMED_MAX)
@@ -185,7 +195,7 @@ fn rotate(control: &ZoneClient, force: bool) -> Result<NewAuthorityView, Failure
     };
     let zones = connect::block_on(admin.cells(None))?;
     connect::block_on(admin.rotate_authority(force, progress))?;
-    Ok(NewAuthorityView { zones })
+    Ok(NewAuthorityView { zones, locked_out })
 }
 
 fn revoke(control: &ZoneClient, name: String) -> Result<RevokedView, Failure> {

@@ -171,7 +171,7 @@ impl EventDetector {
         for (node, verdict) in look.verdicts {
             let (kind, text) = match verdict {
                 Verdict::Up { cut: false } => (EventKind::NodeUp, format!("{node} is up again")),
-                Verdict::Dead { cause } => {
+                Verdict::Dead { cause, .. } => {
                     (EventKind::NodeDead, format!("{node} is dead: {cause}"))
                 }
                 Verdict::Up { cut: true } | Verdict::Hidden { .. } => {

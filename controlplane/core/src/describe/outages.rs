@@ -97,10 +97,13 @@ impl OutageWatch {
         let (last_command, needed) = self.inherited.as_ref()?;
         let zone_time = |at: Time| millis.saturating_sub(millis_of(now.since(at)));
         let blind = *last_command..zone_time(self.first_contact?);
-        let unseen = |(node, (at, downtime)): (&NodeId, &(Time, Downtime))| {
+        let downtime_of = |(at, downtime): &(Time, Downtime)| {
             let from = downtime.last_ran_millis.saturating_add(millis_of(RUNNING_NOTED_EVERY / 2));
-            let to = zone_time(*at).saturating_sub(millis_of(downtime.uptime));
-            let part = from.max(blind.start)..to.min(blind.end);
+            from..zone_time(*at).saturating_sub(millis_of(downtime.uptime))
+        };
+        let unseen = |(node, report): (&NodeId, &(Time, Downtime))| {
+            let downtime = downtime_of(report);
+            let part = downtime.start.max(blind.start)..downtime.end.min(blind.end);
             (part.start.saturating_add(OUTAGE_MILLIS_MIN) <= part.end).then_some((*node, part))
         };
         let parts: BTreeMap<_, _> = self.downtimes.iter().filter_map(unseen).collect();
@@ -114,6 +117,12 @@ impl OutageWatch {
         };
         let mut down: BTreeSet<_> = verdicts.keys().copied().filter(is_still_down).collect();
         down.extend(parts.keys());
+        // The host that returns first from a short cut was down too briefly to prove an outage, but was part of it.
+        let was_down_meanwhile = |report: &(Time, Downtime)| {
+            report.1.last_ran_millis < period.end && period.start < downtime_of(report).end
+        };
+        let restarted = self.downtimes.iter().filter(|(_, report)| was_down_meanwhile(report));
+        down.extend(restarted.map(|(node, _)| *node));
         let awaited: BTreeSet<_> = awaited().map(|(node, _)| *node).collect();
         let is_known = self.found.as_ref().is_some_and(|known| {
             down.is_subset(&known.down)

@@ -35,6 +35,9 @@ pub struct EventRecord {
     /// It happens many times a second in a busy zone. Such events have a log of their own, and displace no others.
     #[prost(bool, tag = "8")]
     pub is_routine: bool,
+    /// The name that the host of the node or member has reported; empty: none. Hosts report from feature level 5.
+    #[prost(string, tag = "9")]
+    pub host_name: String,
 }
 
 impl ZoneState {

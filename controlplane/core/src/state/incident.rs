@@ -50,8 +50,11 @@ impl IncidentRecord {
     }
 
     fn note_event(&mut self, event: &EventRecord) {
-        let (at_millis, text) = (event.at_millis, event.text.clone());
-        self.timeline.push(EventRecord { at_millis, text, ..Default::default() });
+        let text = match event.host_name.as_str() {
+            "" => event.text.clone(),
+            host => alloc::format!("{host}: {}", event.text),
+        };
+        self.timeline.push(EventRecord { at_millis: event.at_millis, text, ..Default::default() });
         if self.timeline.len() > TIMELINE_MAX {
             self.timeline.remove(TIMELINE_MAX / 2);
             self.omitted_events = self.omitted_events.saturating_add(1);

@@ -81,6 +81,14 @@ impl KnownConditions {
 fn present(look: LeaderView<'_>, members: &[v1::Member]) -> BTreeMap<String, EventRecord> {
     let LeaderView { now, state, seen, verdicts, .. } = look;
     let mut found = BTreeMap::new();
+    for member in members.iter().filter(|member| !member.reachable) {
+        let text = format!("member-{} does not answer", member.id);
+        let (condition, host_name) = (text.clone(), member.host_name.clone());
+        found.insert(
+            text.clone(),
+            EventRecord { condition, host_name, ..event(Kind::MemberDown, text) },
+        );
+    }
     let mut add = |kind, node: Option<NodeId>, text: String| {
         let node = node.map_or(0, |node| node.0);
         found.insert(
@@ -88,9 +96,6 @@ fn present(look: LeaderView<'_>, members: &[v1::Member]) -> BTreeMap<String, Eve
             EventRecord { node, condition: text.clone(), ..event(kind, text) },
         );
     };
-    for member in members.iter().filter(|member| !member.reachable) {
-        add(Kind::MemberDown, None, format!("member-{} does not answer", member.id));
-    }
     for node in liveness::nodes_without_replication_network(now, state, seen) {
         if matches!(verdicts.get(&node), Some(Verdict::Up { .. })) {
             add(

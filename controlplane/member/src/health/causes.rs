@@ -27,7 +27,7 @@ pub(super) fn is_down(node: &v1::Node) -> bool {
 
 /// Whether a node is dead by the word of its host's kernel, so that the host is running.
 pub(super) fn refuses(node: &v1::Node) -> bool {
-    node.cause.contains("its ports")
+    node.absence() == v1::NodeAbsence::Refusing
 }
 
 fn has_lost_all_drives(node: &v1::Node) -> bool {
@@ -128,7 +128,7 @@ pub(crate) fn root_cause(nodes: &[v1::Node], members: &[v1::Member]) -> Option<C
     let cut_off = named(&|node| is_cut_off(node) && !node.starting && !lacks_cpu(node));
     let starved = named(&|node| {
         (is_cut_off(node) && !node.starting && lacks_cpu(node))
-            || (node.starved && node.cause.starts_with("no heartbeat"))
+            || (node.starved && node.absence() == v1::NodeAbsence::Silent)
     });
     let disks = nodes.iter().flat_map(|node| {
         node.failed_stores.iter().map(|store| match drive_of(node, store) {

@@ -327,8 +327,12 @@ fn networks(status: &v1::GetStatusResponse) -> v1::HealthCheck {
         })
         .filter(|sentence| said.insert(sentence.clone()))
         .collect();
-    let remedy = "give the replication network its own addresses and interface";
-    check("ZONE_NETWORKS_DIFFER", &same, "all nodes use two networks", remedy)
+    let remedy = format!(
+        "give the replication network its own addresses and interface. If the hosts have only one network, run \
+         `ashlar health mute ZONE_NETWORKS_DIFFER --for 365d --zone {}`",
+        status.zone
+    );
+    check("ZONE_NETWORKS_DIFFER", &same, "all nodes use two networks", &remedy)
 }
 
 fn check_networks_healthy(status: &v1::GetStatusResponse) -> v1::HealthCheck {

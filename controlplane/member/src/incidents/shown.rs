@@ -179,6 +179,8 @@ impl Member {
             });
             (incident.timeline, incident.omitted_entries) =
                 (entries.collect(), found.omitted_events);
+            // The events of an outage are recorded after it.
+            incident.timeline.sort_by_key(|entry| entry.at_unix_millis);
         }
         Ok(CallStep::Done(Reply::GetIncident(v1::GetIncidentResponse {
             incident: Some(incident),

@@ -107,8 +107,13 @@ impl AccessDesk {
             RotationStage::Done => Vec::new(),
             _ => behind(&holders, &AuthorityList::read(&now.certificates), request.force),
         };
+        let mut locked_out = Vec::new();
         if request.from_step == Some(now.step) && waits(&now).is_empty() {
+            let passed_over = behind(&holders, &AuthorityList::read(&now.certificates), false);
             now = advanced(now).map_err(failed)?;
+            if RotationStage::of(now.step) == RotationStage::Done {
+                locked_out = passed_over;
+            }
         }
         for (zone, step) in steps {
             if step < now.step {
@@ -123,6 +128,6 @@ impl AccessDesk {
                     .unwrap_or(now);
             }
         }
-        Ok(v1::RotateAuthorityResponse { step: now.step, waits_for: waits(&now) })
+        Ok(v1::RotateAuthorityResponse { step: now.step, waits_for: waits(&now), locked_out })
     }
 }

@@ -10,8 +10,8 @@ const DRIVES: &str = r#"for n in 1 2; do mkdir -p /srv/disk-$n && mount -t tmpfs
     printf '%s\n' '#!/bin/sh' 'for device; do :; done' 'findmnt "$device" >/dev/null && echo "$(hostname)-${device#/dev/}"' >/usr/local/bin/lsblk
     chmod +x /usr/local/bin/lsblk"#;
 
-/// The files that an installation writes, and the processes that it starts.
-const STATE: &str = "find /etc/ashlar /etc/fstab -type f ! -name '.*' | sort | xargs sha256sum; cat /var/lib/*.started/group; findmnt /srv/db || true";
+/// The files that an installation writes, and the processes that it starts. Those processes update their `policy`.
+const STATE: &str = "find /etc/ashlar /etc/fstab -type f ! -name '.*' ! -name policy | sort | xargs sha256sum; cat /var/lib/*.started/group; findmnt /srv/db || true";
 
 /// Runs the script of the install page twice on each host. The second run changes nothing.
 fn install_twice([one, two, three, four]: &[Host; 4]) {
@@ -142,6 +142,10 @@ fn hosts_and_drives_go_by_their_names_from_a_repeated_installation_to_their_reti
     );
     assert_eq!(json(one, "host retire host-4")["nodes"][1]["number"], 270);
     assert_eq!(json(one, "host retire host-4")["unchanged"], true);
+    let events = one.must("ashlar events");
+    for line in ["host-4: node-14 is dead", "host-4: node-270 was removed"] {
+        assert!(events.contains(line), "{events}");
+    }
     refused(one, "ashlar host retire host-9", 3, "no node, member or certificate");
     await_output(four, "ashlar health", "if this host was retired");
     assert!(one.must("ashlar health -o json").contains("only host-1 has the master key"));

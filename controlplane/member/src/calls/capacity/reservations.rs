@@ -7,6 +7,7 @@ use crate::health::words::age;
 use crate::leader::LeaderState;
 use crate::methods::TokenNumber;
 use crate::{Member, Now, Reply};
+use ashlar_controlplane_core::liveness::Absence;
 use ashlar_controlplane_core::liveness::{Verdict, Verdicts};
 use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::state::command::ZoneAction;
@@ -337,7 +338,8 @@ impl Member {
         lead: &LeaderState,
         mut verdicts: Verdicts,
     ) -> Vec<String> {
-        verdicts.extend(lost.iter().map(|node| (*node, Verdict::Dead { cause: "lost".into() })));
+        let dead = Verdict::Dead { cause: "lost".into(), absence: Absence::Silent };
+        verdicts.extend(lost.iter().map(|node| (*node, dead.clone())));
         let shares = shares(
             &self.state,
             self.unpromised_space(lead, &verdicts).holdable(),

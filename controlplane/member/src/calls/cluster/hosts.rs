@@ -82,6 +82,12 @@ pub(crate) fn describe_node(state: &ZoneState, node: &mut v1::Node) {
     }
 }
 
+/// The name that the host of a node has reported.
+pub(crate) fn reported_host_name(state: &ZoneState, node: NodeId) -> Option<String> {
+    let host = state.host_record(host_of(&state.node(node)?.primary_address))?;
+    Some(host.name.clone())
+}
+
 impl Member {
     pub(crate) fn list_hosts(
         &mut self,

@@ -45,12 +45,12 @@ fn zone() -> v1::GetStatusResponse {
     }
 }
 
-fn stop(node: &mut v1::Node, cause: &str) {
-    (node.state, node.cause) = (v1::NodeState::Dead.into(), cause.into());
+fn stop(node: &mut v1::Node, absence: v1::NodeAbsence) {
+    (node.state, node.absence) = (v1::NodeState::Dead.into(), absence.into());
 }
 
 fn fail_drive(node: &mut v1::Node, fault: StoreFault) {
-    stop(node, "its ports refuse");
+    stop(node, v1::NodeAbsence::Refusing);
     let (folder, store) = (node.drives[0].folder.clone(), node.id.to_string());
     node.failed_stores = vec![v1::FailedStore {
         folder,
@@ -89,15 +89,15 @@ fn a_dead_drive_is_one_cause_with_one_command() {
 
 #[test]
 fn a_host_that_refuses_connections_is_running_and_a_silent_one_is_not() {
-    let advice = |cause| {
+    let advice = |absence| {
         let mut status = zone();
-        status.nodes[4..].iter_mut().for_each(|node| stop(node, cause));
+        status.nodes[4..].iter_mut().for_each(|node| stop(node, absence));
         status.members[2].reachable = false;
         only_advice(&status).1
     };
     let restart = "on h3, run `systemctl restart ashlar-member ashlar-node@3 ashlar-node@259`. ";
-    assert!(advice("its ports refuse connections on both networks").starts_with(restart));
-    assert!(advice("no heartbeat for 9 ms").starts_with("power on h3, "));
+    assert!(advice(v1::NodeAbsence::Refusing).starts_with(restart));
+    assert!(advice(v1::NodeAbsence::Silent).starts_with("power on h3, "));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn without_reports_the_steps_of_two_dead_nodes_name_their_nodes() {
     status.nodes.iter_mut().for_each(|node| (node.host_name, node.drives) = Default::default());
     status.members.iter_mut().for_each(|member| member.host_name.clear());
     status.nodes[3].replicas = 0;
-    [3, 5].into_iter().for_each(|at| stop(&mut status.nodes[at], "its ports refuse"));
+    [3, 5].into_iter().for_each(|at| stop(&mut status.nodes[at], v1::NodeAbsence::Refusing));
     let (_, remedy) = only_advice(&status);
     assert!(
         remedy.contains("node-258: start it, or remove it")
