@@ -301,6 +301,13 @@ pub(super) fn begin_degraded(world: &mut World) {
         require(chunks[kind] == 4, || format!("not all chunks are {kind}: {chunks}"))
     };
     world.until(|world| counts(world, "degraded"));
+    world.until(|world| {
+        let host = world.ask("host show host-of-node-4")?;
+        let listed = world.list("drive list --host host-of-node-4", "drives")?;
+        let is_named = host["state"] == "down" && host["remedy"].to_string().contains("node-4");
+        let are_down = !listed.is_empty() && listed.iter().all(|drive| drive["state"] != "up");
+        require(is_named && are_down, || format!("host 4 is not shown as down: {host}"))
+    });
     world.dev("start", &["node-4"]);
     world.until(|world| counts(world, "whole"));
     world.must_unless("volume delete degraded --purge --wait", &["VOLUME_NOT_FOUND"]);
