@@ -233,7 +233,8 @@ pub(crate) fn find_or_start(
         Err(Ok(Some(holder))) if holder.starts_again => follow(&folder)?,
         Err(_) => match in_background(arguments, host, &folder) {
             Ok(report) => return Ok((report, true)),
-            Err(failure) => started_by_others(&folder).ok_or(failure)?,
+            Err(failure) => started_by_others(&folder)
+                .ok_or_else(|| unless_still_starting(failure, &arguments.volume, &folder))?,
         },
     };
     if arguments.encrypted && !daemon::encrypted::is_encrypting(&folder) {
@@ -241,6 +242,17 @@ pub(crate) fn find_or_start(
         return Err(connect::from_control(&what, &not_encrypted()));
     }
     Ok((found, false))
+}
+
+/// Replaces the conflict over a folder's lock by a timeout, if the daemon that holds the lock has not served yet. That
+/// daemon waits for its zone however long that takes, and a mount at boot retries only after a timeout.
+fn unless_still_starting(failure: Failure, volume: &str, folder: &Path) -> Failure {
+    if failure.kind() != FailureKind::Conflict || !daemon::is_locked(folder) {
+        return failure;
+    }
+    Failure::new(FailureKind::Timeout, format!("attach volume {volume}"))
+        .because("the daemon of an earlier command is still trying to attach it")
+        .try_next(format!("see {}", folder.join(LOG).display()))
 }
 
 /// Waits for a daemon that another process is starting, and that has locked the folder but does not respond yet. `None`
@@ -601,6 +613,19 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::os::unix::net::UnixListener;
     use std::process::Command;
+
+    #[test]
+    fn the_lock_of_a_daemon_that_waits_for_its_zone_is_a_timeout_and_no_conflict() {
+        let folder = tempfile::tempdir().unwrap();
+        let kind = || {
+            let conflict = Failure::new(FailureKind::Conflict, "attach volume db");
+            unless_still_starting(conflict, "db", folder.path()).kind()
+        };
+        assert_eq!(kind(), FailureKind::Conflict);
+        let lock = fs::File::create(folder.path().join("lock")).unwrap();
+        lock.lock().unwrap();
+        assert_eq!(kind(), FailureKind::Timeout);
+    }
 
     #[test]
     fn a_daemon_that_has_stopped_or_died_is_not_running() {

@@ -197,10 +197,10 @@ check a_dead_host_keeps_its_name_and_drives_and_is_retired_by_that_name
 stop 11 RTMIN+4
 boot 11
 check the_database_starts_on_its_volume
-# The zone returns after the mount has first given up.
+# The zone returns after the mount has given up twice: once on its own daemon, and once on that daemon's lock.
 for host in 11 12 13; do stop "$host" KILL; done
 BOOTED=basic.target boot 11
-until_so on 11 'journalctl -b -u srv-db.mount | grep -i error'
+PATIENCE=240 until_so on 11 '[ $(journalctl -b -u srv-db.mount | grep -c error:) -ge 2 ]'
 for host in 12 13; do boot "$host"; done
 check the_database_starts_on_its_volume
 check umount_and_detach_hold
