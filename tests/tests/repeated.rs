@@ -39,6 +39,7 @@ fn mounts_and_their_opposites_succeed_twice_and_name_a_conflict() {
     }
     cluster.refuses(&format!("mount b {place} --mkfs ext4"), &occupied);
     cluster.refuses(&format!("mount a {place}-2 -o json"), r#""reason":"ALREADY_MOUNTED""#);
+    cluster.refuses("volume delete a", "and `ashlar detach a`; then repeat this command");
     cluster.refuses("detach a --dry-run", &format!("try: ashlar umount {place}"));
     for mistake in ["/data", "/..", "-3"] {
         cluster.refuses(&format!("umount {place}{mistake} -o json"), r#""reason":"NOT_FOUND""#);

@@ -297,7 +297,8 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
             ApiError::new(Reason::VolumeExists, text).with("volume_id", by.to_string())
         }
         CommandRefusal::Attached { client_name, generation } => {
-            ApiError::new(Reason::VolumeInUse, format!("{text}; use force to take it over"))
+            let advice = "unmount and detach it there first, because force loses the unsynced writes of that client";
+            ApiError::new(Reason::VolumeInUse, format!("{text}; {advice}"))
                 .with("client_name", client_name.clone())
                 .with("generation", generation.to_string())
         }

@@ -6,6 +6,7 @@ use ashlar_admin::wait::show;
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_cli_base::connect::{ZoneClient, client_token, unix_millis};
 use ashlar_cli_base::render::{Renderer, Show, counted, date};
+use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use serde::Serialize;
 
@@ -28,7 +29,13 @@ pub(super) fn delete(
         v1::DeleteVolumeRequest { volume, force, client_token: client_token(), dry_run, purge };
     let ask = || zone.ask(&what, &request);
     let deadline = Instant::now() + zone.within();
-    let mut answer = ask()?;
+    let mut answer = ask().map_err(|failure| match failure.has_reason(Reason::VolumeInUse) {
+        true => failure.try_next(format!(
+            "on that host, run `ashlar umount FOLDER` if it is mounted, and `ashlar detach {}`; then repeat this command",
+            request.volume
+        )),
+        false => failure,
+    })?;
     // Only the first answer has these.
     let schedules_left = std::mem::take(&mut answer.schedules);
     let local_snapshots = answer.local_snapshots.iter().map(UsedSnapshot::from).collect();
