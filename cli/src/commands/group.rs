@@ -136,7 +136,7 @@ pub(crate) fn run(
             let (group, restored) = block_on(admin.restore_group(&from, options))?;
             let volumes = restored.into_iter().map(|one| {
                 let old = one.snapshot.volume_name.clone();
-                restore::view(one, if old.is_empty() { old } else { old + &suffix }, wait)
+                restore::view(&control, one, if old.is_empty() { old } else { old + &suffix }, wait)
             });
             output.show(&RestoredGroupView { group, volumes: volumes.collect() })
         }

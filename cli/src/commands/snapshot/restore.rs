@@ -72,7 +72,7 @@ pub(crate) struct RestoredView {
     snapshot: SnapshotView,
     #[serde(skip)]
     source: UsedSnapshot,
-    /// The schedules of the snapshot's volume. The new one is in none.
+    /// The schedules that had the snapshot's volume, and do not have the new one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     schedules_left: Vec<String>,
 }
@@ -93,7 +93,7 @@ impl Show for RestoredView {
         if !self.schedules_left.is_empty() {
             let left = self.schedules_left.join(", ");
             notes += &format!(
-                "\nonly a schedule with --all-volumes takes snapshots of it; its source was in {left}. See `ashlar snapshot schedule set`"
+                "\nunlike its source, it is not in schedule {left}; add it with `ashlar snapshot schedule set`"
             );
         }
         format!("created {} {}{rest}{notes}{}", self.id, self.name, self.snapshot.doubtful_ranges())
@@ -166,7 +166,7 @@ pub(crate) fn restore(
     if dry_run {
         return output.show(&RestorePlanView { dry_run, snapshot: (&restored.snapshot).into() });
     }
-    let view = view(restored, name, is_filled);
+    let view = view(zone, restored, name, is_filled);
     degraded::warn_about(zone, &view.id);
     output.show(&view)
 }
@@ -189,22 +189,40 @@ pub(crate) fn with_bars(zone: &ZoneClient, output: &Renderer) -> Admin {
     zone.admin().showing(move || bars(format))
 }
 
-pub(crate) fn view(restored: RestoredVolume, name: String, filled: bool) -> RestoredView {
+/// The schedules of a snapshot's volume that do not take the volume `id`. One of all volumes takes it.
+fn schedules_left(zone: &ZoneClient, snapshot: &v1::Snapshot, id: &str) -> Vec<String> {
+    let mut left = match snapshot.volume_schedules.as_slice() {
+        // Earlier releases did not record them.
+        [] => Vec::from_iter(
+            Some(snapshot.schedule.clone())
+                .filter(|name| !["", "protective"].contains(&name.as_str())),
+        ),
+        all => all.to_vec(),
+    };
+    if !left.is_empty() {
+        let request = v1::GetVolumeRequest { volume: id.to_owned(), ..Default::default() };
+        let volume = zone.ask("look up the new volume", &request).ok().and_then(|it| it.volume);
+        let own = volume.and_then(|volume| volume.schedules).unwrap_or_default().schedules;
+        left.retain(|name| own.iter().all(|schedule| schedule.name != *name));
+    }
+    left
+}
+
+pub(crate) fn view(
+    zone: &ZoneClient,
+    restored: RestoredVolume,
+    name: String,
+    filled: bool,
+) -> RestoredView {
     let RestoredVolume { id, operation, snapshot, .. } = restored;
+    let schedules_left = schedules_left(zone, &snapshot, &id);
     RestoredView {
         id,
         name,
         operation,
         filled: filled || snapshot.local,
         source: (&snapshot).into(),
-        schedules_left: match snapshot.volume_schedules.as_slice() {
-            // Earlier releases did not record them.
-            [] => Vec::from_iter(
-                Some(snapshot.schedule.clone())
-                    .filter(|name| !["", "protective"].contains(&name.as_str())),
-            ),
-            all => all.to_vec(),
-        },
+        schedules_left,
         snapshot: snapshot.into(),
     }
 }
@@ -241,7 +259,7 @@ pub(crate) fn clone(
             failure
         }
     })?;
-    let view = view(clone, arguments.name, arguments.wait);
+    let view = view(zone, clone, arguments.name, arguments.wait);
     degraded::warn_about(zone, &view.id);
     output.show(&view)
 }
