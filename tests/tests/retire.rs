@@ -39,7 +39,10 @@ fn hosts_are_retired_unless_the_zone_or_a_volume_needs_them() {
 
     cluster.line("dev kill member-3");
     cluster.refuses_soon("cluster retire 127.3.1.2 --dry-run", "QUORUM_AT_RISK");
-    assert!(cluster.line("cluster retire 127.3.1.3").contains("cert rotate"));
+    let retired = cluster.line("cluster retire 127.3.1.3");
+    assert!(retired.contains("cert rotate") && retired.contains("`audit`"), "{retired}");
+    let missing = cluster.json("audit")["missing"].to_string();
+    assert!(missing.contains("member-3") && missing.contains("are not listed"), "{missing}");
     assert_eq!(count("members"), 2);
     cluster.wait_whole(WITHIN);
 }

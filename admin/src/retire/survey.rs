@@ -107,6 +107,10 @@ impl HostSurvey {
             self.plan
                 .next
                 .push("its disk has the key of the authority: run `ashlar cert rotate`".to_owned());
+            self.plan.next.push(
+                "`ashlar audit` loses the calls that its member has taken: to keep them, copy the folder `audit` in \
+                 /var/lib/ashlar/member before you wipe the host".to_owned(),
+            );
         }
         self.plan.certificates = self.leaving.iter().cloned().collect();
         Ok(())

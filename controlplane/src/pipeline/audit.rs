@@ -306,9 +306,9 @@ fn entry(line: AuditLine) -> v1::AuditEntry {
 fn merge_equal(refusals: impl Iterator<Item = v1::AuditEntry>, most: usize) -> Vec<v1::AuditEntry> {
     let (mut merged, mut places) = (Vec::<v1::AuditEntry>::new(), BTreeMap::new());
     for refusal in refusals {
-        let caller = CallerId(refusal.caller.as_str().into()).without_port().to_owned();
+        let host = CallerId(refusal.caller.as_str().into()).host().to_owned();
         let key = (
-            caller,
+            host,
             [&refusal.who, &refusal.call, &refusal.request, &refusal.error].map(String::clone),
         );
         match places.get(&key).and_then(|place| merged.get_mut::<usize>(*place)) {

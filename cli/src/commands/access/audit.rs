@@ -1,6 +1,7 @@
 //! `ashlar audit`: merges the audit logs of all members.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ashlar_admin::Failure;
 use ashlar_cli_base::connect::{self, ZoneClient, unix_millis};
@@ -12,6 +13,9 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 use crate::output::{failure, watch};
+
+/// How long to wait for a zone's leader to say which members were removed.
+const EVENTS_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AuditArgs {
@@ -97,6 +101,7 @@ pub(crate) fn run(
     };
     let (mut members, mut failures) = (Vec::new(), Vec::new());
     for zone in watch::zones(&control, zone)? {
+        list.missing.extend(removed_members(&control, &zone, since_unix_millis));
         let question = v1::ListMembersRequest {
             zone: zone.clone(),
             consistency: v1::Consistency::Stale.into(),
@@ -145,6 +150,25 @@ pub(crate) fn run(
     list.entries.sort_by_key(|entry| entry.at_unix_millis);
     list.entries.drain(..list.entries.len().saturating_sub(newest as usize));
     output.show(&list)
+}
+
+/// A sentence for each member that has left since then, as far as the zone's events go back. It took its log with it.
+fn removed_members(control: &ZoneClient, zone: &str, since_unix_millis: u64) -> Vec<String> {
+    let request = v1::ListEventsRequest { zone: zone.to_owned(), newest: 0 };
+    // The audit log is needed in an outage too, when no leader lists events.
+    let listed = connect::block_on(control.call("list the events", EVENTS_WITHIN, &request));
+    let events = listed.map(|listed| listed.events).unwrap_or_default().into_iter();
+    let removals = events.filter(|event| {
+        event.kind() == v1::EventKind::MemberRemoved && event.at_unix_millis >= since_unix_millis
+    });
+    let sentence = |event: v1::Event| {
+        format!(
+            "zone {zone}, {}: {}; the calls that this member had taken are not listed",
+            date(event.at_unix_millis),
+            event.text
+        )
+    };
+    removals.map(sentence).collect()
 }
 
 /// Without TLS, each member on the way of a change records it. Keeps a forwarded entry only if it says more.

@@ -15,7 +15,7 @@ use ashlar_proto::v1;
 use ashlar_tls::{Subject, TlsFile, TlsFolder};
 use serde::Serialize;
 
-use crate::output::failure::warn;
+use crate::output::failure::{inform, warn};
 use crate::output::unreachable_zones::{self, MissingZone};
 use crate::output::watch;
 
@@ -190,7 +190,7 @@ fn rotate(control: &ZoneClient, force: bool) -> Result<NewAuthorityView, Failure
             names.join(", ")
         );
         if !names.is_empty() && std::mem::replace(&mut said, line) != said {
-            warn(&said);
+            inform(&said);
         }
     };
     let zones = connect::block_on(admin.cells(None))?;

@@ -13,13 +13,10 @@ impl CallerId {
         self.0.split_once('/').unwrap_or_else(unnamed)
     }
 
-    /// The caller without its port, which differs with each connection.
+    /// The address of the caller's host.
     #[must_use]
-    pub fn without_port(&self) -> &str {
-        match self.parts() {
-            (host, "") => host,
-            _ => &self.0,
-        }
+    pub fn host(&self) -> &str {
+        self.parts().0
     }
 
     /// Common to all named, or to all unnamed callers of a host. It still applies to a script that is a new caller
