@@ -7,7 +7,7 @@ pub(crate) mod catalog;
 mod collect;
 mod damage;
 pub(crate) mod find;
-mod location;
+pub(crate) mod location;
 pub(crate) mod manifest;
 mod pack;
 pub(crate) mod reader;

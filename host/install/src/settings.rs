@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ashlar_admin::Failure;
 use ashlar_admin::connect::{ZoneClient, block_on};
-use ashlar_admin::internal::warn;
+use ashlar_admin::internal::{quoted, warn};
 use ashlar_proto::v1;
 
 use super::{HostSetup, JoinedView};
@@ -56,6 +56,13 @@ impl HostSetup<'_> {
         wanted.retain(|key, _| !super::witness::SETTINGS_OF_LAYOUT.contains(&key.as_str()));
         wanted
             .extend(self.host.repository.clone().map(|location| (REPOSITORY.to_owned(), location)));
+        let folder = self.host.repository.as_deref().filter(|it| it.starts_with('/'));
+        if let Some(folder) = folder.filter(|it| !std::path::Path::new(it).exists()).map(quoted) {
+            warn(&format!(
+                "no backup works yet, because the repository's folder {folder} does not exist: mount the file system that \
+                 all members' hosts share, and run `install -d -o ashlar -g ashlar {folder}`"
+            ));
+        }
         if is_new && !wanted.contains_key(REPOSITORY) {
             warn(
                 "the new zone takes only local snapshots until `ashlar config set snapshots.repository LOCATION`",

@@ -12,15 +12,19 @@ mod trust;
 
 use crate::SnapshotError;
 use ashlar_proto::reason::ErrorReason;
+use ashlar_proto::v1;
 use bucket::RetryingBucket;
 use credentials::BucketKeys;
 use folder::PrivateFolder;
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, eaccess};
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,6 +55,23 @@ pub(super) async fn what_is_amiss(store: &dyn ObjectStore) -> &'static str {
     match store.get(&super::MARKER.into()).await {
         Err(error) if super::cause(&error).contains("NoSuchBucket") => "the bucket does not exist",
         _ => "is the prefix after the bucket's name right?",
+    }
+}
+
+/// What is wrong with a location that has failed, if it is a folder. `is_expected` says that the zone has a repository
+/// already. This blocks for as long as the folder's file system does.
+pub(crate) fn folder_fault(text: &str, is_expected: bool) -> v1::FolderFault {
+    let Ok(Location::Folder(folder)) = parse(text) else { return v1::FolderFault::Unspecified };
+    let marker = std::fs::File::open(Path::new(folder).join(super::MARKER));
+    let is_closed = || {
+        let tried = eaccess(folder, AccessFlags::W_OK | AccessFlags::X_OK);
+        matches!(tried, Err(Errno::EACCES | Errno::ENOENT))
+    };
+    match marker.map_err(|error| error.kind()) {
+        Err(ErrorKind::NotFound) if is_expected => v1::FolderFault::Empty,
+        Err(ErrorKind::PermissionDenied) => v1::FolderFault::Closed,
+        _ if is_closed() => v1::FolderFault::Closed,
+        _ => v1::FolderFault::Unspecified,
     }
 }
 
@@ -188,5 +209,17 @@ mod tests {
             let said = open(&text).unwrap_err().to_string();
             assert!(said.contains(wanted) && !said.contains("hunter2"), "{said}");
         }
+    }
+
+    #[test]
+    fn a_folder_is_closed_until_it_exists_and_empty_if_the_zone_has_a_repository() {
+        let folder = tempfile::tempdir().unwrap();
+        let [present, missing] =
+            ["", "backups"].map(|name| folder.path().join(name).display().to_string());
+        assert_eq!(folder_fault(&missing, false), v1::FolderFault::Closed);
+        assert_eq!(folder_fault(&missing, true), v1::FolderFault::Empty);
+        assert_eq!(folder_fault(&present, true), v1::FolderFault::Empty);
+        assert_eq!(folder_fault(&present, false), v1::FolderFault::Unspecified);
+        assert_eq!(folder_fault("s3://bucket?credentials=env", true), v1::FolderFault::Unspecified);
     }
 }

@@ -4,7 +4,7 @@
 use super::{ControlCalls, SnapshotWorker};
 use crate::access::{self, ZoneAccess};
 use crate::operations::{self, NewOperation};
-use crate::repository::lock;
+use crate::repository::{location, lock};
 use crate::{SnapshotError, take, unix_millis};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
@@ -51,6 +51,7 @@ impl SnapshotWorker {
     async fn watch(&self) {
         let mut checked = Instant::now();
         loop {
+            let mut folder_fault = v1::FolderFault::Unspecified;
             let check = async {
                 let opened = || lock(&self.repository).as_ref().map(|(_, id)| id.clone());
                 let of_zone = lock(&self.zone_repository).clone().filter(|id| !id.is_empty());
@@ -70,6 +71,14 @@ impl SnapshotWorker {
                     "the repository did not answer in {CHECK_EVERY:?}"
                 )))
             };
+            let check = async {
+                let outcome: Result<String, SnapshotError> = check.await;
+                if outcome.as_ref().is_err_and(|error| !matches!(error, SnapshotError::Control(_)))
+                {
+                    folder_fault = self.folder_fault().await;
+                }
+                outcome
+            };
             let outcome = timeout(CHECK_EVERY, check).await.unwrap_or_else(slow);
             // A zone that does not answer has its own check.
             let error =
@@ -84,9 +93,17 @@ impl SnapshotWorker {
                     tracing::warn!("{error}");
                 }
                 (status.repository, status.error) = (outcome.unwrap_or_default(), error);
+                status.folder_fault = folder_fault.into();
             }
             sleep(TICK).await;
         }
+    }
+
+    async fn folder_fault(&self) -> v1::FolderFault {
+        let text = self.settings().repository.clone();
+        let is_expected = lock(&self.zone_repository).as_ref().is_some_and(|id| !id.is_empty());
+        let look = move || location::folder_fault(&text, is_expected);
+        tokio::task::spawn_blocking(look).await.unwrap_or_default()
     }
 
     async fn look(&self, control: &ControlCalls) {

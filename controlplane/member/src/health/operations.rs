@@ -89,16 +89,18 @@ pub(super) fn checks(status: &v1::GetStatusResponse) -> Vec<v1::HealthCheck> {
 fn open_folder(status: &v1::GetStatusResponse, workers: &[&v1::WorkerStatus]) -> Option<String> {
     let setting = status.config.iter().find(|setting| setting.key == "snapshots.repository")?;
     let location = setting.value.as_ref().filter(|it| it.starts_with('/') && !it.contains('`'))?;
-    let hosts_that_say = |words: &str| {
-        let says = |member: &&v1::Member| {
+    let hosts_with = |fault: v1::FolderFault| {
+        let has_fault = |member: &&v1::Member| {
             let mut own =
                 workers.iter().filter(|worker| worker.name == format!("member-{}", member.id));
-            !member.host_name.is_empty() && own.any(|worker| worker.error.contains(words))
+            !member.host_name.is_empty() && own.any(|worker| worker.folder_fault() == fault)
         };
-        Vec::from_iter(status.members.iter().filter(says).map(|member| member.host_name.as_str()))
+        Vec::from_iter(
+            status.members.iter().filter(has_fault).map(|member| member.host_name.as_str()),
+        )
     };
     let folder = ashlar_env::printable::quoted(location);
-    match (&hosts_that_say("holds no repository")[..], &hosts_that_say("Permission denied")[..]) {
+    match (&hosts_with(v1::FolderFault::Empty)[..], &hosts_with(v1::FolderFault::Closed)[..]) {
         ([], []) => None,
         ([], [host, ..]) => Some(format!(
             "on {host}, run `mkdir -p {folder} && chown -R ashlar: {folder}`. All members' hosts must share that folder, \

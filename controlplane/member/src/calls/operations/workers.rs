@@ -115,6 +115,7 @@ impl Member {
                 error,
                 shedding_for: cut(shedding_for),
                 heard_millis_ago: 0,
+                folder_fault: worker.folder_fault,
                 snapshot_faults: snapshot_faults
                     .iter()
                     .take(FAULTS_MAX)
