@@ -19,7 +19,7 @@ use ashlar_proto::client::{
 };
 use ashlar_proto::connector::{Transport, credentials, transport};
 use ashlar_proto::deadline::BoundedChannel;
-use ashlar_proto::reason::{ABSENT_HOSTS, ApiError, Reason, exit_code};
+use ashlar_proto::reason::{ABSENT_HOSTS, ApiError, ErrorReason, Reason, exit_code};
 use ashlar_proto::retry::{RetryBudget, is_undecided, is_worth_retrying};
 use ashlar_proto::rpc::{AnyReply, AnyRpc, Rpc, reply_to};
 use ashlar_proto::v1;
@@ -506,6 +506,9 @@ fn explain(failure: Failure, error: &ApiError) -> Failure {
             None => "`ashlar status` shows the free space; add drives or hosts, or delete volumes with --purge. Those in the recycle \
                  bin (`ashlar volume list --deleted`) keep their space until `ashlar volume purge VOLUME`".to_owned(),
         }),
+        None if error.exact_reason() == Some(ErrorReason::PermissionDenied) => failure.try_next(
+            "run it as root on a host with a member (see `ashlar host list`), or with the --tls-dir of a role that may",
+        ),
         None => failure,
     }
 }

@@ -221,14 +221,22 @@ impl StoreOpener {
             return Err(unmounted(point));
         }
         if let Some(closed) = closed_folder(folder) {
-            let fault = if closed == folder { StoreFault::NoAccess } else { StoreFault::Blank };
-            return Err(unusable(
-                fault,
-                format!(
-                    "the node's user may not write to {0}; with the package, run `chown ashlar-node: {0}`",
-                    closed.display()
+            let place = closed.display();
+            return Err(match closed == folder {
+                true => unusable(
+                    StoreFault::NoAccess,
+                    format!(
+                        "the node's user may not write to {place}; with the package, run `chown ashlar-node: {place}`"
+                    ),
                 ),
-            ));
+                // `health` names the command for an installed host, so this must not name another one.
+                false => unusable(
+                    StoreFault::Blank,
+                    format!(
+                        "{place} has no store, and the node's user (`ashlar-node` with the package) may not create one there"
+                    ),
+                ),
+            });
         }
         let opened = self.open(number, folder, floor).map_err(|cause| match mounts::oversized_sectors(folder) {
             Some(bytes) => unusable(StoreFault::Unspecified, format!("{cause}; its disk has sectors of {bytes} bytes, and a store needs at most 4096")),

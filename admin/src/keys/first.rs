@@ -29,9 +29,18 @@ impl Admin {
             // Another command on this host was first.
             Err(_) if exists() => {}
             Err(failure) => {
-                return Err(failure.because("this host has no master key, and creates one only if no other is in use").try_next(format!(
-                    "copy the key in use to {shown}; for a separate one: (umask 077; head -c 48 /dev/urandom | base64 >{shown})"
-                )));
+                let separate = format!("(umask 077; head -c 48 /dev/urandom | base64 >{shown})");
+                let next = match failure.reason() {
+                    Some("KEY_NEEDED") => {
+                        format!("copy the key in use to {shown}; for a separate one: {separate}")
+                    }
+                    _ => format!(
+                        "repair that as `ashlar health` says, then repeat this command. Or copy a key in use to {shown}, \
+                         or make a separate one: {separate}"
+                    ),
+                };
+                let rule = "this host has no master key, and creates one only if no volume or backup uses another";
+                return Err(failure.because(rule).try_next(next));
             }
         }
         Ok(())

@@ -273,7 +273,7 @@ impl Show for MountView {
         }
         if self.mounted.journal_skipped && names_snapshot(&self.mounted.volume) {
             text.push_str(&format!(
-                "\nthe journal was not replayed, so the last writes may be missing; to replay it, mount the volume \
+                "\nthe journal was not replayed, so even files that were synced may be missing; to see them all, mount the volume \
                  that `ashlar volume clone --linked {} NEW_VOLUME` makes",
                 self.mounted.volume
             ));

@@ -60,7 +60,12 @@ pub(crate) fn former_node(
 
 /// Creates the folder for the node's user, or gives it one that exists: a new system may number its users otherwise.
 pub(crate) fn give_to(service: HostService, store: &Path) -> Result<(), Failure> {
-    files::give_to(service, store)?;
+    files::give_to(service, store).map_err(|failure| match store.exists() {
+        true => failure,
+        false => failure.try_next(
+            "if the drive has failed, unmount it, mount the empty file system of a new drive there, and repeat this command",
+        ),
+    })?;
     let owner = store.metadata().map_err(at(store))?;
     let mut files = store.read_dir().map_err(at(store))?;
     files
