@@ -1,6 +1,11 @@
-//! What a member and its shell exchange: the time, inputs and outputs. None of it is a wire format.
+//! What a member and its shell exchange: inputs and outputs. None of it is a wire format.
 
-use crate::{MemberAddresses, MemberReply, NodeDetails, PublishedZone, Request};
+use crate::ids::{CallId, SessionKey};
+use crate::methods::Request;
+use crate::reports::processes::NodeDetails;
+use crate::view::maps::MemberReply;
+use crate::view::published::PublishedZone;
+use crate::zone::members::MemberAddresses;
 use ashlar_controlplane_core::admission::caller::CallerId;
 use ashlar_controlplane_core::liveness::observe::ProbeResult;
 use ashlar_proto::reason::ApiError;
@@ -12,23 +17,6 @@ use ashlar_types::message::load::IoLimit;
 use ashlar_types::{ControlTerm, NodeId, Time};
 use bytes::Bytes;
 use std::sync::Arc;
-
-/// Both clocks, read at the same moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
-    /// Monotonic time, used for all decisions.
-    pub time: Time,
-    /// Milliseconds since 1970: for display, and for the expiry of client tokens.
-    pub wall_millis: u64,
-}
-
-/// Number of a call, chosen by the shell; never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CallId(pub u64);
-
-/// Number of a node's stream, chosen by the shell; never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SessionKey(pub u64);
 
 /// Everything that can happen to a member.
 #[derive(Clone, Debug, PartialEq)]

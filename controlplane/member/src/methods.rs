@@ -6,8 +6,9 @@
 //! To add a call:
 //! 1. its messages and its method in `proto/ashlar/v1/*.proto`;
 //! 2. a row here;
-//! 3. its logic in `calls/`: a function of `Member` with the name of the gRPC method. It validates the request, and
-//!    returns the reply or what must be committed first.
+//! 3. its logic in `calls/`: a function with the name of the gRPC method. It validates the request, and returns the
+//!    reply or what must be committed first;
+//! 4. a row in `member/table.rs`, which gives that function the zone and the state that it needs.
 
 pub mod direct;
 

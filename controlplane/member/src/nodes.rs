@@ -2,9 +2,10 @@
 //!
 //! Operators' calls about nodes are in `calls/cluster/`.
 
+pub(crate) mod descriptors;
 pub(crate) mod due;
 pub(crate) mod erasing;
 pub(crate) mod identity;
-pub(crate) mod processes;
+pub(crate) mod registration;
 pub(crate) mod relay;
 pub(crate) mod sessions;

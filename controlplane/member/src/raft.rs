@@ -11,7 +11,7 @@
 pub(crate) mod keep_alive;
 pub(crate) mod storage;
 
-use super::MemberError;
+use crate::fatal::MemberError;
 use ashlar_controlplane_core::state::raft_snapshot::SnapshotParts;
 use ashlar_env::disk::DiskError;
 use ashlar_env::task::spawn_thread;
@@ -64,33 +64,33 @@ pub enum RaftOutput {
 
 /// This member's role as of its last turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct RaftRole {
-    pub(super) leader: Option<u64>,
-    pub(super) term: u64,
-    pub(super) leads: bool,
+pub(crate) struct RaftRole {
+    pub(crate) leader: Option<u64>,
+    pub(crate) term: u64,
+    pub(crate) leads: bool,
 }
 
 /// Raft's output since the last turn.
 #[derive(Debug)]
-pub(super) struct RaftBatch {
-    pub(super) role: RaftRole,
+pub(crate) struct RaftBatch {
+    pub(crate) role: RaftRole,
     /// For other members; none, if another thread sends them.
-    pub(super) messages: Vec<(u64, EncodedMessage)>,
-    pub(super) snapshot: Option<(u64, Bytes)>,
-    pub(super) committed: Vec<CommittedEntry>,
-    pub(super) confirmed: Option<ReadIndex>,
+    pub(crate) messages: Vec<(u64, EncodedMessage)>,
+    pub(crate) snapshot: Option<(u64, Bytes)>,
+    pub(crate) committed: Vec<CommittedEntry>,
+    pub(crate) confirmed: Option<ReadIndex>,
     /// When the leader was last heard from, and the commit index that it had then.
-    pub(super) leader_contact: Option<(Time, u64)>,
-    pub(super) log: LogSize,
+    pub(crate) leader_contact: Option<(Time, u64)>,
+    pub(crate) log: LogSize,
 }
 
 /// How long the log is.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LogSize {
-    pub(super) entries: usize,
-    pub(super) bytes: usize,
+pub(crate) struct LogSize {
+    pub(crate) entries: usize,
+    pub(crate) bytes: usize,
     /// Another member waits for a snapshot.
-    pub(super) snapshot_wanted: bool,
+    pub(crate) snapshot_wanted: bool,
 }
 
 type Send = Box<dyn Fn(u64, EncodedMessage) + std::marker::Send>;
@@ -212,7 +212,7 @@ impl fmt::Debug for SharedRaft {
 }
 
 impl SharedRaft {
-    pub(super) fn new(driver: Driver) -> Self {
+    pub(crate) fn new(driver: Driver) -> Self {
         let raft = Mutex::new(LockedRaft {
             driver,
             out: RaftOutbox::default(),
@@ -294,24 +294,24 @@ impl SharedRaft {
     }
 
     /// Steps one message, for a member that drives Raft itself.
-    pub(super) fn step(&self, now: Time, peer: u64, bytes: Bytes) -> Result<(), MessageError> {
+    pub(crate) fn step(&self, now: Time, peer: u64, bytes: Bytes) -> Result<(), MessageError> {
         self.lock().step(now, peer, bytes)
     }
 
     /// Ticks, unless another thread serves Raft.
-    pub(super) fn tick(&self) {
+    pub(crate) fn tick(&self) {
         let mut raft = self.lock();
         if raft.send.is_none() {
             raft.driver.tick();
         }
     }
 
-    pub(super) fn report_unreachable(&self, peer: u64) {
+    pub(crate) fn report_unreachable(&self, peer: u64) {
         self.lock().driver.report_unreachable(peer);
     }
 
     /// Persists proposals, and returns Raft's output since the last turn.
-    pub(super) fn settle(&self) -> Result<RaftBatch, DriverError> {
+    pub(crate) fn settle(&self) -> Result<RaftBatch, DriverError> {
         let mut raft = self.lock();
         raft.settle()?;
         let RaftOutbox { messages, snapshot, committed, confirmed } = std::mem::take(&mut raft.out);
@@ -328,18 +328,18 @@ impl SharedRaft {
     }
 
     /// A passive member votes, but does not lead.
-    pub(super) fn set_passive(&self, is_passive: bool) {
+    pub(crate) fn set_passive(&self, is_passive: bool) {
         self.lock().is_passive = is_passive;
     }
 
     /// Ignores messages from these members from now on.
-    pub(super) fn refuse(&self, removed: BTreeSet<u64>) {
+    pub(crate) fn refuse(&self, removed: BTreeSet<u64>) {
         self.lock().removed = removed;
     }
 
     /// When each voter was last heard from; no time for this member itself. Returns no voters if the member's view of
     /// its leadership is outdated, since the messages may then be from its successor.
-    pub(super) fn voters_heard(&self) -> Vec<(u64, Option<Time>)> {
+    pub(crate) fn voters_heard(&self) -> Vec<(u64, Option<Time>)> {
         let mut raft = self.lock();
         if raft.leading().is_err() {
             return Vec::new();
@@ -348,36 +348,36 @@ impl SharedRaft {
         raft.driver.voters().iter().map(heard).collect()
     }
 
-    pub(super) fn status(&self) -> RaftStatus {
+    pub(crate) fn status(&self) -> RaftStatus {
         self.lock().driver.status()
     }
 
     /// See [`Driver::all_read`].
-    pub(super) fn all_read(&self, version: u32) -> bool {
+    pub(crate) fn all_read(&self, version: u32) -> bool {
         self.lock().driver.all_read(version)
     }
 
     /// See [`Driver::confirm_leadership`]. `None` if no longer the leader.
-    pub(super) fn confirm_leadership(&self) -> Option<u64> {
+    pub(crate) fn confirm_leadership(&self) -> Option<u64> {
         self.lock().leading().ok().map(Driver::confirm_leadership)
     }
 
-    pub(super) fn propose(&self, data: Vec<u8>) -> Result<u64, ProposeError> {
+    pub(crate) fn propose(&self, data: Vec<u8>) -> Result<u64, ProposeError> {
         self.lock().leading()?.propose(data).map(|(index, _)| index)
     }
 
-    pub(super) fn propose_urgent(&self, data: Vec<u8>) -> Result<u64, ProposeError> {
+    pub(crate) fn propose_urgent(&self, data: Vec<u8>) -> Result<u64, ProposeError> {
         self.lock().leading()?.propose_urgent(data).map(|(index, _)| index)
     }
 
-    pub(super) fn propose_add(
+    pub(crate) fn propose_add(
         &self,
         data: impl FnOnce(u64) -> Vec<u8>,
     ) -> Result<u64, ChangeError> {
         self.lock().leading()?.propose_add(data).map(|(_, index, _)| index)
     }
 
-    pub(super) fn propose_remove(
+    pub(crate) fn propose_remove(
         &self,
         member: u64,
         force: bool,
@@ -386,12 +386,12 @@ impl SharedRaft {
         self.lock().leading()?.propose_remove(member, force, data).map(|(index, _)| index)
     }
 
-    pub(super) fn check_remove(&self, member: u64, force: bool) -> Result<(), ChangeError> {
+    pub(crate) fn check_remove(&self, member: u64, force: bool) -> Result<(), ChangeError> {
         self.lock().driver.check_remove(member, force)
     }
 
     /// See [`Driver::hand_over`]. Notifies the successor at once, because the Raft thread exits with the member.
-    pub(super) fn hand_over(&self) -> bool {
+    pub(crate) fn hand_over(&self) -> bool {
         let mut raft = self.lock();
         let has_successor = raft.driver.hand_over();
         if let Err(error) = raft.settle() {
@@ -400,18 +400,18 @@ impl SharedRaft {
         has_successor
     }
 
-    pub(super) fn transfer_to(&self, member: u64) {
+    pub(crate) fn transfer_to(&self, member: u64) {
         self.lock().leading().into_iter().for_each(|driver| driver.transfer_to(member));
     }
 
     /// Whether [`Self::compact`] would do anything now.
-    pub(super) fn may_compact(&self, index: u64, keep: u64) -> bool {
+    pub(crate) fn may_compact(&self, index: u64, keep: u64) -> bool {
         self.lock().begin_compaction(index, keep).is_some()
     }
 
     /// Stores a snapshot of the member's state at `index` and drops older log entries except the last `keep`. The state
     /// is encoded and written without the lock; if another thread serves Raft, a third thread writes it.
-    pub(super) fn compact(
+    pub(crate) fn compact(
         &self,
         index: u64,
         keep: u64,

@@ -5,19 +5,19 @@
 //! commits that chunk by chunk (`controlplane/core/src/state/rescue.rs`).
 
 pub(crate) mod backup;
-mod calls;
-pub(super) mod descriptors;
+pub(crate) mod calls;
+pub(crate) mod settling;
 
-use super::raft::storage::{RecoveredMember, open_state, replace_all};
-use super::{Member, MemberDisks, MemberError, MemberOptions, MemberOutput, Now};
+use crate::fatal::MemberError;
+use crate::options::MemberOptions;
 use crate::poison::entries::HeldEntries;
+use crate::raft::storage::{MemberDisks, RecoveredMember, open_state, replace_all};
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_controlplane_core::state::command::{StoreLocation, ZoneAction, ZoneCommand};
+use ashlar_controlplane_core::state::command::{StoreLocation, ZoneCommand};
 use ashlar_controlplane_core::state::rescue::RescueDeclaration;
 use ashlar_env::crash::{CrashNote, CurrentWork, EntryMark, test_poison};
 use ashlar_env::meta::MetaStore;
-use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, ZoneId};
+use ashlar_types::{NodeId, StoreId, ZoneId};
 use ashlar_zone_raft::{PersistentState, RaftOptions, StartMode};
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
@@ -261,44 +261,4 @@ fn fenced(
         fenced.insert(state.place_of_store(*store).ok_or(RescueError::UnknownStore(*store))?);
     }
     Ok(fenced)
-}
-
-impl Member {
-    /// Asks nodes what they hold and proposes to commit their answers. True if something was
-    /// proposed.
-    pub(super) fn continue_settling(&mut self, now: Now, out: &mut Vec<MemberOutput>) -> bool {
-        if let Some(has_proposed) = self.follow_nodes(now) {
-            return has_proposed;
-        }
-        let Some(lead) = &mut self.lead else { return false };
-        let settled = lead.seen.inquiry.settled(&self.state);
-        let found = lead.seen.inquiry.found();
-        let active = lead.sessions.values().filter(|session| session.active);
-        let heard: BTreeSet<NodeId> =
-            active.map(super::nodes::sessions::NodeSession::node).collect();
-        for node in heard {
-            if let Some(chunks) = lead.seen.inquiry.question(now.time, &self.state, node) {
-                out.extend(lead.message_to(node, ControlDown::TellConfigs(chunks)));
-            }
-        }
-        if settled.is_empty() && found.is_empty() {
-            return false;
-        }
-        let chunks = |configs: &mut dyn Iterator<Item = &ChunkConfig>| -> Vec<ChunkId> {
-            configs.map(|config| config.chunk).collect()
-        };
-        let of_settled = chunks(&mut settled.iter().map(|one| &one.config));
-        let of_found = chunks(&mut found.iter());
-        tracing::info!(
-            settled = of_settled.len(),
-            newer = of_found.len(),
-            unsettled = self.state.unsettled().len(),
-            "nodes have reported their replicas"
-        );
-        let proposed = self.propose(now, ZoneAction::Settle { chunks: settled, found });
-        if let (Err(_), Some(lead)) = (&proposed, &mut self.lead) {
-            lead.seen.inquiry.again(&of_settled, &of_found);
-        }
-        proposed.is_ok()
-    }
 }

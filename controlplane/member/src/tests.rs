@@ -46,19 +46,25 @@ mod watches;
 
 use super::*;
 use ashlar_controlplane_core::admission::caller::CallerId;
+use ashlar_controlplane_core::state::command::ZoneCommand;
 use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
+use ashlar_controlplane_core::state::{Key, ZoneState};
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::{MemStore, MetaStore};
-use ashlar_env::rng::SeededRng;
+use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
+use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{
     CLUSTER_PROTOCOL_VERSION, ControlDown, ControlUp, Heartbeat, HeldConfig, PathState,
     PeerEvidence, Registration, Relayed, ReplicaReport, ReplicaState, ScrubState, StoreState,
 };
 use ashlar_types::{ChunkConfig, ChunkId, Generation, NodeId, StartNumber, StoreId, Time};
+use ashlar_zone_raft::RaftOptions;
 use ashlar_zone_raft::{RaftStatus, StartMode};
 use bytes::Bytes;
 use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 const MIB: u64 = 1 << 20;
@@ -200,7 +206,7 @@ impl World {
         if self.apart {
             host.sent = Arc::default();
             let sent = Arc::clone(&host.sent);
-            member.raft.serve_on_other_thread(move |to, message| {
+            member.shared_raft().serve_on_other_thread(move |to, message| {
                 sent.lock().unwrap().push((to, message.into_bytes()))
             });
         }
@@ -247,7 +253,7 @@ impl World {
         let host = self.hosts.get_mut(&id).unwrap();
         if let Some(member) = host.member.take() {
             // No thread outlives its process.
-            member.raft.stop();
+            member.shared_raft().stop();
         }
         host.log.crash(&mut self.rng);
         host.snapshots.crash(&mut self.rng);

@@ -1,38 +1,36 @@
-//! The state as operators see it: volumes, maps, nodes, status.
+//! The state as operators see it: volumes, maps, nodes.
 
 pub(crate) mod catalogue;
+pub(crate) mod loss;
 pub(crate) mod maps;
 pub(crate) mod published;
+pub(crate) mod records;
+pub(crate) mod snapshots;
 
-use super::calls::volumes::restore::{self, RestoreProgress};
-use super::calls::volumes::salvage;
-use super::leader::LeaderState;
-use super::nodes::processes::KnownProcesses;
-use super::nodes::sessions;
-use super::{CallStep, Member, MemberOptions, MemberReply, Now, Reply};
+use crate::reports::processes::KnownProcesses;
+use crate::reports::restores::{RestoreProgress, shown_restore};
+use crate::time::Now;
+use crate::zone::Zone;
 use ashlar_controlplane_core::describe::failover::UnservedChunks;
-use ashlar_controlplane_core::describe::filter::Filter;
 use ashlar_controlplane_core::describe::filter::VolumeState;
 use ashlar_controlplane_core::describe::networks::{self, PoorNetwork};
 use ashlar_controlplane_core::describe::partitions::partitioned_pairs;
 use ashlar_controlplane_core::describe::quarantine::quarantine;
 use ashlar_controlplane_core::describe::remirror::RemirrorContext;
 use ashlar_controlplane_core::describe::{self, HealthCounts};
-use ashlar_controlplane_core::liveness::Absence;
 use ashlar_controlplane_core::liveness::observe::Observations;
-use ashlar_controlplane_core::liveness::{self, Verdict, Verdicts};
+use ashlar_controlplane_core::liveness::{self, Absence, Verdict, Verdicts};
 use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::plan::balance::{self, NodeBalance};
 use ashlar_controlplane_core::plan::drain;
 use ashlar_controlplane_core::plan::primary_balance::PrimaryBalancer;
 use ashlar_controlplane_core::state::command::NodeRecord;
 use ashlar_controlplane_core::state::{AttachmentRecord, VolumeRecord, ZoneState};
-use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::message::data::Network;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, VolumeId, ZoneId};
-use maps::ReplyRest;
+use records::{at_risk, describe_node, peers, shown_limits, shown_revert};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -49,7 +47,7 @@ pub const NO_REPLICATION: &str = "most of its peers cannot reach it over the rep
 const FENCED: &str = "it is fenced, and can start only after its revoked disks are wiped";
 
 /// The state at one moment, with the leader's observations and verdicts.
-pub(super) struct View<'a> {
+pub(crate) struct View<'a> {
     now: Now,
     /// The zone's clock, which timestamps volumes and attachments. It may be years ahead.
     zone_millis: u64,
@@ -68,33 +66,30 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(now: Now, member: &'a Member) -> Self {
-        let seen = member.lead.as_ref().map(|lead| &lead.seen);
-        let state = &member.state;
+    pub(super) fn new(now: Now, zone: &'a Zone) -> Self {
+        let (lead, state) = (zone.lead.as_ref(), &zone.state);
+        let seen = zone.observations();
         let verdicts =
             seen.map(|seen| liveness::evaluate_nodes(now.time, state, seen)).unwrap_or_default();
-        let members = member.members().addresses.into_values().collect();
-        let MemberOptions { zone, headroom_percent, .. } = member.options;
-        let zone_millis = member.zone_millis(now);
         Self {
-            balancer: member.lead.as_ref().map(|lead| &lead.spreading),
+            balancer: lead.map(|lead| &lead.spreading),
             now,
-            zone_millis,
-            zone,
+            zone_millis: zone.zone_millis(now),
+            zone: zone.id(),
             state,
             seen,
-            processes: member.lead.as_ref().map(|lead| &lead.processes),
-            restores: member.lead.as_ref().map(|lead| &lead.restores),
+            processes: lead.map(|lead| &lead.processes),
+            restores: lead.map(|lead| &lead.restores),
             verdicts,
             unserved: None,
-            members,
-            headroom_percent,
+            members: zone.members().addresses.into_values().collect(),
+            headroom_percent: zone.options.headroom_percent,
         }
     }
 
     /// A view of many volumes, which avoids scanning them chunk by chunk.
-    pub(super) fn of_many(now: Now, member: &'a Member) -> Self {
-        let view = Self::new(now, member);
+    pub(super) fn of_many(now: Now, zone: &'a Zone) -> Self {
+        let view = Self::new(now, zone);
         Self { unserved: view.unserved_of(None).map(Arc::new), ..view }
     }
 
@@ -194,12 +189,9 @@ impl<'a> View<'a> {
             at_risk: Vec::new(),
             error_after_millis: self.state.error_after_millis(volume.id),
             growing_to_bytes: self.state.grows_to(volume.id).unwrap_or(0),
-            limits: self
-                .state
-                .volume_limits(volume.id)
-                .and_then(super::calls::volumes::volume_limits::shown),
-            restore: restore::shown(volume, self.state, self.restores),
-            revert: crate::layers::reverts::shown(self.state, volume.id),
+            limits: self.state.volume_limits(volume.id).and_then(shown_limits),
+            restore: shown_restore(volume, self.state, self.restores),
+            revert: shown_revert(self.state, volume.id),
             encryption_key: self.state.volume_key(volume.id).to_owned(),
             master_key: self.state.master_key(volume.id).to_owned(),
             copies_target: self.state.copies_target(volume.id).unwrap_or(0),
@@ -258,7 +250,7 @@ impl<'a> View<'a> {
 
     /// A volume, including the chunks in which salvages may have lost writes.
     pub(super) fn whole_volume(&self, volume: &VolumeRecord) -> v1::Volume {
-        v1::Volume { at_risk: salvage::at_risk(volume, self.state), ..self.volume(volume) }
+        v1::Volume { at_risk: at_risk(volume, self.state), ..self.volume(volume) }
     }
 
     /// The map of a volume, and the chunks that belong into it (`maps.rs`).
@@ -268,7 +260,7 @@ impl<'a> View<'a> {
             generation: volume.generation.0,
             geometry: Some(self.state.visible_geometry(volume).into()),
             chunks: Vec::new(),
-            nodes: sessions::peers(self.state).iter().map(Into::into).collect(),
+            nodes: peers(self.state).iter().map(Into::into).collect(),
             members: self.members.clone(),
         };
         // Chunks of a growth are shown once the new size is.
@@ -376,7 +368,7 @@ impl<'a> View<'a> {
         if let Some(known) = self.processes {
             known.describe(&mut node);
         }
-        crate::calls::cluster::hosts::describe_node(self.state, &mut node);
+        describe_node(self.state, &mut node);
         node
     }
 
@@ -435,7 +427,7 @@ impl<'a> View<'a> {
     }
 
     /// Pairs of nodes that cannot reach each other.
-    fn partitioned_pairs(&self) -> Vec<v1::PartitionedPair> {
+    pub(super) fn partitioned_pairs(&self) -> Vec<v1::PartitionedPair> {
         let found = self.seen.map(|seen| partitioned_pairs(self.now.time, seen, &self.verdicts));
         let is_late = |node: &NodeId| {
             let trouble = self.recent_trouble(*node);
@@ -489,19 +481,6 @@ impl<'a> View<'a> {
     }
 }
 
-fn interruption(now: Now, lead: &LeaderState) -> Option<v1::Interruption> {
-    let budget = lead.interruption.budget(now.time);
-    let on = lead.interruption.is_on();
-    (budget != SearchBudget::FULL).then(|| v1::Interruption {
-        on: on.is_some(),
-        since_millis: on.map_or(0, |(since, _)| {
-            u64::try_from(now.time.since(since).as_millis()).unwrap_or(u64::MAX)
-        }),
-        lost: on.map_or(0, |(_, lost)| u32::try_from(lost).unwrap_or(u32::MAX)),
-        searches_per_second: budget.per_second,
-    })
-}
-
 fn wire_network(poor: PoorNetwork) -> v1::PoorNetwork {
     let network = match poor.network {
         Network::Primary => v1::Network::Primary,
@@ -541,105 +520,11 @@ const fn wire_share(share: NodeBalance) -> v1::Balance {
     v1::Balance { leaving, coming, due_out, due_in }
 }
 
-/// The combined chunk health of these volumes.
-pub(super) fn sum_of<'a>(volumes: impl Iterator<Item = &'a v1::Volume>) -> v1::ChunkCounts {
-    let mut sum = v1::ChunkCounts::default();
-    for counts in volumes.filter_map(|volume| volume.chunks.as_ref()) {
-        sum.total += counts.total;
-        sum.whole += counts.whole;
-        sum.degraded += counts.degraded;
-        sum.stuck += counts.stuck;
-    }
-    sum
-}
-
 fn wire_counts(counts: HealthCounts) -> v1::ChunkCounts {
     v1::ChunkCounts {
         total: counts.total,
         whole: counts.whole,
         degraded: counts.degraded,
         stuck: counts.stuck,
-    }
-}
-
-impl Member {
-    /// The zone's clock, for answers.
-    pub(crate) fn zone_millis(&self, now: Now) -> u64 {
-        { self.clock }.millis(now.time, now.wall_millis, &self.state)
-    }
-
-    /// Everything on one screen.
-    pub(crate) fn get_status(
-        &mut self,
-        now: Now,
-        _request: &v1::GetStatusRequest,
-    ) -> Result<CallStep, ApiError> {
-        let (status, rest) = self.status(now);
-        Ok(CallStep::DoneInPart(MemberReply { reply: Reply::GetStatus(status), rest }))
-    }
-
-    /// The status without its volumes and checks, which another thread adds.
-    pub(super) fn status(&mut self, now: Now) -> (v1::GetStatusResponse, ReplyRest) {
-        let health = Some(v1::ZoneHealth {
-            mutes: self.mutes(now),
-            incident: self
-                .state
-                .open_incident()
-                .map(|open| self.incident_id(open.number))
-                .unwrap_or_default(),
-            network_turn: Some(self.shown_turn(now)).filter(|turn| turn.change != 0),
-            faults: self.shown_faults(now),
-            poison: self.shown_poison(),
-            directory_faults: self.directory_faults(),
-            unfit_standbys: self.unfit_standbys(now),
-            mixed_master_keys: self.mixed_master_keys(),
-            lone_master_keys: self.lone_master_keys(now),
-            ..self.with_layers(now, self.misplaced(now))
-        });
-        let catalogue = self.catalogue(now);
-        let rest = catalogue.select(Filter::default(), None, usize::MAX);
-        let (stuck, missed_growths) =
-            (catalogue.longest_stuck.clone(), catalogue.missed_growths.clone());
-        let load = Some(self.load(now));
-        let mut operations = self.operation_summary(now);
-        operations.workers.retain(|worker| !self.has_ended_worker(&worker.name));
-        let operations = Some(operations);
-        let rescue = self.rescue_summary(now).map(Box::new);
-        let (view, raft) = (self.view(now), self.raft.status());
-        let status = v1::GetStatusResponse {
-            part_of: self.directory.part_of(self.zone()),
-            health,
-            trust: self.trust_summary(now),
-            config: self.settings(false),
-            capacity: self.capacity_summary(now).map(Box::new),
-            troubled_clients: self.troubled_clients(now),
-            zone: self.options.zone.to_string(),
-            leader: raft.leader.unwrap_or(0),
-            term: raft.term,
-            applied_index: self.applied.0,
-            members: self.member_views(),
-            nodes: view.nodes(),
-            chunks: view.seen.map(|_| v1::ChunkCounts::default()),
-            volumes: Vec::new(),
-            stuck,
-            erasing_replicas: u32::try_from(self.state.awaited_erasure_count()).unwrap_or(u32::MAX),
-            interruption: self.lead.as_ref().and_then(|lead| interruption(now, lead)),
-            erasing_stalled_millis: self
-                .lead
-                .as_ref()
-                .map(|lead| lead.erasing.stalled_millis(now.time)),
-            poor_networks: view.poor_networks(),
-            partitioned_pairs: view.partitioned_pairs(),
-            remirror_budget: self.remirror_budget(now),
-            feature_level: self.state.level().0,
-            installation: self.installation().map(|id| id.to_string()).unwrap_or_default(),
-            missed_growths,
-            rescue,
-            load,
-            operations,
-            rolled_back: self.rolled_back().unwrap_or_default(),
-            revision: None,
-        };
-        (status, rest)
     }
 }

@@ -82,7 +82,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a zone below level 4 stores no fingerprint",
         changes: &[(
             "controlplane/member/src/calls/volumes/master_keys.rs",
-            "self.state.level() >= KNOWS_MASTER_KEYS",
+            "zone.state.level() >= KNOWS_MASTER_KEYS",
             "true",
         )],
         noticed_by: &[MutantCheck::Unit {

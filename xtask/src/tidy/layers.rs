@@ -13,7 +13,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("cli/src/", "output commands *"),
     ("tools/chaos/src/", "history region scenario verdict report load run series drill"),
     ("controlplane/core/src/", "testing state liveness place plan describe region admission"),
-    ("controlplane/member/src/", "errors admission methods health *"),
+    (
+        "controlplane/member/src/",
+        "errors admission methods health time ids text options fatal raft reports zone view messages step reads \
+         events incidents poison nodes planner calls cells layers rescue member",
+    ),
     (
         "controlplane/src/",
         "errors methods health member sync clock admission config machine pipeline region services metrics console server",

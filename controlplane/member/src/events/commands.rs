@@ -1,9 +1,10 @@
 //! The events of committed commands. They depend only on the command and the state, so all members find the same.
 
-use super::event;
-use crate::calls::cluster::throttles;
+use crate::events::record::event;
+use crate::events::reverts::of;
 use crate::health::planned::fault_words;
 use crate::health::words::{age, counted};
+use crate::view::records::throttle_sentence;
 use ashlar_controlplane_core::state::apply::CommandEffects;
 use ashlar_controlplane_core::state::cells::CellChange;
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction, ZoneCommand};
@@ -61,9 +62,7 @@ pub(super) fn apply(
     } else if effects.answer.is_ok() && !effects.changed.iter().all(is_of_clock) {
         events.extend(match &volume {
             Some(before) => of_volume(action, before, state),
-            None => {
-                super::reverts::of(action, state).or_else(|| of_zone(action, node.as_ref(), state))
-            }
+            None => of(action, state).or_else(|| of_zone(action, node.as_ref(), state)),
         });
     }
     (effects, events)
@@ -71,7 +70,7 @@ pub(super) fn apply(
 
 fn of_throttle(id: &str, state: &ZoneState) -> EventRecord {
     match state.throttles().find(|throttle| throttle.id() == id) {
-        Some(throttle) => event(Kind::ThrottleSet, throttles::sentence(&throttle)),
+        Some(throttle) => event(Kind::ThrottleSet, throttle_sentence(&throttle)),
         None => event(Kind::ThrottleEnded, format!("throttle {id} has ended")),
     }
 }

@@ -1,6 +1,6 @@
 //! Events for the beginning and the end of conditions of members and networks.
 
-use super::event;
+use crate::events::record::event;
 use ashlar_controlplane_core::describe::events::LeaderView;
 use ashlar_controlplane_core::describe::networks::poor_networks;
 use ashlar_controlplane_core::describe::partitions::partitioned_pairs;

@@ -1,6 +1,6 @@
 //! The events of reverts of both kinds.
 
-use super::event;
+use crate::events::record::event;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::events::EventRecord;

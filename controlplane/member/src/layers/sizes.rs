@@ -1,7 +1,10 @@
-//! What deleting each local snapshot would free, as the primaries of its chunks report it. It serves only lists.
+//! The sizes that nodes report: what replicas have written, and what deleting each local snapshot would free.
+//!
+//! The sizes of snapshots come from the primaries of their chunks, and serve only lists.
 
-use crate::Member;
+use crate::zone::Zone;
 use ashlar_controlplane_core::state::ZoneState;
+use ashlar_controlplane_core::state::command::StoreLocation;
 use ashlar_controlplane_core::state::layers::LocalSnapshot;
 use ashlar_proto::v1;
 use ashlar_types::layers::LAYERS_MAX;
@@ -27,15 +30,41 @@ impl LayerSizes {
         let sizes = sizes.take(LAYERS_MAX.into()).collect();
         self.0.entry(volume).or_default().insert(chunk.index, sizes);
     }
-}
 
-impl Member {
     /// The bytes of each replica that deleting a snapshot frees. `None` until all its chunks have reported.
-    pub(super) fn freed_by(&self, volume: VolumeId, snapshot: &LocalSnapshot) -> Option<u64> {
-        let chunks = self.lead.as_ref()?.layer_sizes.0.get(&volume)?;
-        (0..self.state.chunks_within(volume, snapshot.size_bytes)).try_fold(0_u64, |sum, index| {
+    pub(super) fn freed_by(
+        &self,
+        zone: &Zone,
+        volume: VolumeId,
+        snapshot: &LocalSnapshot,
+    ) -> Option<u64> {
+        let chunks = self.0.get(&volume)?;
+        (0..zone.state.chunks_within(volume, snapshot.size_bytes)).try_fold(0_u64, |sum, index| {
             let mut sizes = chunks.get(&ChunkIndex(index))?.iter();
             Some(sum.saturating_add(sizes.find(|(number, _)| *number == snapshot.number)?.1))
         })
+    }
+
+    /// Also on a stream whose registration is not committed yet, as the node will not repeat them.
+    pub(crate) fn on_sizes(&mut self, zone: &mut Zone, node: NodeId, stores: &[v1::StoreSizes]) {
+        let Some(lead) = &mut zone.lead else { return };
+
+        for sizes in stores {
+            let Ok(store) = sizes.store.parse() else { continue };
+            sizes.layers.iter().for_each(|told| self.on_report(&zone.state, node, told));
+            for size in &sizes.replicas {
+                let Ok(volume) = size.volume.parse() else { continue };
+                let chunk = ChunkId { volume, index: ChunkIndex(size.chunk) };
+                lead.seen.written.on_size(
+                    &zone.state,
+                    StoreLocation { node, store },
+                    chunk,
+                    size.bytes,
+                );
+            }
+        }
+        if stores.iter().all(|sizes| sizes.is_complete) {
+            lead.seen.written.on_complete(node);
+        }
     }
 }

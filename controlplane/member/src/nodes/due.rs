@@ -5,11 +5,12 @@
 //! meanwhile go first, since the node may have been elected. A node that merely restarted knows nearly everything, and
 //! reports its replicas in the same order. If it has many, sending advances only as far as its reports.
 
-use ashlar_controlplane_core::liveness::observe::HEARTBEAT_TIMEOUT;
+use crate::view::records::peers;
+use ashlar_controlplane_core::liveness::observe::{HEARTBEAT_TIMEOUT, Observations};
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_types::message::cluster::{ControlDown, ReplicaReport};
+use ashlar_types::message::cluster::{ControlDown, PeerAddress, ReplicaReport};
 use ashlar_types::message::load::IoLimit;
-use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, Time, VolumeId};
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, StoreId, Time, VolumeId};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
@@ -185,4 +186,13 @@ impl DueOrders {
 /// Dequeues enough items for one message.
 fn take_message_batch<T: Ord>(due: &mut BTreeSet<T>, count: usize) -> Vec<T> {
     std::iter::from_fn(|| due.pop_first()).take(count).collect()
+}
+
+/// Addresses of all nodes, with a mark on those whose stores have all failed.
+pub(super) fn peers_for_nodes(state: &ZoneState, seen: &Observations) -> Vec<PeerAddress> {
+    let mut all = peers(state);
+    all.iter_mut()
+        .filter(|peer| seen.is_storeless(peer.node))
+        .for_each(|peer| peer.store = StoreId(0));
+    all
 }

@@ -8,19 +8,19 @@
 //! acknowledgements. Orders are then rate-limited: chunks in use go first, and those that the node reports as adopted
 //! are skipped.
 
-use super::due::DueOrders;
-use super::sessions::peers_for_nodes;
-use crate::{Member, MemberOutput, Now, SessionKey};
+use crate::ids::SessionKey;
+use crate::messages::MemberOutput;
+use crate::nodes::due::{DueOrders, peers_for_nodes};
+use crate::time::Now;
+use crate::zone::Zone;
 use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::liveness::observe::{HEARTBEAT_TIMEOUT, Observations};
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_proto::token::RelayKey;
-use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, PathState, Relayed, ReplicaReport};
 use ashlar_types::message::marks::is_config_request;
 use ashlar_types::pace::Pace;
-use ashlar_types::{ChunkConfig, ChunkId, ControlTerm, NodeId, Time};
-use std::collections::BTreeSet;
+use ashlar_types::{ChunkConfig, ChunkId, ControlTerm, NodeId, StartNumber, Time};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const GREETED_EVERY: Duration = Duration::from_secs(5);
@@ -166,35 +166,44 @@ impl Relay {
     }
 }
 
-impl Member {
-    /// The zone's key for relays, once they must be sealed.
-    #[must_use]
-    pub fn relay_key(&self) -> Option<RelayKey> {
-        let is_sealed = self.state.level().allows(Feature::DistrustedPeers);
-        self.state.zone_key().filter(|_| is_sealed).copied().map(RelayKey)
+/// The relays to all nodes that have one.
+#[derive(Debug, Default)]
+pub(crate) struct Relays {
+    /// Nodes whose stream is gone, and the peers that relay for them.
+    pub(super) by_node: BTreeMap<NodeId, Relay>,
+    /// The last process of each node that has registered, or was relayed.
+    starts: BTreeMap<NodeId, StartNumber>,
+}
+
+impl Relays {
+    /// The node has a stream of its own again.
+    pub(super) fn on_registered(&mut self, node: NodeId, start: StartNumber) {
+        self.by_node.remove(&node);
+        self.starts.insert(node, start);
     }
 
     /// Sends relayed nodes a stream's initial messages.
     pub(super) fn greet_relayed(
         &mut self,
+        zone: &Zone,
         now: Now,
         members: Option<&Vec<String>>,
         out: &mut Vec<MemberOutput>,
     ) {
-        let Some(lead) = &mut self.lead else { return };
+        let Some(lead) = &zone.lead else { return };
         let term = ControlTerm(lead.term);
         let is_due = |relay: &Relay| now.time.since(relay.greeted) >= GREETED_EVERY;
-        let (mut greeting, search) = (None, lead.search_budget(now.time, &self.state));
-        let due = lead.relays.iter_mut().filter(|(_, relay)| is_due(relay));
+        let (mut greeting, search) = (None, lead.search_budget(now.time, &zone.state));
+        let due = self.by_node.iter_mut().filter(|(_, relay)| is_due(relay));
         for (node, relay) in due.take(GREETED_MAX) {
             relay.greeted = now.time;
             let greeting = greeting.get_or_insert_with(|| {
                 let members = members.cloned().map(ControlDown::Members);
-                let peers = Some(peers_for_nodes(&self.state, &lead.seen))
+                let peers = Some(peers_for_nodes(&zone.state, &lead.seen))
                     .filter(|peers| peers.len() <= PEERS_MAX);
-                [peers.map(ControlDown::Peers), self.key.public_key_message(&self.state), members]
+                [peers.map(ControlDown::Peers), zone.key.public_key_message(&zone.state), members]
             });
-            let search = ControlDown::Search(self.state.budget_of(*node, search));
+            let search = ControlDown::Search(zone.state.budget_of(*node, search));
             let messages = greeting.iter().flatten().cloned().chain([search]);
             out.extend(messages.map(|message| relay.message(*node, term, message)));
         }
@@ -203,31 +212,38 @@ impl Member {
     /// Handles a node's message relayed by the peer with stream `key`. It is ignored while the node's own stream works,
     /// if the node is not registered with this store, or if it has a store that was since revoked. Messages from an
     /// earlier process, which may have been queued at another peer, are ignored too.
-    pub(super) fn on_relayed(&mut self, now: Now, key: SessionKey, by: NodeId, said: Relayed) {
+    pub(super) fn on_relayed(
+        &mut self,
+        zone: &mut Zone,
+        now: Now,
+        key: SessionKey,
+        by: NodeId,
+        said: Relayed,
+    ) {
         let Relayed { node, store, start, message } = said;
-        let Some(lead) = &mut self.lead else { return };
-        let known = self.state.node(node).is_some_and(|record| {
-            record.stores.contains(&store) && self.state.check_revoked(record).is_ok()
+        let Some(lead) = &mut zone.lead else { return };
+        let known = zone.state.node(node).is_some_and(|record| {
+            record.stores.contains(&store) && zone.state.check_revoked(record).is_ok()
         });
         if !known || liveness::is_fresh(now.time, node, &lead.seen) {
             tracing::debug!(%node, %by, known, "ignored a node's message relayed by a peer");
             return;
         }
         if let Some(start) = start {
-            let registered = self.state.node(node).map_or(start, |record| record.start);
-            let last = lead.starts.entry(node).or_insert(registered);
+            let registered = zone.state.node(node).map_or(start, |record| record.start);
+            let last = self.starts.entry(node).or_insert(registered);
             if start < *last {
                 tracing::debug!(%node, %by, "ignored a relayed message from an earlier process");
                 return;
             }
             *last = start;
         }
-        if lead.relays.get(&node).is_none_or(|relay| relay.by != key) {
+        if self.by_node.get(&node).is_none_or(|relay| relay.by != key) {
             tracing::info!(%node, %by, "a peer is relaying for a node with no control stream");
-            lead.relays.insert(node, Relay::new(key, by, now.time));
+            self.by_node.insert(node, Relay::new(key, by, now.time));
             lead.plan_due = true;
         }
-        let Some(relay) = lead.relays.get_mut(&node) else {
+        let Some(relay) = self.by_node.get_mut(&node) else {
             unreachable!("the relay of {node} was just inserted")
         };
         relay.heard = now.time;
@@ -235,26 +251,26 @@ impl Member {
             ControlUp::Heartbeat(_) => lead.seen.on_relayed(now.time, node, by),
             ControlUp::Replicas(reports) => {
                 let lags = |report: &&ReplicaReport| {
-                    let config = self.state.config(report.chunk);
+                    let config = zone.state.config(report.chunk);
                     config.is_some_and(|config| report.adopted < config.epoch)
                 };
                 relay.due.configs.extend(reports.iter().filter(lags).map(|report| report.chunk));
-                lead.plan_due |= lead.seen.on_reports(&self.state, node, reports);
+                lead.plan_due |= lead.seen.on_reports(&zone.state, node, reports);
                 lead.attachments_due = true;
             }
             ControlUp::Propose(mut proposals) => {
                 for asked in proposals.extract_if(.., |proposal| is_config_request(proposal)) {
-                    if asked.proposer.node == node && self.state.config(asked.chunk).is_some() {
+                    if asked.proposer.node == node && zone.state.config(asked.chunk).is_some() {
                         // An earlier process may have reported an adoption that the store has lost.
                         lead.seen.forget_report(asked.chunk, asked.proposer);
                         relay.due.configs.insert(asked.chunk);
                     }
                 }
-                lead.seen.on_proposals(&self.state, node, proposals);
+                lead.seen.on_proposals(&zone.state, node, proposals);
                 lead.plan_due = true;
             }
             ControlUp::Configs(held) => {
-                lead.seen.inquiry.on_query_reply(&self.state, node, held, false);
+                lead.seen.inquiry.on_query_reply(&zone.state, node, held, false);
                 lead.plan_due = true;
             }
             // Nested relaying cannot arrive over the wire.

@@ -6,8 +6,11 @@
 //! A leader proposes to skip the entry only if every member has crashed on its first try. Then none has applied it, and
 //! nobody has seen its effect. With any other verdict, each member tries it once more with each build.
 
-use super::{mark_of, member_name, record_of};
-use crate::{Member, MemberError, Now};
+use crate::fatal::MemberError;
+use crate::poison::{KnownCrashes, member_name, record_of};
+use crate::time::Now;
+use crate::zone::Zone;
+use crate::zone::poison::mark_of;
 use ashlar_controlplane_core::state::command::{ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::state::crashes::CrashRecord;
 use ashlar_env::crash::{CrashNote, CurrentWork, EntryMark};
@@ -114,68 +117,76 @@ fn tries<'a>(notes: impl Iterator<Item = &'a CrashNote>) -> usize {
     notes.filter(|note| note.build == v1::Build::current().word()).count()
 }
 
-impl Member {
+impl KnownCrashes {
     fn notes_on(&self, member: u64, entry: u64) -> impl Iterator<Item = &CrashNote> {
-        self.crashes
-            .notes
+        self.notes
             .get(&member_name(member))
             .into_iter()
             .flatten()
             .filter(move |note| note.entry == entry)
     }
 
-    fn awaits_verdict(&self, entry: u64) -> bool {
-        has_verdicts(self.state.level()) && !self.crashes.log.verdicts.contains_key(&entry)
+    fn awaits_verdict(&self, zone: &Zone, entry: u64) -> bool {
+        has_verdicts(zone.state.level()) && !self.log.verdicts.contains_key(&entry)
     }
 
     /// The next entry to apply, unless this member is halted. A skipped one has its verdict as its command.
-    pub(crate) fn next_entry(&mut self) -> Result<Option<CommittedEntry>, MemberError> {
-        let Some(mut entry) = self.crashes.log.entries.front().cloned() else { return Ok(None) };
+    pub(crate) fn next_entry(
+        &mut self,
+        zone: &Zone,
+    ) -> Result<Option<CommittedEntry>, MemberError> {
+        let Some(mut entry) = self.log.entries.front().cloned() else { return Ok(None) };
         let (index, own) =
-            (entry.index, Vec::from_iter(self.notes_on(self.id(), entry.index).cloned()));
-        self.crashes.is_list_due |= !own.is_empty();
-        if let Some(verdict) = self.crashes.log.verdicts.get(&index).filter(|verdict| verdict.skips)
-        {
+            (entry.index, Vec::from_iter(self.notes_on(zone.member_id(), entry.index).cloned()));
+        self.is_list_due |= !own.is_empty();
+        if let Some(verdict) = self.log.verdicts.get(&index).filter(|verdict| verdict.skips) {
             entry.data = verdict.entry.data.clone();
-            if verdict.entry.index >= self.crashes.log.first_new {
-                self.crashes.log.first_new = index;
+            if verdict.entry.index >= self.log.first_new {
+                self.log.first_new = index;
             }
-        } else if !own.is_empty() && (self.awaits_verdict(index) || tries(own.iter()) >= TRIES_MAX)
+        } else if !own.is_empty()
+            && (self.awaits_verdict(zone, index) || tries(own.iter()) >= TRIES_MAX)
         {
-            let is_far_behind = self.crashes.log.entries.len() > HELD_MAX;
+            let is_far_behind = self.log.entries.len() > HELD_MAX;
             return if is_far_behind {
-                Err(MemberError::Halted(self.why_halted().unwrap_or_default()))
+                Err(MemberError::Halted(self.why_halted(zone).unwrap_or_default()))
             } else {
                 Ok(None)
             };
         } else if let Some(crash) = crashes_in(&entry)
             .iter()
-            .find(|one| one.is_skipped && !one.is_released && !self.state.has_crash(one))
+            .find(|one| one.is_skipped && !one.is_released && !zone.state.has_crash(one))
         {
             return Err(MemberError::Diverged(crash.entry));
         }
-        self.crashes.log.verdicts.remove(&index);
-        self.crashes.log.entries.pop_front();
+        self.log.verdicts.remove(&index);
+        self.log.entries.pop_front();
         Ok(Some(entry))
     }
 
-    pub(crate) fn work_on_entry(&self, index: u64, action: &ZoneAction) -> CurrentWork {
-        let call = self.lead.as_ref().and_then(|lead| lead.pending.get(&index)?.as_ref()?.call());
+    pub(crate) fn work_on_entry(
+        &self,
+        zone: &Zone,
+        index: u64,
+        action: &ZoneAction,
+    ) -> CurrentWork {
+        let call = zone.lead.as_ref().and_then(|lead| lead.pending.call_at(index));
         // Raft has changed its members already, so that entry cannot be skipped.
-        let is_new = index >= self.crashes.log.first_new
+        let is_new = index >= self.log.first_new
             && !matches!(action, ZoneAction::AddMember { .. } | ZoneAction::RemoveMember { .. });
         CurrentWork {
-            call: call.and_then(|call| self.crashes.work_of(call).call).or_else(|| mark_of(action)),
+            call: call.and_then(|call| self.work_of(call).call).or_else(|| mark_of(action)),
             entry: Some(EntryMark { index, command: action.name(), is_new }),
         }
     }
 
-    pub(super) fn why_halted(&self) -> Option<String> {
-        let index = self.crashes.log.entries.front()?.index;
-        let CrashNote { culprit, is_new, .. } = self.notes_on(self.id(), index).next()?;
-        let missing = Vec::from_iter(self.without_note_on(index).into_iter().map(member_name));
+    pub(super) fn why_halted(&self, zone: &Zone) -> Option<String> {
+        let index = self.log.entries.front()?.index;
+        let CrashNote { culprit, is_new, .. } = self.notes_on(zone.member_id(), index).next()?;
+        let missing =
+            Vec::from_iter(self.without_note_on(zone, index).into_iter().map(member_name));
         let next = match &missing[..] {
-            _ if !self.awaits_verdict(index) || !is_new => {
+            _ if !self.awaits_verdict(zone, index) || !is_new => {
                 "it cannot be skipped, so run another release".to_owned()
             }
             [] => "it is about to be skipped".to_owned(),
@@ -183,15 +194,15 @@ impl Member {
         };
         Some(format!(
             "member-{} has crashed on log entry {index} ({culprit}) and stops before it; {next}",
-            self.id()
+            zone.member_id()
         ))
     }
 
     /// The members that may have applied an entry. One that was removed after it may have, too.
-    fn without_note_on(&self, index: u64) -> Vec<u64> {
-        let status = self.raft.status();
+    fn without_note_on(&self, zone: &Zone, index: u64) -> Vec<u64> {
+        let status = zone.raft.status();
         let all = std::collections::BTreeSet::from_iter(
-            self.members().addresses.into_keys().chain(status.voters).chain(status.learners),
+            zone.members().addresses.into_keys().chain(status.voters).chain(status.learners),
         );
         all.into_iter()
             .filter(|member| !self.notes_on(*member, index).any(|note| note.is_new))
@@ -199,16 +210,17 @@ impl Member {
     }
 
     /// What a halted member does instead of planning. True if it has proposed a verdict.
-    pub(crate) fn seek_verdict(&mut self, now: Now) -> bool {
-        let halted_at = self.crashes.log.entries.front().map(|entry| entry.index);
-        let is_passive = halted_at.is_some_and(|index| !self.awaits_verdict(index));
-        if std::mem::replace(&mut self.crashes.log.is_passive, is_passive) != is_passive {
-            self.raft.set_passive(is_passive);
+    pub(crate) fn seek_verdict(&mut self, zone: &mut Zone, now: Now) -> bool {
+        let halted_at = self.log.entries.front().map(|entry| entry.index);
+        let is_passive = halted_at.is_some_and(|index| !self.awaits_verdict(zone, index));
+        if std::mem::replace(&mut self.log.is_passive, is_passive) != is_passive {
+            zone.raft.set_passive(is_passive);
         }
-        let (log, term) = (&self.crashes.log, self.role.term);
+        let (log, term) = (&self.log, zone.role.term);
         // Only with an entry of its own term has a leader seen every earlier verdict.
-        let knows_all = self.role.leads && log.entries.back().is_some_and(|last| last.term == term);
-        let Some(index) = halted_at.filter(|index| knows_all && self.awaits_verdict(*index)) else {
+        let knows_all = zone.role.leads && log.entries.back().is_some_and(|last| last.term == term);
+        let Some(index) = halted_at.filter(|index| knows_all && self.awaits_verdict(zone, *index))
+        else {
             return false;
         };
         let (_, since, mut has_proposed) =
@@ -216,15 +228,15 @@ impl Member {
         if has_proposed {
             return false;
         }
-        let notes =
-            self.crashes.notes.iter().flat_map(|(process, notes)| {
-                notes.iter().map(move |note| record_of(process, note))
-            });
+        let notes = self
+            .notes
+            .iter()
+            .flat_map(|(process, notes)| notes.iter().map(move |note| record_of(process, note)));
         let mut crashes = Vec::from_iter(notes.filter(|crash| crash.entry == index));
-        let is_skipped = self.without_note_on(index).is_empty();
+        let is_skipped = self.without_note_on(zone, index).is_empty();
         let is_late = now.time.since(since) >= PATIENCE;
         let may_succeed = crashes.len() == 1
-            || tries(self.notes_on(self.id(), index).filter(|note| note.is_new)) == 0;
+            || tries(self.notes_on(zone.member_id(), index).filter(|note| note.is_new)) == 0;
         if is_skipped || (is_late && may_succeed) {
             // Only the leader of that time knew the call.
             let CrashRecord { culprit, caller, .. } = crashes
@@ -237,10 +249,10 @@ impl Member {
                     (culprit.clone(), caller.clone(), is_skipped)
             });
             has_proposed =
-                self.propose(now, ZoneAction::RecordCrashes { token: None, crashes }).is_ok();
+                zone.propose(now, ZoneAction::RecordCrashes { token: None, crashes }).is_ok();
         } else if is_late {
             // A member without a note may have applied the entry, and could serve.
-            let mut others = self
+            let mut others = zone
                 .raft
                 .status()
                 .members
@@ -250,9 +262,9 @@ impl Member {
             others
                 .find(|id| self.notes_on(*id, index).next().is_none())
                 .into_iter()
-                .for_each(|id| self.raft.transfer_to(id));
+                .for_each(|id| zone.raft.transfer_to(id));
         }
-        self.crashes.log.lead = Some((term, since, has_proposed));
+        self.log.lead = Some((term, since, has_proposed));
         has_proposed
     }
 }

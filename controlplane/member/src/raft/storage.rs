@@ -5,25 +5,16 @@
 //! grows with every change and keeps each in memory until the process exits. Any other state is only in the snapshots
 //! and the log.
 
-use crate::calls::cluster::members::LocalMembership;
-use crate::calls::reads::KnownCommitted;
-use crate::calls::volumes::key::ZoneKey;
-use crate::nodes::identity::TermClock;
-use crate::raft::{LogSize, RaftRole, SharedRaft};
-use crate::view::published::PublishedStates;
-use crate::{Member, MemberError, MemberOptions};
-use ashlar_controlplane_core::state::clock::CommandClock;
-use ashlar_controlplane_core::state::command::COMMAND_VERSION;
+use crate::fatal::MemberError;
+use crate::options::MemberOptions;
+use crate::raft::{LogSize, SharedRaft};
 use ashlar_controlplane_core::state::raft_snapshot::SnapshotDraft;
 use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
 use ashlar_env::disk::Disk;
 use ashlar_env::meta::{MetaBatch, MetaError, MetaStore};
-use ashlar_env::rng::Rng;
 use ashlar_types::ZoneId;
-use ashlar_types::level::FeatureLevel;
-use ashlar_zone_raft::{Driver, PersistentState};
-use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use ashlar_zone_raft::PersistentState;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Key for the index of the last entry applied to the store: 8 bytes little-endian, written with that entry's effects.
@@ -63,178 +54,158 @@ pub struct MemberDisks {
 #[derive(Debug)]
 pub(crate) struct StateStorage {
     meta: Arc<dyn MetaStore>,
+    raft: SharedRaft,
+    /// See [`MemberOptions::compact_after`].
+    compact_after: usize,
+    /// See [`MemberOptions::keep_entries`].
+    keep_entries: u64,
     /// Index that the metadata store had when it was opened: no batch has a lower one.
     meta_floor: u64,
     /// Whether the metadata store holds the whole state. If not, the next start loads a snapshot.
-    pub(crate) is_stored: bool,
+    is_stored: bool,
     /// Changes written to the store since startup.
     stored: usize,
     /// Changes to state entries since the last snapshot.
-    pub(crate) changes: usize,
+    changes: usize,
     /// The snapshot in progress.
     draft: Option<SnapshotDraft>,
 }
 
 impl StateStorage {
+    pub(crate) fn new(
+        options: &MemberOptions,
+        meta: Arc<dyn MetaStore>,
+        raft: SharedRaft,
+        is_stored: bool,
+    ) -> Self {
+        let meta_floor = meta.applied_index().unwrap_or(0);
+        let MemberOptions { compact_after, keep_entries, .. } = *options;
+        Self {
+            meta,
+            raft,
+            compact_after,
+            keep_entries,
+            meta_floor,
+            is_stored,
+            stored: 0,
+            changes: 0,
+            draft: None,
+        }
+    }
+
+    /// Replaces what is stored by the state of a snapshot from the leader.
+    pub(crate) fn replace(&mut self, state: &ZoneState, index: u64) -> Result<(), MemberError> {
+        (self.changes, self.draft) = (0, None);
+        self.is_stored = replace_all(state, index, self.meta.as_ref())?;
+        Ok(())
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn is_stored(&self) -> bool {
+        self.is_stored
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn changes(&self) -> usize {
+        self.changes
+    }
+
     /// Notes what an applied entry has changed, for the next snapshot.
     pub(crate) fn on_changed(&mut self, changed: &BTreeSet<Key>) {
         self.changes += changed.len();
         self.draft.iter_mut().for_each(|draft| draft.on_changed(changed));
     }
-}
-
-impl Member {
-    /// Opens a member. `election_rng` and `id_rng` are independent RNG streams.
-    ///
-    /// # Errors
-    /// Corruption, a newer version, a lost store ([`ashlar_zone_raft::StorageError::Empty`]).
-    pub fn open(
-        options: MemberOptions,
-        disks: MemberDisks,
-        election_rng: Box<dyn Rng>,
-        id_rng: Box<dyn Rng>,
-    ) -> Result<Self, MemberError> {
-        let persistent = PersistentState::open(&options.raft, disks.log, disks.snapshots)?;
-        let meta = disks.meta;
-        let RecoveredMember { state, applied, is_stored } =
-            open_state(options.zone, &persistent, meta.as_ref())?;
-        let meta_floor = meta.applied_index().unwrap_or(0);
-        let mut driver = Driver::start(&options.raft, persistent, applied, election_rng)?;
-        driver.set_readable_version(COMMAND_VERSION.into());
-        let mut watched = PublishedStates::default();
-        watched.begin_after(applied);
-        Ok(Self {
-            options,
-            raft: SharedRaft::new(driver),
-            role: RaftRole::default(),
-            log: LogSize::default(),
-            directory: state.directory().into(),
-            crashes: Default::default(),
-            state,
-            // The term is learned with the next entry; until then the member cannot serve.
-            applied: (applied, 0),
-            storage: StateStorage {
-                meta,
-                meta_floor,
-                is_stored,
-                stored: 0,
-                changes: 0,
-                draft: None,
-            },
-            rng: id_rng,
-            key: ZoneKey::default(),
-            lead: None,
-            membership: LocalMembership::new(),
-            config: Default::default(),
-            initial_level: FeatureLevel::HIGHEST,
-            term_clock: TermClock::default(),
-            clock: CommandClock::default(),
-            known: KnownCommitted::default(),
-            ready: VecDeque::new(),
-            catalogue: None,
-            throttle_meters: BTreeMap::new(),
-            watched,
-            limits_searches: true,
-            reported_leadership: None,
-        })
-    }
 
     /// Puts changed entries into the store, with the index that they lead to.
-    pub(crate) fn store(&mut self, changed: &BTreeSet<Key>) -> Result<(), MemberError> {
-        self.storage.stored += changed.len() + 1;
-        let may_be_stored = may_be_stored(&self.state) && self.storage.stored <= STORED_CHANGES_MAX;
-        self.storage.is_stored = self.storage.is_stored && may_be_stored;
-        if !self.storage.is_stored {
+    pub(crate) fn store(
+        &mut self,
+        state: &ZoneState,
+        applied: u64,
+        changed: &BTreeSet<Key>,
+    ) -> Result<(), MemberError> {
+        self.stored += changed.len() + 1;
+        let may_be_stored = may_be_stored(state) && self.stored <= STORED_CHANGES_MAX;
+        self.is_stored = self.is_stored && may_be_stored;
+        if !self.is_stored {
             return Ok(());
         }
-        let mut batch = MetaBatch::new(self.applied.0.max(self.storage.meta_floor));
-        batch.put(APPLIED, self.applied.0.to_le_bytes());
+        let mut batch = MetaBatch::new(applied.max(self.meta_floor));
+        batch.put(APPLIED, applied.to_le_bytes());
         for key in changed {
-            match self.state.value(key) {
+            match state.value(key) {
                 Some(value) => batch.put(key.encode(), value),
                 None => batch.remove(key.encode()),
             };
         }
-        self.storage.is_stored = tolerate_full_store(self.storage.meta.commit(batch))?;
-        Ok(())
-    }
-
-    /// Replaces the state by a snapshot from the leader.
-    pub(crate) fn install(&mut self, index: u64, data: &Bytes) -> Result<(), MemberError> {
-        self.state = ZoneState::from_snapshot(self.options.zone, data)?;
-        self.applied = (index, 0);
-        self.crashes.log.clear();
-        (self.directory, self.crashes.is_list_due) = (self.state.directory().into(), true);
-        self.storage.changes = 0;
-        self.storage.draft = None;
-        self.catalogue = None;
-        self.watched.begin_after(index);
-        self.membership.members_due = true;
-        tracing::info!(index, "installed a snapshot from the leader");
-        self.storage.is_stored = replace_all(&self.state, index, self.storage.meta.as_ref())?;
+        self.is_stored = tolerate_full_store(self.meta.commit(batch))?;
         Ok(())
     }
 
     /// Takes a snapshot and compacts the log when it is long or another member needs a snapshot.
-    pub(crate) fn compact_if_due(&mut self) -> Result<(), MemberError> {
-        if !self.wants_compaction()
-            || !self.raft.may_compact(self.applied.0, self.options.keep_entries)
+    pub(crate) fn compact_if_due(
+        &mut self,
+        state: &ZoneState,
+        applied: u64,
+        log: LogSize,
+    ) -> Result<(), MemberError> {
+        if !self.wants_compaction(state, log) || !self.raft.may_compact(applied, self.keep_entries)
         {
             return Ok(());
         }
-        let draft = self.storage.draft.get_or_insert_default();
-        if draft.write_more(&self.state, SNAPSHOT_ENTRIES_PER_STEP) {
-            self.compact()
+        let draft = self.draft.get_or_insert_default();
+        if draft.write_more(state, SNAPSHOT_ENTRIES_PER_STEP) {
+            self.compact(state, applied)
         } else {
             Ok(())
         }
     }
 
     /// Whether a snapshot is in progress or due.
-    pub(crate) fn wants_compaction(&self) -> bool {
-        self.storage.draft.is_some() || self.is_compaction_due()
+    pub(crate) fn wants_compaction(&self, state: &ZoneState, log: LogSize) -> bool {
+        self.draft.is_some() || self.is_compaction_due(state, log)
     }
 
-    fn is_compaction_due(&self) -> bool {
+    fn is_compaction_due(&self, state: &ZoneState, log: LogSize) -> bool {
         // Snapshot a large state less often: it costs as much as many entries.
-        let (least, entries) = (self.options.compact_after, self.state.entry_count());
-        let most = if self.storage.is_stored { least } else { least.max(entries / 8) };
-        let long = most + usize::try_from(self.options.keep_entries).unwrap_or(0);
+        let (least, entries) = (self.compact_after, state.entry_count());
+        let most = if self.is_stored { least } else { least.max(entries / 8) };
+        let long = most + usize::try_from(self.keep_entries).unwrap_or(0);
         // A few log entries can change a lot: thousands of chunks each.
         let much = CHANGES_PER_ENTRY * least.max(entries);
-        let changed = !self.storage.is_stored && self.storage.changes > much;
-        let log = self.log;
+        let changed = !self.is_stored && self.changes > much;
         changed || log.entries > long || log.bytes > LOG_BYTES_MAX || log.snapshot_wanted
     }
 
-    fn compact(&mut self) -> Result<(), MemberError> {
-        let draft = self.storage.draft.take().unwrap_or_default();
+    fn compact(&mut self, state: &ZoneState, applied: u64) -> Result<(), MemberError> {
+        let draft = self.draft.take().unwrap_or_default();
         let mut begun = false;
-        self.raft.compact(self.applied.0, self.options.keep_entries, || {
+        self.raft.compact(applied, self.keep_entries, || {
             begun = true;
-            self.storage.meta.flush()?;
-            Ok(draft.finish(&self.state))
+            self.meta.flush()?;
+            Ok(draft.finish(state))
         })?;
         if begun {
-            self.storage.changes = 0;
+            self.changes = 0;
         }
         Ok(())
     }
 
-    /// Flushes everything for a clean shutdown, so that the next start has nothing to replay.
-    ///
-    /// # Errors
-    /// A disk failed; the state will be rebuilt at the next start.
-    pub fn close(&mut self) -> Result<(), MemberError> {
-        self.storage.meta.flush()?;
-        if self.storage.is_stored || self.storage.changes == 0 {
+    /// Leaves on disk what makes the next start quick.
+    pub(crate) fn finish(
+        &mut self,
+        state: &ZoneState,
+        applied: u64,
+        leads: bool,
+    ) -> Result<(), MemberError> {
+        self.meta.flush()?;
+        if self.is_stored || self.changes == 0 {
             return Ok(());
         }
         // Writing a large state takes a while, during which Raft would keep leading with no member to make decisions.
-        if self.role.leads && !self.raft.hand_over() {
+        if leads && !self.raft.hand_over() {
             tracing::info!("no other member can take over leadership now");
         }
-        self.compact()
+        self.compact(state, applied)
     }
 }
 
@@ -244,7 +215,7 @@ pub(crate) struct RecoveredMember {
     /// Last entry applied to the state.
     pub(crate) applied: u64,
     /// Whether the metadata store holds the whole state.
-    is_stored: bool,
+    pub(crate) is_stored: bool,
 }
 
 /// The state from the metadata store, or from the newest snapshot if the store is unusable or older.

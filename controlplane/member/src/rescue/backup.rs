@@ -2,7 +2,10 @@
 //!
 //! The file is a line that names its version, a CRC-32C of the rest (little-endian), and a protobuf message.
 
-use crate::{Member, MemberDisks, MemberError, MemberOptions};
+use crate::fatal::MemberError;
+use crate::options::MemberOptions;
+use crate::raft::storage::MemberDisks;
+use crate::zone::Zone;
 use ashlar_zone_raft::{PersistentState, RaftOptions, StartMode};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -43,6 +46,16 @@ impl std::fmt::Debug for ZoneBackup {
 }
 
 impl ZoneBackup {
+    pub(crate) fn of(zone: &Zone) -> Self {
+        Self {
+            zone: zone.id().to_string(),
+            members: zone.members().addresses,
+            position: zone.applied.0.max(zone.role.term),
+            state: zone.state.to_snapshot(),
+            ..Default::default()
+        }
+    }
+
     /// The bytes of its file.
     pub fn to_file(&self) -> Vec<u8> {
         let body = self.encode_to_vec();
@@ -77,18 +90,5 @@ impl ZoneBackup {
         while persistent.force_new_cluster(id, Vec::new())? < self.position {}
         persistent.force_new_cluster(id, self.state)?;
         Ok(())
-    }
-}
-
-impl Member {
-    /// Without the keys of the authority.
-    pub fn backup(&self) -> ZoneBackup {
-        ZoneBackup {
-            zone: self.zone().to_string(),
-            members: self.members().addresses,
-            position: self.applied.0.max(self.role.term),
-            state: self.state.to_snapshot(),
-            ..Default::default()
-        }
     }
 }

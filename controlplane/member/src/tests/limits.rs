@@ -2,8 +2,9 @@
 //! name of its field.
 
 use super::*;
+use crate::calls::volumes::parameters::{check_size_of_zone, copies_wanted, error_after, geometry};
 use crate::calls::volumes::salvage::check_count;
-use crate::calls::volumes::{check_name, copies_wanted, error_after, geometry};
+use crate::text::check_name;
 use ashlar_controlplane_core::state::command::{
     NodeRecord, Placement, StoreLocation, TokenUse, ZoneAction,
 };
@@ -116,7 +117,8 @@ fn a_zone_that_remembers_no_more_calls_says_for_how_long_and_lets_volumes_be_tak
     world.create("data").unwrap();
     world.attach("data", "lost").unwrap();
     let leader = world.serving().unwrap();
-    let state = &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().state;
+    let state =
+        &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().shared_mut().state;
     let at_millis = state.clock_millis();
     let taken = (0..100_000).filter(|number: &u32| {
         let token = Some(TokenUse { token: number.to_string(), request_hash: 0 });
@@ -152,7 +154,8 @@ fn a_zone_with_all_its_volumes_refuses_another_one_also_in_a_dry_run() {
     world.settle();
     world.create("first").unwrap();
     let leader = world.serving().unwrap();
-    let state = &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().state;
+    let state =
+        &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().shared_mut().state;
     let first = state.volumes().next().unwrap().id;
     let place = StoreLocation::of(state.configs().next().unwrap().primary);
     for uuid in 2..=10_000 {
@@ -178,9 +181,9 @@ fn a_zone_refuses_by_name_what_would_make_it_more_than_a_million_chunks() {
     world.settle();
     world.create("v").unwrap();
     let member = world.hosts[&world.serving().unwrap()].member.as_ref().unwrap();
-    let left = 1_000_000 - u32::try_from(member.state.configs().count()).unwrap();
-    member.check_size_of_zone(0, left).unwrap();
-    let refused = member.check_size_of_zone(0, left + 1).unwrap_err();
+    let left = 1_000_000 - u32::try_from(member.state().configs().count()).unwrap();
+    check_size_of_zone(member.shared(), 0, left).unwrap();
+    let refused = check_size_of_zone(member.shared(), 0, left + 1).unwrap_err();
     assert_eq!(refused.reason, Reason::VolumeLimitExceeded);
 }
 
@@ -190,7 +193,8 @@ fn a_zone_takes_256_nodes() {
     world.settle();
     let leader = world.serving().unwrap();
     let add = |world: &mut World, numbers: std::ops::RangeInclusive<u32>| {
-        let state = &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().state;
+        let state =
+            &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().shared_mut().state;
         for number in numbers {
             let action = ZoneAction::RegisterNode { node: NodeRecord::from(&registration(number)) };
             state.apply(&ZoneCommand { at_millis: 0, action }).answer.unwrap();

@@ -63,7 +63,7 @@ fn throttles_of_rebuilds_are_the_rebuild_limit_and_expire_in_an_idle_zone() {
     {
         world.ask(&set(v1::Throttle { left_millis: 3_000, ..throttle })).unwrap();
     }
-    let state = &leader(&mut world).state;
+    let state = leader(&mut world).state();
     let state = ZoneState::from_snapshot(state.zone(), &state.to_snapshot()).unwrap();
     let searches = |node| {
         state.budget_of(NodeId(node), state.within_limit(SearchBudget::FULL)).most_per_second
@@ -73,7 +73,7 @@ fn throttles_of_rebuilds_are_the_rebuild_limit_and_expire_in_an_idle_zone() {
         (state.throttles().count(), &state.remirror_limit().unwrap().closed[..]),
         (3, &[NodeId(3)][..])
     );
-    world.until("they expire", |world| leader(world).state.throttles().count() == 0);
+    world.until("they expire", |world| leader(world).state().throttles().count() == 0);
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn a_node_that_comes_while_its_store_is_being_revoked_is_cut_off() {
     world.feed(leader, MemberInput::NodeOpened { session, registration });
     let is_open = |world: &World| {
         let member = world.hosts[&leader].member.as_ref().unwrap();
-        member.lead.as_ref().unwrap().sessions.contains_key(&session)
+        member.streams().node_of(session).is_some()
     };
     assert!(is_open(&world));
     world.trace.clear();
@@ -217,7 +217,7 @@ fn a_node_that_comes_while_its_store_is_being_revoked_is_cut_off() {
     let message = relayed(last.node.0, beat);
     world.feed(leader, MemberInput::NodeSaid { session, message });
     let member = world.hosts[&leader].member.as_ref().unwrap();
-    assert!(member.lead.as_ref().unwrap().relays.is_empty());
+    assert_eq!(member.streams().relay_count(), 0);
 }
 
 #[test]

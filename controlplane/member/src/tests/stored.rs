@@ -100,7 +100,7 @@ fn a_small_state_that_has_changed_often_leaves_the_metadata_store_and_outlives_a
     world.compact_after = 20;
     world.settle();
     world.create("data").unwrap();
-    let is_stored = |world: &World| leader(world).storage.is_stored;
+    let is_stored = |world: &World| leader(world).storage().is_stored();
     assert!(is_stored(&world));
     let mut rounds = 0;
     while is_stored(&world) {
@@ -163,7 +163,7 @@ fn few_entries_that_change_much_of_a_large_state_lead_to_a_snapshot() {
     world.ask(&Request::CreateVolume(create)).unwrap();
     let look = |world: &World| {
         let member = world.hosts[&1].member.as_ref().unwrap();
-        (member.storage.changes, member.log.entries)
+        (member.storage().changes(), member.log_entries())
     };
     let mut last = look(&world);
     for round in 0..200 {

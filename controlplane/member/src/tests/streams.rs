@@ -91,7 +91,7 @@ fn nodes_that_only_report_for_a_while_are_not_called_dead() {
         }
     }
     let leader = world.hosts[&world.serving().unwrap()].member.as_ref().unwrap();
-    let lead = leader.lead.as_ref().unwrap();
+    let lead = leader.shared().lead.as_ref().unwrap();
     let verdicts = evaluate_nodes(world.now().time, leader.state(), &lead.seen);
     assert!(verdicts.values().all(Verdict::is_usable), "{verdicts:?}");
     assert!(lead.interruption.is_on().is_none());
@@ -113,7 +113,7 @@ fn a_node_without_a_stream_is_heard_and_told_through_a_peer_even_if_some_of_it_i
     let leader = world.serving().unwrap();
     world.until("what it says through the peer counts", |world| {
         let member = world.hosts[&leader].member.as_ref().unwrap();
-        let seen = &member.lead.as_ref().unwrap().seen;
+        let seen = &member.shared().lead.as_ref().unwrap().seen;
         let mut all = world.nodes[&1].all.values();
         all.all(|report| seen.has_adopted(report.chunk, report.replica, attached))
     });
@@ -121,7 +121,7 @@ fn a_node_without_a_stream_is_heard_and_told_through_a_peer_even_if_some_of_it_i
     world.nodes.get_mut(&1).unwrap().relay = None;
     world.until("its own stream is open", |world| world.nodes[&1].session.is_some());
     let member = world.hosts[&leader].member.as_ref().unwrap();
-    assert!(member.lead.as_ref().unwrap().relays.is_empty());
+    assert_eq!(member.streams().relay_count(), 0);
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn what_a_peer_relays_for_another_store_or_for_a_node_that_is_heard_is_void() {
     let says = |world: &mut World, message| {
         world.feed(leader, MemberInput::NodeSaid { session, message });
         let member = world.hosts[&leader].member.as_ref().unwrap();
-        member.lead.as_ref().unwrap().relays.len()
+        member.streams().relay_count()
     };
     let beat = || ControlUp::Heartbeat(Heartbeat::default());
     assert_eq!(says(&mut world, relayed(1, beat())), 0, "it has a stream of its own");
@@ -221,7 +221,7 @@ fn what_a_peer_relays_for_an_earlier_process_is_void() {
         let said = Relayed { node: NodeId(1), store, start: Some(start), message };
         world.feed(leader, MemberInput::NodeSaid { session, message: ControlUp::Relayed(said) });
         let member = world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap();
-        member.lead.as_mut().unwrap().relays.remove(&NodeId(1)).is_some()
+        member.streams_mut().end_relay(NodeId(1))
     };
     assert_eq!([0, 2, 1, 0, 2].map(&mut is_heard), [true, true, false, false, true]);
 }

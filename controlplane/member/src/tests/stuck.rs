@@ -21,7 +21,7 @@ fn chunks_that_are_stuck_for_longest_are_listed_first() {
     let member = world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap();
     let chunks: BTreeSet<ChunkId> = member.state().configs().map(|config| config.chunk).collect();
     let oldest = *chunks.iter().find(|chunk| last == Some((**chunk).into())).unwrap();
-    let seen = &mut member.lead.as_mut().unwrap().seen;
+    let seen = &mut member.shared_mut().lead.as_mut().unwrap().seen;
     seen.note_stuck(Time::from_millis(0), &BTreeSet::new());
     seen.note_stuck(Time::from_millis(0), &[oldest].into());
     seen.note_stuck(Time::from_millis(1), &chunks);

@@ -5,7 +5,7 @@ use super::*;
 impl World {
     /// Handles an input as the Raft thread does. What remains is for the member, which may be busy.
     pub(super) fn serve(&mut self, id: u64, input: MemberInput) -> Option<MemberInput> {
-        let raft = self.hosts.get(&id)?.member.as_ref()?.raft.clone();
+        let raft = self.hosts.get(&id)?.member.as_ref()?.shared_raft();
         let now = self.now().time;
         let (served, comes) = match input {
             MemberInput::Raft { peer, bytes } => {
@@ -33,7 +33,7 @@ impl World {
         self.millis += TICK_MILLIS;
         for id in 1..=3 {
             let Some(member) = &self.hosts[&id].member else { continue };
-            member.raft.serve([], true);
+            member.shared_raft().serve([], true);
             self.collect(id);
             if id != busy {
                 self.feed(id, MemberInput::Tick);
@@ -42,7 +42,7 @@ impl World {
         while let Some((peer, to, bytes)) = self.wire.pop_front() {
             let Some(member) = &self.hosts[&to].member else { continue };
             let now = self.now().time;
-            member.raft.serve([RaftInput::Message { peer, bytes, came: now }], false);
+            member.shared_raft().serve([RaftInput::Message { peer, bytes, came: now }], false);
             self.collect(to);
         }
     }
@@ -83,7 +83,7 @@ fn a_leader_leads_on_while_its_member_is_busy_and_not_for_ever() {
 fn what_is_sent_while_raft_waits_for_the_disk_follows_the_role() {
     let mut world = apart(54);
     let receivers = |world: &World, id: u64| {
-        let keep_alives = world.hosts[&id].member.as_ref().unwrap().raft.keep_alives();
+        let keep_alives = world.hosts[&id].member.as_ref().unwrap().shared_raft().keep_alives();
         let sent = Mutex::new(BTreeSet::new());
         for _ in 0..3 {
             keep_alives.send_if_due(|to, _| {
@@ -126,7 +126,7 @@ fn a_replaced_leader_that_has_not_heard_of_it_does_not_call_its_state_new() {
     world.create("v").unwrap();
     world.settle();
     let old = world.serving().unwrap();
-    let raft = world.hosts[&old].member.as_ref().unwrap().raft.clone();
+    let raft = world.hosts[&old].member.as_ref().unwrap().shared_raft();
     assert!(raft.hand_over());
     for _ in 0..100 {
         world.tick_without(old);
@@ -150,9 +150,9 @@ fn a_replaced_leader_that_has_not_heard_of_it_does_not_call_its_state_new() {
 fn answers_that_have_waited_for_a_leader_do_not_tell_it_that_it_still_leads() {
     let mut world = apart(55);
     let leader = world.serving().unwrap();
-    let raft = world.hosts[&leader].member.as_ref().unwrap().raft.clone();
+    let raft = world.hosts[&leader].member.as_ref().unwrap().shared_raft();
     let (peer, came) = (1 + leader % 3, world.now().time);
-    let keep_alives = world.hosts[&peer].member.as_ref().unwrap().raft.keep_alives();
+    let keep_alives = world.hosts[&peer].member.as_ref().unwrap().shared_raft().keep_alives();
     world.millis += 5_000;
     for _ in 0..3 {
         keep_alives.send_if_due(|_, message| {
@@ -169,7 +169,7 @@ fn a_member_proposes_nothing_in_a_term_that_it_has_not_heard_of() {
     let before = world.serving().unwrap();
     world.crash(before);
     let [next, other] = [1 + before % 3, 1 + (before + 1) % 3];
-    let raft = |world: &World, id: u64| world.hosts[&id].member.as_ref().unwrap().raft.clone();
+    let raft = |world: &World, id: u64| world.hosts[&id].member.as_ref().unwrap().shared_raft();
     // Its Raft thread makes it the leader while the member itself is busy. The other member forgets the former leader,
     // then stalls.
     for tick in 0..100 {
@@ -202,7 +202,10 @@ fn a_leader_that_is_told_to_end_hands_the_lead_over_before_it_writes_a_large_sta
     (0..20).for_each(|_| world.tick());
     let leader = world.serving().unwrap();
     let member = world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap();
-    assert!(!member.storage.is_stored && member.storage.changes > 0, "there is nothing to write");
+    assert!(
+        !member.storage().is_stored() && member.storage().changes() > 0,
+        "there is nothing to write"
+    );
     member.close().unwrap();
     // Its process is gone before Raft's next tick.
     world.collect(leader);

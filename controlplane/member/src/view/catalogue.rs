@@ -3,9 +3,9 @@
 //! Committed changes are in it before any read sees it. What the leader only observes (stuck chunks, silent clients)
 //! takes a pass over all volumes. In a large zone that pass is made about once a second, however many callers ask.
 
-use super::maps::ReplyRest;
+use crate::time::Now;
 use crate::view::View;
-use crate::{Member, Now};
+use crate::zone::Zone;
 use ashlar_controlplane_core::describe::HealthCounts;
 use ashlar_controlplane_core::describe::failover::UnservedChunks;
 use ashlar_controlplane_core::describe::filter::{Filter, VolumeState};
@@ -37,16 +37,16 @@ pub(crate) struct VolumeCatalogue {
 }
 
 impl VolumeCatalogue {
-    fn of(now: Now, member: &Member) -> Self {
-        let view = View::of_many(now, member);
-        let all = || member.state.listed_volumes();
+    fn of(now: Now, zone: &Zone) -> Self {
+        let view = View::of_many(now, zone);
+        let all = || zone.state.listed_volumes();
         let volumes: BTreeMap<_, _> =
             all().map(|volume| (volume.id, Arc::new(view.volume(volume)))).collect();
         let work =
             volumes.len() + view.unserved.as_ref().map_or(0, |all| all.count() / STUCK_PER_VOLUME);
         let rest = work.saturating_sub(VOLUMES_FOR_FREE) * REST_MICROS_PER_VOLUME;
         let has_missed = |volume: &&VolumeRecord| {
-            member.observations().is_some_and(|seen| {
+            zone.observations().is_some_and(|seen| {
                 seen.inquiry.has_missed_growth(volume)
                     || seen.descriptors.missed_size(volume).is_some()
             })
@@ -61,43 +61,52 @@ impl VolumeCatalogue {
         }
     }
 
-    fn update(&mut self, now: Now, member: &Member) {
-        let mut view = member.view(now);
+    fn update(&mut self, now: Now, zone: &Zone) {
+        let mut view = View::new(now, zone);
         view.unserved.clone_from(&self.unserved);
         let volumes = Arc::make_mut(&mut self.volumes);
         for id in std::mem::take(&mut self.changed) {
-            match member.state.listed_volume(id) {
+            match zone.state.listed_volume(id) {
                 Some(volume) => volumes.insert(id, Arc::new(view.volume(volume))),
                 None => volumes.remove(&id),
             };
         }
     }
 
-    pub(crate) fn select(&self, filter: Filter, after: Option<VolumeId>, size: usize) -> ReplyRest {
-        ReplyRest::Volumes(VolumeSelection {
-            volumes: Arc::clone(&self.volumes),
-            filter,
-            after,
-            size,
-        })
+    pub(crate) fn select(
+        &self,
+        filter: Filter,
+        after: Option<VolumeId>,
+        size: usize,
+    ) -> VolumeSelection {
+        VolumeSelection { volumes: Arc::clone(&self.volumes), filter, after, size }
     }
 }
 
-impl Member {
-    pub(crate) fn catalogue(&mut self, now: Now) -> &VolumeCatalogue {
-        let recent = self.catalogue.take().filter(|catalogue| now.time < catalogue.next_pass);
-        let mut catalogue = recent.unwrap_or_else(|| VolumeCatalogue::of(now, self));
-        if !catalogue.changed.is_empty() {
-            catalogue.update(now, self);
-        }
-        self.catalogue.insert(catalogue)
+/// The volumes as lists show them, if somebody has asked lately.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogueCache(Option<VolumeCatalogue>);
+
+impl CatalogueCache {
+    /// Makes the next list look at all volumes again.
+    pub(crate) fn discard(&mut self) {
+        self.0 = None;
     }
 
-    pub(crate) fn note_for_catalogue(&mut self, changed: &BTreeSet<Key>) {
-        if let Some(catalogue) = &mut self.catalogue {
+    pub(crate) fn current(&mut self, zone: &Zone, now: Now) -> &VolumeCatalogue {
+        let recent = self.0.take().filter(|catalogue| now.time < catalogue.next_pass);
+        let mut catalogue = recent.unwrap_or_else(|| VolumeCatalogue::of(now, zone));
+        if !catalogue.changed.is_empty() {
+            catalogue.update(now, zone);
+        }
+        self.0.insert(catalogue)
+    }
+
+    pub(crate) fn note_changed(&mut self, changed: &BTreeSet<Key>) {
+        if let Some(catalogue) = &mut self.0 {
             catalogue.changed.extend(changed.iter().filter_map(Key::volume));
         }
-        self.catalogue.take_if(|catalogue| catalogue.changed.len() > VOLUMES_MAX);
+        self.0.take_if(|catalogue| catalogue.changed.len() > VOLUMES_MAX);
     }
 }
 

@@ -10,8 +10,10 @@
 //!
 //! The states also carry the zone's events (`events.rs`).
 
+use crate::time::Now;
 use crate::view::View;
-use crate::{Member, MemberOutput, Now};
+use crate::view::records::recorded_events;
+use crate::zone::Zone;
 use ashlar_controlplane_core::state::Key;
 use ashlar_controlplane_core::state::events::EVENTS_KEPT;
 use ashlar_proto::v1;
@@ -99,76 +101,68 @@ impl PublishedStates {
         self.deleted.clear();
         self.removed.clear();
     }
-}
 
-/// Records a deletion. Returns the log index of the one that it evicts.
-fn remember<T>(deleted: &mut VecDeque<(u64, T)>, index: u64, id: T) -> Option<u64> {
-    deleted.push_back((index, id));
-    let forgotten = if deleted.len() > DELETED_MAX { deleted.pop_front() } else { None };
-    forgotten.map(|(index, _)| index)
-}
-
-impl Member {
     /// A client is watching. This signal is repeated periodically.
     pub(crate) fn on_watched(&mut self, now: Now) {
-        self.watched.until = Some(now.time + WATCHED_FOR);
+        self.until = Some(now.time + WATCHED_FOR);
     }
 
     /// Remembers which volumes an entry changed or deleted, and which nodes it removed.
-    pub(crate) fn note_for_watchers(&mut self, index: u64, changed: &BTreeSet<Key>) {
-        if let Some(volumes) = &mut self.watched.changed {
+    pub(crate) fn note_changed(&mut self, zone: &Zone, index: u64, changed: &BTreeSet<Key>) {
+        if let Some(volumes) = &mut self.changed {
             volumes.extend(changed.iter().filter_map(Key::volume));
         }
         for key in changed {
             // A volume that is back from the recycle bin is no longer deleted.
             if let Key::Volume(id) = key
-                && self.state.listed_volume(*id).is_some()
+                && zone.state.listed_volume(*id).is_some()
             {
-                self.watched.deleted.retain(|(_, deleted)| deleted != id);
+                self.deleted.retain(|(_, deleted)| deleted != id);
             }
             let forgotten = match key {
-                Key::Volume(id) if self.state.listed_volume(*id).is_none() => {
-                    remember(&mut self.watched.deleted, index, *id)
+                Key::Volume(id) if zone.state.listed_volume(*id).is_none() => {
+                    remember(&mut self.deleted, index, *id)
                 }
-                Key::Node(id) if self.state.node(*id).is_none() => {
-                    remember(&mut self.watched.removed, index, *id)
+                Key::Node(id) if zone.state.node(*id).is_none() => {
+                    remember(&mut self.removed, index, *id)
                 }
                 _there => None,
             };
-            self.watched.deleted_after = self.watched.deleted_after.max(forgotten.unwrap_or(0));
+            self.deleted_after = self.deleted_after.max(forgotten.unwrap_or(0));
         }
     }
 
-    /// Publishes the state if that is due.
-    pub(crate) fn publish_state(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
-        if !self.is_serving() || self.watched.until.is_none_or(|until| until <= now.time) {
-            self.watched.changed = None;
-            if self.watched.published.take().is_some() {
-                out.push(MemberOutput::Published(None));
-            }
-            return;
+    /// What watchers are to get, if anything is due: a new state, or `Some(None)` once no more states are published.
+    pub(crate) fn publish_state(
+        &mut self,
+        zone: &Zone,
+        now: Now,
+    ) -> Option<Option<Arc<PublishedZone>>> {
+        if !zone.is_serving() || self.until.is_none_or(|until| until <= now.time) {
+            self.changed = None;
+            return self.published.take().map(|_| None);
         }
-        if let Some((made, published)) = &self.watched.published {
+        if let Some((made, published)) = &self.published {
             let age = now.time.since(*made);
-            let is_same = published.revision == self.applied.0;
+            let is_same = published.revision == zone.applied.0;
             let due = if is_same { CHECK_EVERY } else { publish_every(published.volumes.len()) };
             if age < due {
-                return;
+                return None;
             }
         }
-        let before = self.watched.published.take().map(|(_, published)| published);
-        self.watched.number += 1;
-        let published = Arc::new(self.published(now, before.as_deref()));
-        self.watched.published = Some((now.time, Arc::clone(&published)));
-        self.watched.changed = Some(BTreeSet::new());
-        out.push(MemberOutput::Published(Some(published)));
+        let before = self.published.take().map(|(_, published)| published);
+        self.number += 1;
+        let published = Arc::new(self.published(zone, now, before.as_deref()));
+        self.published = Some((now.time, Arc::clone(&published)));
+        self.changed = Some(BTreeSet::new());
+        Some(Some(published))
     }
 
-    fn published(&self, now: Now, before: Option<&PublishedZone>) -> PublishedZone {
-        let number = self.watched.number;
-        let view = View::of_many(now, self);
-        let is_unchanged = |id| self.watched.changed.as_ref().is_some_and(|ids| !ids.contains(&id));
-        let volumes = self.state.listed_volumes().map(|volume| {
+    fn published(&self, zone: &Zone, now: Now, before: Option<&PublishedZone>) -> PublishedZone {
+        let number = self.number;
+        let view = View::of_many(now, zone);
+        let is_unchanged = |id| self.changed.as_ref().is_some_and(|ids| !ids.contains(&id));
+        let volumes = zone.state.listed_volumes().map(|volume| {
             let known = before.and_then(|published| published.volumes.get(&volume.id));
             // Without a log entry, only a volume's stuck chunks and attachment wait can change.
             if let Some(known) = known.filter(|known| !shows_waiting(&known.value))
@@ -195,19 +189,26 @@ impl Member {
             (node.id, shown(number, known, node, still))
         });
         let recorded =
-            self.recorded_events(usize::MAX).map(|value| Arc::new(Revisioned { since: 1, value }));
+            recorded_events(zone, usize::MAX).map(|value| Arc::new(Revisioned { since: 1, value }));
         PublishedZone {
-            zone: self.options.zone,
+            zone: zone.options.zone,
             number,
-            revision: self.applied.0,
+            revision: zone.applied.0,
             volumes: volumes.collect(),
             nodes: nodes.collect(),
-            deleted_after: self.watched.deleted_after,
-            deleted: self.watched.deleted.clone(),
-            removed: self.watched.removed.clone(),
-            events: self.watched.events.iter().cloned().chain(recorded).collect(),
+            deleted_after: self.deleted_after,
+            deleted: self.deleted.clone(),
+            removed: self.removed.clone(),
+            events: self.events.iter().cloned().chain(recorded).collect(),
         }
     }
+}
+
+/// Records a deletion. Returns the log index of the one that it evicts.
+fn remember<T>(deleted: &mut VecDeque<(u64, T)>, index: u64, id: T) -> Option<u64> {
+    deleted.push_back((index, id));
+    let forgotten = if deleted.len() > DELETED_MAX { deleted.pop_front() } else { None };
+    forgotten.map(|(index, _)| index)
 }
 
 /// Whether a volume is shown with a stuck chunk, or an attachment that waits.

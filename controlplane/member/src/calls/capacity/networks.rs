@@ -3,10 +3,15 @@
 //! A node without its primary network hands its primaries over, and takes all writes to its replicas over the other one.
 //! The nodes of a host lose a network together.
 
-use crate::calls::CallStep;
+use crate::calls::capacity::space::informed;
+use crate::calls::capacity::usage::CapacityWatch;
 use crate::errors::api_error;
-use crate::leader::LeaderState;
-use crate::{Member, Now, Reply};
+use crate::methods::Reply;
+use crate::step::CallStep;
+use crate::time::Now;
+use crate::view::View;
+use crate::zone::Zone;
+use crate::zone::leadership::Leadership;
 use ashlar_controlplane_core::liveness::Verdict;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -21,107 +26,104 @@ const fn name(is_replication: bool) -> &'static str {
     if is_replication { "replication" } else { "primary" }
 }
 
-impl Member {
-    pub(crate) fn check_networks(
-        &mut self,
-        now: Now,
-        request: &v1::CheckNetworksRequest,
-    ) -> Result<CallStep, ApiError> {
-        let [no_primary, no_replication] = [&request.without_primary, &request.without_replication]
-            .map(|nodes| {
-                BTreeSet::from_iter(self.state.nodes_beside(nodes.iter().copied().map(NodeId)))
-            });
-        if let Some(unknown) =
-            no_primary.union(&no_replication).find(|node| self.state.node(**node).is_none())
-        {
-            return Err(api_error::node_not_found(*unknown));
-        }
-        let (lead, verdicts) = self.informed(now)?;
-        let nodes: Vec<NodeId> = self.state.nodes().map(|record| record.node).collect();
-        let (up, down): (Vec<_>, Vec<_>) =
-            nodes.iter().partition(|node| verdicts.get(node).is_some_and(Verdict::can_follow));
-        let mut problems: Vec<_> = down
-            .iter()
-            .filter(|node| self.state.replicas_on(**node) > 0)
-            .map(|node| format!("{node} is down"))
-            .collect();
-        let mut networks = Vec::new();
-        let peak = |nodes: &mut dyn Iterator<Item = &NodeId>, of: fn(&v1::NodeSurvey) -> u64| {
-            nodes
-                .filter_map(|node| lead.capacity.survey(*node))
-                .map(of)
-                .fold(0, u64::saturating_add)
-        };
-        let others = up.iter().filter(|node| !no_primary.contains(node)).count().max(1) as u64;
-        let shifted =
-            peak(&mut no_primary.iter(), |survey| survey.peak_written_bytes_per_second) / others;
-        let taken_over =
-            peak(&mut no_primary.iter(), |survey| survey.peak_sent_bytes_per_second) / others;
-        for node in &up {
-            let mut both =
-                [false, true].map(|is_replication| survey(lead, *node, is_replication, &up));
-            let (written, sent) = lead.capacity.survey(*node).map_or((0, 0), |one| {
-                (one.peak_written_bytes_per_second, one.peak_sent_bytes_per_second)
-            });
-            let [primary, replication] = &mut both;
-            if no_primary.contains(node) {
-                replication.needed_bytes_per_second = Some(written);
-            } else if !no_primary.is_empty() {
-                replication.needed_bytes_per_second = Some(shifted);
-                // It carries the present peak, whether its size is known or not.
-                primary.needed_bytes_per_second = (primary.ceiling_bytes_per_second > 0)
-                    .then_some(sent.saturating_add(taken_over));
-            }
-            if no_replication.contains(node) && !no_primary.is_empty() {
-                problems.push(format!(
-                    "{node} needs its replication network while a node is without the primary one"
-                ));
-            }
-            problems.extend(shared(*node, &both).into_iter().chain(both.iter().flat_map(faults)));
-            networks.extend(both);
-        }
-        problems.extend(
-            [false, true]
-                .into_iter()
-                .filter_map(|is_replication| mixed_mtus(&networks, is_replication)),
-        );
-        self.add_problems_of_zone(now, &no_primary, &mut problems);
-        Ok(CallStep::Done(Reply::CheckNetworks(v1::CheckNetworksResponse {
-            problems,
-            networks,
-            revision: None,
-        })))
+pub(crate) fn check_networks(
+    zone: &Zone,
+    capacity_watch: &CapacityWatch,
+    now: Now,
+    request: &v1::CheckNetworksRequest,
+) -> Result<CallStep, ApiError> {
+    let [no_primary, no_replication] = [&request.without_primary, &request.without_replication]
+        .map(|nodes| {
+            BTreeSet::from_iter(zone.state.nodes_beside(nodes.iter().copied().map(NodeId)))
+        });
+    if let Some(unknown) =
+        no_primary.union(&no_replication).find(|node| zone.state.node(**node).is_none())
+    {
+        return Err(api_error::node_not_found(*unknown));
     }
+    let (lead, verdicts) = informed(zone, capacity_watch, now)?;
+    let nodes: Vec<NodeId> = zone.state.nodes().map(|record| record.node).collect();
+    let (up, down): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|node| verdicts.get(node).is_some_and(Verdict::can_follow));
+    let mut problems: Vec<_> = down
+        .iter()
+        .filter(|node| zone.state.replicas_on(**node) > 0)
+        .map(|node| format!("{node} is down"))
+        .collect();
+    let mut networks = Vec::new();
+    let peak = |nodes: &mut dyn Iterator<Item = &NodeId>, of: fn(&v1::NodeSurvey) -> u64| {
+        nodes.filter_map(|node| capacity_watch.survey(*node)).map(of).fold(0, u64::saturating_add)
+    };
+    let others = up.iter().filter(|node| !no_primary.contains(node)).count().max(1) as u64;
+    let shifted =
+        peak(&mut no_primary.iter(), |survey| survey.peak_written_bytes_per_second) / others;
+    let taken_over =
+        peak(&mut no_primary.iter(), |survey| survey.peak_sent_bytes_per_second) / others;
+    for node in &up {
+        let mut both = [false, true]
+            .map(|is_replication| survey(lead, capacity_watch, *node, is_replication, &up));
+        let (written, sent) = capacity_watch.survey(*node).map_or((0, 0), |one| {
+            (one.peak_written_bytes_per_second, one.peak_sent_bytes_per_second)
+        });
+        let [primary, replication] = &mut both;
+        if no_primary.contains(node) {
+            replication.needed_bytes_per_second = Some(written);
+        } else if !no_primary.is_empty() {
+            replication.needed_bytes_per_second = Some(shifted);
+            // It carries the present peak, whether its size is known or not.
+            primary.needed_bytes_per_second =
+                (primary.ceiling_bytes_per_second > 0).then_some(sent.saturating_add(taken_over));
+        }
+        if no_replication.contains(node) && !no_primary.is_empty() {
+            problems.push(format!(
+                "{node} needs its replication network while a node is without the primary one"
+            ));
+        }
+        problems.extend(shared(*node, &both).into_iter().chain(both.iter().flat_map(faults)));
+        networks.extend(both);
+    }
+    problems.extend(
+        [false, true]
+            .into_iter()
+            .filter_map(|is_replication| mixed_mtus(&networks, is_replication)),
+    );
+    add_problems_of_zone(zone, now, &no_primary, &mut problems);
+    Ok(CallStep::Done(Reply::CheckNetworks(v1::CheckNetworksResponse {
+        problems,
+        networks,
+        revision: None,
+    })))
+}
 
-    fn add_problems_of_zone(
-        &self,
-        now: Now,
-        no_primary: &BTreeSet<NodeId>,
-        problems: &mut Vec<String>,
-    ) {
-        problems.extend(self.view(now).poor_networks().iter().map(|poor| {
-            let at = if poor.node == 0 { String::new() } else { format!(" at node-{}", poor.node) };
-            format!(
-                "the {} network is slow or lossy{at}",
-                name(poor.network() == v1::Network::Replication)
-            )
-        }));
-        let configs = no_primary.iter().flat_map(|node| self.state.configs_of_node(*node));
-        let hidden = configs
-            .filter(|config| config.in_sync.iter().all(|one| no_primary.contains(&one.node)))
-            .map(|config| config.chunk.volume)
-            .collect::<BTreeSet<_>>();
-        problems.extend(hidden.first().map(|one| {
-            format!(
-                "clients would reach no replica of a chunk in {} of the volumes, such as {one}",
-                hidden.len()
-            )
-        }));
-    }
+fn add_problems_of_zone(
+    zone: &Zone,
+    now: Now,
+    no_primary: &BTreeSet<NodeId>,
+    problems: &mut Vec<String>,
+) {
+    problems.extend(View::new(now, zone).poor_networks().iter().map(|poor| {
+        let at = if poor.node == 0 { String::new() } else { format!(" at node-{}", poor.node) };
+        format!(
+            "the {} network is slow or lossy{at}",
+            name(poor.network() == v1::Network::Replication)
+        )
+    }));
+    let configs = no_primary.iter().flat_map(|node| zone.state.configs_of_node(*node));
+    let hidden = configs
+        .filter(|config| config.in_sync.iter().all(|one| no_primary.contains(&one.node)))
+        .map(|config| config.chunk.volume)
+        .collect::<BTreeSet<_>>();
+    problems.extend(hidden.first().map(|one| {
+        format!(
+            "clients would reach no replica of a chunk in {} of the volumes, such as {one}",
+            hidden.len()
+        )
+    }));
 }
 
 fn survey(
-    lead: &LeaderState,
+    lead: &Leadership,
+    capacity_watch: &CapacityWatch,
     node: NodeId,
     is_replication: bool,
     up: &[NodeId],
@@ -135,7 +137,7 @@ fn survey(
     v1::CheckedNetwork {
         node: node.0,
         is_replication,
-        survey: lead.capacity.survey(node).and_then(|survey| survey.networks.get(at).cloned()),
+        survey: capacity_watch.survey(node).and_then(|survey| survey.networks.get(at).cloned()),
         unreached: unreached.map(|peer| peer.node.0).collect(),
         ceiling_bytes_per_second: seen
             .and_then(|seen| *seen.network_use.get(at)?)

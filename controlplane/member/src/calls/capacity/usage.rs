@@ -1,10 +1,11 @@
 //! What nodes report about capacity, and the peaks of projects until they are committed.
 
-use super::reservations::PROJECTS_MAX;
-use crate::leader::leading;
-use crate::{Member, Now, SessionKey};
+use crate::health::capacity::loss_of;
+use crate::time::Now;
+use crate::zone::Zone;
 use ashlar_controlplane_core::liveness::Verdicts;
 use ashlar_controlplane_core::liveness::observe::Observations;
+use ashlar_controlplane_core::place::copies::ExpectedCopies;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_controlplane_core::state::projects::{HOUR_MILLIS, UsageRecord, project_of};
 use ashlar_controlplane_core::state::settings::SettingChange;
@@ -14,6 +15,9 @@ use ashlar_types::message::load::{UNIT_BYTES_PER_SECOND, UNIT_COPIES, UNIT_IOPS,
 use ashlar_types::{NodeId, Time};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+
+/// Of those with a reservation or a quota, and of those whose usage is recorded.
+pub(super) const PROJECTS_MAX: usize = 256;
 
 /// Nodes send a survey every second; those of earlier releases never do.
 const SURVEYED_WITHIN: Duration = Duration::from_secs(2);
@@ -55,10 +59,24 @@ pub(crate) struct CapacityWatch {
     peaks: BTreeMap<String, UsageRecord>,
     pub(super) allocated: GrowthTrend,
     pub(super) written: GrowthTrend,
-    pub(super) survival: Option<v1::SurvivalSummary>,
+    survival: Option<v1::SurvivalSummary>,
+    repository_counts: RepositoryCounts,
+    pub(super) copies: ExpectedCopies,
 }
 
+/// By project: how many snapshots the repository had, when a worker told so, and how old the count was then.
+pub(crate) type RepositoryCounts = BTreeMap<String, (u64, Time, Duration)>;
+
 impl CapacityWatch {
+    pub(crate) fn forget_ended_copies(
+        &mut self,
+        now: Time,
+        state: &ZoneState,
+        seen: &Observations,
+    ) {
+        self.copies.forget_ended(now, state, seen);
+    }
+
     pub(super) fn survey(&self, node: NodeId) -> Option<&v1::NodeSurvey> {
         self.surveys.get(&node).map(|(_, survey)| survey)
     }
@@ -129,22 +147,17 @@ impl CapacityWatch {
                 .or_insert(record);
         }
     }
-}
 
-impl Member {
-    pub(crate) fn on_survey(&mut self, now: Now, session: SessionKey, mut survey: v1::NodeSurvey) {
-        let Some(lead) = &mut self.lead else { return };
-        let Some(node) = lead
-            .sessions
-            .get(&session)
-            .filter(|session| session.active)
-            .map(|session| session.node())
-        else {
-            return;
-        };
+    pub(crate) fn on_survey(
+        &mut self,
+        zone: &Zone,
+        now: Now,
+        node: NodeId,
+        mut survey: v1::NodeSurvey,
+    ) {
         let mut rates = BTreeMap::<String, (u64, u64)>::new();
         for load in std::mem::take(&mut survey.volumes).into_iter().take(PROJECTS_MAX) {
-            let volume = load.volume.parse().ok().and_then(|id| self.state.volume(id));
+            let volume = load.volume.parse().ok().and_then(|id| zone.state.volume(id));
             if let Some(project) = volume.and_then(|volume| project_of(&volume.name)) {
                 let sum = rates.entry(project.to_owned()).or_default();
                 *sum =
@@ -171,48 +184,101 @@ impl Member {
             network.routes.truncate(ITEMS_MAX);
             network.routes.iter_mut().chain([&mut network.interface]).for_each(tidy);
         }
-        lead.capacity.rates.insert(node, rates);
-        lead.capacity.surveys.insert(node, (now.time, survey));
+        self.rates.insert(node, rates);
+        self.surveys.insert(node, (now.time, survey));
     }
 
     /// Follows the peaks of projects. Once a minute, returns those that have risen.
-    pub(crate) fn usage_step(&mut self, now: Now) -> Option<SettingChange> {
-        let written = leading(&mut self.lead).seen.written.total();
-        let (promised, watch) = (self.promised_bytes(), &mut leading(&mut self.lead).capacity);
-        let at_millis = self.state.clock_millis().max(now.wall_millis) / HOUR_MILLIS * HOUR_MILLIS;
-        watch.surveys.retain(|node, _| self.state.node(*node).is_some());
-        watch.rates.retain(|node, _| {
-            watch.surveys.get(node).is_some_and(|(at, _)| now.time.since(*at) < SURVEYED_WITHIN)
+    pub(crate) fn usage_step(&mut self, zone: &Zone, now: Now) -> Option<SettingChange> {
+        let written = zone.observations().and_then(|seen| seen.written.total());
+        let promised = promised_bytes(zone);
+        let at_millis = zone.state.clock_millis().max(now.wall_millis) / HOUR_MILLIS * HOUR_MILLIS;
+        self.surveys.retain(|node, _| zone.state.node(*node).is_some());
+        self.rates.retain(|node, _| {
+            self.surveys.get(node).is_some_and(|(at, _)| now.time.since(*at) < SURVEYED_WITHIN)
         });
         let mut sums = BTreeMap::<String, UsageRecord>::new();
-        for (name, (iops, bytes_per_second)) in watch.rates.values().flatten() {
+        for (name, (iops, bytes_per_second)) in self.rates.values().flatten() {
             let sum = sums.entry(name.clone()).or_default();
             (sum.iops, sum.bytes_per_second) = (
                 sum.iops.saturating_add(*iops),
                 sum.bytes_per_second.saturating_add(*bytes_per_second),
             );
         }
-        let is_due = watch.allocated.0.back().is_none_or(|(at, _)| now.time.since(*at) >= MINUTE);
+        let is_due = self.allocated.0.back().is_none_or(|(at, _)| now.time.since(*at) >= MINUTE);
         if is_due {
-            self.state
+            zone.state
                 .projects()
                 .filter(|one| one.provisioned > 0)
                 .for_each(|one| sums.entry(one.name.clone()).or_default().units = one.provisioned);
         }
         sums.into_iter()
-            .for_each(|(name, sum)| watch.note_peak(UsageRecord { name, at_millis, ..sum }));
+            .for_each(|(name, sum)| self.note_peak(UsageRecord { name, at_millis, ..sum }));
         if !is_due {
             return None;
         }
-        watch.allocated.note(now.time, promised);
-        written.into_iter().for_each(|bytes| watch.written.note(now.time, bytes));
-        let volumes = (!watch.peaks.is_empty()).then(|| self.state.project_volumes())?;
+        self.allocated.note(now.time, promised);
+        written.into_iter().for_each(|bytes| self.written.note(now.time, bytes));
+        let volumes = (!self.peaks.is_empty()).then(|| zone.state.project_volumes())?;
         let allocated = |name: &str| volumes.get(name).map_or(0, |volumes| volumes.allocated_bytes);
-        let peaks = std::mem::take(&mut watch.peaks)
+        let peaks = std::mem::take(&mut self.peaks)
             .into_values()
             .map(|peak| UsageRecord { allocated_bytes: allocated(&peak.name), ..peak });
-        let usage: Vec<_> = peaks.filter(|peak| self.state.is_new_usage(peak)).collect();
-        (!usage.is_empty() && self.state.level().allows(Feature::LoadReports))
+        let usage: Vec<_> = peaks.filter(|peak| zone.state.is_new_usage(peak)).collect();
+        (!usage.is_empty() && zone.state.level().allows(Feature::LoadReports))
             .then(|| SettingChange { usage, ..Default::default() })
     }
+
+    pub(crate) fn on_survival(&mut self, zone: &Zone, mut summary: v1::SurvivalSummary) {
+        if zone.lead.is_some() {
+            summary.lasts_millis = match summary.verdict() {
+                v1::SurvivalVerdict::Yes => {
+                    summary.spare_bytes.and_then(|spare| self.written.millis_for(spare))
+                }
+                _ => Some(0),
+            };
+            self.survival = Some(summary);
+        }
+    }
+
+    pub(super) fn survival_summary(&self, zone: &Zone) -> Option<v1::SurvivalSummary> {
+        let loss = Some(loss_of(zone.state.required_survival()?));
+        Some(
+            self.survival
+                .clone()
+                .filter(|known| known.loss == loss)
+                .unwrap_or(v1::SurvivalSummary { loss, ..Default::default() }),
+        )
+    }
+
+    pub(crate) fn note_repository_counts(
+        &mut self,
+        zone: &Zone,
+        now: Now,
+        counts: &[v1::ProjectSnapshotCount],
+    ) {
+        let (state, known) = (&zone.state, &mut self.repository_counts);
+        let has_quota =
+            |project: &str| state.project(project).is_some_and(|one| one.quota.snapshots.is_some());
+        known.retain(|project, _| has_quota(project));
+        for count in counts.iter().filter(|count| has_quota(&count.project)) {
+            let age = Duration::from_millis(count.age_millis);
+            let is_newer = |(_, told, age_then): &(u64, Time, Duration)| {
+                age <= now.time.since(*told).saturating_add(*age_then)
+            };
+            if known.get(&count.project).is_none_or(is_newer) {
+                known.insert(count.project.clone(), (count.snapshots, now.time, age));
+            }
+        }
+    }
+
+    /// 0 until a worker has counted: local snapshots must not depend on a repository that works.
+    pub(super) fn repository_count(&self, project: &str) -> u64 {
+        let known = self.repository_counts.get(project);
+        known.map_or(0, |(count, ..)| *count)
+    }
+}
+
+pub(super) fn promised_bytes(zone: &Zone) -> u64 {
+    zone.state.nodes().map(|record| zone.state.promised_on(record.node)).sum()
 }

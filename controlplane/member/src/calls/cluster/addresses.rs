@@ -1,16 +1,16 @@
 //! `MoveMembers` and `RegisterZone`: where the members of this zone and of others are.
 
-use crate::calls::{self, CallStep};
 use crate::errors::{self, api_error};
-use crate::methods::TokenNumber;
-use crate::{Member, Now, Reply};
+use crate::methods::{Reply, TokenNumber};
+use crate::step::{CallStep, configure};
+use crate::time::Now;
+use crate::zone::Zone;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::settings::{OtherZoneRecord, SettingChange};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::ZoneId;
-use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -32,120 +32,89 @@ pub(crate) fn check(field: &str, address: &str) -> Result<(), ApiError> {
     }
 }
 
-impl Member {
-    /// Commits a change of settings, unless `client_token` has done so or it is a dry run.
-    pub(crate) fn configure(
-        &self,
-        now: Now,
-        (call, client_token, dry_run): (TokenNumber, &str, bool),
-        (request, reply): (&impl Message, Reply),
-        change: impl FnOnce() -> Result<SettingChange, ApiError>,
-    ) -> Result<CallStep, ApiError> {
-        let token = calls::token(client_token, call, &[&request.encode_to_vec()])?;
-        if self.replayed(token.as_ref())?.is_some() {
-            return Ok(CallStep::Done(reply));
+/// This zone and all others that it knows.
+pub(super) fn region(zone: &Zone) -> BTreeSet<ZoneId> {
+    let registered = zone.members().other_zones;
+    let all = registered.keys().chain(&zone.process_config().zones).copied().chain([zone.id()]);
+    all.filter(|zone_id| registered.get(zone_id).is_none_or(|members| !members.is_empty()))
+        .collect()
+}
+
+pub(crate) fn register_zone(
+    zone: &Zone,
+    now: Now,
+    request: &v1::RegisterZoneRequest,
+) -> Result<CallStep, ApiError> {
+    let call = (TokenNumber::RegisterZone, request.client_token.as_str(), request.dry_run);
+    configure(zone, now, call, (request, Reply::RegisterZone(Default::default())), || {
+        if request.other.parse::<ZoneId>().is_ok_and(|other| other != zone.id()) {
+            request.members.iter().try_for_each(|address| check("members", address))?;
+        } else {
+            return Err(api_error::invalid("other", "the name of another zone"));
         }
-        self.commit_unless_done(
-            now,
-            ZoneAction::Configure { token, change: change()? },
-            reply,
-            dry_run,
-        )
-    }
-
-    /// This zone and all others that it knows.
-    pub(super) fn region(&self) -> BTreeSet<ZoneId> {
-        let registered = self.members().other_zones;
-        let all = registered.keys().chain(&self.config.own.zones).copied().chain([self.zone()]);
-        all.filter(|zone| registered.get(zone).is_none_or(|members| !members.is_empty())).collect()
-    }
-
-    pub(crate) fn register_zone(
-        &mut self,
-        now: Now,
-        request: &v1::RegisterZoneRequest,
-    ) -> Result<CallStep, ApiError> {
-        if request.as_cell {
-            return self.become_cell(now, request);
+        let mut zones = region(zone);
+        let other = zone.directory.zone_of(request.other.parse().unwrap_or_default());
+        zones.retain(|zone_id| *zone_id != other && zone.directory.zone_of(*zone_id) == *zone_id);
+        let is_removed = request.remove && request.members.is_empty();
+        if request.members.is_empty() && zone.directory.part_of(other) == request.other {
+            return Err(api_error::invalid("other", "it has other cells: remove those first"));
         }
-        let call = (TokenNumber::RegisterZone, request.client_token.as_str(), request.dry_run);
-        self.configure(now, call, (request, Reply::RegisterZone(Default::default())), || {
-            if request.other.parse::<ZoneId>().is_ok_and(|other| other != self.zone()) {
-                request.members.iter().try_for_each(|address| check("members", address))?;
-            } else {
-                return Err(api_error::invalid("other", "the name of another zone"));
-            }
-            let mut zones = self.region();
-            let other = self.directory.zone_of(request.other.parse().unwrap_or_default());
-            zones.retain(|zone| *zone != other && self.directory.zone_of(*zone) == *zone);
-            let is_removed = request.remove && request.members.is_empty();
-            if request.members.is_empty() && self.directory.part_of(other) == request.other {
-                return Err(api_error::invalid("other", "it has other cells: remove those first"));
-            }
-            if is_removed {
-                self.check_level(
-                    now,
-                    &ZoneAction::ChangeTrust { change: Default::default() },
-                    false,
-                )?;
-            }
-            if (zones.len() >= ZONES_MAX && !request.members.is_empty())
-                || request.members.len() > ZONE_MEMBERS_MAX
-            {
-                return Err(api_error::invalid(
-                    "members",
-                    format!("at most {ZONES_MAX} zones with {ZONE_MEMBERS_MAX} addresses each"),
-                ));
-            }
-            let other_zone = Some(OtherZoneRecord {
-                zone: request.other.clone(),
-                members: request.members.clone(),
-                is_removed,
-            });
-            Ok(SettingChange { other_zone, ..Default::default() })
-        })
-    }
-
-    pub(crate) fn move_members(
-        &mut self,
-        now: Now,
-        request: &v1::MoveMembersRequest,
-    ) -> Result<CallStep, ApiError> {
-        let call = (TokenNumber::MoveMembers, request.client_token.as_str(), request.dry_run);
-        self.configure(now, call, (request, Reply::MoveMembers(Default::default())), || {
-            Ok(SettingChange { addresses: self.addresses_after(request)?, ..Default::default() })
-        })
-    }
-
-    /// Members that have all moved can elect no leader to commit that.
-    pub(crate) fn move_without_leader(&mut self, request: &v1::MoveMembersRequest) {
-        if let (Ok(addresses), None, false) =
-            (self.addresses_after(request), self.role.leader, request.dry_run)
+        if is_removed {
+            zone.check_level(now, &ZoneAction::ChangeTrust { change: Default::default() }, false)?;
+        }
+        if (zones.len() >= ZONES_MAX && !request.members.is_empty())
+            || request.members.len() > ZONE_MEMBERS_MAX
         {
-            self.membership.members_due |= addresses != self.members().addresses;
-            self.membership.moved = addresses;
+            return Err(api_error::invalid(
+                "members",
+                format!("at most {ZONES_MAX} zones with {ZONE_MEMBERS_MAX} addresses each"),
+            ));
         }
-    }
+        let other_zone = Some(OtherZoneRecord {
+            zone: request.other.clone(),
+            members: request.members.clone(),
+            is_removed,
+        });
+        Ok(SettingChange { other_zone, ..Default::default() })
+    })
+}
 
-    fn addresses_after(
-        &self,
-        request: &v1::MoveMembersRequest,
-    ) -> Result<BTreeMap<u64, String>, ApiError> {
-        let mut all = self.members().addresses;
-        for v1::MemberAddress { member, address } in &request.addresses {
-            check("addresses", address)?;
-            all.get_mut(member)
-                .ok_or_else(|| errors::refusal(&CommandRefusal::UnknownMember(*member), None))?
-                .clone_from(address);
-        }
-        match all.values().collect::<BTreeSet<_>>().len() == all.len()
-            && !request.addresses.is_empty()
-        {
-            true => Ok(all),
-            false => Err(api_error::invalid(
-                "addresses",
-                "name at least one, and give each member its own",
-            )),
+pub(crate) fn move_members(
+    zone: &Zone,
+    now: Now,
+    request: &v1::MoveMembersRequest,
+) -> Result<CallStep, ApiError> {
+    let call = (TokenNumber::MoveMembers, request.client_token.as_str(), request.dry_run);
+    configure(zone, now, call, (request, Reply::MoveMembers(Default::default())), || {
+        Ok(SettingChange { addresses: addresses_after(zone, request)?, ..Default::default() })
+    })
+}
+
+/// Members that have all moved can elect no leader to commit that.
+pub(crate) fn move_without_leader(zone: &mut Zone, request: &v1::MoveMembersRequest) {
+    if let (Ok(addresses), None, false) =
+        (addresses_after(zone, request), zone.role.leader, request.dry_run)
+    {
+        zone.assume_addresses(addresses);
+    }
+}
+
+fn addresses_after(
+    zone: &Zone,
+    request: &v1::MoveMembersRequest,
+) -> Result<BTreeMap<u64, String>, ApiError> {
+    let mut all = zone.members().addresses;
+    for v1::MemberAddress { member, address } in &request.addresses {
+        check("addresses", address)?;
+        all.get_mut(member)
+            .ok_or_else(|| errors::refusal(&CommandRefusal::UnknownMember(*member), None))?
+            .clone_from(address);
+    }
+    match all.values().collect::<BTreeSet<_>>().len() == all.len() && !request.addresses.is_empty()
+    {
+        true => Ok(all),
+        false => {
+            Err(api_error::invalid("addresses", "name at least one, and give each member its own"))
         }
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! `controlplane/core/src/state/limit.rs` defines the effect of a limit. This file parses the request and builds the reply.
 
-use crate::calls::{self, CallStep};
 use crate::errors::api_error;
-use crate::methods::TokenNumber;
-use crate::{Member, Now, Reply};
+use crate::methods::{Reply, TokenNumber};
+use crate::step::{CallStep, token};
+use crate::time::Now;
+use crate::zone::Zone;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::limit::{COPY_BYTES_PER_SECOND_MIN, RemirrorLimit};
 use ashlar_proto::reason::ApiError;
@@ -14,34 +15,30 @@ use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::{NodeId, codec};
 use std::collections::BTreeSet;
 
-impl Member {
-    pub(crate) fn limit_remirrors(
-        &mut self,
-        now: Now,
-        request: &v1::LimitRemirrorsRequest,
-    ) -> Result<CallStep, ApiError> {
-        let limit = request.limit.as_ref().map(read).transpose()?.unwrap_or_default();
-        let parameters: &[&[u8]] = &[&codec::encode(&limit)];
-        let token = calls::token(&request.client_token, TokenNumber::LimitRemirrors, parameters)?;
-        let present = self.state.remirror_limit();
-        if self.replayed(token.as_ref())?.is_some() {
-            return Ok(CallStep::Done(limited(present, false)));
-        }
-        if let Some(unknown) = limit.closed.iter().find(|node| self.state.node(**node).is_none()) {
-            return Err(api_error::node_not_found(*unknown));
-        }
-        let wanted = Some(&limit).filter(|limit| **limit != RemirrorLimit::default());
-        let action = ZoneAction::LimitRemirrors { token, limit: limit.clone() };
-        // A zone that has a limit has such a command in its log already.
-        self.check_level(now, &action, request.force || present.is_some())?;
-        if request.dry_run {
-            return Ok(CallStep::Done(limited(wanted, true)));
-        }
-        tracing::info!(?limit, "proposed a rebuild limit");
-        Ok(CallStep::commit(action, |member, _now, _done| {
-            limited(member.state.remirror_limit(), false)
-        }))
+pub(crate) fn limit_remirrors(
+    zone: &Zone,
+    now: Now,
+    request: &v1::LimitRemirrorsRequest,
+) -> Result<CallStep, ApiError> {
+    let limit = request.limit.as_ref().map(read).transpose()?.unwrap_or_default();
+    let parameters: &[&[u8]] = &[&codec::encode(&limit)];
+    let token = token(&request.client_token, TokenNumber::LimitRemirrors, parameters)?;
+    let present = zone.state.remirror_limit();
+    if zone.replayed(token.as_ref())?.is_some() {
+        return Ok(CallStep::Done(limited(present, false)));
     }
+    if let Some(unknown) = limit.closed.iter().find(|node| zone.state.node(**node).is_none()) {
+        return Err(api_error::node_not_found(*unknown));
+    }
+    let wanted = Some(&limit).filter(|limit| **limit != RemirrorLimit::default());
+    let action = ZoneAction::LimitRemirrors { token, limit: limit.clone() };
+    // A zone that has a limit has such a command in its log already.
+    zone.check_level(now, &action, request.force || present.is_some())?;
+    if request.dry_run {
+        return Ok(CallStep::Done(limited(wanted, true)));
+    }
+    tracing::info!(?limit, "proposed a rebuild limit");
+    Ok(CallStep::commit(action, |zone, _now, _done| limited(zone.state.remirror_limit(), false)))
 }
 
 fn read(wire: &v1::RemirrorLimit) -> Result<RemirrorLimit, ApiError> {

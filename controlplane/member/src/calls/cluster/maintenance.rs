@@ -1,10 +1,12 @@
 //! `CheckStop` and `SetMaintenance`.
 
-use super::throttles::check_lines;
-use crate::calls::CallStep;
+use crate::calls::cluster::drain::lead_for_leaving;
 use crate::errors::{self, api_error};
-use crate::methods::TokenNumber;
-use crate::{Member, Now, Reply};
+use crate::methods::{Reply, TokenNumber};
+use crate::step::{CallStep, configure};
+use crate::text::check_lines;
+use crate::time::Now;
+use crate::zone::Zone;
 use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::plan::maintenance::blocked_without;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
@@ -18,107 +20,98 @@ use std::collections::BTreeSet;
 const MAINTENANCE_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
 const VOLUMES_NAMED_MAX: usize = 10;
 
-impl Member {
-    pub(crate) fn check_stop(
-        &mut self,
-        now: Now,
-        request: &v1::CheckStopRequest,
-    ) -> Result<CallStep, ApiError> {
-        let problems = self.problems_without(now, &request.nodes, &request.members)?;
-        Ok(CallStep::Done(Reply::CheckStop(v1::CheckStopResponse { problems, revision: None })))
-    }
+pub(crate) fn check_stop(
+    zone: &Zone,
+    now: Now,
+    request: &v1::CheckStopRequest,
+) -> Result<CallStep, ApiError> {
+    let problems = problems_without(zone, now, &request.nodes, &request.members)?;
+    Ok(CallStep::Done(Reply::CheckStop(v1::CheckStopResponse { problems, revision: None })))
+}
 
-    fn problems_without(
-        &self,
-        now: Now,
-        nodes: &[u32],
-        members: &[u64],
-    ) -> Result<Vec<String>, ApiError> {
-        let nodes: BTreeSet<NodeId> = nodes.iter().copied().map(NodeId).collect();
-        if let Some(unknown) = nodes.iter().find(|node| self.state.node(**node).is_none()) {
-            return Err(api_error::node_not_found(*unknown));
-        }
-        if let Some(unknown) = members.iter().find(|id| !self.members().addresses.contains_key(id))
-        {
-            return Err(errors::refusal(&CommandRefusal::UnknownMember(*unknown), None));
-        }
-        let lead = self.lead_for_leaving(now, nodes.first().copied().unwrap_or(NodeId(0)))?;
-        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
-        let blocked = blocked_without(&nodes, &self.state, &lead.seen, &verdicts);
-        let volumes =
-            blocked.iter().filter_map(|id| self.state.volume(*id)).take(VOLUMES_NAMED_MAX);
-        let names: Vec<String> = volumes
-            .map(|one| if one.name.is_empty() { one.id.to_string() } else { one.name.clone() })
-            .collect();
-        let mut problems = Vec::new();
-        if !names.is_empty() {
-            let more = if blocked.len() > names.len() {
-                format!(" and {} more", blocked.len() - names.len())
-            } else {
-                String::new()
-            };
-            problems.push(format!(
-                "too few replicas would be left to write {}{more}",
-                names.join(", ")
+fn problems_without(
+    zone: &Zone,
+    now: Now,
+    nodes: &[u32],
+    members: &[u64],
+) -> Result<Vec<String>, ApiError> {
+    let nodes: BTreeSet<NodeId> = nodes.iter().copied().map(NodeId).collect();
+    if let Some(unknown) = nodes.iter().find(|node| zone.state.node(**node).is_none()) {
+        return Err(api_error::node_not_found(*unknown));
+    }
+    if let Some(unknown) = members.iter().find(|id| !zone.members().addresses.contains_key(id)) {
+        return Err(errors::refusal(&CommandRefusal::UnknownMember(*unknown), None));
+    }
+    let lead = lead_for_leaving(zone, now, nodes.first().copied().unwrap_or(NodeId(0)))?;
+    let verdicts = liveness::evaluate_nodes(now.time, &zone.state, &lead.seen);
+    let blocked = blocked_without(&nodes, &zone.state, &lead.seen, &verdicts);
+    let volumes = blocked.iter().filter_map(|id| zone.state.volume(*id)).take(VOLUMES_NAMED_MAX);
+    let names: Vec<String> = volumes
+        .map(|one| if one.name.is_empty() { one.id.to_string() } else { one.name.clone() })
+        .collect();
+    let mut problems = Vec::new();
+    if !names.is_empty() {
+        let more = if blocked.len() > names.len() {
+            format!(" and {} more", blocked.len() - names.len())
+        } else {
+            String::new()
+        };
+        problems
+            .push(format!("too few replicas would be left to write {}{more}", names.join(", ")));
+    }
+    let voters: Vec<_> =
+        zone.member_views().into_iter().filter(|one| one.role() == v1::MemberRole::Voter).collect();
+    let left = voters
+        .iter()
+        .filter(|one| (one.reachable || one.leader) && !members.contains(&one.id))
+        .count();
+    if left <= voters.len() / 2 {
+        problems.push(format!(
+            "{left} of {} members would be left, which is no majority",
+            voters.len()
+        ));
+    }
+    Ok(problems)
+}
+
+pub(crate) fn set_maintenance(
+    zone: &Zone,
+    now: Now,
+    request: &v1::SetMaintenanceRequest,
+) -> Result<CallStep, ApiError> {
+    let (node, at_millis) = (request.node, zone.command_millis(now));
+    let call = (TokenNumber::SetMaintenance, request.client_token.as_str(), request.dry_run);
+    configure(zone, now, call, (request, Reply::SetMaintenance(Default::default())), || {
+        let v1::Maintenance { left_millis, reason } =
+            request.maintenance.clone().unwrap_or_default();
+        check_lines([("reason", &reason)])?;
+        zone.state.node(NodeId(node)).ok_or_else(|| api_error::node_not_found(NodeId(node)))?;
+        if left_millis > MAINTENANCE_MILLIS_MAX {
+            return Err(api_error::invalid(
+                "left_millis",
+                "a maintenance lasts at most a week; drain the node instead",
             ));
         }
-        let voters: Vec<_> = self
-            .member_views()
-            .into_iter()
-            .filter(|one| one.role() == v1::MemberRole::Voter)
-            .collect();
-        let left = voters
-            .iter()
-            .filter(|one| (one.reachable || one.leader) && !members.contains(&one.id))
-            .count();
-        if left <= voters.len() / 2 {
-            problems.push(format!(
-                "{left} of {} members would be left, which is no majority",
-                voters.len()
-            ));
+        if left_millis > 0 && !request.force && zone.state.maintenance(NodeId(node)).is_none() {
+            let problems = problems_without(zone, now, &[node], &request.members)?;
+            if !problems.is_empty() {
+                return Err(ApiError::new(Reason::CopiesAtRisk, problems.join("; ")));
+            }
         }
-        Ok(problems)
-    }
-
-    pub(crate) fn set_maintenance(
-        &mut self,
-        now: Now,
-        request: &v1::SetMaintenanceRequest,
-    ) -> Result<CallStep, ApiError> {
-        let (node, at_millis) = (request.node, self.command_millis(now));
-        let call = (TokenNumber::SetMaintenance, request.client_token.as_str(), request.dry_run);
-        self.configure(now, call, (request, Reply::SetMaintenance(Default::default())), || {
-            let v1::Maintenance { left_millis, reason } =
-                request.maintenance.clone().unwrap_or_default();
-            check_lines([("reason", &reason)])?;
-            self.state.node(NodeId(node)).ok_or_else(|| api_error::node_not_found(NodeId(node)))?;
-            if left_millis > MAINTENANCE_MILLIS_MAX {
-                return Err(api_error::invalid(
-                    "left_millis",
-                    "a maintenance lasts at most a week; drain the node instead",
-                ));
-            }
-            if left_millis > 0 && !request.force && self.state.maintenance(NodeId(node)).is_none() {
-                let problems = self.problems_without(now, &[node], &request.members)?;
-                if !problems.is_empty() {
-                    return Err(ApiError::new(Reason::CopiesAtRisk, problems.join("; ")));
-                }
-            }
-            let expires_millis = if left_millis == 0 { 0 } else { at_millis + left_millis };
-            Ok(SettingChange {
-                maintenance: Some(MaintenanceRecord { node, expires_millis, reason }),
-                ..Default::default()
-            })
+        let expires_millis = if left_millis == 0 { 0 } else { at_millis + left_millis };
+        Ok(SettingChange {
+            maintenance: Some(MaintenanceRecord { node, expires_millis, reason }),
+            ..Default::default()
         })
-    }
+    })
+}
 
-    /// The command that ends a maintenance whose time is up.
-    pub(crate) fn expired_maintenance(&self, at_millis: u64) -> Option<ZoneAction> {
-        let node = self.state.maintenances().find(|one| one.expires_millis <= at_millis)?.node;
-        let maintenance = Some(MaintenanceRecord { node, ..Default::default() });
-        Some(ZoneAction::Configure {
-            token: None,
-            change: SettingChange { maintenance, ..Default::default() },
-        })
-    }
+/// The command that ends a maintenance whose time is up.
+pub(crate) fn expired_maintenance(zone: &Zone, at_millis: u64) -> Option<ZoneAction> {
+    let node = zone.state.maintenances().find(|one| one.expires_millis <= at_millis)?.node;
+    let maintenance = Some(MaintenanceRecord { node, ..Default::default() });
+    Some(ZoneAction::Configure {
+        token: None,
+        change: SettingChange { maintenance, ..Default::default() },
+    })
 }

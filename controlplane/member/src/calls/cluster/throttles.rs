@@ -1,12 +1,14 @@
-//! Calls that set, list and clear throttles. `load.rs` applies them to calls.
+//! Calls that set, list and clear throttles. `throttling.rs` applies them to calls.
 
-use crate::calls::{self, CallStep};
+use crate::calls::throttling::ThrottleMeters;
 use crate::errors::api_error;
 use crate::methods::direct::{CallQueue, DIRECT_CALLS};
-use crate::methods::{CALLS, TokenNumber};
-use crate::{Member, Now, Reply};
+use crate::methods::{CALLS, Reply, TokenNumber};
+use crate::step::{CallStep, commit_unless_done, token};
+use crate::text::check_lines;
+use crate::time::Now;
+use crate::zone::Zone;
 use ashlar_controlplane_core::region::remote_calls::CallClass;
-use ashlar_controlplane_core::state::Key;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::limit::COPY_BYTES_PER_SECOND_MIN;
 use ashlar_controlplane_core::state::operation::kinds::OperationKind;
@@ -19,129 +21,91 @@ use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::{NodeId, ZoneId};
 use prost::Message;
-use std::collections::BTreeSet;
 
 /// Most throttles of a zone: each call is compared with all of them.
 const THROTTLES_MAX: usize = 512;
-/// Longest text in a throttle.
-const TEXT_BYTES_MAX: usize = 200;
 
-impl Member {
-    pub(crate) fn set_throttle(
-        &mut self,
-        now: Now,
-        request: &v1::SetThrottleRequest,
-    ) -> Result<CallStep, ApiError> {
-        let wire = request
-            .throttle
-            .as_ref()
-            .ok_or_else(|| api_error::invalid("throttle", "it is required"))?;
-        let token = calls::token(
-            &request.client_token,
-            TokenNumber::SetThrottle,
-            &[&wire.encode_to_vec()],
-        )?;
-        let is_repeated = self.replayed(token.as_ref())?.is_some();
-        let at_millis = self.command_millis(now);
-        let mut throttle = read(wire, &request.operator, at_millis)?;
-        if OperationKind::named(&throttle.class).is_some() {
-            self.check_feature(Feature::ManagedOperations)?;
-        }
-        if !throttle.volume.is_empty() {
-            throttle.volume = self.find(&throttle.volume)?.id.to_string();
-        }
-        if throttle.node != 0 && self.state.node(NodeId(throttle.node)).is_none() {
-            return Err(api_error::node_not_found(NodeId(throttle.node)));
-        }
-        let id = throttle.id();
-        if self.state.throttle_records().filter(|other| other.id() != id).count() >= THROTTLES_MAX {
-            return Err(api_error::invalid(
-                "throttle",
-                format!("a zone has at most {THROTTLES_MAX}; clear some"),
-            ));
-        }
-        let shown = Some(view(throttle.clone(), at_millis, 0));
-        let reply = Reply::SetThrottle(v1::SetThrottleResponse { throttle: shown, revision: None });
-        let action = ZoneAction::Throttle { token, clear: Vec::new(), set: Some(throttle) };
-        self.commit_unless_done(now, action, reply, request.dry_run || is_repeated)
+pub(crate) fn set_throttle(
+    zone: &Zone,
+    now: Now,
+    request: &v1::SetThrottleRequest,
+) -> Result<CallStep, ApiError> {
+    let wire = request
+        .throttle
+        .as_ref()
+        .ok_or_else(|| api_error::invalid("throttle", "it is required"))?;
+    let token = token(&request.client_token, TokenNumber::SetThrottle, &[&wire.encode_to_vec()])?;
+    let is_repeated = zone.replayed(token.as_ref())?.is_some();
+    let at_millis = zone.command_millis(now);
+    let mut throttle = read(wire, &request.operator, at_millis)?;
+    if OperationKind::named(&throttle.class).is_some() {
+        zone.check_feature(Feature::ManagedOperations)?;
     }
-
-    pub(crate) fn clear_throttles(
-        &mut self,
-        now: Now,
-        request: &v1::ClearThrottlesRequest,
-    ) -> Result<CallStep, ApiError> {
-        let ids: Vec<&[u8]> = request.ids.iter().map(String::as_bytes).collect();
-        if ids.len() > 2 * THROTTLES_MAX {
-            return Err(api_error::invalid("ids", format!("at most {}", 2 * THROTTLES_MAX)));
-        }
-        let token = calls::token(&request.client_token, TokenNumber::ClearThrottles, &ids)?;
-        let is_repeated = self.replayed(token.as_ref())?.is_some();
-        let clear = self
-            .state
-            .throttles()
-            .map(|one| one.id())
-            .filter(|id| request.ids.contains(id))
-            .collect();
-        let action = ZoneAction::Throttle { token, clear, set: None };
-        self.commit_unless_done(
-            now,
-            action,
-            Reply::ClearThrottles(Default::default()),
-            request.dry_run || is_repeated,
-        )
+    if !throttle.volume.is_empty() {
+        throttle.volume = zone.find(&throttle.volume)?.id.to_string();
     }
-
-    pub(crate) fn commit_unless_done(
-        &self,
-        now: Now,
-        action: ZoneAction,
-        reply: Reply,
-        is_done: bool,
-    ) -> Result<CallStep, ApiError> {
-        self.check_level(now, &action, false)?;
-        Ok(if is_done {
-            CallStep::Done(reply)
-        } else {
-            CallStep::commit(action, |_member, _now, _done| reply)
-        })
+    if throttle.node != 0 && zone.state.node(NodeId(throttle.node)).is_none() {
+        return Err(api_error::node_not_found(NodeId(throttle.node)));
     }
-
-    pub(crate) fn list_throttles(
-        &mut self,
-        now: Now,
-        _request: &v1::ListThrottlesRequest,
-    ) -> Result<CallStep, ApiError> {
-        let throttles = self.throttle_views(now);
-        Ok(CallStep::Done(Reply::ListThrottles(v1::ListThrottlesResponse {
-            throttles,
-            revision: None,
-        })))
+    let id = throttle.id();
+    if zone.state.throttle_records().filter(|other| other.id() != id).count() >= THROTTLES_MAX {
+        return Err(api_error::invalid(
+            "throttle",
+            format!("a zone has at most {THROTTLES_MAX}; clear some"),
+        ));
     }
-
-    pub(crate) fn throttle_views(&mut self, now: Now) -> Vec<v1::Throttle> {
-        let at_millis = self.command_millis(now);
-        let shown = |throttle: ThrottleRecord| {
-            let refused = self.throttle_meters.get(&throttle.id()).map_or(0, |meter| meter.refused);
-            view(throttle, at_millis, refused)
-        };
-        self.state.throttles().map(shown).collect()
-    }
-
-    pub(crate) fn note_changed_throttles(&mut self, changed: &BTreeSet<Key>) {
-        for id in changed.range(Key::Limit..).filter_map(ThrottleRecord::id_in) {
-            self.throttle_meters.remove(id);
-            // The gateway learns of isolated zones along with the members.
-            self.membership.members_due = true;
-        }
-    }
+    let shown = Some(view(throttle.clone(), at_millis, 0));
+    let reply = Reply::SetThrottle(v1::SetThrottleResponse { throttle: shown, revision: None });
+    let action = ZoneAction::Throttle { token, clear: Vec::new(), set: Some(throttle) };
+    commit_unless_done(zone, now, action, reply, request.dry_run || is_repeated)
 }
 
-pub(crate) fn sentence(throttle: &ThrottleRecord) -> String {
-    let ThrottleRecord { per_second, reason, set_by, .. } = throttle;
-    let who = if set_by.is_empty() { "an operator" } else { set_by };
-    let why = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-    format!("{who} has throttled {} to {per_second} a second{why}", throttle.id())
+pub(crate) fn clear_throttles(
+    zone: &Zone,
+    now: Now,
+    request: &v1::ClearThrottlesRequest,
+) -> Result<CallStep, ApiError> {
+    let ids: Vec<&[u8]> = request.ids.iter().map(String::as_bytes).collect();
+    if ids.len() > 2 * THROTTLES_MAX {
+        return Err(api_error::invalid("ids", format!("at most {}", 2 * THROTTLES_MAX)));
+    }
+    let token = token(&request.client_token, TokenNumber::ClearThrottles, &ids)?;
+    let is_repeated = zone.replayed(token.as_ref())?.is_some();
+    let clear =
+        zone.state.throttles().map(|one| one.id()).filter(|id| request.ids.contains(id)).collect();
+    let action = ZoneAction::Throttle { token, clear, set: None };
+    commit_unless_done(
+        zone,
+        now,
+        action,
+        Reply::ClearThrottles(Default::default()),
+        request.dry_run || is_repeated,
+    )
+}
+
+pub(crate) fn list_throttles(
+    zone: &Zone,
+    throttle_meters: &ThrottleMeters,
+    now: Now,
+) -> Result<CallStep, ApiError> {
+    let throttles = throttle_views(zone, throttle_meters, now);
+    Ok(CallStep::Done(Reply::ListThrottles(v1::ListThrottlesResponse {
+        throttles,
+        revision: None,
+    })))
+}
+
+pub(crate) fn throttle_views(
+    zone: &Zone,
+    throttle_meters: &ThrottleMeters,
+    now: Now,
+) -> Vec<v1::Throttle> {
+    let at_millis = zone.command_millis(now);
+    let shown = |throttle: ThrottleRecord| {
+        let refused = throttle_meters.refused_by(&throttle.id());
+        view(throttle, at_millis, refused)
+    };
+    zone.state.throttles().map(shown).collect()
 }
 
 fn view(throttle: ThrottleRecord, at_millis: u64, refused: u64) -> v1::Throttle {
@@ -172,19 +136,6 @@ fn view(throttle: ThrottleRecord, at_millis: u64, refused: u64) -> v1::Throttle 
         set_by,
         id,
         refused,
-    }
-}
-
-/// Checks an operator's texts, each with the name of its field.
-pub(crate) fn check_lines<const N: usize>(fields: [(&str, &str); N]) -> Result<(), ApiError> {
-    match fields
-        .iter()
-        .find(|(_, text)| text.len() > TEXT_BYTES_MAX || text.contains(char::is_control))
-    {
-        Some((field, _)) => {
-            Err(api_error::invalid(field, format!("one line of at most {TEXT_BYTES_MAX} bytes")))
-        }
-        None => Ok(()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! How much of a volume is on the host of its client.
 
-use crate::calls::cluster::remirror::millis;
+use crate::time::millis;
 use ashlar_controlplane_core::liveness::client_hosts::ClientHosts;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_proto::v1;

@@ -1,8 +1,8 @@
 //! The readers and standby attachments that have polled this leader lately. It keeps them in memory, to list them and to keep
 //! a revert from beginning under them.
 
-use crate::calls::cluster::remirror::millis;
 use crate::health::CLIENT_SILENT_AFTER;
+use crate::time::millis;
 use ashlar_proto::v1;
 use ashlar_types::{Time, VolumeId};
 use std::collections::BTreeMap;

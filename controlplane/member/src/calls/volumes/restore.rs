@@ -1,20 +1,21 @@
 //! Volumes that are being restored: who may attach them, and what their attachments report.
 
-use crate::calls::CallStep;
-use crate::calls::operations::cut;
 use crate::errors::{self, api_error};
-use crate::leader::leading;
-use crate::{Member, Now, Reply};
+use crate::methods::Reply;
+use crate::reports::restores::shown_restore;
+use crate::step::CallStep;
+use crate::text::cut;
+use crate::zone::Zone;
+use crate::zone::leadership::leading;
+use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::state::apply::CommandRefusal;
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::restore::{RestoreChange, RestoreRecord, RestoreRefusal};
-use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::restore::Bitmap;
-use ashlar_types::{Generation, Geometry, VolumeId};
-use std::collections::BTreeMap;
+use ashlar_types::{Geometry, VolumeId};
 
 /// Longest id of a snapshot.
 const SOURCE_BYTES_MAX: usize = 200;
@@ -22,67 +23,57 @@ const SOURCE_BYTES_MAX: usize = 200;
 const EARLIER_CLIENT: &str =
     "its client is of an earlier release, and cannot finish it; detach the volume for a moment";
 
-/// What the attachment of a restoring volume last reported.
-#[derive(Debug, Default)]
-pub(crate) struct RestoreProgress {
-    generation: Generation,
-    absent_bytes: Option<u64>,
-    waits_for: String,
+pub(crate) fn report_restore(
+    zone: &mut Zone,
+    request: &v1::ReportRestoreRequest,
+) -> Result<CallStep, ApiError> {
+    let volume = zone.find_attached(&request.volume)?;
+    let (id, generation) = (volume.id, volume.generation);
+    if generation.0 != request.generation {
+        let refusal = CommandRefusal::OtherGeneration { current: generation };
+        return Err(errors::refusal(&refusal, Some(id)));
+    }
+    let Some(restore) = zone.state.restoring(id) else {
+        return Ok(CallStep::Done(restore_reported(zone, id)));
+    };
+    let is_filled = restore.prepared && request.absent_bytes == Some(0);
+    let finished = is_filled && (request.prepared || !restore.has_header);
+    // Only a prepared volume is attached, which a rescued control plane may have missed.
+    let is_prepared = request.prepared || volume.attachment.is_some();
+    if finished || (is_prepared && !restore.prepared) {
+        let change = RestoreChange { generation: generation.0, finished };
+        let action = ZoneAction::AdvanceRestore { volume: id, change };
+        return Ok(CallStep::commit(action, move |zone, _, _| restore_reported(zone, id)));
+    }
+
+    let waits_for = cut(if is_filled { EARLIER_CLIENT } else { &request.waits_for });
+    let progress = leading(&mut zone.lead).restores.entry(id).or_default();
+    progress.on_report(generation, request.absent_bytes, waits_for);
+    Ok(CallStep::Done(restore_reported(zone, id)))
 }
 
-impl Member {
-    pub(crate) fn report_restore(
-        &mut self,
-        _now: Now,
-        request: &v1::ReportRestoreRequest,
-    ) -> Result<CallStep, ApiError> {
-        let volume = self.find_attached(&request.volume)?;
-        let (id, generation) = (volume.id, volume.generation);
-        if generation.0 != request.generation {
-            let refusal = CommandRefusal::OtherGeneration { current: generation };
-            return Err(errors::refusal(&refusal, Some(id)));
-        }
-        let Some(restore) = self.state.restoring(id) else {
-            return Ok(CallStep::Done(self.restore_reported(id)));
-        };
-        let is_filled = restore.prepared && request.absent_bytes == Some(0);
-        let finished = is_filled && (request.prepared || !restore.has_header);
-        // Only a prepared volume is attached, which a rescued control plane may have missed.
-        let is_prepared = request.prepared || volume.attachment.is_some();
-        if finished || (is_prepared && !restore.prepared) {
-            let change = RestoreChange { generation: generation.0, finished };
-            let action = ZoneAction::AdvanceRestore { volume: id, change };
-            return Ok(CallStep::commit(action, move |member, _, _| member.restore_reported(id)));
-        }
-        let progress = leading(&mut self.lead).restores.entry(id).or_default();
-        let absent_bytes = request.absent_bytes.or(progress.absent_bytes);
-        let waits_for = cut(if is_filled { EARLIER_CLIENT } else { &request.waits_for });
-        *progress = RestoreProgress { generation, absent_bytes, waits_for };
-        Ok(CallStep::Done(self.restore_reported(id)))
-    }
+fn restore_reported(zone: &Zone, id: VolumeId) -> Reply {
+    let known = zone.lead.as_ref().map(|lead| &lead.restores);
+    let restore =
+        zone.state.volume(id).and_then(|volume| shown_restore(volume, &zone.state, known));
+    Reply::ReportRestore(v1::ReportRestoreResponse { restore, revision: None })
+}
 
-    fn restore_reported(&self, id: VolumeId) -> Reply {
-        let known = self.lead.as_ref().map(|lead| &lead.restores);
-        let restore = self.state.volume(id).and_then(|volume| shown(volume, &self.state, known));
-        Reply::ReportRestore(v1::ReportRestoreResponse { restore, revision: None })
-    }
-
-    pub(super) fn check_restore_role(
-        &self,
-        volume: &VolumeRecord,
-        role: v1::RestoreRole,
-    ) -> Result<(), ApiError> {
-        let allowed = match role {
-            v1::RestoreRole::Filler => self.state.check_filler(volume),
-            v1::RestoreRole::Unspecified if self.state.restoring(volume.id).is_some() => {
-                Err(CommandRefusal::Restore(RestoreRefusal::Unfinished))
-            }
-            v1::RestoreRole::Unspecified | v1::RestoreRole::Client => {
-                self.state.check_attach_in_restore(volume).map_err(CommandRefusal::Restore)
-            }
-        };
-        allowed.map_err(|refusal| errors::refusal(&refusal, Some(volume.id)))
-    }
+pub(super) fn check_restore_role(
+    zone: &Zone,
+    volume: &VolumeRecord,
+    role: v1::RestoreRole,
+) -> Result<(), ApiError> {
+    let allowed = match role {
+        v1::RestoreRole::Filler => zone.state.check_filler(volume),
+        v1::RestoreRole::Unspecified if zone.state.restoring(volume.id).is_some() => {
+            Err(CommandRefusal::Restore(RestoreRefusal::Unfinished))
+        }
+        v1::RestoreRole::Unspecified | v1::RestoreRole::Client => {
+            zone.state.check_attach_in_restore(volume).map_err(CommandRefusal::Restore)
+        }
+    };
+    allowed.map_err(|refusal| errors::refusal(&refusal, Some(volume.id)))
 }
 
 /// The stored geometry of a new volume, and its restore if it has a source.
@@ -106,26 +97,4 @@ pub(super) fn requested(
     })?;
     let (source, size_bytes) = (source.to_owned(), visible.size_bytes());
     Ok((stored, Some(RestoreRecord { source, size_bytes, has_header, ..Default::default() })))
-}
-
-pub(crate) fn shown(
-    volume: &VolumeRecord,
-    state: &ZoneState,
-    known: Option<&BTreeMap<VolumeId, RestoreProgress>>,
-) -> Option<v1::VolumeRestore> {
-    let restore = state.restoring(volume.id)?;
-    let progress = known.and_then(|known| known.get(&volume.id));
-    let waits_for = match state.check_attach_in_restore(volume) {
-        Err(refusal @ RestoreRefusal::BitmapAtRisk) => Some(refusal.to_string()),
-        _ => progress
-            .filter(|progress| progress.generation == volume.generation)
-            .map(|progress| progress.waits_for.clone()),
-    };
-    Some(v1::VolumeRestore {
-        source: restore.source.clone(),
-        prepared: restore.prepared,
-        has_header: restore.has_header,
-        absent_bytes: progress.and_then(|progress| progress.absent_bytes),
-        waits_for: waits_for.unwrap_or_default(),
-    })
 }

@@ -4,11 +4,14 @@
 //! the committed state. This file parses the request and builds the reply. A retry with the same token gets the
 //! recorded result, not the plan of the first call.
 
-use crate::calls::{self, CallStep, volume_of};
 use crate::errors::{self, api_error};
-use crate::leader::LeaderState;
-use crate::methods::TokenNumber;
-use crate::{Member, Now, Reply};
+use crate::methods::{Reply, TokenNumber};
+use crate::step::{CallStep, token, volume_of};
+use crate::time::Now;
+use crate::view::View;
+use crate::view::records::{at_risk, range_of};
+use crate::zone::Zone;
+use crate::zone::leadership::{Leadership, give_up_waiting};
 use ashlar_controlplane_core::liveness::{self, Verdicts};
 use ashlar_controlplane_core::plan::salvage_plan::{
     self, ChunkPlan, SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason,
@@ -18,7 +21,6 @@ use ashlar_controlplane_core::state::command::{
     CHANGES_PER_COMMAND_MAX, StoreLocation, TokenUse, ZoneAction,
 };
 use ashlar_controlplane_core::state::degraded::NEVER_IN_SYNC;
-use ashlar_controlplane_core::state::salvage::AtRisk;
 use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -31,157 +33,155 @@ const OPERATOR_BYTES_MAX: usize = 128;
 /// Most nodes, stores and chunks that a call names: as many chunks as a volume has.
 const NAMED_MAX: usize = 65_536;
 
-impl Member {
-    /// A volume in the recycle bin, named by its id, can be salvaged too: linked clones may need its data.
-    fn find_listed_or_recycled(&self, id_or_name: &str) -> Result<&VolumeRecord, ApiError> {
-        let Ok((volume, _)) = self.find_recycled(id_or_name) else { return self.find(id_or_name) };
-        if self.state.level().allows(Feature::RedundantLayers) {
-            return Ok(volume);
-        }
-        let why = format!(
-            "a deleted volume can be salvaged only from feature level 5; first run `ashlar volume undelete {}`",
+/// A volume in the recycle bin, named by its id, can be salvaged too: linked clones may need its data.
+fn find_listed_or_recycled<'a>(
+    zone: &'a Zone,
+    id_or_name: &str,
+) -> Result<&'a VolumeRecord, ApiError> {
+    let Ok((volume, _)) = zone.find_recycled(id_or_name) else { return zone.find(id_or_name) };
+    if zone.state.level().allows(Feature::RedundantLayers) {
+        return Ok(volume);
+    }
+    let why = format!(
+        "a deleted volume can be salvaged only from feature level 5; first run `ashlar volume undelete {}`",
+        volume.id
+    );
+    Err(ApiError::new(Reason::IncorrectState, why))
+}
+
+pub(crate) fn salvage_volume(
+    zone: &mut Zone,
+    now: Now,
+    request: &v1::SalvageVolumeRequest,
+) -> Result<CallStep, ApiError> {
+    let token = token_of(request)?;
+    if let Some(answer) = zone.replayed(token.as_ref())? {
+        let nothing_planned = v1::SalvageVolumeResponse::default();
+        return Ok(CallStep::Done(salvage_reply(zone, now, answer, nothing_planned)));
+    }
+    let wanted = salvage_request_of(request)?;
+    let by = request.operator.clone();
+    if by.is_empty() || by.len() > OPERATOR_BYTES_MAX {
+        let problem = format!(
+            "specify the operator's name, which is recorded: 1 to {OPERATOR_BYTES_MAX} bytes"
+        );
+        return Err(api_error::invalid("operator", problem));
+    }
+    let volume = find_listed_or_recycled(zone, &request.volume)?;
+    let Some(lead) = &zone.lead else { return Err(zone.not_leader()) };
+    if !lead.seen.is_grace_period_over(now.time) {
+        return Err(api_error::just_elected());
+    }
+    let verdicts = liveness::evaluate_nodes(now.time, &zone.state, &lead.seen);
+    let plan = salvage_plan::plan_salvage(volume, &wanted, &zone.state, &lead.seen, &verdicts)
+        .map_err(|refusal| match &refusal {
+            SalvageRequestError::NodeLives { node, .. }
+                if liveness::is_undecided(now.time, *node, &lead.seen, &verdicts) =>
+            {
+                api_error::nodes_undecided(&[*node])
+            }
+            _clear => errors::salvage(&refusal),
+        })?;
+    let planned = planned_salvage(zone, now, volume, &plan);
+    if request.dry_run {
+        let reply = v1::SalvageVolumeResponse { dry_run: true, ..planned };
+        return Ok(CallStep::Done(Reply::SalvageVolume(reply)));
+    }
+    if let Some(blocked) = plan.blocked() {
+        check_decided(now, lead, &verdicts, [blocked])?;
+        return Err(errors::not_salvaged(blocked));
+    }
+    let chunks = plan.salvages();
+    if chunks.is_empty() {
+        check_decided(now, lead, &verdicts, &plan.chunks)?;
+        let text = format!(
+            "no requested chunk of {} needs a salvage: each has a live in-sync replica, which \
+             a dry run shows",
             volume.id
         );
-        Err(ApiError::new(Reason::IncorrectState, why))
+        return Err(ApiError::new(Reason::NothingToSalvage, text));
     }
+    // A new leader has not heard from every node yet, and must not pass over a better replica for that.
+    let salvaged = plan.chunks.iter().filter(|one| !one.passed_over.is_empty());
+    check_decided(now, lead, &verdicts, salvaged)?;
+    check_count(chunks.len())?;
+    let (volume, fenced) = (volume.id, plan.revoked.into_iter().collect());
+    tracing::warn!(%volume, chunks = chunks.len(), operator = %by, "proposed a salvage");
+    give_up_waiting(zone, volume);
+    let action = ZoneAction::Salvage { token, volume, chunks, fenced, by };
+    Ok(CallStep::commit(action, |zone, now, answer| salvage_reply(zone, now, answer, planned)))
+}
 
-    pub(crate) fn salvage_volume(
-        &mut self,
-        now: Now,
-        request: &v1::SalvageVolumeRequest,
-    ) -> Result<CallStep, ApiError> {
-        let token = token_of(request)?;
-        if let Some(answer) = self.replayed(token.as_ref())? {
-            let nothing_planned = v1::SalvageVolumeResponse::default();
-            return Ok(CallStep::Done(self.salvaged(now, answer, nothing_planned)));
-        }
-        let wanted = salvage_request_of(request)?;
-        let by = request.operator.clone();
-        if by.is_empty() || by.len() > OPERATOR_BYTES_MAX {
-            let problem = format!(
-                "specify the operator's name, which is recorded: 1 to {OPERATOR_BYTES_MAX} bytes"
-            );
-            return Err(api_error::invalid("operator", problem));
-        }
-        let volume = self.find_listed_or_recycled(&request.volume)?;
-        let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        if !lead.seen.is_grace_period_over(now.time) {
-            return Err(api_error::just_elected());
-        }
-        let verdicts = liveness::evaluate_nodes(now.time, &self.state, &lead.seen);
-        let plan = salvage_plan::plan_salvage(volume, &wanted, &self.state, &lead.seen, &verdicts)
-            .map_err(|refusal| match &refusal {
-                SalvageRequestError::NodeLives { node, .. }
-                    if liveness::is_undecided(now.time, *node, &lead.seen, &verdicts) =>
-                {
-                    api_error::nodes_undecided(&[*node])
-                }
-                _clear => errors::salvage(&refusal),
-            })?;
-        let planned = self.planned_salvage(now, volume, &plan);
-        if request.dry_run {
-            let reply = v1::SalvageVolumeResponse { dry_run: true, ..planned };
-            return Ok(CallStep::Done(Reply::SalvageVolume(reply)));
-        }
-        if let Some(blocked) = plan.blocked() {
-            check_decided(now, lead, &verdicts, [blocked])?;
-            return Err(errors::not_salvaged(blocked));
-        }
-        let chunks = plan.salvages();
-        if chunks.is_empty() {
-            check_decided(now, lead, &verdicts, &plan.chunks)?;
-            let text = format!(
-                "no requested chunk of {} needs a salvage: each has a live in-sync replica, which \
-                 a dry run shows",
-                volume.id
-            );
-            return Err(ApiError::new(Reason::NothingToSalvage, text));
-        }
-        // A new leader has not heard from every node yet, and must not pass over a better replica for that.
-        let salvaged = plan.chunks.iter().filter(|one| !one.passed_over.is_empty());
-        check_decided(now, lead, &verdicts, salvaged)?;
-        check_count(chunks.len())?;
-        let (volume, fenced) = (volume.id, plan.revoked.into_iter().collect());
-        tracing::warn!(%volume, chunks = chunks.len(), operator = %by, "proposed a salvage");
-        self.give_up_waiting(volume);
-        let action = ZoneAction::Salvage { token, volume, chunks, fenced, by };
-        Ok(CallStep::commit(action, |member, now, answer| member.salvaged(now, answer, planned)))
+fn planned_salvage(
+    zone: &Zone,
+    now: Now,
+    volume: &VolumeRecord,
+    plan: &SalvagePlan,
+) -> v1::SalvageVolumeResponse {
+    v1::SalvageVolumeResponse {
+        volume: Some(View::new(now, zone).whole_volume(volume)),
+        chunks: plan.chunks.iter().map(|one| chunk_of(volume, one, &zone.state)).collect(),
+        revoked: plan.revoked.iter().copied().map(revoked_store).collect(),
+        ..Default::default()
     }
+}
 
-    fn planned_salvage(
-        &self,
-        now: Now,
-        volume: &VolumeRecord,
-        plan: &SalvagePlan,
-    ) -> v1::SalvageVolumeResponse {
-        v1::SalvageVolumeResponse {
-            volume: Some(self.view(now).whole_volume(volume)),
-            chunks: plan.chunks.iter().map(|one| chunk_of(volume, one, &self.state)).collect(),
-            revoked: plan.revoked.iter().copied().map(revoked_store).collect(),
-            ..Default::default()
-        }
+/// The reply once the salvage is committed. `planned` is empty if an earlier call committed it.
+fn salvage_reply(
+    zone: &Zone,
+    now: Now,
+    answer: CommandResult,
+    mut planned: v1::SalvageVolumeResponse,
+) -> Reply {
+    let volume = newest(zone, answer);
+    if planned.chunks.is_empty() {
+        planned.chunks = at_risk(&volume, &zone.state).into_iter().map(from_record).collect();
     }
+    planned.volume = Some(View::new(now, zone).whole_volume(&volume));
+    Reply::SalvageVolume(planned)
+}
 
-    /// The reply once the salvage is committed. `planned` is empty if an earlier call committed it.
-    fn salvaged(
-        &self,
-        now: Now,
-        answer: CommandResult,
-        mut planned: v1::SalvageVolumeResponse,
-    ) -> Reply {
-        let volume = self.newest(answer);
-        if planned.chunks.is_empty() {
-            planned.chunks = at_risk(&volume, &self.state).into_iter().map(from_record).collect();
-        }
-        planned.volume = Some(self.view(now).whole_volume(&volume));
-        Reply::SalvageVolume(planned)
+pub(crate) fn acknowledge_risk(
+    zone: &Zone,
+    now: Now,
+    request: &v1::AcknowledgeRiskRequest,
+) -> Result<CallStep, ApiError> {
+    let token =
+        token(&request.client_token, TokenNumber::AcknowledgeRisk, &[request.volume.as_bytes()])?;
+    if let Some(answer) = zone.replayed(token.as_ref())? {
+        return Ok(CallStep::Done(acknowledged(zone, now, answer, Vec::new())));
     }
+    let volume = find_listed_or_recycled(zone, &request.volume)?;
+    let risks = at_risk(volume, &zone.state);
+    if request.dry_run {
+        let volume = Some(View::new(now, zone).whole_volume(volume));
+        let reply = v1::AcknowledgeRiskResponse {
+            volume,
+            acknowledged: risks,
+            dry_run: true,
+            revision: None,
+        };
+        return Ok(CallStep::Done(Reply::AcknowledgeRisk(reply)));
+    }
+    let action = ZoneAction::AcknowledgeSalvage { token, volume: volume.id };
+    Ok(CallStep::commit(action, |zone, now, answer| acknowledged(zone, now, answer, risks)))
+}
 
-    pub(crate) fn acknowledge_risk(
-        &mut self,
-        now: Now,
-        request: &v1::AcknowledgeRiskRequest,
-    ) -> Result<CallStep, ApiError> {
-        let token = calls::token(
-            &request.client_token,
-            TokenNumber::AcknowledgeRisk,
-            &[request.volume.as_bytes()],
-        )?;
-        if let Some(answer) = self.replayed(token.as_ref())? {
-            return Ok(CallStep::Done(self.acknowledged(now, answer, Vec::new())));
-        }
-        let volume = self.find_listed_or_recycled(&request.volume)?;
-        let risks = at_risk(volume, &self.state);
-        if request.dry_run {
-            let volume = Some(self.view(now).whole_volume(volume));
-            let reply = v1::AcknowledgeRiskResponse {
-                volume,
-                acknowledged: risks,
-                dry_run: true,
-                revision: None,
-            };
-            return Ok(CallStep::Done(Reply::AcknowledgeRisk(reply)));
-        }
-        let action = ZoneAction::AcknowledgeSalvage { token, volume: volume.id };
-        Ok(CallStep::commit(action, |member, now, answer| member.acknowledged(now, answer, risks)))
-    }
+fn acknowledged(
+    zone: &Zone,
+    now: Now,
+    answer: CommandResult,
+    acknowledged: Vec<v1::ChunkAtRisk>,
+) -> Reply {
+    let volume = Some(View::new(now, zone).whole_volume(&newest(zone, answer)));
+    let reply = v1::AcknowledgeRiskResponse { volume, acknowledged, ..Default::default() };
+    Reply::AcknowledgeRisk(reply)
+}
 
-    fn acknowledged(
-        &self,
-        now: Now,
-        answer: CommandResult,
-        acknowledged: Vec<v1::ChunkAtRisk>,
-    ) -> Reply {
-        let volume = Some(self.view(now).whole_volume(&self.newest(answer)));
-        let reply = v1::AcknowledgeRiskResponse { volume, acknowledged, ..Default::default() };
-        Reply::AcknowledgeRisk(reply)
-    }
-
-    /// The current record of a result's volume, or the record in the result if the volume has since been deleted.
-    fn newest(&self, answer: CommandResult) -> VolumeRecord {
-        let then = volume_of(answer);
-        self.state.volume(then.id).cloned().unwrap_or(then)
-    }
+/// The current record of a result's volume, or the record in the result if the volume has since been deleted.
+fn newest(zone: &Zone, answer: CommandResult) -> VolumeRecord {
+    let then = volume_of(answer);
+    zone.state.volume(then.id).cloned().unwrap_or(then)
 }
 
 /// Checks that liveness is decided for the nodes that block the salvage of these chunks. Other nodes are ignored: a
@@ -191,7 +191,7 @@ impl Member {
 /// It is not decided yet.
 fn check_decided<'a>(
     now: Now,
-    lead: &LeaderState,
+    lead: &Leadership,
     verdicts: &Verdicts,
     chunks: impl IntoIterator<Item = &'a ChunkPlan>,
 ) -> Result<(), ApiError> {
@@ -214,36 +214,6 @@ fn check_decided<'a>(
     nodes.retain(|node| liveness::is_undecided(now.time, *node, &lead.seen, verdicts));
     let nodes: Vec<NodeId> = nodes.into_iter().collect();
     if nodes.is_empty() { Ok(()) } else { Err(api_error::nodes_undecided(&nodes)) }
-}
-
-/// What salvages of a volume may have lost, in order of chunk.
-pub(crate) fn at_risk(volume: &VolumeRecord, state: &ZoneState) -> Vec<v1::ChunkAtRisk> {
-    let record = |index: ChunkIndex, risk: &AtRisk| {
-        let (offset_bytes, length_bytes) = range_of(volume, index, state);
-        v1::ChunkAtRisk {
-            index: index.0,
-            offset_bytes,
-            length_bytes,
-            complete_to: risk.complete_to.0,
-            epoch: risk.epoch.0,
-            primary: Some(risk.primary.into()),
-            at_unix_millis: risk.at_millis,
-            by: risk.by.clone(),
-        }
-    };
-    state.at_risk(volume.id).map(|(chunk, risk)| record(chunk.index, risk)).collect()
-}
-
-/// Offset and length of a chunk in its volume, in bytes: the last one may be shorter.
-/// With the bitmap of a restore, all of the volume is at risk.
-fn range_of(volume: &VolumeRecord, index: ChunkIndex, state: &ZoneState) -> (u64, u64) {
-    let (size, chunk) =
-        (state.visible_geometry(volume).size_bytes(), volume.geometry.chunk_bytes());
-    if state.holds_bitmap(volume, index) {
-        return (0, size);
-    }
-    let offset = u64::from(index.0).saturating_mul(chunk);
-    (offset, size.saturating_sub(offset).min(chunk))
 }
 
 fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan, state: &ZoneState) -> v1::ChunkSalvage {
@@ -330,7 +300,7 @@ fn token_of(request: &v1::SalvageVolumeRequest) -> Result<Option<TokenUse>, ApiE
     let mut parts = vec![volume, &chunks, &nodes, stores.as_bytes(), &from, operator];
     // Only if it is set, so that a call from before an upgrade is still recognised.
     parts.extend(request.accept_empty.then_some(b"accept_empty".as_slice()));
-    calls::token(&request.client_token, TokenNumber::SalvageVolume, &parts)
+    token(&request.client_token, TokenNumber::SalvageVolume, &parts)
 }
 
 fn salvage_request_of(request: &v1::SalvageVolumeRequest) -> Result<SalvageRequest, ApiError> {

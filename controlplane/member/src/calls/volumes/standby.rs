@@ -2,11 +2,12 @@
 //!
 //! The leader decides nothing, and keeps it all in memory. A wrong answer costs at most a needless takeover.
 
-use crate::calls::cluster::remirror::millis;
 use crate::errors::api_error;
 use crate::health::CLIENT_SILENT_AFTER;
-use crate::leader::leading;
-use crate::{CallStep, Member, Now, Reply};
+use crate::methods::Reply;
+use crate::step::CallStep;
+use crate::time::{Now, millis};
+use crate::zone::Zone;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::{Time, VolumeId};
@@ -45,6 +46,55 @@ impl StandbyGroups {
             group.switch_to.take_if(|(asked, _)| now.since(*asked) >= FORGOTTEN_AFTER);
             !group.hosts.is_empty()
         });
+    }
+
+    pub(crate) fn unfit_standbys(&self, now: Now) -> Vec<String> {
+        let groups = self.0.iter();
+        let hosts = groups.flat_map(|(id, group)| group.hosts.values().map(move |one| (id, one)));
+        let unfit = hosts.filter(|(_, (heard, host))| {
+            !host.unfit.is_empty() && now.time.since(*heard) < CLIENT_SILENT_AFTER
+        });
+        let sentences = unfit
+            .map(|(id, (_, host))| format!("{} cannot take over {id}: {}", host.name, host.unfit));
+        sentences.take(UNFIT_NAMED_MAX).collect()
+    }
+
+    pub(crate) fn report_standby(
+        &mut self,
+        zone: &Zone,
+        now: Now,
+        request: &v1::ReportStandbyRequest,
+    ) -> Result<CallStep, ApiError> {
+        let (volume, zone_millis) = (zone.find(&request.volume)?.clone(), zone.command_millis(now));
+        let group = self.0.entry(volume.id).or_default();
+        let (attached_to, since_millis) =
+            volume.attachment.map(|one| (one.client_name, one.since_millis)).unwrap_or_default();
+        request
+            .host
+            .clone()
+            .map(|host| group.on_report(now.time, host, &attached_to))
+            .transpose()?;
+        if !request.switch_to.is_empty() {
+            let is_ready = |(heard, host): &(Time, v1::StandbyHost)| {
+                now.time.since(*heard) <= GAP_MAX && host.state() == v1::StandbyState::Waiting
+            };
+            if !group.hosts.get(&request.switch_to).is_some_and(is_ready) {
+                return Err(api_error::invalid(
+                    "switch_to",
+                    "that host is not waiting to take over",
+                ));
+            }
+            group.switch_to = Some((now.time, request.switch_to.clone()));
+        }
+        Ok(CallStep::Done(Reply::ReportStandby(v1::ReportStandbyResponse {
+            hosts: group.shown(now.time).collect(),
+            switch_to: group.switch_to.clone().map(|(_, name)| name).unwrap_or_default(),
+            watched_millis: millis(now.time.since(group.watched_since)),
+            attached_to,
+            attached_millis: zone_millis.saturating_sub(since_millis),
+            generation: volume.generation.0,
+            revision: None,
+        })))
     }
 }
 
@@ -90,55 +140,5 @@ impl StandbyGroup {
             host.unfit.chars().filter(|it| !it.is_control()).take(CAUSE_CHARS_MAX).collect();
         self.hosts.insert(host.name.clone(), (now, host));
         Ok(())
-    }
-}
-
-impl Member {
-    pub(crate) fn unfit_standbys(&self, now: Now) -> Vec<String> {
-        let groups = self.lead.iter().flat_map(|lead| &lead.standbys.0);
-        let hosts = groups.flat_map(|(id, group)| group.hosts.values().map(move |one| (id, one)));
-        let unfit = hosts.filter(|(_, (heard, host))| {
-            !host.unfit.is_empty() && now.time.since(*heard) < CLIENT_SILENT_AFTER
-        });
-        let sentences = unfit
-            .map(|(id, (_, host))| format!("{} cannot take over {id}: {}", host.name, host.unfit));
-        sentences.take(UNFIT_NAMED_MAX).collect()
-    }
-
-    pub(crate) fn report_standby(
-        &mut self,
-        now: Now,
-        request: &v1::ReportStandbyRequest,
-    ) -> Result<CallStep, ApiError> {
-        let (volume, zone_millis) = (self.find(&request.volume)?.clone(), self.command_millis(now));
-        let group = leading(&mut self.lead).standbys.0.entry(volume.id).or_default();
-        let (attached_to, since_millis) =
-            volume.attachment.map(|one| (one.client_name, one.since_millis)).unwrap_or_default();
-        request
-            .host
-            .clone()
-            .map(|host| group.on_report(now.time, host, &attached_to))
-            .transpose()?;
-        if !request.switch_to.is_empty() {
-            let is_ready = |(heard, host): &(Time, v1::StandbyHost)| {
-                now.time.since(*heard) <= GAP_MAX && host.state() == v1::StandbyState::Waiting
-            };
-            if !group.hosts.get(&request.switch_to).is_some_and(is_ready) {
-                return Err(api_error::invalid(
-                    "switch_to",
-                    "that host is not waiting to take over",
-                ));
-            }
-            group.switch_to = Some((now.time, request.switch_to.clone()));
-        }
-        Ok(CallStep::Done(Reply::ReportStandby(v1::ReportStandbyResponse {
-            hosts: group.shown(now.time).collect(),
-            switch_to: group.switch_to.clone().map(|(_, name)| name).unwrap_or_default(),
-            watched_millis: millis(now.time.since(group.watched_since)),
-            attached_to,
-            attached_millis: zone_millis.saturating_sub(since_millis),
-            generation: volume.generation.0,
-            revision: None,
-        })))
     }
 }

@@ -1,11 +1,17 @@
 //! `GetVolumeHealth`: one answer from what the leader knows of a volume's chunks, and from what its client reports.
 
-use crate::calls::cluster::remirror::millis;
+use crate::calls::capacity::usage::CapacityWatch;
+use crate::calls::cluster::remirror::remirrors;
 use crate::health::capacity::LOST_BLOCKS_REMEDY;
 use crate::health::stuck::AFTER_MILLIS;
 use crate::health::words::{age, counted};
 use crate::health::{CLIENT_SILENT_AFTER, client_silence};
-use crate::{CallStep, Member, Now, Reply};
+use crate::methods::Reply;
+use crate::step::CallStep;
+use crate::time::{Now, millis};
+use crate::view::View;
+use crate::view::snapshots::broken_link;
+use crate::zone::Zone;
 use ashlar_controlplane_core::liveness::{self, Verdict};
 use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_proto::reason::ApiError;
@@ -60,75 +66,47 @@ impl ClientReports {
             ..report.clone()
         })
     }
-}
 
-fn finding(
-    condition: Condition,
-    cause: String,
-    since_millis: u64,
-    next: &str,
-) -> v1::VolumeFinding {
-    v1::VolumeFinding {
-        condition: condition.into(),
-        cause,
-        since_millis,
-        left_millis: 0,
-        next_action: next.to_owned(),
-    }
-}
-
-/// Merges the findings of single chunks that have the same cause. The time left is known only if it is for each.
-fn merged(of_chunks: Vec<v1::VolumeFinding>) -> impl Iterator<Item = v1::VolumeFinding> {
-    let mut groups: BTreeMap<(i32, String), (usize, v1::VolumeFinding)> = BTreeMap::new();
-    for one in of_chunks {
-        let (chunks, group) =
-            groups.entry((one.condition, one.cause.clone())).or_insert((0, one.clone()));
-        *chunks += 1;
-        group.since_millis = group.since_millis.max(one.since_millis);
-        group.left_millis = if group.left_millis.min(one.left_millis) == 0 {
-            0
-        } else {
-            group.left_millis.max(one.left_millis)
-        };
-    }
-    groups.into_values().map(|(chunks, group)| v1::VolumeFinding {
-        cause: format!("{}: {}", counted(chunks, "chunk", "chunks"), group.cause),
-        ..group
-    })
-}
-
-impl Member {
-    pub(crate) fn troubled_clients(&self, now: Now) -> Vec<v1::TroubledClient> {
-        let Some(lead) = &self.lead else { return Vec::new() };
+    pub(crate) fn troubled_clients(&self, zone: &Zone, now: Now) -> Vec<v1::TroubledClient> {
         let client = |id: &VolumeId| {
-            let volume = self.state.listed_volume(*id)?;
+            let volume = zone.state.listed_volume(*id)?;
             Some(v1::TroubledClient {
-                report: Some(lead.clients.of(now.time, volume)?),
+                report: Some(self.of(now.time, volume)?),
                 client_name: volume.attachment.as_ref()?.client_name.clone(),
                 volume: if volume.name.is_empty() { id.to_string() } else { volume.name.clone() },
             })
         };
-        lead.clients.0.keys().filter_map(client).take(CLIENTS_LISTED_MAX).collect()
+        self.0.keys().filter_map(client).take(CLIENTS_LISTED_MAX).collect()
     }
 
     pub(crate) fn get_volume_health(
-        &mut self,
+        &self,
+        zone: &Zone,
+        capacity_watch: &CapacityWatch,
         now: Now,
         request: &v1::GetVolumeHealthRequest,
     ) -> Result<CallStep, ApiError> {
-        Ok(CallStep::Done(Reply::GetVolumeHealth(self.volume_health(now, &request.volume)?)))
+        Ok(CallStep::Done(Reply::GetVolumeHealth(self.volume_health(
+            zone,
+            capacity_watch,
+            now,
+            &request.volume,
+        )?)))
     }
 
     pub(super) fn volume_health(
-        &mut self,
+        &self,
+        zone: &Zone,
+        capacity_watch: &CapacityWatch,
         now: Now,
         volume: &str,
     ) -> Result<v1::GetVolumeHealthResponse, ApiError> {
-        let record = self.find(volume)?.clone();
-        let mut findings: Vec<_> = merged(self.findings_of_chunks(now, record.id)?).collect();
-        findings.extend(self.finding_of_parent(now, &record));
+        let record = zone.find(volume)?.clone();
+        let mut findings: Vec<_> =
+            merged(findings_of_chunks(zone, capacity_watch, now, record.id)?).collect();
+        findings.extend(finding_of_parent(zone, now, &record));
         let (zone_millis, volume) =
-            (self.command_millis(now), self.view(now).whole_volume(&record));
+            (zone.command_millis(now), View::new(now, zone).whole_volume(&record));
         if let Some(waits) =
             volume.attachment.as_ref().and_then(|attachment| attachment.waits.clone())
         {
@@ -166,7 +144,7 @@ impl Member {
                 next,
             ));
         }
-        let report = self.lead.as_ref().and_then(|lead| lead.clients.of(now.time, &record));
+        let report = self.of(now.time, &record);
         let (client, of_client) =
             volume.attachment.map(|attachment| of_client(&attachment, report)).unwrap_or_default();
         let has_cause = findings.iter().any(|finding| finding.condition() == Condition::Impaired);
@@ -176,12 +154,12 @@ impl Member {
             }
             _ => symptom,
         }));
-        findings.extend(self.finding_of_doubt(now, record.id).filter(|_| !has_cause));
+        findings.extend(finding_of_doubt(zone, now, record.id).filter(|_| !has_cause));
         // Among equals, the zone's causes stay before the client's symptom.
         findings.sort_by_key(|finding| Reverse(finding.condition));
         let condition = findings.first().map_or(Condition::Ok.into(), |worst| worst.condition);
         let project = ashlar_types::project::project_of(&record.name).unwrap_or_default();
-        let notice = self.notice_board().newest(Some(project), zone_millis).cloned();
+        let notice = zone.notice_board().newest(Some(project), zone_millis).cloned();
         Ok(v1::GetVolumeHealthResponse {
             notice,
             volume_id: volume.id,
@@ -191,74 +169,108 @@ impl Member {
             revision: None,
         })
     }
+}
 
-    fn finding_of_parent(&self, now: Now, clone: &VolumeRecord) -> Option<v1::VolumeFinding> {
-        if let Some(how) = self.broken_link(clone.id) {
-            let next =
-                "`ashlar volume adopt` may find its parent; otherwise restore it from a backup";
-            return Some(finding(Condition::Impaired, format!("it {how}"), 0, next));
-        }
-        let (parent, counts) = self.view(now).parent_counts(clone)?;
-        let (condition, how) = match (counts.stuck, counts.degraded) {
-            (0, 0) => return None,
-            (0, _) => (Condition::Degraded, "lacks replicas"),
-            _ => (Condition::Impaired, "has stuck chunks"),
+fn finding(
+    condition: Condition,
+    cause: String,
+    since_millis: u64,
+    next: &str,
+) -> v1::VolumeFinding {
+    v1::VolumeFinding {
+        condition: condition.into(),
+        cause,
+        since_millis,
+        left_millis: 0,
+        next_action: next.to_owned(),
+    }
+}
+
+/// Merges the findings of single chunks that have the same cause. The time left is known only if it is for each.
+fn merged(of_chunks: Vec<v1::VolumeFinding>) -> impl Iterator<Item = v1::VolumeFinding> {
+    let mut groups: BTreeMap<(i32, String), (usize, v1::VolumeFinding)> = BTreeMap::new();
+    for one in of_chunks {
+        let (chunks, group) =
+            groups.entry((one.condition, one.cause.clone())).or_insert((0, one.clone()));
+        *chunks += 1;
+        group.since_millis = group.since_millis.max(one.since_millis);
+        group.left_millis = if group.left_millis.min(one.left_millis) == 0 {
+            0
+        } else {
+            group.left_millis.max(one.left_millis)
         };
-        let cause = format!("its parent {}, whose data it shares, {how}", parent.id);
-        Some(finding(condition, cause, 0, "see `ashlar status`"))
     }
+    groups.into_values().map(|(chunks, group)| v1::VolumeFinding {
+        cause: format!("{}: {}", counted(chunks, "chunk", "chunks"), group.cause),
+        ..group
+    })
+}
 
-    /// No chunk is known to be stuck while its primary is only silent, as all are just after an election.
-    fn finding_of_doubt(&self, now: Now, id: VolumeId) -> Option<v1::VolumeFinding> {
-        let verdicts = liveness::evaluate_nodes(now.time, &self.state, self.observations()?);
-        let mut primaries = self.state.volume_configs(id).map(|config| config.primary.node);
-        let node = primaries.find(|node| {
-            !matches!(verdicts.get(node), Some(Verdict::Up { .. } | Verdict::Relayed { .. }))
-        })?;
-        let cause = format!("{node} has a primary of it, and does not answer");
-        Some(finding(
-            Condition::Unknown,
-            cause,
-            0,
-            "within seconds it answers, or is replaced if that is possible",
-        ))
+fn finding_of_parent(zone: &Zone, now: Now, clone: &VolumeRecord) -> Option<v1::VolumeFinding> {
+    if let Some(how) = broken_link(zone, clone.id) {
+        let next = "`ashlar volume adopt` may find its parent; otherwise restore it from a backup";
+        return Some(finding(Condition::Impaired, format!("it {how}"), 0, next));
     }
+    let (parent, counts) = View::new(now, zone).parent_counts(clone)?;
+    let (condition, how) = match (counts.stuck, counts.degraded) {
+        (0, 0) => return None,
+        (0, _) => (Condition::Degraded, "lacks replicas"),
+        _ => (Condition::Impaired, "has stuck chunks"),
+    };
+    let cause = format!("its parent {}, whose data it shares, {how}", parent.id);
+    Some(finding(condition, cause, 0, "see `ashlar status`"))
+}
 
-    /// One for each of the first thousand chunks that lack replicas, and of the hundred that are stuck longest.
-    fn findings_of_chunks(
-        &mut self,
-        now: Now,
-        id: VolumeId,
-    ) -> Result<Vec<v1::VolumeFinding>, ApiError> {
-        let request = v1::ListRemirrorsRequest { volume: id.to_string(), ..Default::default() };
-        let mut found: BTreeMap<u32, v1::VolumeFinding> = BTreeMap::new();
-        for chunk in self.remirrors(now, &request)?.remirrors {
-            let degraded =
-                finding(Condition::Degraded, chunk.cause, chunk.since_millis, &chunk.next_action);
-            found.insert(
-                chunk.first_chunk,
-                v1::VolumeFinding { left_millis: chunk.left_millis, ..degraded },
-            );
-        }
-        let view = self.view(now).of_last_scan(id);
-        for stuck in
-            view.longest_stuck().into_iter().filter(|stuck| stuck.since_millis >= AFTER_MILLIS)
-        {
-            let index = stuck.chunk.unwrap_or_default().index;
-            let left_millis = found.get(&index).map_or(0, |degraded| degraded.left_millis);
-            let impaired =
-                finding(Condition::Impaired, stuck.cause, stuck.since_millis, &stuck.next_action);
-            found.insert(index, v1::VolumeFinding { left_millis, ..impaired });
-        }
-        let prefix = format!("{id}/");
-        for chunk in self.lead.iter().flat_map(|lead| lead.capacity.lost_chunks()) {
-            if let Some(Ok(index)) = chunk.strip_prefix(&prefix).map(str::parse) {
-                let cause = "no replica can read some blocks".to_owned();
-                found.insert(index, finding(Condition::Impaired, cause, 0, LOST_BLOCKS_REMEDY));
-            }
-        }
-        Ok(found.into_values().collect())
+/// No chunk is known to be stuck while its primary is only silent, as all are just after an election.
+fn finding_of_doubt(zone: &Zone, now: Now, id: VolumeId) -> Option<v1::VolumeFinding> {
+    let verdicts = liveness::evaluate_nodes(now.time, &zone.state, zone.observations()?);
+    let mut primaries = zone.state.volume_configs(id).map(|config| config.primary.node);
+    let node = primaries.find(|node| {
+        !matches!(verdicts.get(node), Some(Verdict::Up { .. } | Verdict::Relayed { .. }))
+    })?;
+    let cause = format!("{node} has a primary of it, and does not answer");
+    Some(finding(
+        Condition::Unknown,
+        cause,
+        0,
+        "within seconds it answers, or is replaced if that is possible",
+    ))
+}
+
+/// One for each of the first thousand chunks that lack replicas, and of the hundred that are stuck longest.
+fn findings_of_chunks(
+    zone: &Zone,
+    capacity_watch: &CapacityWatch,
+    now: Now,
+    id: VolumeId,
+) -> Result<Vec<v1::VolumeFinding>, ApiError> {
+    let request = v1::ListRemirrorsRequest { volume: id.to_string(), ..Default::default() };
+    let mut found: BTreeMap<u32, v1::VolumeFinding> = BTreeMap::new();
+    for chunk in remirrors(zone, now, &request)?.remirrors {
+        let degraded =
+            finding(Condition::Degraded, chunk.cause, chunk.since_millis, &chunk.next_action);
+        found.insert(
+            chunk.first_chunk,
+            v1::VolumeFinding { left_millis: chunk.left_millis, ..degraded },
+        );
     }
+    let view = View::new(now, zone).of_last_scan(id);
+    for stuck in view.longest_stuck().into_iter().filter(|stuck| stuck.since_millis >= AFTER_MILLIS)
+    {
+        let index = stuck.chunk.unwrap_or_default().index;
+        let left_millis = found.get(&index).map_or(0, |degraded| degraded.left_millis);
+        let impaired =
+            finding(Condition::Impaired, stuck.cause, stuck.since_millis, &stuck.next_action);
+        found.insert(index, v1::VolumeFinding { left_millis, ..impaired });
+    }
+    let prefix = format!("{id}/");
+    for chunk in capacity_watch.lost_chunks() {
+        if let Some(Ok(index)) = chunk.strip_prefix(&prefix).map(str::parse) {
+            let cause = "no replica can read some blocks".to_owned();
+            found.insert(index, finding(Condition::Impaired, cause, 0, LOST_BLOCKS_REMEDY));
+        }
+    }
+    Ok(found.into_values().collect())
 }
 
 /// What the client sees, and the finding if that is a problem.

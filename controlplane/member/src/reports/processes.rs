@@ -96,7 +96,7 @@ pub(crate) struct KnownProcesses {
 
 impl KnownProcesses {
     /// Records what a node says about itself. Returns what has changed.
-    pub(super) fn on_node(&mut self, node: NodeId, details: NodeDetails) -> Vec<ZoneEvent> {
+    pub(crate) fn on_node(&mut self, node: NodeId, details: NodeDetails) -> Vec<ZoneEvent> {
         let (before, after) = (self.failed_stores_of(node), &details.failed_stores);
         let lacks = |all: &[v1::FailedStore], one: &v1::FailedStore| {
             all.iter().all(|other| other.folder != one.folder)
@@ -126,7 +126,7 @@ impl KnownProcesses {
     }
 
     /// Records why a process was refused under this node's number. It retries, so only the first time is an event.
-    pub(super) fn on_refused(&mut self, node: NodeId, why: &str) -> Option<ZoneEvent> {
+    pub(crate) fn on_refused(&mut self, node: NodeId, why: &str) -> Option<ZoneEvent> {
         let is_new = self.refusals.insert(node, why.to_owned()).is_none();
         is_new.then(|| {
             event(EventKind::NodeRefused, node, format!("refused a process as {node}: {why}"))
