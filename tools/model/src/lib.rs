@@ -1,6 +1,7 @@
 //! A model of one chunk's protocol (design.md sections 3 and 4): replication, elections and terms, read leases,
 //! filling and promotion of a learner, retirement. A checker explores all its states within given budgets. The cut
-//! of a snapshot and the layers of a chunk have small models of their own (`cut.rs`, `layers.rs`).
+//! of a snapshot and the layers of a chunk have small models of their own (`cut.rs`, `layers.rs`), and so
+//! have nodes that are restored from a snapshot (`restore/`).
 //!
 //! The model does not run the real cores. It implements the same rules in less code, with the same names, so that
 //! message loss, reordering, crashes and pauses can be tried in every order. `tools/sim/` runs the real cores, in some
@@ -23,6 +24,7 @@ mod mutation;
 mod node;
 mod primary;
 mod properties;
+pub mod restore;
 mod scene;
 mod secondary;
 mod zone;

@@ -5,4 +5,6 @@
 mod cut;
 mod layers;
 mod mutants;
+mod restore_scenes;
+mod restores;
 mod scenes;
