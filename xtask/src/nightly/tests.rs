@@ -104,7 +104,7 @@ const TESTS: &[LongTest] = &[
     test("mounts", 3, SOCKETS, "client::mount::"),
     test("simulation", 25, program("tools/sim", "simulation"), ""),
     test("simulated-grpc", 15, SOCKETS, "simulated::"),
-    test("model", 20, program("tools/model", "model"), "scenes::"),
+    test("model", 25, program("tools/model", "model"), "scenes::"),
     test("store-races", 15, program("node", "races"), ""),
     test("member-races", 15, program("controlplane", "races"), ""),
     test("log-damage", 5, units("controlplane/raft"), "damage::"),
