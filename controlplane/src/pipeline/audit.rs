@@ -119,8 +119,10 @@ impl AuditLog {
         let ((jobs, queued), lost) = (sync_channel(QUEUED_MAX), Arc::new(AtomicU64::new(0)));
         let log = Self { jobs: Some(jobs), lost: Arc::clone(&lost) };
         ashlar_env::task::spawn_thread("audit", move || {
+            let mut last_poll = None;
             for job in queued {
                 match job {
+                    AuditJob::Write(_, line) if repeats_poll(&mut last_poll, &line) => {}
                     AuditJob::Write(kind, line) => {
                         if let Err(error) = append(&folder, *kind, &line)
                             && lost.fetch_add(1, Ordering::Relaxed) == 0
@@ -234,6 +236,15 @@ impl Drop for AuditedCall<'_> {
             self.log.write(&CHANGES, line);
         }
     }
+}
+
+/// Whether a line only repeats the last call of a rotation, which asks for each step until the zone is ready for it.
+fn repeats_poll(last: &mut Option<[String; 3]>, line: &AuditLine) -> bool {
+    if line.call != "RotateAuthority" || line.outcome != "OK" {
+        return false;
+    }
+    let poll = [&line.who, &line.caller, &line.request].map(String::clone);
+    last.replace(poll.clone()) == Some(poll)
 }
 
 /// File 0 is the newest.

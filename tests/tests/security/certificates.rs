@@ -327,6 +327,8 @@ fn a_forced_rotation_names_the_certificates_that_it_locks_out() {
     let rotated = cluster.json("--timeout 60 cert rotate --force");
     assert_eq!(rotated["locked_out"], serde_json::json!(["operator/ada"]));
     cluster.refuses_soon(&format!("--tls-dir {laptop} volume list"), "authority");
+    let calls = cluster.json("audit RotateAuthority")["entries"].as_array().unwrap().len();
+    assert!((1..=4 * cluster.members().len()).contains(&calls), "{calls} entries for three steps");
 }
 
 #[test]

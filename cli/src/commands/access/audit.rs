@@ -148,6 +148,9 @@ pub(crate) fn run(
     list.missing.iter().for_each(|why| failure::warn(why));
     drop_repeats(&mut list.entries);
     list.entries.sort_by_key(|entry| entry.at_unix_millis);
+    if list.entries.len() >= newest as usize && output.format() == Format::Table {
+        failure::inform(&format!("these are the newest {newest} entries; --newest shows more"));
+    }
     list.entries.drain(..list.entries.len().saturating_sub(newest as usize));
     output.show(&list)
 }
