@@ -245,8 +245,10 @@ impl Admin {
 fn advise_fewer_copies(failure: Failure) -> Failure {
     match failure.has_reason(Reason::InsufficientVolumeCapacity) {
         true => failure.try_next(
-            "`ashlar status` shows the nodes and their free space; `ashlar volume create NAME --from-snapshot \
-             SNAPSHOT --copies NUMBER` needs fewer of them, and `ashlar volume modify` adds replicas later",
+            "`ashlar status` shows the nodes and their free space. Volumes in the recycle bin (`ashlar volume list \
+             --deleted`) keep theirs until `ashlar volume purge VOLUME`. As a last resort, `ashlar volume create NAME \
+             --from-snapshot SNAPSHOT --copies NUMBER` needs less, but survives fewer faults until `ashlar volume modify` \
+             adds replicas",
         ),
         false => failure,
     }

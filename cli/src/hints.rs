@@ -42,6 +42,7 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("cluster", &["add"], "cluster join"),
     ("cluster", &["leave", "remove"], "host retire"),
     ("cluster", &["upgrade"], "upgrade status"),
+    ("config", &["unset", "reset", "rm", "delete"], "config set KEY --unset"),
     ("host", &["add", "create", "join"], "cluster join"),
     ("host", &["remove", "rm", "delete", "lost"], "host retire"),
     ("host", &["cordon", "uncordon", "reboot", "stop"], "host maintenance"),
@@ -142,7 +143,8 @@ mod tests {
     fn every_guess_names_a_command_that_exists() {
         for (noun, words, meant) in GUESSES {
             let top = Cli::command();
-            let found = meant.split(' ').try_fold(&top, |above, name| above.find_subcommand(name));
+            let mut names = meant.split(' ').take_while(|word| *word != "KEY");
+            let found = names.try_fold(&top, |above, name| above.find_subcommand(name));
             assert!(found.is_some(), "there is no command {meant}");
             for word in *words {
                 let line = format!("ashlar {noun} {word}");

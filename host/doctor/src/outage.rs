@@ -98,7 +98,10 @@ impl SilentZone {
             let about = format!("volume {}", if name.is_empty() { &id } else { &name });
             let (is_failure, found) = match daemon::status(&folder) {
                 Ok(status) => activity(&status),
-                Err(error) => (true, format!("its daemon does not answer: {error}")),
+                Err(error) => (
+                    true,
+                    format!("its daemon does not answer, and may still wait for the zone: {error}"),
+                ),
             };
             let check = if is_failure { DoctorCheck::failure } else { DoctorCheck::warning };
             DoctorCheck { remedy: None, ..check(CODE, &about, found, "") }

@@ -25,6 +25,13 @@ pub(super) fn has_repository(control: &ZoneClient) -> Result<bool, Failure> {
     Ok(values_of(control, true)?.contains_key(REPOSITORY))
 }
 
+/// Whether a folder is missing, or the user of a member may not write to it.
+fn is_closed_to_members(folder: &str) -> bool {
+    let mut trial = std::process::Command::new("runuser");
+    trial.args(["-u", "ashlar", "--", "test", "!", "-w", folder]);
+    trial.output().is_ok_and(|tried| tried.status.success())
+}
+
 impl HostSetup<'_> {
     /// Makes `--repository` the zone's, unless that has one. A new zone takes the settings of the `region` too.
     pub(super) fn share_settings(
@@ -57,9 +64,9 @@ impl HostSetup<'_> {
         wanted
             .extend(self.host.repository.clone().map(|location| (REPOSITORY.to_owned(), location)));
         let folder = self.host.repository.as_deref().filter(|it| it.starts_with('/'));
-        if let Some(folder) = folder.filter(|it| !std::path::Path::new(it).exists()).map(quoted) {
+        if let Some(folder) = folder.filter(|it| is_closed_to_members(it)).map(quoted) {
             warn(&format!(
-                "no backup works yet, because the repository's folder {folder} does not exist: mount the file system that \
+                "no backup works yet, because the user ashlar cannot write to a folder {folder}: mount the file system that \
                  all members' hosts share, and run `install -d -o ashlar -g ashlar {folder}`"
             ));
         }

@@ -159,7 +159,7 @@ fn check_stop(
     match &control.ask(&what, &request)?.problems[..] {
         [] => Ok(MayStopView { may_stop }),
         problems => Err(problems.iter().fold(
-            Failure::new(FailureKind::Conflict, what).with_reason("COPIES_AT_RISK").try_next("`ashlar host list` shows which hosts are down or in maintenance; wait until those are back"),
+            Failure::new(FailureKind::Conflict, what).with_reason("COPIES_AT_RISK").try_next("`ashlar health` shows what is down, in maintenance or still being rebuilt; wait until that has ended"),
             Failure::because,
         )),
     }

@@ -62,7 +62,7 @@ impl HostSetup<'_> {
         }
         for (node, text) in &planned {
             for store in node.settings.stores.iter().filter(|store| !has_files(store)) {
-                files::give_to(node.service, store)?;
+                stores::give_to(node.service, store)?;
                 if listed.iter().any(|one| node.is(one) && one.replicas > 0) {
                     warn(&format!(
                         "keep the former drive of {} until `ashlar health` shows no chunk that lacks a replica",

@@ -168,10 +168,14 @@ fn a_host_leaves_with_neither_the_only_repository_nor_what_belongs_to_its_namesa
     let Some(machines) = machines() else { return };
     let [one, two, three, four] = &machines.0;
     machines.0.iter().for_each(|host| drop(host.must("apt install ./ashlar.deb")));
-    one.must("install -d -o ashlar /srv/backups");
+    one.must("install -d /srv/backups");
     let init =
         "ashlar cluster init --address 10.1.0.11 --store /srv/disk-1 --repository /srv/backups";
-    let join = format!("ashlar cluster join {} --store /srv/disk-1", token_in(&one.must(init)));
+    let (said, advice) =
+        (one.must(&format!("{init} 2>&1")), "install -d -o ashlar -g ashlar /srv/backups");
+    assert!(said.contains(advice), "{said}");
+    one.must(advice);
+    let join = format!("ashlar cluster join {} --store /srv/disk-1", token_in(&said));
     [two, three, four].into_iter().for_each(|host| drop(host.must(&join)));
     one.must("ashlar volume create db --size 1MiB --wait");
     await_output(one, "ashlar snapshot create db && echo done", "done");
