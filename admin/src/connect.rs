@@ -571,7 +571,7 @@ mod tests {
             });
             runtime().unwrap().block_on(failed).unwrap_err().to_string()
         };
-        let pending = ashlar_proto::reason::ErrorReason::RescuePending.error("waits");
+        let pending = ErrorReason::RescuePending.error("waits");
         assert!(said(pending.into()).contains("RESCUE_PENDING"));
         assert!(said(Status::unknown("a proxy says no")).ends_with("a proxy says no"));
         assert!(
