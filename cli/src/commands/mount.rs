@@ -293,7 +293,7 @@ impl Show for UnmountView {
         let mut text = format!("{done} {}", self.unmounted.folder.display());
         if self.at_boot {
             let place = quoted(&self.unmounted.folder.to_string_lossy());
-            text.push_str(&format!("\nsystemd stops the services that require it\nit is mounted again at the next boot, or when a service that requires it starts; `ashlar umount --not-at-boot {place}` ends that"));
+            text.push_str(&format!("\nsystemd may stop the services that require it\nit is mounted again at the next boot, or when a service that requires it starts; `ashlar umount --not-at-boot {place}` ends that"));
         }
         if self.is_forgotten {
             text.push_str("\nit is no longer mounted at boot");
