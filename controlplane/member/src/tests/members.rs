@@ -303,6 +303,20 @@ fn what_a_removed_member_says_counts_no_more() {
     assert_eq!((world.leader(), world.status(leader).term), (leader, term));
 }
 
+#[test]
+fn a_transfer_is_not_refused_while_only_raft_knows_that_it_is_under_way() {
+    let mut world = World::new(70);
+    world.settle();
+    let (leader, next) = (world.leader(), world.follower());
+    let vote = raft_vote(next, leader, world.status(leader).term + 1);
+    let (now, zone) = (world.now(), world.hosts[&leader].member.as_ref().unwrap().shared());
+    // Raft has a thread of its own, so it can step down between two turns of the member.
+    zone.raft.step(now.time, next, vote).unwrap();
+    let request = v1::TransferLeaderRequest { member: next, ..Default::default() };
+    let answer = crate::calls::cluster::members::transfer_leader(zone, &request);
+    assert_eq!(answer.err().map(|error| error.reason), Some(Reason::NoQuorum));
+}
+
 /// A request for a vote, as the wire has it: kind 5, to, from, term.
 fn raft_vote(from: u64, to: u64, term: u64) -> Bytes {
     let mut out = vec![0x08, 5];

@@ -11,6 +11,7 @@ use crate::zone::poison::PoisonList;
 use ashlar_controlplane_core::state::cells::CellDirectory;
 use ashlar_controlplane_core::state::config::ConfigMap;
 use ashlar_controlplane_core::state::projects::SurvivalRecord;
+use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{InstallationId, ZoneId};
 use ashlar_zone_raft::Driver;
@@ -18,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Approximate duration of an election.
+const ELECTION_WAIT: Duration = Duration::from_millis(500);
 /// Most members that are known only from their own messages.
 const UNLISTED_MEMBERS_MAX: usize = 16;
 /// Grace period for a member that falls silent or has not yet contacted a new leader: its host may stall for some
@@ -204,6 +207,17 @@ impl Zone {
     pub(crate) fn changed_addresses(&self) -> Option<Vec<String>> {
         let known = self.state.members().next().is_some();
         known.then(|| self.members().addresses.into_values().collect())
+    }
+
+    /// The members, for a decision that depends on which of them are reachable. Only a leader knows that, and Raft's
+    /// thread can step down between two turns of the member. The call is then retried with the next leader.
+    pub(crate) fn member_views_as_leader(&self) -> Result<Vec<v1::Member>, ApiError> {
+        let views = self.member_views();
+        if views.iter().any(|member| member.leader && member.id == self.member_id()) {
+            return Ok(views);
+        }
+        let text = "the leader of the control plane is changing; try again";
+        Err(ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT))
     }
 
     /// The members as operators see them.

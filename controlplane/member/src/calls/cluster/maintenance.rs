@@ -59,8 +59,11 @@ fn problems_without(
         problems
             .push(format!("too few replicas would be left to write {}{more}", names.join(", ")));
     }
-    let voters: Vec<_> =
-        zone.member_views().into_iter().filter(|one| one.role() == v1::MemberRole::Voter).collect();
+    let voters: Vec<_> = zone
+        .member_views_as_leader()?
+        .into_iter()
+        .filter(|one| one.role() == v1::MemberRole::Voter)
+        .collect();
     let left = voters
         .iter()
         .filter(|one| (one.reachable || one.leader) && !members.contains(&one.id))

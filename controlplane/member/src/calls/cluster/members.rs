@@ -36,7 +36,8 @@ pub(crate) fn transfer_leader(
     request: &v1::TransferLeaderRequest,
 ) -> Result<CallStep, ApiError> {
     let to = request.member;
-    let Some(member) = zone.member_views().into_iter().find(|member| member.id == to) else {
+    let Some(member) = zone.member_views_as_leader()?.into_iter().find(|member| member.id == to)
+    else {
         return Err(errors::refusal(&CommandRefusal::UnknownMember(to), None));
     };
     if to != zone.member_id() && (!member.reachable || member.role() == v1::MemberRole::Learner) {
