@@ -8,20 +8,25 @@ use std::sync::{Mutex, PoisonError};
 
 /// One power cut may affect many chunks, and each report costs a new registration.
 const REPORTED_EVERY_MILLIS: u64 = 3_600_000;
+/// How long `health` shows a report.
+const SHOWN_MILLIS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct LastDiscard(Mutex<Option<DiscardedWrites>>);
 
 impl LastDiscard {
-    /// Returns whether the control plane has to be told.
-    pub(crate) fn note(&self, volume: VolumeId) -> bool {
+    /// Returns whether the control plane has to be told. Writes that a power cut can explain never hide committed ones.
+    pub(crate) fn note(&self, volume: VolumeId, committed: bool) -> bool {
         let now = SystemClock.wall_millis();
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = last
-            .as_ref()
-            .is_none_or(|last| now.abs_diff(last.at_unix_millis) >= REPORTED_EVERY_MILLIS);
+        let is_due = last.as_ref().is_none_or(|last| {
+            let is_hidden = last.committed && !committed;
+            let kept_for = if is_hidden { SHOWN_MILLIS } else { REPORTED_EVERY_MILLIS };
+            (committed && !last.committed) || now.abs_diff(last.at_unix_millis) >= kept_for
+        });
         if is_due {
-            *last = Some(DiscardedWrites { volume: volume.to_string(), at_unix_millis: now });
+            let volume = volume.to_string();
+            *last = Some(DiscardedWrites { volume, at_unix_millis: now, committed });
         }
         is_due
     }

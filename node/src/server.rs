@@ -31,6 +31,7 @@ use crate::task::{CONTROL_EVENTS_MAX, ControlEvent, EventSources, Links, NodeLoo
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::listener;
 use ashlar_env::poller::{Doorbell, Poller};
+use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_env::task::{Task, spawn_named, spawn_thread};
 use ashlar_node_core::{DataCore, NodeIdentity, NodeInput, NodeOutbox, NodeTiming};
 use ashlar_proto::connector::{Transport, transport};
@@ -38,6 +39,7 @@ use ashlar_proto::reason::ApiError;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
 use ashlar_types::message::data::{Lane, Network};
+use ashlar_types::message::history_table::ProcessNonce;
 use ashlar_types::{BlockRange, ChunkId, ControlTerm, StartNumber, StoreId, Time};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -199,7 +201,12 @@ struct NodeShared {
 /// Without this, operators would see only a dead node.
 fn report_failed_stores(config: &NodeSettings, shared: NodeShared) {
     let NodeShared { reach, zone, failed_stores, .. } = shared;
-    let me = NodeIdentity { zone: config.zone, node: config.node, start: StartNumber(0) };
+    let me = NodeIdentity {
+        zone: config.zone,
+        node: config.node,
+        start: StartNumber(0),
+        nonce: ProcessNonce::default(),
+    };
     let registration =
         registration(config, me, Vec::new(), (config.primary_address, config.replication_address));
     let alone = Control::alone(registration, &[], reach, &config.data_dir, mpsc::channel(1).0);
@@ -357,7 +364,8 @@ async fn start(
     (store, store_doorbell): (Arc<StoreEvents>, Doorbell),
 ) -> Result<StartedNode, NodeError> {
     let start = opened.iter().map(|(_, opened)| opened.start).max().unwrap_or_default();
-    let me = NodeIdentity { zone: config.zone, node: config.node, start };
+    let nonce = ProcessNonce(SecureRng.next_u64());
+    let me = NodeIdentity { zone: config.zone, node: config.node, start, nonce };
     let serves = opened.iter().any(|(_, opened)| !opened.state.is_empty());
     let ids: Vec<StoreId> = opened.iter().map(|(_, opened)| opened.id).collect();
     let folders = folders(config, &opened);

@@ -442,7 +442,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
         if self.core.must_reconnect(&volumes) {
             self.table.close_accepted_peers();
             self.inputs.retain(|input| {
-                !matches!(input, NodeInput::Frame { from: Endpoint::Peer(..), .. })
+                !matches!(
+                    input,
+                    NodeInput::Frame { from: Endpoint::Peer(..), .. } | NodeInput::Extended { .. }
+                )
             });
         }
         // Ahead of this turn's inputs, which may hold the poison.
@@ -454,9 +457,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
         match alarm {
             Alarm::Unreadable { .. } => self.damaged_ranges += 1,
             Alarm::Lost { chunk, .. } => self.lost_chunks.extend([*chunk]),
-            Alarm::TailDiscarded { chunk, .. } => {
+            Alarm::TailDiscarded { chunk, .. } | Alarm::CommittedDiscarded { chunk, .. } => {
+                let is_committed = matches!(alarm, Alarm::CommittedDiscarded { .. });
                 // The node then registers again.
-                let is_due = self.last_discard.note(chunk.volume);
+                let is_due = self.last_discard.note(chunk.volume, is_committed);
                 self.working_stores.send_if_modified(|_| is_due);
             }
             _ => {}
@@ -537,6 +541,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
                     self.table.send_report(node, network, |queue| {
                         self.sealing.push_up(store, message, queue)
                     });
+                }
+                NodeEffect::Send { to: Endpoint::Peer(node, network), message } => {
+                    let message = self.core.complete(node, message);
+                    self.table.send_to_peer((node, network), &message, &mut self.inputs);
                 }
                 NodeEffect::Send { to, message } => self.table.send(to, &message, &mut self.inputs),
                 NodeEffect::Load { node, network, report } => {
@@ -695,6 +703,7 @@ fn log_alarm(alarm: &Alarm) {
         Alarm::RolledBack { chunk, newer } => log_line!(line, %chunk, %newer),
         Alarm::StoreRestored { store, peer } => log_line!(line, %store, %peer),
         Alarm::TailDiscarded { chunk, node, writes } => log_line!(line, %chunk, %node, writes),
+        Alarm::CommittedDiscarded { chunk, node } => log_line!(line, %chunk, %node),
         Alarm::ConfigRefused { chunk } => log_line!(line, %chunk),
         Alarm::ClockRunsAhead { node } => log_line!(line, node = node.0),
         Alarm::StoreLost { store, replicas } => log_line!(line, %store, replicas),

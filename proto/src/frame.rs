@@ -29,6 +29,7 @@ use ashlar_types::message::cut::{CutBody, CutMessage};
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply};
 use ashlar_types::message::load::LoadReport;
 use ashlar_types::message::marks::MarkReport;
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::message::sealed::SealedRelay;
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
@@ -63,6 +64,7 @@ pub enum AnyFrame {
     Cut(Box<CutMessage>),
     Sealed(SealedRelay),
     Compressed(Vec<u8>),
+    Extended(Box<PeerMessage>),
 }
 
 /// Why received bytes are not a valid frame. The connection is closed.
@@ -216,6 +218,12 @@ pub fn push_load_report(report: &LoadReport, out: &mut FrameQueue) {
 #[doc(hidden)]
 pub fn push_mark_report(report: &MarkReport, out: &mut FrameQueue) {
     out.push(message::MARK_REPORT, None, |body| report.put(body));
+}
+
+/// Appends a message with the fields that its released frame lacks to the send queue.
+#[doc(hidden)]
+pub fn push_extended(message: &PeerMessage, out: &mut FrameQueue) {
+    out.push(message::EXTENDED, None, |body| message::put_extended(message, body));
 }
 
 /// Appends a sealed message to the send queue.

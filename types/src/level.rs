@@ -63,6 +63,8 @@ pub enum Feature {
     StoreRelief,
     /// A restore records from which epochs on its replicas have the bitmap of absent parts.
     BitmapEpochs,
+    /// Replicas keep a table of their terms, and compare it with those of the others.
+    HistoryTables,
 }
 
 impl FeatureLevel {
@@ -97,7 +99,8 @@ impl FeatureLevel {
             | Feature::RedundantLayers
             | Feature::DegradedCreation
             | Feature::StoreRelief
-            | Feature::BitmapEpochs => 5,
+            | Feature::BitmapEpochs
+            | Feature::HistoryTables => 5,
         };
         self.0 >= since
     }

@@ -577,7 +577,7 @@ mod tests {
         for (at_unix_millis, health) in [(now, "warning"), (now - 25 * 3_600_000, "ok")] {
             let mut status = answer();
             status.nodes[0].discarded_writes =
-                Some(v1::DiscardedWrites { volume: "v".into(), at_unix_millis });
+                Some(v1::DiscardedWrites { volume: "v".into(), at_unix_millis, committed: false });
             assert_eq!(StatusView::from(&status).health, health);
         }
     }

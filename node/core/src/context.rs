@@ -11,7 +11,7 @@ use crate::openings::Openings;
 use crate::outbox::{Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::peers::Peers;
 use crate::record::{JournalSeq, Record};
-use crate::resume_points::ResumePoint;
+use crate::restores::ResumePoint;
 use crate::search_limiter::SearchLimiter;
 use crate::shared_chunks::SharedChunks;
 use crate::snapshots::Snapshots;
@@ -22,6 +22,7 @@ use crate::urgency::{FillPermit, Fills};
 use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::history_table::ProcessNonce;
 use ashlar_types::pace::Pace;
 use ashlar_types::{
     BlockRange, ChunkConfig, ChunkId, Lsn, NodeId, ReplicaId, StartNumber, StoreId, Term, Time,
@@ -38,6 +39,8 @@ pub struct NodeIdentity {
     pub node: NodeId,
     /// Start number of this process, durable in each store before the core is created.
     pub start: StartNumber,
+    /// Tells this process from a forgotten one with the same start number.
+    pub nonce: ProcessNonce,
 }
 
 /// The purpose of a primary's store read. Its numbers are valid only within the primary's term.

@@ -13,7 +13,7 @@
 use crate::by_chunk::ByChunk;
 use crate::erased::ErasureRecords;
 use crate::record::Record;
-use crate::resume_points::ResumePoints;
+use crate::restores::{KeptTable, ResumePoints};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire, decode, encode};
@@ -45,6 +45,8 @@ pub struct ReplicaDurable {
     pub resumed: ResumePoints,
     /// It is a learner whose fill has begun and not ended. Copies have no position that would show this.
     pub is_filling: bool,
+    /// The terms that its history consists of.
+    pub table: KeptTable,
 }
 
 /// A promotion proposed and not resolved.
@@ -71,11 +73,15 @@ impl Wire for ReplicaDurable {
         self.proposal.put(out);
         self.suspect.put(out);
         // Omitted otherwise, so that earlier releases read what is written at their feature level.
-        if !self.resumed.all().is_empty() || self.is_filling {
+        let has_table = self.table.is_kept();
+        if !self.resumed.all().is_empty() || self.is_filling || has_table {
             self.resumed.put(out);
         }
-        if self.is_filling {
+        if self.is_filling || has_table {
             self.is_filling.put(out);
+        }
+        if has_table {
+            self.table.put(out);
         }
     }
     fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
@@ -91,6 +97,7 @@ impl Wire for ReplicaDurable {
             suspect: if from.left() == 0 { false } else { Wire::get(from)? },
             resumed: if from.left() == 0 { ResumePoints::default() } else { Wire::get(from)? },
             is_filling: if from.left() == 0 { false } else { Wire::get(from)? },
+            table: if from.left() == 0 { KeptTable::default() } else { Wire::get(from)? },
         })
     }
 }
@@ -109,6 +116,7 @@ impl ReplicaDurable {
             suspect: false,
             resumed: ResumePoints::default(),
             is_filling: false,
+            table: KeptTable::default(),
         }
     }
 
@@ -144,6 +152,9 @@ impl ReplicaDurable {
 
     fn commit(&mut self, lsn: Lsn) {
         if lsn > self.committed {
+            if lsn.term != self.committed.term {
+                self.table.note_committed(self.committed, self.last);
+            }
             self.committed = lsn;
             self.uncommitted.retain(|entry| entry.lsn > lsn);
         }
@@ -181,6 +192,7 @@ impl ReplicaDurable {
                     "{}: generation decreased",
                     config.chunk
                 );
+                self.table.on_adopt(&self.config, config);
                 self.config = config.clone();
                 self.proposal = self.proposal.filter(|p| p.epoch >= config.epoch);
                 self.resumed.prune(config, self.replica);
@@ -204,6 +216,7 @@ impl ReplicaDurable {
                 assert!(*term >= self.term, "{}: term decreased", self.config.chunk);
                 self.term = *term;
                 self.commit(*base);
+                self.table.on_open_term((*term, overwrite.len()), self.last);
                 self.last = Lsn::opening(*term);
                 self.uncommitted.clear();
                 let mut at = self.last;
@@ -214,6 +227,7 @@ impl ReplicaDurable {
             }
             Record::OpenFill { base, .. } => {
                 self.term = self.term.max(base.term);
+                self.table.on_open_fill(base.term);
                 self.last = *base;
                 self.uncommitted.clear();
             }
@@ -232,6 +246,7 @@ impl ReplicaDurable {
             }
             Record::Suspect { .. } => self.suspect = true,
             Record::Filling { is_filling, .. } => self.is_filling = *is_filling,
+            Record::HistoryTable { table, .. } => self.table.replace(table),
             Record::Fill { .. } | Record::Erase { .. } | Record::Refuse { .. } => {}
         }
     }
@@ -264,7 +279,7 @@ const NO_REPLICA: Epoch = Epoch(u64::MAX - 1);
 const NOT_ERASED: Epoch = Epoch(u64::MAX - 2);
 
 /// Usual size of a replica, and size of the note of an erased one, in a checkpoint.
-const REPLICA_BYTES: usize = 300;
+const REPLICA_BYTES: usize = 450;
 const ERASED_BYTES: usize = 40;
 
 /// What a checkpoint keeps of an erased replica.
@@ -327,6 +342,7 @@ impl DurableState {
             | Record::ProposePromotion { chunk, .. }
             | Record::Resume { chunk, .. }
             | Record::Filling { chunk, .. }
+            | Record::HistoryTable { chunk, .. }
             | Record::Suspect { chunk } => {
                 if let Some(replica) = self.replicas.get_mut(*chunk) {
                     replica.apply(record);

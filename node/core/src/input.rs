@@ -5,12 +5,14 @@ use crate::outbox::{ConnectionId, Endpoint, ReadTicket};
 use crate::peers::PeerProcess;
 use crate::record::JournalSeq;
 use crate::snapshots::SnapshotInput;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::Order;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::message::load::{IoLimit, LoadReport};
 use ashlar_types::message::marks::MarkReport;
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::message::sealed::SealedRelay;
 use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StoreId, VolumeId};
 
@@ -25,6 +27,15 @@ pub enum NodeInput {
         from: Endpoint,
         /// The message.
         message: DataMessage,
+    },
+    /// A peer's message arrived with fields that its released form lacks.
+    Extended {
+        /// The peer.
+        node: NodeId,
+        /// Over which network.
+        network: Network,
+        /// The message.
+        message: Box<PeerMessage>,
     },
     /// A peer's load report arrived.
     Load {
@@ -135,4 +146,16 @@ pub enum NodeInput {
         /// Used space, in bytes.
         used_bytes: u64,
     },
+}
+
+impl NodeInput {
+    /// The input for a message that has arrived from a peer.
+    #[must_use]
+    pub fn from_peer(node: NodeId, network: Network, message: PeerMessage) -> Self {
+        if message.is_extended() {
+            Self::Extended { node, network, message: Box::new(message) }
+        } else {
+            Self::Frame { from: Endpoint::Peer(node, network), message: message.released }
+        }
+    }
 }

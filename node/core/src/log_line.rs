@@ -37,6 +37,8 @@ pub enum LogLine {
     StoreRestored,
     /// [`Alarm::TailDiscarded`].
     TailDiscarded,
+    /// [`Alarm::CommittedDiscarded`].
+    CommittedDiscarded,
     /// [`Alarm::ConfigRefused`].
     ConfigRefused,
     /// [`Alarm::Unreadable`].
@@ -65,11 +67,12 @@ pub enum LogLine {
 
 impl LogLine {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::LacksCommitted,
         Self::RolledBack,
         Self::StoreRestored,
         Self::TailDiscarded,
+        Self::CommittedDiscarded,
         Self::ConfigRefused,
         Self::Unreadable,
         Self::Repaired,
@@ -91,6 +94,7 @@ impl LogLine {
             Self::Repaired | Self::TailDiscarded | Self::StoreRestored => Level::Warn,
             Self::LacksCommitted
             | Self::RolledBack
+            | Self::CommittedDiscarded
             | Self::ConfigRefused
             | Self::Unreadable
             | Self::Lost
@@ -121,6 +125,9 @@ impl LogLine {
             Self::TailDiscarded => {
                 "discarding a returning replica's last writes; unacknowledged unless a node was restored"
             }
+            Self::CommittedDiscarded => {
+                "discarding a replica's committed writes, as after a restore or a salvage"
+            }
             Self::ConfigRefused => "rejected a configuration that conflicts with this store",
             Self::Unreadable => "blocks of the chunk cannot be read",
             Self::Repaired => "repaired damaged blocks",
@@ -148,6 +155,7 @@ impl Alarm {
             Self::RolledBack { .. } => LogLine::RolledBack,
             Self::StoreRestored { .. } => LogLine::StoreRestored,
             Self::TailDiscarded { .. } => LogLine::TailDiscarded,
+            Self::CommittedDiscarded { .. } => LogLine::CommittedDiscarded,
             Self::ConfigRefused { .. } => LogLine::ConfigRefused,
             Self::Unreadable { .. } => LogLine::Unreadable,
             Self::Repaired { .. } => LogLine::Repaired,

@@ -16,11 +16,12 @@ use crate::lease::Leases;
 use crate::networks::NetworkLimiter;
 use crate::openings::Openings;
 use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox};
-use crate::peers::{Peers, RouteChange, neighbours};
+use crate::peers::{PeerProcess, Peers, RouteChange, neighbours};
 use crate::primary::Backlog;
 use crate::record::{JournalSeq, Record};
 use crate::relay::{Uplink, send_replica_reports};
 use crate::replica::{Replica, ReplicaRole, Replicas};
+use crate::restores::is_plausible;
 use crate::search_limiter::SearchLimiter;
 use crate::shared_chunks::{SharedChunks, peers_of};
 use crate::snapshots::Snapshots;
@@ -37,6 +38,7 @@ use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cluster::ReplicaReport;
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
 use ashlar_types::message::marks::MarkedAdoption;
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::pace::Pace;
 use ashlar_types::{
     ChunkConfig, ChunkId, ControlTerm, Generation, NodeId, SessionId, StoreId, Time, VolumeId,
@@ -297,7 +299,7 @@ impl DataCore {
     pub fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         let before = out.len();
         let is_tick = matches!(input, NodeInput::Tick);
-        let is_in_batch = matches!(input, NodeInput::Frame { .. });
+        let is_in_batch = matches!(input, NodeInput::Frame { .. } | NodeInput::Extended { .. });
         self.dispatch(now, input, out);
         (self.note_work)(None, "");
         let mut unseen = before;
@@ -330,7 +332,11 @@ impl DataCore {
             NodeInput::Frame { from: Endpoint::Peer(node, network), message } => {
                 self.peers.heard(now, node, network);
                 self.peers.received(now, node, message.content_bytes());
-                self.on_peer(now, node, message, out);
+                self.on_peer(now, node, message.into(), out);
+            }
+            NodeInput::Extended { node, network, message } => {
+                self.peers.heard(now, node, network);
+                self.on_peer(now, node, *message, out);
             }
             NodeInput::Load { node, report } => self.queues.on_report(now, node, report),
             NodeInput::Marks { node, report } => self.on_marks(now, node, &report, out),
@@ -345,21 +351,7 @@ impl DataCore {
             NodeInput::Layers(order) => self.on_layer_order(now, &order, out),
             NodeInput::BatchEnd => self.on_batch_end(now, out),
             NodeInput::LinkUp { node, network, process } => {
-                self.networks.forget(Endpoint::Peer(node, network));
-                if self.peers.process(node).is_some_and(|former| process.replaces(former)) {
-                    self.leases.forget_peer(node);
-                }
-                let is_other = self.peers.process(node).is_some_and(|former| *former != process);
-                self.peers.linked(now, node, network, process);
-                self.tick_schedule.on_link_up(now);
-                self.send_marks(node, network, out);
-                if network == self.peers.network_in_use(node) {
-                    self.on_route(now, RouteChange { node, left: None }, out);
-                } else if self.abandoned_routes.remove(&(node, network)) || is_other {
-                    self.with_followed_by(now, node, out, |primary, durable, context| {
-                        primary.on_draining_link_lost((node, network), durable, context);
-                    });
-                }
+                self.on_link_up(now, (node, network), process, out);
             }
             NodeInput::LinkDown { node, network, refused } => {
                 self.networks.forget(Endpoint::Peer(node, network));
@@ -539,17 +531,21 @@ impl DataCore {
         }
     }
 
-    fn on_peer(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut NodeOutbox) {
-        if !self.admits_from_peer(&message) || !self.is_valid_message(&message, out) {
+    fn on_peer(&mut self, now: Time, from: NodeId, whole: PeerMessage, out: &mut NodeOutbox) {
+        let message = &whole.released;
+        let is_valid = self.admits_from_peer(message)
+            && self.is_valid_message(message, out)
+            && whole.history_table.as_deref().is_none_or(is_plausible);
+        if !is_valid {
             return;
         }
-        self.keep_announcement(now, from, &message);
-        if self.must_wait(from, &message) {
-            return self.strangers.keep(now, from, message);
+        self.keep_announcement(now, from, message);
+        if self.must_wait(from, message) {
+            return self.strangers.keep(now, from, whole);
         }
-        match &message {
+        match message {
             DataMessage::Relay { .. } | DataMessage::Relayed { .. } => {
-                self.on_relay(now, from, message, out);
+                self.on_relay(now, from, whole.released, out);
                 return;
             }
             DataMessage::Adopt { config }
@@ -570,13 +566,37 @@ impl DataCore {
         let Some(chunk) = message.peer_chunk() else { return };
         let answer = matches!(message, DataMessage::PeerRefused { .. });
         let held = self.with_replica(now, chunk, out, |replica, context| {
-            replica.on_peer(from, message, context);
+            replica.on_peer(from, whole, context);
         });
         if !held && !answer {
             let refusal = PeerRefusal::NotHeld;
             let message = DataMessage::PeerRefused { chunk, refusal };
             let to = Endpoint::Peer(from, self.peers.network_in_use(from));
             out.push(NodeEffect::Send { to, message });
+        }
+    }
+
+    fn on_link_up(
+        &mut self,
+        now: Time,
+        (node, network): (NodeId, Network),
+        process: PeerProcess,
+        out: &mut NodeOutbox,
+    ) {
+        self.networks.forget(Endpoint::Peer(node, network));
+        if self.peers.process(node).is_some_and(|former| process.replaces(former)) {
+            self.leases.forget_peer(node);
+        }
+        let is_other = self.peers.process(node).is_some_and(|former| *former != process);
+        self.peers.linked(now, node, network, process);
+        self.tick_schedule.on_link_up(now);
+        self.send_marks(node, network, out);
+        if network == self.peers.network_in_use(node) {
+            self.on_route(now, RouteChange { node, left: None }, out);
+        } else if self.abandoned_routes.remove(&(node, network)) || is_other {
+            self.with_followed_by(now, node, out, |primary, durable, context| {
+                primary.on_draining_link_lost((node, network), durable, context);
+            });
         }
     }
 

@@ -10,6 +10,7 @@ use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
 use crate::timing::NodeTiming;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{NodeId, StoreId, Time};
 use core::ops::Deref;
 use core::time::Duration;
@@ -86,6 +87,11 @@ impl NodeCore {
             other => self.data.handle(now, other, out),
         }
         self.exchange(now, out);
+    }
+
+    /// As [`DataCore::complete`].
+    pub fn complete(&mut self, to: NodeId, released: DataMessage) -> PeerMessage {
+        self.data.complete(to, released)
     }
 
     /// Passes on the TCP counters of the beat connection to a peer: packets sent, and how many were retransmissions.

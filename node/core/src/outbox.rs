@@ -134,6 +134,13 @@ pub enum Alarm {
         /// How many writes.
         writes: usize,
     },
+    /// A replica has committed writes that the chunk's history lacks, and the chunk continues without them.
+    CommittedDiscarded {
+        /// The chunk.
+        chunk: ChunkId,
+        /// The node of that replica.
+        node: NodeId,
+    },
     /// A configuration names this node with another incarnation or contradicts itself.
     ConfigRefused {
         /// The chunk.

@@ -4,10 +4,12 @@
 //! order gives the [`crate::durable::DurableState`] and the blocks (design.md 4.6). The journal stores the fields
 //! (`put_fields`) separately from the blocks, so that blocks stay aligned.
 
-use crate::resume_points::ResumePoint;
+use crate::restores::ResumePoint;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
 use ashlar_types::message::data::Uncommitted;
+use ashlar_types::message::history_table::HistoryTable;
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, ChunkId, Epoch, Lsn, ReplicaId, Term};
 use bytes::Bytes;
 
@@ -127,6 +129,14 @@ pub enum Record {
         /// Whether copies are still to come.
         is_filling: bool,
     },
+    /// Replaces the replica's history table. It precedes the opening of a term or a fill. Written only from feature
+    /// level 5.
+    HistoryTable {
+        /// The chunk.
+        chunk: ChunkId,
+        /// The table.
+        table: Box<HistoryTable>,
+    },
 }
 
 impl Record {
@@ -147,6 +157,7 @@ impl Record {
             | Self::Refuse { chunk, .. }
             | Self::Resume { chunk, .. }
             | Self::Filling { chunk, .. }
+            | Self::HistoryTable { chunk, .. }
             | Self::Suspect { chunk } => *chunk,
         }
     }
@@ -167,6 +178,7 @@ impl Record {
             | Self::Refuse { .. }
             | Self::Resume { .. }
             | Self::Filling { .. }
+            | Self::HistoryTable { .. }
             | Self::Suspect { .. } => None,
         }
     }
@@ -240,6 +252,10 @@ impl Record {
                 put_head(14, *chunk, out);
                 is_filling.put(out);
             }
+            Self::HistoryTable { chunk, table } => {
+                put_head(15, *chunk, out);
+                table.put(out);
+            }
         }
     }
 
@@ -294,6 +310,7 @@ impl Record {
             12 => Self::Refuse { chunk, upto: Wire::get(fields)? },
             13 => Self::Resume { chunk, point: Wire::get(fields)? },
             14 => Self::Filling { chunk, is_filling: Wire::get(fields)? },
+            15 => Self::HistoryTable { chunk, table: Wire::get(fields)? },
             other => return Err(CodecError::Case(other)),
         })
     }

@@ -119,6 +119,7 @@ impl Inbound {
             | AnyFrame::Marks(_)
             | AnyFrame::Cut(_)
             | AnyFrame::Sealed(_)
+            | AnyFrame::Extended(_)
             | AnyFrame::Compressed(_) => {
                 Err(CloseReason::Violation("a client sent a message reserved for others"))
             }

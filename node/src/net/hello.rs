@@ -347,7 +347,12 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named_in_a_fixed_order() {
         let zone = "a".parse().unwrap();
-        let me = NodeIdentity { zone, node: NodeId(1), start: StartNumber(1) };
+        let me = NodeIdentity {
+            zone,
+            node: NodeId(1),
+            start: StartNumber(1),
+            nonce: Default::default(),
+        };
         let volume = VolumeId { zone, uuid: 1 };
         let generation = Generation(1);
         let role =

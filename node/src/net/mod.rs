@@ -203,7 +203,7 @@ impl NetContext {
         let (zone, start) = ("t".parse().unwrap(), ashlar_types::StartNumber(1));
         let (data_events, received) = mpsc::channel(EVENTS_MAX);
         let net = Self {
-            me: NodeIdentity { zone, node: NodeId(1), start },
+            me: NodeIdentity { zone, node: NodeId(1), start, nonce: Default::default() },
             stores: watch::channel(vec![StoreId(5)]).1,
             attach_tokens: Arc::new(AttachTokens::empty()),
             zone: Arc::default(),

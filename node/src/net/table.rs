@@ -21,11 +21,12 @@ use ashlar_env::poller::{ReadySource, Registry};
 use ashlar_env::tcp::{self, SentPackets};
 use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess, SnapshotInput};
 use ashlar_proto::drill::is_cut;
-use ashlar_proto::frame::{AnyFrame, Frame, FrameQueue, push_compressed};
+use ashlar_proto::frame::{AnyFrame, Frame, FrameQueue, push_compressed, push_extended};
 use ashlar_tls::Credentials;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::message::cut::CutMessage;
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{NodeId, Time};
 use socket2::SockRef;
 use std::collections::BTreeMap;
@@ -301,6 +302,7 @@ impl ConnectionTable {
                         expanded += message.content_bytes();
                         NodeInput::Frame { from, message }
                     }
+                    AnyFrame::Extended(message) => NodeInput::Extended { node, network, message },
                     AnyFrame::Load(report) => NodeInput::Load { node, report },
                     AnyFrame::Marks(report) => NodeInput::Marks { node, report },
                     AnyFrame::Sealed(sealed) => NodeInput::Sealed { node, network, sealed },
@@ -375,6 +377,22 @@ impl ConnectionTable {
                 }
             }
         };
+        self.note(to, outcome, inputs);
+    }
+
+    /// Queues a message for a peer, in its released frame if that has all its fields.
+    pub(crate) fn send_to_peer(
+        &mut self,
+        (node, network): (NodeId, Network),
+        message: &PeerMessage,
+        inputs: &mut Vec<NodeInput>,
+    ) {
+        let to = Endpoint::Peer(node, network);
+        if !message.is_extended() {
+            return self.send(to, &message.released, inputs);
+        }
+        let Some(link) = self.links.get_mut(&(node, network)) else { return };
+        let outcome = link.outbound.push_with(|queue| push_extended(message, queue));
         self.note(to, outcome, inputs);
     }
 

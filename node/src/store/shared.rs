@@ -211,7 +211,7 @@ pub(crate) struct LockedState {
 fn journal_cost(record: &Record, slots: &[u32]) -> u64 {
     let len = entry_len(record, slots);
     let is_short = match record {
-        Record::FollowTerm { .. } | Record::Committed { .. } => true,
+        Record::FollowTerm { .. } | Record::Committed { .. } | Record::HistoryTable { .. } => true,
         Record::OpenTerm { overwrite, .. } => overwrite.is_empty(),
         _longer => false,
     };
@@ -634,6 +634,7 @@ pub(crate) fn note_record(
         | Record::OpenTerm { .. }
         | Record::OpenFill { .. }
         | Record::Filling { .. }
+        | Record::HistoryTable { .. }
         | Record::Committed { .. }
         | Record::ProposePromotion { .. }
         | Record::Refuse { .. }

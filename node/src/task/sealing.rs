@@ -101,8 +101,12 @@ mod tests {
     #[tokio::test]
     async fn from_level_4_the_core_gets_only_what_was_sealed_for_this_node() {
         let folder = tempfile::tempdir().unwrap();
-        let me =
-            NodeIdentity { zone: "a".parse().unwrap(), node: NodeId(1), start: StartNumber(1) };
+        let me = NodeIdentity {
+            zone: "a".parse().unwrap(),
+            node: NodeId(1),
+            start: StartNumber(1),
+            nonce: Default::default(),
+        };
         let keys = Arc::new(AttachTokens::load(folder.path()));
         let sealing = Sealing { me, zone: Arc::default(), keys };
         let mut control = ToControl::new(std::task::Waker::noop().clone());

@@ -9,6 +9,7 @@ use ashlar_types::codec::{self, CodecError, Reader, Wire};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order};
 use ashlar_types::message::cut::{CutBody, CutMessage};
 use ashlar_types::message::data::{DataMessage, Hello, HelloReply, HelloRole};
+use ashlar_types::message::peer::PeerMessage;
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -52,6 +53,7 @@ pub(super) const CUT: u8 = 55;
 pub(super) const MARK_REPORT: u8 = 56;
 pub(super) const SEALED: u8 = 57;
 pub(super) const COMPRESSED: u8 = 58;
+pub(super) const EXTENDED: u8 = 59;
 
 pub(super) fn kind_and_data(frame: &Frame) -> (u8, Option<&Bytes>) {
     match frame {
@@ -208,9 +210,29 @@ pub(super) fn decode_any(kind: u8, body: &[u8], data: Bytes) -> Result<AnyFrame,
         MARK_REPORT if data.is_empty() => Ok(AnyFrame::Marks(codec::decode(body)?)),
         SEALED if data.is_empty() => Ok(AnyFrame::Sealed(codec::decode(body)?)),
         COMPRESSED => Ok(AnyFrame::Compressed([body, &data].concat())),
+        EXTENDED if data.is_empty() => Ok(AnyFrame::Extended(Box::new(get_extended(body)?))),
         CUT => get_cut(body, data).map(|message| AnyFrame::Cut(Box::new(message))),
         _released => decode(kind, body, data).map(AnyFrame::Frame),
     }
+}
+
+/// A later field is appended to the body, and is absent if the body ends before it.
+pub(super) fn put_extended(message: &PeerMessage, out: &mut Vec<u8>) {
+    put!(out, message_kind_and_data(&message.released).0);
+    put_message_body(&message.released, out);
+    put!(out, message.history_table);
+}
+
+fn get_extended(body: &[u8]) -> Result<PeerMessage, FrameError> {
+    let mut body = Reader::new(body);
+    let mut message = PeerMessage::from(match u8::get(&mut body)? {
+        // These take the rest of the body.
+        kind @ (RELAY | RELAYED) => return Err(FrameError::Kind(kind)),
+        kind => get_peer_message(kind, &mut body)?,
+    });
+    message.history_table = Wire::get(&mut body)?;
+    body.finish()?;
+    Ok(message)
 }
 
 fn get_cut(body: &[u8], data: Bytes) -> Result<CutMessage, FrameError> {

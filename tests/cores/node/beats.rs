@@ -12,7 +12,12 @@ use ashlar_types::{ChunkConfig, Epoch, NodeId, StartNumber, StoreId, Time};
 use std::time::Duration;
 
 fn me(node: u32) -> NodeIdentity {
-    NodeIdentity { zone: "a".parse().unwrap(), node: NodeId(node), start: StartNumber(1) }
+    NodeIdentity {
+        zone: "a".parse().unwrap(),
+        node: NodeId(node),
+        start: StartNumber(1),
+        nonce: Default::default(),
+    }
 }
 
 fn at(millis: u64) -> Time {

@@ -117,7 +117,12 @@ impl TestNode {
         start: u64,
         found: impl IntoIterator<Item = (StoreId, DurableState)>,
     ) -> (Self, Sent) {
-        let me = NodeIdentity { zone: zone_id(), node: NodeId(number), start: StartNumber(start) };
+        let me = NodeIdentity {
+            zone: zone_id(),
+            node: NodeId(number),
+            start: StartNumber(start),
+            nonce: Default::default(),
+        };
         let mut out = NodeOutbox::default();
         let now = Time::from_millis(1_000);
         let timing = TIMING.get().unwrap_or_default();

@@ -5,6 +5,7 @@
 mod cut;
 mod layers;
 mod mutants;
+mod replay;
 mod restore_scenes;
 mod restores;
 mod scenes;

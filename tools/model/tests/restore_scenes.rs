@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 
 /// The results with all rules on.
 static PRODUCT: LazyLock<Vec<Findings>> =
-    LazyLock::new(|| explore(LARGE_SCENES, Switches::PRODUCT));
+    LazyLock::new(|| explore(LARGE_SCENES, Switches::RULES_ALONE));
 
 /// A search cannot be divided, so a shorter nightly run skips it.
 fn is_skipped() -> bool {
@@ -41,7 +41,7 @@ fn the_check_of_an_announced_commit_removes_no_counterexample() {
     if is_skipped() {
         return;
     }
-    let without = explore(LARGE_SCENES, Switches::PRODUCT.without(&[Rule::MissingCommit]));
+    let without = explore(LARGE_SCENES, Switches::RULES_ALONE.without(&[Rule::MissingCommit]));
     let worse = regressions(&without, &PRODUCT);
     assert!(worse.is_empty(), "{worse:?}");
 }
@@ -68,7 +68,7 @@ fn a_power_cut_needs_no_operator_with_all_rules_or_with_compared_histories() {
     if is_skipped() {
         return;
     }
-    for switches in [Switches::PRODUCT, compared_histories()] {
+    for switches in [Switches::RULES_ALONE, compared_histories()] {
         let report = check_power_cuts(&LARGE_POWER_CUT, switches);
         println!("{report:?}");
         assert_eq!((report.stuck_with_all_nodes, report.stuck_with_some_nodes), (None, None));

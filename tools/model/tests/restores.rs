@@ -78,7 +78,7 @@ const NEEDED_RULES: [(Rule, &str, Harm); 9] = [
 
 /// The results with all rules on, which most tests compare with.
 static PRODUCT: LazyLock<Vec<Findings>> =
-    LazyLock::new(|| explore(SMALL_SCENES, Switches::PRODUCT));
+    LazyLock::new(|| explore(SMALL_SCENES, Switches::RULES_ALONE));
 
 /// The best candidate: two principles instead of the six rules that compare positions or promotions.
 pub(crate) fn compared_histories() -> Switches {
@@ -91,7 +91,7 @@ pub(crate) fn compared_histories() -> Switches {
         Rule::AheadInAck,
     ];
     let principles =
-        Switches::PRODUCT.with(Principle::CompareHistories).with(Principle::AskBeforeServing);
+        Switches::RULES_ALONE.with(Principle::CompareHistories).with(Principle::AskBeforeServing);
     principles.without(&replaced)
 }
 
@@ -171,7 +171,7 @@ fn the_model_finds_risks_that_are_not_listed() {
 
 #[test]
 fn without_a_restore_nothing_is_lost_and_no_rule_sees_one() {
-    let findings = list_harms(&SMALL_POWER_CUT, Switches::PRODUCT);
+    let findings = list_harms(&SMALL_POWER_CUT, Switches::RULES_ALONE);
     assert!(findings.list.is_empty(), "{findings}");
     // The warning about a tail is the exception, because every power cut can leave a tail.
     assert!(findings.fired.iter().all(|rule| *rule == Rule::RefereeTail), "{:?}", findings.fired);
@@ -179,14 +179,14 @@ fn without_a_restore_nothing_is_lost_and_no_rule_sees_one() {
 
 #[test]
 fn with_all_rules_a_power_cut_needs_no_operator() {
-    assert_power_cuts_need_no_operator(Switches::PRODUCT);
+    assert_power_cuts_need_no_operator(Switches::RULES_ALONE);
 }
 
 #[test]
 fn nine_rules_each_prevent_a_loss_that_no_other_prevents() {
     for (rule, name, harm) in NEEDED_RULES {
         let (scene, product) = scene_named(name);
-        let without = list_harms(scene, Switches::PRODUCT.without(&[rule]));
+        let without = list_harms(scene, Switches::RULES_ALONE.without(&[rule]));
         let finding = without.beyond(product).find(|finding| finding.harm == harm);
         let Some(finding) = finding else { panic!("no new {harm:?} without {rule:?}: {without}") };
         println!("without {rule:?}: {finding}");
@@ -198,7 +198,7 @@ fn nine_rules_each_prevent_a_loss_that_no_other_prevents() {
 #[test]
 fn the_check_of_an_announced_commit_acts_but_removes_no_counterexample() {
     assert!(PRODUCT.iter().any(|findings| findings.fired.contains(&Rule::MissingCommit)));
-    let without = explore(SMALL_SCENES, Switches::PRODUCT.without(&[Rule::MissingCommit]));
+    let without = explore(SMALL_SCENES, Switches::RULES_ALONE.without(&[Rule::MissingCommit]));
     let worse = regressions(&without, &PRODUCT);
     assert!(worse.is_empty(), "{worse:?}");
 }
@@ -235,7 +235,7 @@ fn comparing_histories_does_not_replace_marks_the_end_of_a_fill_or_the_check_of_
 
 #[test]
 fn waiting_for_peers_still_loses_writes_and_needs_an_operator_if_a_node_stays_down() {
-    let switches = Switches::PRODUCT.with(Principle::WaitForPeers);
+    let switches = Switches::RULES_ALONE.with(Principle::WaitForPeers);
     for (name, harm) in [
         ("two replicas", LearnerRefilled),
         ("damage and attach", TakenForSalvage),
@@ -251,7 +251,7 @@ fn waiting_for_peers_still_loses_writes_and_needs_an_operator_if_a_node_stays_do
 
 #[test]
 fn stopping_on_every_tail_saves_unrecorded_writes_but_needs_an_operator_after_a_power_cut() {
-    let switches = Switches::PRODUCT.with(Principle::StopOnTail);
+    let switches = Switches::RULES_ALONE.with(Principle::StopOnTail);
     for name in ["unrecorded write", "pair, unrecorded write"] {
         let findings = list_harms(scene_named(name).0, switches);
         assert!(findings.list.iter().all(|finding| finding.harm != TailDiscarded), "{findings}");
@@ -261,7 +261,43 @@ fn stopping_on_every_tail_saves_unrecorded_writes_but_needs_an_operator_after_a_
 
 #[test]
 fn a_generation_id_that_reports_every_restore_replaces_all_rules() {
-    let switches = Switches::PRODUCT.without(&Rule::ALL).with(Principle::GenerationId);
+    let switches = Switches::RULES_ALONE.without(&Rule::ALL).with(Principle::GenerationId);
     assert_eq!(classes(&explore(SMALL_SCENES, switches)), [(EveryCopyGone, Logged)]);
     assert_power_cuts_need_no_operator(switches);
+}
+
+#[test]
+fn tmp_print() {
+    let product = explore(SMALL_SCENES, Switches::PRODUCT);
+    for f in &product {
+        for x in &f.list {
+            if x.harm.is_loss() {
+                println!("{}: {x}", f.scene);
+            }
+        }
+    }
+    println!(
+        "WORSE {:?}",
+        regressions(&product, &PRODUCT).iter().map(|f| f.to_string()).collect::<Vec<_>>()
+    );
+    for rule in Rule::ALL {
+        let r = explore(SMALL_SCENES, Switches::PRODUCT.without(&[rule]));
+        println!(
+            "without {rule:?}: {:#?}",
+            regressions(&r, &product).iter().map(|f| f.to_string()).collect::<Vec<_>>()
+        );
+    }
+    let r = explore(
+        SMALL_SCENES,
+        Switches::PRODUCT.without(&[
+            Rule::RefereeAhead,
+            Rule::SkippedPosition,
+            Rule::AheadAtOpening,
+            Rule::AheadInAck,
+        ]),
+    );
+    println!(
+        "without five: {:#?}",
+        regressions(&r, &product).iter().map(|f| f.to_string()).collect::<Vec<_>>()
+    );
 }

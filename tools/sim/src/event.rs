@@ -6,6 +6,7 @@ use crate::net::{SimHost, SimWire};
 use crate::snapshot::SnapshotEvent;
 use ashlar_node_core::{ConnectionId, JournalSeq, ReadTicket};
 use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{
     BlockData, BlockRange, ChunkId, NodeId, SessionId, StoreId, Term, Time, VolumeId,
 };
@@ -33,12 +34,12 @@ pub(crate) enum SimEvent {
     Deliver {
         wire: SimWire,
         connection: u64,
-        message: DataMessage,
+        message: PeerMessage,
     },
     Arrived {
         wire: SimWire,
         connection: u64,
-        message: DataMessage,
+        message: PeerMessage,
     },
     Report {
         wire: SimWire,

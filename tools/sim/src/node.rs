@@ -11,10 +11,11 @@ use ashlar_node_core::{
     JournalSeq, NodeCore, NodeIdentity, NodeInput, NodeOutbox, NodeTiming, PeerProcess, Record,
 };
 use ashlar_types::level::FeatureLevel;
-#[cfg(not(debug_assertions))]
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::message::data::Network;
+use ashlar_types::message::history_table::ProcessNonce;
 use ashlar_types::message::load::IoLimit;
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{
     BlockChecksums, BlockData, BlockRange, ChunkId, Lsn, NodeId, ReplicaId, StartNumber, StoreId,
     Time, VolumeId, ZoneId,
@@ -39,6 +40,7 @@ fn chunk_of(input: &NodeInput) -> Option<ChunkId> {
             ..
         } => Some(stamp.chunk),
         NodeInput::Frame { message, .. } => message.peer_chunk(),
+        NodeInput::Extended { message, .. } => message.released.peer_chunk(),
         _about_none_or_all => None,
     }
 }
@@ -144,7 +146,7 @@ impl SimNode {
         rng: &mut SeededRng,
     ) -> Self {
         Self {
-            identity: NodeIdentity { zone, node, start: StartNumber(0) },
+            identity: NodeIdentity { zone, node, start: StartNumber(0), nonce: Default::default() },
             life: 0,
             timing,
             stores: (0..stores).map(|_| SimStore::new(StoreId(rng.next_u128()))).collect(),
@@ -168,6 +170,14 @@ impl SimNode {
 
     pub(crate) const fn core(&self) -> Option<&NodeCore> {
         self.core.as_ref()
+    }
+
+    /// Completes a message to a peer, as the shell does when it sends one.
+    pub(crate) fn complete(&mut self, to: NodeId, message: DataMessage) -> PeerMessage {
+        match &mut self.core {
+            Some(core) => core.complete(to, message),
+            None => message.into(),
+        }
     }
 
     /// Its working stores.
@@ -205,6 +215,7 @@ impl SimNode {
     pub(crate) fn start(&mut self, now: Time, out: &mut NodeOutbox) {
         self.life += 1;
         self.identity.start = self.identity.start.next();
+        self.identity.nonce = ProcessNonce(self.life);
         let states: Vec<_> = self.stores.iter_mut().map(|s| (s.id, s.open())).collect();
         self.positions.clear();
         let replicas = states.iter().flat_map(|(_, state)| state.iter());

@@ -120,10 +120,10 @@ impl fmt::Display for TraceLine<'_> {
             }
             SimEvent::LinkLost { wire, .. } => write!(f, "{wire}: the loss is noticed"),
             SimEvent::Deliver { wire, connection, message } => {
-                write!(f, "{wire} #{connection}: {}", MessageSummary(message))
+                write!(f, "{wire} #{connection}: {}", MessageSummary(&message.released))
             }
             SimEvent::Arrived { wire, connection, message } => {
-                write!(f, "{wire} #{connection}, read late: {}", MessageSummary(message))
+                write!(f, "{wire} #{connection}, read late: {}", MessageSummary(&message.released))
             }
             SimEvent::Report { wire, report, .. } => write!(f, "{wire}: {report:?}"),
             SimEvent::Synced { node, store, seq, .. } => {

@@ -469,6 +469,10 @@ impl World {
                     self.note_copy(id, &message);
                     self.note_to_peer(to, network, &message);
                     self.note_data(id, Endpoint::Peer(to, network), &message);
+                    let message = match self.nodes.get_mut(&id) {
+                        Some(node) => node.complete(to, message),
+                        None => message.into(),
+                    };
                     self.transmit(wire, message);
                 }
                 node::NodeEffect::Send { to: Endpoint::Client(connection), message } => {

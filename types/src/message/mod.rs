@@ -6,10 +6,14 @@ pub mod cluster;
 pub mod cut;
 pub mod data;
 #[doc(hidden)]
+pub mod history_table;
+#[doc(hidden)]
 pub mod layers;
 #[doc(hidden)]
 pub mod load;
 #[doc(hidden)]
 pub mod marks;
+#[doc(hidden)]
+pub mod peer;
 #[doc(hidden)]
 pub mod sealed;

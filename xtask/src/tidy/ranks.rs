@@ -9,8 +9,8 @@ use super::metadata::{Metadata, Package};
 /// The crates of the workspace without their prefix `ashlar-`, lowest rank first.
 const RANKS: &[&[&str]] = &[
     &["types", "plot", "test-size"],
-    &["env", "node-core", "controlplane-core", "client-core", "host-core", "model", "xtask"],
-    &["tls", "log", "core-tests"],
+    &["env", "node-core", "controlplane-core", "client-core", "host-core", "xtask"],
+    &["tls", "log", "model", "core-tests"],
     &["proto", "zone-raft"],
     &["monitor"],
     &["controlplane-member"],

@@ -120,16 +120,23 @@ fn client_hosts(gathered: &v1::ZoneHealth) -> impl Iterator<Item = v1::HealthChe
 }
 
 fn discarded_writes(status: &v1::GetStatusResponse, now: u64) -> Option<v1::HealthCheck> {
-    let recent = status.nodes.iter().filter_map(|node| {
-        let writes = node.discarded_writes.as_ref()?;
-        (now.saturating_sub(writes.at_unix_millis) < DISCARD_SHOWN_MILLIS).then(|| {
-            let (name, volume) = (node_name(node.id), &writes.volume);
-            format!("{name} discarded the last writes of a returning replica of {volume}")
-        })
+    let recent = || {
+        let all =
+            status.nodes.iter().filter_map(|node| Some((node.id, node.discarded_writes.as_ref()?)));
+        all.filter(|(_, writes)| now.saturating_sub(writes.at_unix_millis) < DISCARD_SHOWN_MILLIS)
+    };
+    let found = recent().map(|(node, writes)| {
+        let which = if writes.committed { "committed writes" } else { "the last writes" };
+        format!("{} discarded {which} of a returning replica of {}", node_name(node), writes.volume)
     });
-    let found = recent.collect::<Vec<_>>().join("; ");
-    let remedy = "harmless after a power cut; if a node was restored from a snapshot, they may have been \
-                      acknowledged: check the volumes that its log names";
+    let found = found.collect::<Vec<_>>().join("; ");
+    let remedy = if recent().any(|(_, writes)| writes.committed) {
+        "acknowledged writes are lost, because a node was restored from a snapshot or a salvage passed \
+         the replica over: check the volumes that the node's log names, or revert them to a snapshot"
+    } else {
+        "harmless after a power cut; if a node was restored from a snapshot, they may have been \
+         acknowledged: check the volumes that its log names"
+    };
     (!found.is_empty()).then(|| warning("ZONE_WRITES_DISCARDED", found, remedy))
 }
 

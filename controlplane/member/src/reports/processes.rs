@@ -111,11 +111,19 @@ impl KnownProcesses {
         });
         let is_new = |writes: &&v1::DiscardedWrites| self.discarded_by(node) != Some(writes);
         let discarded = details.discarded_writes.iter().filter(is_new).map(|writes| {
-            let text = format!(
-                "{node} discarded the last writes of a returning replica of {}; unacknowledged \
-                 unless a node was restored from a snapshot",
-                writes.volume
-            );
+            let text = if writes.committed {
+                format!(
+                    "{node} discarded committed writes of {}: a node was restored from a \
+                     snapshot, or a salvage passed over the replica that had them",
+                    writes.volume
+                )
+            } else {
+                format!(
+                    "{node} discarded the last writes of a returning replica of {}; unacknowledged \
+                     unless a node was restored from a snapshot",
+                    writes.volume
+                )
+            };
             let volume = writes.volume.parse().ok();
             ZoneEvent { volume, ..event(EventKind::WritesDiscarded, node, text) }
         });
@@ -193,7 +201,8 @@ mod tests {
 
     #[test]
     fn discarded_writes_are_shown_and_make_one_event() {
-        let discarded_writes = Some(v1::DiscardedWrites { volume: "v".into(), at_unix_millis: 1 });
+        let discarded_writes =
+            Some(v1::DiscardedWrites { volume: "v".into(), at_unix_millis: 1, committed: false });
         let wire = v1::Registration { discarded_writes, ..Default::default() };
         let (mut known, mut view) =
             (KnownProcesses::default(), v1::Node { id: 1, ..Default::default() });

@@ -97,7 +97,7 @@ impl DataCore {
         } else {
             Replica::created(durable, &mut context)
         };
-        replica.check_early_announcement(early, &mut context);
+        replica.check_announcement(early, &mut context);
         self.tick_schedule.wake(&mut replica);
         self.replicas.insert(chunk, replica);
         self.doubt_if_restored(chunk, named.store);

@@ -2,7 +2,7 @@
 //! (design.md 4.10).
 //!
 //! - After a start, the node confirms and serves nothing until its peers have reported what they remember of its stores
-//!   (`store_marks.rs`). It waits at most [`crate::NodeTiming::silence`] for them.
+//!   (`restores/store_marks.rs`). It waits at most [`crate::NodeTiming::silence`] for them.
 //! - The replicas of a restored store are *doubted*. They confirm and serve nothing until the control plane has sent
 //!   their current configuration. Nothing is discarded: they may be the last ones.
 //! - The doubt outlasts a restart in the memory of the peers.
@@ -13,14 +13,15 @@ use super::DataCore;
 use crate::durable::DurableState;
 use crate::outbox::{Alarm, NodeEffect, NodeOutbox};
 use crate::record::JournalSeq;
-use crate::replica::{EarlyAnnouncement, ReplicaRole};
-use crate::store_marks::StoreMarks;
+use crate::replica::ReplicaRole;
+use crate::restores::{EarlyAnnouncement, StoreMarks};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::{ControlUp, Proposal};
-use ashlar_types::message::data::{DataMessage, Network};
+use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
 use ashlar_types::message::marks::{MarkReport, config_request};
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, Time};
 use core::ops::Bound;
 use core::time::Duration;
@@ -65,6 +66,29 @@ impl RestoreGuard {
 }
 
 impl DataCore {
+    /// Completes a message of [`NodeEffect::Send`] to a peer with the fields that its released form lacks. They are
+    /// added when the message leaves, as it may have waited for the journal or the network.
+    pub fn complete(&mut self, to: NodeId, released: DataMessage) -> PeerMessage {
+        let chunk = match &released {
+            DataMessage::Collect { config, .. } | DataMessage::OpenLearner { config, .. } => {
+                config.chunk
+            }
+            DataMessage::Collected { chunk, .. }
+            | DataMessage::OpenTerm { chunk, .. }
+            | DataMessage::MirrorAck { chunk, .. }
+            | DataMessage::Confirmed { chunk, .. }
+            | DataMessage::PeerRefused { chunk, refusal: PeerRefusal::NotHeld } => *chunk,
+            _without_table => return released.into(),
+        };
+        let mut message = PeerMessage::from(released);
+        if self.level.allows(Feature::HistoryTables)
+            && let Some(replica) = self.replicas.get_mut(&chunk)
+        {
+            message.history_table = replica.table_for(&message.released, self.peers.changes(to));
+        }
+        message
+    }
+
     fn waits_for_marks(&self) -> bool {
         self.guard.is_waiting && self.level.allows(Feature::StoreMarks)
     }

@@ -14,6 +14,7 @@ use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::{ControlUp, Proposal};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::message::marks::config_request;
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, Time};
 use core::time::Duration;
 
@@ -40,7 +41,7 @@ struct StrangerQueue {
     since: Time,
     has_asked: bool,
     /// The first has the configuration.
-    messages: Vec<DataMessage>,
+    messages: Vec<PeerMessage>,
 }
 
 fn config_in(message: &DataMessage) -> Option<&ChunkConfig> {
@@ -53,9 +54,9 @@ fn config_in(message: &DataMessage) -> Option<&ChunkConfig> {
     }
 }
 
-fn bytes_of(message: &DataMessage) -> usize {
+fn bytes_of(message: &PeerMessage) -> usize {
     MESSAGE_BYTES
-        + match message {
+        + match &message.released {
             DataMessage::Collected { history, .. } => size_of_val(history.uncommitted.as_slice()),
             DataMessage::OpenTerm { overwrite, .. } => size_of_val(overwrite.as_slice()),
             other => other.content_bytes(),
@@ -63,16 +64,16 @@ fn bytes_of(message: &DataMessage) -> usize {
 }
 
 impl StrangerMessages {
-    pub(super) fn keep(&mut self, now: Time, from: NodeId, message: DataMessage) {
+    pub(super) fn keep(&mut self, now: Time, from: NodeId, message: PeerMessage) {
         let bytes = self.bytes + bytes_of(&message);
-        if let Some(chunk) = message.peer_chunk().filter(|_| bytes <= BYTES_MAX) {
+        if let Some(chunk) = message.released.peer_chunk().filter(|_| bytes <= BYTES_MAX) {
             let empty = StrangerQueue { since: now, ..StrangerQueue::default() };
             self.queues.entry((chunk, from)).or_insert(empty).messages.push(message);
             self.bytes = bytes;
         }
     }
 
-    fn take(&mut self, key: (ChunkId, NodeId)) -> Vec<DataMessage> {
+    fn take(&mut self, key: (ChunkId, NodeId)) -> Vec<PeerMessage> {
         let messages = self.queues.remove(&key).unwrap_or_default().messages;
         self.bytes -= messages.iter().map(bytes_of).sum::<usize>();
         messages
@@ -108,7 +109,7 @@ impl DataCore {
     pub(super) fn hear_strangers(&mut self, now: Time, chunk: ChunkId, out: &mut NodeOutbox) {
         let queues = self.strangers.queues.range((chunk, NodeId(0))..=(chunk, NodeId(u32::MAX)));
         let believed = queues.filter(|((_, from), queue)| {
-            !queue.messages.first().is_some_and(|first| self.is_hearsay(*from, first))
+            !queue.messages.first().is_some_and(|first| self.is_hearsay(*from, &first.released))
         });
         for from in believed.map(|((_, from), _)| *from).collect::<Vec<_>>() {
             for message in self.strangers.take((chunk, from)) {
@@ -127,7 +128,7 @@ impl DataCore {
                 self.strangers.take(key);
             } else if waited >= ASKED_AFTER && !queue.has_asked && requests.len() < REQUESTS_MAX {
                 queue.has_asked = true;
-                let config = queue.messages.first().and_then(config_in);
+                let config = queue.messages.first().and_then(|first| config_in(&first.released));
                 let own = config.and_then(|it| it.replicas().find(|one| one.node == self.me.node));
                 requests.extend(own.map(|own| config_request(chunk, own)));
             }

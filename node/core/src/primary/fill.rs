@@ -32,11 +32,12 @@ pub(crate) use missed_writes::MissedWrites;
 pub(super) use missed_writes::initial_missed_writes;
 
 use super::Primary;
-use super::follower::{Follower, Retry};
+use super::follower::Follower;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::outbox::NodeEffect;
 use crate::record::Record;
+use crate::retry::Retry;
 use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -5,13 +5,13 @@ use super::fill::Fill;
 use super::resend::ReceiveProgress;
 use super::silence::LearnerStallTimer;
 use crate::record::JournalSeq;
+use crate::retry::Retry;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::data::History;
 use ashlar_types::{Epoch, Lsn, ReplicaId, StartNumber, Time};
 use core::ops::{Index, IndexMut};
 use core::slice;
-use core::time::Duration;
 
 /// A replica to which the chunk's writes are mirrored.
 #[derive(Debug)]
@@ -87,36 +87,6 @@ impl Follower {
             asked_at: None,
             failback: None,
         }
-    }
-}
-
-/// Retry timer with exponential backoff, up to eight times the first interval. The reply may be lost with one of the
-/// peer's connections, or its disk may hang.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Retry {
-    asked_at: Option<Time>,
-    asked: u32,
-}
-
-impl Retry {
-    /// The timer of a request that was just sent for the first time.
-    pub(super) const fn begun(now: Time) -> Self {
-        Self { asked_at: Some(now), asked: 1 }
-    }
-
-    /// Whether the request was sent.
-    pub(super) const fn is_open(&self) -> bool {
-        self.asked_at.is_some()
-    }
-
-    /// Whether to send the request now; if so, it counts as sent.
-    pub(super) fn is_due(&mut self, now: Time, first: Duration) -> bool {
-        let wait = first * 2_u32.pow(self.asked.saturating_sub(1).min(3));
-        let is_due = self.asked_at.is_none_or(|then| now.since(then) >= wait);
-        if is_due {
-            (self.asked_at, self.asked) = (Some(now), self.asked.saturating_add(1));
-        }
-        is_due
     }
 }
 

@@ -33,11 +33,11 @@ mod pause;
 mod proposal_backoff;
 mod propose;
 mod read;
-mod referees;
 mod refused_return;
 mod repair;
 mod requests;
 mod resend;
+mod restored;
 mod search_backoff;
 mod silence;
 mod slow;
@@ -53,6 +53,8 @@ use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
 use crate::outbox::ConnectionId;
 use crate::record::JournalSeq;
+use crate::restores::Referees;
+use crate::retry::Retry;
 use crate::urgency::FillPermit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -66,12 +68,11 @@ use ashlar_types::{
 
 use fill::Fill;
 use first_writes::FirstWrites;
-use follower::{Follower, Followers, Retry};
+use follower::{Follower, Followers};
 use opening::OpeningPhase;
 use parts::Parts;
 use propose::ProposalTimers;
 use read::Reads;
-pub(crate) use referees::Referees;
 use repair::Repairs;
 use requests::{ClientRequest, WaitingRequest};
 use silence::LearnerStallTimer;
@@ -237,7 +238,8 @@ impl Primary {
             let message = DataMessage::Adopt { config: config.clone() };
             context.send_ungated(follower.replica.node, message);
         }
-        self.referees.on_reconfigured(durable);
+        let committed = (self.committed.term == self.term).then_some(self.committed);
+        self.referees.on_reconfigured(committed, durable, context);
         self.share_resume_points(durable, context);
         self.probe_after_config_change(durable, context);
         for failback in self.followers.iter_mut().filter_map(|follower| follower.failback.as_mut())
@@ -327,6 +329,10 @@ impl Primary {
         let Some(at) = self.followers.iter().position(|f| f.replica.node == from) else {
             return self.on_referee_answer(from, &message, durable, context);
         };
+        if self.lacks_committed_writes() && !matches!(message, DataMessage::PeerRefused { .. }) {
+            // The positions of a follower with another history mean nothing here.
+            return;
+        }
         match message {
             DataMessage::Collected { epoch, term, history, .. } => {
                 if term == self.term && epoch <= durable.config.epoch {

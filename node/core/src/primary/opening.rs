@@ -15,12 +15,13 @@
 
 use super::Primary;
 use super::divergent_ranges::{divergent_ranges, is_trim};
-use super::follower::{Follower, Retry};
+use super::follower::Follower;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
 use crate::outbox::{Alarm, NodeEffect};
 use crate::record::Record;
+use crate::retry::Retry;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, History};
@@ -64,7 +65,7 @@ pub(super) enum OpeningPhase {
     /// This replica lacks writes that a follower knows to be committed. It reports itself as stale and waits for
     /// another to be elected.
     MissingCommitted,
-    /// All in-sync replicas lack writes that a stale one knows to be committed (`referees.rs`).
+    /// All in-sync replicas lack writes that a stale one knows to be committed (`restores/referees.rs`).
     Diverged,
 }
 
@@ -95,7 +96,7 @@ impl Primary {
             let config = Box::new(durable.config.clone());
             let is_elected = durable.last.term.elected < config.elected;
             if is_elected && durable.committed > Lsn::ZERO {
-                // A follower that was restored finds that out before it answers (`replica/forked.rs`). It believes only
+                // A follower that was restored finds that out before it answers (`restores/left_terms.rs`). It believes only
                 // in-sync replicas, and a position without an epoch confirms nothing.
                 let (chunk, epoch, lsn) = (config.chunk, Epoch(0), durable.committed);
                 context.send(follower.replica.node, DataMessage::Adopt { config: config.clone() });
@@ -287,7 +288,7 @@ impl Primary {
         let theirs = theirs.filter(|entry| entry.lsn > Lsn::ZERO);
         let ranges = divergent_ranges(durable.uncommitted.iter().chain(theirs).copied(), base);
         let last = histories.iter().map(|(_, h)| h.last).fold(durable.last, Lsn::max);
-        self.referees.open(last, durable, context);
+        self.referees.open((self.term, ranges.len()), last, durable, context);
         self.ask_referees(durable, context);
         self.share_resume_points(durable, context);
         let (chunk, term) = (durable.config.chunk, self.term);

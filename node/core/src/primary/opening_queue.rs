@@ -1,10 +1,11 @@
 //! Decides when a primary collects its followers' histories: at once, or after queueing (`openings.rs`).
 
 use super::Primary;
-use super::follower::{Follower, Retry};
+use super::follower::Follower;
 use super::opening::OpeningPhase;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
+use crate::retry::Retry;
 
 impl Primary {
     /// Whether it has not begun to collect yet.

@@ -402,6 +402,10 @@ impl Primary {
         if back.is_some_and(|replica| self.is_worth_filling(replica, context)) {
             return readopt;
         }
+        if self.referees.is_answer_imminent(durable, context) {
+            // That replica can then be taken back, which is cheaper than a new one.
+            return None;
+        }
         let waited = self
             .proposals
             .degraded_since

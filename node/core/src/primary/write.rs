@@ -218,7 +218,7 @@ impl Primary {
     }
 
     /// Announces the first commit after a pause at once. If all nodes crash before the tick and one is restored from a
-    /// snapshot, nothing else shows that the write was acknowledged (`referees.rs`).
+    /// snapshot, nothing else shows that the write was acknowledged (`restores/referees.rs`).
     fn announce_after_pause(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let last = core::mem::replace(&mut self.committed_at, context.now);
         let pause = context.now.since(last.max(*context.announced_early));

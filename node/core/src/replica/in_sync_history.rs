@@ -80,7 +80,7 @@ impl InSyncHistory {
 impl Replica {
     /// The history that this replica reports to the primary of a term.
     pub(super) fn history_for(&self, term: Term) -> History {
-        if self.has_found_fill {
+        if self.evidence.has_found_fill() {
             // If its store was restored, the primary may take it for a replica that was in sync.
             History::default()
         } else if self.durable.config.is_learner(self.durable.replica) {

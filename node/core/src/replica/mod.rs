@@ -11,29 +11,26 @@
 //! that its store has lost part of: it has no role (`suspect.rs`).
 
 mod absent;
-mod forked;
 mod in_sync_history;
-mod rolled_back;
+mod restored;
 mod scrubbed;
 mod secondary;
 mod suspect;
 
 use crate::chunk_pages::ChunkMap;
-pub(crate) use forked::LeftTerms;
-pub(crate) use rolled_back::EarlyAnnouncement;
-
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
-use crate::primary::{Backlog, MissedWrites, Primary, Referees};
+use crate::primary::{Backlog, MissedWrites, Primary};
 use crate::record::Record;
-use crate::resume_points::ResumePoint;
+use crate::restores::{PrimaryNotice, ReplicaEvidence};
 use crate::tick_schedule::TickScheduleState;
 use crate::urgency::{FillPermit, Urgency};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ReplicaReport, ReplicaState};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{ChunkConfig, Epoch, Generation, Lsn, NodeId, StoreId, Term, Time};
 
 use in_sync_history::InSyncHistory;
@@ -72,15 +69,8 @@ pub(crate) struct Replica {
     in_sync_history: InSyncHistory,
     /// Writes missed by other replicas, tracked while this one is an in-sync secondary.
     absent: Vec<MissedWrites>,
-    /// It was found on disk, and no primary has shown since that it is up to date.
-    is_unconfirmed: bool,
-    /// It was found on disk in the middle of a fill, and none has begun since.
-    has_found_fill: bool,
-    /// It has seen that the latest election kept the generation, which no salvage does.
-    has_seen_failover: bool,
-    left_terms: LeftTerms,
-    /// A committed position that was announced under an epoch which it has not adopted yet.
-    early_announcement: Option<Box<EarlyAnnouncement>>,
+    /// What it knows about a restore of its store.
+    evidence: ReplicaEvidence,
     pub(crate) due: TickScheduleState,
 }
 
@@ -95,7 +85,7 @@ impl Replica {
             if opened { Time::ZERO } else { context.leases.earlier_grants_end(context.timing) };
         let lease_wait = LeaseWait::until(ends);
         let in_sync_history = InSyncHistory::of(&durable);
-        let has_found_fill = durable.is_filling;
+        let evidence = ReplicaEvidence::recovered(&durable);
         let mut replica = Self {
             durable,
             role: ReplicaRole::Stale,
@@ -104,11 +94,7 @@ impl Replica {
             asked: None,
             in_sync_history,
             absent: Vec::new(),
-            is_unconfirmed: true,
-            has_found_fill,
-            has_seen_failover: false,
-            left_terms: LeftTerms::default(),
-            early_announcement: None,
+            evidence,
             due: TickScheduleState::default(),
         };
         replica.take_role(context);
@@ -126,11 +112,7 @@ impl Replica {
             asked: None,
             in_sync_history,
             absent: Vec::new(),
-            is_unconfirmed: false,
-            has_found_fill: false,
-            has_seen_failover: false,
-            left_terms: LeftTerms::default(),
-            early_announcement: None,
+            evidence: ReplicaEvidence::default(),
             due: TickScheduleState::default(),
         };
         context.persist_adoption(&mut replica.durable, config);
@@ -178,17 +160,15 @@ impl Replica {
         }
         let served = matches!(&self.role, ReplicaRole::Primary(primary) if primary.is_serving());
         self.asked = None;
-        if config.elected != self.durable.config.elected {
-            self.has_seen_failover = config.generation == self.durable.config.generation;
+        if let Some(newer) = self.evidence.before_adoption(&self.durable, config) {
+            self.mark_rolled_back(newer, config.primary.node, context);
         }
-        self.check_promotions(config, context);
-        self.review_left_term(config);
         self.update_missed_writes(config, context);
         context.persist_adoption(&mut self.durable, config.clone());
         self.in_sync_history.adopted(&self.durable);
         self.take_role(context);
-        let early = self.early_announcement.take().map(|early| *early);
-        self.check_early_announcement(early, context);
+        let early = self.evidence.take_early_announcement();
+        self.check_announcement(early, context);
         context.dirty.insert(config.chunk);
         if served && config.primary.node != context.me.node {
             self.announce_step_down(context);
@@ -235,11 +215,7 @@ impl Replica {
                         &mut self.durable,
                         self.lease_wait,
                         absent,
-                        Referees::new(
-                            self.is_unconfirmed,
-                            self.has_seen_failover,
-                            self.left_terms.clone(),
-                        ),
+                        self.evidence.referees(),
                         context,
                     );
                     self.role = ReplicaRole::Primary(Box::new(primary));
@@ -321,10 +297,11 @@ impl Replica {
     pub(crate) fn on_peer(
         &mut self,
         from: NodeId,
-        message: DataMessage,
+        message: PeerMessage,
         context: &mut Context<'_>,
     ) {
-        self.check_left_term(from, &message, context);
+        self.check_history_of(from, &message, context);
+        let PeerMessage { released: message, history_table, .. } = message;
         match message {
             DataMessage::Adopt { config } => self.on_adopt(from, &config, context),
             DataMessage::PeerRefused { refusal: PeerRefusal::LowerEpoch(config), .. }
@@ -332,16 +309,12 @@ impl Replica {
             {
                 self.adopt(&config, context);
             }
-            // From the primary, this message passes on a resume point or, without an epoch, a term that was left.
             DataMessage::Collected { epoch, term, history, .. }
                 if from == self.durable.config.primary.node
                     && term.elected == self.durable.config.elected =>
             {
-                let point = ResumePoint { epoch, last: history.last };
-                context.note_resume_point(&mut self.durable, point);
-                if epoch == Epoch(0) && self.durable.config.is_learner(self.durable.replica) {
-                    self.left_terms.note(history.committed, history.last.term);
-                }
+                let notice = PrimaryNotice::decode(epoch, &history);
+                self.evidence.on_notice(notice, &mut self.durable, context);
             }
             DataMessage::Collected { .. }
             | DataMessage::Fetched { .. }
@@ -354,7 +327,7 @@ impl Replica {
                     primary.on_answer(from, message, &mut self.durable, context);
                 }
             }
-            request => self.on_request(from, request, context),
+            request => self.on_request(from, request, history_table, context),
         }
     }
 

@@ -19,10 +19,12 @@ use crate::gate::Acknowledge;
 use crate::primary::is_question;
 use crate::ranges::{NewestWrites, covers, union};
 use crate::record::Record;
+use crate::restores::{EarlyAnnouncement, ReplicaEvidence};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::level::Feature;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
+use ashlar_types::message::history_table::HistoryTable;
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, StartNumber, Term};
 
 /// Number of progress reports to the control plane during a full copy of a chunk.
@@ -67,6 +69,7 @@ impl Replica {
         &mut self,
         from: NodeId,
         request: DataMessage,
+        table: Option<Box<HistoryTable>>,
         context: &mut Context<'_>,
     ) {
         if self.durable.suspect {
@@ -74,15 +77,17 @@ impl Replica {
             return;
         }
         let outcome = match request {
-            DataMessage::Collect { config, term } => self.on_collect(from, &config, term, context),
+            DataMessage::Collect { config, term } => {
+                self.on_collect(from, &config, (term, table), context)
+            }
             DataMessage::Fetch { epoch, term, range, .. } => {
                 self.on_fetch(from, epoch, term, range, context)
             }
             DataMessage::OpenTerm { epoch, term, base, overwrite, .. } => {
-                self.on_open_term(from, epoch, term, base, overwrite, context)
+                self.on_open_term(from, epoch, (term, table), base, overwrite, context)
             }
             DataMessage::OpenLearner { config, base, learner_start } => {
-                self.on_open_learner(from, &config, base, learner_start, context)
+                self.on_open_learner(from, &config, (base, table), learner_start, context)
             }
             DataMessage::Mirror { epoch, lsn, committed, data, .. } => {
                 self.on_mirror(from, epoch, lsn, committed, data, context)
@@ -93,7 +98,10 @@ impl Replica {
                 if is_from_primary && epoch == config.epoch && lsn.term == self.durable.term {
                     self.note_committed(lsn, context);
                 }
-                self.check_committed(from, (epoch, lsn), context);
+                self.check_announcement(
+                    Some(EarlyAnnouncement { from, epoch, committed: lsn }),
+                    context,
+                );
                 Ok(())
             }
             DataMessage::Confirm { epoch, term, round, .. } => {
@@ -144,7 +152,7 @@ impl Replica {
         &mut self,
         from: NodeId,
         config: &ChunkConfig,
-        term: Term,
+        (term, table): (Term, Option<Box<HistoryTable>>),
         context: &mut Context<'_>,
     ) -> Result<(), PeerRefusal> {
         self.adopt(config, context);
@@ -153,13 +161,18 @@ impl Replica {
         if (epoch, from) == (held.epoch, held.primary.node)
             && config.is_sound_stale(self.durable.replica)
         {
-            // It is asked as a referee (`primary/referees.rs`), and promises nothing.
+            // It is asked as a referee (`restores/referees.rs`), and promises nothing.
             let history = self.durable.history();
             context.send_ungated(from, DataMessage::Collected { chunk, epoch, term, history });
             return Ok(());
         }
         self.fence_epoch(from, epoch)?;
         self.fence_term(term)?;
+        if table.is_some_and(|table| ReplicaEvidence::is_behind(&self.durable, &table)) {
+            self.mark_rolled_back(from, from, context);
+            self.take_role(context);
+            return Ok(());
+        }
         if term > self.durable.term {
             context.persist(&mut self.durable, Record::FollowTerm { chunk, term });
         }
@@ -225,19 +238,20 @@ impl Replica {
         &mut self,
         from: NodeId,
         epoch: Epoch,
-        term: Term,
+        (term, table): (Term, Option<Box<HistoryTable>>),
         base: Lsn,
         overwrite: Vec<BlockRange>,
         context: &mut Context<'_>,
     ) -> Result<(), PeerRefusal> {
         self.fence_epoch(from, epoch)?;
         self.fence_term(term)?;
-        if self.durable.last.term < term {
-            let followed = term == self.durable.term;
-            if !followed || self.durable.last < base || !self.covered_by(&overwrite, base) {
-                return Err(PeerRefusal::Gap(self.durable.last));
-            }
-            self.note_left_term(term);
+        let (is_new, followed) = (self.durable.last.term < term, term == self.durable.term);
+        if is_new && (!followed || self.durable.last < base || !self.covered_by(&overwrite, base)) {
+            return Err(PeerRefusal::Gap(self.durable.last));
+        }
+        ReplicaEvidence::follow_table((term, table), &mut self.durable, context);
+        if is_new {
+            self.evidence.note_left_term(&self.durable, term);
             overwrite.iter().for_each(|range| self.record_write_for_absent(*range));
             let chunk = self.durable.config.chunk;
             context.persist(&mut self.durable, Record::OpenTerm { chunk, term, base, overwrite });
@@ -258,7 +272,7 @@ impl Replica {
         &mut self,
         from: NodeId,
         config: &ChunkConfig,
-        base: Lsn,
+        (base, table): (Lsn, Option<Box<HistoryTable>>),
         learner_start: StartNumber,
         context: &mut Context<'_>,
     ) -> Result<(), PeerRefusal> {
@@ -274,7 +288,10 @@ impl Replica {
         let ReplicaRole::Secondary(secondary) = &mut self.role else {
             unreachable!("{}: a learner must have the secondary role", config.chunk)
         };
-        let known = secondary.receiving.as_ref().map(|receiving| receiving.base);
+        // A restored primary may repeat a term, and with it the base of a fill that it has forgotten.
+        let is_forgotten =
+            table.as_ref().is_some_and(|table| self.durable.table.is_repeated_by(table));
+        let known = secondary.receiving.as_ref().filter(|_| !is_forgotten).map(|fill| fill.base);
         if known.is_some_and(|known| base < known) {
             // A later opening has overtaken this one. Applying it would lose the writes since then.
             return Ok(());
@@ -288,7 +305,7 @@ impl Replica {
                 is_required: false,
             });
             let chunk = config.chunk;
-            self.has_found_fill = false;
+            self.evidence.begin_fill((base.term, table), &mut self.durable, context);
             self.in_sync_history.save_before_fill(&self.durable);
             if context.level.allows(Feature::FillEnds) {
                 context.persist(&mut self.durable, Record::Filling { chunk, is_filling: true });
@@ -326,7 +343,7 @@ impl Replica {
                 receiving.touched.note(data.range, lsn);
             }
             self.record_write_for_absent(data.range);
-            self.is_unconfirmed = false;
+            self.evidence.confirm();
             let chunk = self.durable.config.chunk;
             context.persist(&mut self.durable, Record::Write { chunk, lsn, committed, data });
         }

@@ -10,15 +10,18 @@ use super::zone::Zone;
 
 /// One step. The numbers are nodes; where there are two, the first is the primary that acts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
     /// A write is acknowledged, and all in-sync replicas record it as committed.
     Write(usize),
     /// A write is acknowledged, and no replica has recorded that yet.
     UnrecordedWrite(usize),
     /// A write reaches the disk of the second node only, and the primary crashes. It is never acknowledged.
     TornWrite(usize, usize),
+    /// The scrub gives the secondaries the content of the primary.
     Scrub(usize),
+    /// The process of the node ends.
     Crash(usize),
+    /// All processes end.
     PowerCut,
     /// The node starts, and hears the marks of all running peers.
     Start(usize),
@@ -42,6 +45,7 @@ pub(super) enum Action {
     Open(usize),
     /// The same, but the primary's brief waits time out.
     OpenUnheard(usize),
+    /// The second node leaves the in-sync set.
     Remove(usize, usize),
     /// The node is elected, and the former primary becomes stale.
     Elect(usize),
@@ -51,6 +55,7 @@ pub(super) enum Action {
     Fill(usize, usize),
     /// The fill ends, and the learner is promoted.
     Promote(usize, usize),
+    /// The stale replica of the node is erased.
     Retire(usize),
 }
 

@@ -1,5 +1,5 @@
 //! A replica adopts a configuration and takes its role. Follows `node/core/src/replica/mod.rs`, and has the two rules
-//! of `node/core/src/replica/rolled_back.rs` that check a configuration.
+//! of `node/core/src/restores/evidence.rs` that check a configuration.
 
 use super::config::{Config, Lsn, NODES, Place, Term};
 use super::forked::LeftTerms;
@@ -19,7 +19,10 @@ impl Step<'_> {
             return self.create_if_named(id, next);
         }
         if next.elected != held.config.elected {
-            self.memory_mut(id).has_seen_failover = next.generation == held.config.generation;
+            let is_failover = next.generation == held.config.generation;
+            self.memory_mut(id).has_seen_failover = is_failover;
+            self.disk_mut(id).is_failover =
+                is_failover && self.switches.follows(Principle::CompareHistories);
         }
         self.check_promotions(id, next, proposed);
         self.review_left_terms(id, next);

@@ -4,7 +4,7 @@
 use super::config::Place;
 use super::harm::Signal;
 use super::node::{Disk, Memory, Phase, Process};
-use super::rules::{Principle, Rule};
+use super::rules::Rule;
 use super::step::{Step, require};
 
 impl Step<'_> {
@@ -110,9 +110,8 @@ impl Step<'_> {
         if self.is_running(stale) {
             // A referee answers long before another replica is filled.
             require(self.memory(primary).primary.referees[stale].is_none())?;
-            require(!self.would_histories_differ(primary, stale))?;
-        } else {
-            require(!self.switches.follows(Principle::CompareHistories))?;
+            self.compare_histories(primary, stale);
+            require(self.zone.nodes[primary].is_serving())?;
         }
         self.zone.config.places[stale] = Place::Absent;
         self.zone.config.epoch += 1;

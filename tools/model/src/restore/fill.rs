@@ -42,6 +42,7 @@ impl Step<'_> {
         if !self.connect(primary, learner) {
             return false;
         }
+        self.compare_before_fill(primary, learner);
         let (own, leader) = (*self.disk(primary), self.memory(primary).primary);
         let disk = self.disk_mut(learner);
         (disk.term, disk.last, disk.is_filling) = (leader.term, own.last, true);

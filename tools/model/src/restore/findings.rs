@@ -3,6 +3,7 @@
 //! A class often has many counterexamples. One is kept unless another of its class needs no more of any fault, and is
 //! at least as quiet. So a rule also shows its use if, without it, a known class needs fewer faults or becomes silent.
 
+use super::action::Action;
 use super::budget::Faults;
 use super::harm::{Harm, Signal};
 use super::rules::{Rule, Switches};
@@ -19,8 +20,8 @@ pub struct Finding {
     pub signal: Signal,
     /// The faults that the counterexample needs.
     pub faults: Faults,
-    /// The steps since the snapshots, as `action.rs` names them.
-    pub trace: Vec<String>,
+    /// The steps since the snapshots.
+    pub trace: Vec<Action>,
 }
 
 impl Finding {
@@ -35,7 +36,8 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { harm, signal, faults, trace } = self;
-        write!(f, "{harm:?}, {signal:?} [{faults}]: {}", trace.join(" "))
+        write!(f, "{harm:?}, {signal:?} [{faults}]:")?;
+        trace.iter().try_for_each(|action| write!(f, " {action:?}"))
     }
 }
 

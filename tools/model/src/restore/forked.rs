@@ -1,5 +1,5 @@
 //! `Rule::SkippedPosition`: a committed position between two terms of a history proves a restore. Follows
-//! `node/core/src/replica/forked.rs`.
+//! `node/core/src/restores/left_terms.rs`.
 
 use super::config::{Config, Lsn, Place, Term};
 use super::node::Phase;

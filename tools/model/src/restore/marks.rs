@@ -1,4 +1,4 @@
-//! `Rule::StoreMarks`: peers remember the latest adoption of a store. Follows `node/core/src/store_marks.rs` and
+//! `Rule::StoreMarks`: peers remember the latest adoption of a store. Follows `node/core/src/restores/store_marks.rs` and
 //! `node/core/src/machine/restored.rs`.
 
 use super::config::NODES;

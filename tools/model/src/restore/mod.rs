@@ -11,7 +11,7 @@
 //! | `action.rs`, `step.rs` | the steps, and which of them are tried |
 //! | `faults.rs`, `control.rs`, `opening.rs`, `serving.rs`, `fill.rs` | the faults and the protocol |
 //! | `rules.rs`, `marks.rs`, `adoption.rs`, `forked.rs`, `referees.rs` | the switches, and most of the rules |
-//! | `principles.rs` | candidates to replace rules; the product has none of them |
+//! | `principles.rs` | the comparison of histories, and a principle that the product lacks |
 //! | `budget.rs`, `scene.rs`, `scenes.rs` | the bounds |
 //! | `search.rs`, `harm.rs`, `findings.rs`, `power_cut.rs` | the search and its verdicts |
 
@@ -39,6 +39,7 @@ mod serving;
 mod step;
 mod zone;
 
+pub use action::Action;
 pub use budget::Faults;
 pub use findings::{Finding, Findings, list_harms};
 pub use harm::{Harm, Signal};

@@ -25,6 +25,10 @@ pub(super) struct Disk {
     pub(super) uncommitted: Writes,
     pub(super) is_suspect: bool,
     pub(super) is_filling: bool,
+    /// In the history table: the latest election has kept the generation.
+    pub(super) is_failover: bool,
+    /// In the history table: an election may have been a salvage.
+    pub(super) may_be_salvaged: bool,
     /// For each stale replica, the resume point that it has to confirm.
     pub(super) resume_points: [Option<ResumePoint>; NODES],
 }

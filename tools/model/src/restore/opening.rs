@@ -74,6 +74,12 @@ impl Step<'_> {
         }
         let committed = self.disk(secondary).committed;
         self.check_left_terms(primary, secondary, committed);
+        if self.memory(primary).primary.is_active() {
+            self.compare_histories(primary, secondary);
+        }
+        if !self.follows(primary, secondary) {
+            return false;
+        }
         let is_active = self.memory(primary).primary.is_active();
         if self.fires(Rule::AheadAtOpening, is_active && committed > own.last) {
             self.give_up(primary, Phase::MissingCommitted);

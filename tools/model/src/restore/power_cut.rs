@@ -23,10 +23,10 @@ pub struct PowerCutReport {
     /// The number of distinct states.
     pub states: usize,
     /// A shortest history after which the chunk needs an operator although all nodes return.
-    pub stuck_with_all_nodes: Option<Vec<String>>,
+    pub stuck_with_all_nodes: Option<Vec<Action>>,
     /// A shortest history after which the chunk needs an operator if some nodes stay down, although an in-sync replica
     /// returns.
-    pub stuck_with_some_nodes: Option<Vec<String>>,
+    pub stuck_with_some_nodes: Option<Vec<Action>>,
 }
 
 /// Cuts the power in every state of a scene. The scene must allow neither restores nor damage.

@@ -1,5 +1,5 @@
 //! `Rule::RefereeAhead` and `Rule::RefereeTail`: stale replicas check a history that was resumed from a disk. Follows
-//! `node/core/src/primary/referees.rs` and `node/core/src/resume_points.rs`.
+//! `node/core/src/restores/referees.rs` and `node/core/src/restores/resume_points.rs`.
 
 use super::config::{Lsn, NODES};
 use super::harm::Signal;
@@ -59,6 +59,11 @@ impl Step<'_> {
         let may_be_salvaged = !primary.is_failover
             && last.term.elected < config.elected
             && sound_stale.all(|last_in_sync| last_in_sync + 1 < config.elected);
+        if self.switches.follows(Principle::CompareHistories) {
+            let disk = self.disk_mut(id);
+            disk.may_be_salvaged |=
+                may_be_salvaged && !disk.is_failover && config.in_sync().count() == 1;
+        }
         if self.switches.has(Rule::SkippedPosition) {
             self.memory_mut(id).primary.left_terms.note(last, primary.term);
         }

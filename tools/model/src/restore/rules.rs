@@ -1,25 +1,25 @@
-//! The switches of the model: the product's ten rules, and the principles that might replace some of them.
+//! The switches of the model: the product's ten rules, its principle, and further principles that were considered.
 
 /// A rule of the product that detects a restored node. Paths are below `node/core/src/`, except the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
     /// A node whose start number went back cannot register (`controlplane/core/src/state/apply.rs`).
     StartNumber,
-    /// A node waits for the control plane if a peer remembers a later adoption (`store_marks.rs`,
+    /// A node waits for the control plane if a peer remembers a later adoption (`restores/store_marks.rs`,
     /// `machine/restored.rs`).
     StoreMarks,
-    /// The chunk stops if a stale replica has committed writes beyond a resume point (`primary/referees.rs`).
+    /// The chunk stops if a stale replica has committed writes beyond a resume point (`restores/referees.rs`).
     RefereeAhead,
     /// Uncommitted writes beyond a resume point cause a warning, or stop the chunk if another chunk has shown the
-    /// restore (`primary/referees.rs`).
+    /// restore (`restores/referees.rs`).
     RefereeTail,
-    /// An in-sync replica that lacks an announced committed position becomes suspect (`replica/rolled_back.rs`).
+    /// An in-sync replica that lacks an announced committed position becomes suspect (`restores/evidence.rs`).
     MissingCommit,
-    /// A primary that finds a promotion which it has not journalled becomes suspect (`replica/rolled_back.rs`).
+    /// A primary that finds a promotion which it has not journalled becomes suspect (`restores/evidence.rs`).
     UnjournalledPromotion,
-    /// A learner that was promoted although its fill has no end becomes suspect (`replica/rolled_back.rs`).
+    /// A learner that was promoted although its fill has no end becomes suspect (`restores/evidence.rs`).
     UnfinishedFill,
-    /// A history that skips a committed position between two terms counts as restored (`replica/forked.rs`).
+    /// A history that skips a committed position between two terms counts as restored (`restores/left_terms.rs`).
     SkippedPosition,
     /// A primary gives up if a follower reports a later committed position at an opening (`primary/opening.rs`).
     AheadAtOpening,
@@ -47,11 +47,11 @@ impl Rule {
     }
 }
 
-/// A candidate to replace several rules. The product implements none of them.
+/// A way to replace several rules. The product implements only the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Principle {
-    /// Every replica stores where each term and epoch of its history ended, and no two terms share a name. A primary
-    /// compares histories before it counts on another replica, refills it or lets it be retired.
+    /// Every replica stores where each term of its history ended, and no two terms share a name. A primary compares
+    /// histories before it counts on another replica or refills it (`restores/history_table.rs`).
     CompareHistories,
     /// Before a primary serves, it asks the control plane and every stale replica, and waits briefly for their answers.
     AskBeforeServing,
@@ -72,8 +72,10 @@ pub struct Switches {
 }
 
 impl Switches {
-    /// The product as it is: all rules, and no principle.
-    pub const PRODUCT: Self = Self { rules: (1 << Rule::ALL.len()) - 1, principles: 0 };
+    /// The product below feature level 5: all rules, and no principle.
+    pub const RULES_ALONE: Self = Self { rules: (1 << Rule::ALL.len()) - 1, principles: 0 };
+    /// The product from feature level 5.
+    pub const PRODUCT: Self = Self::RULES_ALONE.with(Principle::CompareHistories);
 
     /// Switches these rules off.
     #[must_use]

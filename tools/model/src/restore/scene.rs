@@ -27,9 +27,9 @@ pub struct RestoreScene {
     /// Names the scene in reports.
     pub name: &'static str,
     /// The number of replicas that the chunk wants, from 1 to 3.
-    pub(super) copies: usize,
+    pub copies: usize,
     /// The number of nodes, at most 4. Nodes beyond `copies` are spares.
-    pub(super) nodes: usize,
+    pub nodes: usize,
     /// The state in which every node's snapshot is taken.
     pub(super) past: Past,
     /// The nodes that may be restored.
@@ -43,12 +43,15 @@ pub struct RestoreScene {
 }
 
 impl RestoreScene {
-    pub(super) const fn copies_min(&self) -> usize {
+    /// The number of replicas that a write needs.
+    #[must_use]
+    pub const fn copies_min(&self) -> usize {
         if self.copies >= 3 { 2 } else { 1 }
     }
 
     /// The actions that lead from a new chunk to the scene's past.
-    fn steps_to_past(&self) -> Vec<Action> {
+    #[must_use]
+    pub fn steps_to_past(&self) -> Vec<Action> {
         let last = self.copies - 1;
         let leave = |id| [Action::Crash(id), Action::Remove(0, id), Action::Start(id)];
         let mut script = vec![Action::Sync(0), Action::Open(0), Action::Write(0)];

@@ -68,7 +68,7 @@ pub(super) struct Transition<'a> {
 
 impl Transition<'_> {
     /// A shortest history that ends with this step.
-    pub(super) fn trace(&self) -> Vec<String> {
+    pub(super) fn trace(&self) -> Vec<Action> {
         let (mut choices, mut number) = (Vec::new(), self.number);
         while number != 0 {
             let (parent, choice) = self.parents[number as usize - 1];
@@ -86,7 +86,8 @@ impl Transition<'_> {
             };
             zone = step.zone;
         }
-        trace.iter().chain([&self.action]).map(|action| format!("{action:?}")).collect()
+        trace.push(self.action);
+        trace
     }
 }
 

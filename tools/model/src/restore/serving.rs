@@ -29,7 +29,10 @@ impl Step<'_> {
         if self.config(primary).epoch != epoch {
             return false;
         }
-        self.compare_histories(primary, follower);
+        // While histories are collected, the terms that were left are checked first.
+        if self.memory(primary).primary.phase != Phase::Collecting {
+            self.compare_histories(primary, follower);
+        }
         self.follows(primary, follower)
     }
 

@@ -10,6 +10,7 @@ use ashlar_node_core as node;
 use ashlar_node_core::{ConnectionId, Endpoint};
 use ashlar_types::NodeId;
 use ashlar_types::message::data::{DataMessage, Lane, Network};
+use ashlar_types::message::peer::PeerMessage;
 use std::time::Duration;
 
 /// Longest time until the dialler notices a broken connection.
@@ -189,9 +190,10 @@ impl World {
     }
 
     /// Sends a message over the current connection of a wire.
-    pub(crate) fn transmit(&mut self, wire: SimWire, message: DataMessage) {
-        match self.net.send(self.now, wire, (bytes_of(&message), lane_of(&message)), &mut self.rng)
-        {
+    pub(crate) fn transmit(&mut self, wire: SimWire, message: impl Into<PeerMessage>) {
+        let message: PeerMessage = message.into();
+        let frame = (bytes_of(&message.released), lane_of(&message.released));
+        match self.net.send(self.now, wire, frame, &mut self.rng) {
             DeliveryOutcome::Deliver { at, connection } => {
                 self.schedule(at, SimEvent::Deliver { wire, connection, message });
             }
@@ -251,32 +253,33 @@ impl World {
     }
 
     /// The receiver reads a message.
-    pub(crate) fn arrive(&mut self, wire: SimWire, connection: u64, message: DataMessage) {
+    pub(crate) fn arrive(&mut self, wire: SimWire, connection: u64, whole: PeerMessage) {
         match (wire.from, wire.to) {
             (SimHost::Node(from), SimHost::Node(to)) => {
+                let message = &whole.released;
                 let member = self.nodes.get(&to).filter(|node| node.is_up());
-                let instead = member.and_then(|m| self.bug.answer_instead(m, &message));
+                let instead = member.and_then(|m| self.bug.answer_instead(m, message));
                 if let Some(answer) = instead {
                     self.transmit(wire.back(), answer);
                     return;
                 }
-                self.note_late_config(to, &message);
-                let from = Endpoint::Peer(from, wire.network);
+                self.note_late_config(to, message);
                 // Beats are handled by a separate thread, even while the core is stalled.
-                let is_data = lane_of(&message) == Lane::Data;
-                self.input(to, node::NodeInput::Frame { from, message });
+                let is_data = lane_of(message) == Lane::Data;
+                self.input(to, node::NodeInput::from_peer(from, wire.network, whole));
                 if is_data {
                     self.input(to, node::NodeInput::BatchEnd);
                 }
             }
             (SimHost::Client(_), SimHost::Node(to)) => {
                 let from = Endpoint::Client(ConnectionId(connection));
-                self.input(to, node::NodeInput::Frame { from, message });
+                self.input(to, node::NodeInput::Frame { from, message: whole.released });
                 self.input(to, node::NodeInput::BatchEnd);
             }
             (SimHost::Node(node), SimHost::Client(client)) => {
                 let known = self.session(client, node).filter(|(_, _, back)| *back == connection);
                 if let Some((session, ..)) = known {
+                    let message = whole.released;
                     self.requests_refused +=
                         u64::from(matches!(message, DataMessage::Refused { .. }));
                     self.client_input(client, ClientInput::Message { node, session, message });

@@ -17,7 +17,7 @@ use super::{Fill, PieceSet, SMALL_COPIES_MAX};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
-use crate::primary::follower::Retry;
+use crate::retry::Retry;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{History, Uncommitted};
 use ashlar_types::{BlockRange, ChunkConfig, Lsn, ReplicaId, StartNumber};

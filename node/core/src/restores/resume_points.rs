@@ -2,7 +2,7 @@
 //!
 //! A disk that was restored from a snapshot looks intact. Only a replica that was away can show that it lacked
 //! committed writes, and later terms would hide that, as their positions are higher. So the position is kept for as
-//! long as such a *referee* is stale. `primary/referees.rs` asks them.
+//! long as such a *referee* is stale. `referees.rs` asks them.
 
 use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, Epoch, Lsn, ReplicaId, StaleInfo, wire_struct};
