@@ -2,11 +2,12 @@
 //!
 //! Inputs are builders and outputs are non-exhaustive, so that each can grow without breaking a program.
 
-use crate::Locality;
 use crate::control::{ControlError, ControlPlane, per_member_timeout};
 use crate::encryption::{KeySource, Keyring, check_encrypts, refusal, trial};
-use crate::volume::{ATTACH_WITHIN, client_token};
-use crate::{ClientError, Volume, VolumeOptions, WaitPolicy};
+use crate::error::ClientError;
+use crate::locality::Locality;
+use crate::volume::{ATTACH_WITHIN, Volume, VolumeOptions, client_token};
+use ashlar_client_core::WaitPolicy;
 use ashlar_proto::address::Address;
 use ashlar_proto::connector::{transport, transport_with};
 use ashlar_proto::convert::ConvertError;

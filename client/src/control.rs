@@ -1,8 +1,12 @@
 //! Calls to the zone's control plane: attach, detach, the map. Any member can answer, so endpoints are tried in turn,
 //! starting with the one that answered last.
 
+mod link;
+mod map;
+
+use crate::client_token::client_token;
 use crate::encryption::Keyring;
-use ashlar_client_core::WaitPolicy;
+use crate::locality::Locality;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::address::Address;
 use ashlar_proto::client::{
@@ -14,14 +18,16 @@ use ashlar_proto::reason::{ApiError, ErrorReason, Reason};
 use ashlar_proto::retry::{is_undecided, is_worth_retrying};
 use ashlar_proto::rpc::{AnyReply, AnyRpc, Rpc, reply_to};
 use ashlar_proto::v1;
-use ashlar_types::message::cluster::PeerAddress;
-use ashlar_types::{ChunkConfig, Generation, Geometry, IdError, NodeId, VolumeId, ZoneId};
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use ashlar_types::{Generation, VolumeId, ZoneId};
+use map::read_map;
 use std::sync::Arc;
 use std::time::Duration;
-use thiserror::Error;
-use tonic::{Code, Status};
+use tonic::Status;
+
+pub use crate::error::ControlError;
+pub(crate) use link::{CloneLink, link_request};
+pub use map::{Attached, VolumeMap};
+pub(crate) use map::{SnapshotPin, policy};
 
 /// Connect timeout per member.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -35,95 +41,6 @@ const CLIENT_GONE_AFTER: Duration = Duration::from_secs(7);
 /// Interval between questions during that time.
 const CLIENT_CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// Everything a client needs to find a volume's data.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeMap {
-    /// The volume.
-    pub volume: VolumeId,
-    /// Its name; may be empty.
-    pub name: String,
-    /// Volume size and chunk size.
-    pub geometry: Geometry,
-    /// How to handle a request that is blocked for a long time, unless the attachment overrides it.
-    pub policy: WaitPolicy,
-    /// Generation of the attachment, as carried by the configurations; [`Generation::READER`] for a reader.
-    pub generation: Generation,
-    /// Configuration of every chunk.
-    pub configs: Vec<ChunkConfig>,
-    /// Addresses of nodes on the primary network.
-    pub addresses: BTreeMap<NodeId, SocketAddr>,
-    /// `ip:port` of the control-plane members; empty if not reported.
-    pub members: Vec<String>,
-}
-
-/// An attachment as returned by the control plane.
-#[derive(Clone, Debug)]
-pub struct Attached {
-    /// The map under the new generation.
-    pub map: VolumeMap,
-    /// Signed right to use the volume.
-    pub token: Vec<u8>,
-}
-
-/// Why a call to the control plane failed.
-#[derive(Clone, Debug, Error)]
-pub enum ControlError {
-    /// An endpoint is not a valid address.
-    #[error("{0} is not a valid control-plane endpoint")]
-    Endpoint(String),
-    /// No member answered in time.
-    #[error("no member of the control plane answered within {within:?} at {endpoints}: {last}")]
-    Unreachable {
-        /// How long the call was retried.
-        within: Duration,
-        /// Who was asked.
-        endpoints: String,
-        /// The last error.
-        last: String,
-    },
-    /// Refused with a reason.
-    #[error("{}: {}", .0.reason_name(), .0.message)]
-    Refused(Box<ApiError>),
-    /// Refused without one.
-    #[error("the control plane answered {code}: {message}")]
-    Status {
-        /// gRPC code.
-        code: Code,
-        /// Its words.
-        message: String,
-    },
-    /// The control plane runs a release that does not support readers.
-    #[error(
-        "the control plane runs an earlier release, which does not support readers; upgrade its members"
-    )]
-    NoReaders,
-    /// The response is malformed.
-    #[error("the control plane's answer is malformed: {0}")]
-    Answer(#[from] ConvertError),
-    /// The response has an invalid volume id.
-    #[error("the control plane's answer is malformed: {0}")]
-    Id(#[from] IdError),
-}
-
-impl ControlError {
-    /// The stable reason, if the control plane gave one that [`Reason`] has or comes close to.
-    /// [`crate::ClientError::reason`] is exact.
-    #[must_use]
-    pub fn reason(&self) -> Option<Reason> {
-        match self {
-            Self::Refused(error) => Some(error.reason).filter(|reason| {
-                *reason != Reason::NotBuilt || reason.text() == error.reason_name()
-            }),
-            Self::Endpoint(_)
-            | Self::Unreachable { .. }
-            | Self::Status { .. }
-            | Self::NoReaders
-            | Self::Answer(_)
-            | Self::Id(_) => None,
-        }
-    }
-}
-
 /// The members of a zone's control plane: the configured endpoints, and the members learned from it since.
 #[derive(Clone, Debug)]
 pub struct ControlPlane {
@@ -133,12 +50,12 @@ pub struct ControlPlane {
     /// The configured endpoints.
     named: Vec<MemberChannel>,
     pub(crate) keys: Keyring,
-    pub(crate) locality: crate::Locality,
+    pub(crate) locality: Locality,
     /// Encrypted volumes are attached without their key.
     pub(crate) is_for_ciphertext: bool,
-    pub(crate) link: Option<crate::linked::CloneLink>,
+    pub(crate) link: Option<CloneLink>,
     /// The local snapshot that a reader sees instead of the volume.
-    pub(crate) snapshot: Option<crate::snapshot_reader::SnapshotPin>,
+    pub(crate) snapshot: Option<SnapshotPin>,
     /// Sent with the polls of a reader.
     reader: Option<Arc<v1::VolumeReader>>,
 }
@@ -171,7 +88,7 @@ impl ControlPlane {
             client: client(named.clone()),
             named,
             keys: Keyring::default(),
-            locality: crate::Locality::default(),
+            locality: Locality::default(),
             is_for_ciphertext: false,
             link: None,
             snapshot: None,
@@ -340,7 +257,7 @@ impl ControlPlane {
         client_name: &str,
         within: Duration,
     ) -> Result<Attached, ControlError> {
-        let client_token = crate::volume::client_token();
+        let client_token = client_token();
         let request = v1::AttachVolumeRequest {
             volume: volume.to_owned(),
             client_name: client_name.to_owned(),
@@ -410,8 +327,7 @@ impl ControlPlane {
         within: Duration,
     ) -> Result<Attached, ControlError> {
         if let Some(mut link) = self.link {
-            let found = link.attach(self, within).await?;
-            return Ok(Attached { map: found.map, token: found.token });
+            return self.attach_link(&mut link, within).await;
         }
         let request = v1::GetVolumeMapRequest {
             volume: volume.to_owned(),
@@ -423,6 +339,22 @@ impl ControlPlane {
         let answer = self.call(within, ANSWER_WITHIN, &request).await?;
         let map = read_map(&answer.map.ok_or(ConvertError::Missing("map"))?)?;
         let map = if let Some(snapshot) = self.snapshot { snapshot.confine(map)? } else { map };
+        Ok(Attached { map, token: answer.token })
+    }
+
+    /// Gets the map and a token through a linked clone, and stores the number of its base snapshot in `link`.
+    pub(crate) async fn attach_link(
+        &mut self,
+        link: &mut CloneLink,
+        within: Duration,
+    ) -> Result<Attached, ControlError> {
+        let request = link_request(link.clone, link.role);
+        let answer = self.call(within, per_member_timeout(within), &request).await?;
+        link.snapshot = answer.base_snapshot;
+        let map = VolumeMap {
+            generation: Generation::READER,
+            ..read_map(&answer.map.unwrap_or_default())?
+        };
         Ok(Attached { map, token: answer.token })
     }
 
@@ -599,41 +531,6 @@ fn refused(status: &Status) -> ControlError {
         Some(error) => ControlError::Refused(Box::new(error)),
         None => ControlError::Status { code: status.code(), message: status.message().to_owned() },
     }
-}
-
-/// The policy of a volume whose requests time out after this many milliseconds; 0: never.
-pub(crate) const fn policy(error_after_millis: u64) -> WaitPolicy {
-    match error_after_millis {
-        0 => WaitPolicy::Wait,
-        millis => WaitPolicy::EioAfter(Duration::from_millis(millis)),
-    }
-}
-
-pub(crate) fn read_map(wire: &v1::VolumeMap) -> Result<VolumeMap, ControlError> {
-    let volume = wire.volume.as_ref().ok_or(ConvertError::Missing("map.volume"))?;
-    let geometry = wire.geometry.as_ref().ok_or(ConvertError::Missing("map.geometry"))?;
-    let configs = wire.chunks.iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-    let mut addresses = BTreeMap::new();
-    for node in &wire.nodes {
-        let peer: PeerAddress = node.try_into()?;
-        // One malformed address must not cut the client off from all other nodes.
-        match peer.primary_address.parse() {
-            Ok(address) => {
-                addresses.insert(peer.node, address);
-            }
-            Err(error) => tracing::warn!(node = %peer.node, %error, "address of a node"),
-        }
-    }
-    Ok(VolumeMap {
-        volume: volume.id.parse()?,
-        name: volume.name.clone(),
-        geometry: geometry.try_into()?,
-        policy: policy(volume.error_after_millis),
-        generation: Generation(wire.generation),
-        configs,
-        addresses,
-        members: wire.members.clone(),
-    })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ mod master_key;
 pub use cipher::VolumeCipher;
 pub use master_key::{KEY_COMMAND_VARIABLE, KEY_FILE_VARIABLE, KeySource, MasterKey};
 
-use crate::control::ControlError;
+use crate::error::ControlError;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use std::collections::BTreeMap;
@@ -134,7 +134,7 @@ impl Keyring {
 fn with_others(current: MasterKey) -> Vec<MasterKey> {
     let sources = match current.source.clone() {
         KeySource::File(file) => {
-            let others = crate::mount::outside(move || files::others(&file));
+            let others = crate::namespace::outside(move || files::others(&file));
             others.into_iter().map(KeySource::File).collect()
         }
         KeySource::Command(command) => vec![KeySource::OtherOfCommand(command)],

@@ -16,7 +16,7 @@ mod protocol;
 
 use crate::export::fuse;
 use crate::fd_passing;
-use crate::mount::outside;
+use crate::namespace::outside;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::spawn_thread;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
@@ -39,8 +39,6 @@ pub use link::{HolderCommand, hurry, let_go, status};
 pub(crate) use protocol::HeldConnection;
 pub use protocol::HolderStatus;
 
-/// File name of its socket in the attachment's folder.
-const SOCKET: &str = "holder.sock";
 /// Timeout for a client to send its request, and to read the reply. Shorter than the next client's own timeout.
 const REQUEST_WITHIN: Duration = Duration::from_secs(4);
 /// The same for the daemon that started this process. A busy host may delay it; if it dies, no other daemon will
@@ -80,7 +78,7 @@ pub async fn run(
         let real = dir.parent().and_then(|parent| parent.canonicalize().ok()).zip(dir.file_name());
         let file =
             real.map_or(dir.clone(), |(parent, name)| parent.join(name)).join(fuse::FILE_NAME);
-        outside(move || crate::mount::ublk::end(&file));
+        outside(move || crate::export::ublk::note::end(&file));
     }
     Ok(())
 }
@@ -409,6 +407,7 @@ impl HolderClient {
 
 #[cfg(test)]
 mod tests {
+    use super::protocol::SOCKET;
     use super::*;
     use std::io::Read;
     use std::os::unix::net::UnixStream as BlockingStream;

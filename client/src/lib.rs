@@ -8,10 +8,12 @@
 #[doc(hidden)]
 pub mod activity;
 mod client;
+mod client_token;
 mod compat;
 mod connection;
 pub mod control;
 pub mod daemon;
+mod daemon_api;
 pub mod device;
 #[doc(hidden)]
 pub mod encryption;
@@ -23,11 +25,14 @@ pub mod holder;
 pub mod linked;
 mod locality;
 pub mod mount;
+mod namespace;
 #[doc(hidden)]
 pub mod origin;
+mod peer;
 pub mod replicas;
 #[doc(hidden)]
 pub mod restore;
+mod restore_report;
 #[doc(hidden)]
 pub mod revert;
 #[doc(hidden)]

@@ -1,12 +1,12 @@
-//! The base of a linked clone as a volume, and its flattening (docs/internals/layers.md). Both handle ciphertext.
+//! Flattens a linked clone (docs/internals/layers.md). The data that it copies is ciphertext.
 
-use crate::control::{ControlError, ControlPlane, VolumeMap, per_member_timeout, read_map};
+use crate::client_token::client_token;
+use crate::control::{ControlPlane, link_request, per_member_timeout};
 use crate::device::Io;
 use crate::error::ClientError;
-use crate::volume::{Attachment, Volume, VolumeOptions, client_token};
-use ashlar_client_core::WaitPolicy;
+use crate::volume::Volume;
 use ashlar_proto::v1;
-use ashlar_types::{Generation, SessionId, VolumeId};
+use ashlar_types::VolumeId;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::Duration;
 
@@ -16,58 +16,6 @@ const STUCK_MAX: Duration = Duration::from_secs(60);
 const SURVEY_BYTES: u32 = 256 << 20;
 const COPY_BYTES: u32 = 1 << 20;
 const COPIES_MAX: usize = 4;
-
-/// What a volume is opened as, if it serves a clone. Its maps and tokens come through that: the parent may be deleted.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CloneLink {
-    pub(crate) clone: VolumeId,
-    pub(crate) role: v1::LinkRole,
-    /// The snapshot, once the control plane has told.
-    pub(crate) snapshot: u64,
-}
-
-fn request(clone: VolumeId, role: v1::LinkRole) -> v1::AttachVolumeRequest {
-    v1::AttachVolumeRequest {
-        volume: clone.to_string(),
-        client_token: client_token(),
-        read_only: true,
-        link_role: role.into(),
-        ..Default::default()
-    }
-}
-
-impl CloneLink {
-    pub(crate) async fn attach(
-        &mut self,
-        control: &mut ControlPlane,
-        within: Duration,
-    ) -> Result<Attachment, ControlError> {
-        let request = request(self.clone, self.role);
-        let answer = control.call(within, per_member_timeout(within), &request).await?;
-        self.snapshot = answer.base_snapshot;
-        let map = VolumeMap {
-            generation: Generation::READER,
-            ..read_map(&answer.map.unwrap_or_default())?
-        };
-        Ok(Attachment { map, token: answer.token, first_session: SessionId(1) })
-    }
-}
-
-/// Opens the base of a clone, or its filler. Requests fail once they have waited for `patience`.
-pub(crate) async fn open(
-    mut control: ControlPlane,
-    clone: VolumeId,
-    role: v1::LinkRole,
-    patience: Duration,
-) -> Result<(Volume, Vec<u8>), ControlError> {
-    let mut link = CloneLink { clone, role, snapshot: 0 };
-    let attachment = link.attach(&mut control, CALL_WITHIN).await?;
-    (control.link, control.snapshot) = (Some(link), None);
-    let (geometry, token) = (attachment.map.geometry, attachment.token.clone());
-    let options =
-        VolumeOptions { policy: Some(WaitPolicy::EioAfter(patience)), ..Default::default() };
-    Ok((Volume::open_stored(control, attachment, &options, geometry), token))
-}
 
 /// The offsets of the whole MiB in which a volume has data, within one survey.
 ///
@@ -95,10 +43,12 @@ pub async fn flatten(
     mut progress: impl FnMut(u64, u64),
 ) -> Result<(), ClientError> {
     let check_room =
-        v1::AttachVolumeRequest { dry_run: true, ..request(clone, v1::LinkRole::Filler) };
+        v1::AttachVolumeRequest { dry_run: true, ..link_request(clone, v1::LinkRole::Filler) };
     control.call(CALL_WITHIN, per_member_timeout(CALL_WITHIN), &check_room).await?;
-    let (base, _) = open(control.clone(), clone, v1::LinkRole::Base, STUCK_MAX).await?;
-    let (filler, token) = open(control.clone(), clone, v1::LinkRole::Filler, STUCK_MAX).await?;
+    let (base, _) =
+        Volume::open_linked(control.clone(), clone, v1::LinkRole::Base, STUCK_MAX).await?;
+    let (filler, token) =
+        Volume::open_linked(control.clone(), clone, v1::LinkRole::Filler, STUCK_MAX).await?;
     let (size, base, filler) = (base.geometry().size_bytes(), &base, &filler);
     let upto = |at: u64, most: u32| u32::try_from(size - at).unwrap_or(most).min(most);
     let copy = |mut at: u64| async move {

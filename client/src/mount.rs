@@ -14,15 +14,16 @@ mod filesystem;
 mod format;
 mod image;
 mod loopdev;
-mod namespace;
 mod options;
 mod partition;
 mod superblock;
-pub(crate) mod ublk;
+mod ublk;
 mod unmount;
 mod users;
 
+use crate::daemon_api::client as daemon;
 use crate::export::fuse;
+use crate::export::ublk::note::{self, UblkNote};
 use loopdev::HeldLoopDevice;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -30,8 +31,8 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use ublk::UblkNote;
 
+pub use crate::namespace::isolate;
 pub use elsewhere::ForeignMount;
 #[doc(hidden)]
 pub use elsewhere::devices_bound_from;
@@ -46,8 +47,6 @@ pub use format::UNKNOWN_CONTENT;
 pub(crate) use image::FILES as FORMAT_FILES;
 #[doc(hidden)]
 pub use image::is_half_formatted;
-pub use namespace::isolate;
-pub(crate) use namespace::{open_outside, outside};
 #[doc(hidden)]
 pub use options::flags_of;
 pub use partition::Partition;
@@ -57,7 +56,6 @@ pub(crate) use unmount::flush_in_subprocess;
 pub use unmount::{
     UNUSED_WITHIN, Unmounted, abandon, flush, release, try_flush, umount, unmount, unmount_by_force,
 };
-pub(crate) use users::name_of_process;
 pub use users::users_of;
 
 /// How long [`mount`] waits for another mount of the same volume.
@@ -233,7 +231,7 @@ pub fn mount_part(
     // Never both kinds of device: they would be two caches of one volume.
     let has_loop = || !matches!(fuse::is_open_by_others(&turn), Ok(false));
     let needs_ublk = ublk::is_chosen().filter(|_| !read_only && partition.is_none() && !has_loop());
-    let is_shared = ublk::is_in_use(&file);
+    let is_shared = note::is_in_use(&file);
     if is_shared && (needs_ublk.is_none() || make.is_some()) {
         return Err(used_by_ublk(&file));
     }
@@ -285,7 +283,7 @@ fn ublk_device(
     must: bool,
 ) -> Result<Option<PathBuf>, MountFailure> {
     prepared.write_out()?;
-    match clients::ask(|| crate::daemon::ublk_device(attachment_of(file), part.sector_bytes)) {
+    match clients::ask(|| daemon::ublk_device(attachment_of(file), part.sector_bytes)) {
         Ok(device) => Ok(Some(device)),
         Err(error) if must => Err(MountFailure::File {
             path: "/dev/ublk-control".into(),
@@ -313,7 +311,7 @@ pub fn block_device(file: &Path, read_only: bool) -> Result<PathBuf, MountFailur
     if let Some(place) = mounts_of(file).into_iter().next() {
         return Err(MountFailure::Mounted(file.to_owned(), place));
     }
-    if ublk::is_in_use(file) {
+    if note::is_in_use(file) {
         return Err(used_by_ublk(file));
     }
     // Partition tables count in sectors, so their size must never change.

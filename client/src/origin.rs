@@ -50,7 +50,7 @@ impl StateOrigin {
         Ok(Self {
             host_name: line("/proc/sys/kernel/hostname"),
             // In a container it may be a mount, which a daemon's own namespace lacks.
-            machine_id: crate::mount::outside(move || line("/etc/machine-id")),
+            machine_id: crate::namespace::outside(move || line("/etc/machine-id")),
             product_uuid: line("/sys/class/dmi/id/product_uuid"),
             boot_id: line("/proc/sys/kernel/random/boot_id"),
             device: file.dev(),

@@ -1,20 +1,19 @@
 //! Lazy restore: a volume is usable at once, and is filled from its snapshot by whoever has it attached.
 //!
-//! The rules are in `client/core/src/restore.rs`, and `restore/layer.rs` carries them out. This file has the two steps
-//! that a snapshot worker takes.
-
-pub(crate) mod layer;
-mod source;
+//! The rules are in `client/core/src/restore.rs`, and `volume/restore_layer.rs` carries them out. This file has the two
+//! steps that a snapshot worker takes.
 
 pub use ashlar_types::restore::{Bitmap, PART_BYTES};
 
-use crate::control::{Attached, ControlError, ControlPlane, per_member_timeout};
+use crate::control::{Attached, ControlError, ControlPlane};
 use crate::device::{Content, Io, IoError, Piece};
-use crate::volume::{ATTACH_WITHIN, client_token};
-use crate::{Attachment, ClientError, Volume, VolumeOptions};
+use crate::error::ClientError;
+use crate::locality::Locality;
+use crate::restore_report::{CALL_WITHIN, report};
+use crate::volume::{ATTACH_WITHIN, Attachment, Volume, VolumeOptions, client_token};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
-use ashlar_types::{BLOCK_SIZE, Generation, SessionId, VolumeId};
+use ashlar_types::{BLOCK_SIZE, Generation, SessionId};
 use bytes::Bytes;
 use std::ops::Range;
 use std::time::Duration;
@@ -22,8 +21,6 @@ use std::time::Duration;
 /// Why a step of a restore failed.
 pub type RestoreError = ClientError;
 
-/// Timeout of a call to the control plane. It outlasts an election.
-const CALL_WITHIN: Duration = Duration::from_secs(10);
 /// How often [`fill`] looks at the volume.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Bytes of one query for block status.
@@ -91,24 +88,6 @@ async fn write_bitmap(volume: &Volume, size_bytes: u64, has_header: bool) -> Res
     Ok(())
 }
 
-/// Tells a control plane that believes otherwise that the restore of an attached volume has finished.
-pub(crate) async fn report_finished(
-    mut control: ControlPlane,
-    volume: VolumeId,
-    generation: Generation,
-) {
-    let request = v1::ReportRestoreRequest {
-        volume: volume.to_string(),
-        generation: generation.0,
-        prepared: true,
-        absent_bytes: Some(0),
-        ..Default::default()
-    };
-    if let Err(error) = report(&mut control, &request).await {
-        tracing::info!(%error, "cannot report that the restore has finished");
-    }
-}
-
 /// The holes in a bitmap. Blocks that exist stay as they are: a rescued control plane may have forgotten that the volume
 /// was prepared and used.
 fn unwritten(bitmap: &Content) -> Vec<Range<usize>> {
@@ -147,7 +126,7 @@ pub async fn fill(
             match attach_filler(&mut control, &volume).await {
                 Ok(attachment) => {
                     // The volume's user will be elsewhere.
-                    control.locality = crate::Locality::None;
+                    control.locality = Locality::None;
                     filler =
                         Some(Volume::open(control.clone(), attachment, &VolumeOptions::default()))
                 }
@@ -173,13 +152,6 @@ async fn attach_filler(
     };
     let Attached { map, token } = control.attach_as(&request, ATTACH_WITHIN).await?;
     Ok(Attachment { map, token, first_session: SessionId(1) })
-}
-
-async fn report(
-    control: &mut ControlPlane,
-    request: &v1::ReportRestoreRequest,
-) -> Result<Option<v1::VolumeRestore>, ControlError> {
-    Ok(control.call(CALL_WITHIN, per_member_timeout(CALL_WITHIN), request).await?.restore)
 }
 
 #[cfg(test)]

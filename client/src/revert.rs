@@ -1,8 +1,8 @@
 //! Opens a volume for the snapshot worker that reverts it. The worker has no key, and handles only ciphertext.
 
 use crate::control::{Attached, ControlError, ControlPlane};
-use crate::volume::{ATTACH_WITHIN, client_token};
-use crate::{Attachment, Locality, Volume, VolumeOptions};
+use crate::locality::Locality;
+use crate::volume::{ATTACH_WITHIN, Attachment, Volume, VolumeOptions, client_token};
 use ashlar_client_core::WaitPolicy;
 use ashlar_proto::v1;
 use ashlar_types::SessionId;

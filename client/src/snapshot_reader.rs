@@ -4,34 +4,15 @@
 //! request, as the base of a linked clone does. A primary refuses a snapshot that its chunk no longer has, and a
 //! snapshot's number is never used again, so a deletion leads to errors and never to other data.
 
-use crate::control::{Attached, ControlError, ControlPlane, VolumeMap, per_member_timeout};
+use crate::control::{
+    Attached, ControlError, ControlPlane, SnapshotPin, VolumeMap, per_member_timeout,
+};
 use crate::snapshot_name::SnapshotName;
 use ashlar_proto::convert::ConvertError;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
-use ashlar_types::Geometry;
 use ashlar_types::layers::parse_local_snapshot_id;
 use std::time::Duration;
-
-/// The local snapshot that a reader sees.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotPin {
-    /// The snapshot's number, which is unique within its volume.
-    pub(crate) number: u64,
-    /// The size of the volume when the snapshot was taken.
-    pub(crate) size_bytes: u64,
-}
-
-impl SnapshotPin {
-    /// Takes from a map what the volume has gained since the snapshot.
-    pub(crate) fn confine(self, mut map: VolumeMap) -> Result<VolumeMap, ControlError> {
-        let geometry = Geometry::new(self.size_bytes, map.geometry.chunk_bytes());
-        map.geometry = geometry.map_err(|_| ConvertError::Missing("snapshot.size_bytes"))?;
-        let chunks = map.geometry.chunk_count();
-        map.configs.retain(|config| config.chunk.index.0 < chunks);
-        Ok(map)
-    }
-}
 
 /// Whether the text names a snapshot. No volume has an `@` in its name.
 #[must_use]

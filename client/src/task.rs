@@ -16,7 +16,7 @@ use crate::connection::ClientIdentity;
 use crate::control::{Attached, ControlError, ControlPlane};
 use crate::device::{Command, Completion, Io, IoError, Sink, Submission};
 use crate::encryption::VolumeCipher;
-use crate::restore::report_finished;
+use crate::restore_report::report_finished;
 use ashlar_client_core::{
     ClientEffect, ClientInput, ClientOutbox, OpId, Progress, ReleasedRequests, VolumeCore,
     VolumeStatus,
@@ -30,6 +30,7 @@ use ashlar_proto::token::is_restoring;
 use ashlar_types::layers::session_of_snapshot;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, SessionId, Time};
+pub(crate) use base::BaseVolume;
 use node_connection::NodeConnection;
 use point_in_time::CopyInProgress;
 pub(crate) use point_in_time::{CopyError, CopyStarter, PointInTimeReader};
@@ -104,6 +105,8 @@ pub(crate) struct VolumeTask {
     pub(crate) activity: Arc<Activity>,
     /// Of an encrypted volume. The core sees only plaintext, and connections only ciphertext.
     pub(crate) cipher: Option<Arc<VolumeCipher>>,
+    /// Called if the volume is a linked clone.
+    pub(crate) open_base: base::OpenBase,
 }
 
 struct Running {
@@ -178,9 +181,10 @@ impl VolumeTask {
             last_error: IoError::Closed,
             is_slow: false,
         };
-        let VolumeTask { core, control, identity, .. } = &running.task;
+        let VolumeTask { core, control, identity, open_base, .. } = &running.task;
         let is_clone = control.link.is_none() && core.has_base(ChunkIndex(0));
-        running.base = is_clone.then(|| base::BaseReads::new(control.clone(), identity.volume));
+        running.base =
+            is_clone.then(|| base::BaseReads::new(*open_base, control.clone(), identity.volume));
         running.publish();
         running.run(RareInputs::new(maps_in, news_in, asks)).await;
     }
@@ -514,7 +518,12 @@ impl Running {
                             stamp.session = session_of_snapshot(of_clone.snapshot);
                         } else if core.has_base(index) {
                             let open = || {
-                                base::BaseReads::new(self.task.control.clone(), stamp.chunk.volume)
+                                let VolumeTask { open_base, control, .. } = &self.task;
+                                base::BaseReads::new(
+                                    *open_base,
+                                    control.clone(),
+                                    stamp.chunk.volume,
+                                )
                             };
                             self.base.get_or_insert_with(open);
                             link.over_base

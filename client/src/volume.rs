@@ -1,31 +1,40 @@
 //! The library: an attached volume with async calls, and its [`BlockDevice`] for exports.
 
+mod restore_layer;
+mod restore_source;
+
 use crate::activity::Activity;
 use crate::connection::ClientIdentity;
-use crate::control::{Attached, ControlError, ControlPlane, VolumeMap};
+use crate::control::{Attached, CloneLink, ControlError, ControlPlane, VolumeMap};
 use crate::device::{
     BlockDevice, Command, Completion, Content, DeviceInfo, Io, IoError, SUBMISSIONS_MAX, Sink,
     Submission,
 };
 use crate::encryption::VolumeCipher;
 use crate::snapshot_reader::names_snapshot;
-use crate::task::{CachedMap, CopyStarter, TaskRequest, VolumeTask};
+use crate::task::{BaseVolume, CachedMap, CopyStarter, TaskRequest, VolumeTask};
 use ashlar_client_core::{Progress, VolumeCore, VolumeSettings, VolumeStatus, WaitPolicy};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
+use ashlar_proto::v1::LinkRole;
 use ashlar_types::layers::local_snapshot_id;
 use ashlar_types::message::data::DATA_PROTOCOL_VERSION;
 use ashlar_types::restore::Bitmap;
 use ashlar_types::{Generation, Geometry, SessionId, VolumeId};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub use crate::client_token::client_token;
+
 /// How long an attach waits for the nodes to adopt the new generation.
 pub const ATTACH_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout of the call that attaches the base of a clone, or its filler.
+const LINK_WITHIN: Duration = Duration::from_secs(10);
 
 /// How a volume is to be used.
 #[derive(Clone, Debug)]
@@ -134,7 +143,7 @@ impl Volume {
         let attached = (volume.control.clone(), volume.id, volume.generation);
         let channels = (&mut volume.device, &mut volume.asks, &mut volume.progress);
         volume._layer =
-            Some(crate::restore::layer::insert(attached, volume.cipher.clone(), policy, channels));
+            Some(restore_layer::insert(attached, volume.cipher.clone(), policy, channels));
         volume
     }
 
@@ -161,6 +170,24 @@ impl Volume {
         )
     }
 
+    /// Opens the base of a clone, or its filler, and returns it with its token. Requests fail once they have waited for
+    /// `patience`.
+    pub(crate) async fn open_linked(
+        mut control: ControlPlane,
+        clone: VolumeId,
+        role: LinkRole,
+        patience: Duration,
+    ) -> Result<(Self, Vec<u8>), ControlError> {
+        let mut link = CloneLink { clone, role, snapshot: 0 };
+        let Attached { map, token } = control.attach_link(&mut link, LINK_WITHIN).await?;
+        (control.link, control.snapshot) = (Some(link), None);
+        let geometry = map.geometry;
+        let attachment = Attachment { map, token: token.clone(), first_session: SessionId(1) };
+        let options =
+            VolumeOptions { policy: Some(WaitPolicy::EioAfter(patience)), ..Default::default() };
+        Ok((Self::open_stored(control, attachment, &options, geometry), token))
+    }
+
     pub(crate) fn open_stored(
         mut control: ControlPlane,
         attachment: Attachment,
@@ -168,8 +195,7 @@ impl Volume {
         stored: Geometry,
     ) -> Self {
         let map = attachment.map;
-        let is_filler =
-            control.link.is_some_and(|link| link.role == ashlar_proto::v1::LinkRole::Filler);
+        let is_filler = control.link.is_some_and(|link| link.role == LinkRole::Filler);
         let read_only = options.read_only || (map.generation.is_readers() && !is_filler);
         control.learn(&map.members);
         if map.generation.is_readers() {
@@ -215,6 +241,7 @@ impl Volume {
             queue: queue_in,
             cached_map: cached_map_out,
             progress: progress_out,
+            open_base,
         };
         let run = futures::future::OptionFuture::from(is_usable.then(|| task.run(asks_in)));
         let name = if map.name.is_empty() { map.volume.to_string() } else { map.name };
@@ -390,16 +417,28 @@ impl Volume {
     }
 }
 
+impl BaseVolume for Volume {
+    fn ask(&self, io: Io) -> BoxFuture<'_, Result<Content, IoError>> {
+        Box::pin(self.call(io))
+    }
+}
+
+/// Opens the base of a linked clone for the clone's task.
+fn open_base(
+    control: ControlPlane,
+    clone: VolumeId,
+    patience: Duration,
+) -> BoxFuture<'static, Result<Arc<dyn BaseVolume>, ControlError>> {
+    Box::pin(async move {
+        let (base, _) = Volume::open_linked(control, clone, LinkRole::Base, patience).await?;
+        Ok(Arc::new(base) as Arc<dyn BaseVolume>)
+    })
+}
+
 fn cipher_of(control: &mut ControlPlane, token: &[u8]) -> Result<Option<Arc<VolumeCipher>>, ()> {
     let key = ashlar_proto::token::wrapped_key(token).filter(|_| !control.is_for_ciphertext);
     let cipher = key.map(|key| control.keys.cipher(&key, "")).transpose();
     cipher.map_err(|error| tracing::error!(%error, "cannot open the volume"))
-}
-
-/// A new idempotency token: repeated calls with the same token take effect once.
-#[must_use]
-pub fn client_token() -> String {
-    format!("client-{}", uuid::Uuid::now_v7().simple())
 }
 
 /// Pending calls of this API, by tag.

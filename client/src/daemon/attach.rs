@@ -1,9 +1,12 @@
 //! Attaches a daemon's volume, or resumes the attachment saved in its folder (design.md 4.8).
 
 use super::claim::AttachmentClaim;
+use super::config::DaemonConfig;
 use super::state::{KeptAttachment, SavedAttach, StateDir};
-use super::{CONFIRM_WITHIN, DaemonConfig, DaemonError, held, owner, reader};
+use super::timeouts::CONFIRM_WITHIN;
+use super::{held, owner, reader};
 use crate::control::{Attached, ControlError, ControlPlane, VolumeMap};
+use crate::daemon_api::error::DaemonError;
 use crate::origin::Provenance;
 use crate::volume::{ATTACH_WITHIN, Attachment, client_token};
 use ashlar_env::rng::{Rng, SeededRng};

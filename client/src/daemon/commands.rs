@@ -1,10 +1,15 @@
-//! For commands: finds, queries and stops the attach daemons of this host.
+//! For commands: finds and stops the attach daemons of this host.
 
-use super::control_socket::{self, ControlReply, ControlRequest, IS_ENDING};
-use super::state::{self, SavedAttach, StateDir, StateError};
-use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError, DaemonReport, DaemonStatus, end, owner};
-use super::{Ended, FORCED_WITHIN};
+use super::owner;
+use super::state::{self, SavedAttach, StateDir};
+use super::timeouts::{CHECK_EVERY, FORCED_WITHIN};
 use crate::control::{ControlError, ControlPlane};
+use crate::daemon_api::client;
+use crate::daemon_api::error::{DaemonError, StateError};
+use crate::daemon_api::protocol::{
+    ANSWER_WITHIN, CONTROL_SOCKET, ControlReply, ControlRequest, IS_ENDING,
+};
+use crate::daemon_api::status::Ended;
 use crate::origin::Provenance;
 use crate::snapshot_reader::names_snapshot;
 use crate::volume::client_token;
@@ -12,9 +17,6 @@ use ashlar_types::Generation;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Timeout of a status request: a daemon answers within milliseconds, or within seconds on a busy host, unless it
-/// hangs.
-const STATUS_WITHIN: Duration = Duration::from_secs(5);
 /// Timeout of the liveness probe that precedes a time-limited forced stop.
 const RUNS_WITHIN: Duration = Duration::from_secs(2);
 /// How long [`stop`] waits for a daemon that is shutting down. Flushing mounted file systems can take minutes; its
@@ -37,89 +39,6 @@ pub fn is_copy(state_dir: &Path) -> bool {
         .is_ok_and(|state| matches!(owner::provenance(&state, &kept), Provenance::Copy(_)))
 }
 
-/// Status of this folder's daemon.
-///
-/// # Errors
-/// There is none, or it does not answer.
-pub fn status(state_dir: &Path) -> Result<DaemonStatus, DaemonError> {
-    report(state_dir).map(|report| report.status)
-}
-
-/// [`status`] with the daemon's NBD clients and its progress.
-///
-/// # Errors
-/// Those of [`status`].
-pub fn report(state_dir: &Path) -> Result<DaemonReport, DaemonError> {
-    request_report(state_dir, 0, STATUS_WITHIN)
-}
-
-/// The status and the completed requests, for metrics; daemons of earlier releases count none. A daemon that hangs
-/// must not outlast the scrape.
-///
-/// # Errors
-/// If the daemon does not answer within a second.
-pub fn figures(
-    state_dir: &Path,
-) -> Result<(DaemonStatus, Vec<crate::activity::RequestCounts>), DaemonError> {
-    let within = Duration::from_secs(1);
-    let status = request_report(state_dir, 0, within)?.status;
-    match control_socket::ask(&state_dir.join(CONTROL_SOCKET), ControlRequest::Counts, within) {
-        Ok(ControlReply::Counts(counts)) => Ok((status, counts)),
-        _other => Ok((status, Vec::new())),
-    }
-}
-
-/// What this folder's daemon does for a virtual machine now: nothing, if it does not say.
-#[must_use]
-pub fn machine(state_dir: &Path) -> super::MachineOptions {
-    match control_socket::ask(
-        &state_dir.join(CONTROL_SOCKET),
-        ControlRequest::Machine,
-        STATUS_WITHIN,
-    ) {
-        Ok(ControlReply::Machine(machine)) => machine,
-        _other => super::MachineOptions::default(),
-    }
-}
-
-/// As [`report`], after waiting briefly for NBD clients with write access to disconnect. Waits for a busy daemon, because
-/// the command cannot continue without the answer.
-pub(crate) fn report_when_unused(state_dir: &Path) -> Result<DaemonReport, DaemonError> {
-    let unused_within = end::CLIENTS_LEAVE_WITHIN.as_millis();
-    request_report(state_dir, u64::try_from(unused_within).unwrap_or(u64::MAX), ANSWER_WITHIN)
-}
-
-/// Has the daemon provide its ublk device.
-pub(crate) fn ublk_device(state_dir: &Path, sector_bytes: u32) -> Result<PathBuf, DaemonError> {
-    let question = ControlRequest::Ublk { sector_bytes };
-    match control_socket::ask(&state_dir.join(CONTROL_SOCKET), question, ANSWER_WITHIN)? {
-        ControlReply::Device(device) => Ok(device),
-        ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
-        _ => Err(DaemonError::Refused("unexpected reply type".to_owned())),
-    }
-}
-
-fn request_report(
-    state_dir: &Path,
-    unused_within_millis: u64,
-    within: Duration,
-) -> Result<DaemonReport, DaemonError> {
-    let question = ControlRequest::Status { unused_within_millis };
-    match control_socket::ask(&state_dir.join(CONTROL_SOCKET), question, within)? {
-        ControlReply::Status(report) => Ok(*report),
-        ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
-        ControlReply::Content(_)
-        | ControlReply::Device(_)
-        | ControlReply::Counts(_)
-        | ControlReply::Machine(_)
-        | ControlReply::Ended(_)
-        | ControlReply::Stuck(_)
-        | ControlReply::NotFenced(_) => {
-            Err(DaemonError::Refused("unexpected reply type".to_owned()))
-        }
-    }
-}
-
 /// Stops this folder's daemon, and with `detach` ends the attachment. Returns when its exports are gone.
 ///
 /// # Errors
@@ -138,7 +57,7 @@ fn stop_within(state_dir: &Path, detach: bool, ends_within: Duration) -> Result<
         match request_stop(state_dir, question, ANSWER_WITHIN) {
             // It exits when its last writes are done or stuck.
             Err(DaemonError::Refused(reason)) if reason == IS_ENDING && Instant::now() < until => {
-                std::thread::sleep(end::CHECK_EVERY);
+                std::thread::sleep(CHECK_EVERY);
             }
             outcome => return outcome.map(drop),
         }
@@ -151,7 +70,7 @@ fn stop_within(state_dir: &Path, detach: bool, ends_within: Duration) -> Result<
 /// # Errors
 /// There is no daemon, it does not answer, or the control plane did not end the attachment.
 pub fn stop_by_force(state_dir: &Path) -> Result<Ended, DaemonError> {
-    control_socket::runs(&state_dir.join(CONTROL_SOCKET), RUNS_WITHIN)?;
+    client::runs(&state_dir.join(CONTROL_SOCKET), RUNS_WITHIN)?;
     // The daemon may first have to finish an ordinary stop.
     let within = FORCED_WITHIN * 2;
     request_stop(state_dir, ControlRequest::Stop { detach: true, force: true }, within)
@@ -162,7 +81,7 @@ fn request_stop(
     question: ControlRequest,
     within: Duration,
 ) -> Result<Ended, DaemonError> {
-    match control_socket::ask(&state_dir.join(CONTROL_SOCKET), question, within)? {
+    match client::ask(&state_dir.join(CONTROL_SOCKET), question, within)? {
         ControlReply::Ended(ended) => Ok(ended),
         ControlReply::Stuck(waits) => Err(DaemonError::Stuck(waits)),
         ControlReply::NotFenced(why) => Err(DaemonError::NotFenced(why)),
@@ -193,7 +112,7 @@ async fn detach_saved(
     within: Duration,
     force: bool,
 ) -> Result<(), DaemonError> {
-    let state = end::take_over(state_dir).await?;
+    let state = state::take_over(state_dir).await?;
     if let Some(saved) = state.load()?
         && let Some(mut kept) = saved.attached.clone()
         && !kept.is_readers()
@@ -227,7 +146,7 @@ pub async fn detach_kept_by_force(
             if error.reason() == Some(ashlar_proto::reason::Reason::ZoneUnreachable) => {}
         decided => return decided,
     }
-    let state = end::take_over(state_dir).await?;
+    let state = state::take_over(state_dir).await?;
     if let Some(SavedAttach { attached: Some(kept), .. }) = state.load()? {
         let generation = Generation(kept.generation);
         let mut control = ControlPlane::new(endpoints)?;
@@ -281,20 +200,6 @@ mod tests {
     use super::*;
     use std::io::{BufRead, BufReader, Write};
     use std::os::unix::net::UnixListener;
-
-    #[test]
-    fn a_daemon_that_is_too_busy_for_a_status_still_says_who_uses_the_volume() {
-        let folder = tempfile::tempdir().unwrap();
-        let daemon = UnixListener::bind(folder.path().join(CONTROL_SOCKET)).unwrap();
-        std::thread::scope(|threads| {
-            let asks = threads.spawn(|| report_when_unused(folder.path()));
-            let (mut busy, _) = daemon.accept().unwrap();
-            assert!(status(folder.path()).is_err(), "the daemon does not answer");
-            let answer = ControlReply::Status(Box::default());
-            writeln!(busy, "{}", serde_json::to_string(&answer).unwrap()).unwrap();
-            asks.join().unwrap().unwrap();
-        });
-    }
 
     /// The result of a stop with timeout `ends_within`, against a daemon that replies `answers` times that it is ending
     /// and then exits.

@@ -1,19 +1,16 @@
-//! The attach daemon's control socket: one line of JSON as the request, one as the reply.
-//!
-//! `{"ask":"status"}` · `{"ask":"content","from":0}` · `{"ask":"stop","detach":true,"force":false}`. `{"ask":"export"}`
-//! is answered with the content of the volume: `copy.rs`.
+//! Serves the attach daemon's control socket, whose protocol is in `client/src/daemon_api/protocol.rs`.
 //!
 //! Only the daemon's user may open the socket (mode 0600). A request is at most [`LINE_BYTES_MAX`] long. Any other line
-//! gets an error at once, whatever the daemon is doing, so an empty line serves as a liveness probe ([`runs`]).
+//! gets an error at once, whatever the daemon is doing, so an empty line serves as a liveness probe.
 
-use super::content::SearchResult;
-use super::{DaemonError, DaemonReport, Ended, Waits, copy};
+use super::copy;
+use crate::daemon_api::protocol::{
+    CONTROL_SOCKET, ControlReply, ControlRequest, IS_ENDING, NOT_A_QUESTION,
+};
 use crate::task::CopyStarter;
 use ashlar_env::task::{Task, spawn_named};
-use serde::{Deserialize, Serialize};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixStream as BlockingStream;
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,8 +19,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// Longest request.
 const LINE_BYTES_MAX: usize = 1024;
-/// Longest reply that a command reads.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// Pause when the process is out of file descriptors, until some are closed.
 const NO_FILES_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for writing the last reply before the process exits. The wait ends if the caller is gone; only a busy host
@@ -32,76 +27,13 @@ const ANSWER_OUT_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for a client's request.
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 
-/// Reply of a daemon that is ending.
-pub(crate) const IS_ENDING: &str = "the daemon is ending";
-/// Start of the reply to a request that this release does not know.
-pub(crate) const NOT_A_QUESTION: &str = "not a question";
-
-/// A request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "ask", rename_all = "lowercase")]
-pub(super) enum ControlRequest {
-    /// Report the status.
-    Status {
-        /// Wait up to this long until no NBD client has the volume open for writing.
-        #[serde(default)]
-        unused_within_millis: u64,
-    },
-    /// Report the completed requests.
-    Counts,
-    /// Report what it does for a virtual machine.
-    Machine,
-    /// Find the first byte that is not zero.
-    Content {
-        /// Where to start.
-        from: u64,
-    },
-    /// Provide a ublk device.
-    Ublk {
-        /// The size of its sectors.
-        sector_bytes: u32,
-    },
-    /// End the daemon.
-    Stop {
-        /// End the attachment too.
-        detach: bool,
-        /// Let pending requests fail.
-        #[serde(default)]
-        force: bool,
-    },
-}
-
-/// A reply.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum ControlReply {
-    /// The status.
-    Status(Box<DaemonReport>),
-    /// The completed requests of each kind.
-    Counts(Vec<crate::activity::RequestCounts>),
-    /// Progress of the search for content.
-    Content(SearchResult),
-    /// What it does for a virtual machine.
-    Machine(super::MachineOptions),
-    /// A ublk device.
-    Device(std::path::PathBuf),
-    /// The daemon has stopped and exits.
-    Ended(Ended),
-    /// Rejected, because requests are pending.
-    Stuck(Waits),
-    /// The daemon has stopped, but the control plane still has the attachment on record.
-    NotFenced(String),
-    /// Refused or failed, with the reason.
-    Failed(String),
-}
-
 /// A request, and where its reply goes.
 #[derive(Debug)]
 pub(super) struct PendingCommand {
     pub(super) question: ControlRequest,
-    pub(super) answer: oneshot::Sender<ControlReply>,
+    answer: oneshot::Sender<ControlReply>,
     /// Closed when the reply has been written, or cannot be.
-    pub(super) written: oneshot::Receiver<()>,
+    written: oneshot::Receiver<()>,
 }
 
 impl PendingCommand {
@@ -122,18 +54,45 @@ impl PendingCommand {
     }
 }
 
-/// Binds the socket before it returns, and serves it until the task is dropped.
-pub(super) fn start(
-    socket: &Path,
-    asked: mpsc::Sender<PendingCommand>,
-    copy_starter: watch::Receiver<CopyStarter>,
-) -> Option<Task<()>> {
-    let bound = bind(socket)
-        .inspect_err(|error| tracing::error!(%error, "cannot serve the control socket"));
-    Some(
-        spawn_named("client-control-listen", serve(bound.ok()?, asked, copy_starter))
-            .abort_on_drop(),
-    )
+/// The control socket. It is served from [`Self::listen`] until this value is dropped.
+pub(super) struct ControlSocket {
+    asked: mpsc::Receiver<PendingCommand>,
+    _listening: Option<Task<()>>,
+    copy_starter: watch::Sender<CopyStarter>,
+}
+
+impl ControlSocket {
+    /// Prepares a socket on which no command arrives yet. `copy_starter` serves the exports of the volume's content.
+    pub(super) fn new(copy_starter: CopyStarter) -> Self {
+        let (asked, copy_starter) = (mpsc::channel(1).1, watch::Sender::new(copy_starter));
+        Self { asked, _listening: None, copy_starter }
+    }
+
+    /// Binds the socket in the daemon's folder before it returns. If that fails, no command ever arrives.
+    pub(super) fn listen(&mut self, folder: &Path) {
+        let (ask, asked) = mpsc::channel(16);
+        self.asked = asked;
+        let bound = bind(&folder.join(CONTROL_SOCKET))
+            .inspect_err(|error| tracing::error!(%error, "cannot serve the control socket"));
+        let Ok(listener) = bound else { return };
+        let serving = serve(listener, ask, self.copy_starter.subscribe());
+        self._listening = Some(spawn_named("client-control-listen", serving).abort_on_drop());
+    }
+
+    /// The commands that wait for the daemon.
+    pub(super) fn commands(&mut self) -> &mut mpsc::Receiver<PendingCommand> {
+        &mut self.asked
+    }
+
+    /// Takes the queue of commands. Once the queue is dropped, callers are told that the daemon is ending.
+    pub(super) fn take_commands(&mut self) -> mpsc::Receiver<PendingCommand> {
+        std::mem::replace(&mut self.asked, mpsc::channel(1).1)
+    }
+
+    /// Makes later exports copy another volume, because a standby has taken over.
+    pub(super) fn copy_from(&self, copy_starter: CopyStarter) {
+        self.copy_starter.send_replace(copy_starter);
+    }
 }
 
 fn bind(socket: &Path) -> io::Result<UnixListener> {
@@ -213,44 +172,10 @@ async fn answer_one(
     stream.write_all(&text).await
 }
 
-/// Sends a request to a daemon and waits for the reply; for commands.
-pub(super) fn ask(
-    socket: &Path,
-    question: ControlRequest,
-    within: Duration,
-) -> Result<ControlReply, DaemonError> {
-    let answer = serde_json::to_string(&question)
-        .map_err(io::Error::from)
-        .and_then(|question| exchange(socket, &question, within))
-        .and_then(|answer| Ok(serde_json::from_str(&answer)?));
-    answer.map_err(|cause| DaemonError::Ask { socket: socket.to_owned(), cause })
-}
-
-/// Checks that the daemon's process is running, even if it is busy; a suspended process does not answer.
-pub(super) fn runs(socket: &Path, within: Duration) -> Result<(), DaemonError> {
-    let answered = exchange(socket, "", within);
-    answered.map(drop).map_err(|cause| DaemonError::Ask { socket: socket.to_owned(), cause })
-}
-
-/// Whether a socket exchange failed because the peer process exited, at whatever stage.
-pub(crate) fn has_ended(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, UnexpectedEof};
-    matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)
-}
-
-/// Sends one line and returns the line of the reply.
-fn exchange(socket: &Path, line: &str, within: Duration) -> io::Result<String> {
-    let mut stream = BlockingStream::connect(socket)?;
-    stream.set_read_timeout(Some(within))?;
-    stream.write_all(format!("{line}\n").as_bytes())?;
-    let mut answer = String::new();
-    BufReader::new(stream.take(ANSWER_BYTES_MAX)).read_line(&mut answer)?;
-    Ok(answer)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon_api::status::Ended;
 
     #[tokio::test(start_paused = true)]
     async fn the_last_reply_is_written_before_the_process_ends_on_a_busy_host_too() {

@@ -7,8 +7,8 @@
 //! Writes wait until a region has been read, not until the command has received it. They also wait for the command only
 //! if its backlog reaches [`WANTED_BYTES_MAX`], and then not for long (`client/core/src/point_in_time.rs`).
 
-use super::control_socket::NOT_A_QUESTION;
-use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError};
+use crate::daemon_api::error::DaemonError;
+use crate::daemon_api::protocol::{ANSWER_WITHIN, CONTROL_SOCKET, NOT_A_QUESTION};
 use crate::device::{Content, Piece};
 use crate::task::{CopyError, CopyStarter, PointInTimeReader};
 use ashlar_client_core::REGION_BYTES;

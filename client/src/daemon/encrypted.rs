@@ -3,8 +3,9 @@
 //! Otherwise whoever can create a volume of the same name would decide that the host writes plaintext.
 
 use super::attach::with_cause;
-use super::{DaemonError, StateError, state};
+use super::state;
 use crate::control::{ControlError, ControlPlane};
+use crate::daemon_api::error::{DaemonError, StateError};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::token::wrapped_key;
 use std::fs::{self, File};

@@ -3,7 +3,11 @@
 //! A volume has three listeners: its socket file, an address if one is configured, and a socket file on which
 //! `ashlar nbd` hands over clients that have chosen the volume. A fourth may speak vhost-user.
 
-use super::{DaemonConfig, DaemonError, MachineOptions, state};
+use super::config::DaemonConfig;
+use super::state;
+use crate::daemon_api::error::DaemonError;
+use crate::daemon_api::protocol::{CLIENTS_LEAVE_WITHIN, CONTROL_SOCKET};
+use crate::daemon_api::status::MachineOptions;
 use crate::device::BlockDevice;
 use crate::export::nbd::{self, Clients, Export, Listener, Offer};
 use ashlar_env::task::{Task, spawn_named};
@@ -12,6 +16,8 @@ use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// Default file name of the NBD socket in the daemon's folder.
+const NBD_SOCKET: &str = "nbd.sock";
 /// File name of the socket for `ashlar nbd` in the daemon's folder.
 const FRONT_SOCKET: &str = "front.sock";
 
@@ -20,7 +26,7 @@ const FRONT_SOCKET: &str = "front.sock";
 /// # Errors
 /// Its path is too long.
 pub fn check_folder(folder: &Path) -> Result<(), DaemonError> {
-    let path = folder.join(super::CONTROL_SOCKET);
+    let path = folder.join(CONTROL_SOCKET);
     let path = std::path::absolute(&path).unwrap_or(path);
     let advice = "choose a shorter folder with --state or ASHLAR_ATTACH_DIR";
     nbd::socket_file::check_length(&path, advice).map_err(|cause| DaemonError::Export {
@@ -54,40 +60,45 @@ pub(super) fn listen(
 pub(super) struct NbdListeners {
     given: Listener,
     file: Listener,
+    /// The path of `file`.
+    socket: PathBuf,
     address: Option<Listener>,
     vhost: Option<(tokio::net::UnixListener, PathBuf)>,
 }
 
 impl NbdListeners {
     pub(super) fn open(
-        folder: &Path,
-        socket: &Path,
+        config: &DaemonConfig,
         address: Option<Listener>,
         machine: &MachineOptions,
     ) -> Result<Self, DaemonError> {
-        let front = folder.join(FRONT_SOCKET);
+        let socket = config.nbd_socket.clone().unwrap_or_else(|| config.state_dir.join(NBD_SOCKET));
+        let front = config.state_dir.join(FRONT_SOCKET);
         let given = Listener::unix(&front).map_err(failed(&front))?;
-        let file = Listener::unix(socket).map_err(failed(socket))?;
+        let file = Listener::unix(&socket).map_err(failed(&socket))?;
         let bind = |path: &PathBuf| {
             Ok::<_, DaemonError>((
                 Listener::bind_unix(path).map_err(vhost_failed(path))?,
                 path.clone(),
             ))
         };
-        Ok(Self { given, file, address, vhost: machine.vhost_user.as_ref().map(bind).transpose()? })
+        let vhost = machine.vhost_user.as_ref().map(bind).transpose()?;
+        Ok(Self { given, file, socket, address, vhost })
     }
 
-    /// Serves clients from the first change of `begun`, until `stop` is cancelled.
+    /// Serves clients from [`NbdExports::begin`] on, until `stop` is cancelled.
     pub(super) fn serve(
         self,
         device: BlockDevice,
-        clients: &Clients,
-        stop: &CancellationToken,
-        mut begun: watch::Receiver<()>,
-    ) -> Task<io::Result<()>> {
-        let Self { given, file, address, vhost } = self;
-        let (clients, stop) = (clients.clone(), stop.clone());
-        spawn_named("client-nbd-listen", async move {
+        clients: Clients,
+        stop: CancellationToken,
+    ) -> NbdExports {
+        let Self { given, file, socket, address, vhost } = self;
+        let vhost_user = vhost.as_ref().map(|(_, path)| path.clone());
+        let (begin, mut begun) = watch::channel(());
+        let shared = (clients.clone(), stop.clone());
+        let serving = spawn_named("client-nbd-listen", async move {
+            let (clients, stop) = shared;
             begun.changed().await.map_err(io::Error::other)?;
             let vhost = async {
                 let Some(listener) = vhost else { return Ok(()) };
@@ -105,7 +116,55 @@ impl NbdListeners {
             let file = nbd::serve_counted(device.clone(), file, &clients, stop.clone());
             let given = nbd::serve_handed_over(device.clone(), given, &clients, stop.clone());
             tokio::try_join!(file, given, address, vhost).map(drop)
-        })
+        });
+        NbdExports { socket, vhost_user, clients, stop, begin, serving }
+    }
+}
+
+/// The NBD and vhost-user exports of a running daemon.
+pub(super) struct NbdExports {
+    socket: PathBuf,
+    vhost_user: Option<PathBuf>,
+    clients: Clients,
+    stop: CancellationToken,
+    begin: watch::Sender<()>,
+    serving: Task<io::Result<()>>,
+}
+
+impl NbdExports {
+    /// Begins to serve the clients that have connected, and later ones.
+    pub(super) fn begin(&self) {
+        self.begin.send_replace(());
+    }
+
+    /// Where NBD clients connect.
+    pub(super) fn socket(&self) -> &Path {
+        &self.socket
+    }
+
+    /// Where a virtual machine connects, if vhost-user is served.
+    pub(super) fn vhost_user(&self) -> Option<&Path> {
+        self.vhost_user.as_deref()
+    }
+
+    pub(super) fn clients(&self) -> &Clients {
+        &self.clients
+    }
+
+    /// Tells the exports to end, and with them the takeover of a standby.
+    pub(super) fn stop(&self) {
+        self.stop.cancel();
+    }
+
+    /// Waits until the exports have ended. Call it once, after [`Self::stop`], when the volume is closed.
+    pub(super) async fn wait_ended(&mut self) {
+        if let Ok(Err(error)) = (&mut self.serving).await {
+            tracing::warn!(%error, "the NBD export failed");
+        }
+        // The volume has answered everything: the connections have only replies to send.
+        if !self.clients.wait_none(CLIENTS_LEAVE_WITHIN).await {
+            tracing::warn!("an NBD client did not read its last replies");
+        }
     }
 }
 

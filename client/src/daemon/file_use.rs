@@ -1,7 +1,9 @@
 //! Finds the users of the volume's FUSE file: a daemon stops only if there are none.
 
 use crate::export::fuse::{self, FuseFile};
-use crate::mount::{self, outside};
+use crate::export::ublk::note;
+use crate::mount;
+use crate::namespace::outside;
 use ashlar_env::task::spawn_thread;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,7 +37,7 @@ impl FileUse {
         let places: Vec<_> = here_named.chain(elsewhere.iter().map(ToString::to_string)).collect();
         if places.is_empty() {
             let file = file.to_owned();
-            let is_busy = outside(move || mount::ublk::is_in_use(&file));
+            let is_busy = outside(move || note::is_in_use(&file));
             return is_busy.then(|| Self::by_a_program(&io::ErrorKind::ResourceBusy.into()));
         }
         let reason = format!("the volume is mounted on {}; unmount it first", places.join(", "));

@@ -4,11 +4,13 @@
 //! read that content. [`present`] takes over a connection only for the same volume and generation; [`give_up`] closes
 //! one whose attachment has ended, and programs that use it get errors.
 
-use super::{Daemon, DaemonConfig, DaemonError, HeldBy};
+use super::config::DaemonConfig;
+use crate::daemon_api::error::DaemonError;
+use crate::daemon_api::status::HeldBy;
 use crate::device::BlockDevice;
 use crate::export::fuse::{self, Connection, FuseFile};
 use crate::holder::{self, HeldConnection, HolderConnection};
-use crate::mount::outside;
+use crate::namespace::outside;
 use crate::volume::Volume;
 use std::io;
 use std::path::Path;
@@ -16,17 +18,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Delay before another holder is started, after one has ended or failed to start.
-pub(super) const HOLDER_AGAIN: Duration = Duration::from_secs(1);
+const HOLDER_AGAIN: Duration = Duration::from_secs(1);
 
 /// The file, and the connection to its holder; without one the mount ends with this process.
-pub(super) type HeldFuseFile = (FuseFile, Option<HolderConnection>);
+type HeldFuseFile = (FuseFile, Option<HolderConnection>);
 
 /// Starts a holder. Blocks, possibly for long on a busy host.
 type StartHolder = Box<dyn FnOnce() -> io::Result<HolderConnection> + Send>;
 
 /// Serves the volume's file in `dir`: the existing one, if a holder kept it for this attachment, or a new one.
 /// A standby gets its holder at the takeover, when it has an attachment that the next daemon can resume.
-pub(super) fn present(
+fn present(
     (volume, device): (&Volume, BlockDevice),
     config: &DaemonConfig,
     dir: &Path,
@@ -118,46 +120,67 @@ pub(super) fn give_up(state_dir: &Path) -> Result<(), DaemonError> {
     })
 }
 
-impl Daemon {
-    /// When to start the next holder, if the file needs one.
-    pub(super) fn next_holder(&self) -> Option<Instant> {
-        (self.fuse.is_some() && self.config.holder.is_some() && !self.is_standby())
-            .then_some(self.holder_due)
+/// Keeps a holder running for the daemon's file.
+pub(super) struct HolderSupervisor {
+    /// The holder starts the next daemon when this connection closes.
+    link: Option<HolderConnection>,
+    /// When the next holder is started, if there is none.
+    due: Instant,
+}
+
+impl HolderSupervisor {
+    pub(super) fn new() -> Self {
+        Self { link: None, due: Instant::now() + HOLDER_AGAIN }
     }
 
-    /// Returns when the holder has exited or, if there is none, when the next one is due.
-    pub(super) async fn wait_holder_exit_or_retry(
-        link: Option<&HolderConnection>,
-        next: Option<Instant>,
-    ) {
-        match (link, next) {
-            (Some(link), _) => link.over().await,
-            (None, Some(due)) => tokio::time::sleep_until(due).await,
-            (None, None) => std::future::pending().await,
+    /// Serves the volume's file as [`present`] does, and supervises its holder from now on.
+    pub(super) fn present_file(
+        &mut self,
+        exported: (&Volume, BlockDevice),
+        config: &DaemonConfig,
+        dir: &Path,
+        is_standby: bool,
+    ) -> io::Result<FuseFile> {
+        let (file, link) = present(exported, config, dir, is_standby)?;
+        self.link = link;
+        Ok(file)
+    }
+
+    /// Returns when the holder has exited or, if there is none and one is needed, when the next one is due.
+    pub(super) async fn wait_exit_or_retry(&self, is_needed: bool) {
+        match &self.link {
+            Some(link) => link.over().await,
+            None if is_needed => tokio::time::sleep_until(self.due).await,
+            None => std::future::pending().await,
         }
     }
 
     /// Starts another holder, shortly after the last one exited or failed to start. A service manager signals all
     /// processes of a service at once, so this process gets its own signal during that delay.
-    pub(super) async fn restart_holder(&mut self) {
-        self.holder_due = Instant::now() + HOLDER_AGAIN;
-        if let Some(ended) = self.holder.take() {
+    pub(super) async fn restart(
+        &mut self,
+        file: Option<&FuseFile>,
+        volume: Option<&Volume>,
+        config: &DaemonConfig,
+    ) {
+        self.due = Instant::now() + HOLDER_AGAIN;
+        if let Some(ended) = self.link.take() {
             ended.clean_up_exited();
             tracing::warn!("the holder process has exited; restarting it");
             return;
         }
-        let start = match (&self.fuse, &self.volume) {
-            (Some(file), Some(volume)) => start_for(file, volume, &self.config),
+        let start = match (file, volume) {
+            (Some(file), Some(volume)) => start_for(file, volume, config),
             _ => None,
         };
         if let Some(start) = start {
-            self.holder = start_apart(start).await;
+            self.link = start_apart(start).await;
         }
     }
 
     /// Ends the holder, because the file is unmounted.
     pub(super) async fn let_go(&mut self) {
-        let Some(link) = self.holder.take() else { return };
+        let Some(link) = self.link.take() else { return };
         let ended = tokio::task::spawn_blocking(move || link.end()).await;
         if let Ok(Err(error)) = ended {
             tracing::warn!(%error, "cannot stop the holder process");
@@ -166,7 +189,7 @@ impl Daemon {
 
     /// Leaves the file to the next daemon; tells the holder if all of its requests were answered.
     pub(super) fn hand_over_to_next_daemon(&self, is_all_answered: bool) {
-        let Some(link) = &self.holder else {
+        let Some(link) = &self.link else {
             tracing::warn!(
                 "the volume's file is in use, and its holder process has exited: programs that use it get I/O errors"
             );
@@ -181,8 +204,9 @@ impl Daemon {
         }
     }
 
-    pub(super) fn held_by(&self) -> Option<HeldBy> {
-        let (link, file) = (self.holder.as_ref()?, self.fuse.as_ref()?);
+    /// The holder of the file, for the daemon's status.
+    pub(super) fn held_by(&self, file: Option<&FuseFile>) -> Option<HeldBy> {
+        let (link, file) = (self.link.as_ref()?, file?);
         Some(HeldBy { pid: link.pid, after_crash: file.resends() })
     }
 }

@@ -1,9 +1,10 @@
 //! Decides whether the attachment saved in a folder is this host's to resume or to end, and names the cause if not.
 
 use super::claim::AttachmentClaim;
+use super::config::DaemonConfig;
 use super::state::{SavedAttach, StateDir};
-use super::{DaemonConfig, DaemonError};
 use crate::control::{ControlError, ControlPlane, VolumeMap};
+use crate::daemon_api::error::DaemonError;
 use crate::holder;
 use crate::origin::Provenance;
 use ashlar_proto::address::Address;

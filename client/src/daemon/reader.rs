@@ -3,10 +3,12 @@
 //! The control plane commits nothing for readers, so there is no attachment to resume or to end. The daemon's folder
 //! keeps the token and the map for a start without a control plane.
 
+use super::config::DaemonConfig;
 use super::state::{KeptAttachment, SavedAttach, StateDir};
-use super::{CONFIRM_WITHIN, DaemonConfig, DaemonError};
-use crate::control::{Attached, ControlError, ControlPlane, VolumeMap};
-use crate::snapshot_reader::{SnapshotPin, names_snapshot};
+use super::timeouts::CONFIRM_WITHIN;
+use crate::control::{Attached, ControlError, ControlPlane, SnapshotPin, VolumeMap};
+use crate::daemon_api::error::DaemonError;
+use crate::snapshot_reader::names_snapshot;
 use crate::volume::ATTACH_WITHIN;
 use ashlar_proto::reason::{ErrorReason, Reason};
 

@@ -1,50 +1,87 @@
-//! What a daemon reports on its control socket. Programs build and destructure the released [`DaemonStatus`] and
-//! [`DaemonReport`], so they never gain a field.
+//! Answers the commands that only ask about a daemon. It changes nothing, so it also answers during a stop.
 
-use super::DaemonStatus;
-use serde::{Deserialize, Serialize};
+use super::config::DaemonConfig;
+use super::exports::NbdExports;
+use super::file::VolumeFile;
+use super::held::HolderSupervisor;
+use super::served::ServedVolume;
+use super::standby::Standby;
+use crate::daemon_api::protocol::ControlReply;
+use crate::daemon_api::status::{DaemonReport, DaemonStatus, MachineOptions};
+use ashlar_client_core::VolumeStatus;
+use ashlar_env::clock::{Clock, SystemClock};
+use ashlar_types::Time;
+use std::path::Path;
+use std::time::Duration;
 
-/// The status of an attachment, with its NBD clients and its progress. In JSON it is one flat object.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct DaemonReport {
-    /// What daemons of every release report.
-    #[serde(flatten)]
-    pub status: DaemonStatus,
-    /// NBD connections.
-    #[serde(default)]
-    pub nbd_connections: usize,
-    /// Number of NBD connections that may write; not reported by daemons of earlier releases.
-    #[serde(default)]
-    pub nbd_writers: Option<usize>,
-    /// Their peers: local processes, or addresses.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub nbd_clients: Vec<String>,
-    /// Id of the oldest pending request: a different id means that it has completed. Not reported by daemons of earlier
-    /// releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_request: Option<u64>,
+/// The features of a daemon that its status describes.
+pub(super) struct Reporter<'a> {
+    pub(super) config: &'a DaemonConfig,
+    pub(super) served: &'a ServedVolume,
+    pub(super) file: &'a VolumeFile,
+    pub(super) holder: &'a HolderSupervisor,
+    pub(super) exports: &'a NbdExports,
+    pub(super) standby: &'a Standby,
 }
 
-impl DaemonReport {
-    /// NBD connections that may write. They prevent a writable mount and a detach.
-    #[must_use]
-    pub fn writing_clients(&self) -> usize {
-        self.nbd_writers.unwrap_or(self.nbd_connections)
+impl Reporter<'_> {
+    pub(super) async fn report(self) -> DaemonReport {
+        let Self { config, served, file, holder, exports, standby } = self;
+        let volume = match served.open() {
+            Some(volume) => volume.status().await,
+            None => VolumeStatus::default(),
+        };
+        let mounts = file.mounts().await;
+        let numbers = |nodes: Vec<ashlar_types::NodeId>| nodes.iter().map(|n| n.0).collect();
+        let oldest = served.open().and_then(|volume| volume.progress().borrow().oldest);
+        let takeover = standby.waiting_millis();
+        let status = DaemonStatus {
+            volume: served.id().to_owned(),
+            name: served.map().name.clone(),
+            size_bytes: served.size_bytes(),
+            generation: served.map().generation.0,
+            pid: std::process::id(),
+            nbd_socket: exports.socket().to_owned(),
+            nbd_listen: config.nbd_listen,
+            mounts,
+            fuse_file: file.path(),
+            held_by: holder.held_by(file.session()),
+            read_only: config.read_only,
+            requests: volume.requests + usize::from(takeover.is_some()),
+            waiting_millis: waiting_millis(&volume).max(takeover.unwrap_or(0)),
+            nodes_up: numbers(volume.nodes_up),
+            nodes_down: numbers(volume.nodes_down),
+            stuck_chunks: volume.doubtful_chunks.iter().map(|(chunk, _)| chunk.0).collect(),
+            fenced: volume
+                .fenced
+                .map(|fence| fence.to_string())
+                .or(standby.failure().map(str::to_owned)),
+        };
+        DaemonReport {
+            status,
+            nbd_connections: exports.clients().count(),
+            nbd_writers: Some(exports.clients().writers()),
+            nbd_clients: exports.clients().names_of_writers(),
+            oldest_request: oldest.map(|(request, _)| request.0),
+        }
+    }
+
+    pub(super) fn machine(self) -> ControlReply {
+        let vhost_user = self.exports.vhost_user().map(Path::to_owned);
+        let standby = self.standby.is_standby();
+        ControlReply::Machine(MachineOptions { vhost_user, standby, ..Default::default() })
+    }
+
+    pub(super) fn counts(self) -> ControlReply {
+        ControlReply::Counts(
+            self.served.open().iter().flat_map(|volume| volume.activity.counts()).collect(),
+        )
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::{from_str, to_string};
-
-    #[test]
-    fn a_report_and_a_status_are_read_from_each_others_json() {
-        let nbd_listen = "127.0.0.1:10809".parse().ok();
-        let status = DaemonStatus { size_bytes: u64::MAX, nbd_listen, ..Default::default() };
-        let report: DaemonReport = from_str(&to_string(&status).unwrap()).unwrap();
-        assert_eq!((report.status.nbd_listen, report.nbd_writers), (nbd_listen, None));
-        let status: DaemonStatus = from_str(&to_string(&report).unwrap()).unwrap();
-        assert_eq!(status.size_bytes, u64::MAX);
-    }
+/// How long the oldest request has waited.
+fn waiting_millis(status: &VolumeStatus) -> u64 {
+    let now = Time::from_nanos(SystemClock.now_nanos());
+    let waited = status.waiting_since.map_or(Duration::ZERO, |since| now.since(since));
+    u64::try_from(waited.as_millis()).unwrap_or(u64::MAX)
 }

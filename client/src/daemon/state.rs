@@ -11,7 +11,9 @@
 //! Each file is written under another name, synced and renamed. The lock refuses a second daemon for the same
 //! folder.
 
+use super::timeouts::{CHECK_EVERY, GONE_WITHIN};
 use crate::control::{VolumeMap, policy};
+use crate::daemon_api::error::{STATE_VERSION_MAX, StateError};
 use crate::mount::FORMAT_FILES;
 use crate::origin::StateOrigin;
 use crate::task::CachedMap;
@@ -27,7 +29,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use thiserror::Error;
+use std::time::Instant;
 
 /// Version of the files; others are refused.
 const VERSION: u32 = 1;
@@ -39,42 +41,10 @@ const SNAPSHOT_VERSION: u32 = 3;
 /// Session numbers reserved for one start of the daemon.
 const SESSIONS_PER_START: u64 = 1 << 32;
 
+const _: () = assert!(SNAPSHOT_VERSION == STATE_VERSION_MAX);
+
 /// Files that are replaced and removed, besides those of a format.
 const FILES: [&str; 3] = ["attachment.json", "map.json", "session"];
-
-/// Why the state cannot be used.
-#[derive(Debug, Error)]
-pub enum StateError {
-    /// Another daemon uses the folder.
-    #[error("another process has {} locked", .0.display())]
-    Locked(PathBuf),
-    /// An I/O error.
-    #[error("cannot {what} {}: {cause}", path.display())]
-    Io {
-        /// Verb.
-        what: &'static str,
-        /// File.
-        path: PathBuf,
-        /// The OS error.
-        cause: io::Error,
-    },
-    /// A file has invalid content.
-    #[error("{} is damaged: {problem}", path.display())]
-    Damaged {
-        /// File.
-        path: PathBuf,
-        /// What is wrong.
-        problem: String,
-    },
-    /// Written by another version of the program.
-    #[error("{} has version {found}; this build reads up to {SNAPSHOT_VERSION}", path.display())]
-    Version {
-        /// File.
-        path: PathBuf,
-        /// Its version.
-        found: u32,
-    },
-}
 
 /// Content of `attachment.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -385,6 +355,20 @@ impl StateDir {
     }
 }
 
+/// Locks the folder of a daemon that has exited. Waits, because the lock may briefly outlive the socket, and commands
+/// take it to test whether it is free.
+pub(super) async fn take_over(state_dir: &Path) -> Result<StateDir, StateError> {
+    let until = Instant::now() + GONE_WITHIN;
+    loop {
+        match StateDir::open(state_dir) {
+            Err(StateError::Locked(_)) if Instant::now() < until => {
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+            opened => return opened,
+        }
+    }
+}
+
 /// Loads a folder's saved attachment without locking it.
 pub(super) fn load(dir: &Path) -> Result<Option<SavedAttach>, StateError> {
     let path = dir.join("attachment.json");
@@ -402,7 +386,7 @@ pub(super) fn load(dir: &Path) -> Result<Option<SavedAttach>, StateError> {
         version: u32,
     }
     let StateHead { version } = serde_json::from_slice(&bytes).map_err(damaged)?;
-    if !(VERSION..=SNAPSHOT_VERSION).contains(&version) {
+    if !(VERSION..=STATE_VERSION_MAX).contains(&version) {
         return Err(StateError::Version { path, found: version });
     }
     serde_json::from_slice(&bytes).map(Some).map_err(damaged)
@@ -435,7 +419,6 @@ fn to_json<T: Serialize>(value: &T) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::end::take_over;
     use super::*;
 
     fn map(generation: u64) -> VolumeMap {
@@ -484,6 +467,19 @@ mod tests {
         // Child processes forked by other tests share the lock until they exec.
         let after = take_over(dir.path()).await.unwrap().next_sessions().unwrap();
         assert!(after.0 >= before.0 + SESSIONS_PER_START);
+    }
+
+    #[tokio::test]
+    async fn the_lock_of_a_daemon_that_has_just_ended_is_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let held = StateDir::open(dir.path()).unwrap();
+        let mut taken = std::pin::pin!(take_over(dir.path()));
+        tokio::select! {
+            biased;
+            taken = &mut taken => panic!("it is held: {taken:?}"),
+            () = std::future::ready(()) => drop(held),
+        }
+        taken.await.unwrap();
     }
 
     #[test]

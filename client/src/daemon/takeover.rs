@@ -4,9 +4,12 @@
 //! Only the attachment that existed at the start is ever replaced. If another client came in between, what the guest
 //! has cached is out of date, and all its requests fail.
 
+use super::config::DaemonConfig;
 use super::state::{KeptAttachment, SavedAttach, StateDir};
-use super::{CONFIRM_WITHIN, DaemonConfig, DaemonError, attach, held, reader};
+use super::timeouts::CONFIRM_WITHIN;
+use super::{attach, held, reader};
 use crate::control::{ControlError, ControlPlane, VolumeMap};
+use crate::daemon_api::error::DaemonError;
 use crate::device::{
     BlockDevice, Command, Completion, DeviceInfo, IoError, SUBMISSIONS_MAX, Submission,
 };
@@ -146,13 +149,16 @@ pub(super) struct Takeover {
     pub(super) clients: Clients,
     pub(super) stop: CancellationToken,
     pub(super) policy: WaitPolicy,
-    /// Since when requests wait for the takeover.
-    pub(super) began: Arc<OnceLock<Instant>>,
 }
 
 impl Takeover {
-    /// The device for the exports, and the outcome for the daemon.
-    pub(super) fn relay(self, reader: BlockDevice) -> (BlockDevice, oneshot::Receiver<TakenOver>) {
+    /// The device for the exports, and the outcome for the daemon. `began` is set when requests begin to wait for the
+    /// takeover.
+    pub(super) fn relay(
+        self,
+        reader: BlockDevice,
+        began: Arc<OnceLock<Instant>>,
+    ) -> (BlockDevice, oneshot::Receiver<TakenOver>) {
         let (queue, mut submissions) = mpsc::channel(SUBMISSIONS_MAX);
         let ((grow, size), (tell, outcome)) =
             (watch::channel(reader.size_bytes()), oneshot::channel());
@@ -165,7 +171,7 @@ impl Takeover {
                     () = read_until_write(&mut submissions, reader, &grow, &mut waiting) => {}
                     () = self.source_has_left() => {}
                 }
-                self.began.get_or_init(Instant::now);
+                began.get_or_init(Instant::now);
                 let limit = match self.policy {
                     WaitPolicy::Wait => Duration::MAX,
                     WaitPolicy::EioAfter(limit) => limit,

@@ -1,11 +1,14 @@
 //! The ublk device of a daemon: made for a mount, and taken over from the daemon before.
 
-use super::control_socket::{ControlReply, PendingCommand};
-use super::{Daemon, end};
+use super::control_socket::PendingCommand;
+use super::file::VolumeFile;
+use super::served::ServedVolume;
+use super::timeouts::{CHECK_EVERY, CLOSE_WITHIN};
+use crate::daemon_api::protocol::ControlReply;
 use crate::device::BlockDevice;
+use crate::export::ublk::note::{self, UblkNote};
 use crate::export::ublk::{self, control};
-use crate::mount::outside;
-use crate::mount::ublk::UblkNote;
+use crate::namespace::outside;
 use ashlar_env::task::spawn_thread;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,19 +18,6 @@ use std::time::{Duration, Instant};
 
 /// Older kernels notice a dead server only when its requests time out, after 30 s.
 const NOTICED_WITHIN: Duration = Duration::from_secs(90);
-
-#[derive(Debug, Default)]
-pub(super) struct UblkState {
-    is_last: Arc<AtomicBool>,
-    turn: Arc<Mutex<()>>,
-}
-
-impl UblkState {
-    /// No daemon will follow: requests fail once the volume is closed.
-    pub(super) fn stop_sharing(&self) {
-        self.is_last.store(true, Ordering::Release);
-    }
-}
 
 /// Its methods wait for the volume.
 struct UblkExport {
@@ -45,7 +35,7 @@ impl UblkExport {
 
     fn end(&self) {
         let file = self.file.clone();
-        outside(move || crate::mount::ublk::end(&file));
+        outside(move || note::end(&file));
     }
 
     fn recover(&self) -> io::Result<()> {
@@ -58,7 +48,7 @@ impl UblkExport {
             if error.kind() != io::ErrorKind::ResourceBusy || Instant::now() >= until {
                 return Err(error);
             }
-            std::thread::sleep(end::CHECK_EVERY);
+            std::thread::sleep(CHECK_EVERY);
         }
         ublk::serve(number, self.device.clone(), self.is_last.clone())?;
         control::end_recovery(number)
@@ -82,12 +72,24 @@ impl UblkExport {
     }
 }
 
-impl Daemon {
+/// Controls the daemon's ublk device, one operation at a time.
+#[derive(Debug, Default)]
+pub(super) struct UblkDevice {
+    is_last: Arc<AtomicBool>,
+    turn: Arc<Mutex<()>>,
+}
+
+impl UblkDevice {
     /// On a detached thread, because this process must be able to exit if the volume is stuck.
-    fn with_ublk(&self, work: impl FnOnce(UblkExport) + Send + 'static) {
-        let (Some(file), Some(volume)) = (self.fuse_file(), &self.volume) else { return };
+    fn with_export(
+        &self,
+        file: &VolumeFile,
+        served: &ServedVolume,
+        work: impl FnOnce(UblkExport) + Send + 'static,
+    ) {
+        let (Some(file), Some(volume)) = (file.path(), served.open()) else { return };
         let attachment = format!("{} {}", volume.id(), volume.generation());
-        let (is_last, turn) = (self.ublk.is_last.clone(), self.ublk.turn.clone());
+        let (is_last, turn) = (self.is_last.clone(), self.turn.clone());
         let export = UblkExport { file, attachment, device: volume.device(), is_last };
         let in_turn = move || {
             let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
@@ -98,8 +100,9 @@ impl Daemon {
         }
     }
 
-    pub(super) fn recover_ublk(&self) {
-        self.with_ublk(|export| {
+    /// Takes over the device of the previous daemon, if there is one.
+    pub(super) fn recover(&self, file: &VolumeFile, served: &ServedVolume) {
+        self.with_export(file, served, |export| {
             if let Err(error) = export.recover() {
                 tracing::error!(%error, "cannot take over the ublk device; its mount is lost");
                 export.end();
@@ -107,24 +110,36 @@ impl Daemon {
         });
     }
 
-    pub(super) fn provide_ublk(&self, sector_bytes: u32, request: PendingCommand) {
-        self.with_ublk(move |export| {
+    /// Answers a request with the device that is in use, or else a new one.
+    pub(super) fn provide(
+        &self,
+        file: &VolumeFile,
+        served: &ServedVolume,
+        sector_bytes: u32,
+        request: PendingCommand,
+    ) {
+        self.with_export(file, served, move |export| {
             let failed = |error: io::Error| ControlReply::Failed(error.to_string());
             request.reply(export.provide(sector_bytes).map_or_else(failed, ControlReply::Device));
         });
     }
 
+    /// No daemon will follow: requests fail once the volume is closed.
+    pub(super) fn stop_sharing(&self) {
+        self.is_last.store(true, Ordering::Release);
+    }
+
     /// Makes I/O on the device fail, instead of waiting for a daemon that will not come.
-    pub(super) async fn end_ublk(&self) {
-        let Some(file) = self.fuse_file() else { return };
-        self.ublk.stop_sharing();
+    pub(super) async fn end(&self, file: &VolumeFile) {
+        let Some(file) = file.path() else { return };
+        self.stop_sharing();
         let (say, said) = tokio::sync::oneshot::channel();
         let end = move || {
-            outside(move || crate::mount::ublk::end(&file));
+            outside(move || note::end(&file));
             say.send(())
         };
         if spawn_thread("client-ublk-control", end).is_ok() {
-            tokio::time::timeout(super::CLOSE_WITHIN, said).await.ok();
+            tokio::time::timeout(CLOSE_WITHIN, said).await.ok();
         }
     }
 }
@@ -133,5 +148,5 @@ impl Daemon {
 pub(super) fn end_of_folder(state_dir: &Path) {
     let folder = state_dir.canonicalize().unwrap_or_else(|_| state_dir.to_owned());
     let file = folder.join("fuse").join(crate::export::fuse::FILE_NAME);
-    outside(move || crate::mount::ublk::end(&file));
+    outside(move || note::end(&file));
 }

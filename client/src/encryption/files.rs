@@ -74,7 +74,7 @@ pub fn publish(draft: &Path, file: &Path) -> io::Result<()> {
 
 /// Writes a file whole, unless it exists. Returns the key that it has then.
 fn write_unless_present(file: &Path, content: &[u8]) -> io::Result<MasterKey> {
-    let draft = folder_of(file).join(format!(".key-{}", crate::volume::client_token()));
+    let draft = folder_of(file).join(format!(".key-{}", crate::client_token::client_token()));
     let mut open = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
     let written = open.write_all(content).and_then(|()| open.sync_all());
     written.and_then(|()| publish(&draft, file)).inspect_err(|_| drop(fs::remove_file(&draft)))?;

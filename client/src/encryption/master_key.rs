@@ -114,7 +114,7 @@ impl KeySource {
         }
         let ((say, said), source) = (sync_channel(1), self.clone());
         // A daemon's own namespace may lack the mount with the key.
-        let read = move || drop(say.send(crate::mount::outside(move || source.content())));
+        let read = move || drop(say.send(crate::namespace::outside(move || source.content())));
         ashlar_env::task::spawn_thread("client-key", read)?;
         said.recv_timeout(READ_WITHIN).unwrap_or_else(|_| {
             hung().push(said);

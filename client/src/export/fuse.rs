@@ -19,7 +19,7 @@ pub(crate) use kernel::{
 };
 
 use crate::device::BlockDevice;
-use crate::mount::{open_outside, outside};
+use crate::namespace::{open_outside, outside};
 use ashlar_client_core::fuse_wire::{self, FileAttributes, NegotiatedFeatures};
 use ashlar_env::syscall::retry_on_eintr;
 use ashlar_env::task::spawn_thread;

@@ -36,9 +36,6 @@ use starttls::NbdArrival;
 #[doc(hidden)]
 pub use starttls::{allow_only, parse_allowed};
 
-#[doc(hidden)]
-pub use crate::compat::serve_given;
-
 /// Maximum number of connections per listener.
 const CONNECTIONS_MAX: usize = 64;
 /// The error sent to clients beyond that limit.
@@ -257,4 +254,14 @@ async fn next_step(
             return Ok(HandshakeStep::Closed);
         }
     }
+}
+
+/// The released form of [`serve_handed_over`], which counts no clients.
+#[doc(hidden)]
+pub async fn serve_given(
+    device: BlockDevice,
+    listener: Listener,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    serve_handed_over(device, listener, &Clients::default(), stop).await
 }

@@ -5,6 +5,7 @@
 #![allow(unsafe_code, reason = "io_uring needs the promise that buffers outlive their operations")]
 
 pub(crate) mod control;
+pub(crate) mod note;
 
 use crate::device::{BlockDevice, Command, Completion, Io, IoError, Sink, Submission};
 use ashlar_env::disk::RecycledBuf;

@@ -14,7 +14,7 @@ mod session;
 use super::nbd::{Clients, Listener};
 use crate::device::BlockDevice;
 use crate::fd_passing;
-use crate::mount::name_of_process;
+use crate::peer::name_of_process;
 use ashlar_env::task::{spawn_named, spawn_thread};
 use messages::VhostMessages;
 use nix::sys::socket::{MsgFlags, recv};

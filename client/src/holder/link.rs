@@ -1,10 +1,11 @@
 //! Clients of a holder: its daemon, and commands.
 
-use super::protocol::{HeldConnection, HolderReply, HolderRequest, Incoming, line};
-use super::{HolderStatus, SOCKET};
-use crate::daemon::has_ended;
+use super::protocol::{
+    HeldConnection, HolderReply, HolderRequest, HolderStatus, Incoming, SOCKET, line,
+};
 use crate::fd_passing;
-use crate::mount::outside;
+use crate::namespace::outside;
+use crate::peer::has_ended;
 use ashlar_env::task::spawn_thread;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};

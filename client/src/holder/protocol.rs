@@ -7,6 +7,9 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
+/// File name of the holder's socket in the attachment's folder.
+pub(super) const SOCKET: &str = "holder.sock";
+
 /// Longest line; it contains a command line.
 const LINE_BYTES_MAX: usize = 64 << 10;
 

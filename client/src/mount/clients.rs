@@ -3,7 +3,10 @@
 //! Only its attach daemon knows them: they may be virtual machines, or on other hosts.
 
 use super::{MountFailure, attachment_of};
-use crate::daemon::{self, DaemonError};
+use crate::daemon_api::client as daemon;
+use crate::daemon_api::error::DaemonError;
+use crate::daemon_api::protocol::IS_ENDING;
+use crate::peer;
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -38,8 +41,8 @@ pub(super) fn ask<T>(question: impl Fn() -> Result<T, DaemonError>) -> Result<T,
     loop {
         let answer = question();
         let has_ended = match &answer {
-            Err(DaemonError::Ask { cause, .. }) => daemon::has_ended(cause),
-            Err(DaemonError::Refused(why)) => why == daemon::IS_ENDING,
+            Err(DaemonError::Ask { cause, .. }) => peer::has_ended(cause),
+            Err(DaemonError::Refused(why)) => why == IS_ENDING,
             _ => false,
         };
         if !has_ended || Instant::now() >= until {
@@ -72,7 +75,7 @@ mod tests {
     fn a_daemon_that_is_ending_is_followed_by_the_next_one() {
         let is_ending = Cell::new(true);
         let answered = ask(|| match is_ending.take() {
-            true => Err(DaemonError::Refused(daemon::IS_ENDING.to_owned())),
+            true => Err(DaemonError::Refused(IS_ENDING.to_owned())),
             false => Ok("the next daemon"),
         });
         assert_eq!(answered.unwrap(), "the next daemon");

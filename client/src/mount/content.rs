@@ -1,7 +1,9 @@
 //! Finds out whether a volume has any content, known or not: only an empty one is formatted.
 
 use super::{MountFailure, attachment_of, clients};
-use crate::daemon::{self, DaemonError};
+use crate::daemon_api::client as daemon;
+use crate::daemon_api::error::DaemonError;
+use crate::daemon_api::protocol::NOT_A_QUESTION;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -26,7 +28,7 @@ pub(super) fn first_byte(file: &Path, from: u64) -> Result<Option<u64>, MountFai
 fn is_no_answer(error: &DaemonError) -> bool {
     match error {
         DaemonError::Ask { cause, .. } => cause.kind() == io::ErrorKind::NotFound,
-        DaemonError::Refused(why) => why.starts_with(daemon::NOT_A_QUESTION),
+        DaemonError::Refused(why) => why.starts_with(NOT_A_QUESTION),
         _ => false,
     }
 }

@@ -1,7 +1,7 @@
 //! Why a volume cannot be mounted or unmounted, in full detail. The released functions convert it (`error.rs`).
 
 use super::{FileSystem, ForeignMount, Partition, partition};
-use crate::daemon::connections;
+use crate::daemon_api::status::connections;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -2,10 +2,10 @@
 
 use super::elsewhere::{self, ForeignMount};
 use super::loopdev::{self, HeldLoopDevice};
-use super::ublk::UblkNote;
 use super::{
     CHECK_EVERY, MountError, MountFailure, Mounted, filesystem, find, mounts_elsewhere, mounts_of,
 };
+use crate::export::ublk::note::UblkNote;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

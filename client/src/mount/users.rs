@@ -1,6 +1,7 @@
 //! Finds out what keeps a mounted folder from being unmounted.
 
 use super::filesystem;
+use crate::peer::name_of_process;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -28,12 +29,6 @@ pub fn users_of(dir: &Path) -> Vec<String> {
         users.push("others".to_owned());
     }
     users
-}
-
-/// A process by its name and number.
-pub(crate) fn name_of_process(pid: u32) -> String {
-    let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-    format!("{} (process {pid})", name.trim())
 }
 
 /// Whether it is this process, or its parent if that runs the same program: a command that unmounts in a child has

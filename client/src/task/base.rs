@@ -1,13 +1,10 @@
 //! Completes the replies for a linked clone from its base, before they are decrypted and reach the core. So unaligned
 //! writes, copies and timeouts treat a clone like any volume.
 
-use crate::control::ControlPlane;
-use crate::device::{Io, IoError};
-use crate::linked;
-use crate::volume::Volume;
+use crate::control::{ControlError, ControlPlane};
+use crate::device::{Content, Io, IoError};
 use ashlar_client_core::ClientInput;
 use ashlar_proto::reason::Reason;
-use ashlar_proto::v1::LinkRole;
 use ashlar_types::layers::assemble;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal};
 use ashlar_types::ranges::{joined, union, without};
@@ -24,9 +21,22 @@ const OPEN_EVERY: Duration = Duration::from_secs(1);
 #[expect(clippy::cast_possible_truncation, reason = "it is 4096")]
 const BLOCK: u32 = BLOCK_SIZE as u32;
 
+/// The base of a linked clone. It is a volume with a task of its own, so the task knows it only by this trait.
+pub(crate) trait BaseVolume: Send + Sync {
+    /// Reads a range of the base, or its block status.
+    fn ask(&self, io: Io) -> BoxFuture<'_, Result<Content, IoError>>;
+}
+
+/// Opens the base of a clone. The base's requests fail once they have waited for the given time.
+pub(crate) type OpenBase = fn(
+    ControlPlane,
+    VolumeId,
+    Duration,
+) -> BoxFuture<'static, Result<Arc<dyn BaseVolume>, ControlError>>;
+
 pub(super) struct BaseReads {
     /// `None` if the zone says that there is none.
-    base: Shared<BoxFuture<'static, Option<Arc<Volume>>>>,
+    base: Shared<BoxFuture<'static, Option<Arc<dyn BaseVolume>>>>,
     reads: FuturesUnordered<BoxFuture<'static, Option<ClientInput>>>,
 }
 
@@ -44,11 +54,11 @@ pub(super) fn holes_in(message: &DataMessage) -> Option<(RequestId, Vec<BlockRan
 
 impl BaseReads {
     /// Opens the base at once, so that later reads need no control plane.
-    pub(super) fn new(control: ControlPlane, clone: VolumeId) -> Self {
+    pub(super) fn new(open_base: OpenBase, control: ControlPlane, clone: VolumeId) -> Self {
         let open = async move {
             loop {
-                match linked::open(control.clone(), clone, LinkRole::Base, BASE_WITHIN).await {
-                    Ok((base, _)) => return Some(Arc::new(base)),
+                match open_base(control.clone(), clone, BASE_WITHIN).await {
+                    Ok(base) => return Some(base),
                     Err(error) if error.reason() == Some(Reason::IncorrectState) => return None,
                     Err(error) => tracing::warn!(%error, "cannot open the base of the clone"),
                 }
@@ -98,7 +108,7 @@ pub(super) async fn completed(base: Option<&mut BaseReads>) -> Vec<ClientInput> 
 }
 
 async fn fill(
-    base: &Volume,
+    base: &dyn BaseVolume,
     start: u64,
     (span, holes): (BlockRange, &[BlockRange]),
     reply: &mut DataMessage,
@@ -111,7 +121,7 @@ async fn fill(
         Io::Survey { offset, len }
     };
     let mut range = BlockRange::new(span.first, 0);
-    let found = base.call(io).await?.pieces.into_iter().filter_map(|piece| {
+    let found = base.ask(io).await?.pieces.into_iter().filter_map(|piece| {
         range = BlockRange::new(range.end(), piece.len / BLOCK);
         Some((range, piece.data?))
     });

@@ -1,16 +1,27 @@
-//! Enforces one-way imports between the top-level modules of a crate. It reads paths as text, and skips comments and
-//! unit tests.
+//! Enforces one-way imports between the top-level modules of a crate, or of one of its folders. It reads paths as text,
+//! and skips comments and unit tests.
 
 use super::{SourceFile, TidyReport};
 
 /// Source folders and their modules. A module may import only those before it. `*` is one layer of all other modules
-/// and the crate's root.
+/// and the crate's root. In a folder within a crate, the modules may not import the folder's own file either.
 const LAYERS: &[(&str, &str)] = &[
     (
         "cli/base/src/",
         "size duration output_file logging colours render settings global connect erasure secrets completion",
     ),
     ("cli/src/", "output commands *"),
+    (
+        "client/src/",
+        "fd_passing peer namespace client_token locality snapshot_name origin connection device activity error \
+         encryption control snapshot_reader restore_report replicas task volume restore linked revert client export \
+         holder daemon_api mount daemon",
+    ),
+    (
+        "client/src/daemon/",
+        "timeouts config host state claim owner reader copy control_socket content served map_saver exports file_use \
+         file ublk held attach encrypted takeover standby report drain end kill commands",
+    ),
     ("tools/chaos/src/", "history region scenario verdict report load run series drill"),
     ("controlplane/core/src/", "testing state liveness place plan describe region admission"),
     (
@@ -31,10 +42,22 @@ pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     for (folder, layers) in LAYERS {
         for SourceFile { path, text } in files {
             let Some(module) = path.strip_prefix(folder) else { continue };
-            if let Some(problem) = problem(module, text, layers) {
+            if let Some(problem) = problem(module, &relative_to(folder, text), layers) {
                 report.problems.push(format!("{path}: {problem} (xtask/src/tidy/layers.rs)"));
             }
         }
+    }
+}
+
+/// Rewrites the paths in a file as if its folder were a crate's root. Imports from outside the folder then look like
+/// those of another crate: the layers of the crate judge them.
+fn relative_to(folder: &str, text: &str) -> String {
+    match folder.split_once("src/") {
+        Some((_, inner)) if !inner.is_empty() => {
+            let own = format!("outer::{}", inner.replace('/', "::"));
+            text.replace("crate::", "outer::").replace(&own, "crate::")
+        }
+        _ => text.to_owned(),
     }
 }
 
@@ -81,6 +104,23 @@ mod tests {
             ("other.rs", "", false),
         ] {
             assert_eq!(problem(path, text, "low high").is_none(), is_allowed, "{path}: {text}");
+        }
+    }
+
+    #[test]
+    fn the_modules_of_a_folder_import_neither_later_ones_nor_the_file_of_the_folder() {
+        for (text, is_allowed) in [
+            ("use super::low::A;\nuse crate::high::B;", true),
+            ("use super::high::A;", false),
+            ("use crate::folder::high::A;", false),
+            ("use super::Router;", false),
+        ] {
+            let text = relative_to("part/src/folder/", text);
+            assert_eq!(
+                problem("middle.rs", &text, "low middle high").is_none(),
+                is_allowed,
+                "{text}"
+            );
         }
     }
 

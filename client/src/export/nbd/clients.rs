@@ -9,7 +9,8 @@
 //! least one of them sees the other.
 
 use crate::export::fuse::is_open_for_writing;
-use crate::mount::{outside, ublk};
+use crate::export::ublk::note;
+use crate::namespace::outside;
 use ashlar_env::task::spawn_thread;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -74,7 +75,7 @@ impl Clients {
         let (say, said) = oneshot::channel();
         // In this order: a mount has the file open until its ublk device is in use.
         let is_written =
-            move || Ok(is_open_for_writing(&File::open(&file)?)? || ublk::is_in_use(&file));
+            move || Ok(is_open_for_writing(&File::open(&file)?)? || note::is_in_use(&file));
         let look = move || drop(say.send(outside(is_written)));
         // On a detached thread: it hangs while the file is not served.
         let started = spawn_thread("client-lease", look);

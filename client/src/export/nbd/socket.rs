@@ -2,7 +2,7 @@
 
 use super::socket_file::free_socket_path;
 use crate::connection::set_dead_peer_timeout;
-use crate::mount::name_of_process;
+use crate::peer::name_of_process;
 use ashlar_env::address::is_private;
 use ashlar_env::tcp::read_ready;
 use bytes::BytesMut;

@@ -1,9 +1,9 @@
 //! The calls of a restoring volume: reads of its snapshot, and reports to the control plane. Any member serves both.
 
-use super::{CALL_WITHIN, report};
 use crate::control::{ControlError, ControlPlane};
 use crate::device::IoError;
 use crate::encryption::VolumeCipher;
+use crate::restore_report::{CALL_WITHIN, report};
 use ashlar_client_core::Fence;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::reason::Reason;

@@ -4,7 +4,7 @@
 //! do. It reads the bitmap only after the control plane has confirmed that the restore goes on: a saved token may be
 //! older than a growth that has put data there. So may a control plane that was restored from a backup: the header tells.
 
-use super::source::{RestoreSource, SourceAnswer};
+use super::restore_source::{RestoreSource, SourceAnswer};
 use crate::control::ControlPlane;
 use crate::device::{
     BlockDevice, Command, Completion, Content, Io, IoError, SUBMISSIONS_MAX, Sink, Submission,
@@ -31,7 +31,7 @@ const HELD_MAX: usize = 256;
 const TAKES_SPACE: u64 = 1 << 63;
 
 /// Puts the layer before a volume, whose channels it replaces.
-pub(crate) fn insert(
+pub(super) fn insert(
     attached: (ControlPlane, VolumeId, Generation),
     cipher: Option<Arc<VolumeCipher>>,
     policy: WaitPolicy,

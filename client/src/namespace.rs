@@ -11,7 +11,6 @@
 //!
 //! Without the necessary privilege the process is not isolated; only root mounts volumes.
 
-use super::filesystem;
 use crate::fd_passing;
 use ashlar_env::task::spawn_thread;
 use nix::errno::Errno;
@@ -107,7 +106,7 @@ fn start(job: Job) {
 /// Leaves the mount namespace; returns whether that is possible here.
 fn leave(needed: &[PathBuf]) -> io::Result<bool> {
     // In a chroot the mounts cannot be made private recursively.
-    if !filesystem::is_mounted(Path::new("/")) {
+    if ashlar_env::mounts::at(Path::new("/")).is_none() {
         return Ok(false);
     }
     match unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FILES) {
