@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 
 use ashlar_client::daemon::{self, DaemonStatus};
 use ashlar_client::mount::{self, MkfsOptions};
-use ashlar_host::internal::{folder, mount_anew};
 use ashlar_host::{AttachOptions, FailureKind, FileSystem, MountOptions};
 use tonic::Status;
 
@@ -15,17 +14,21 @@ use crate::volumes::{ManagedVolumes, in_use, status};
 impl ManagedVolumes {
     /// None if no daemon answers for the volume.
     pub(crate) fn attachment(&self, volume: &str) -> Option<DaemonStatus> {
-        daemon::status(&folder(&self.host, volume).ok()?).ok()
+        daemon::status(&self.host.attachment_folder(volume).ok()?).ok()
     }
 
     /// Also one whose daemon has ended with its host.
     pub(crate) fn has_saved_attachment(&self, volume: &str) -> bool {
-        folder(&self.host, volume).ok().and_then(|it| daemon::find(it.parent()?, volume)).is_some()
+        self.host
+            .attachment_folder(volume)
+            .ok()
+            .and_then(|it| daemon::find(it.parent()?, volume))
+            .is_some()
     }
 
     /// Also if its daemon has ended with its host.
     pub(crate) fn is_reader(&self, volume: &str) -> bool {
-        folder(&self.host, volume).is_ok_and(|it| daemon::has_saved_reader(&it))
+        self.host.attachment_folder(volume).is_ok_and(|it| daemon::has_saved_reader(&it))
     }
 
     /// Whether another host may have the volume. An idle daemon does not notice that.
@@ -41,7 +44,8 @@ impl ManagedVolumes {
     /// Refuses while the volume is mounted anywhere but at `own`. A detach would uncover the host's folder there, or
     /// leave a dead device.
     pub(crate) fn check_unpublished(&self, volume: &str, own: &Path) -> Result<(), Status> {
-        let Some(home) = folder(&self.host, volume).ok().and_then(|it| it.canonicalize().ok())
+        let Some(home) =
+            self.host.attachment_folder(volume).ok().and_then(|it| it.canonicalize().ok())
         else {
             return Ok(());
         };
@@ -61,7 +65,7 @@ impl ManagedVolumes {
 
     /// Sets whether this host attaches the volume only if it is encrypted.
     pub(crate) fn expect_encrypted(&self, volume: &str, expected: bool) -> Result<(), Status> {
-        let folder = folder(&self.host, volume).map_err(status)?;
+        let folder = self.host.attachment_folder(volume).map_err(status)?;
         daemon::encrypted::set_expected(&folder, expected).map_err(at_path(&folder))
     }
 
@@ -96,7 +100,7 @@ impl ManagedVolumes {
                 file_system: file_system.unwrap_or(FileSystem::Ext4),
                 overwrite: true,
             };
-            return mount_anew(&options, &self.host, None, Some(make)).map(drop).map_err(status);
+            return self.host.format_and_mount(&options, make).map(drop).map_err(status);
         }
         match self.host.mount(&options) {
             Err(failure) if file_system.is_none() && failure.kind() == FailureKind::Conflict => {

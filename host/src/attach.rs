@@ -9,7 +9,6 @@ use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::thread;
@@ -17,35 +16,30 @@ use std::time::{Duration, Instant};
 
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::WaitPolicy;
-use ashlar_client::daemon::{self, DaemonConfig, DaemonError, DaemonReport, StateError};
+use ashlar_client::daemon::{self, DaemonConfig, DaemonError, DaemonReport};
 use ashlar_client::encryption::{
     KEY_COMMAND_VARIABLE, KEY_FILE_VARIABLE, KeySource, key_source, not_encrypted,
 };
-use ashlar_client::holder::{self, HolderCommand, HolderStatus};
+use ashlar_client::holder::{self, HolderCommand};
 use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_env::task::PARENT_VARIABLE;
+use ashlar_host_base::daemon_log::{LOG, rotate_if_large};
+use ashlar_host_base::identity::{located_name, operator};
 use ashlar_proto::connector::{TLS_DIR_VARIABLE, TLS_LATER_VARIABLE, credentials};
 use ashlar_proto::v1;
-use serde::Serialize;
 
 use crate::connect;
 use crate::{Host, reap};
 
-pub(crate) mod log;
 pub(crate) mod outdated;
 pub(crate) mod scope;
 pub(crate) mod snapshot;
-
-use log::LOG;
 
 /// Timeout for a background daemon to start serving; the attach call itself waits for nodes.
 const SERVES_WITHIN: Duration = Duration::from_secs(45);
 
 /// Status polling interval during that wait.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
-
-/// Maximum concurrent status requests. Daemons usually hang together, and each takes seconds to time out.
-const ASKED_MAX: usize = 64;
 
 /// How to attach a volume. The fields are the options of `ashlar attach`.
 #[derive(Debug, Clone, Default)]
@@ -134,25 +128,14 @@ impl AttachOptions {
     }
 }
 
-/// The folder of the volume's attachment; it need not exist yet.
-///
-/// # Errors
-/// If no volume can have this id or name.
-pub fn folder(host: &Host, volume: &str) -> Result<PathBuf, Failure> {
-    let root = &host.attachments;
-    if let Some(folder) = daemon::find(root, volume) {
-        return Ok(folder);
-    }
-    let (zone, name) = volume.split_once('/').unwrap_or(("", volume));
-    let is_zone = name == volume || zone.parse::<ashlar_types::ZoneId>().is_ok();
-    let name = folder_name(name).filter(|_| is_zone).ok_or_else(|| {
-        Failure::new(FailureKind::Usage, format!("attach volume {volume}"))
-            .because("not a valid volume id or name")
-    })?;
-    // A volume of that name in another zone may be attached here.
-    let is_taken = !zone.is_empty()
-        && daemon::list(root).iter().any(|(folder, ..)| *folder == root.join(&name));
-    Ok(root.join(if is_taken { format!("{zone}{ZONE_MARK}{name}") } else { name }))
+/// The attachment that [`Host::find_or_attach`] has found or made.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct FoundAttachment {
+    /// The status of its daemon.
+    pub report: DaemonReport,
+    /// This call has started the daemon. A daemon that was running already keeps its own options.
+    pub is_new: bool,
 }
 
 /// Stands for the slash after a zone.
@@ -189,7 +172,7 @@ impl Host {
     /// Any error from the control plane or the host. A conflict if the attachment here is fenced, or differs in
     /// `read_only`.
     pub fn attach(&self, options: &AttachOptions) -> Result<DaemonReport, Failure> {
-        let report = ensure(options, self)?;
+        let report = self.find_or_attach(options)?.report;
         let why = match &report.status {
             status if status.fenced.is_some() => "its attachment on this host is fenced",
             status if status.read_only == options.read_only => return Ok(report),
@@ -199,40 +182,87 @@ impl Host {
         Err(Failure::new(FailureKind::Conflict, format!("attach volume {}", options.volume))
             .because(why))
     }
+
+    /// Returns the volume's attachment on this host, and attaches the volume if there is none. Unlike [`Self::attach`],
+    /// it also returns an attachment that is fenced, or whose options differ from `options`.
+    ///
+    /// # Errors
+    /// Any error from the control plane or the host.
+    pub fn find_or_attach(&self, options: &AttachOptions) -> Result<FoundAttachment, Failure> {
+        self.end_outdated_snapshots(&options.volume)?;
+        find_or_start(options, self)
+    }
+
+    /// The folder of the volume's attachment; it need not exist yet.
+    ///
+    /// # Errors
+    /// If no volume can have this id or name.
+    pub fn attachment_folder(&self, volume: &str) -> Result<PathBuf, Failure> {
+        let root = &self.attachments;
+        if let Some(folder) = daemon::find(root, volume) {
+            return Ok(folder);
+        }
+        let (zone, name) = volume.split_once('/').unwrap_or(("", volume));
+        let is_zone = name == volume || zone.parse::<ashlar_types::ZoneId>().is_ok();
+        let name = folder_name(name).filter(|_| is_zone).ok_or_else(|| {
+            Failure::new(FailureKind::Usage, format!("attach volume {volume}"))
+                .because("not a valid volume id or name")
+        })?;
+        // A volume of that name in another zone may be attached here.
+        let is_taken = !zone.is_empty()
+            && daemon::list(root).iter().any(|(folder, ..)| *folder == root.join(&name));
+        Ok(root.join(if is_taken { format!("{zone}{ZONE_MARK}{name}") } else { name }))
+    }
+
+    /// The configuration for a program that runs the volume's attach daemon itself. An `unattended` daemon is restarted
+    /// by the holder that keeps the volume's file alive.
+    ///
+    /// # Errors
+    /// If the volume's name is not valid, or no control plane is known.
+    pub fn daemon_config(
+        &self,
+        options: &AttachOptions,
+        unattended: bool,
+    ) -> Result<DaemonConfig, Failure> {
+        let folder = self.attachment_folder(&options.volume)?;
+        let with_fuse = !options.no_fuse && can_fuse();
+        Ok(DaemonConfig {
+            endpoints: self.zone()?.endpoints().to_vec(),
+            volume: options.volume.clone(),
+            nbd_socket: options.nbd.clone(),
+            nbd_listen: options.nbd_listen,
+            insecure: options.insecure,
+            fuse_dir: with_fuse.then(|| folder.join("fuse")),
+            state_dir: folder,
+            read_only: options.read_only,
+            force: options.force,
+            resume: false,
+            holder: Some(HolderCommand {
+                program: self.program.clone(),
+                arguments: vec!["hold".to_owned()],
+                again: if unattended { options.of_daemon(self, true)? } else { Vec::new() },
+            }),
+            old_client_fenced_by: options.old_client_fenced.then(operator),
+            policy: options.error_after.map(|millis| match millis {
+                0 => WaitPolicy::Wait,
+                millis => WaitPolicy::EioAfter(Duration::from_millis(millis)),
+            }),
+            client_name: options.client_name.clone().unwrap_or_else(located_name),
+        })
+    }
 }
 
-/// Returns the status of the volume's daemon on this host, starting one if necessary.
-///
-/// # Errors
-/// Any error from the control plane or the host.
-pub fn ensure(arguments: &AttachOptions, host: &Host) -> Result<DaemonReport, Failure> {
-    Ok(ensure_and_tell(arguments, host)?.0)
-}
-
-/// Returns the status of the volume's daemon like [`ensure`], and whether this call has started that daemon. A daemon
-/// that was running already may have other options than `arguments`.
-///
-/// # Errors
-/// As [`ensure`].
-pub fn ensure_and_tell(
-    arguments: &AttachOptions,
-    host: &Host,
-) -> Result<(DaemonReport, bool), Failure> {
-    snapshot::end_outdated_snapshots(host, &arguments.volume)?;
-    find_or_start(arguments, host)
-}
-
-/// Works like [`ensure_and_tell`], for a caller that has already ended the attachments of outdated snapshots.
+/// Works like [`Host::find_or_attach`], for a caller that has already ended the attachments of outdated snapshots.
 pub(crate) fn find_or_start(
     arguments: &AttachOptions,
     host: &Host,
-) -> Result<(DaemonReport, bool), Failure> {
-    let folder = folder(host, &arguments.volume)?;
+) -> Result<FoundAttachment, Failure> {
+    let folder = host.attachment_folder(&arguments.volume)?;
     let found = match daemon::report(&folder).map_err(|_| holder::status(&folder)) {
         Ok(report) => report,
         Err(Ok(Some(holder))) if holder.starts_again => follow(&folder)?,
         Err(_) => match in_background(arguments, host, &folder) {
-            Ok(report) => return Ok((report, true)),
+            Ok(report) => return Ok(FoundAttachment { report, is_new: true }),
             Err(failure) => started_by_others(&folder)
                 .ok_or_else(|| unless_still_starting(failure, &arguments.volume, &folder))?,
         },
@@ -241,7 +271,7 @@ pub(crate) fn find_or_start(
         let what = format!("attach volume {}", arguments.volume);
         return Err(connect::from_control(&what, &not_encrypted()));
     }
-    Ok((found, false))
+    Ok(FoundAttachment { report: found, is_new: false })
 }
 
 /// Replaces the conflict over a folder's lock by a timeout, if the daemon that holds the lock has not served yet. That
@@ -307,147 +337,12 @@ pub(crate) fn follow(folder: &Path) -> Result<DaemonReport, Failure> {
     }
 }
 
-/// Whether an unresponsive daemon may respond soon: it is busy, has just started, or is being restarted by its holder.
-pub fn is_starting(folder: &Path) -> bool {
-    let starts_again = |holder: Option<HolderStatus>| holder.is_some_and(|it| it.starts_again);
-    daemon::is_locked(folder) || holder::status(folder).is_ok_and(starts_again)
-}
-
-/// Describes an attachment whose daemon does not answer.
-pub fn unserved(folder: &Path, error: &DaemonError) -> String {
-    let Ok(Some(holder)) = holder::status(folder) else {
-        return match error {
-            DaemonError::Ask { cause, .. }
-                if matches!(cause.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) =>
-            {
-                "its daemon is not running".to_owned()
-            }
-            _ => error.to_string(),
-        };
-    };
-    let seconds = Duration::from_millis(holder.waiting_millis).as_secs_f64();
-    let next = match (holder.is_served, holder.starts_again) {
-        (true, _) => return error.to_string(),
-        (false, true) => format!("which is restarting the daemon (attempt {})", holder.tries),
-        (false, false) => "which does not restart the daemon".to_owned(),
-    };
-    format!(
-        "its daemon has exited; I/O on its file has been blocked for {seconds:.1} s; the file is held open by \
-         process {}, {next}",
-        holder.pid
-    )
-}
-
-/// An attachment of this host whose daemon does not answer.
-#[derive(Debug, Serialize)]
-pub struct SilentDaemon {
-    /// Name of the volume, or else its id.
-    pub name: String,
-    /// What is known about the daemon.
-    pub cause: String,
-}
-
-/// The status of each attachment under `root`, and the attachments whose daemons do not respond.
-pub fn below(root: &Path) -> (Vec<DaemonReport>, Vec<SilentDaemon>) {
-    let ask = |(folder, volume, name): &(PathBuf, String, String)| {
-        daemon::report(folder).map_err(|error| {
-            let name = if name.is_empty() { volume } else { name };
-            SilentDaemon { name: name.clone(), cause: unserved(folder, &error) }
-        })
-    };
-    let (mut answers, mut silent) = (Vec::new(), Vec::new());
-    for some in daemon::list(root).chunks(ASKED_MAX) {
-        thread::scope(|threads| {
-            let asked: Vec<_> = some.iter().map(|kept| threads.spawn(move || ask(kept))).collect();
-            for one in asked {
-                match one.join().unwrap_or_else(|panic| resume_unwind(panic)) {
-                    Ok(report) => answers.push(report),
-                    Err(one) => silent.push(one),
-                }
-            }
-        });
-    }
-    (answers, silent)
-}
-
-/// Configuration of a daemon. An `unattended` one is restarted by the holder that keeps the volume's file alive.
-///
-/// # Errors
-/// If the volume's name is not valid, or no control plane is known.
-pub fn config_of(
-    arguments: &AttachOptions,
-    host: &Host,
-    unattended: bool,
-) -> Result<DaemonConfig, Failure> {
-    let folder = folder(host, &arguments.volume)?;
-    let with_fuse = !arguments.no_fuse && can_fuse();
-    Ok(DaemonConfig {
-        endpoints: host.zone()?.endpoints().to_vec(),
-        volume: arguments.volume.clone(),
-        nbd_socket: arguments.nbd.clone(),
-        nbd_listen: arguments.nbd_listen,
-        insecure: arguments.insecure,
-        fuse_dir: with_fuse.then(|| folder.join("fuse")),
-        state_dir: folder,
-        read_only: arguments.read_only,
-        force: arguments.force,
-        resume: false,
-        holder: Some(HolderCommand {
-            program: host.program.clone(),
-            arguments: vec!["hold".to_owned()],
-            again: if unattended { arguments.of_daemon(host, true)? } else { Vec::new() },
-        }),
-        old_client_fenced_by: arguments.old_client_fenced.then(operator),
-        policy: arguments.error_after.map(|millis| match millis {
-            0 => WaitPolicy::Wait,
-            millis => WaitPolicy::EioAfter(Duration::from_millis(millis)),
-        }),
-        client_name: arguments.client_name.clone().unwrap_or_else(located_name),
-    })
-}
-
 /// Whether this user can mount a FUSE file: users other than root need fusermount3.
 fn can_fuse() -> bool {
     let open = OpenOptions::new().read(true).write(true).open("/dev/fuse").is_ok();
     let path = std::env::var_os("PATH").unwrap_or_default();
     let helper = || std::env::split_paths(&path).any(|folder| folder.join("fusermount3").exists());
     open && (nix::unistd::geteuid().is_root() || helper())
-}
-
-/// Name of this client in a volume's status. Only the host name, because an attachment outlives the daemon that created
-/// it.
-pub fn client_name() -> String {
-    match fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim() {
-        "" => "unknown host".to_owned(),
-        host => host.to_owned(),
-    }
-}
-
-/// Has the name of this host's zone.
-pub const ZONE_FILE: &str = "/etc/ashlar/zone";
-
-/// This host's zone, if that is known.
-pub fn host_zone() -> Option<String> {
-    let zone = std::env::var("ASHLAR_HOST_ZONE")
-        .or_else(|_| fs::read_to_string(ZONE_FILE))
-        .unwrap_or_default();
-    zone.trim().parse::<ashlar_types::ZoneId>().ok().map(|zone| zone.to_string())
-}
-
-/// [`client_name`] with this host's zone, if that is known.
-pub fn located_name() -> String {
-    let located = |zone: String| ashlar_types::regional::client_in(&client_name(), &zone);
-    host_zone().map_or_else(client_name, located)
-}
-
-/// User and host name, for records of who did something.
-pub fn operator() -> String {
-    let user = std::env::var("USER").unwrap_or_else(|_| "unknown".to_owned());
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    match host.trim() {
-        "" => user,
-        host => format!("{user}@{host}"),
-    }
 }
 
 /// Starts the daemon and returns once it serves.
@@ -463,7 +358,7 @@ fn in_background(
     }
     fs::create_dir_all(folder).map_err(failed)?;
     // A failure here should not fail the attach.
-    log::rotate_if_large(folder).ok();
+    rotate_if_large(folder).ok();
     let log_path = folder.join(LOG);
     let log = OpenOptions::new().create(true).append(true).open(&log_path).map_err(failed)?;
     let said_before = log.metadata().map_or(0, |metadata| metadata.len());
@@ -571,48 +466,12 @@ fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
     }
 }
 
-/// Kind and exit code for a daemon's error.
-pub fn from_daemon(what: &str, error: &DaemonError) -> Failure {
-    let failed = |kind| Failure::new(kind, what.to_owned()).because(error);
-    match error {
-        DaemonError::Control(error) => connect::from_control(what, error),
-        _ if error.is_left_attached() => failed(FailureKind::Unavailable),
-        DaemonError::State(StateError::Locked(_))
-        | DaemonError::OtherVolume { .. }
-        | DaemonError::Over(_)
-        | DaemonError::Refused(_) => failed(FailureKind::Conflict),
-        DaemonError::Stuck(_) => failed(FailureKind::Conflict).with_reason("VOLUME_STUCK"),
-        DaemonError::NotFenced(_) => failed(FailureKind::Unavailable).with_reason("NOT_FENCED"),
-        DaemonError::Ask { .. } => failed(FailureKind::Unavailable),
-        DaemonError::State(_) | DaemonError::Export { .. } => failed(FailureKind::Error),
-    }
-}
-
-/// Describes a daemon's access: its attachment's generation, or that it is a reader.
-pub fn right(status: &daemon::DaemonStatus) -> String {
-    match status.generation {
-        0 => "reader without an attachment".to_owned(),
-        generation => format!("generation {generation}"),
-    }
-}
-
-/// The URI of an export. With the name in it, it never leads to another volume that gets the same socket later.
-pub fn nbd_uri(export: &str, socket: &Path) -> String {
-    let encoded = |byte: &u8| match byte.is_ascii_alphanumeric() || b"/-._~".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    let socket: String = socket.as_os_str().as_encoded_bytes().iter().map(encoded).collect();
-    format!("nbd+unix:///{export}?socket={socket}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use ashlar_client::daemon::DaemonStatus;
     use std::io::{BufRead, BufReader, Write};
     use std::os::unix::net::UnixListener;
-    use std::process::Command;
 
     #[test]
     fn the_lock_of_a_daemon_that_waits_for_its_zone_is_a_timeout_and_no_conflict() {
@@ -625,16 +484,6 @@ mod tests {
         let lock = fs::File::create(folder.path().join("lock")).unwrap();
         lock.lock().unwrap();
         assert_eq!(kind(), FailureKind::Timeout);
-    }
-
-    #[test]
-    fn a_daemon_that_has_stopped_or_died_is_not_running() {
-        let folder = tempfile::tempdir().unwrap();
-        let cause = || unserved(folder.path(), &daemon::report(folder.path()).unwrap_err());
-        assert_eq!(cause(), "its daemon is not running");
-        // Like a socket that was left behind, it refuses connections.
-        fs::write(folder.path().join("control.sock"), "").unwrap();
-        assert_eq!(cause(), "its daemon is not running");
     }
 
     #[test]
@@ -651,37 +500,6 @@ mod tests {
             writeln!(caller.get_mut(), "{}", serde_json::json!({ "status": status })).unwrap();
         });
         assert_eq!(started_by_others(folder.path()).map(|report| report.status.pid), Some(7));
-    }
-
-    #[test]
-    fn an_attachment_that_stands_still_holds_up_no_other() {
-        let root = tempfile::tempdir().unwrap();
-        let daemons = ["one", "other"].map(|name| {
-            let folder = root.path().join(name);
-            fs::create_dir(&folder).unwrap();
-            let kept = serde_json::json!({
-                "version": 1, "requested": name, "client_token": "", "read_only": false,
-            });
-            fs::write(folder.join("attachment.json"), kept.to_string()).unwrap();
-            UnixListener::bind(folder.join("control.sock")).unwrap()
-        });
-        thread::spawn(move || {
-            // Each daemon responds only after the other one has received its request too.
-            let callers = daemons.map(|daemon| BufReader::new(daemon.accept().unwrap().0));
-            for mut caller in callers {
-                caller.read_line(&mut String::new()).unwrap();
-                let status = serde_json::json!({ "status": DaemonStatus::default() });
-                writeln!(caller.get_mut(), "{status}").unwrap();
-            }
-        });
-        let (answers, silent) = below(root.path());
-        assert_eq!((answers.len(), silent.len()), (2, 0), "{silent:?}");
-    }
-
-    #[test]
-    fn an_attachment_has_the_name_of_its_host_whichever_process_serves_it() {
-        let host = Command::new("uname").arg("-n").output().unwrap().stdout;
-        assert_eq!(client_name(), String::from_utf8_lossy(&host).trim());
     }
 
     #[test]

@@ -12,11 +12,30 @@ use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon::{self, DaemonError, Ended};
 use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_client::{holder, mount};
+use ashlar_host_base::describe::held;
+use ashlar_host_base::failures::from_daemon;
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 
-use crate::attach::{self, from_daemon};
-use crate::{Host, connect};
+use crate::{Host, attach, connect};
+
+/// How to detach a volume. The fields are the options of `ashlar detach`.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct DetachOptions {
+    volume: String,
+    /// End and fence the attachment on any host, even if the volume is stuck or in use.
+    pub force: bool,
+    /// Check whether the volume could be detached, but change nothing.
+    pub dry_run: bool,
+}
+
+impl DetachOptions {
+    /// The defaults for the volume with this id or name.
+    pub fn new(volume: impl Into<String>) -> Self {
+        Self { volume: volume.into(), ..Self::default() }
+    }
+}
 
 impl Host {
     /// Ends the volume's attachment on this host, if there is one; never that of another host. With `force` it is
@@ -36,6 +55,59 @@ impl Host {
                 None => advise(failure, volume),
             }
         })
+    }
+
+    /// Ends the volume's attachment on this host, or with `force` on any. Returns `None` if no host has it attached.
+    ///
+    /// # Errors
+    /// As [`Host::detach`], and without `force` if another host has it attached, or may have.
+    pub fn detach_anywhere(&self, options: &DetachOptions) -> Result<Option<Ended>, Failure> {
+        let DetachOptions { ref volume, force, dry_run } = *options;
+        let what = format!("detach volume {volume}");
+        // `mount db@latest` has attached the snapshot under its own name.
+        let is_unknown_snapshot =
+            names_snapshot(volume) && daemon::find(&self.attachments, volume).is_none();
+        let id =
+            is_unknown_snapshot.then(|| attach::snapshot::current_id(self, &what, volume).ok());
+        let volume = id.as_ref().and_then(Option::as_deref).unwrap_or(volume);
+        match daemon::find(&self.attachments, volume) {
+            Some(folder) if dry_run => {
+                dry_run_detach(&what, &folder, force).map(|()| Some(Ended::default()))
+            }
+            Some(folder) => {
+                let unit = attach::scope::restarting_unit(&folder);
+                let ended = self.detach(volume, force)?;
+                if let Some(unit) = unit {
+                    attach::scope::stop_unit(&what, &unit)?;
+                    // The unit restarts its daemon after a second, which may have passed.
+                    self.detach(volume, force)?;
+                }
+                Ok(Some(ended))
+            }
+            None if is_unknown_snapshot => {
+                let names = daemon::list(&self.attachments).into_iter().map(|(_, _, name)| name);
+                let others: Vec<String> = names.filter(|name| names_snapshot(name)).collect();
+                let failure = Failure::new(FailureKind::NotFound, what)
+                    .because("it is not attached on this host");
+                Err(match others.is_empty() {
+                    true => failure,
+                    false => failure.try_next(format!("one of these: {}", others.join(", "))),
+                })
+            }
+            None if force => {
+                let (volume, client_token) = (volume.to_owned(), connect::client_token());
+                let request =
+                    v1::DetachVolumeRequest { volume, generation: 0, force, client_token, dry_run };
+                match self.zone()?.ask(&what, &request) {
+                    Ok(_) => Ok(Some(Ended::default())),
+                    Err(failure) if failure.has_reason(Reason::IncorrectState) => {
+                        check_detached(self, &what, &request.volume).map(|()| None).or(Err(failure))
+                    }
+                    Err(failure) => Err(failure),
+                }
+            }
+            None => check_detached(self, &what, volume).map(|()| None),
+        }
     }
 }
 
@@ -79,62 +151,6 @@ fn check_detached(host: &Host, what: &str, volume: &str) -> Result<(), Failure> 
                 failure.outermost_cause()
             ))
             .try_next(format!("ashlar volume show {volume}"))),
-    }
-}
-
-/// Ends the volume's attachment on this host, or with `force` on any. Returns `None` if no host has it attached.
-///
-/// # Errors
-/// As [`Host::detach`], and without `force` if another host has it attached, or may have.
-pub fn detach_anywhere(
-    host: &Host,
-    volume: &str,
-    force: bool,
-    dry_run: bool,
-) -> Result<Option<Ended>, Failure> {
-    let what = format!("detach volume {volume}");
-    // `mount db@latest` has attached the snapshot under its own name.
-    let is_unknown_snapshot =
-        names_snapshot(volume) && daemon::find(&host.attachments, volume).is_none();
-    let id = is_unknown_snapshot.then(|| attach::snapshot::current_id(host, &what, volume).ok());
-    let volume = id.as_ref().and_then(Option::as_deref).unwrap_or(volume);
-    match daemon::find(&host.attachments, volume) {
-        Some(folder) if dry_run => {
-            dry_run_detach(&what, &folder, force).map(|()| Some(Ended::default()))
-        }
-        Some(folder) => {
-            let unit = attach::scope::restarting_unit(&folder);
-            let ended = host.detach(volume, force)?;
-            if let Some(unit) = unit {
-                attach::scope::stop_unit(&what, &unit)?;
-                // The unit restarts its daemon after a second, which may have passed.
-                host.detach(volume, force)?;
-            }
-            Ok(Some(ended))
-        }
-        None if is_unknown_snapshot => {
-            let names = daemon::list(&host.attachments).into_iter().map(|(_, _, name)| name);
-            let others: Vec<String> = names.filter(|name| names_snapshot(name)).collect();
-            let failure = Failure::new(FailureKind::NotFound, what)
-                .because("it is not attached on this host");
-            Err(match others.is_empty() {
-                true => failure,
-                false => failure.try_next(format!("one of these: {}", others.join(", "))),
-            })
-        }
-        None if force => {
-            let (volume, client_token) = (volume.to_owned(), connect::client_token());
-            let request =
-                v1::DetachVolumeRequest { volume, generation: 0, force, client_token, dry_run };
-            match host.zone()?.ask(&what, &request) {
-                Ok(_) => Ok(Some(Ended::default())),
-                Err(failure) if failure.has_reason(Reason::IncorrectState) => {
-                    check_detached(host, &what, &request.volume).map(|()| None).or(Err(failure))
-                }
-                Err(failure) => Err(failure),
-            }
-        }
-        None => check_detached(host, &what, volume).map(|()| None),
     }
 }
 
@@ -302,14 +318,6 @@ pub(crate) fn stuck(what: &str, file: &Path, seconds: u64) -> Failure {
 /// gone.
 pub(crate) fn folder_of(file: &Path) -> Option<PathBuf> {
     Some(file.parent()?.parent()?.to_owned())
-}
-
-/// Describes a loop device that outlives its attachment.
-pub fn held(device: &Path) -> String {
-    format!(
-        "{} is still open in a program or published to a container; it is freed when that ends",
-        device.display()
-    )
 }
 
 #[cfg(test)]

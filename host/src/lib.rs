@@ -1,10 +1,10 @@
 //! Operations on the volumes of one host, for the command line and for programs such as a CSI driver.
 //!
-//! Every method of [`Host`] may be repeated. Attach, mount, grow, unmount and detach succeed if there is nothing left
-//! to do. A transfer resumes or starts over if it was interrupted, and never replaces a finished one.
+//! Attach, mount, grow, unmount and detach may be repeated: they succeed if there is nothing left to do. A transfer
+//! resumes or starts over if it was interrupted, and never replaces a finished one.
 //!
 //! The methods block: async code calls them through `spawn_blocking`. They print nothing and handle no signals;
-//! warnings go to `tracing`. `tests/tests/whole_host/host_library.rs` uses each of them.
+//! warnings go to `tracing`. `tests/tests/whole_host/host_library.rs` uses each operation.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -26,35 +26,15 @@ use ashlar_admin::connect;
 pub use ashlar_admin::{Failure, FailureKind};
 pub use ashlar_client::daemon::{DaemonReport, Ended};
 pub use ashlar_client::mount::FileSystem;
-pub use attach::AttachOptions;
+pub use attach::{AttachOptions, FoundAttachment};
 use connect::ZoneClient;
+pub use detach::DetachOptions;
+pub use mount::boot::BootMount;
 pub use mount::{MountOptions, MountedVolume, UnmountedVolume};
 pub use transfer::FileFormat;
 pub use transfer::export::{ExportOptions, Exported};
 pub use transfer::import::{ImportOptions, Imported};
 pub use transfer::progress::{TransferObserver, TransferProgress};
-
-/// Shared with the command line. Not part of the API: it may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::attach::log::rotate_periodically;
-    pub use crate::attach::outdated::check_is_current;
-    pub use crate::attach::snapshot::{end_outdated_snapshots, outdated_snapshot};
-    pub use crate::attach::{
-        SilentDaemon, ZONE_FILE, below, client_name, config_of, ensure, ensure_and_tell, folder,
-        from_daemon, host_zone, is_starting, located_name, nbd_uri, operator, right, unserved,
-    };
-    pub use crate::detach::{detach_anywhere, held};
-    pub use crate::grow::wait_local_resize;
-    pub use crate::mount::boot::BootMount;
-    pub use crate::mount::boot::{forget_boot_mount, is_boot_mount};
-    pub use crate::mount::{from_mount, mount_anew, mount_unless_mounted, unmount_here};
-    pub use crate::transfer::export::compressing;
-    pub use crate::transfer::target::implies_other_format;
-    pub use ashlar_admin::connect::*;
-    pub use ashlar_admin::internal::{quoted, redirect_warnings, warn};
-    pub use ashlar_admin::wait::*;
-}
 
 /// This host. Its state is in the attachments' folders and in the kernel, so it outlives the calling process.
 #[derive(Clone)]

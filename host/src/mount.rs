@@ -14,18 +14,17 @@ use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure, Mounted,
 use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_client::{daemon, holder};
 use ashlar_env::task::PARENT_VARIABLE;
+use ashlar_host_base::failures::from_mount;
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
-use crate::attach::snapshot::end_outdated_snapshots;
-use crate::attach::{self, AttachOptions};
+use crate::attach::{self, AttachOptions, FoundAttachment};
 use crate::{Host, detach, reap};
 
 pub(crate) mod boot;
 mod repeat;
 mod stall;
 
-pub use repeat::mount_unless_mounted;
 use stall::StallTimer;
 
 /// Polling interval for the exit of the unmount process.
@@ -84,6 +83,34 @@ impl Host {
         )
     }
 
+    /// Mounts a volume or one of its partitions as `ashlar mount` does. Unlike [`Self::mount`], it accepts an existing
+    /// mount only if that shows the whole file system, and has each of `nosuid`, `nodev` and `noexec` that `options`
+    /// ask for. `mkfs` creates a file system before a new mount of the whole volume.
+    ///
+    /// # Errors
+    /// As [`Self::mount`].
+    pub fn mount_exactly(
+        &self,
+        options: &MountOptions,
+        partition: Option<u32>,
+        mkfs: Option<MkfsOptions>,
+    ) -> Result<MountedVolume, Failure> {
+        repeat::mount_unless_mounted(options, self, partition, mkfs)
+    }
+
+    /// Creates a file system on a volume that is not mounted, and mounts it. With `overwrite` in `mkfs`, every call
+    /// erases the volume.
+    ///
+    /// # Errors
+    /// Any error from the control plane or the host. A conflict if the volume is mounted, even at this folder.
+    pub fn format_and_mount(
+        &self,
+        options: &MountOptions,
+        mkfs: MkfsOptions,
+    ) -> Result<MountedVolume, Failure> {
+        mount_anew(options, self, None, Some(mkfs))
+    }
+
     /// Unmounts the volume at a folder, if there is one. With `force`, pending writes fail and the attachment ends.
     ///
     /// # Errors
@@ -106,13 +133,21 @@ impl Host {
         }
         unmount_within(&what, &folder, &mounted.file, self)
     }
+
+    /// Unmounts a folder in this process, without a timeout: [`Self::unmount`] runs this in a child process. If the
+    /// volume is stuck, the calling process cannot be killed. `what` names the operation in a failure.
+    ///
+    /// # Errors
+    /// As [`Self::unmount`], and if no volume is mounted there.
+    pub fn unmount_in_process(what: &str, folder: PathBuf) -> Result<UnmountedVolume, Failure> {
+        let unmounted = mount::unmount(&folder)
+            .map_err(|error| name_users(from_mount(what, &error), &error))?;
+        Ok(UnmountedVolume::of(folder, unmounted))
+    }
 }
 
 /// Mounts a volume that is not mounted, or one of its partitions.
-///
-/// # Errors
-/// Any error from the control plane or the host.
-pub fn mount_anew(
+fn mount_anew(
     arguments: &MountOptions,
     host: &Host,
     partition: Option<u32>,
@@ -125,7 +160,7 @@ pub fn mount_anew(
     let locality = locality.map(str::parse).transpose();
     let locality =
         locality.map_err(|why: &str| Failure::new(FailureKind::Usage, what()).because(why))?;
-    end_outdated_snapshots(host, &arguments.volume)?;
+    host.end_outdated_snapshots(&arguments.volume)?;
     let mut made = CreatedByMount::before(arguments, host);
     made.make_folder(&arguments.folder)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
@@ -133,9 +168,9 @@ pub fn mount_anew(
     attach.read_only = arguments.read_only;
     attach.encrypted = arguments.encrypted;
     attach.locality = locality;
-    let (report, has_started) = attach::find_or_start(&attach, host)
+    let FoundAttachment { report, is_new } = attach::find_or_start(&attach, host)
         .inspect_err(|_| made.remove_folder(&arguments.folder))?;
-    made.attachment &= has_started;
+    made.attachment &= is_new;
     let is_standby = report.status.generation == 0 && !report.status.read_only;
     let Some(file) = report.status.fuse_file.filter(|_| !is_standby) else {
         let why = match is_standby {
@@ -312,16 +347,6 @@ fn advise(failure: Failure, error: &MountFailure, arguments: &MountOptions) -> F
     failure.try_next(next)
 }
 
-/// Unmounts a folder in this process, without a timeout.
-///
-/// # Errors
-/// As [`Host::unmount`].
-pub fn unmount_here(what: &str, folder: PathBuf) -> Result<UnmountedVolume, Failure> {
-    let unmounted =
-        mount::unmount(&folder).map_err(|error| name_users(from_mount(what, &error), &error))?;
-    Ok(UnmountedVolume::of(folder, unmounted))
-}
-
 /// Adds the users of the folder or the volume's file to a mount or unmount error.
 fn name_users(failure: Failure, error: &MountFailure) -> Failure {
     match error {
@@ -413,49 +438,6 @@ fn ended(what: &str, output: &std::process::Output) -> Result<UnmountedVolume, F
     let why = why.unwrap_or_default();
     let why = why.iter().filter_map(|why| why.as_str());
     Err(why.fold(failure, Failure::because))
-}
-
-/// Kind and exit code for an error of a mount or unmount.
-pub fn from_mount(what: &str, error: &MountFailure) -> Failure {
-    let kind = match error {
-        MountFailure::NotMounted(_) => FailureKind::NotFound,
-        MountFailure::NoTurn(_) => FailureKind::Timeout,
-        MountFailure::HasContent { .. }
-        | MountFailure::NotShared { .. }
-        | MountFailure::MountedElsewhere(_)
-        | MountFailure::UsedByNbd { .. }
-        | MountFailure::UsedAsFile(_)
-        | MountFailure::ReadOnlyFormat(_)
-        | MountFailure::Empty
-        | MountFailure::Foreign(_)
-        | MountFailure::ForeignPartition { .. }
-        | MountFailure::Partitions(_)
-        | MountFailure::NoPartition { .. }
-        | MountFailure::Mounted(..)
-        | MountFailure::InUse(_) => FailureKind::Conflict,
-        MountFailure::NotRoot
-        | MountFailure::File { .. }
-        | MountFailure::NotSeen(_)
-        | MountFailure::UsersNotSeen(_)
-        | MountFailure::NoLoop(_)
-        | MountFailure::NoDirectIo(_)
-        | MountFailure::Detach { .. }
-        | MountFailure::WriteOut { .. }
-        | MountFailure::Sync { .. }
-        | MountFailure::LastWrites { .. }
-        | MountFailure::Wiped { .. }
-        | MountFailure::NoSpace { .. }
-        | MountFailure::NoProgram { .. }
-        | MountFailure::Program { .. }
-        | MountFailure::Mount { .. }
-        | MountFailure::Unmount { .. }
-        | MountFailure::Folder { .. } => FailureKind::Error,
-    };
-    let failure = Failure::new(kind, what.to_owned()).because(error);
-    match error {
-        MountFailure::Mounted(..) => failure.with_reason("ALREADY_MOUNTED"),
-        _ => failure,
-    }
 }
 
 /// A mounted file system.

@@ -14,8 +14,8 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::signal::unix;
 
-pub use crate::attach::operator;
 pub use ashlar_env::task::PARENT_VARIABLE;
+pub use ashlar_host_base::identity::operator;
 
 /// Ends the process quietly when the reader of standard output has closed it, as in `ashlar … |
 /// head`.

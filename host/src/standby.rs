@@ -11,12 +11,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ashlar_admin::{Failure, FailureKind};
+use ashlar_host_base::identity;
 use ashlar_host_core::{StandbyAction, StandbyCore, StandbyInput};
 use ashlar_proto::v1;
 use ashlar_types::regional::STANDBY_PREFIX;
 
 use crate::connect::{self, ZoneClient};
-use crate::{FileSystem, Host, attach, process};
+use crate::{FileSystem, Host, process};
 use command::RunningCommand;
 pub use command::keep;
 use reports::SharedStandby;
@@ -77,7 +78,7 @@ pub fn run(
     let runtime = connect::runtime()?;
     let mut signals = runtime.block_on(async { process::StopSignals::new() })?;
     let ids: Vec<String> = volumes.iter().map(|volume| volume.id.clone()).collect();
-    let name = format!("{STANDBY_PREFIX}{}", attach::located_name());
+    let name = format!("{STANDBY_PREFIX}{}", identity::located_name());
     let core =
         StandbyCore::new(name.clone(), ids.clone(), options.after_millis, options.stop_within);
     let core = SharedStandby::start(core, control.clone(), host.attachments.clone(), ids.clone())

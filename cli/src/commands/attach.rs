@@ -5,6 +5,7 @@ mod repeat;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ashlar_admin::internal::warn;
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, columns};
@@ -16,10 +17,14 @@ use ashlar_client::encryption::not_encrypted;
 use ashlar_client::export::nbd;
 use ashlar_client::snapshot_name::SnapshotName;
 use ashlar_client::snapshot_reader::names_snapshot;
-pub(crate) use ashlar_host::internal::SilentDaemon;
-use ashlar_host::internal::{self, below, client_name, from_daemon, right};
 use ashlar_host::process::StopSignals;
-use ashlar_host::{AttachOptions, Host, process};
+use ashlar_host::{AttachOptions, FoundAttachment, Host, process};
+use ashlar_host_base::daemon_log::rotate_periodically;
+pub(crate) use ashlar_host_base::daemons::SilentDaemon;
+use ashlar_host_base::daemons::below;
+use ashlar_host_base::describe::right;
+use ashlar_host_base::failures::from_daemon;
+use ashlar_host_base::identity::client_name;
 use ashlar_proto::v1;
 use serde::Serialize;
 
@@ -168,7 +173,7 @@ pub(crate) fn attach(
     if arguments.foreground {
         // A daemon that is restarted keeps its snapshot, because I/O may be waiting.
         if !arguments.unattended && !arguments.resume {
-            internal::end_outdated_snapshots(&arguments.place.host(global), &arguments.volume)?;
+            arguments.place.host(global).end_outdated_snapshots(&arguments.volume)?;
         }
         process::die_with_parent();
         logging::start("info");
@@ -176,9 +181,9 @@ pub(crate) fn attach(
     }
     process::end_on_broken_pipe();
     let host = arguments.place.host(global);
-    let folder = internal::folder(&host, &arguments.volume)?;
+    let folder = host.attachment_folder(&arguments.volume)?;
     if let Ok(report) = daemon::report(&folder)
-        && internal::outdated_snapshot(&host, &arguments.volume)?.is_none()
+        && host.outdated_snapshot(&arguments.volume)?.is_none()
     {
         repeat::check_is_same(arguments, &report.status, &host, &folder)?;
         let machine = daemon::machine(&folder);
@@ -187,18 +192,16 @@ pub(crate) fn attach(
     if arguments.dry_run {
         return output.show(&dry_run_attach(arguments, global)?);
     }
-    let (report, has_started) = internal::ensure_and_tell(&arguments.options(), &host)?;
-    if !has_started {
+    let FoundAttachment { report, is_new, .. } = host.find_or_attach(&arguments.options())?;
+    if !is_new {
         repeat::check_found(arguments, &report.status, &folder)?;
     }
-    let machine = daemon::machine(&internal::folder(&host, &arguments.volume)?);
+    let machine = daemon::machine(&host.attachment_folder(&arguments.volume)?);
     if arguments.nbd_listen.is_some()
         && arguments.nbd_allow.is_empty()
         && daemon::encrypted::is_encrypting(&folder)
     {
-        internal::warn(
-            "NBD clients read this volume without its master key; name them with --nbd-allow",
-        );
+        warn("NBD clients read this volume without its master key; name them with --nbd-allow");
     }
     output.show(&AttachView { report, machine, unchanged: false })
 }
@@ -271,7 +274,7 @@ fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Fail
     // The command that started an unattended daemon has ordered the endpoints, and I/O may be waiting.
     let known = arguments.unattended.then(|| connect::configured(global)).transpose()?;
     let host = connect::host(global, known.as_ref()).attachments(arguments.place.root(global));
-    let mut config = internal::config_of(&arguments.options(), &host, arguments.unattended)?;
+    let mut config = host.daemon_config(&arguments.options(), arguments.unattended)?;
     config.resume = arguments.resume;
     // If the holder started this daemon, no command is reading its startup output.
     let log_from_now = arguments.unattended.then_some(arguments.resume);
@@ -306,7 +309,7 @@ fn serve(
         let folder = config.state_dir.clone();
         let keep_log = async {
             match log_from_now {
-                Some(at_once) => internal::rotate_periodically(folder, at_once).await,
+                Some(at_once) => rotate_periodically(folder, at_once).await,
                 None => std::future::pending().await,
             }
         };

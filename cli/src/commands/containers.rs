@@ -7,9 +7,9 @@ use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::{connect, logging, secrets, size};
 use ashlar_client::export::nbd::Listener;
 use ashlar_containers::{CsiDriver, DockerPlugin, ManagedVolumes, serve_csi, serve_docker};
-use ashlar_host::internal::{client_name, host_zone};
 use ashlar_host::process;
 use ashlar_host::process::StopSignals;
+use ashlar_host_base::identity::{client_name, host_zone};
 use tokio::net::UnixListener;
 
 use crate::commands::attach::AttachFolder;

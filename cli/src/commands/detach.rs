@@ -4,8 +4,8 @@ use ashlar_admin::Failure;
 use ashlar_cli_base::completion;
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show};
-use ashlar_host::internal::{detach_anywhere, held};
-use ashlar_host::{Ended, process};
+use ashlar_host::{DetachOptions, Ended, process};
+use ashlar_host_base::describe::held;
 use serde::Serialize;
 
 use crate::commands::attach::AttachFolder;
@@ -38,7 +38,9 @@ pub(crate) fn detach(
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let DetachArgs { ref volume, ref place, force, dry_run } = *arguments;
-    let ended = detach_anywhere(&place.host(global), volume, force, dry_run)?;
+    let mut options = DetachOptions::new(volume);
+    (options.force, options.dry_run) = (force, dry_run);
+    let ended = place.host(global).detach_anywhere(&options)?;
     let (unchanged, ended) = (ended.is_none(), ended.unwrap_or_default());
     output.show(&DetachView { volume: volume.clone(), dry_run, unchanged, ended })
 }

@@ -12,10 +12,8 @@ use ashlar_client::daemon::{DaemonReport, DaemonStatus};
 use ashlar_client::mount::{self, FileSystem, MkfsOptions, MountFailure};
 use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_env::mounts;
-use ashlar_host::internal::{
-    BootMount, forget_boot_mount, from_mount, is_boot_mount, mount_unless_mounted, unmount_here,
-};
-use ashlar_host::{MountOptions, MountedVolume, UnmountedVolume, process};
+use ashlar_host::{BootMount, Host, MountOptions, MountedVolume, UnmountedVolume, process};
+use ashlar_host_base::failures::from_mount;
 use serde::Serialize;
 
 use crate::commands::attach::{self, AttachFolder};
@@ -135,10 +133,10 @@ pub(crate) fn mount(
         .then(|| check_boot_settings(arguments, global).and_then(|()| BootMount::plan(&options)))
         .transpose()?;
     let mut mounted =
-        mount_unless_mounted(&options, &arguments.place.host(global), arguments.partition, make)?;
+        arguments.place.host(global).mount_exactly(&options, arguments.partition, make)?;
     let was_mounted = mounted.unchanged;
     mounted.unchanged &= boot.map(|boot| boot.record()).transpose()? != Some(true);
-    output.show(&MountView { at_boot: is_boot_mount(&mounted.folder), was_mounted, mounted })
+    output.show(&MountView { at_boot: BootMount::exists_at(&mounted.folder), was_mounted, mounted })
 }
 
 /// At boot there is only this host's configuration, and a snapshot may be gone by then.
@@ -151,7 +149,7 @@ fn check_boot_settings(arguments: &MountArgs, global: &GlobalArgs) -> Result<(),
     }
     let is_of_host = global.endpoint.is_none()
         && global.secrets.are_defaults()
-        && arguments.place.root(global) == Path::new(ashlar_host::Host::ATTACHMENTS)
+        && arguments.place.root(global) == Path::new(Host::ATTACHMENTS)
         && std::env::var_os("ASHLAR_ZONE").is_none()
         && Settings::place().is_some_and(|file| file == Path::new("/etc/ashlar/config.toml"));
     if is_of_host {
@@ -226,12 +224,12 @@ pub(crate) fn unmount(
     let what = || format!("unmount {}", arguments.folder.display());
     let advised = |failure| advise_folder(failure, &arguments.folder, &attach::here(global).0);
     // First, so that a folder that is busy or gone can be taken out too.
-    let is_forgotten = arguments.not_at_boot && forget_boot_mount(&arguments.folder)?;
+    let is_forgotten = arguments.not_at_boot && BootMount::forget(&arguments.folder)?;
     let show = |mut unmounted: UnmountedVolume| {
         let was_mounted = !unmounted.unchanged;
         unmounted.unchanged &= !is_forgotten;
         output.show(&UnmountView {
-            at_boot: is_boot_mount(&unmounted.folder),
+            at_boot: BootMount::exists_at(&unmounted.folder),
             was_mounted,
             is_forgotten,
             unmounted,
@@ -253,7 +251,7 @@ pub(crate) fn unmount(
     }
     if arguments.here {
         process::die_with_parent();
-        return show(unmount_here(&what(), folder)?);
+        return show(Host::unmount_in_process(&what(), folder)?);
     }
     show(connect::host(global, None).unmount(&arguments.folder, arguments.force)?)
 }

@@ -14,9 +14,9 @@ use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::{connect, logging};
 use ashlar_client::daemon;
 use ashlar_client::export::nbd::{self, Listener};
-pub(crate) use ashlar_host::internal::nbd_uri as uri;
 use ashlar_host::process;
 use ashlar_host::process::StopSignals;
+pub(crate) use ashlar_host_base::describe::nbd_uri as uri;
 use nix::unistd::{Group, User, geteuid};
 use tokio_util::sync::CancellationToken;
 

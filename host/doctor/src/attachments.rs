@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use ashlar_client::daemon::{self, DaemonError, DaemonStatus};
 use ashlar_controlplane::health::stuck;
 use ashlar_controlplane::health::words::counted;
-use ashlar_host::internal::{is_starting, right, unserved};
+use ashlar_host_base::daemons::{is_starting, unserved};
+use ashlar_host_base::describe::right;
 
 use super::{CheckOutcome, DoctorCheck};
 

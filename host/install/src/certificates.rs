@@ -38,7 +38,7 @@ pub(super) fn has_authority() -> bool {
 
 /// The subject of this host that begins with `scope`.
 fn of_host(scope: &str) -> Result<Subject, Failure> {
-    let name: String = ashlar_host::internal::client_name()
+    let name: String = ashlar_host_base::identity::client_name()
         .chars()
         .map(|one| if one.is_ascii_alphanumeric() || one == '.' { one } else { '-' })
         .collect();

@@ -335,7 +335,7 @@ pub(super) fn write_control(node: HostService, members: &[String]) -> Result<(),
 }
 
 pub(super) fn write_zone(zone: &str) -> Result<(), Failure> {
-    write(ashlar_host::internal::ZONE_FILE, &format!("{zone}\n"))
+    write(ashlar_host_base::identity::ZONE_FILE, &format!("{zone}\n"))
 }
 
 /// The members that this host's commands know.

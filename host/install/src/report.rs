@@ -23,7 +23,7 @@ const TEXT_BYTES_MAX: usize = 255;
 const MASTER_KEYS_MAX: usize = 16;
 
 fn host_name() -> String {
-    let name = ashlar_host::internal::client_name();
+    let name = ashlar_host_base::identity::client_name();
     let name = name.trim_start_matches(|one: char| !one.is_ascii_alphanumeric()).chars();
     let plain =
         |one: char| if one.is_ascii_alphanumeric() || "._".contains(one) { one } else { '-' };

@@ -20,33 +20,36 @@ pub(crate) fn look_up(host: &Host, what: &str, volume: &str) -> Result<v1::Volum
     Ok(zone.ask(what, &request)?.volume.unwrap_or_default())
 }
 
-/// Refuses an attachment whose requests fail or wait, because of what has happened to it in its zone. An idle daemon
-/// learns that only after some seconds, so this also asks the zone. `fenced` makes the failure from the cause.
-///
-/// # Errors
-/// If the attachment is fenced, or its zone does not know the volume.
-pub fn check_is_current(
-    host: &Host,
-    what: &str,
-    status: &DaemonStatus,
-    fenced: impl FnOnce(&str) -> Failure,
-) -> Result<(), Failure> {
-    if status.fenced.is_some() || names_snapshot(&status.volume) {
-        return status.fenced.as_deref().map(fenced).map_or(Ok(()), Err);
-    }
-    // Readers and standbys have no generation.
-    let is_overtaken = |found: &v1::Volume| (1..found.generation).contains(&status.generation);
-    match look_up(host, what, &status.volume) {
-        Ok(found) if is_overtaken(&found) => {
-            Err(fenced("another client has taken over the volume, or it was detached"))
+impl Host {
+    /// Refuses an attachment whose requests fail or wait, because of what has happened to it in its zone. An idle
+    /// daemon learns that only after some seconds, so this also asks the zone. `what` names the operation in a
+    /// failure, and `fenced` makes the failure from the cause.
+    ///
+    /// # Errors
+    /// If the attachment is fenced, or its zone does not know the volume.
+    pub fn check_is_current(
+        &self,
+        what: &str,
+        status: &DaemonStatus,
+        fenced: impl FnOnce(&str) -> Failure,
+    ) -> Result<(), Failure> {
+        if status.fenced.is_some() || names_snapshot(&status.volume) {
+            return status.fenced.as_deref().map(fenced).map_or(Ok(()), Err);
         }
-        // Only the daemon can tell a deletion from a rescue, after which its pending writes must not be given up.
-        Err(failure) if failure.has_reason(Reason::VolumeNotFound) => Err(failure
-            .only_because("it is attached to this host, but its zone does not know the volume")
-            .try_next(
-                "see `ashlar health`: after a rescue, `ashlar volume adopt` brings the volume back. If the volume was \
-                 deleted, this command says so within half a minute",
-            )),
-        Ok(_) | Err(_) => Ok(()),
+        // Readers and standbys have no generation.
+        let is_overtaken = |found: &v1::Volume| (1..found.generation).contains(&status.generation);
+        match look_up(self, what, &status.volume) {
+            Ok(found) if is_overtaken(&found) => {
+                Err(fenced("another client has taken over the volume, or it was detached"))
+            }
+            // Only the daemon can tell a deletion from a rescue, after which its pending writes must not be given up.
+            Err(failure) if failure.has_reason(Reason::VolumeNotFound) => Err(failure
+                .only_because("it is attached to this host, but its zone does not know the volume")
+                .try_next(
+                    "see `ashlar health`: after a rescue, `ashlar volume adopt` brings the volume back. If the \
+                     volume was deleted, this command says so within half a minute",
+                )),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 }

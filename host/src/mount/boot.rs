@@ -19,7 +19,7 @@ const HELPERS: [&str; 2] = ["/sbin/mount.ashlar", "/usr/sbin/mount.ashlar"];
 /// that require it.
 const BOOT_OPTIONS: &str = "_netdev,nofail,retry,x-systemd.mount-timeout=infinity";
 
-/// A mount that is to be made at each boot.
+/// A mount that is to be made at each boot, by a line of `/etc/fstab`.
 #[derive(Debug)]
 pub struct BootMount {
     volume: String,
@@ -149,25 +149,25 @@ impl BootMount {
     pub fn record(&self) -> Result<bool, Failure> {
         edit(&self.what(), |table| Ok((!self.is_in(table)?).then(|| self.added_to(table))))
     }
-}
 
-/// Whether `/etc/fstab` mounts a volume on this folder.
-#[must_use]
-pub fn is_boot_mount(folder: &Path) -> bool {
-    let folder = full_path(folder);
-    read().is_ok_and(|table| lines(&table).any(|line| is_of(&folder, line)))
-}
+    /// Whether `/etc/fstab` mounts a volume on this folder.
+    #[must_use]
+    pub fn exists_at(folder: &Path) -> bool {
+        let folder = full_path(folder);
+        read().is_ok_and(|table| lines(&table).any(|line| is_of(&folder, line)))
+    }
 
-/// Deletes the lines of `/etc/fstab` that mount a volume on this folder. Returns whether there was one.
-///
-/// # Errors
-/// If the file cannot be written.
-pub fn forget_boot_mount(folder: &Path) -> Result<bool, Failure> {
-    let folder = full_path(folder);
-    edit(&format!("stop mounting {} at boot", folder.display()), |table| {
-        let kept = Vec::from_iter(lines(table).filter(|line| !is_of(&folder, line))).concat();
-        Ok((kept != table).then_some(kept))
-    })
+    /// Deletes the lines of `/etc/fstab` that mount a volume on this folder. Returns whether there was one.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn forget(folder: &Path) -> Result<bool, Failure> {
+        let folder = full_path(folder);
+        edit(&format!("stop mounting {} at boot", folder.display()), |table| {
+            let kept = Vec::from_iter(lines(table).filter(|line| !is_of(&folder, line))).concat();
+            Ok((kept != table).then_some(kept))
+        })
+    }
 }
 
 #[cfg(test)]

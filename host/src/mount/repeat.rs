@@ -14,8 +14,7 @@ use nix::mount::MsFlags;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::{MountOptions, MountedVolume, full_path, mount_anew};
-use crate::attach::{self, outdated::check_is_current, snapshot::outdated_snapshot};
-use crate::{Host, detach};
+use crate::{Host, attach, detach};
 
 /// The options that protect the host. A mount without one of them must not pass for a mount with it.
 const PROTECTIONS: [(&str, MsFlags, FsFlags); 3] = [
@@ -38,7 +37,7 @@ fn already_mounted(
         && (!options.encrypted || daemon::encrypted::is_encrypting(&attachment))
         && mounts::at(&mounted.dir)?.has_option("ro") == options.read_only
         && mounted.is_of_partition(partition);
-    let is_current = || matches!(outdated_snapshot(host, &options.volume), Ok(None));
+    let is_current = || matches!(host.outdated_snapshot(&options.volume), Ok(None));
     (is_same && status.fenced.is_none() && is_current())
         .then(|| MountedVolume { unchanged: true, ..MountedVolume::of(&options.volume, mounted) })
 }
@@ -50,10 +49,7 @@ fn protections_at(folder: &Path) -> impl Iterator<Item = &'static str> {
 }
 
 /// Mounts a volume or one of its partitions, unless the volume is mounted there in the same way.
-///
-/// # Errors
-/// As [`Host::mount`].
-pub fn mount_unless_mounted(
+pub(super) fn mount_unless_mounted(
     options: &MountOptions,
     host: &Host,
     partition: Option<u32>,
@@ -122,7 +118,7 @@ fn check_is_usable(options: &MountOptions, host: &Host) -> Result<(), Failure> {
         Failure::new(FailureKind::Conflict, &what)
             .try_next(format!("ashlar umount --force {place}, then repeat this command"))
     };
-    check_is_current(host, &what, &status, |why| {
+    host.check_is_current(&what, &status, |why| {
         failure()
             .with_reason(Reason::Fenced.text())
             .because(format!("it is mounted there, but fenced: {why}"))

@@ -8,7 +8,7 @@ use ashlar_proto::v1;
 
 use super::fitness;
 use crate::connect::{ZoneClient, client_token};
-use crate::{AttachOptions, FileSystem, Host, MountOptions, attach};
+use crate::{AttachOptions, FileSystem, Host, MountOptions};
 
 #[derive(Clone, Debug)]
 struct HeldVolume {
@@ -77,7 +77,7 @@ impl HeldVolumes {
                 Keyring::default().cipher(wrapped, needed).map_err(|error| error.to_string())?;
             }
             if !has_volumes {
-                let attachment = attach::folder(&self.host, id).map_err(|it| it.summary())?;
+                let attachment = self.host.attachment_folder(id).map_err(|it| it.summary())?;
                 fitness::test_mount(&attachment, folder)?;
             }
         }
@@ -111,7 +111,7 @@ impl HeldVolumes {
         let mut options = AttachOptions::new(&self.at(volume).id);
         (options.force, options.client_name) = (force, Some(name.to_owned()));
         options.encrypted = !self.at(volume).key.0.is_empty();
-        Ok(attach::ensure(&options, &self.host)?.status.generation)
+        Ok(self.host.find_or_attach(&options)?.report.status.generation)
     }
 
     /// Returns the generation that the volume has afterwards.

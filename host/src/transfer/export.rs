@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ashlar_admin::internal::{quoted, warn};
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::Volume;
+use ashlar_host_base::export_format::ZSTD_LEVEL;
 use ashlar_proto::v1;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -22,9 +23,9 @@ use super::pieces::PieceReader;
 use super::progress::TransferObserver;
 use super::state::{FinishedPiece, TransferState, discard};
 use super::{
-    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, SharedObserver, StageMeter, ZSTD_LEVEL, beside,
-    from_file, from_volume, is_pipe, is_refusal, ownership, piece_count, piece_len, runtime,
-    target, whole_crc,
+    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, SharedObserver, StageMeter, beside, from_file,
+    from_volume, is_pipe, is_refusal, ownership, piece_count, piece_len, runtime, target,
+    whole_crc,
 };
 use crate::Host;
 use crate::connect::{ZoneClient, client_token};
@@ -207,16 +208,6 @@ async fn export_detached(
         verified: !to_pipe,
         attached: false,
     })
-}
-
-/// Compresses a stream as an export does, but into one frame, for a file that is never resumed.
-///
-/// # Errors
-/// If the compressor cannot be set up.
-pub fn compressing<W: Write>(out: W) -> io::Result<zstd::Encoder<'static, W>> {
-    let mut encoder = zstd::Encoder::new(out, ZSTD_LEVEL)?;
-    encoder.include_checksum(true)?;
-    Ok(encoder)
 }
 
 /// The error for an output file that already exists.

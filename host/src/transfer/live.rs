@@ -19,6 +19,8 @@ use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon::{self, CopiedRegion, DaemonStatus, VolumeCopy};
 use ashlar_client::mount;
 use ashlar_env::task::spawn_thread;
+use ashlar_host_base::daemons::unserved;
+use ashlar_host_base::failures::from_daemon;
 use ashlar_proto::v1;
 use nix::fcntl::{FallocateFlags, fallocate};
 
@@ -31,7 +33,6 @@ use super::{
     FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, SharedObserver, StageMeter, from_file, is_pipe,
     piece_count, piece_len, whole_crc,
 };
-use crate::attach::{from_daemon, unserved};
 
 /// Unit in which the daemon sends: a part of a piece.
 const REGION_BYTES: u64 = VolumeCopy::REGION_BYTES;

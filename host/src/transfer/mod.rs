@@ -48,9 +48,6 @@ const PIECES_UNDER_WAY: usize = 8;
 /// Time limit for detaching the volume.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);
 
-/// Compression level of zstd files; 3 is the default of `zstd`.
-const ZSTD_LEVEL: i32 = 3;
-
 /// Format of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

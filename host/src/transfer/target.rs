@@ -8,18 +8,13 @@ use std::path::{Path, PathBuf};
 
 use ashlar_admin::internal::quoted;
 use ashlar_admin::{Failure, FailureKind};
+use ashlar_host_base::export_format::implies_other_format;
 
 use super::part::folder_of;
 use super::{FileFormat, is_pipe};
 
 /// Other names of standard output.
 const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
-
-/// Extensions that imply a format which an export does not write.
-const OTHER_FORMATS: [&str; 17] = [
-    "qcow", "qcow2", "vmdk", "vhd", "vhdx", "vdi", "gz", "tgz", "xz", "bz2", "lz4", "lzo", "zip",
-    "7z", "tar", "zst", "zstd",
-];
 
 /// The file to export `volume` to; `-` for every name of standard output.
 ///
@@ -53,13 +48,6 @@ pub(super) fn check(what: &str, volume: &str, file: &Path) -> Result<PathBuf, Fa
         }
         Err(_) => Ok(file.to_owned()),
     }
-}
-
-/// Whether the file name implies a format other than raw.
-#[must_use]
-pub fn implies_other_format(file: &Path) -> bool {
-    let ending = file.extension().unwrap_or_default();
-    OTHER_FORMATS.iter().any(|other| ending.eq_ignore_ascii_case(other))
 }
 
 /// A warning if the file name implies a format other than raw, which is what it gets without `--form`.

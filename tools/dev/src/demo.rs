@@ -13,7 +13,7 @@ use ashlar_admin::connect::{ZoneClient, client_token};
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::export::fuse::FILE_NAME;
 use ashlar_client::{daemon, mount};
-use ashlar_host::internal::nbd_uri;
+use ashlar_host_base::describe::nbd_uri;
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use nix::mount::{MntFlags, umount2};

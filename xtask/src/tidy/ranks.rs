@@ -16,6 +16,7 @@ const RANKS: &[&[&str]] = &[
     &["controlplane-member"],
     &["node", "controlplane", "client"],
     &["admin", "snapshot", "bench"],
+    &["host-base"],
     &["host", "chaos", "sim"],
     &["install", "doctor", "containers", "dev"],
     &["cli-base", "tests"],

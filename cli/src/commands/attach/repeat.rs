@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf, absolute};
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon::{self, DaemonStatus};
 use ashlar_host::Host;
-use ashlar_host::internal::check_is_current;
 
 use super::AttachArgs;
 
@@ -56,7 +55,7 @@ pub(super) fn check_is_same(
     folder: &Path,
 ) -> Result<(), Failure> {
     let fenced = |why: &str| refusal(asked, status, format!("that attachment is fenced: {why}"));
-    check_is_current(host, &format!("attach volume {}", asked.volume), status, fenced)?;
+    host.check_is_current(&format!("attach volume {}", asked.volume), status, fenced)?;
     check_found(asked, status, folder)?;
     let machine = daemon::machine(folder);
     let compared = [

@@ -10,7 +10,7 @@ use ashlar_cli_base::connect::{ZoneClient, client_token};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, counted};
 use ashlar_cli_base::size::{self, NewSize};
-use ashlar_host::internal::wait_local_resize;
+use ashlar_host_base::resize::wait_local_resize;
 use ashlar_proto::v1;
 use serde::Serialize;
 
@@ -80,7 +80,7 @@ pub(super) fn run(
     super::degraded::warn(&volume);
     let volume = if wait { wait_grown(zone, &what, (volume, answer.revision))? } else { volume };
     let has_followed =
-        wait && wait_local_resize(&what, &volume, &AttachFolder::of_host().host(global))?;
+        wait && wait_local_resize(&what, &volume, &AttachFolder::of_host().root(global))?;
     output.show(&GrowView {
         volume: VolumeView::from(&volume),
         has_followed,

@@ -57,7 +57,8 @@ pub(crate) fn check_first(
 
 /// Machines may have the same name, and join at the same moment. Their addresses differ.
 fn new_label(own: &str) -> Result<String, Failure> {
-    let name: String = ashlar_host::internal::client_name().chars().take(HOST_NAME_CHARS).collect();
+    let name: String =
+        ashlar_host_base::identity::client_name().chars().take(HOST_NAME_CHARS).collect();
     let label = format!("{name}-{}", addresses::of_member(own)?.ip());
     Ok(label.replace(|one: char| !one.is_ascii_alphanumeric() && one != '.', "-"))
 }

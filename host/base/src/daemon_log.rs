@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// File name of the log, in the attachment's folder.
-pub(super) const LOG: &str = "daemon.log";
+pub const LOG: &str = "daemon.log";
 /// Its former part.
 const FORMER: &str = "daemon.log.1";
 /// Size above which the log is rotated.
@@ -37,7 +37,7 @@ pub async fn rotate_periodically(folder: PathBuf, at_once: bool) -> Infallible {
 ///
 /// # Errors
 /// Any I/O error, such as a full disk. The log is then unchanged.
-pub(super) fn rotate_if_large(folder: &Path) -> io::Result<()> {
+pub fn rotate_if_large(folder: &Path) -> io::Result<()> {
     let (log, former) = (folder.join(LOG), folder.join(FORMER));
     match fs::metadata(&log) {
         Ok(metadata) if metadata.len() > BYTES_MAX => {}
