@@ -18,6 +18,7 @@ mod attachments;
 mod disks;
 mod files;
 mod host;
+mod member_failure;
 mod networks;
 pub mod outage;
 pub mod region;

@@ -16,6 +16,7 @@ use ashlar_proto::v1;
 use futures::future::join_all;
 
 use super::DoctorCheck;
+use super::member_failure::{MemberFailure, MemberFailureKind};
 use super::outage::SilentZone;
 
 const REGION: &str = "region";
@@ -33,7 +34,7 @@ const CLOCKS_APART_MAX_MILLIS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub struct ZoneReplies {
     /// The answer of each member, by address.
-    members: BTreeMap<String, Result<MemberReport, String>>,
+    members: BTreeMap<String, Result<MemberReport, MemberFailure>>,
     /// The status of each zone, by name.
     pub zones: BTreeMap<String, Result<v1::GetStatusResponse, String>>,
     /// Those without a status that have refused the call because of their load.
@@ -63,7 +64,7 @@ impl ZoneReplies {
             zone: (!own.is_empty()).then(|| zone.to_owned()),
             silent: silent.iter().map(|(at, _)| bare(at).to_owned()).collect(),
             stopped: (silent.iter())
-                .filter(|(_, why)| why.as_ref().is_err_and(|why| why.contains("onnection refused")))
+                .filter(|(_, report)| has_failed_as(report, MemberFailureKind::NotListening))
                 .map(|(at, _)| bare(at).to_owned())
                 .collect(),
             names: self.names.clone(),
@@ -189,7 +190,7 @@ pub fn ask_only_members(control: &ZoneClient) -> ZoneReplies {
 
 /// A member knows the names of its zone's hosts without a leader too.
 async fn host_names(
-    members: &BTreeMap<String, Result<MemberReport, String>>,
+    members: &BTreeMap<String, Result<MemberReport, MemberFailure>>,
 ) -> BTreeMap<String, String> {
     let one_per_zone: BTreeMap<_, _> = members
         .iter()
@@ -207,7 +208,9 @@ async fn host_names(
     all.filter(|one| !one.host_name.is_empty()).map(|one| (one.address, one.host_name)).collect()
 }
 
-async fn ask_all_members(control: &ZoneClient) -> BTreeMap<String, Result<MemberReport, String>> {
+async fn ask_all_members(
+    control: &ZoneClient,
+) -> BTreeMap<String, Result<MemberReport, MemberFailure>> {
     let mut members = ask_members(control.endpoints().to_vec()).await;
     // Also call members that are known only to other members.
     let named = members.values().flatten().flat_map(|report| &report.answer.zones);
@@ -226,7 +229,7 @@ fn is_isolated(zone: &v1::Zone) -> bool {
 fn way_to(
     zone: &str,
     control: &ZoneClient,
-    members: &BTreeMap<String, Result<MemberReport, String>>,
+    members: &BTreeMap<String, Result<MemberReport, MemberFailure>>,
 ) -> ZoneClient {
     let mut known = members.values().flatten().flat_map(|report| &report.answer.zones);
     let isolated = known.find(|known| known.name == zone && is_isolated(known));
@@ -240,20 +243,19 @@ pub fn is_unanswered(failure: &Failure) -> bool {
         && !failure.outermost_cause().contains("`ashlar health release ")
 }
 
-async fn ask_members(addresses: Vec<String>) -> BTreeMap<String, Result<MemberReport, String>> {
+async fn ask_members(
+    addresses: Vec<String>,
+) -> BTreeMap<String, Result<MemberReport, MemberFailure>> {
     let answers = join_all(addresses.iter().map(|address| call_member(address))).await;
     addresses.clone().into_iter().zip(answers).collect()
 }
 
-async fn call_member(address: &str) -> Result<MemberReport, String> {
+async fn call_member(address: &str) -> Result<MemberReport, MemberFailure> {
     let alone = ZoneClient::of(vec![address.to_owned()]);
     let began = Instant::now();
     let before = unix_millis();
-    let answer = alone
-        .call("ask a member", MEMBER_WITHIN, &v1::ListZonesRequest {})
-        .await
-        .map_err(|failure| failure.innermost_cause())?
-        .with_cells();
+    let answer =
+        alone.call("ask a member", MEMBER_WITHIN, &v1::ListZonesRequest {}).await?.with_cells();
     let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     let here = before.saturating_add(took / 2);
     let ahead = i128::from(answer.now_unix_millis) - i128::from(here);
@@ -352,6 +354,10 @@ pub(super) fn checks(answers: &ZoneReplies) -> Vec<DoctorCheck> {
     checks
 }
 
+fn has_failed_as(report: &Result<MemberReport, MemberFailure>, kind: MemberFailureKind) -> bool {
+    report.as_ref().is_err_and(|failure| failure.kind == kind)
+}
+
 fn bare(address: &str) -> &str {
     Address::new(address).authority()
 }
@@ -366,7 +372,7 @@ fn check(code: &'static str, faults: &[String], fine: String, remedy: &str) -> D
 fn members_answer(answers: &ZoneReplies) -> DoctorCheck {
     let code = "REGION_MEMBERS_ANSWER";
     let silent = answers.members.iter().filter_map(|(address, report)| {
-        let why = report.as_ref().err()?;
+        let why = &report.as_ref().err()?.cause;
         let why = why.strip_prefix(&format!("{address}: ")).unwrap_or(why);
         Some(format!("{}: {why}", bare(address)))
     });
@@ -374,7 +380,8 @@ fn members_answer(answers: &ZoneReplies) -> DoctorCheck {
     let remedy = "start the members that do not answer, or allow this host to connect to them";
     if !silent.is_empty() && silent.len() == answers.members.len() {
         // Members that refuse this host are running.
-        let remedy = match silent.iter().any(|why| why.contains(" is revoked") || why.contains("unknown authority")) {
+        let is_refused = |report| has_failed_as(report, MemberFailureKind::NotTrusted);
+        let remedy = match answers.members.values().any(is_refused) {
             true => "if this host was retired, remove the package ashlar; otherwise run `ashlar cluster join TOKEN` here, with a \
                      token from `ashlar cluster token` on another host".to_owned(),
             false => answers.members_of("").remedy(),
@@ -583,7 +590,8 @@ mod tests {
     #[test]
     fn a_silent_member_is_named_and_silence_of_all_is_a_failure() {
         let mut answers = ZoneReplies::default();
-        answers.members.insert("http://a2".to_owned(), Err("refused".to_owned()));
+        let refused = MemberFailure { cause: "refused".to_owned(), ..Default::default() };
+        answers.members.insert("http://a2".to_owned(), Err(refused));
         assert_eq!(members_answer(&answers).outcome(), Failure);
         answers.members.insert("http://a1".to_owned(), Ok(MemberReport::default()));
         let check = members_answer(&answers);
@@ -634,7 +642,7 @@ mod tests {
         };
         let zones = vec![zone("a", &["a1:1", "a2:1"]), zone("b", &["b1:1"])];
         let answer = v1::ListZonesResponse { zone: "a".to_owned(), zones, ..Default::default() };
-        let silent = |member| (Address::url(member), Err(String::new()));
+        let silent = |member| (Address::url(member), Err(MemberFailure::default()));
         let report = (Address::url("a1:1"), Ok(MemberReport { answer, ..Default::default() }));
         let members = [report, silent("a2:1"), silent("b1:1")].into();
         let replies = ZoneReplies { members, ..Default::default() };

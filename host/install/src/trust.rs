@@ -6,7 +6,7 @@ use ashlar_admin::connect::{ZoneClient, client_token};
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_proto::v1;
 use ashlar_tls::{
-    AuthorityList, CertificateAuthority, KeyRequest, TlsFile, TlsFolder, TrustPolicy,
+    AuthorityList, CertificateAuthority, KeyRequest, Role, Subject, TlsFile, TlsFolder, TrustPolicy,
 };
 
 /// Gives a folder a new key and its certificate. The key never leaves this host.
@@ -30,7 +30,9 @@ pub fn issue(
     let key = KeyRequest::generate().map_err(failed)?;
     // No daemon or timer would tell such a folder when the move to TLS is over.
     let is_for_commands = request.token.is_empty()
-        && ["viewer/", "operator/", "admin/"].iter().any(|role| request.name.starts_with(role));
+        && request.name.parse().is_ok_and(|subject: Subject| {
+            matches!(subject.role(), Role::Viewer | Role::Operator | Role::Admin)
+        });
     let answer =
         control.ask(&what, &v1::IssueCertificateRequest { csr: key.csr.clone(), ..request })?;
     if folder.read(TlsFile::Authorities).map_err(failed)?.is_some_and(|known| {

@@ -87,7 +87,7 @@ pub(super) fn find(
             }
         }
     }
-    if attachment.client_name.starts_with("ashlar volume ") {
+    if super::ownership::is_of_transfer(attachment) {
         return Ok(None);
     }
     Err(refused(format!("it is attached to {}", attachment.client_name))

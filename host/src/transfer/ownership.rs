@@ -19,6 +19,10 @@ use crate::connect::{self, ZoneClient};
 /// but before recording it.
 const UNNOTED_MAX: u64 = 2;
 
+/// Begins the client name of every transfer. A zone keeps nothing else that tells a transfer from another client, so
+/// all releases use these words.
+const CLIENT_PREFIX: &str = "ashlar volume ";
+
 /// How the next run may attach the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ResumeOwnership {
@@ -32,7 +36,12 @@ enum ResumeOwnership {
 
 /// Client name shown in the volume's status; identifies the transfer.
 fn client_name(verb: &str, token: &str) -> String {
-    format!("ashlar volume {verb}, {token}")
+    format!("{CLIENT_PREFIX}{verb}, {token}")
+}
+
+/// Whether a transfer has made the attachment, and not an attach daemon or a program.
+pub(super) fn is_of_transfer(attachment: &v1::Attachment) -> bool {
+    attachment.client_name.starts_with(CLIENT_PREFIX)
 }
 
 fn resume_ownership(recorded: Option<u64>, volume: &v1::Volume, own_name: &str) -> ResumeOwnership {
