@@ -10,7 +10,7 @@ use crate::connection::{ClientIdentity, ConnectError, connect, read_some};
 use crate::control::{Attached, ControlError, ControlPlane};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
 use ashlar_proto::link::DataStream;
-use ashlar_types::layers::{LAYERED_WIDTH, Lanes, LayerTable, visible_blocks};
+use ashlar_types::layers::{ChunkLayout, LayerTable};
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::data::{
     DataMessage, HelloRefusal, INSPECT_PROTOCOL_VERSION, NotReady, Refusal, RequestFence,
@@ -207,9 +207,9 @@ impl ReplicaReader {
         width: u32,
         deadline: Instant,
     ) -> Result<Vec<BlockRange>, String> {
-        let visible = visible_blocks(width);
-        let plain = Ok(vec![BlockRange::new(0, visible)]);
-        let Some(lanes) = visible.checked_mul(LAYERED_WIDTH).and_then(Lanes::of) else {
+        let layout = ChunkLayout::decode(width);
+        let plain = Ok(vec![BlockRange::new(0, layout.visible_blocks())]);
+        let Some(lanes) = layout.possible_lanes() else {
             return plain;
         };
         let table = match self.read(lanes.table(), deadline).await {

@@ -27,7 +27,7 @@ use ashlar_env::task::spawn_named;
 use ashlar_proto::frame::push_message;
 use ashlar_proto::reason::{Reason, VOLUME_DELETED};
 use ashlar_proto::token::is_restoring;
-use ashlar_types::layers::session_of_snapshot;
+use ashlar_types::layers::SnapshotSession;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkConfig, ChunkIndex, NodeId, SessionId, Time};
 pub(crate) use base::BaseVolume;
@@ -512,10 +512,10 @@ impl Running {
                     {
                         let (core, index) = (&self.task.core, stamp.chunk.index);
                         if let Some(snapshot) = self.task.control.snapshot {
-                            stamp.session = session_of_snapshot(snapshot.number);
+                            stamp.session = SnapshotSession { name: snapshot.number }.encode();
                         }
                         if let Some(of_clone) = &self.task.control.link {
-                            stamp.session = session_of_snapshot(of_clone.snapshot);
+                            stamp.session = SnapshotSession { name: of_clone.snapshot }.encode();
                         } else if core.has_base(index) {
                             let open = || {
                                 let VolumeTask { open_base, control, .. } = &self.task;

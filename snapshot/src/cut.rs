@@ -18,7 +18,7 @@ use ashlar_env::rng::{Rng, SecureRng};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
-use ashlar_types::layers::{Lanes, parse_local_snapshot_id, visible_blocks};
+use ashlar_types::layers::parse_local_snapshot_id;
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cut::{CUT_VOLUMES_MAX, CutBody, CutId};
 use ashlar_types::{BLOCK_SIZE, ChunkIndex, Geometry, NodeId, VolumeId};
@@ -191,7 +191,7 @@ impl WantedVolume {
             return Geometry::new(geometry.size_bytes().max(stored), geometry.chunk_bytes()).ok();
         }
         let last = evidence.last_chunk()?;
-        let chunk_bytes = u64::from(visible_blocks(last.blocks)) * BLOCK_SIZE as u64;
+        let chunk_bytes = u64::from(last.layout().visible_blocks()) * BLOCK_SIZE as u64;
         let chunks = known.div_ceil(chunk_bytes.max(1)).max(u64::from(last.chunk.index.0) + 1);
         Geometry::new(chunks.checked_mul(chunk_bytes)?, chunk_bytes).ok()
     }
@@ -343,13 +343,11 @@ impl CutAttempt {
 
 fn layers_in(evidence: &CutEvidence<'_>) -> ViewedLayers {
     let replicas = evidence.reports.values().flat_map(|report| report.replicas.values());
-    let widths = replicas.filter_map(|it| {
-        Some((
-            (it.replica.node, it.config.chunk.index),
-            (Lanes::of(it.config.blocks)?, it.config.blocks),
-        ))
+    let layouts = replicas.filter_map(|it| {
+        let layout = it.config.layout();
+        Some(((it.replica.node, it.config.chunk.index), (layout.lanes()?, layout.has_base())))
     });
-    ViewedLayers { widths: widths.collect(), ..Default::default() }
+    ViewedLayers { lanes: layouts.collect(), ..Default::default() }
 }
 
 /// The base of a clone with this geometry. It holds no write of the parent.

@@ -139,7 +139,7 @@ impl ChunkConfig {
         if self.epoch == Epoch(0) || self.elected > self.epoch || self.elected == Epoch(0) {
             return Err(ConfigError::Epoch);
         }
-        if !self.blocks.is_power_of_two() && crate::layers::Lanes::of(self.blocks).is_none() {
+        if matches!(self.layout(), crate::layers::ChunkLayout::Invalid { .. }) {
             return Err(ConfigError::Size);
         }
         if self.copies_min == 0 || self.copies_min > self.copies_wanted {

@@ -8,11 +8,15 @@
 //! | 0 to 55 | one layer each. Lane 0 has what the chunk held before it was widened |
 //! | from 56 | the table, its copy, the masks of each lane (a bit for each trimmed block), then their copies |
 
+mod layout;
+mod session;
 mod table;
 
+pub use layout::ChunkLayout;
+pub use session::SnapshotSession;
 pub use table::{BASE_NAME, BaseLink, LayerMerge, LayerTable};
 
-use crate::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, SessionId, VolumeId};
+use crate::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, VolumeId};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -23,48 +27,9 @@ pub const LAYERS_MAX: u8 = 56;
 pub const MASKED_BLOCKS: u32 = 8 * 4096;
 /// The largest chunk whose lanes have 32-bit block numbers.
 pub const LAYERED_CHUNK_BYTES_MAX: u64 = 256 << 30;
-/// The lanes of a layered chunk. An odd number, so that the width alone tells the size of a lane.
-pub const LAYERED_WIDTH: u32 = 63;
-/// The same while its holes stand for its base. Smaller, so that flattening is a growth too.
-pub const LINKED_WIDTH: u32 = 61;
-/// In the session of a reader's request: the other bits name the snapshot to read.
-const SNAPSHOT_SESSION: u64 = 1 << 63;
-
-/// The blocks that clients see of a chunk of this width.
-#[must_use]
-pub const fn visible_blocks(width: u32) -> u32 {
-    width & width.wrapping_neg()
-}
-
-/// Whether the holes of a chunk of this width stand for the content of its base.
-#[must_use]
-pub const fn has_base(width: u32) -> bool {
-    width.unbounded_shr(width.trailing_zeros()) == LINKED_WIDTH
-}
-
-/// The width that clients are told. Only a base concerns them, so earlier releases can use all other volumes.
-#[must_use]
-pub const fn width_for_clients(width: u32) -> u32 {
-    if has_base(width) { width } else { visible_blocks(width) }
-}
-
-/// The session by which a reader asks for a snapshot.
-#[must_use]
-pub const fn session_of_snapshot(name: u64) -> SessionId {
-    SessionId(name | SNAPSHOT_SESSION)
-}
-
-/// The snapshot that a reader's session asks for.
-#[must_use]
-pub const fn snapshot_of_session(session: SessionId) -> Option<u64> {
-    session.0.checked_sub(SNAPSHOT_SESSION)
-}
 
 /// How the label of a local snapshot begins, before its number in hexadecimal.
 pub const LOCAL_LABEL: &str = "local-";
-/// How the attachment of a revert to the repository is named. That keeps others from a volume that is half reverted, and
-/// tells them why.
-pub const REWRITE_CLIENT: &str = "unfinished `ashlar volume revert";
 
 /// The id of a local snapshot.
 #[must_use]
@@ -87,15 +52,6 @@ pub struct Lanes {
 }
 
 impl Lanes {
-    /// `None` if a chunk of this width has no layers.
-    #[must_use]
-    #[inline]
-    pub fn of(width: u32) -> Option<Self> {
-        let (visible, lanes) = (visible_blocks(width), width.unbounded_shr(width.trailing_zeros()));
-        // Smaller lanes would not hold the masks.
-        (matches!(lanes, LAYERED_WIDTH | LINKED_WIDTH) && visible >= 16).then_some(Self { visible })
-    }
-
     /// All that clients see.
     #[must_use]
     pub const fn whole(self) -> BlockRange {
@@ -138,7 +94,7 @@ impl Lanes {
     #[must_use]
     pub const fn mask_copy(self, blocks: BlockRange) -> Option<BlockRange> {
         let masks = self.masks();
-        let has_room = masks.end() + masks.count <= LINKED_WIDTH * self.visible;
+        let has_room = masks.end() + masks.count <= layout::LINKED_LANES * self.visible;
         if has_room && masks.first <= blocks.first && blocks.end() <= masks.end() {
             Some(BlockRange::new(blocks.first + masks.count, blocks.count))
         } else {
@@ -170,10 +126,10 @@ impl Lanes {
     }
 }
 
-/// The visible blocks whose content a write may change, in a chunk of this width, also once that is widened.
+/// The visible blocks whose content a write may change, in a chunk with this layout, also once that is widened.
 #[must_use]
-pub fn changed_by(width: u32, write: BlockRange) -> BlockRange {
-    let lanes = Lanes { visible: visible_blocks(width) };
+pub fn changed_by(layout: ChunkLayout, write: BlockRange) -> BlockRange {
+    let lanes = Lanes { visible: layout.visible_blocks() };
     if write.end() <= lanes.visible {
         return write;
     }

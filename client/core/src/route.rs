@@ -148,8 +148,7 @@ impl VolumeCore {
     /// Adopts a configuration if it is newer. If so, returns whether the chunk has parts in progress; otherwise `None`.
     fn adopt(&mut self, config: ChunkConfig) -> Option<bool> {
         let ours = config.chunk.volume == self.settings.volume
-            && ashlar_types::layers::visible_blocks(config.blocks)
-                == self.settings.geometry.chunk_blocks()
+            && config.layout().visible_blocks() == self.settings.geometry.chunk_blocks()
             && config.check().is_ok();
         if !ours || self.epoch_of(config.chunk.index) >= Some(config.epoch) {
             return None;

@@ -215,7 +215,7 @@ impl VolumeCore {
     #[must_use]
     pub fn has_base(&self, chunk: ChunkIndex) -> bool {
         let config = self.find_chunk(chunk).and_then(|chunk| chunk.config.as_ref());
-        config.is_some_and(|config| ashlar_types::layers::has_base(config.blocks))
+        config.is_some_and(|config| config.layout().has_base())
     }
 
     /// Whether this client is a reader, without an attachment.

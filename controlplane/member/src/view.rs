@@ -265,7 +265,7 @@ impl<'a> View<'a> {
         };
         // Chunks of a growth are shown once the new size is.
         let narrow = |it: &ChunkConfig| ChunkConfig {
-            blocks: ashlar_types::layers::width_for_clients(it.blocks),
+            blocks: it.layout().for_clients().encode(),
             ..it.clone()
         };
         (map, self.state.client_visible_configs(volume).map(narrow).collect())

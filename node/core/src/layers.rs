@@ -19,7 +19,7 @@ use crate::timing::NodeTiming;
 use crate::volume_queues::QueuedIo;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use ashlar_types::layers::{BASE_NAME, Lanes, LayerTable, has_base, snapshot_of_session};
+use ashlar_types::layers::{BASE_NAME, Lanes, LayerTable, SnapshotSession};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
@@ -102,15 +102,10 @@ fn range_of(io: &QueuedIo) -> BlockRange {
     }
 }
 
-/// The snapshot that a request reads.
-pub(crate) fn snapshot_of(stamp: RequestFence) -> Option<u64> {
-    snapshot_of_session(stamp.session).filter(|_| stamp.generation.is_readers())
-}
-
 /// Whether a write of layers holds no new data of a client.
 pub(crate) fn is_upkeep(stamp: RequestFence, range: BlockRange, config: &ChunkConfig) -> bool {
     stamp.session == OWN_SESSION
-        || Lanes::of(config.blocks).is_some_and(|lanes| range.first >= lanes.table().first)
+        || config.layout().lanes().is_some_and(|lanes| range.first >= lanes.table().first)
 }
 
 impl ChunkLayers {
@@ -196,7 +191,8 @@ impl ChunkLayers {
             (DataMessage::Write { data, .. }, Some(merge)) => {
                 Some(merge.lane_for(table.head(), data.range))
             }
-            _ => snapshot_of(io.stamp).map_or(Some(table.head()), |name| table.named(name)),
+            _ => SnapshotSession::decode(io.stamp)
+                .map_or(Some(table.head()), |it| table.named(it.name)),
         };
         let range = range_of(&io);
         let Some(lane) = lane else { return context.out.refuse(&io, Refusal::Unreadable(range)) };
@@ -214,7 +210,8 @@ impl ChunkLayers {
             }
             message => {
                 let is_status = matches!(message, DataMessage::BlockStatus { .. });
-                let walk = LayerWalk::new(lane, range, is_status, has_base(context.config.blocks));
+                let walk =
+                    LayerWalk::new(lane, range, is_status, context.config.layout().has_base());
                 LayerWork::Read(self.version, walk)
             }
         };

@@ -6,7 +6,6 @@ use crate::record::{JournalSeq, Record};
 use crate::snapshots::SnapshotEffect;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use ashlar_types::layers::width_for_clients;
 use ashlar_types::message::cluster::{ControlDown, ControlUp};
 use ashlar_types::message::data::Refusal;
 use ashlar_types::message::data::{DataMessage, Network};
@@ -223,7 +222,7 @@ impl NodeOutbox {
                             Refusal::WrongEpoch(ref mut config) | Refusal::NotPrimary(ref mut config),
                         ..
                     },
-            } => config.blocks = width_for_clients(config.blocks),
+            } => config.blocks = config.layout().for_clients().encode(),
             _ => {}
         }
         self.effects.push(effect);

@@ -13,7 +13,7 @@
 use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use ashlar_types::layers::{Lanes, LayerTable};
+use ashlar_types::layers::{ChunkLayout, Lanes, LayerTable};
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cluster::ScrubState;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Time};
@@ -188,7 +188,7 @@ impl Scrub {
             match look(chunk) {
                 ScrubResult::Now(blocks) if first < blocks => {
                     let rest = BlockRange::new(first, blocks - first);
-                    let rest = match (Lanes::of(blocks), &self.lanes) {
+                    let rest = match (ChunkLayout::decode(blocks).lanes(), &self.lanes) {
                         (None, _) => Some(rest),
                         (_, Some((known, _, used))) if *known == chunk => {
                             used.iter().find_map(|lane| lane.intersection(rest))

@@ -21,7 +21,7 @@ use crate::outbox::{Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use ashlar_types::layers::changed_by;
+use ashlar_types::layers::{ChunkLayout, changed_by};
 use ashlar_types::message::cut::{CutId, CutMessage, CutRefusal, ViewNeed, ViewState};
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, ChunkId, Lsn, StoreId, Time, VolumeId};
 use bytes::Bytes;
@@ -97,10 +97,10 @@ pub(crate) struct OpenCut {
 }
 
 /// A replica that was part of a cut.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct TrackedReplica {
-    /// The width of its chunk. Marks are of the blocks that clients see.
-    blocks: u32,
+    /// The layout of its chunk. Marks are of the blocks that clients see.
+    layout: ChunkLayout,
     marks: ChangeMarks,
     views: Vec<ReplicaView>,
 }
@@ -155,7 +155,7 @@ impl Snapshots {
         out: &mut NodeOutbox,
     ) {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
-        replica.marks.note(changed_by(replica.blocks, range));
+        replica.marks.note(changed_by(replica.layout, range));
         self.reads.note_write(range.count);
         let mut overrun = Vec::new();
         for view in replica.views.iter_mut().filter(|view| view.lost.is_none()) {
@@ -238,16 +238,19 @@ impl Snapshots {
         parent: Option<CutId>,
         durable: &ReplicaDurable,
     ) {
-        let replica = self.replicas.entry(durable.config.chunk).or_default();
+        let layout = durable.config.layout();
+        let untracked =
+            || TrackedReplica { layout, marks: ChangeMarks::default(), views: Vec::new() };
+        let replica = self.replicas.entry(durable.config.chunk).or_insert_with(untracked);
         let view = ReplicaView::new(
             cut,
             durable,
             parent.and_then(|parent| replica.marks.any_since(parent)),
         );
-        replica.blocks = durable.config.blocks;
+        replica.layout = layout;
         if parent != Some(CutId::UNMARKED) {
             let changed =
-                view.state.uncommitted.iter().map(|range| changed_by(replica.blocks, *range));
+                view.state.uncommitted.iter().map(|range| changed_by(replica.layout, *range));
             replica.marks.begin(cut, parent, &changed.collect::<Vec<_>>());
         }
         replica.views.push(view);

@@ -9,7 +9,7 @@ use super::connection::{CloseReason, DataSocket, Inbound, Outbound};
 use super::{AcceptedOrigin, ClientAttachment};
 use crate::sessions::SessionEnd;
 use ashlar_proto::token::Rights;
-use ashlar_types::layers::snapshot_of_session;
+use ashlar_types::layers::SnapshotSession;
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::message::load::THROTTLED_ID;
@@ -203,8 +203,7 @@ fn check_request(
     ClientAttachment { volume, generation, session, rights }: ClientAttachment,
 ) -> Result<(RequestId, usize), CloseReason> {
     let is_own = |stamp: &RequestFence| {
-        let names_snapshot =
-            generation.is_readers() && snapshot_of_session(stamp.session).is_some();
+        let names_snapshot = SnapshotSession::decode(*stamp).is_some();
         (stamp.chunk.volume, stamp.generation) == (volume, generation)
             && (stamp.session == session || names_snapshot)
     };

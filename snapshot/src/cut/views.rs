@@ -94,8 +94,8 @@ impl Drop for OpenViews {
 /// What is needed to read layered chunks.
 #[derive(Debug, Default)]
 pub(super) struct ViewedLayers {
-    /// The replicas that have layers, with their widths.
-    pub(super) widths: BTreeMap<(NodeId, ChunkIndex), (Lanes, u32)>,
+    /// The replicas that have layers, each with whether it has a base.
+    pub(super) lanes: BTreeMap<(NodeId, ChunkIndex), (Lanes, bool)>,
     /// The local snapshot to read, instead of the head.
     pub(super) snapshot: Option<u64>,
     /// Of a linked clone: its parent and snapshot.
@@ -122,7 +122,7 @@ struct OpenedChunk {
     /// Why they were given up.
     errors: BTreeMap<NodeId, String>,
     /// If the view that is being read has layers.
-    layout: Option<Arc<layers::ChunkLayout>>,
+    layout: Option<Arc<layers::PreservedLayout>>,
 }
 
 /// The bytes of a volume that blocks of the chunk at `start` cover.
@@ -203,7 +203,7 @@ impl VolumeViews {
             }
             let node = node.ok_or_else(|| self.lost(index, None))?;
             let (id, mut layout) = (ChunkId { volume: self.volume, index }, None);
-            let runs = match self.layers.widths.get(&(node, index)) {
+            let runs = match self.layers.lanes.get(&(node, index)) {
                 Some(lanes) => match self.layout(node, id, *lanes).await {
                     Ok(found) => Ok(layout.insert(self.open_base(chunk, found).await?).runs()),
                     Err(error) => Err(error),

@@ -13,7 +13,6 @@ use crate::state::rescue::SettledChunk;
 use crate::state::{VolumeRecord, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use ashlar_types::layers::visible_blocks;
 use ashlar_types::message::cluster::{HeldConfig, ReplicaReport, ReplicaState};
 use ashlar_types::{ChunkConfig, ChunkId, Geometry, NodeId, ReplicaId, Time, VolumeId};
 use core::time::Duration;
@@ -154,7 +153,7 @@ impl RescueQueries {
             };
             let is_newer = |config: &ChunkConfig| {
                 config.chunk == chunk
-                    && visible_blocks(config.blocks) == visible_blocks(known.blocks)
+                    && config.layout().visible_blocks() == known.layout().visible_blocks()
                     && config.epoch > known.epoch
                     && !state.is_settled(config)
                     && config.check().is_ok()

@@ -120,7 +120,7 @@ impl RemirrorProgress {
     /// the whole chunk. `None` unless it is known for each.
     pub(crate) fn left(&self, now: Time, config: &ChunkConfig) -> Option<Duration> {
         // Most lanes of a layered chunk are empty, so its blocks say nothing about the time.
-        let fills = self.fills.get(&config.chunk).filter(|_| config.blocks.is_power_of_two())?;
+        let fills = self.fills.get(&config.chunk).filter(|_| config.layout().is_plain())?;
         let left = |learner: &ReplicaId| {
             let (_, fill) = fills.iter().find(|(replica, _)| replica == learner)?;
             fill.left(now, config.blocks)

@@ -6,7 +6,6 @@
 use crate::liveness::written::WrittenChunks;
 use crate::state::ZoneState;
 use alloc::collections::BTreeMap;
-use ashlar_types::layers::Lanes;
 use ashlar_types::limit::PART_BLOCKS;
 use ashlar_types::{BLOCK_SIZE, VolumeId};
 
@@ -55,7 +54,7 @@ impl<'a> SnapshotMeter<'a> {
         let frozen = count + self.unlisted.get(&volume).copied().unwrap_or(0) as u64;
         let chunks = self.written.in_volume(volume).take_while(|_| frozen > 0);
         let held = chunks.map(|(chunk, charge)| {
-            let lanes = self.state.config(chunk).and_then(|config| Lanes::of(config.blocks));
+            let lanes = self.state.config(chunk).and_then(|config| config.layout().lanes());
             let data = charge.written.saturating_sub(lanes.map_or(0, |_| TABLE_BYTES));
             data.min(self.state.bytes_of(chunk) * frozen)
         });

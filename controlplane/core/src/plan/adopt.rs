@@ -10,7 +10,6 @@ use crate::state::layers::LayerRecord;
 use crate::state::rescue::adopt::FoundVolume;
 use crate::state::rescue::descriptor::VolumeDescriptor;
 use alloc::collections::{BTreeMap, BTreeSet};
-use ashlar_types::layers::{has_base, visible_blocks};
 use ashlar_types::limit::CHUNK_BYTES_MIN;
 use ashlar_types::{BLOCK_SIZE, Geometry, NodeId, Time, VolumeId};
 use thiserror::Error;
@@ -128,7 +127,7 @@ impl CloneDoubt {
         match self {
             Self::None => false,
             // The chunks tell whether it is still a clone; its record may be from before it was flattened.
-            Self::Unlinked(_) if state.volume_configs(id).any(|it| has_base(it.blocks)) => false,
+            Self::Unlinked(_) if state.volume_configs(id).any(|it| it.layout().has_base()) => false,
             Self::Silent(_) | Self::Unlinked(_) => {
                 both().is_some_and(|(it, rescue)| it.created_millis <= rescue.at_millis)
             }
@@ -153,8 +152,9 @@ pub fn plan_adoption(
         Some(found) => found.clone(),
         None if !consent.plain => return Err(AdoptionObstacle::Undescribed),
         None => {
-            let chunk_bytes =
-                configs().next().map(|it| u64::from(visible_blocks(it.blocks)) * BLOCK_SIZE as u64);
+            let chunk_bytes = configs()
+                .next()
+                .map(|it| u64::from(it.layout().visible_blocks()) * BLOCK_SIZE as u64);
             let chunk_bytes = chunk_bytes.unwrap_or(CHUNK_BYTES_MIN);
             let layers = LayerRecord::from_widths(configs());
             VolumeDescriptor { chunk_bytes, layers, created_millis: u64::MAX, ..Default::default() }
@@ -190,6 +190,6 @@ fn geometry(descriptor: &VolumeDescriptor, held: &BTreeMap<u32, UnknownChunk>) -
     let geometry = descriptor.geometry_with(chunks).or(whole)?;
     let mut configs = held.values().filter_map(|chunk| chunk.config.as_ref());
     configs
-        .all(|config| visible_blocks(config.blocks) == geometry.chunk_blocks())
+        .all(|config| config.layout().visible_blocks() == geometry.chunk_blocks())
         .then_some(geometry)
 }

@@ -18,9 +18,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use ashlar_types::layers::{
-    LAYERED_CHUNK_BYTES_MAX, LAYERED_WIDTH, LAYERS_MAX, LOCAL_LABEL, has_base, visible_blocks,
-};
+use ashlar_types::layers::{ChunkLayout, LAYERED_CHUNK_BYTES_MAX, LAYERS_MAX, LOCAL_LABEL};
 use ashlar_types::{ByteSize, VolumeId, codec};
 use thiserror::Error;
 
@@ -358,8 +356,8 @@ impl ZoneState {
     ) -> Result<CommandResult, CommandRefusal> {
         for (&id, next) in volumes.iter().zip(self.check_layers(volumes, change)?) {
             match change.event() {
-                LayerEvent::Begin => self.widen(id, u32::is_power_of_two, changed),
-                LayerEvent::Flatten => self.widen(id, has_base, changed),
+                LayerEvent::Begin => self.widen(id, ChunkLayout::is_plain, changed),
+                LayerEvent::Flatten => self.widen(id, ChunkLayout::has_base, changed),
                 // A primary that has adopted it takes no write of any client.
                 LayerEvent::Commit if next.reverting_to.is_some() => {
                     drop(self.raise_generation(id, None, changed)?)
@@ -378,12 +376,17 @@ impl ZoneState {
         Ok(CommandResult::Operation { number: change.number })
     }
 
-    fn widen(&mut self, id: VolumeId, is_meant: fn(u32) -> bool, changed: &mut BTreeSet<Key>) {
-        let meant = self.volume_configs(id).filter(|config| is_meant(config.blocks));
+    fn widen(
+        &mut self,
+        id: VolumeId,
+        is_meant: fn(ChunkLayout) -> bool,
+        changed: &mut BTreeSet<Key>,
+    ) {
+        let meant = self.volume_configs(id).filter(|config| is_meant(config.layout()));
         for mut chunk in
             meant.filter_map(|config| self.chunks.get(&config.chunk).cloned()).collect::<Vec<_>>()
         {
-            chunk.config.blocks = visible_blocks(chunk.config.blocks) * LAYERED_WIDTH;
+            chunk.config.blocks = chunk.config.layout().layered().encode();
             chunk.config.epoch = chunk.config.epoch.next();
             changed.insert(Key::Chunk(chunk.config.chunk));
             self.put_chunk(chunk);

@@ -8,7 +8,6 @@ use crate::state::grow::GrowthRecord;
 use crate::state::{Chunk, Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use ashlar_types::layers::visible_blocks;
 use ashlar_types::level::Feature;
 use ashlar_types::message::cluster::{ReplicaReport, ReplicaState};
 use ashlar_types::{ChunkConfig, ChunkId, Geometry, NodeId, VolumeId};
@@ -137,7 +136,7 @@ impl ZoneState {
                 && !self.is_settled(config)
                 && config.check().is_ok()
                 && let Some(to) = self.geometry_ending_with(config.chunk)
-                && to.chunk_blocks() == visible_blocks(config.blocks)
+                && to.chunk_blocks() == config.layout().visible_blocks()
             {
                 grown.insert(volume, to);
                 added.push(config.clone());

@@ -25,7 +25,6 @@ use crate::state::{AttachmentRecord, Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
-use ashlar_types::layers::visible_blocks;
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::{
     ChunkConfig, ChunkId, Epoch, Generation, ReplicaId, StaleInfo, StoreId, VolumeId, wire_struct,
@@ -241,7 +240,7 @@ impl ZoneState {
             !self.is_settled(known)
                 && !self.is_settled(found)
                 && found.epoch >= known.epoch
-                && visible_blocks(found.blocks) == visible_blocks(known.blocks)
+                && found.layout().visible_blocks() == known.layout().visible_blocks()
                 && found.check().is_ok()
         })
     }

@@ -8,7 +8,7 @@ use super::{ChunkLayers, FULL, LayerContext, TRY_AGAIN};
 use crate::volume_queues::QueuedIo;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use ashlar_types::layers::{Lanes, LayerTable, by_mask_block, has_base};
+use ashlar_types::layers::{Lanes, LayerTable, by_mask_block};
 use ashlar_types::message::data::{DataMessage, Refusal, RequestFence};
 use ashlar_types::message::layers::LayerOutcome;
 use ashlar_types::ranges::without;
@@ -307,7 +307,7 @@ impl ChunkLayers {
                 self.on_merge_step(job.range, &step, refusal.is_none(), context.now)
             }
             (LayerWork::Load, _, None) => {
-                let has_base = has_base(context.config.blocks);
+                let has_base = context.config.layout().has_base();
                 let Ok(loaded) = load_table(self.lanes, has_base, &job.fetched) else {
                     unreachable!("the table was read")
                 };

@@ -3,7 +3,7 @@
 use super::job::LayerWork;
 use super::{ChunkLayers, LayerContext};
 use ashlar_types::Time;
-use ashlar_types::layers::{BASE_NAME, LayerTable, has_base};
+use ashlar_types::layers::{BASE_NAME, LayerTable};
 use ashlar_types::message::layers::{LAYER_HOLD_MAX, LayerOutcome, LayerReport, LayerStep};
 
 impl ChunkLayers {
@@ -24,7 +24,7 @@ impl ChunkLayers {
             LayerStep::Keep { ref names, upto }
             | LayerStep::KeepAndProtect { ref names, upto, .. } => {
                 let kept = table.keeping(|name| match name {
-                    BASE_NAME => has_base(config.blocks),
+                    BASE_NAME => config.layout().has_base(),
                     _ => name > upto || names.contains(&name),
                 });
                 Some(kept).filter(|kept| kept != table).ok_or(self.merge.map_or(Done, |_| Merging))
@@ -85,7 +85,7 @@ impl ChunkLayers {
         step: &LayerStep,
         context: &LayerContext<'_>,
     ) -> Option<LayerTable> {
-        let is_linked = has_base(context.config.blocks);
+        let is_linked = context.config.layout().has_base();
         // A table takes a part of 1 MiB, so only the first chunk gets one just for the link.
         let records_link = is_linked && (self.is_stored || context.config.chunk.index.0 == 0);
         let wanted = match *step {

@@ -4,7 +4,7 @@
 
 use super::*;
 use alloc::vec;
-use ashlar_types::layers::{LAYERED_WIDTH, assemble, session_of_snapshot};
+use ashlar_types::layers::{ChunkLayout, assemble};
 use ashlar_types::message::layers::{LAYER_HOLD_MAX, LayerOutcome};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, ChunkId, ChunkIndex, Epoch, Generation, Incarnation, NodeId,
@@ -49,7 +49,7 @@ impl LayerRig {
         let (learners, stale, out, disk, answers, open, head, frozen) = Default::default();
         let config = ChunkConfig {
             chunk,
-            blocks: LANES.visible * LAYERED_WIDTH,
+            blocks: ChunkLayout::Layered(LANES).encode(),
             epoch: Epoch(1),
             elected: Epoch(1),
             generation: Generation(1),
@@ -111,7 +111,8 @@ impl LayerRig {
             (RequestId(self.random), self.config.clone());
         let mut stamp = RequestFence { chunk, epoch, generation, session: SessionId(1) };
         if let Some(name) = kind.checked_sub(3).and_then(|nth| self.frozen.keys().nth(nth)) {
-            (stamp.generation, stamp.session) = (Generation::READER, session_of_snapshot(*name));
+            (stamp.generation, stamp.session) =
+                (Generation::READER, SnapshotSession { name: *name }.encode());
         }
         let sums = BlockChecksums::Full(range.blocks().map(|block| block ^ id.0 as u32).collect());
         let data = Bytes::from_static(&CONTENT[..range.count as usize * BLOCK_SIZE]);
@@ -221,8 +222,9 @@ impl LayerRig {
             }
             DataMessage::ReadDone { id, data } => {
                 let (stamp, range, _) = self.open.remove(&id.0).unwrap();
-                let mut wanted =
-                    snapshot_of(stamp).map_or(&self.head, |name| &self.frozen[&name]).clone();
+                let mut wanted = SnapshotSession::decode(stamp)
+                    .map_or(&self.head, |it| &self.frozen[&it.name])
+                    .clone();
                 wanted.retain(|block, _| range.contains(*block));
                 assert_eq!((data.range, values(&data)), (range, wanted));
             }

@@ -2,13 +2,12 @@
 
 use super::DataCore;
 use super::queues::prospect;
-use crate::layers::snapshot_of;
 use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
 use crate::replica::ReplicaRole;
 use crate::volume_queues::{Prospect, QueuedIo};
 use alloc::boxed::Box;
 use ashlar_types::Time;
-use ashlar_types::layers::{Lanes, has_base};
+use ashlar_types::layers::SnapshotSession;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 
 impl DataCore {
@@ -53,7 +52,7 @@ impl DataCore {
             return;
         }
         // The limits of a volume do not apply to its clones.
-        if snapshot_of(stamp).is_none()
+        if SnapshotSession::decode(stamp).is_none()
             && self.queues.on_request(now, stamp.chunk.volume)
             && prospect(&self.replicas, &io) != Prospect::Refused
         {
@@ -74,7 +73,7 @@ impl DataCore {
         } else if io.stamp.generation.is_readers() {
             // A reader has no session, and does not end another client's. One that flattens a clone writes its base.
             let has_base =
-                || self.config(io.stamp.chunk).is_some_and(|config| has_base(config.blocks));
+                || self.config(io.stamp.chunk).is_some_and(|config| config.layout().has_base());
             (io.is_write() && !has_base()).then_some(Refusal::BadRequest)
         } else {
             self.admit_session(now, io.stamp, out)
@@ -94,7 +93,7 @@ impl DataCore {
                 is_taken = true;
                 let config = &replica.durable.config;
                 // The primary has the right refusal for any other epoch.
-                if Lanes::of(config.blocks).is_some() && stamp.epoch == config.epoch {
+                if config.layout().lanes().is_some() && stamp.epoch == config.epoch {
                     for_layers = Some(io);
                 } else {
                     primary.on_client(connection, io.message, &mut replica.durable, context);

@@ -76,7 +76,7 @@ impl DataCore {
         if all.chunks.get(&chunk).is_some_and(|(_, term, _)| *term != primary.term()) {
             all.forget(chunk);
         }
-        let Some(lanes) = Lanes::of(durable.config.blocks) else { return };
+        let Some(lanes) = durable.config.layout().lanes() else { return };
         let (layers, _, used) = all.chunks.entry(chunk).or_insert_with(|| {
             all.last_number = all.last_number.wrapping_add(1);
             all.numbered.insert(all.last_number, chunk);

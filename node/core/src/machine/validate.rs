@@ -5,7 +5,6 @@
 use super::DataCore;
 use crate::durable::ReplicaDurable;
 use crate::outbox::{Alarm, NodeEffect, NodeOutbox};
-use ashlar_types::layers::visible_blocks;
 use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockRange, ChunkConfig, ChunkId, Lsn, Term};
@@ -58,7 +57,7 @@ impl DataCore {
                 && (config.primary != held.replica || opened > held.term || stays_primary)
         };
         let fits = |held: &ReplicaDurable| {
-            visible_blocks(config.blocks) == visible_blocks(held.config.blocks)
+            config.layout().visible_blocks() == held.config.layout().visible_blocks()
                 && (config.epoch <= held.config.epoch || can_follow(held))
         };
         let is_valid = config.chunk == chunk

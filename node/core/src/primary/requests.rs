@@ -5,10 +5,10 @@ use super::full_disks::SpaceCheck;
 use super::parts::PartAllocation;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
-use crate::layers::{LAYERS, TRY_AGAIN, is_upkeep, snapshot_of};
+use crate::layers::{LAYERS, TRY_AGAIN, is_upkeep};
 use crate::outbox::ConnectionId;
 use alloc::boxed::Box;
-use ashlar_types::layers::Lanes;
+use ashlar_types::layers::SnapshotSession;
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, RequestId};
@@ -44,11 +44,11 @@ impl WaitingRequest {
             Some(Refusal::BadRequest)
         } else if self.connection == LAYERS {
             None
-        } else if Lanes::of(config.blocks).is_some() {
+        } else if config.layout().lanes().is_some() {
             // It has waited here for the configuration that gave the chunk layers, and would bypass them.
             Some(TRY_AGAIN)
         } else {
-            snapshot_of(stamp).map(|_| Refusal::Unreadable(range))
+            SnapshotSession::decode(stamp).map(|_| Refusal::Unreadable(range))
         }
     }
 

@@ -9,7 +9,7 @@ use crate::primary::PieceSet;
 use crate::ranges::{union, without};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use ashlar_types::layers::{LAYERS_MAX, changed_by, visible_blocks};
+use ashlar_types::layers::{ChunkLayout, LAYERS_MAX, changed_by};
 use ashlar_types::message::cut::{CutId, CutRefusal, ViewState};
 use ashlar_types::{BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, StoreId, Term};
 use core::mem::take;
@@ -24,8 +24,8 @@ pub(super) struct ReplicaView {
     pub(super) state: ViewState,
     /// The term that the replica followed.
     term: Term,
-    /// Blocks of the chunk.
-    blocks: u32,
+    /// The layout of the chunk.
+    layout: ChunkLayout,
     /// The blocks that are preserved; `None`: all.
     needed: Option<PieceSet>,
     overwritten: BlockSet,
@@ -53,7 +53,7 @@ impl ReplicaView {
             store: durable.replica.store,
             state,
             term: durable.term,
-            blocks: durable.config.blocks,
+            layout: durable.config.layout(),
             needed: None,
             overwritten: BlockSet::default(),
             saving: BTreeMap::new(),
@@ -70,14 +70,16 @@ impl ReplicaView {
 
     /// The blocks from this one to the end of the lane that `start` is in.
     pub(super) fn rest(&self, start: u32, from: u32) -> BlockRange {
-        let end = (start | (visible_blocks(self.blocks) - 1)).saturating_add(1).min(self.blocks);
+        let end = (start | (self.layout.visible_blocks() - 1))
+            .saturating_add(1)
+            .min(self.layout.encode());
         BlockRange::new(from, end.saturating_sub(from))
     }
 
     /// The preserved runs within a range, in order: the needed blocks in every lane, and all metadata of layers.
     pub(super) fn needed_in(&self, range: BlockRange) -> impl Iterator<Item = BlockRange> + '_ {
-        let visible = visible_blocks(self.blocks);
-        (range.first / visible..range.end().min(self.blocks).div_ceil(visible)).flat_map(
+        let visible = self.layout.visible_blocks();
+        (range.first / visible..range.end().min(self.layout.encode()).div_ceil(visible)).flat_map(
             move |lane| {
                 let start = lane * visible;
                 let range = range.intersection(BlockRange::new(start, visible));
@@ -92,9 +94,10 @@ impl ReplicaView {
     }
 
     pub(super) fn narrow(&mut self, mut changes: PieceSet, also: &[BlockRange]) {
-        let also =
-            also.iter().filter_map(|range| range.intersection(BlockRange::new(0, self.blocks)));
-        let also = also.map(|range| changed_by(self.blocks, range));
+        let also = also
+            .iter()
+            .filter_map(|range| range.intersection(BlockRange::new(0, self.layout.encode())));
+        let also = also.map(|range| changed_by(self.layout, range));
         union(also.collect()).into_iter().for_each(|range| changes.note(range));
         self.needed.get_or_insert(changes);
     }

@@ -5,7 +5,7 @@ use super::VolumeViews;
 use crate::cut::connection::NodeCallError;
 use crate::error::SnapshotError;
 use crate::source::{CandidateRange, UploadSource};
-use ashlar_types::layers::{Lanes, LayerTable, by_mask_block, has_base, masked_runs};
+use ashlar_types::layers::{Lanes, LayerTable, by_mask_block, masked_runs};
 use ashlar_types::message::cut::CutRefusal;
 use ashlar_types::ranges::{joined, take_out, union, without};
 use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId, NodeId};
@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 /// Where the preserved blocks of a chunk are.
 #[derive(Debug)]
-pub(super) struct ChunkLayout {
+pub(super) struct PreservedLayout {
     lanes: Lanes,
     preserved: Vec<BlockRange>,
     /// The runs that each lane decides. `None` stands for the base.
     data: BTreeMap<Option<u8>, Vec<BlockRange>>,
 }
 
-impl ChunkLayout {
+impl PreservedLayout {
     /// In order, each with whether it is a hole.
     pub(super) fn runs(&self) -> Vec<(BlockRange, bool)> {
         let data = union(self.data.values().flatten().copied().collect());
@@ -39,8 +39,8 @@ impl VolumeViews {
         &self,
         node: NodeId,
         chunk: ChunkId,
-        (lanes, width): (Lanes, u32),
-    ) -> Result<ChunkLayout, NodeCallError> {
+        (lanes, has_base): (Lanes, bool),
+    ) -> Result<PreservedLayout, NodeCallError> {
         let block = async |range| {
             let mut parts = self.read_blocks(node, chunk, range).await?;
             parts.pop().map(|block| block.data).ok_or(NodeCallError::Unexpected)
@@ -48,7 +48,7 @@ impl VolumeViews {
         let lost = || NodeCallError::Refused(CutRefusal::Unreadable);
         let is_damage =
             |error: &NodeCallError| matches!(error, NodeCallError::Refused(CutRefusal::Unreadable));
-        let read_table = |bytes: Bytes| LayerTable::read(&bytes, has_base(width));
+        let read_table = |bytes: Bytes| LayerTable::read(&bytes, has_base);
         let original = match block(lanes.table()).await {
             Err(error) if is_damage(&error) => None,
             original => read_table(original?),
@@ -72,7 +72,7 @@ impl VolumeViews {
                 .ok_or_else(lost)?,
         );
         let (mut layout, mut open) =
-            (ChunkLayout { lanes, preserved: Vec::new(), data: BTreeMap::new() }, Vec::new());
+            (PreservedLayout { lanes, preserved: Vec::new(), data: BTreeMap::new() }, Vec::new());
         while let Some(lane) = next {
             let runs = self.list(node, chunk, lanes.in_lane(lane, lanes.whole())).await?;
             let listed = union(runs.iter().map(|(run, _)| lanes.seen(*run)).collect());
@@ -97,7 +97,7 @@ impl VolumeViews {
             }
             take_out(&mut open, &masked);
         }
-        layout.data.extend((has_base(width) && !open.is_empty()).then_some((None, open)));
+        layout.data.extend((has_base && !open.is_empty()).then_some((None, open)));
         Ok(layout)
     }
 
@@ -113,8 +113,8 @@ impl VolumeViews {
     pub(super) async fn open_base(
         &self,
         chunk: u64,
-        mut layout: ChunkLayout,
-    ) -> Result<Arc<ChunkLayout>, SnapshotError> {
+        mut layout: PreservedLayout,
+    ) -> Result<Arc<PreservedLayout>, SnapshotError> {
         if let Some(inherited) = layout.data.get_mut(&None) {
             let start = chunk * self.geometry.chunk_bytes();
             let block =
@@ -145,7 +145,7 @@ impl VolumeViews {
         &self,
         view: (NodeId, bool),
         chunk: ChunkId,
-        layout: &ChunkLayout,
+        layout: &PreservedLayout,
         blocks: BlockRange,
     ) -> Result<Bytes, SnapshotError> {
         let mut all = vec![0; blocks.count as usize * BLOCK_SIZE];

@@ -104,7 +104,7 @@ fn a_clone_without_a_descriptor_keeps_all_older_layers_until_its_chunks_name_its
     rescued.described.clear();
     rescued.newest[4..7]
         .iter_mut()
-        .for_each(|config| config.blocks *= ashlar_types::layers::LINKED_WIDTH);
+        .for_each(|config| config.blocks = config.layout().linked().encode());
     rescued.hear_all();
     rescued.adopt(AdoptionConsent { plain: true, ..NONE }).unwrap();
     let (zone, parent, clone) = (&mut rescued.zone, volume_id(1), volume_id(2));
@@ -135,7 +135,7 @@ fn a_parent_whose_record_is_from_before_its_first_snapshot_is_kept_for_its_relin
     rescued.described.clear();
     rescued.newest[4..]
         .iter_mut()
-        .for_each(|config| config.blocks *= ashlar_types::layers::LINKED_WIDTH);
+        .for_each(|config| config.blocks = config.layout().linked().encode());
     rescued.hear_all();
     rescued.adopt(AdoptionConsent { plain: true, ..NONE }).unwrap();
     let base = CloneBase::new(parent, 77, 4);

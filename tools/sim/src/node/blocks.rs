@@ -77,7 +77,7 @@ impl Blocks {
     }
 
     pub(crate) fn table(&self, config: &ChunkConfig) -> Option<(Lanes, LayerTable)> {
-        let lanes = Lanes::of(config.blocks)?;
+        let lanes = config.layout().lanes()?;
         Some((lanes, LayerTable::read(&self.read(config.chunk, lanes.table()).data, false)?))
     }
 

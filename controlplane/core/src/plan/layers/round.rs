@@ -5,7 +5,7 @@ use crate::state::layers::LayerRefusal;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
-use ashlar_types::layers::{BaseLink, LAYERS_MAX, Lanes};
+use ashlar_types::layers::{BaseLink, LAYERS_MAX};
 use ashlar_types::message::layers::{
     LAYER_HOLD_MAX, LayerOrder, LayerOutcome, LayerReport, LayerStep,
 };
@@ -43,7 +43,7 @@ impl LayerRound {
     ) -> Self {
         let configs = volumes.iter().flat_map(|volume| state.volume_configs(*volume));
         let open = configs
-            .filter(|config| Lanes::of(config.blocks).is_some())
+            .filter(|config| config.layout().lanes().is_some())
             .map(|config| config.chunk)
             .collect();
         let until =

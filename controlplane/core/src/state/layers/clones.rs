@@ -8,7 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use ashlar_types::layers::{BaseLink, LINKED_WIDTH, local_snapshot_id};
+use ashlar_types::layers::{BaseLink, local_snapshot_id};
 use ashlar_types::level::Feature;
 use ashlar_types::project::project_of;
 use ashlar_types::{VolumeId, codec};
@@ -129,7 +129,7 @@ impl ZoneState {
         for mut chunk in
             linked.filter_map(|config| self.chunks.get(&config.chunk).cloned()).collect::<Vec<_>>()
         {
-            chunk.config.blocks *= LINKED_WIDTH;
+            chunk.config.blocks = chunk.config.layout().linked().encode();
             self.put_chunk(chunk);
         }
         self.put_record(

@@ -4,15 +4,15 @@
 use super::{CloneBase, LayerRecord};
 use crate::state::{Key, ZoneState};
 use alloc::collections::BTreeSet;
-use ashlar_types::layers::{BASE_NAME, Lanes, has_base};
+use ashlar_types::layers::BASE_NAME;
 use ashlar_types::{ChunkConfig, VolumeId, codec};
 
 impl LayerRecord {
     /// All that the widths of its chunks tell of a volume without a descriptor. `None` if it has no layers.
     pub(crate) fn from_widths<'a>(configs: impl Iterator<Item = &'a ChunkConfig>) -> Option<Self> {
-        let layered = configs.filter(|config| Lanes::of(config.blocks).is_some());
+        let layered = configs.filter(|config| config.layout().lanes().is_some());
         let linked_chunks = |config: &ChunkConfig| {
-            if has_base(config.blocks) { config.chunk.index.0 + 1 } else { 0 }
+            if config.layout().has_base() { config.chunk.index.0 + 1 } else { 0 }
         };
         Some(match layered.map(linked_chunks).max()? {
             0 => Self::of_possible_parent(),
@@ -46,7 +46,7 @@ impl ZoneState {
     /// Whether the record of a volume has a base, although its chunks were flattened.
     fn has_outdated_base(&self, volume: VolumeId) -> bool {
         self.base_of(volume).is_some()
-            && !self.volume_configs(volume).any(|config| has_base(config.blocks))
+            && !self.volume_configs(volume).any(|config| config.layout().has_base())
     }
 
     /// Gives a clone the base that its chunks name, unless it has one, and makes the parent known as a layered volume.

@@ -13,7 +13,6 @@ use crate::state::{Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use alloc::{format, vec};
-use ashlar_types::layers::visible_blocks;
 use ashlar_types::{ChunkConfig, ChunkIndex, Epoch, Generation, VolumeId, wire_struct};
 
 /// A volume that is to be adopted.
@@ -131,7 +130,7 @@ impl ZoneState {
     ) -> Option<Vec<ChunkConfig>> {
         let fits = |config: &&ChunkConfig| {
             config.chunk.volume == volume.id
-                && visible_blocks(config.blocks) == volume.geometry.chunk_blocks()
+                && config.layout().visible_blocks() == volume.geometry.chunk_blocks()
                 && !self.is_settled(config)
                 && config.check().is_ok()
         };

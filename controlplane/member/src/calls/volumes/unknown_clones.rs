@@ -3,7 +3,7 @@
 use crate::time::Now;
 use crate::zone::Zone;
 use ashlar_controlplane_core::plan::adopt::CloneDoubt;
-use ashlar_types::layers::{Lanes, has_base};
+use ashlar_types::layers::ChunkLayout;
 use ashlar_types::{ChunkConfig, NodeId, VolumeId};
 use std::collections::BTreeSet;
 
@@ -32,8 +32,7 @@ pub(crate) fn clone_doubt(zone: &Zone, now: Now) -> CloneDoubt {
 
 pub(super) fn may_have_unknown_clones(zone: &Zone, now: Now, volume: VolumeId) -> bool {
     // A record from before the volume's first snapshot does not tell of its layers, but its chunks do.
-    let is_wide =
-        |config: &ChunkConfig| Lanes::of(config.blocks).is_some() && !has_base(config.blocks);
+    let is_wide = |config: &ChunkConfig| matches!(config.layout(), ChunkLayout::Layered(_));
     let has_layers = zone.state.layers(volume).is_some_and(|layers| layers.last > 0)
         || zone.state.volume_configs(volume).next().is_some_and(is_wide);
     has_layers && clone_doubt(zone, now).covers(&zone.state, volume)
