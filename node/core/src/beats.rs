@@ -32,10 +32,29 @@ use core::time::Duration;
 
 /// Number of sent beats that are remembered. A reply to an older one is too late to renew a lease.
 const BEATS_KEPT: usize = 8;
-/// Set in the number of a beat whose sender does not monitor the receiver.
-const PASSIVE: u64 = 1 << 63;
 /// How long a peer gets beats after it has last asked for them.
 const ASKED_FOR: Duration = Duration::from_secs(3);
+
+/// The parts of the number in a `Beat` (wire.md). Its reply has only the count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct BeatNumber {
+    /// Counts the beats of the sender's process.
+    count: u64,
+    /// The sender does not monitor the receiver, and asks for no beats in return.
+    is_passive: bool,
+}
+
+impl BeatNumber {
+    const PASSIVE_FLAG: u64 = 1 << 63;
+
+    const fn encode(self) -> u64 {
+        self.count | if self.is_passive { Self::PASSIVE_FLAG } else { 0 }
+    }
+
+    const fn decode(number: u64) -> Self {
+        Self { count: number & !Self::PASSIVE_FLAG, is_passive: number & Self::PASSIVE_FLAG != 0 }
+    }
+}
 
 /// A command from the data core to the beat core.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -299,8 +318,9 @@ impl BeatCore {
         for (node, network) in
             self.links.keys().filter(|(node, _)| to_all || self.beats_to(now, *node))
         {
+            let is_passive = self.unmonitored.contains(node);
             let message = DataMessage::Beat {
-                number: self.number | if self.unmonitored.contains(node) { PASSIVE } else { 0 },
+                number: BeatNumber { count: self.number, is_passive }.encode(),
                 adopted: settled.get(node).cloned().unwrap_or_default(),
                 short_of_space: self.short_of_space.clone(),
                 has_control: self.has_control,
@@ -328,10 +348,10 @@ impl BeatCore {
     ) {
         match message {
             DataMessage::Beat { number, adopted, short_of_space, has_control, behind_millis } => {
-                if number & PASSIVE == 0 {
+                let BeatNumber { count: number, is_passive } = BeatNumber::decode(number);
+                if !is_passive {
                     self.asked.insert(node, now);
                 }
-                let number = number & !PASSIVE;
                 let (granted, except) = self.grant(now, node, &adopted);
                 let (start, clock) = (self.me.start, now);
                 let reply = DataMessage::BeatReply { number, start, clock, granted, except };
@@ -398,5 +418,18 @@ impl BeatCore {
         }
         let except = given.except.iter().take(EXCEPTIONS_MAX);
         (granted, except.map(|(chunk, epoch)| (*chunk, *epoch)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_top_bit_of_a_number_marks_a_passive_beat() {
+        for (wire, is_passive) in [(7, false), (0x8000_0000_0000_0007, true)] {
+            let number = BeatNumber { count: 7, is_passive };
+            assert_eq!((number.encode(), BeatNumber::decode(wire)), (wire, number));
+        }
     }
 }

@@ -14,6 +14,7 @@ use crate::record::{JournalSeq, Record};
 use crate::restores::ResumePoint;
 use crate::search_limiter::SearchLimiter;
 use crate::shared_chunks::SharedChunks;
+use crate::shortage::Shortage;
 use crate::snapshots::Snapshots;
 use crate::stores::Stores;
 use crate::tick_schedule::TickSchedule;
@@ -286,7 +287,12 @@ impl Context<'_> {
 
     /// Whether the store of another node's replica is low on free space.
     pub(crate) fn is_short_of_space(&self, replica: ReplicaId) -> bool {
-        self.peers.is_short_of_space(replica)
+        self.has_shortage(replica, Shortage::Full)
+    }
+
+    /// Whether the store of another node's replica has this shortage.
+    pub(crate) fn has_shortage(&self, replica: ReplicaId, shortage: Shortage) -> bool {
+        self.peers.has_shortage(replica, shortage)
     }
 
     /// A sum of monotonic counters. It changes whenever this node learns anything that may change the control plane's

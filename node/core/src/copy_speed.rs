@@ -149,6 +149,19 @@ mod tests {
     }
 
     #[test]
+    fn the_released_numbers_keep_their_meaning() {
+        for (wire, ack) in [
+            (0x0000_c000_0000_0007, CopyAckTiming::Prompt),
+            (0x4000_c000_0000_0007, CopyAckTiming::Probe),
+            (0x8000_c000_0000_0007, CopyAckTiming::Deferrable),
+            (0xc000_c000_0000_0007, CopyAckTiming::End),
+        ] {
+            let number = CopyNumber { count: 7, ack, speed: CopySpeed(3) };
+            assert_eq!((number.encode(), CopyNumber::decode(wire)), (wire, number));
+        }
+    }
+
+    #[test]
     fn the_parts_of_a_number_do_not_overlap_and_earlier_releases_send_only_the_count() {
         let plain = CopyNumber { count: 7, ack: CopyAckTiming::Prompt, speed: CopySpeed(0) };
         assert_eq!(CopyNumber::decode(7), plain);

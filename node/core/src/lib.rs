@@ -45,6 +45,7 @@ mod scrub;
 mod search_limiter;
 mod search_times;
 mod shared_chunks;
+mod shortage;
 mod snapshots;
 mod stores;
 mod tick_schedule;

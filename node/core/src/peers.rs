@@ -5,6 +5,7 @@
 //! there and not on the primary one, or while that is much too slow or lossy (`peers/overflow.rs`).
 
 use crate::bulk::BulkTrafficDetector;
+use crate::shortage::Shortage;
 use crate::timing::NodeTiming;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -318,15 +319,15 @@ impl Peers {
         self.peers.keys().copied().filter(move |node| self.can_relay(now, *node, timing))
     }
 
-    /// Whether the peer last reported this replica's store as low on free space.
+    /// Whether the peer last reported this shortage of the replica's store.
     #[must_use]
-    pub fn is_short_of_space(&self, replica: ReplicaId) -> bool {
+    pub(crate) fn has_shortage(&self, replica: ReplicaId, shortage: Shortage) -> bool {
         // Every write checks this, and nearly always no peer is short of space.
         self.any_short
             && self
                 .peers
                 .get(&replica.node)
-                .is_some_and(|peer| peer.short_of_space.contains(&replica.store))
+                .is_some_and(|peer| shortage.is_listed(replica.store, &peer.short_of_space))
     }
 
     /// The network that messages to the peer take.

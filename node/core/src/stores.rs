@@ -9,6 +9,7 @@ use crate::inspections::Inspections;
 use crate::outbox::{NodeEffect, NodeOutbox};
 use crate::record::Record;
 use crate::scrub::Scrub;
+use crate::shortage::Shortage;
 use alloc::vec::Vec;
 use ashlar_types::limit::is_short_of_space;
 use ashlar_types::message::cluster::StoreState;
@@ -61,15 +62,10 @@ impl StoreContext {
     /// How beats name it while it takes no first writes.
     pub(crate) fn shortage(&self) -> Option<StoreId> {
         if self.is_short_of_space() {
-            return Some(self.id);
+            return Some(Shortage::Full.encode(self.id));
         }
-        reaches(self.write_limit?, self.space).then(|| at_write_limit(self.id))
+        reaches(self.write_limit?, self.space).then(|| Shortage::AtWriteLimit.encode(self.id))
     }
-}
-
-/// How beats name a store that still takes fills, so that its replicas are resynced after a restart (wire.md).
-pub(crate) const fn at_write_limit(store: StoreId) -> StoreId {
-    StoreId(!store.0)
 }
 
 /// The stores that have not failed. There are few, so a linear search is enough.

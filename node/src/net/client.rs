@@ -12,7 +12,7 @@ use ashlar_proto::token::Rights;
 use ashlar_types::layers::SnapshotSession;
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
-use ashlar_types::message::load::THROTTLED_ID;
+use ashlar_types::message::load::ReplyId;
 use ashlar_types::{BLOCK_SIZE, RequestId};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -156,7 +156,7 @@ impl ConnectedClient {
     /// Queues an answer, see [`Outbound::push`]. A superseded session gets refusals only.
     pub(super) fn answer(&mut self, message: &DataMessage) -> Result<bool, CloseReason> {
         let Some(id) = answered_id(message) else { return self.outbound.push(message) };
-        if id == THROTTLED_ID {
+        if ReplyId::decode(id) == ReplyId::Throttled {
             (self.credit.throttled, self.credit.stalls) = (self.unanswered.len(), 0);
         } else if let Some((bytes, is_write)) = self.unanswered.remove(&id) {
             self.credit.throttled = self.credit.throttled.saturating_sub(1);

@@ -13,7 +13,7 @@ use ashlar_types::message::cluster::{
 };
 use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, RequestFence};
 use ashlar_types::message::load::LoadReport;
-use ashlar_types::message::marks::{MarkReport, is_config_request};
+use ashlar_types::message::marks::{ConfigRequest, MarkReport};
 use ashlar_types::{
     BLOCK_SIZE, BlockChecksums, BlockData, BlockRange, ChunkConfig, ChunkId, ControlTerm, Epoch,
     Generation, Lsn, NodeId, RequestId, SessionId, StartNumber, StoreId, Term, Time,
@@ -192,7 +192,7 @@ impl TestNode {
                 }
                 NodeEffect::Read { ticket, range, .. } => self.reads.push((ticket, range)),
                 NodeEffect::Control(ControlUp::Propose(proposals)) => {
-                    let requests = proposals.iter().filter(|p| is_config_request(p));
+                    let requests = proposals.iter().filter_map(ConfigRequest::decode);
                     self.requested.extend(requests.map(|p| p.chunk));
                     self.proposals_per_message_max =
                         self.proposals_per_message_max.max(proposals.len());

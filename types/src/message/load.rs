@@ -11,6 +11,27 @@ pub const THROTTLED: DataMessage =
 /// The id in [`THROTTLED`].
 pub const THROTTLED_ID: RequestId = RequestId(u64::MAX);
 
+/// What the id in a node's message to a client stands for (docs/internals/wire.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyId {
+    /// The message answers this request.
+    Request(RequestId),
+    /// The message is [`THROTTLED`], and answers no request.
+    Throttled,
+}
+
+impl ReplyId {
+    /// The meaning of an id.
+    #[must_use]
+    #[inline]
+    pub const fn decode(id: RequestId) -> Self {
+        match id {
+            THROTTLED_ID => Self::Throttled,
+            request => Self::Request(request),
+        }
+    }
+}
+
 /// Most volumes in one [`LoadReport`], so that it fits a frame.
 pub const REPORTED_VOLUMES_MAX: usize = 2_048;
 
@@ -104,4 +125,17 @@ crate::wire_struct! {
     ProjectUse { project, requests, bytes, busy_micros }
     VolumeUse { volume, requests, bytes }
     BucketUse { taken_micros, debt_micros }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_highest_request_id_says_that_a_connection_is_throttled() {
+        let (highest, below) = (RequestId(0xffff_ffff_ffff_ffff), RequestId(0xffff_ffff_ffff_fffe));
+        assert!(matches!(THROTTLED, DataMessage::Refused { id, .. } if id == highest));
+        assert_eq!(ReplyId::decode(highest), ReplyId::Throttled);
+        assert_eq!(ReplyId::decode(below), ReplyId::Request(below));
+    }
 }

@@ -43,14 +43,59 @@ pub const fn config_request(chunk: ChunkId, proposer: ReplicaId) -> Proposal {
     Proposal { chunk, epoch: Epoch(0), proposer, change: Change::Follow }
 }
 
-/// Whether a proposal is a [`config_request`].
-#[must_use]
-pub fn is_config_request(proposal: &Proposal) -> bool {
-    *proposal == config_request(proposal.chunk, proposal.proposer)
+/// A proposal that only asks for the configuration of a chunk (docs/internals/wire.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConfigRequest {
+    /// The chunk.
+    pub chunk: ChunkId,
+    /// The replica that asks. The configuration need not name it.
+    pub asker: ReplicaId,
+}
+
+impl ConfigRequest {
+    /// `None` unless the proposal is a [`config_request`].
+    #[must_use]
+    pub fn decode(proposal: &Proposal) -> Option<Self> {
+        let (chunk, asker) = (proposal.chunk, proposal.proposer);
+        (*proposal == config_request(chunk, asker)).then_some(Self { chunk, asker })
+    }
+
+    /// Takes the requests out of a node's message, and leaves the real proposals.
+    pub fn take_from(proposals: &mut Vec<Proposal>) -> Vec<Self> {
+        let mut requests = Vec::new();
+        proposals.retain(|proposal| {
+            let request = Self::decode(proposal);
+            requests.extend(request);
+            request.is_none()
+        });
+        requests
+    }
 }
 
 crate::wire_struct! {
     MarkReport { own, remembered }
     StoreMark { store, adopted, is_restored }
     MarkedAdoption { chunk, replica, epoch }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ChunkIndex, VolumeId, ZoneId};
+
+    #[test]
+    fn only_a_proposal_to_follow_under_epoch_0_asks_for_the_configuration() {
+        let volume = VolumeId { zone: ZoneId::default(), uuid: 1 };
+        let (chunk, proposer) = (ChunkId { volume, index: ChunkIndex(0) }, ReplicaId::default());
+        let proposal = |epoch, change| Proposal { chunk, epoch: Epoch(epoch), proposer, change };
+        assert_eq!(config_request(chunk, proposer), proposal(0, Change::Follow));
+        let real = [proposal(1, Change::Follow), proposal(0, Change::SeekLearner)];
+        let mut received = real.to_vec();
+        received.insert(1, proposal(0, Change::Follow));
+        assert_eq!(
+            ConfigRequest::take_from(&mut received),
+            [ConfigRequest { chunk, asker: proposer }]
+        );
+        assert_eq!(received, real);
+    }
 }

@@ -17,7 +17,7 @@ use ashlar_controlplane_core::liveness;
 use ashlar_controlplane_core::liveness::observe::{HEARTBEAT_TIMEOUT, Observations};
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, PathState, Relayed, ReplicaReport};
-use ashlar_types::message::marks::is_config_request;
+use ashlar_types::message::marks::ConfigRequest;
 use ashlar_types::pace::Pace;
 use ashlar_types::{ChunkConfig, ChunkId, ControlTerm, NodeId, StartNumber, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -259,10 +259,10 @@ impl Relays {
                 lead.attachments_due = true;
             }
             ControlUp::Propose(mut proposals) => {
-                for asked in proposals.extract_if(.., |proposal| is_config_request(proposal)) {
-                    if asked.proposer.node == node && zone.state.config(asked.chunk).is_some() {
+                for asked in ConfigRequest::take_from(&mut proposals) {
+                    if asked.asker.node == node && zone.state.config(asked.chunk).is_some() {
                         // An earlier process may have reported an adoption that the store has lost.
-                        lead.seen.forget_report(asked.chunk, asked.proposer);
+                        lead.seen.forget_report(asked.chunk, asked.asker);
                         relay.due.configs.insert(asked.chunk);
                     }
                 }

@@ -26,7 +26,7 @@ use ashlar_controlplane_core::state::ZoneState;
 use ashlar_controlplane_core::state::command::{NodeRecord, ZoneAction};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Registration, SearchBudget};
-use ashlar_types::message::marks::is_config_request;
+use ashlar_types::message::marks::ConfigRequest;
 use ashlar_types::{ChunkConfig, ControlTerm, NodeId};
 use std::collections::BTreeMap;
 
@@ -320,8 +320,8 @@ impl NodeStreams {
                 lead.attachments_due = true;
             }
             ControlUp::Propose(mut proposals) => {
-                let requests = proposals.extract_if(.., |proposal| is_config_request(proposal));
-                let chunks = requests.map(|request| request.chunk);
+                let requests = ConfigRequest::take_from(&mut proposals);
+                let chunks = requests.iter().map(|request| request.chunk);
                 session.due.configs.extend(chunks.filter(|at| zone.state.config(*at).is_some()));
                 lead.seen.on_proposals(&zone.state, node, proposals);
                 lead.plan_due = true;

@@ -17,8 +17,8 @@ use super::parts::PartAllocation;
 use super::{ClientRequest, Fill, Primary};
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
-use crate::stores::at_write_limit;
-use ashlar_types::{BlockData, BlockRange, ReplicaId, StoreId, Time};
+use crate::shortage::Shortage;
+use ashlar_types::{BlockData, BlockRange, ReplicaId, Time};
 
 /// Maximum status queries issued per tick.
 const STATUS_QUERIES_MAX: usize = 16;
@@ -56,10 +56,11 @@ impl Primary {
         durable: &ReplicaDurable,
         context: &Context<'_>,
     ) -> SpaceCheck {
-        let is_short = context.short_of_space || self.is_named(|store| store, durable, context);
+        let is_short =
+            context.short_of_space || self.has_shortage(Shortage::Full, durable, context);
         if is_short
             || !context.takes_first_writes
-            || self.is_named(at_write_limit, durable, context)
+            || self.has_shortage(Shortage::AtWriteLimit, durable, context)
         {
             let is_stuck = !durable.config.may_acknowledge()
                 || self.too_few_replicas_respond(durable, context);
@@ -151,16 +152,15 @@ impl Primary {
         self.begin_waiting(durable, context);
     }
 
-    /// Whether beats name the store of a required follower in this way.
-    fn is_named(
+    /// Whether the store of a required follower has this shortage.
+    fn has_shortage(
         &self,
-        name: fn(StoreId) -> StoreId,
+        shortage: Shortage,
         durable: &ReplicaDurable,
         context: &Context<'_>,
     ) -> bool {
         self.followers.iter().map(|follower| follower.replica).any(|replica| {
-            context.is_short_of_space(ReplicaId { store: name(replica.store), ..replica })
-                && self.is_required(replica, durable)
+            context.has_shortage(replica, shortage) && self.is_required(replica, durable)
         })
     }
 }
