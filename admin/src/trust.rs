@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ashlar_proto::keeper::CertificateKeeper;
-use ashlar_tls::RotationStage;
+use ashlar_tls::{CertificateName, Role, RotationStage};
 use futures::future::join_all;
 
 use crate::connect::{ZoneClient, client_token};
@@ -43,8 +43,10 @@ impl Admin {
     /// If a zone refuses, or does not answer. One that does not fetches the revocation from the others later.
     pub async fn revoke(&self, name: &str) -> Result<Vec<String>, Failure> {
         let zones = self.cells(None).await?;
+        let revoked = CertificateName::decode(name);
+        let zone_of_member = revoked.zone().filter(|_| revoked.is(Role::Member));
         // Only its own zone knows whether it is still a member. Others would refuse it, and so keep revocations from it.
-        if let Some(home) = zones.iter().find(|zone| name.starts_with(&format!("member/{zone}/"))) {
+        if let Some(home) = zones.iter().find(|zone| zone_of_member == Some(zone.as_str())) {
             revoke_in(&self.control, home, name, true).await.map_err(|failure| match is_silence(&failure) {
                 true => failure.try_next(format!("start zone {home} and remove the member, or give the zone up with `ashlar zone remove {home} --force`")),
                 false => failure,
@@ -171,9 +173,9 @@ impl Admin {
                 ..Default::default()
             };
             control.request(&format!("{what} from zone {}", other.name), &request).await?;
-            for role in ["member", "node"] {
+            for role in Role::SERVERS {
                 if !dry_run {
-                    revoke_in(&control, &other.name, &format!("{role}/{zone}/"), false).await?;
+                    revoke_in(&control, &other.name, &role.group_in(zone), false).await?;
                 }
             }
         }

@@ -1,26 +1,10 @@
 //! Names, roles, and what each role may do.
 
 use crate::CertificateTerms;
+use ashlar_types::certificate::{CertificateName, Role};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
-
-/// The first part of a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// Sees everything but the content of volumes.
-    Viewer,
-    /// Uses volumes and snapshots: all, or those of its project.
-    Client,
-    /// Runs the zone.
-    Operator,
-    /// Also decides who has access.
-    Admin,
-    /// A storage node.
-    Node,
-    /// A member of a control plane. It passes on the calls of all others.
-    Member,
-}
 
 /// What a caller must be allowed to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,12 +39,12 @@ pub struct Subject {
 impl Subject {
     /// A storage node.
     pub fn node(zone: impl fmt::Display, number: u32) -> Self {
-        Self { role: Role::Node, name: format!("node/{zone}/{number}") }
+        Self { role: Role::Node, name: format!("{}{number}", Role::Node.group_in(zone)) }
     }
 
     /// A member of a control plane.
     pub fn member(zone: impl fmt::Display, number: u64) -> Self {
-        Self { role: Role::Member, name: format!("member/{zone}/{number}") }
+        Self { role: Role::Member, name: format!("{}{number}", Role::Member.group_in(zone)) }
     }
 
     /// Its role.
@@ -78,7 +62,7 @@ impl Subject {
     /// The project that it is confined to.
     #[must_use]
     pub fn project(&self) -> Option<&str> {
-        Some(self.name.strip_prefix("client/")?.split_once('/')?.0)
+        CertificateName::decode(&self.name).project()
     }
 
     fn has(&self, permission: Permission) -> bool {
@@ -110,17 +94,13 @@ impl FromStr for Subject {
                 && number.parse::<u64>().is_ok_and(|read| read.to_string() == number)
         };
         let parts: Vec<&str> = name.splitn(4, '/').collect();
-        let role = match parts[..] {
-            ["viewer", _] => Some(Role::Viewer),
-            ["client", _] => Some(Role::Client),
+        let role = CertificateName::decode(name).role().filter(|role| match (role, &parts[..]) {
+            (Role::Viewer | Role::Client | Role::Operator | Role::Admin, [_, _]) => true,
             // The dot ends a project's name in those of its volumes.
-            ["client", project, _] if is_word(project, b"_-") => Some(Role::Client),
-            ["operator", _] => Some(Role::Operator),
-            ["admin", _] => Some(Role::Admin),
-            ["node", zone, number] if is_process(zone, number) => Some(Role::Node),
-            ["member", zone, number] if is_process(zone, number) => Some(Role::Member),
-            _ => None,
-        };
+            (Role::Client, [_, project, _]) => is_word(project, b"_-"),
+            (Role::Node | Role::Member, [_, zone, number]) => is_process(zone, number),
+            _ => false,
+        });
         let role = role.filter(|_| parts.iter().all(|part| is_word(part, b"._-@"))).ok_or(
             "write viewer/NAME, client/NAME, client/PROJECT/NAME, operator/NAME, admin/NAME, node/ZONE/NUMBER or \
              member/ZONE/NUMBER. A NAME has up to 64 of a-z A-Z 0-9 . _ - @; a PROJECT has no . or @",

@@ -18,12 +18,13 @@ mod stream;
 mod tests;
 mod token;
 
+pub use ashlar_types::certificate::{CertificateName, Role};
 pub use authority::{CertificateAuthority, KeyRequest};
 pub use authority_list::{AuthorityList, RotationStage};
 pub use certificate::{CERTIFICATE_LIFE, CertificateTerms};
 pub use credentials::Credentials;
 pub use folder::{TlsFile, TlsFolder};
-pub use identity::{Permission, Principal, Role, Subject};
+pub use identity::{Permission, Principal, Subject};
 pub use policy::TrustPolicy;
 pub use session::{LinkProtection, TlsSession};
 pub use stream::SecuredStream;

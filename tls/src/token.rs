@@ -3,7 +3,7 @@
 //! The text is `ashlar1.` and base64url of the fields (types/src/codec.rs), followed by their HMAC-SHA256. Version 2
 //! appends `bound_to`. Earlier releases cannot read it, so only tokens that need the field have it.
 
-use crate::{Subject, TrustPolicy, now_millis};
+use crate::{CertificateName, Role, Subject, TrustPolicy, now_millis};
 use ashlar_types::{codec, wire_struct};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -79,7 +79,9 @@ impl JoinToken {
         {
             (true, "") => true,
             (true, maker) => maker == name || (name.ends_with('/') && maker.starts_with(name)),
-            (false, _) => name.starts_with("admin/") || name.starts_with("member/"),
+            (false, _) => {
+                matches!(CertificateName::decode(name).role(), Some(Role::Admin | Role::Member))
+            }
         };
         let later = policy.revoked.iter().filter(|(_, at)| self.since_millis <= **at);
         later

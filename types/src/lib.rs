@@ -9,6 +9,8 @@ extern crate alloc;
 pub mod backoff;
 pub mod blocks;
 pub mod byte_size;
+#[doc(hidden)]
+pub mod certificate;
 pub mod checksums;
 pub mod codec;
 mod compat;

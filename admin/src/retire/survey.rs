@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use ashlar_tls::Subject;
+use ashlar_tls::{CertificateName, Role, Subject};
 use ashlar_types::regional::STANDBY_PREFIX;
 
 use super::names::{HostAliases, NamedHost, aliases, host_of};
@@ -24,7 +24,8 @@ const OF_EVERY_HOST: [&str; 2] = ["localhost", "127.0.0.1"];
 
 /// `cluster join` names the certificate of a host's commands after the host.
 fn host_named_by(certificate: &str) -> Option<&str> {
-    certificate.strip_prefix("admin/").or(certificate.strip_prefix("client/"))?.rsplit('/').next()
+    let name = CertificateName::decode(certificate);
+    name.holder().filter(|_| matches!(name.role(), Some(Role::Admin | Role::Client)))
 }
 
 /// Whether the certificate has the name of this host, of which `cluster join` replaces some characters.
@@ -103,7 +104,7 @@ impl HostSurvey {
                  or `client/HOSTNAME`".to_owned(),
             );
         }
-        if self.leaving.iter().any(|name| name.starts_with("member/")) {
+        if self.leaving.iter().any(|name| CertificateName::decode(name).is(Role::Member)) {
             self.plan
                 .next
                 .push("its disk has the key of the authority: run `ashlar cert rotate`".to_owned());

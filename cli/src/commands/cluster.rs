@@ -9,6 +9,7 @@ use ashlar_cli_base::render::{Renderer, Show};
 use ashlar_cli_base::{connect, duration};
 use ashlar_install::drives::NewDrive;
 use ashlar_install::{HostOptions, JoinedView, init, join, join_regional, refresh, secure};
+use ashlar_tls::Role;
 use ashlar_types::ZoneId;
 use serde::Serialize;
 
@@ -235,10 +236,10 @@ pub(crate) fn run(
             output.show(&SecuredView { zones: secure::finish(&connect::find(global)?, *force)? })
         }
         ClusterCommand::Token { client, project, life, once } => {
-            let of_project = project.as_ref().map(|project| format!("client/{project}/"));
-            let scope = of_project.as_deref().unwrap_or(if *client { "client/" } else { "" });
+            let of_project = project.as_ref().map(|project| Role::Client.group_in(project));
+            let scope = of_project.or_else(|| client.then(|| Role::Client.group()));
             let request = ashlar_proto::v1::CreateTokenRequest {
-                scope: scope.into(),
+                scope: scope.unwrap_or_default(),
                 life_millis: *life,
                 once: *once,
             };

@@ -5,6 +5,7 @@ use crate::pipeline::CallContext;
 use crate::pipeline::hop::Hop;
 use ashlar_controlplane_member::NoticeBoard;
 use ashlar_proto::reason::ApiError;
+use ashlar_tls::CertificateName;
 use tonic::{Code, Status};
 
 /// The first member of the zone adds it, also if there is no leader.
@@ -17,10 +18,8 @@ pub(crate) fn with_notice(board: &NoticeBoard, context: &CallContext, status: St
             | Code::FailedPrecondition
     );
     // Another zone may have forwarded the call as its own.
-    let project = context
-        .origin
-        .as_ref()
-        .and_then(|(name, _)| Some(name.strip_prefix("client/")?.split_once('/')?.0));
+    let project =
+        context.origin.as_ref().and_then(|(name, _)| CertificateName::decode(name).project());
     let notice = board
         .newest(project, now().wall_millis)
         .filter(|_| may_follow && context.hop != Some(Hop::Leader));

@@ -9,7 +9,7 @@ use crate::methods::{Reply, Request, wrong_reply};
 use crate::pipeline::CallContext;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
-use ashlar_tls::{Principal, Role, Subject};
+use ashlar_tls::{CertificateName, Principal, Role, Subject};
 use ashlar_types::ZoneId;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,12 +77,8 @@ pub(super) fn name_caller(context: &CallContext, request: &mut Request) {
             report.holder.iter_mut().for_each(|holder| holder.key_id.clear())
         }
         Request::ClaimFaults(claim) if !is_forwarded && subject.is_some() => {
-            let parts: Vec<_> = subject.map_or("", Subject::name).split('/').collect();
-            claim.process = if let [role, _zone, number] = parts[..] {
-                format!("{role}-{number}")
-            } else {
-                String::new()
-            };
+            let name = CertificateName::decode(subject.map_or("", Subject::name));
+            claim.process = name.process().unwrap_or_default();
         }
         Request::RecordTrust(record) if subject.is_none() => *record = Default::default(),
         _ => {}
@@ -192,8 +188,7 @@ impl Gateway {
         let policy = credentials.policy();
         // Another zone must not stop this one, whose leader would refuse these too.
         let own = members.addresses.keys().map(|id| Subject::member(self.zone, *id).to_string());
-        let own: Vec<_> =
-            own.chain(["member", "node"].map(|role| format!("{role}/{}/", self.zone))).collect();
+        let own: Vec<_> = own.chain(Role::SERVERS.map(|role| role.group_in(self.zone))).collect();
         revoked.retain(|name, at| policy.revoked.get(name) < Some(at) && !own.contains(name));
         if !revoked.is_empty() {
             let save = move || credentials.adopt(|policy| policy.revoke(revoked));
@@ -268,11 +263,11 @@ impl Gateway {
                 join_all(known.iter_mut().map(|(zone, known)| self.exchange_with(*zone, known)))
                     .await;
                 let lacks = |zone: &ZoneId, theirs: &BTreeMap<String, u64>| {
-                    let mut ours = settled.revoked.iter().filter(|(name, _)| {
-                        !["member", "node"]
-                            .iter()
-                            .any(|role| name.starts_with(&format!("{role}/{zone}/")))
-                    });
+                    let zone = zone.to_string();
+                    let mut ours = settled
+                        .revoked
+                        .iter()
+                        .filter(|(name, _)| CertificateName::decode(name).zone() != Some(&zone));
                     ours.any(|(name, at)| {
                         theirs
                             .get(name)

@@ -10,8 +10,8 @@ use ashlar_controlplane_core::state::trust::TOKEN_MILLIS_MAX;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
 use ashlar_tls::{
-    AuthorityList, CERTIFICATE_LIFE, CertificateAuthority, CertificateTerms, Credentials,
-    JoinToken, KeyRequest, Permission, Principal, Role, Subject,
+    AuthorityList, CERTIFICATE_LIFE, CertificateAuthority, CertificateName, CertificateTerms,
+    Credentials, JoinToken, KeyRequest, Permission, Principal, Role, Subject,
 };
 use bytes::Bytes;
 use futures::StreamExt;
@@ -272,8 +272,9 @@ impl AccessDesk {
                 Permission::Administer
             })
             .map_err(|why| denied(caller, why))?;
-        let is_for_clients = scope.starts_with("client/")
-            && scope.ends_with('/')
+        let group = CertificateName::decode(&scope);
+        let is_for_clients = group.is(Role::Client)
+            && group.is_group()
             && format!("{scope}x").parse::<Subject>().is_ok();
         if !scope.is_empty() && scope != JoinToken::CONSOLE && !is_for_clients {
             return Err(api_error::invalid(

@@ -6,6 +6,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use ashlar_types::certificate::{CertificateName, Role};
 
 const DAY_MILLIS: u64 = 24 * 3_600_000;
 /// The longest life of a token. What it was used for must be known for as long.
@@ -169,8 +170,8 @@ impl ZoneState {
         if new.name.is_empty() || self.certificate(new).is_some() {
             return None;
         }
-        let project = new.name.strip_prefix("client/").and_then(|rest| rest.split_once('/'));
-        let of_project = project.map(|(project, _)| (format!("client/{project}/"), OF_PROJECT_MAX));
+        let project = CertificateName::decode(&new.name).project();
+        let of_project = project.map(|project| (Role::Client.group_in(project), OF_PROJECT_MAX));
         let of_zone =
             (String::new(), if has_token { CERTIFICATES_MAX / 2 } else { CERTIFICATES_MAX });
         let is_full = |(prefix, most): &(String, usize)| {

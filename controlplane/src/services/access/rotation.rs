@@ -8,7 +8,7 @@ use crate::errors::api_error;
 use crate::pipeline::CallContext;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1::{self, CertificateState};
-use ashlar_tls::{AuthorityList, CertificateAuthority, RotationStage};
+use ashlar_tls::{AuthorityList, CertificateAuthority, CertificateName, Role, RotationStage};
 use ashlar_types::ZoneId;
 use std::collections::BTreeSet;
 use tonic::Status;
@@ -52,12 +52,12 @@ fn behind(zones: &[v1::GetTrustResponse], list: &AuthorityList, force: bool) -> 
     let known = issued.map(|one| &one.name).chain(zones.iter().flat_map(|zone| &zone.servers));
     // A member or node that is gone for good must be removed.
     let known = known.filter(|name| {
-        !ready.contains(name)
-            && (!force || name.starts_with("member/") || name.starts_with("node/"))
+        !ready.contains(name) && (!force || CertificateName::decode(name).is_server())
     });
     // Another copy of its folder may be ready.
-    let is_late_copy =
-        |one: &&v1::CertificateHolder| !force && one.name.starts_with("client/") && !follows(one);
+    let is_late_copy = |one: &&v1::CertificateHolder| {
+        !force && CertificateName::decode(&one.name).is(Role::Client) && !follows(one)
+    };
     let running = heard
         .filter(|one| {
             (!ready_keys.contains(&one.key_id) && (one.renews || !force)) || is_late_copy(one)

@@ -15,7 +15,7 @@ use ashlar_controlplane_core::state::trust::{
 };
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1::{self, CertificateState};
-use ashlar_tls::{AuthorityList, JoinToken, RotationStage, Subject};
+use ashlar_tls::{AuthorityList, CertificateName, JoinToken, Role, RotationStage, Subject};
 use ashlar_types::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,7 +74,7 @@ fn servers(zone: &Zone) -> BTreeSet<String> {
 }
 
 fn state_of(zone: &Zone, one: &CertificateRecord, servers: &BTreeSet<String>) -> CertificateState {
-    let is_server = one.name.starts_with("node/") || one.name.starts_with("member/");
+    let is_server = CertificateName::decode(&one.name).is_server();
     let is_newer = |other: &CertificateRecord| {
         other.issued_millis > one.issued_millis && !other.is_temporary()
     };
@@ -166,7 +166,10 @@ impl KnownHolders {
             holder.authority_step < latest.step
                 || AuthorityList::replaces(&latest.certificates, &holder.authority)
         });
-        if is_behind && holder.name.starts_with("client/") && may_lag(zone, holder) {
+        if is_behind
+            && CertificateName::decode(&holder.name).is(Role::Client)
+            && may_lag(zone, holder)
+        {
             self.behind.note(now.time, holder);
         }
     }
@@ -184,7 +187,10 @@ impl KnownHolders {
         expiring.truncate(EXPIRING_NAMED_MAX);
         let allows_plain = zone.state.allows_plain() == Some(true);
         let has_any = !self.by_name.is_empty() || zone.state.certificates("").next().is_some();
-        let heard = self.by_name.range("member/".to_owned().."member0".to_owned());
+        let heard = self
+            .by_name
+            .range(Role::Member.group()..)
+            .take_while(|(name, _)| CertificateName::decode(name).is(Role::Member));
         let of_members = heard.map(|(_, (_, one))| one.authority_step);
         (allows_plain || has_any).then(|| v1::TrustSummary {
             allows_plain,
@@ -260,8 +266,8 @@ impl KnownHolders {
         }
         let is_rescued = zone.state.is_on_hold()
             || self.resumed.is_some_and(|at| now.time.since(at) < NODES_BELIEVED_FOR);
-        let (is_member, is_node) =
-            (holder.name.starts_with("member/"), holder.name.starts_with("node/"));
+        let name = CertificateName::decode(&holder.name);
+        let (is_member, is_node) = (name.is(Role::Member), name.is(Role::Node));
         let is_believed = is_member || (is_node && is_rescued);
         let is_news = |one: &&v1::Revocation| {
             zone.state.revoked_at(&one.name) < Some(one.at_unix_millis)

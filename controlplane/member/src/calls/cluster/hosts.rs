@@ -136,7 +136,7 @@ fn record_of(zone: &Zone, request: &v1::ReportHostRequest) -> Result<HostRecord,
     let id = match member {
         _ if !drives.is_empty() => request.address.clone(),
         Some(member) => format!("member-{member}"),
-        None if request.caller.is_empty() => format!("client/{}", request.name),
+        None if request.caller.is_empty() => Role::Client.group() + &request.name,
         None => request.caller.clone(),
     };
     Ok(HostRecord {

@@ -10,7 +10,7 @@ use crate::zone::Zone;
 use ashlar_controlplane_core::state::settings::{PlainRecord, RevocationRecord, SettingChange};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_tls::{JoinToken, Subject};
+use ashlar_tls::{CertificateName, JoinToken, Subject};
 
 /// Every process keeps them all.
 pub(super) const REVOCATIONS_MAX: usize = 4_096;
@@ -43,11 +43,11 @@ fn revocation_millis(zone: &Zone, now: Now, name: &str) -> u64 {
 
 pub(super) fn check_revocation(zone: &Zone, name: &str) -> Result<(), ApiError> {
     // One command must not be able to stop all nodes.
-    let is_removed = |zone_id: &str| {
-        zone_id.trim_end_matches('/').parse().is_ok_and(|zone_id| !region(zone).contains(&zone_id))
-    };
-    let servers = name.strip_prefix("node/").or(name.strip_prefix("member/"));
-    let is_group = name.ends_with('/') && servers.is_none_or(is_removed);
+    let is_removed =
+        |zone_id: &str| zone_id.parse().is_ok_and(|zone_id| !region(zone).contains(&zone_id));
+    let revoked = CertificateName::decode(name);
+    let is_group =
+        revoked.is_group() && (!revoked.is_server() || revoked.zone().is_some_and(is_removed));
     if name != JoinToken::REVOKED_AS {
         format!("{name}{}", if is_group { "1" } else { "" })
             .parse::<Subject>()
