@@ -5,6 +5,7 @@ mod judge;
 
 use crate::connect::{client_token, jitter};
 use crate::{Admin, Failure, FailureKind, failure, v1};
+use ashlar_types::texts::NetworkProblem;
 use guard::GuardedChange;
 use judge::{ChangeJudge, ZoneProblems};
 use std::net::{SocketAddr, UdpSocket};
@@ -210,7 +211,7 @@ impl StagedChange<'_> {
         let of_networks = networks
             .problems
             .into_iter()
-            .filter(|problem| !problem.starts_with("the MTU of"))
+            .filter(|problem| matches!(NetworkProblem::decode(problem), NetworkProblem::Other(_)))
             .chain(members)
             .chain(nodes)
             .collect();

@@ -3,7 +3,8 @@
 use crate::connect::from_status;
 use crate::failure::{Failure, FailureKind};
 use crate::v1::OperationState;
-use crate::{Admin, ErrorReason, v1};
+use crate::{Admin, v1};
+use ashlar_proto::operation_error::OperationError;
 use std::time::{Duration, Instant};
 
 /// Shortest and longest interval between two looks. It grows with the time that has been waited.
@@ -75,12 +76,7 @@ pub(crate) fn failure_of(what: &str, operation: &v1::Operation) -> Failure {
         return Failure::new(FailureKind::Conflict, what)
             .because(format!("operation {id} was cancelled"));
     }
-    // A worker puts the reason of its error before the text.
-    let named = operation
-        .error
-        .split_once(": ")
-        .and_then(|(reason, why)| Some((ErrorReason::from_text(reason)?, why)));
-    let (reason, why) = named.unwrap_or((ErrorReason::SnapshotFailed, &operation.error));
+    let OperationError { reason, why, .. } = OperationError::decode(&operation.error);
     let failure = from_status(what, &reason.error(why).into());
     match operation.state() {
         OperationState::DeadLetter => {

@@ -28,6 +28,8 @@ pub mod link;
 pub mod mask;
 #[doc(hidden)]
 pub mod master_key;
+#[doc(hidden)]
+pub mod operation_error;
 pub mod reason;
 #[doc(hidden)]
 pub mod retry;

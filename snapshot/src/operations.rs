@@ -7,9 +7,11 @@ use crate::service::ProgressStream;
 use crate::take::{self, SnapshotRun};
 use crate::worker::ControlCalls;
 use crate::{SnapshotError, SnapshotWorker, access, copy, flatten, restore, revert, schedules};
+use ashlar_proto::operation_error::OperationError;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1::{self, OperationState};
 use ashlar_types::VolumeId;
+use ashlar_types::texts::OperationSubject;
 use futures::{StreamExt, stream};
 use prost::Message;
 use std::sync::Arc;
@@ -81,23 +83,17 @@ pub(crate) fn parameters<M: Message + Default>(
 
 /// A failure as text for the zone's log, from which [`failure_of`] restores the reason.
 pub(crate) fn failure_text(error: &SnapshotError) -> String {
-    let reason = error.reason().text();
-    let text = error.to_string();
-    format!("{reason}: {}", text.strip_prefix(&format!("{reason}: ")).unwrap_or(&text))
+    OperationError::encode(error.reason(), &error.to_string())
 }
 
 fn failure_of(operation: &v1::Operation) -> SnapshotError {
-    let named = operation
-        .error
-        .split_once(": ")
-        .and_then(|(reason, why)| Some((ErrorReason::from_text(reason)?, why)));
-    let (reason, why) = named.unwrap_or((ErrorReason::SnapshotFailed, &operation.error));
+    let OperationError { reason, why, has_redrive_advice } =
+        OperationError::decode(&operation.error);
     let id = &operation.id;
     SnapshotError::Refused(
         reason,
         match operation.state() {
-            // Some failures say themselves that a redrive is useless.
-            OperationState::DeadLetter if !why.contains("redrive") => {
+            OperationState::DeadLetter if !has_redrive_advice => {
                 format!("{why}; try again with `ashlar operation redrive {id}`")
             }
             OperationState::Cancelled => format!("operation {id} was cancelled"),
@@ -403,7 +399,8 @@ impl SnapshotWorker {
         }
         let (control, is_repeated, cutter) =
             (self.control.as_ref(), !operation.history.is_empty(), &take::NodeCutter);
-        let is_scheduled = operation.subject == format!("schedule/{}", request.schedule);
+        let is_scheduled = OperationSubject::decode(&operation.subject)
+            == OperationSubject::Schedule(&request.schedule);
         if let Some(control) = control.filter(|_| is_scheduled && is_repeated) {
             leave_out_departed(control, &request.schedule, &mut request.volumes).await;
         }

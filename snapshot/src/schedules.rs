@@ -10,6 +10,7 @@ use crate::{SnapshotError, SnapshotWorker, access, copy, take, unix_millis};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
+use ashlar_types::texts::OperationSubject;
 use futures::future::{BoxFuture, join_all};
 use prost::Message;
 use std::collections::BTreeSet;
@@ -60,7 +61,7 @@ pub(crate) fn without_volumes(operation: &v1::Operation) -> Option<&str> {
     let has_none = |_: &&str| {
         parameters::<v1::CreateSnapshotRequest>(operation).is_ok_and(|it| it.volumes.is_empty())
     };
-    operation.subject.strip_prefix("schedule/").filter(has_none)
+    OperationSubject::decode(&operation.subject).schedule().filter(has_none)
 }
 
 /// One attempt of such an operation.

@@ -15,6 +15,7 @@ use crate::worker::ControlCalls;
 use crate::{SnapshotError, schedules};
 use ashlar_client::control::ControlPlane;
 use ashlar_client_core::cut::{CutFailure, CutGrade, RecutBudget};
+use ashlar_proto::operation_error::REDRIVE_IS_USELESS;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
@@ -181,9 +182,11 @@ impl SnapshotRun<'_> {
                 return Ok(ids);
             }
             if !self.request.recut {
-                let why = "the upload was interrupted, and a later moment was not allowed, so a redrive \
-                           cannot help: discard the operation, and take a new snapshot";
-                return Err(SnapshotError::Cut(why.to_owned()));
+                let why = format!(
+                    "the upload was interrupted, and a later moment was not allowed, so {REDRIVE_IS_USELESS}: \
+                     discard the operation, and take a new snapshot"
+                );
+                return Err(SnapshotError::Cut(why));
             }
         }
         let mut recuts = RecutBudget::new(self.request.recut);

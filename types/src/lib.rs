@@ -35,6 +35,8 @@ pub mod regional;
 #[doc(hidden)]
 pub mod restore;
 pub mod setting;
+#[doc(hidden)]
+pub mod texts;
 pub mod time;
 
 pub use blocks::{BLOCK_SIZE, BlockChecksums, BlockData, BlockDataError, BlockRange};

@@ -10,7 +10,7 @@ use ashlar_client::control::Attached;
 use ashlar_client::linked::written_parts;
 use ashlar_client::volume::{Attachment, Volume, VolumeOptions};
 use ashlar_types::SessionId;
-use ashlar_types::layers::REWRITE_CLIENT;
+use ashlar_types::texts::RevertClient;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 
@@ -48,8 +48,8 @@ impl Admin {
         let holder = found.attachment.clone().unwrap_or_default().client_name;
         let trial = v1::AttachVolumeRequest {
             volume: found.id.clone(),
-            client_name: format!("{REWRITE_CLIENT} {}`", to.id),
-            force: holder.starts_with(REWRITE_CLIENT),
+            client_name: RevertClient { snapshot: &to.id }.encode(),
+            force: RevertClient::decode(&holder).is_some(),
             client_token: client_token(),
             dry_run: true,
             ..Default::default()

@@ -27,6 +27,7 @@ pub mod unavailable;
 pub mod words;
 
 use ashlar_proto::v1::{self, HealthCheck, HealthOutcome};
+use ashlar_types::texts::ReleaseCommand;
 
 /// Each check, whether only the leader can run it, and its effect. Those of the region are run by the command line,
 /// because they compare what its host sees.
@@ -165,7 +166,7 @@ pub fn of_status(status: &v1::GetStatusResponse, now_unix_millis: u64) -> v1::Zo
 /// The check of a zone without a leader.
 #[must_use]
 pub fn unanswered(why: &str) -> HealthCheck {
-    if why.contains("`ashlar health release ") {
+    if ReleaseCommand::is_advised_in(why) {
         return failure(
             "ZONE_POISON",
             format!("the checks did not run: {why}"),

@@ -7,6 +7,7 @@ use crate::health::words::{age, date, exact_time};
 use crate::methods::{Reply, Request, wrong_reply};
 use ashlar_proto::v1::{self, snapshot_service_server::SnapshotService};
 use ashlar_types::ByteSize;
+use ashlar_types::texts::MemberEvent;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -95,11 +96,9 @@ impl Console {
             return Err(Status::not_found(format!("zone {zone} has no such {kind}")));
         }
         let is_own = |event: &v1::Event| {
+            let member = MemberEvent::decode(&event.text).map(|it| it.member);
             status.nodes.iter().any(|node| node.id == event.node)
-                || status
-                    .members
-                    .iter()
-                    .any(|one| event.text.starts_with(&format!("member-{} ", one.id)))
+                || status.members.iter().any(|one| member == Some(one.id))
         };
         let events = self.events(peer, zone, is_own).await;
         let mut page = Vec::from_iter(status.nodes.iter().filter(|_| kind == "node").map(node));

@@ -9,6 +9,7 @@ use crate::region::Gateway;
 use ashlar_proto::v1;
 use ashlar_tls::Principal;
 use ashlar_types::VolumeId;
+use ashlar_types::texts::OperationSubject;
 use tonic::{Code, Status};
 
 /// Refuses unless `is_own`.
@@ -158,7 +159,7 @@ pub(crate) async fn confine(
 
 /// A subject lists volumes, names a schedule, or begins with the name of a volume that is restored.
 fn owns_operation(caller: &Principal, operation: &v1::Operation) -> bool {
-    let subject = operation.subject.strip_prefix("schedule/").unwrap_or(&operation.subject);
+    let subject = OperationSubject::decode(&operation.subject).names();
     subject.split(" from snap-").next().unwrap_or_default().split(' ').all(|name| caller.owns(name))
 }
 

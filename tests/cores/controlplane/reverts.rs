@@ -278,7 +278,7 @@ fn a_local_revert_replaces_that_of_a_command_only_from_feature_level_5() {
     let unlisted =
         LayerChange { number: 6, revert_to: Some(5), is_listed: Some(false), ..Default::default() };
     assert!(zone.take(&unlisted).is_err(), "a whole volume would lose its content");
-    let client_name = ashlar_types::layers::REWRITE_CLIENT.into();
+    let client_name = "unfinished `ashlar volume revert".into();
     let attach =
         ZoneAction::Attach { token: None, volume: volume_id(1), client_name, force: false };
     zone.0.apply(attach).answer.unwrap();

@@ -31,7 +31,7 @@ fn a_half_reverted_volume_gets_no_snapshot() {
     cluster.line("volume create v --size 4MiB --wait");
     let revert = v1::AttachVolumeRequest {
         volume: "v".into(),
-        client_name: ashlar_types::layers::REWRITE_CLIENT.into(),
+        client_name: "unfinished `ashlar volume revert".into(),
         client_token: "t".into(),
         ..Default::default()
     };

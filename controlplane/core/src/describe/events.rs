@@ -13,6 +13,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use ashlar_types::texts::MemberEvent;
 use ashlar_types::{ChunkId, NodeId, Time, VolumeId};
 use core::time::Duration;
 
@@ -139,7 +140,8 @@ impl EventDetector {
     pub fn detect(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
         let mut events = Vec::new();
         if !core::mem::replace(&mut self.leads, true) {
-            let text = format!("member-{} is now the control plane leader", look.member);
+            let text = MemberEvent { member: look.member, what: "is now the control plane leader" }
+                .encode();
             events.push(ZoneEvent::of_zone(EventKind::Leader, text));
         }
         if look.seen.is_grace_period_over(look.now) {

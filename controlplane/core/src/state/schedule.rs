@@ -16,10 +16,10 @@ use crate::state::operation::{
 use crate::state::projects::{DAY_MILLIS, project_of};
 use crate::state::{Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use ashlar_types::VolumeId;
+use ashlar_types::texts::OperationSubject;
 
 /// Most schedules of a zone. They leave room for other operations even if each has two.
 pub const SCHEDULES_MAX: usize = 256;
@@ -223,7 +223,7 @@ impl ZoneState {
         self.start_copies(changed)?;
         let now = self.clock_millis;
         for mut schedule in self.due_schedules(now).cloned().collect::<Vec<_>>() {
-            let subject = format!("schedule/{}", schedule.name);
+            let subject = OperationSubject::Schedule(&schedule.name).encode();
             let is_dead = |one: &&OperationRecord| {
                 one.stage() == OperationStage::DeadLetter
                     && one.subject == subject

@@ -21,6 +21,7 @@ use ashlar_controlplane_core::state::trust::TrustChange;
 use ashlar_controlplane_core::state::{Key, VolumeRecord, ZoneState};
 use ashlar_proto::v1::EventKind as Kind;
 use ashlar_tls::RotationStage;
+use ashlar_types::texts::MemberEvent;
 use ashlar_types::{ByteSize, NodeId};
 
 /// Applies a command, and returns its events too.
@@ -66,6 +67,10 @@ pub(super) fn apply(
         });
     }
     (effects, events)
+}
+
+fn of_member(member: u64, kind: Kind, what: &str) -> EventRecord {
+    event(kind, MemberEvent { member, what }.encode())
 }
 
 fn of_throttle(id: &str, state: &ZoneState) -> EventRecord {
@@ -176,20 +181,20 @@ fn of_zone(
             of_node(node, Kind::NodeRemoved, "was removed".into())
         }
         ZoneAction::AddMember { member, address, .. } => {
-            event(Kind::MemberAdded, format!("member-{member} was added at {address}"))
+            of_member(*member, Kind::MemberAdded, &format!("was added at {address}"))
         }
         ZoneAction::StartMember { member, .. } => {
-            event(Kind::MemberAdded, format!("member-{member} has started"))
+            of_member(*member, Kind::MemberAdded, "has started")
         }
         ZoneAction::RemoveMember { member, .. } => {
-            event(Kind::MemberRemoved, format!("member-{member} was removed"))
+            of_member(*member, Kind::MemberRemoved, "was removed")
         }
-        ZoneAction::NoteLost { member, cause, .. } if !cause.is_empty() => event(
-            Kind::MemberDown,
-            format!("member-{member} cannot take part: {}", state.member(*member)?.lost),
-        ),
+        ZoneAction::NoteLost { member, cause, .. } if !cause.is_empty() => {
+            let what = format!("cannot take part: {}", state.member(*member)?.lost);
+            of_member(*member, Kind::MemberDown, &what)
+        }
         ZoneAction::NoteLost { member, .. } => {
-            event(Kind::MemberUp, format!("member-{member} has its store again"))
+            of_member(*member, Kind::MemberUp, "has its store again")
         }
         ZoneAction::Configure { change, .. } => of_setting(change, state)?,
         ZoneAction::SetConfig { change, .. } => of_config(change),

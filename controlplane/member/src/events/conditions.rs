@@ -9,6 +9,7 @@ use ashlar_controlplane_core::state::events::EventRecord;
 use ashlar_proto::v1::{self, EventKind as Kind};
 use ashlar_types::NodeId;
 use ashlar_types::message::data::Network;
+use ashlar_types::texts::MemberEvent;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most pairs of nodes that are named.
@@ -82,7 +83,7 @@ fn present(look: LeaderView<'_>, members: &[v1::Member]) -> BTreeMap<String, Eve
     let LeaderView { now, state, seen, verdicts, .. } = look;
     let mut found = BTreeMap::new();
     for member in members.iter().filter(|member| !member.reachable) {
-        let text = format!("member-{} does not answer", member.id);
+        let text = MemberEvent { member: member.id, what: "does not answer" }.encode();
         let (condition, host_name) = (text.clone(), member.host_name.clone());
         found.insert(
             text.clone(),

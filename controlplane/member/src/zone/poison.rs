@@ -3,6 +3,7 @@
 use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_env::crash::CallMark;
 use ashlar_proto::reason::{ApiError, ErrorReason};
+use ashlar_types::texts::ReleaseCommand;
 use ashlar_types::{NodeId, VolumeId, ZoneId};
 use std::collections::BTreeSet;
 
@@ -32,8 +33,9 @@ impl PoisonList {
         if !self.culprits.contains(&culprit) {
             return Ok(());
         }
+        let command = ReleaseCommand { culprit: &culprit, zone }.encode();
         let text = format!(
-            "{} has crashed processes, and is refused until an operator runs `ashlar health release {culprit} --zone {zone}`",
+            "{} has crashed processes, and is refused until an operator runs {command}",
             if culprit.starts_with("vol-") { "the volume" } else { "such a call" }
         );
         Err(ErrorReason::Poisoned.error(text).with("culprit", culprit))

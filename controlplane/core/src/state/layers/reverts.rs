@@ -20,8 +20,9 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use ashlar_types::layers::{REWRITE_CLIENT, local_snapshot_id};
+use ashlar_types::layers::local_snapshot_id;
 use ashlar_types::level::Feature;
+use ashlar_types::texts::RevertClient;
 use ashlar_types::{VolumeId, codec};
 
 /// A revert from the repository that has not ended.
@@ -154,7 +155,7 @@ impl ZoneState {
     #[must_use]
     pub fn is_reverted_by_command(&self, volume: VolumeId) -> bool {
         let holder = self.volume(volume).and_then(|volume| volume.attachment.as_ref());
-        holder.is_some_and(|holder| holder.client_name.starts_with(REWRITE_CLIENT))
+        holder.is_some_and(|holder| RevertClient::decode(&holder.client_name).is_some())
     }
 
     /// The volume's unfinished revert from the repository, in words.

@@ -12,6 +12,7 @@ use crate::state::schedule::SCHEDULES_MAX;
 use ashlar_types::VolumeId;
 use ashlar_types::level::Feature;
 use ashlar_types::message::load::IoLimit;
+use ashlar_types::texts::OperationSubject;
 
 /// Stands for the owners of all snapshots whose volume this zone does not have.
 const UNKNOWN_PROJECT: &str = "(unknown)";
@@ -57,7 +58,7 @@ impl ZoneState {
     #[must_use]
     pub fn project_of_subject<'a>(&'a self, subject: &'a str) -> Option<&'a str> {
         self.level().allows(Feature::ProjectCeilings).then_some(())?;
-        let first = subject.strip_prefix("schedule/").unwrap_or(subject).split(' ').next()?;
+        let first = OperationSubject::decode(subject).names().split(' ').next()?;
         project_of(first).or_else(|| {
             let of_snapshot = || {
                 let (volume, _number) = first.strip_prefix("snap-")?.rsplit_once('-')?;

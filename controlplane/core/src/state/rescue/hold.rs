@@ -14,6 +14,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use ashlar_types::level::Feature;
+use ashlar_types::texts::OperationSubject;
 
 /// Most volumes that enter or leave the recycle bin unasked at a time.
 const BIN_CHANGES_MAX: usize = 4;
@@ -176,7 +177,8 @@ impl ZoneState {
 /// Its moment has passed, and it may have succeeded since: running it again or undoing it could replace that snapshot.
 /// One that somebody has asked for becomes a dead letter, which tells them.
 fn give_up_snapshot(operation: &mut OperationRecord) {
-    let is_awaited = operation.ending.is_none() && !operation.subject.starts_with("schedule/");
+    let schedule = OperationSubject::decode(&operation.subject).schedule();
+    let is_awaited = operation.ending.is_none() && schedule.is_none();
     operation.set_ending(OperationStage::Cancelled);
     operation.set_stage(if is_awaited {
         OperationStage::DeadLetter

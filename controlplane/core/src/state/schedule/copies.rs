@@ -8,9 +8,9 @@ use crate::state::operation::kinds::SNAPSHOT_COPY;
 use crate::state::operation::{OperationChange, OperationRecord};
 use crate::state::{Key, ZoneState};
 use alloc::collections::BTreeSet;
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use ashlar_types::texts::OperationSubject;
 
 /// A copy also runs without a new snapshot, to find a target that has lost the last one.
 const CHECK_EVERY_MILLIS: u64 = 3_600_000;
@@ -71,7 +71,8 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> Result<(), CommandRefusal> {
         for mut schedule in self.due_copies(self.clock_millis).cloned().collect::<Vec<_>>() {
-            let (kind, text) = (SNAPSHOT_COPY.into(), format!("schedule/{}", schedule.name));
+            let (kind, text) =
+                (SNAPSHOT_COPY.into(), OperationSubject::Schedule(&schedule.name).encode());
             let started =
                 self.operate(&OperationChange { kind, text, ..Default::default() }, changed)?;
             if let (CommandResult::Operation { number }, Some(copy)) = (started, &mut schedule.copy)

@@ -16,6 +16,7 @@ use ashlar_controlplane_core::liveness::Verdict;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::PathState;
+use ashlar_types::texts::NetworkProblem;
 use ashlar_types::{ByteSize, NodeId};
 use std::collections::BTreeSet;
 
@@ -190,9 +191,10 @@ fn mixed_mtus(networks: &[v1::CheckedNetwork], is_replication: bool) -> Option<S
         .collect();
     let ((least, one), (most, other)) = (mtus.first()?, mtus.last()?);
     (least != most).then(|| {
-        format!(
-            "the MTU of the {} network is {least} at node-{one} and {most} at node-{other}",
+        let mtus = format!(
+            "the {} network is {least} at node-{one} and {most} at node-{other}",
             name(is_replication)
-        )
+        );
+        NetworkProblem::MixedMtus(&mtus).encode()
     })
 }

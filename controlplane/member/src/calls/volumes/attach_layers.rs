@@ -18,7 +18,7 @@ use ashlar_controlplane_core::state::layers::reverts::{RevertChange, RevertEvent
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::token::{Grant, Rights};
 use ashlar_proto::v1;
-use ashlar_types::layers::REWRITE_CLIENT;
+use ashlar_types::texts::RevertClient;
 use ashlar_types::{Generation, Geometry, VolumeId};
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn check_attach_beside_revert(
     request: &v1::AttachVolumeRequest,
 ) -> Result<(), ApiError> {
     zone.state.check_not_reverting(id).map_err(layer_error)?;
-    let is_command = !request.read_only && request.client_name.starts_with(REWRITE_CLIENT);
+    let is_command = !request.read_only && RevertClient::decode(&request.client_name).is_some();
     if is_command && zone.state.is_reverted_by_command(id) {
         return Ok(());
     }

@@ -12,6 +12,7 @@ use ashlar_controlplane_core::state::schedule::local::LOCAL_KEEP_MAX;
 use ashlar_proto::reason::{ApiError, ErrorReason};
 use ashlar_proto::v1;
 use ashlar_types::level::Feature;
+use ashlar_types::texts::OperationSubject;
 
 const REPOSITORY: &str = "snapshots.repository";
 const SET_REPOSITORY: &str = "run `ashlar config set snapshots.repository LOCATION`";
@@ -99,7 +100,7 @@ pub(crate) fn stop_backups_without_repository(zone: &Zone, actions: &mut Vec<Zon
     let waiting = zone.state.operations().filter(|one| {
         one.stage() == OperationStage::Pending
             && one.attempt == 0
-            && one.subject.starts_with("schedule/")
+            && OperationSubject::decode(&one.subject).schedule().is_some()
     });
     let waiting: Vec<u64> = waiting.map(|one| one.number).collect();
     if (waiting.is_empty() && !actions.iter().any(is_run)) || has_repository(zone) != Some(false) {
