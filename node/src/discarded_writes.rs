@@ -35,3 +35,17 @@ impl LastDiscard {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn committed_writes_are_reported_at_once_and_are_not_hidden_by_a_later_tail() {
+        let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 7 };
+        let last = LastDiscard::default();
+        let told = [false, false, true, true, false].map(|committed| last.note(volume, committed));
+        assert_eq!(told, [true, false, true, false, false]);
+        assert!(last.get().unwrap().committed);
+    }
+}

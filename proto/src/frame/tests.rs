@@ -8,6 +8,7 @@ use ashlar_types::message::cluster::{ControlDown, ControlUp, Heartbeat, Order, R
 use ashlar_types::message::data::{
     HelloRole, Lane, Network, NotReady, PeerRefusal, Refusal, RequestFence,
 };
+use ashlar_types::message::history_table::HistoryTable;
 use std::io::Read;
 
 fn chunk() -> ChunkId {
@@ -271,4 +272,24 @@ fn the_bytes_of_a_cut_stay_as_they_are_and_its_blocks_are_verified() {
     let (_, short) =
         cut_bytes(CutBody::Content { data: BlockData { data: Bytes::new(), ..content_of(2) } });
     assert!(matches!(any_frame(&short), Err(FrameError::Content(_))));
+}
+
+#[test]
+fn an_extended_frame_carries_a_released_message_and_its_history_table() {
+    let released = DataMessage::PeerRefused { chunk: chunk(), refusal: PeerRefusal::NotHeld };
+    let mut message = PeerMessage::from(released);
+    let table = HistoryTable { salvaged: Some(Epoch(4)), ..HistoryTable::default() };
+    message.history_table = Some(Box::new(table));
+    let (mut queue, mut bytes) = (FrameQueue::default(), Vec::new());
+    push_extended(&message, &mut queue);
+    queue.write(|slices| std::io::Write::write_vectored(&mut bytes, slices)).unwrap();
+    assert_eq!(any_frame(&bytes), Ok(Some(AnyFrame::Extended(Box::new(message)))));
+    assert_eq!(next_frame(&mut bytes[..].into()), Err(FrameError::Kind(59)));
+
+    let body = &bytes[HEADER_BYTES..];
+    let decoded = |body: &[u8]| message::decode_any(message::EXTENDED, body, Bytes::new());
+    assert!(decoded(body).is_ok());
+    assert!((0..body.len()).all(|length| decoded(&body[..length]).is_err()));
+    let others = (0..=u8::MAX).map(|kind| decoded(&[&[kind], &body[1..]].concat()));
+    assert!(others.filter(Result::is_ok).count() < 3, "the inner kind is not checked");
 }

@@ -43,8 +43,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a returning replica with committed writes that its primary lacks stops the chunk",
         changes: &[(
-            "node/core/src/primary/referees.rs",
-            "Some(history.committed > self.bound)",
+            "node/core/src/restores/referees.rs",
+            "Some(history.committed > point.bound)",
             "Some(false)",
         )],
         noticed_by: &[NODE],
@@ -90,7 +90,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a position that a fill has moved in a term in between proves nothing",
         // Each check is enough there.
         changes: &[
-            ("node/core/src/replica/in_sync_history.rs", "if «self.has_found_fill»", "false"),
+            ("node/core/src/replica/in_sync_history.rs", "if «self.evidence.has_found_fill()»", "false"),
             (LACKS, "!lacks.by_secondary || history.knows_fills()", "true"),
             (LACKS, "[needed.term, self.term].contains(&history.last.term)", "true"),
         ],

@@ -1,14 +1,18 @@
-//! Mutants of the rules that keep a restored store from confirming a deposed primary.
+//! Mutants of the rules that find a store that was restored from a snapshot.
 
 use super::Mutant;
 use super::check::MutantCheck;
 
 const GUARD: &str = "node/core/src/machine/restored.rs";
-const MARKS: &str = "node/core/src/store_marks.rs";
+const MARKS: &str = "node/core/src/restores/store_marks.rs";
 const RULES: MutantCheck =
     MutantCheck::Cores { folder: "node/core", name: "node::restored_follower::" };
 const FILL: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::restored_fill::" };
-const FORKED: &str = "node/core/src/replica/forked.rs";
+const EVIDENCE: &str = "node/core/src/restores/evidence.rs";
+const REFEREES: &str = "node/core/src/restores/referees.rs";
+const TABLE: &str = "node/core/src/restores/history_table.rs";
+const TABLES: MutantCheck = MutantCheck::Unit { folder: "node/core", name: "history_table::" };
+const REPLAY: MutantCheck = MutantCheck::Tests { folder: "tools/model", file: "model" };
 const PAIR: MutantCheck = MutantCheck::Cores { folder: "node/core", name: "node::restored_pair::" };
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -29,40 +33,36 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a replica that was restored to the middle of its fill becomes suspect",
-        changes: &[(
-            "node/core/src/replica/rolled_back.rs",
-            "(«self.durable.is_filling» &&",
-            "false",
-        )],
+        changes: &[(EVIDENCE, "(«durable.is_filling» &&", "false")],
         noticed_by: &[FILL],
     },
     Mutant {
         rule: "a learner that was found in the middle of its fill claims no content",
         changes: &[(
             "node/core/src/replica/in_sync_history.rs",
-            "if «self.has_found_fill»",
+            "if «self.evidence.has_found_fill()»",
             "false",
         )],
         noticed_by: &[FILL],
     },
     Mutant {
         rule: "a term that restored replicas have opened outranks no committed write",
-        changes: &[(FORKED, "| «*end < lsn» &&", "false")],
+        changes: &[("node/core/src/restores/left_terms.rs", "| «*end < lsn» &&", "false")],
         noticed_by: &[PAIR],
     },
     Mutant {
         rule: "a replica that may have forked asks those that have joined and left since",
-        changes: &[(FORKED, "«!self.left_terms.0.is_empty()» && joined", "false")],
+        changes: &[(EVIDENCE, "«!self.left_terms.is_empty()» && joined", "false")],
         noticed_by: &[PAIR],
     },
     Mutant {
         rule: "a replica that a primary has confirmed gives way to no restored one",
-        changes: &[(FORKED, "if «self.is_unconfirmed» && config.in_sync", "true")],
+        changes: &[(EVIDENCE, "if «self.is_unconfirmed» && config.in_sync", "true")],
         noticed_by: &[PAIR],
     },
     Mutant {
         rule: "a failover is not taken for a salvage",
-        changes: &[("node/core/src/primary/referees.rs", "«!self.is_failover»", "true")],
+        changes: &[(REFEREES, "«!self.is_failover»", "true")],
         noticed_by: &[MutantCheck::Cores { folder: "node/core", name: "node::rollback::" }],
     },
     Mutant {
@@ -81,16 +81,51 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a committed position that arrives before its epoch is checked later",
-        changes: &[(
-            "node/core/src/replica/mod.rs",
-            "self.check_early_announcement(early, context)",
-            "",
-        )],
+        changes: &[("node/core/src/replica/mod.rs", "self.check_announcement(early, context)", "")],
         noticed_by: &[MutantCheck::Cores { folder: "node/core", name: "node::rollback::" }],
     },
     Mutant {
         rule: "a committed position that arrives before its replica is checked later",
-        changes: &[("node/core/src/machine.rs", "self.keep_announcement(now, from, &message)", "")],
+        changes: &[("node/core/src/machine.rs", "self.keep_announcement(now, from, message)", "")],
         noticed_by: &[MutantCheck::Cores { folder: "node/core", name: "node::rollback::" }],
+    },
+    Mutant {
+        rule: "a history lacks a write beyond the end of its term",
+        changes: &[(TABLE, "&& «write.lsn.counter <= span.end»", "true")],
+        noticed_by: &[TABLES, REPLAY],
+    },
+    Mutant {
+        rule: "two processes that have opened the same term share no write",
+        changes: &[(TABLE, "&& «is_same_process(span.process, write.process)»", "true")],
+        noticed_by: &[TABLES],
+    },
+    Mutant {
+        rule: "a replica that has left knows of no later commit",
+        changes: &[(TABLE, "&& «write.lsn > left.committed»", "false")],
+        noticed_by: &[TABLES, REPLAY],
+    },
+    Mutant {
+        rule: "a salvage overrules no write of a later election",
+        changes: &[(TABLE, "|salvaged| «write.lsn.term.elected < salvaged»", "true")],
+        noticed_by: &[TABLES],
+    },
+    Mutant {
+        rule: "a stale replica with a committed write that the history lacks stops the chunk",
+        changes: &[(REFEREES, "=> return «is_asked»,", "false")],
+        noticed_by: &[REPLAY],
+    },
+    Mutant {
+        rule: "a learner warns before a fill replaces its committed writes",
+        changes: &[(
+            EVIDENCE,
+            "if «compare(&table, (node, &durable.table_with_opening_writes())) == Comparison::Lacks»",
+            "false",
+        )],
+        noticed_by: &[REPLAY],
+    },
+    Mutant {
+        rule: "a primary gives way to an in-sync replica with a write that it lacks",
+        changes: &[("node/core/src/primary/restored.rs", "if «is_electable» &&", "false")],
+        noticed_by: &[REPLAY],
     },
 ];

@@ -214,7 +214,7 @@ impl ReplicaEvidence {
         self.has_found_fill = false;
         let Some(table) = table.filter(|table| is_in_term(table, term)) else { return };
         let (chunk, node) = (durable.config.chunk, durable.replica.node);
-        if compare(&table, (node, &durable.history_table())) == Comparison::Lacks {
+        if compare(&table, (node, &durable.table_with_opening_writes())) == Comparison::Lacks {
             context.out.push(NodeEffect::Alarm(Alarm::CommittedDiscarded { chunk, node }));
         }
         context.persist(durable, Record::HistoryTable { chunk, table });

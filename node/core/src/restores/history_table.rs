@@ -6,8 +6,8 @@
 //!
 //! - A primary journals its table before it opens a term. Its followers take that table over when they open the term
 //!   or a fill.
-//! - Only writes of clients count. A restored replica may open a term alone before it is found out, and nothing is lost
-//!   with that term.
+//! - Only writes of clients stop a chunk. A restored replica may open a term alone before it is found out, and nothing
+//!   is lost with that term. The writes of an opening only cause a warning, and only on a learner.
 //! - Whatever a table does not know counts as contained. A false accusation would stop a healthy chunk.
 
 use crate::durable::ReplicaDurable;
@@ -18,7 +18,7 @@ use ashlar_types::message::history_table::{
 };
 use ashlar_types::{ChunkConfig, Lsn, NodeId, Term, wire_struct};
 
-/// How many terms a table keeps. Terms without a client's write do not count, so idle chunks never use them up.
+/// How many terms a table keeps. Terms without a write do not count, so idle chunks never use them up.
 const TERMS_MAX: usize = 8;
 
 /// Whether one history has the committed writes of another.
@@ -138,6 +138,23 @@ impl ReplicaDurable {
         table
     }
 
+    /// The table of a learner, in which the writes of its last opening count too. They repeat what was in flight at a
+    /// crash, which a client may have seen acknowledged.
+    pub(super) fn table_with_opening_writes(&self) -> Box<HistoryTable> {
+        let mut table = self.history_table();
+        if let Some(&TermSpan { term, process, opening_writes: counter @ 1.., .. }) =
+            table.terms.last()
+        {
+            let lsn = Lsn { term, counter };
+            // A primary begins a fill only once its opening is committed.
+            let is_committed = self.is_filling || self.committed >= lsn;
+            if is_committed && table.newest_write.is_none_or(|known| known.lsn < lsn) {
+                table.newest_write = Some(CommittedWrite { lsn, process });
+            }
+        }
+        table
+    }
+
     /// The table with which a primary opens a term.
     pub(super) fn table_for_opening(
         &self,
@@ -186,10 +203,13 @@ fn open_term(
     (term, opening_writes): (Term, usize),
     process: Option<ProcessNonce>,
 ) {
-    table.terms.retain(|span| span.end > span.opening_writes);
+    table.terms.retain(|span| span.end > 0);
     while table.terms.len() >= TERMS_MAX {
         let oldest = table.terms.remove(0);
         table.unknown_upto = Lsn { term: oldest.term, counter: oldest.end };
     }
     table.terms.push(TermSpan { term, process, opening_writes: opening_writes as u64, end: 0 });
 }
+
+#[cfg(test)]
+mod tests;

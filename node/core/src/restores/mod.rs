@@ -14,7 +14,7 @@
 //! | `MissingCommit` | A secondary lacks the position that its primary announces | `evidence.rs` | idle chunks, which open no term |
 //! | `UnjournalledPromotion` | A configuration shows a promotion that the primary has not journalled | `evidence.rs` | keeping a restored primary from removing the others |
 //! | `RefereeAhead` | A stale replica has committed beyond a resume point | `referees.rs` | replicas without a table |
-//! | `SkippedPosition` | A history skips a committed position between two terms | `left_terms.rs` | replicas without a table |
+//! | `SkippedPosition` | A history skips a committed position between two terms | `left_terms.rs` | a restored pair that has taken writes, and replicas without a table |
 //! | `AheadAtOpening` | A secondary has committed beyond the primary's last position | `primary/opening.rs` | replicas without a table |
 //! | `AheadInAck` | A secondary acknowledges a position that was not assigned | `primary/write.rs` | replicas without a table |
 //!

@@ -57,7 +57,8 @@ impl Faults {
     }
 
     /// Whether no number is higher than in `limit`.
-    pub(super) fn is_within(self, limit: Self) -> bool {
+    #[must_use]
+    pub fn is_within(self, limit: Self) -> bool {
         self.named().iter().zip(limit.named()).all(|((_, count), (_, most))| *count <= most)
     }
 }

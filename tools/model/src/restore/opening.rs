@@ -11,14 +11,11 @@ impl Step<'_> {
     /// Opens the term as far as the secondaries allow. Unless `is_heard`, the primary's brief waits time out.
     pub(super) fn open(&mut self, primary: usize, is_heard: bool) -> Option<()> {
         let must_hear_all = self.memory(primary).waits_for_peers;
-        let asks_all = must_hear_all || self.switches.follows(Principle::AskBeforeServing);
         require(!must_hear_all || (is_heard && self.are_sound_replicas_running()))?;
-        if asks_all {
-            require(!is_heard || self.is_current(primary))?;
-        }
+        require(!must_hear_all || self.is_current(primary))?;
         let config = self.config(primary);
         require(config.secondaries().all(|id| self.is_running(id)))?;
-        let awaits_referees = asks_all || config.in_sync().count() == 1;
+        let awaits_referees = must_hear_all || config.in_sync().count() == 1;
         if !is_heard {
             require(awaits_referees)?;
             self.zone.spent.faults.partitions += 1;

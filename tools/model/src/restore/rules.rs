@@ -53,8 +53,6 @@ pub enum Principle {
     /// Every replica stores where each term of its history ended, and no two terms share a name. A primary compares
     /// histories before it counts on another replica or refills it (`restores/history_table.rs`).
     CompareHistories,
-    /// Before a primary serves, it asks the control plane and every stale replica, and waits briefly for their answers.
-    AskBeforeServing,
     /// A restarted replica is not elected, removes no secondary and does not serve as primary until it has heard the
     /// control plane and every sound replica, or until a serving primary has confirmed it.
     WaitForPeers,

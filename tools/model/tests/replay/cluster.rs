@@ -21,7 +21,7 @@ pub(super) struct Cluster {
     pub(super) hosts: Vec<Host>,
     /// The chunk in the control plane.
     pub(super) chunk: Chunk,
-    level: FeatureLevel,
+    pub(super) level: FeatureLevel,
     starts: u64,
     /// The hosts that run and reach each other now. The others are paused, and their connections are broken.
     awake: Vec<usize>,

@@ -7,7 +7,7 @@ use ashlar_controlplane_core::state::change::with_generation;
 use ashlar_controlplane_core::state::command::{ChangeKind, RemovalEvidence};
 use ashlar_model::restore::{Action, RestoreScene};
 use ashlar_node_core::{Alarm, ConnectionId, Endpoint, NodeInput};
-use ashlar_types::level::FeatureLevel;
+use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::cluster::{Change, Proposal, RemovalReason, ReplicaState};
 use ashlar_types::message::data::{DataMessage, RequestFence};
 use ashlar_types::{ChunkConfig, RequestId, SessionId};
@@ -305,7 +305,9 @@ impl Replay {
                 hosts.iter().flat_map(|host| &host.disk.blocks).copied().collect();
             return if acknowledged.is_subset(&left) { Outcome::Stopped } else { lost };
         }
-        assert!(chunk.config.is_whole(), "the chunk has not recovered: {:?}", chunk.config);
+        // Without tables, a learner can take the fill of a repeated term for a duplicate, and never finish it.
+        let has_to_be_whole = self.cluster.level.allows(Feature::HistoryTables);
+        assert!(chunk.config.is_whole() || !has_to_be_whole, "not recovered: {:?}", chunk.config);
         let mut in_sync = chunk.config.in_sync.iter().map(|replica| &hosts[host_of(*replica)].disk);
         if in_sync.all(|disk| acknowledged.is_subset(&disk.blocks)) { Outcome::Kept } else { lost }
     }
