@@ -356,6 +356,12 @@ fn log_start(
     }
 }
 
+fn identity(config: &NodeSettings, opened: &[(usize, OpenedStore)]) -> NodeIdentity {
+    let start = opened.iter().map(|(_, opened)| opened.start).max().unwrap_or_default();
+    let nonce = ProcessNonce(SecureRng.next_u64());
+    NodeIdentity { zone: config.zone, node: config.node, start, nonce }
+}
+
 async fn start(
     config: &NodeSettings,
     NodeShared { reach, attach_tokens, zone, failed_stores: failed }: NodeShared,
@@ -363,9 +369,7 @@ async fn start(
     mut poller: Poller,
     (store, store_doorbell): (Arc<StoreEvents>, Doorbell),
 ) -> Result<StartedNode, NodeError> {
-    let start = opened.iter().map(|(_, opened)| opened.start).max().unwrap_or_default();
-    let nonce = ProcessNonce(SecureRng.next_u64());
-    let me = NodeIdentity { zone: config.zone, node: config.node, start, nonce };
+    let me = identity(config, &opened);
     let serves = opened.iter().any(|(_, opened)| !opened.state.is_empty());
     let ids: Vec<StoreId> = opened.iter().map(|(_, opened)| opened.id).collect();
     let folders = folders(config, &opened);

@@ -275,42 +275,43 @@ fn a_replica_from_the_middle_of_its_fill_is_rebuilt_although_no_peer_remembers_i
 }
 
 #[test]
-fn health_warns_when_a_restored_primary_refills_the_only_replica_with_its_later_writes() {
+fn health_warns_when_a_restored_pair_refills_the_only_replica_with_its_later_writes() {
     let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
     cluster.line("volume delete demo --force --wait");
-    cluster.line("volume create vital --size 64MiB --chunk-size 64MiB --copies 2 --wait");
+    cluster.line("volume create vital --size 64MiB --chunk-size 64MiB --wait");
     let volume = VolumeLoad::attach(&cluster, "vital");
     volume.write(load::whole(0..1), 1, 1);
     cluster.wait_whole(WITHIN);
-    let nodes_that_are = |role| named(&cluster.chunks("vital")[0], role);
-    let primary = [cluster.chunks("vital")[0]["primary"].as_str().unwrap().to_owned()];
-    let holder = [nodes_that_are("in_sync").into_iter().find(|node| *node != primary[0]).unwrap()];
-    let all = (1..=3).map(|number| format!("node-{number}"));
-    dev(
-        &cluster,
-        "stop",
-        &all.filter(|node| ![&primary[0], &holder[0]].contains(&node)).collect::<Vec<_>>(),
-    );
-    let folder = cluster.folder().join("data").join(&primary[0]);
-    let snapshot = cluster.folder().join("snapshot");
-    cluster.signal(&primary[0], Signal::SIGSTOP);
-    copy(&folder, &snapshot);
-    cluster.signal(&primary[0], Signal::SIGCONT);
+    let mut pair: Vec<_> = (1..=3).map(|number| format!("node-{number}")).collect();
+    let at = pair.iter().position(|node| cluster.chunks("vital")[0]["primary"] != **node).unwrap();
+    let (holder, members) = ([pair.remove(at)], ["member-1".to_owned()]);
+    let folder = |node: &str| cluster.folder().join("data").join(node);
+    let snapshot = |node: &str| cluster.folder().join(format!("snapshot-{node}"));
+    // The others pause too, or they would give the pair up.
+    let all = [&pair[..], &holder, &members].concat();
+    all.iter().for_each(|name| cluster.signal(name, Signal::SIGSTOP));
+    pair.iter().for_each(|node| copy(&folder(node), &snapshot(node)));
+    all.iter().for_each(|name| cluster.signal(name, Signal::SIGCONT));
     // The second write tells the holder that the first is committed.
     volume.write(load::whole(1..3), 1, 2);
     dev(&cluster, "stop", &holder);
-    volume.write(load::whole(3..32), 2, 3);
+    volume.write(load::whole(3..64), 2, 3);
     drop(volume);
     cluster.line("remirror limit --copy-rate 1MiB");
     dev(&cluster, "start", &holder);
-    wait::until("the fill", WITHIN, || (nodes_that_are("learners") == holder).then_some(()));
-    let members = ["member-1".to_owned()];
+    wait::until("the fill to begin", WITHIN, || {
+        let nodes = api::run(async { Api::new(&cluster.members()).status().await }).nodes;
+        (nodes[at].copied_bytes >= load::MIB).then_some(())
+    });
+    let restarted = [&members[..], &pair].concat();
     dev(&cluster, "stop", &members);
-    dev(&cluster, "stop", &primary);
-    fs::remove_dir_all(&folder).unwrap();
-    fs::rename(&snapshot, &folder).unwrap();
+    dev(&cluster, "stop", &pair);
+    for node in &pair {
+        fs::remove_dir_all(folder(node)).unwrap();
+        fs::rename(snapshot(node), folder(node)).unwrap();
+    }
 
-    dev(&cluster, "start", &[&primary[..], &members].concat());
+    dev(&cluster, "start", &restarted);
     for command in ["health", "events"] {
         let words = format!("{} discarded committed writes of", holder[0]);
         wait::until("the loss to be named", WITHIN, || {

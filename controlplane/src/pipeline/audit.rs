@@ -377,8 +377,9 @@ mod tests {
             v1::ListAuditRequest { newest: 2, merge_refusals: true, ..Default::default() };
         let mut merged = log.list(request).await.unwrap().entries;
         merged.sort_by_key(|entry| entry.repeats);
-        let merged =
-            Vec::from_iter(merged.iter().map(|entry| (&*entry.call, entry.repeats as usize)));
+        let merged = Vec::from_iter(
+            merged.iter().map(|entry| (&*entry.call, usize::try_from(entry.repeats).unwrap())),
+        );
         assert_eq!(merged, [("DeleteVolume", 0), ("ListNodes", list.len() - 2)]);
     }
 }

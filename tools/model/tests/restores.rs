@@ -40,9 +40,8 @@ pub(crate) fn risk_of(finding: &Finding) -> Option<&'static str> {
         EveryCopyGone => "No copy is left",
         Retired => "The holder stays down",
         TailDiscarded if finding.faults.unrecorded_writes > 0 => "A write just before a crash",
-        LearnerRefilled if is_warned => "The holder is being refilled",
+        LearnerRefilled | SuspectRefilled | ForkDiscarded if is_warned => "The holder is rebuilt",
         TakenForSalvage if is_warned => "The election looks like a salvage",
-        SuspectRefilled if is_warned => "The holder is suspect",
         _any if finding.faults.with_memory > 0 => "A primary is resumed with its memory",
         _other => return None,
     })

@@ -90,7 +90,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a position that a fill has moved in a term in between proves nothing",
         // Each check is enough there.
         changes: &[
-            ("node/core/src/replica/in_sync_history.rs", "if «self.evidence.has_found_fill()»", "false"),
+            (
+                "node/core/src/replica/in_sync_history.rs",
+                "if «self.evidence.has_found_fill()»",
+                "false",
+            ),
             (LACKS, "!lacks.by_secondary || history.knows_fills()", "true"),
             (LACKS, "[needed.term, self.term].contains(&history.last.term)", "true"),
         ],

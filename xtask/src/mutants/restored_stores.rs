@@ -118,7 +118,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a learner warns before a fill replaces its committed writes",
         changes: &[(
             EVIDENCE,
-            "if «compare(&table, (node, &durable.table_with_opening_writes())) == Comparison::Lacks»",
+            "if «compare(&table, (node, &own)) != Comparison::Contains»",
             "false",
         )],
         noticed_by: &[REPLAY],

@@ -204,7 +204,8 @@ impl ReplicaEvidence {
     }
 
     /// Called before a fill replaces this learner's history by the primary's. A learner cannot be salvaged, so stopping
-    /// the chunk would not bring its writes back.
+    /// the chunk would not bring its writes back. A real salvage forgets all learners, so an election that only looks
+    /// like one excuses nothing here.
     pub(crate) fn begin_fill(
         &mut self,
         (term, table): (Term, Option<Box<HistoryTable>>),
@@ -214,7 +215,8 @@ impl ReplicaEvidence {
         self.has_found_fill = false;
         let Some(table) = table.filter(|table| is_in_term(table, term)) else { return };
         let (chunk, node) = (durable.config.chunk, durable.replica.node);
-        if compare(&table, (node, &durable.table_with_opening_writes())) == Comparison::Lacks {
+        let own = durable.table_with_opening_writes();
+        if compare(&table, (node, &own)) != Comparison::Contains {
             context.out.push(NodeEffect::Alarm(Alarm::CommittedDiscarded { chunk, node }));
         }
         context.persist(durable, Record::HistoryTable { chunk, table });

@@ -4,7 +4,7 @@
 use super::config::{Lsn, NODES};
 use super::harm::Signal;
 use super::node::{Phase, Writes};
-use super::rules::{Principle, Rule};
+use super::rules::Rule;
 use super::step::{Step, require};
 
 impl Step<'_> {

@@ -66,7 +66,7 @@ impl Step<'_> {
 
     /// A learner compares its history with the one that it is about to be filled with.
     pub(super) fn compare_before_fill(&mut self, primary: usize, learner: usize) {
-        if self.has_committed_beyond(learner, primary) && !self.disk(primary).may_be_salvaged {
+        if self.has_committed_beyond(learner, primary) {
             self.signal(Signal::Warned);
         }
         self.disk_mut(learner).may_be_salvaged = self.disk(primary).may_be_salvaged;

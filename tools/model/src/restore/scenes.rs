@@ -87,7 +87,29 @@ pub const SMALL_SCENES: &[RestoreScene] = &[
         },
         ..BASE
     },
-    // The same, but the elected node may restart and forget that it has seen a failover.
+    // The same, but the holder is being refilled already.
+    RestoreScene {
+        name: "damage and attach during a fill",
+        restorable: &[1],
+        script: &[
+            Write(0),
+            Crash(2),
+            Restore(1),
+            Remove(0, 2),
+            Start(2),
+            Fill(0, 2),
+            Start(1),
+            Damage(0),
+            Attach,
+        ],
+        budget: Budget {
+            writes: 1,
+            changes: 2,
+            faults: Faults { restores: 1, crashes: 1, attaches: 1, damages: 1, ..Faults::NONE },
+        },
+        ..BASE
+    },
+    // Without the attach, the elected node may restart and forget that it has seen a failover.
     RestoreScene {
         name: "damage and restart",
         restorable: &[1],
