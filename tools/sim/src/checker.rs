@@ -9,6 +9,7 @@
 //!   later term (3).
 //! - `replicas differ`: after healing, in-sync replicas of a chunk are not byte-identical (6).
 //! - `logged`: an unexpected warning or error.
+//! - `committed writes discarded`: a node raises that alarm about a chunk that was neither restored nor salvaged.
 //! - `a size before its chunks`: a client sees a new size before the new chunks have served.
 //! - `not writable`, `not whole`, `not grown`: requests, replicas or growths stay unfinished after all faults have
 //!   ended (10).
@@ -17,6 +18,7 @@
 //! linearizability reduces to a lower and an upper bound on the version that a read returns. An unaligned write creates
 //! a version only of the cells that it covers, so the bounds are kept per cell.
 
+mod alarms;
 pub(crate) mod bounds;
 pub(crate) mod ceilings;
 pub(crate) mod effects;

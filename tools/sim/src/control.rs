@@ -249,7 +249,7 @@ impl SimControl {
     }
 
     /// A member by number. Members that are lost stay in the list.
-    fn member_mut(&mut self, id: u64) -> &mut SimMember {
+    pub(crate) fn member_mut(&mut self, id: u64) -> &mut SimMember {
         let Some(member) = self.members.get_mut(&id) else {
             unreachable!("there is no member {id}")
         };
@@ -407,6 +407,7 @@ impl World {
     fn order_arrives(&mut self, session: SessionKey, order: Order) {
         let known = self.control.sessions.get(&session).copied();
         let Some(known) = known.filter(|s| self.lives(s.node, s.node_life)) else { return };
+        self.learn_level(known.node, known.member);
         if !known.spoken {
             if let Some(session) = self.control.sessions.get_mut(&session) {
                 session.spoken = true;

@@ -11,8 +11,12 @@ pub(crate) mod misplaced;
 pub(crate) mod pause;
 pub(crate) mod processor;
 pub(crate) mod restore;
+pub(crate) mod restored_member;
+pub(crate) mod restored_pair;
 mod stranding;
 pub(crate) mod swarm;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use crate::client::attached::AttachedClient;
 use crate::client::connections::wire_to;
@@ -121,6 +125,10 @@ pub(crate) enum SimFault {
     Strand,
     /// Takes a snapshot of a node, or looks for a moment to restore it.
     Restore,
+    /// Likewise for a member.
+    RestoreMember,
+    /// An operator raises the feature level.
+    FinalizeUpgrade,
     /// An operator asks for a salvage.
     Salvage,
     /// An operator polls the status.
@@ -177,7 +185,8 @@ impl SimFault {
     /// Its name in the tally of a run.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
-            Self::Draw | Self::Drawn { .. } | Self::Strand | Self::Restore => "draw",
+            Self::Draw | Self::Drawn { .. } | Self::Strand => "draw",
+            Self::Restore | Self::RestoreMember | Self::FinalizeUpgrade => "draw",
             Self::Crash { .. } => "kill",
             Self::CrashMember { .. } => "kill member",
             Self::ReplaceMember { .. } => "replace member",
@@ -441,6 +450,8 @@ impl World {
         match fault {
             SimFault::Join { node } => self.join(node),
             SimFault::Restore => self.continue_restore(),
+            SimFault::RestoreMember => self.continue_member_restore(),
+            SimFault::FinalizeUpgrade => self.finalize_upgrade(),
             SimFault::JumpClock { member, seconds, length } => {
                 self.control.set_wall_clock(member, seconds);
                 if seconds != 0 {

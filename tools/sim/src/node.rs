@@ -79,6 +79,8 @@ pub(crate) struct SimNode {
     /// Its machine is powered off.
     pub(crate) off: bool,
     clock: LocalClock,
+    /// The zone's feature level, as it was last saved.
+    pub(crate) level: FeatureLevel,
     /// The limits of volumes that the last process has saved.
     limits: Vec<(VolumeId, IoLimit)>,
 }
@@ -160,6 +162,7 @@ impl SimNode {
             ends: BTreeMap::new(),
             off: false,
             clock: LocalClock::default(),
+            level: FeatureLevel::HIGHEST,
             limits: Vec::new(),
         }
     }
@@ -223,7 +226,7 @@ impl SimNode {
         self.off = false;
         let now = self.clock.at(now);
         let core = self.core.insert(NodeCore::new(now, self.identity, self.timing, states, out));
-        core.handle(now, NodeInput::Level(FeatureLevel::HIGHEST), out);
+        core.handle(now, NodeInput::Level(self.level), out);
         core.handle(now, NodeInput::VolumeLimits(self.limits.clone()), out);
     }
 

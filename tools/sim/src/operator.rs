@@ -10,5 +10,6 @@ mod planned_work;
 pub(crate) mod renewal;
 pub(crate) mod salvage;
 mod status;
+mod upgrade;
 pub(crate) mod volume_churn;
 pub(crate) mod volume_limits;

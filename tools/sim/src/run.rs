@@ -287,6 +287,9 @@ impl SimOptions {
                 FaultKind::PlannedWork,
                 FaultKind::Layers,
                 FaultKind::Snapshots,
+                FaultKind::Upgrade,
+                FaultKind::RestorePair,
+                FaultKind::RestoreMember,
             ];
             kinds = others.into_iter().fold(kinds, Kinds::without);
         }
@@ -419,6 +422,7 @@ fn run_world(mut world: World, options: SimOptions, sink: Option<TraceSink>) -> 
     world.set_up_volumes(&options);
     world.begin_faults(&options, true);
     let storm_ends = world.now + options.storm;
+    world.take_zone_images(&options);
     world.run_until(storm_ends, |_| false);
     let beyond = options.beyond || options.scenario.is_some_and(|scenario| scenario.beyond);
     if beyond && world.checker.violations.is_empty() {
@@ -429,6 +433,7 @@ fn run_world(mut world: World, options: SimOptions, sink: Option<TraceSink>) -> 
     } else if world.checker.violations.is_empty() {
         world.end_all_faults();
         world.end_healed(&options);
+        world.restore_drawn_pair(&options);
     }
     for violation in &world.checker.violations {
         world.journal.remark(world.now, &format!("violation: {violation}"));
@@ -505,6 +510,9 @@ pub(crate) fn build(options: &SimOptions, zone: ZoneId, lines: Lines) -> World {
     if options.scenario.is_some_and(|scenario| scenario.scrub.is_some()) {
         world.used_bytes = 3 * CHUNK_BYTES_FLOOR;
     }
+    if swarm.kinds.contains(FaultKind::Upgrade) {
+        world.begin_before_upgrade();
+    }
     world.lines = lines;
     world.begin_control();
     world
@@ -553,9 +561,15 @@ impl World {
                     self.schedule_in(at, SimEvent::Fault(SimFault::Strand));
                 }
                 self.schedule_age(options.storm);
-                if self.swarm.kinds.contains(FaultKind::Restore) {
-                    let at = self.draw_fault_time(options.storm / 2);
-                    self.schedule_in(at, SimEvent::Fault(SimFault::Restore));
+                for (kind, fault) in [
+                    (FaultKind::Restore, SimFault::Restore),
+                    (FaultKind::Upgrade, SimFault::FinalizeUpgrade),
+                    (FaultKind::RestoreMember, SimFault::RestoreMember),
+                ] {
+                    if self.swarm.kinds.contains(kind) {
+                        let at = self.draw_fault_time(options.storm / 2);
+                        self.schedule_in(at, SimEvent::Fault(fault));
+                    }
                 }
                 if options.beyond {
                     self.schedule_loss(options.seed, options.storm);
@@ -567,9 +581,9 @@ impl World {
         }
     }
 
-    /// After all faults have ended, waits for the zone to recover and checks the result.
-    pub(crate) fn end_healed(&mut self, options: &SimOptions) {
-        let writable = self.now + options.calm;
+    /// Waits for the zone to recover. It must be writable within `calm`.
+    pub(crate) fn await_recovery(&mut self, calm: Duration) {
+        let writable = self.now + calm;
         self.run_until(writable, Self::is_writable);
         if !self.is_writable() {
             self.check_liveness("not writable");
@@ -592,6 +606,11 @@ impl World {
         if is_done(self) {
             self.run_until(balanced, |world| is_done(world) && world.is_balanced());
         }
+    }
+
+    /// After all faults have ended, waits for the zone to recover and checks the result.
+    pub(crate) fn end_healed(&mut self, options: &SimOptions) {
+        self.await_recovery(options.calm);
         self.note_drained();
         self.note_primaries();
         for _ in 0..self.checker.reads_refused {
@@ -599,6 +618,7 @@ impl World {
         }
         self.check_end();
         self.check_rest();
+        self.check_restored_member();
         self.check_kept();
         self.note_answers();
         if let Some(scenario) = options.scenario.filter(|_| self.script.is_some()) {

@@ -22,6 +22,8 @@ use crate::faults::misplaced::MisplacedDisks;
 use crate::faults::pause::Pauses;
 use crate::faults::processor::{SimProcessors, node_micros};
 use crate::faults::restore::NodeSnapshot;
+use crate::faults::restored_member::MemberRestore;
+use crate::faults::restored_pair::RestoredPair;
 use crate::faults::swarm::Swarm;
 use crate::net::{SimHost, SimNet, SimWire};
 use crate::node::store::SimStore;
@@ -140,6 +142,8 @@ pub(crate) struct World {
     /// Keeps a swarm within the guarantees.
     pub(crate) promise: FaultBudget,
     pub(crate) snapshot: NodeSnapshot,
+    pub(crate) pair: RestoredPair,
+    pub(crate) member_restore: MemberRestore,
     /// The zone is cut off from others until then.
     pub(crate) cut_off_until: Time,
     /// Protections that are off, in a replay of April 2011, and counts for it.
@@ -208,6 +212,8 @@ impl World {
             lost: LostHosts::default(),
             promise: FaultBudget::default(),
             snapshot: NodeSnapshot::default(),
+            pair: RestoredPair::default(),
+            member_restore: MemberRestore::default(),
             cut_off_until: Time::ZERO,
             april: AprilZone::new(protections),
             outbox: node::NodeOutbox::default(),
@@ -519,12 +525,7 @@ impl World {
                 node::NodeEffect::Layers(reports) => self.send_layer_reports(id, reports),
                 // Tokens are checked by the shells.
                 node::NodeEffect::VolumeLeft(_) => {}
-                node::NodeEffect::Alarm(alarm) => {
-                    if matches!(alarm, node::Alarm::Repaired { .. }) {
-                        self.tally.note("blocks repaired");
-                    }
-                    self.node_logs(id, alarm.line(), &format!("{alarm:?}"));
-                }
+                node::NodeEffect::Alarm(alarm) => self.on_alarm(id, &alarm),
             }
         }
         for store in persisted {

@@ -189,7 +189,7 @@ fn no_seed_that_failed_once_fails_again() {
     for (seed, found) in OF_RARE_KINDS {
         let kinds = FaultKind::OF_AGE
             .into_iter()
-            .fold(Kinds::ALL, Kinds::without)
+            .fold(Kinds::UP_TO_LAYERS, Kinds::without)
             .without(FaultKind::CloneClient)
             .without(FaultKind::LimitVolume)
             .without(FaultKind::PlannedWork)
@@ -226,42 +226,59 @@ fn a_cut_is_not_proven_by_a_replica_that_was_removed_unawares() {
 /// For seeds that were recorded before that kind and layers existed.
 fn without_planned_work(seed: u64) -> SimOptions {
     SimOptions {
-        kinds: Kinds::ALL.without(FaultKind::PlannedWork).without(FaultKind::Layers),
+        kinds: Kinds::UP_TO_LAYERS.without(FaultKind::PlannedWork).without(FaultKind::Layers),
         ..SimOptions::of_many(seed)
     }
 }
 
+/// For seeds that were recorded before upgrades, restored pairs and restored members existed.
+fn up_to_layers(options: SimOptions) -> SimOptions {
+    SimOptions { kinds: Kinds::UP_TO_LAYERS, ..options }
+}
+
 #[test]
 fn a_cut_is_not_proven_beside_a_silent_replica_that_served_reads_alone() {
-    passes(SimOptions::of_many(103_253), "a cut without a write that had been read");
+    passes(up_to_layers(SimOptions::of_many(103_253)), "a cut without a write that had been read");
 }
 
 #[test]
 fn a_chunk_with_a_suspect_replica_is_not_whole() {
-    passes(SimOptions::of_many(103_784), "a run that ended before the replica was removed");
+    passes(
+        up_to_layers(SimOptions::of_many(103_784)),
+        "a run that ended before the replica was removed",
+    );
 }
 
 #[test]
 fn a_read_outlasts_a_disk_that_ignores_its_repairs_for_a_moment() {
-    passes(SimOptions::of_many(105_082), "ten attempts within half a second");
+    passes(up_to_layers(SimOptions::of_many(105_082)), "ten attempts within half a second");
 }
 
 #[test]
 fn more_replicas_do_not_take_the_room_that_a_drain_needs() {
-    passes(SimOptions::of_many(105_282), "four replicas on four nodes, one of them draining");
+    passes(
+        up_to_layers(SimOptions::of_many(105_282)),
+        "four replicas on four nodes, one of them draining",
+    );
 }
 
 #[test]
 fn a_restored_follower_does_not_confirm_a_primary_that_was_deposed_long_ago() {
-    passes(SimOptions::of_many(107_001), "two writers that both committed");
+    passes(up_to_layers(SimOptions::of_many(107_001)), "two writers that both committed");
 }
 
 #[test]
 fn replicas_reach_their_class_beside_local_snapshots() {
-    passes(SimOptions::of_scene(Topology::Hosts, 125_209), "a run that ended before the moves");
+    passes(
+        up_to_layers(SimOptions::of_scene(Topology::Hosts, 125_209)),
+        "a run that ended before the moves",
+    );
 }
 
 #[test]
 fn a_drain_leaves_a_place_for_a_stale_replica_whose_host_has_another() {
-    passes(SimOptions::of_scene(Topology::Hosts, 20_822_000_163), "a chunk that stayed degraded");
+    passes(
+        up_to_layers(SimOptions::of_scene(Topology::Hosts, 20_822_000_163)),
+        "a chunk that stayed degraded",
+    );
 }

@@ -41,7 +41,11 @@ fn no_seed_breaks_a_rule() {
 #[test]
 fn volumes_are_created_and_grown_while_one_of_three_nodes_is_down() {
     let mut tally = ashlar_sim::Tally::default();
-    let all = (137_400..).map(|seed| SimOptions { nodes: 3, ..SimOptions::of_many(seed) });
+    let all = (137_400..).map(|seed| SimOptions {
+        nodes: 3,
+        kinds: Kinds::UP_TO_LAYERS,
+        ..SimOptions::of_many(seed)
+    });
     let all = all.filter(|options| {
         let kinds = options.enabled_kinds();
         [FaultKind::Grow, FaultKind::Churn].into_iter().all(|kind| kinds.contains(kind))
@@ -284,12 +288,12 @@ fn must_break(rule: &str, bug: InjectedBug, kinds: Kinds, first: u64) {
 
 #[test]
 fn a_zone_without_the_epoch_check_is_caught() {
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::IgnoreEpochs, Kinds::ALL, 206);
+    must_break_one_of(&RULES_OF_DATA, InjectedBug::IgnoreEpochs, Kinds::UP_TO_LAYERS, 206);
 }
 
 #[test]
 fn a_primary_that_acknowledges_before_its_secondaries_have_the_write_is_caught() {
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::AcknowledgeEarly, Kinds::ALL, 27);
+    must_break_one_of(&RULES_OF_DATA, InjectedBug::AcknowledgeEarly, Kinds::UP_TO_LAYERS, 27);
 }
 
 #[test]
@@ -302,7 +306,7 @@ fn a_replaced_primary_that_shows_what_it_remembers_is_caught() {
 
 #[test]
 fn a_primary_that_keeps_its_leases_is_caught() {
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::KeepLeases, Kinds::ALL, 7);
+    must_break_one_of(&RULES_OF_DATA, InjectedBug::KeepLeases, Kinds::UP_TO_LAYERS, 7);
 }
 
 #[test]

@@ -214,6 +214,7 @@ impl World {
                 if config.primary == report.replica
                     && config.may_acknowledge()
                     && !core.may_be_outdated(report.chunk)
+                    && !self.is_outdated_pair(config)
                     // A primary also waits for a learner whose promotion it has proposed.
 && let proposed = core.durable(report.chunk).and_then(|it| it.proposal).map(|it| it.learner)
 && config.secondaries().chain(proposed).all(|r| self.would_follow(r.node, config))

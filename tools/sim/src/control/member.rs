@@ -8,9 +8,10 @@ use ashlar_controlplane_core::place::headroom::HEADROOM_PERCENT;
 use ashlar_controlplane_core::state::sharing::PEERS_PER_NODE_MAX;
 use ashlar_env::disk::Disk;
 use ashlar_env::disk::mem::{MemDisk, Survivors};
-use ashlar_env::meta::MemStore;
+use ashlar_env::meta::{MemStore, MetaBatch, MetaError, MetaStore};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::LogOptions;
+use ashlar_types::level::FeatureLevel;
 use ashlar_types::{Time, ZoneId};
 use ashlar_zone_raft::{RaftOptions, StartMode};
 use std::collections::BTreeMap;
@@ -33,6 +34,24 @@ pub(crate) const fn true_wall_millis(now: Time) -> u64 {
     WALL_MILLIS + now.as_nanos() / 1_000_000
 }
 
+/// A copy of a member's disks.
+#[derive(Debug)]
+pub(crate) struct MemberImage {
+    log: Arc<MemDisk>,
+    snapshots: Arc<MemDisk>,
+    meta: Arc<MemStore>,
+}
+
+fn copy_of(meta: &MemStore) -> Result<MemStore, MetaError> {
+    let (copy, mut batch) = (MemStore::new(), MetaBatch::new(meta.applied_index()?));
+    for (key, value) in meta.scan_prefix(&[])? {
+        batch.put(key, value);
+    }
+    copy.commit(batch)?;
+    copy.flush()?;
+    Ok(copy)
+}
+
 /// One member.
 #[derive(Debug)]
 pub(crate) struct SimMember {
@@ -53,6 +72,8 @@ pub(crate) struct SimMember {
     headroom_percent: u8,
     /// Its zone has thousands of volumes.
     pub(crate) is_large: bool,
+    /// The feature level that it gives a new zone.
+    pub(crate) initial_level: FeatureLevel,
 }
 
 impl SimMember {
@@ -69,6 +90,7 @@ impl SimMember {
             wall_wrong_seconds: 0,
             headroom_percent: 0,
             is_large: false,
+            initial_level: FeatureLevel::HIGHEST,
         }
     }
 
@@ -130,8 +152,26 @@ impl SimMember {
             Box::new(SeededRng::stream(seed, &purpose))
         };
         let (elections, ids) = (rng("elections"), rng("ids"));
-        self.process = Some(Member::open(self.options(start), self.disks(), elections, ids)?);
+        let mut process = Member::open(self.options(start), self.disks(), elections, ids)?;
+        process.set_initial_level(self.initial_level);
+        self.process = Some(process);
         Ok(())
+    }
+
+    /// Copies the disks with all that was written so far, like a snapshot of a frozen file system.
+    pub(crate) fn image(&self, rng: &mut SeededRng) -> MemberImage {
+        let [log, snapshots] = [&self.log, &self.snapshots].map(|disk| {
+            let copy = disk.fork();
+            copy.crash_with(Survivors::Everything, rng);
+            Arc::new(copy)
+        });
+        let Ok(meta) = copy_of(&self.meta) else { unreachable!("a store refuses its own content") };
+        MemberImage { log, snapshots, meta: Arc::new(meta) }
+    }
+
+    /// Puts a copy of the disks back. The process must be down.
+    pub(crate) fn restore(&mut self, image: MemberImage) {
+        (self.log, self.snapshots, self.meta) = (image.log, image.snapshots, image.meta);
     }
 
     /// Disables the search limits that apply during a large interruption.

@@ -295,7 +295,7 @@ impl World {
     }
 
     /// The stuck chunks that the zone's status lists.
-    fn named_stuck(&mut self) -> BTreeMap<ChunkId, v1::StuckChunk> {
+    pub(super) fn named_stuck(&mut self) -> BTreeMap<ChunkId, v1::StuckChunk> {
         let request = Request::GetStatus(v1::GetStatusRequest::default());
         let Ok(Reply::GetStatus(status)) = self.ask_until_done(&request) else {
             return BTreeMap::new();

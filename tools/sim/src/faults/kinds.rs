@@ -109,6 +109,12 @@ pub enum FaultKind {
     PlannedWork,
     /// An operator takes and deletes local snapshots of the first volume.
     Layers,
+    /// The zone begins at the previous feature level, and an operator finalizes the upgrade.
+    Upgrade,
+    /// After the zone has recovered, two nodes are put back to snapshots that were taken during the faults.
+    RestorePair,
+    /// A member is put back to a snapshot; once.
+    RestoreMember,
 }
 
 /// The node's log line when it continues without a store.
@@ -124,7 +130,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 54] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -176,6 +182,9 @@ impl FaultKind {
         Self::Snapshots,
         Self::PlannedWork,
         Self::Layers,
+        Self::Upgrade,
+        Self::RestorePair,
+        Self::RestoreMember,
     ];
 
     /// Kinds that give a zone its size and age (`age.rs`).
@@ -247,6 +256,9 @@ impl FaultKind {
             Self::LimitVolume => "limit-volume",
             Self::PlannedWork => "planned-work",
             Self::Layers => "layers",
+            Self::Upgrade => "upgrade",
+            Self::RestorePair => "restore-pair",
+            Self::RestoreMember => "restore-member",
             Self::Snapshots => "snapshots",
         }
     }
@@ -283,6 +295,7 @@ impl FaultKind {
             | Self::Partition
             | Self::PauseMember
             | Self::ReplaceMember
+            | Self::RestoreMember
             | Self::Loss
             | Self::LossBurst => &["stepped down to follower since quorum is not active"],
             _nothing_is_logged => &[],
@@ -346,6 +359,9 @@ impl FaultKind {
             | Self::LimitVolume
             | Self::PlannedWork
             | Self::Layers
+            | Self::Upgrade
+            | Self::RestorePair
+            | Self::RestoreMember
             | Self::Snapshots
             | Self::YearsWrong => 0,
         }
@@ -380,6 +396,9 @@ impl Kinds {
     /// The kinds that each occur in half of the seeds. The rest change a whole run, and are drawn last and more rarely,
     /// so a seed with only the common kinds runs as if the rest did not exist.
     pub const COMMON: Self = Self((1 << FaultKind::RealChunks as u64) - 1);
+
+    /// The kinds up to [`FaultKind::Layers`], for seeds that were recorded before the later ones existed.
+    pub const UP_TO_LAYERS: Self = Self((1 << FaultKind::Upgrade as u64) - 1);
 
     /// The set with one more kind.
     #[must_use]

@@ -30,6 +30,11 @@ impl NodeSnapshot {
         self.rolled_back.contains(&(chunk, replica))
     }
 
+    /// Whether that is true of any replica of a chunk.
+    pub(crate) fn has_touched(&self, chunk: ChunkId) -> bool {
+        self.rolled_back.iter().any(|(touched, _)| *touched == chunk)
+    }
+
     /// Whether erased replicas of a volume may be back. No order erases them again.
     pub(crate) fn has_brought_back(&self, volume: VolumeId) -> bool {
         self.rolled_back.iter().any(|(chunk, _)| chunk.volume == volume)
@@ -62,9 +67,20 @@ impl World {
         self.tally.count_injection(FaultKind::Restore.name());
         self.journal.remark(self.now, &format!("injected: {node} is restored"));
         self.promise.bad_disk = Some(node);
+        let disks = core::mem::take(&mut self.snapshot.disks);
+        self.put_back(node, disks, away);
+    }
+
+    /// Kills a node's process, which restarts after `away` with these copies of its disks.
+    pub(crate) fn put_back(
+        &mut self,
+        node: NodeId,
+        mut disks: BTreeMap<StoreId, Media>,
+        away: Duration,
+    ) {
         self.inject_and_log(SimFault::Crash { node, away });
         for store in self.nodes.get_mut(&node).into_iter().flat_map(|node| &mut node.stores) {
-            if let Some(media) = self.snapshot.disks.remove(&store.id) {
+            if let Some(media) = disks.remove(&store.id) {
                 self.snapshot.rolled_back.extend(store.restore(media));
             }
         }

@@ -34,6 +34,10 @@ const LIMIT_ONE_IN: u64 = 5;
 const SNAPSHOTS_ONE_IN: u64 = 2;
 /// One seed in this many changes replicas and has maintenance.
 const PLANNED_WORK_ONE_IN: u64 = 4;
+/// One seed in this many begins at the previous feature level.
+const UPGRADE_ONE_IN: u64 = 6;
+/// One seed in this many tries to restore a pair of nodes, and one a member.
+const RESTORE_MORE_ONE_IN: u64 = 4;
 
 /// The enabled kinds of a seed, and their frequency.
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +98,16 @@ impl Swarm {
             FaultKind::LOADS.into_iter().chain([FaultKind::Snapshots, FaultKind::ManyChunks]);
         if rng.chance(1, 2) && !others.any(|kind| kinds.and(allowed).contains(kind)) {
             kinds = kinds.with(FaultKind::Layers);
+        }
+        if rng.chance(1, UPGRADE_ONE_IN) {
+            kinds = kinds.with(FaultKind::Upgrade);
+        }
+        // Without history tables, a restored pair is known to lose writes silently.
+        if rng.chance(1, RESTORE_MORE_ONE_IN) && !kinds.contains(FaultKind::Upgrade) {
+            kinds = kinds.with(FaultKind::RestorePair);
+        }
+        if rng.chance(1, RESTORE_MORE_ONE_IN) {
+            kinds = kinds.with(FaultKind::RestoreMember);
         }
         Self { kinds: kinds.and(allowed), calm_max, away_max }
     }

@@ -10,7 +10,7 @@ use crate::node::{ProcessExit, ReadFault};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{JournalSeq, Record};
-use ashlar_types::{BlockData, BlockRange, ChunkId, Epoch, ReplicaId, StoreId, Time};
+use ashlar_types::{BlockData, BlockRange, ChunkConfig, ChunkId, Epoch, ReplicaId, StoreId, Time};
 use std::collections::VecDeque;
 
 /// What survives a crash.
@@ -21,6 +21,11 @@ pub(crate) struct Media {
 }
 
 impl Media {
+    /// The configurations that its replicas have adopted.
+    pub(crate) fn configs(&self) -> impl Iterator<Item = &ChunkConfig> {
+        self.state.iter().map(|(_, durable)| &durable.config)
+    }
+
     fn apply(&mut self, record: &Record) {
         self.state.apply(record);
         self.blocks.apply(record);

@@ -32,6 +32,8 @@ pub(crate) struct Salvages {
     turn: usize,
     /// Nodes that a swarm has lost until the volume is salvaged (`faults/stranding.rs`).
     pub(crate) stranded_by: BTreeSet<NodeId>,
+    /// The chunks that were salvaged.
+    pub(crate) chunks: BTreeSet<ChunkId>,
     /// For each replica that has left an in-sync set, the versions that were settled by then.
     had: BTreeMap<(ChunkId, ReplicaId), Vec<CellVersions>>,
 }
@@ -122,6 +124,9 @@ impl World {
     /// A committed configuration has changed.
     pub(crate) fn note_for_salvage(&mut self, known: &ChunkConfig, config: &ChunkConfig) {
         let chunk = config.chunk;
+        if self.is_salvaged(config) {
+            self.salvages.chunks.insert(chunk);
+        }
         let Some((_, client)) = self.client_of(chunk.volume) else { return };
         let blocks = client.blocks_of(chunk.index);
         let was_stale = |replica| known.stale.iter().any(|(stale, _)| *stale == replica);
