@@ -722,6 +722,13 @@ impl InjectedBug {
             {
                 Some(NO_ANSWER)
             }
+            // This question waits for a paused primary, and would tell it that it is replaced before it reads.
+            DataMessage::Collect { config, .. }
+                if self == Self::ConfirmAlways
+                    && config.stale.iter().any(|(stale, _)| stale.node == node.identity.node) =>
+            {
+                Some(NO_ANSWER)
+            }
             DataMessage::Confirm { chunk, epoch, term, round }
                 if matches!(self, Self::IgnoreEpochs | Self::ConfirmAlways)
                     && adopted(*chunk) > Some(*epoch) =>

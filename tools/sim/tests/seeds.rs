@@ -299,9 +299,12 @@ fn a_primary_that_acknowledges_before_its_secondaries_have_the_write_is_caught()
 #[test]
 fn a_replaced_primary_that_shows_what_it_remembers_is_caught() {
     // Secondaries confirm a read regardless of the primary's epoch: the stale read of N33. It needs exact timing, which
-    // one seed in several hundred draws.
-    let kinds = Kinds::NONE.with(FaultKind::PauseNode);
-    must_break_one_of(&RULES_OF_DATA, InjectedBug::ConfirmAlways, kinds, 305);
+    // about every second seed of this scenario draws.
+    let (scenario, bug) =
+        (ashlar_sim::scenario("n33-paused-primary").unwrap(), InjectedBug::ConfirmAlways);
+    let mut runs =
+        (1..=20).map(|seed| run(SimOptions { bug, ..SimOptions::of_scenario(scenario, seed) }));
+    assert!(runs.any(|outcome| outcome.violations.iter().any(|found| found.rule == "stale read")));
 }
 
 #[test]
