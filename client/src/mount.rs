@@ -1,8 +1,8 @@
 //! Mounts the file system on a volume: from its attach daemon's FUSE file, through a loop device, to a folder.
 //! Where the kernel has ublk, the loop device only prepares the mount, which then uses a ublk device of the daemon.
 //!
-//! [`mount`] and [`umount`] are blocking functions for commands. Each step is undone if a later one fails. No state is
-//! stored: mounts are read from the kernel's tables.
+//! [`mount`] and [`umount`] are blocking functions for commands. Each step is undone if a later one fails. Mounts are
+//! read from the kernel's tables; `last_place.rs` has the one exception.
 
 mod check;
 mod clients;
@@ -13,6 +13,7 @@ mod failure;
 mod filesystem;
 mod format;
 mod image;
+mod last_place;
 mod loopdev;
 mod options;
 mod partition;
@@ -47,6 +48,9 @@ pub use format::UNKNOWN_CONTENT;
 pub(crate) use image::FILES as FORMAT_FILES;
 #[doc(hidden)]
 pub use image::is_half_formatted;
+pub(crate) use last_place::FILE as LAST_PLACE_FILE;
+#[doc(hidden)]
+pub use last_place::last_place_of;
 #[doc(hidden)]
 pub use options::flags_of;
 pub use partition::Partition;
@@ -272,6 +276,7 @@ pub fn mount_part(
         let elsewhere = elsewhere::mounts_of(&path).into_iter().filter(|_| is_busy);
         elsewhere.map(MountFailure::MountedElsewhere).next().unwrap_or(error)
     })?;
+    last_place::note(&file, &dir);
     Ok(Mounted { dir, device: path, file, file_system })
 }
 

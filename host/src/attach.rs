@@ -24,6 +24,7 @@ use ashlar_client::holder::{self, HolderCommand};
 use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_env::task::PARENT_VARIABLE;
 use ashlar_host_base::daemon_log::{LOG, rotate_if_large};
+use ashlar_host_base::daemons;
 use ashlar_host_base::identity::{located_name, operator};
 use ashlar_proto::connector::{TLS_DIR_VARIABLE, TLS_LATER_VARIABLE, credentials};
 use ashlar_proto::v1;
@@ -190,7 +191,15 @@ impl Host {
     /// Any error from the control plane or the host.
     pub fn find_or_attach(&self, options: &AttachOptions) -> Result<FoundAttachment, Failure> {
         self.end_outdated_snapshots(&options.volume)?;
-        find_or_start(options, self)
+        let found = find_or_start(options, self)?;
+        let folder = self.attachment_folder(&options.volume)?;
+        if let Some((problem, remedy)) = daemons::dead_mount(&folder, &options.volume) {
+            ashlar_admin::internal::warn(&format!(
+                "{} is attached, but {problem}; {remedy}",
+                options.volume
+            ));
+        }
+        Ok(found)
     }
 
     /// The folder of the volume's attachment; it need not exist yet.

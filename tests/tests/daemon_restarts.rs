@@ -401,7 +401,17 @@ fn a_folder_whose_daemon_and_holder_were_killed_is_mounted_anew() {
             fs::read_link(format!("/proc/{process}/exe")).is_err().then_some(())
         });
     }
+    let remedy = format!("`ashlar mount ext4 {}`", scene.place.display());
+    let is_told = |command: &[&str]| {
+        let (_, output, error) = scene.cluster.ashlar(command);
+        [output, error].concat().contains(&remedy)
+    };
+    // A new daemon does not bring the mount back.
+    for command in [&["health"][..], &["doctor"], &["attach", "ext4"], &["health"], &["doctor"]] {
+        assert!(is_told(command), "{command:?} does not say {remedy}");
+    }
     let mounted = scene.mount(&[]);
+    assert!(!is_told(&["health"]) && !is_told(&["doctor"]));
     assert_eq!(fs::read(scene.place.join("kept")).unwrap(), KEPT);
     fs::write(scene.place.join("next"), KEPT).unwrap();
     fs::File::open(scene.place.join("next")).unwrap().sync_all().unwrap();

@@ -7,6 +7,7 @@
 //! | `session` | how often this attachment was opened | the first connection |
 //! | `map.json` | configurations, addresses, newest token: a cache | never |
 //! | `format` | the image of a file system that is being copied to the volume: `client/src/mount/image.rs` | the copying |
+//! | `mounted-at` | the folder of the latest mount, for reports only: `client/src/mount/last_place.rs` | never |
 //!
 //! Each file is written under another name, synced and renamed. The lock refuses a second daemon for the same
 //! folder.
@@ -14,7 +15,7 @@
 use super::timeouts::{CHECK_EVERY, GONE_WITHIN};
 use crate::control::{VolumeMap, policy};
 use crate::daemon_api::error::{STATE_VERSION_MAX, StateError};
-use crate::mount::FORMAT_FILES;
+use crate::mount::{FORMAT_FILES, LAST_PLACE_FILE};
 use crate::origin::StateOrigin;
 use crate::task::CachedMap;
 use ashlar_client_core::WaitPolicy;
@@ -202,7 +203,11 @@ impl StateDir {
         };
         std::fs::create_dir_all(dir).map_err(error("make", dir))?;
         let path = dir.join("lock");
-        let mut ours = FILES.into_iter().chain(FORMAT_FILES).map(|name| dir.join(name));
+        let mut ours = FILES
+            .into_iter()
+            .chain(FORMAT_FILES)
+            .chain([LAST_PLACE_FILE])
+            .map(|name| dir.join(name));
         if let Some(found) = ours.find(|file| file.symlink_metadata().is_ok())
             && !path.exists()
             && load(dir)?.is_none()
@@ -263,7 +268,7 @@ impl StateDir {
 
     /// Removes the files of an attachment that has ended.
     pub(super) fn forget(&self) -> Result<(), StateError> {
-        for name in FILES.into_iter().chain(FORMAT_FILES) {
+        for name in FILES.into_iter().chain(FORMAT_FILES).chain([LAST_PLACE_FILE]) {
             let path = self.dir.join(name);
             match std::fs::remove_file(&path) {
                 Err(cause) if cause.kind() != io::ErrorKind::NotFound => {

@@ -150,6 +150,9 @@ impl Unmounted {
         }
         let (mounts, elsewhere) =
             (filesystem::mounted_from(&[note.device()]), elsewhere::mounts_of(&note.device()));
+        if mounts.is_empty() {
+            super::last_place::forget(&note.file);
+        }
         Self { file: note.file, mounts, elsewhere, held: None }
     }
 
@@ -158,6 +161,9 @@ impl Unmounted {
         let mounts = filesystem::mounted_from(&[&mounted.device]);
         let elsewhere = elsewhere::mounts_of(&mounted.device);
         let is_free = mounts.is_empty() && elsewhere.is_empty();
+        if mounts.is_empty() {
+            super::last_place::forget(&mounted.file);
+        }
         let held = if is_free { device.free() } else { None };
         Self { file: mounted.file, mounts, elsewhere, held }
     }

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use ashlar_client::daemon::{self, DaemonError, DaemonReport};
 use ashlar_client::holder::{self, HolderStatus};
+use ashlar_client::mount;
+use ashlar_env::printable::quoted;
 use serde::Serialize;
 
 /// Maximum concurrent status requests. Daemons usually hang together, and each takes seconds to time out.
@@ -42,6 +44,28 @@ pub fn unserved(folder: &Path, error: &DaemonError) -> String {
          process {}, {next}",
         holder.pid
     )
+}
+
+/// What is wrong and what to do, if the mount of the volume `name`, which is attached in `folder`, has lost its daemon.
+pub fn dead_mount(folder: &Path, name: &str) -> Option<(String, String)> {
+    let dir = mount::last_place_of(folder)?;
+    // The kernel knows that the mount is dead only once a new daemon has replaced the volume's file.
+    let is_abandoned = || {
+        let file = mount::find(&dir).map(|mounted| mounted.file);
+        file.zip(folder.canonicalize().ok()).is_some_and(|(file, folder)| file.starts_with(folder))
+            && matches!(holder::status(folder), Ok(None))
+            && !daemon::is_locked(folder)
+    };
+    if !mount::is_dead(&dir) && !is_abandoned() {
+        return None;
+    }
+    let dir = dir.to_string_lossy();
+    let found = format!("its mount at {dir} has lost its daemon, and all I/O there fails");
+    let remedy = format!(
+        "stop the programs that use the mount, then run `ashlar mount {name} {}` with the options that it had",
+        quoted(&dir)
+    );
+    Some((found, remedy))
 }
 
 /// An attachment of this host whose daemon does not answer.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ashlar_client::daemon::{self, DaemonError, DaemonStatus};
 use ashlar_controlplane::health::stuck;
 use ashlar_controlplane::health::words::counted;
-use ashlar_host_base::daemons::{is_starting, unserved};
+use ashlar_host_base::daemons::{dead_mount, is_starting, unserved};
 use ashlar_host_base::describe::right;
 
 use super::{CheckOutcome, DoctorCheck};
@@ -34,6 +34,7 @@ pub(super) fn checks(root: &Path) -> Vec<DoctorCheck> {
     for (folder, volume, name) in kept {
         let name = if name.is_empty() { volume } else { name };
         let about = format!("volume {name}");
+        let dead = dead_mount(&folder, &name);
         match status_of(&folder) {
             Ok(status) => {
                 let of_process = |name| fs::read_to_string(format!("/proc/{}/{name}", status.pid));
@@ -51,22 +52,40 @@ pub(super) fn checks(root: &Path) -> Vec<DoctorCheck> {
                 "ATTACHED_DAEMON",
                 &about,
                 unserved(&folder, &error),
-                format!("run `ashlar attach {name}` to restart it, or `ashlar detach {name}`"),
+                // A new daemon alone would leave the mount unusable.
+                dead.as_ref().map_or_else(
+                    || {
+                        format!(
+                            "run `ashlar attach {name}` to restart it, or `ashlar detach {name}`"
+                        )
+                    },
+                    |(_, remedy)| remedy.clone(),
+                ),
             )),
         }
+        checks.extend(dead.map(|dead| lost_mount(&about, dead)));
     }
     checks
+}
+
+fn lost_mount(about: &str, (found, remedy): (String, String)) -> DoctorCheck {
+    DoctorCheck::failure("ATTACHED_MOUNT", about, found, remedy)
 }
 
 /// Warns of the volumes below `root` whose requests all fail, or have waited for long. A zone hears nothing of an attachment
 /// that has ended, or whose volume it does not know.
 pub(super) fn unusable_volumes(root: &Path) -> Vec<DoctorCheck> {
     let check = |(folder, volume, name): (PathBuf, String, String)| {
-        let about = format!("volume {}", if name.is_empty() { volume } else { name });
-        let (status, _) = daemon::figures(&folder).ok()?;
-        let has_waited = status.waiting_millis >= UNHEARD_AFTER_MILLIS;
-        let checks = [Some(fenced(&about, &status)), has_waited.then(|| stuck(&about, &status))];
-        let failed = checks.into_iter().flatten().find(|it| it.outcome == CheckOutcome::Failure)?;
+        let name = if name.is_empty() { volume } else { name };
+        let about = format!("volume {name}");
+        let dead = dead_mount(&folder, &name).map(|dead| lost_mount(&about, dead));
+        let failed = dead.or_else(|| {
+            let (status, _) = daemon::figures(&folder).ok()?;
+            let has_waited = status.waiting_millis >= UNHEARD_AFTER_MILLIS;
+            let checks =
+                [Some(fenced(&about, &status)), has_waited.then(|| stuck(&about, &status))];
+            checks.into_iter().flatten().find(|it| it.outcome == CheckOutcome::Failure)
+        })?;
         Some(DoctorCheck { outcome: CheckOutcome::Warning, ..failed })
     };
     daemon::list(root).into_iter().filter_map(check).collect()
