@@ -310,7 +310,7 @@ impl ZoneState {
         self.zone
     }
 
-    /// All volumes, in order of id.
+    /// All volumes, in order of id. This includes the deleted ones that are still kept, as in the recycle bin.
     pub fn volumes(&self) -> impl DoubleEndedIterator<Item = &VolumeRecord> {
         self.volumes.values()
     }
